@@ -27,9 +27,11 @@ import {
   tableOfRows,
   type JournaledStatement,
 } from './ddl.ts'
-import { askNobodySql } from '../features/table-locks/sql.ts'
+import { askNobodySql } from '../features/questions/testing.ts'
 import { installSchema } from './install.ts'
-import { createSequenceLeaser, type SequenceLeaser } from './sequences.ts'
+import { Jumps } from '../features/sequences/jumps.ts'
+import { createSequenceLeaser, type SequenceLeaser } from '../features/sequences/leases.ts'
+import { queryOf } from '../server/server.ts'
 import { quoteLiteral } from '../../core/quote.ts'
 
 const password = 'not a secret'
@@ -197,7 +199,8 @@ export const leasersOf = (pair: TestPair, onLease: () => void, now: () => number
         journal = result.catch(() => undefined)
         return result
       },
-      control: node.agent,
+      query: queryOf(node.agent),
+      jumps: new Jumps(queryOf(node.agent)),
       now,
     }),
   )

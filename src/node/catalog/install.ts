@@ -6,7 +6,7 @@
  * database has, after an update or its undoing, it is replaced. After each start
  * of a server, before anything is applied, run `SELECT allwrite.forget_node(), allwrite.settle()` with
  * `session_replication_role = replica`: ranges of sequences that a crash or a copy forgot are voided there. When the agent
- * has applied its own fence, before the first client: `SELECT allwrite.set_node(node, nodes)` (sql/sequences.sql, Shares).
+ * has applied its own fence, before the first client: `SELECT allwrite.set_node(node, nodes)` (features/sequences/ranges.sql, Shares).
  * Failure: all or nothing (one transaction); errors are PostgreSQL's.
  *
  * @module
@@ -18,7 +18,7 @@ import { databasesSql } from '../features/databases/sql.ts'
 import { extensionRowsSql } from '../features/extensions/sql.ts'
 import { materializedViewsSql } from '../features/materialized-views/sql.ts'
 import { notifySql } from '../features/notify/sql.ts'
-import { numberingSql, setvalSql } from '../features/numbering/sql.ts'
+import { sequenceCatalogSteps, sequencesSql } from '../features/sequences/sql.ts'
 import { proceduresSql } from '../features/procedures/sql.ts'
 import { questionsSql } from '../features/questions/sql.ts'
 import { sharedCatalogs, sharedObjectsSql } from '../features/shared-objects/sql.ts'
@@ -70,8 +70,6 @@ const quiet =
 /** Installs or updates schema `allwrite` in the connected database, unless just this is there. Idempotent; one transaction. */
 export const installSchema = async (client: SqlClient, options: InstallOptions): Promise<void> => {
   const digest = createHash('sha256').update(options.agentSecret, 'utf8').digest('hex')
-  // Each in a transaction of its own.
-  const catalogSteps = ['sequence-catalog', 'sequence-view-oid'].map((name) => sqlFile(`catalog/sql/${name}.sql`))
   const steps = [
     quiet,
     releaseMembersSql,
@@ -84,10 +82,7 @@ export const installSchema = async (client: SqlClient, options: InstallOptions):
     transactionIdsSql,
     tableLocksSql,
     notifySql,
-    sqlFile('catalog/sql/sequences.sql'),
-    numberingSql,
-    setvalSql,
-    sqlFile('catalog/sql/sequence-views.sql'),
+    sequencesSql,
     sqlFile('catalog/sql/sessions-view.sql'),
     sqlFile('catalog/sql/settle.sql'),
     sqlFile('catalog/sql/ddl-text.sql'),
@@ -123,10 +118,10 @@ export const installSchema = async (client: SqlClient, options: InstallOptions):
     `INSERT INTO allwrite.secret VALUES ('\\x${digest}') ON CONFLICT DO NOTHING`,
     `DELETE FROM allwrite.secret WHERE sha256 <> '\\x${digest}'`,
   ]
-  const sha256 = await fingerprint(client, [...catalogSteps, ...steps])
+  const sha256 = await fingerprint(client, [...sequenceCatalogSteps, ...steps])
   if ((await installedFingerprint(client)) === sha256) return
   try {
-    for (const sql of catalogSteps) await client.query(`BEGIN; ${quiet}; ${sql}; COMMIT`)
+    for (const sql of sequenceCatalogSteps) await client.query(`BEGIN; ${quiet}; ${sql}; COMMIT`)
     await client.query('BEGIN')
     for (const step of steps) await client.query(step)
     await client.query(

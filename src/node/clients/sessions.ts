@@ -7,8 +7,7 @@ import type { Socket } from 'node:net'
 import type { NodeId } from '../../core/ids.ts'
 import { committedFacts } from '../features/shared-objects/tell.ts'
 import { xid as toXid } from '../../core/ids.ts'
-import { AllwriteError, assert } from '../../core/errors.ts'
-import { exhaustedSequence } from '../catalog/sequences.ts'
+import { assert } from '../../core/errors.ts'
 import { createClientList } from './client-list.ts'
 import { createPinned, type Pinned } from './pinned.ts'
 import { createInternalTransactions } from '../database/internal-transaction.ts'
@@ -183,11 +182,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
         passCancel: () => passCancel({ path: running.server.socketPath }, start.backendPid, start.backendSecret),
         terminateBackend: () => running.inspector.terminate(start.backendPid),
         committed: (xid) => running.inspector.committed(toXid(BigInt(xid))),
-        onSequenceExhausted: async ({ message }) => {
-          const sequence = exhaustedSequence(message)
-          if (sequence === undefined) throw new AllwriteError('postgres', message, { sqlState: '2200H' })
-          await services.exhausted(sequence)
-        },
+        onSequenceExhausted: ({ message }) => services.sequences.exhausted(message),
         keyTaken: services.keyTaken,
         buildResult: (id) => database.builds.result(id),
         databaseResult: (id) => running.databases.result(id),
@@ -195,7 +190,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
         sharedFacts: () => committedFacts(database.query),
         publishers: database.subscriptions.publishers,
         procedures: services.procedures,
-        numbering: services.numbering,
+        numbering: services.sequences,
         questions: answeredBy([
           tableQuestions(database.tableLocks, start.backendPid),
           ...services.questions(

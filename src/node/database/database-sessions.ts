@@ -14,7 +14,6 @@ import { buildUnwritten, buildWriteset } from '../capture/writeset.ts'
 import { nameHash } from '../capture/key-plan.ts'
 import { statementsOf } from '../capture/statement-row.ts'
 import { createCommitGates } from '../features/procedures/commit-gates.ts'
-import { createSequenceLeaser, pollIntervalMs, type SequenceLeaser } from '../catalog/sequences.ts'
 import type { Gate } from '../clients/gate.ts'
 import type { Journal } from '../../journal/contract.ts'
 import type { NodeAddress } from '../../login/node-login.ts'
@@ -33,8 +32,7 @@ import {
 } from '../features/living-sessions/living-sessions.ts'
 import { openBrake, type WritersBrake } from '../features/large-transactions/open.ts'
 import { createTransactionTerms, floorTable, type TransactionTerms } from '../features/transaction-ids/terms.ts'
-import { answerSetval } from '../features/numbering/setval.ts'
-import { createNumbering, numberingTable, sequenceTable, type Numbering } from '../features/numbering/numbering.ts'
+import { openSequences, type Sequences } from '../features/sequences/open.ts'
 import { Visits } from '../features/hot-rows/visits.ts'
 import { createKeyChanges, type KeyChanges } from '../order/key-changes.ts'
 import type { Order } from '../order/order.ts'
@@ -99,11 +97,9 @@ export interface SessionServices {
    * @param touched what it is to a pool has changed
    */
   readonly questions: (pid: number, end: () => void, touched: () => void) => readonly SessionQuestions[]
-  readonly numbering: Numbering
+  readonly sequences: Sequences
   /** Single statements that run at other nodes. */
   readonly visits: Visits
-  /** @throws as {@link SequenceLeaser.exhausted} */
-  readonly exhausted: SequenceLeaser['exhausted']
   readonly keyTaken: KeyTaken
 }
 
@@ -130,6 +126,7 @@ const functionsOf = async (client: pg.Client): Promise<SessionFunctions> => {
     capture: await oid('allwrite.capture(text)'),
     captureLocking: await oid('allwrite.capture_locking(text, text, pg_lsn)'),
     turnTables: await oid('allwrite.turn_tables(text, boolean)'),
+    seeBounds: await oid('allwrite.see_bounds()'),
     lockFirst: await oid('allwrite.lock_first(text)'),
     unseenWrites: await oid('allwrite.unseen_writes()'),
     journalShared: await oid('allwrite.journal_shared(text, text)'),
@@ -262,12 +259,10 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
     },
   })
   const clients: pg.Client[] = []
-  let pollTimer: NodeJS.Timeout | undefined
   let ended = false
   let serving: Promise<SessionServices> | undefined
   let services: SessionServices | undefined
   let locks: ClusterLocks | undefined
-  let numbering: Numbering | undefined
   let living: LivingSessions | undefined
   let terms: TransactionTerms | undefined
   let visits: Visits | undefined
@@ -366,39 +361,21 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
     const leasePid = Number((await queryOf(leaseClient)('SELECT pg_backend_pid()::text AS pid'))[0]?.['pid'])
     const internal = createInternalTransactions(leaseClient, leasePid, gate)
     const grantClient = await connect('ranges', `SET lock_timeout = '1s'`)
-    const leaser = createSequenceLeaser({
-      leaseTransaction: (sql) => internal.run(sql),
-      control: grantClient,
-      now: context.now,
-    })
-    let polling: Promise<void> | undefined
-    const poll = (): Promise<void> => {
-      polling ??= leaser
-        .poll()
-        .catch((error: unknown) => {
-          if (!ended) log.warn({ err: error, database: name }, 'could not lease sequence values ahead')
-        })
-        .finally(() => {
-          polling = undefined
-        })
-      return polling
-    }
-    // What a crash made void is leased before the first client could meet it.
-    await poll()
-    pollTimer = setInterval(() => {
-      if (ended) clearInterval(pollTimer)
-      else if (gate.serving) void poll()
-    }, pollIntervalMs)
-    numbering = createNumbering({
+    const sequences = await openSequences({
       node: context.node,
+      gate,
       query: queryOf(grantClient),
       internal,
-      changes: watchTable(numberingTable),
-      sequences: watchTable(sequenceTable),
-      applied: () => gate.applied(),
-      whenApplied: (position) => gate.whenApplied(position),
+      openAnswers,
+      watchTable,
       now: context.now,
-      onError: (error) => log.warn({ err: error, database: name }, 'could not ask for the numbering of a sequence'),
+      signal: ending.signal,
+      warn(error, message) {
+        if (!ended) log.warn({ err: error, database: name }, message)
+      },
+      onLost(error) {
+        if (!ended) owner.onLost(AllwriteError.from(error, 'postgres'))
+      },
     })
     locks = openLocks()
     if ((await queryOf(grantClient)(hadLocksSql, [context.node])).length > 0) await locks.forgetOwn()
@@ -424,14 +401,6 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
       onLost: (error) => owner.onLost(AllwriteError.from(error, 'postgres')),
     })
     const answering = { locks, living, terms, backtracks }
-    const setvals = {
-      open: async () => ({ answers: await openAnswers() }),
-      query: queryOf(grantClient),
-      numbering,
-      onLost: (error: unknown) => {
-        if (!ended) owner.onLost(AllwriteError.from(error, 'postgres'))
-      },
-    }
     services = {
       gate,
       functions: await functionsOf(grantClient),
@@ -440,9 +409,9 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
         answering.locks.enter(pid, end),
         answering.terms.enter(),
         answering.backtracks.enter(),
-        answerSetval(setvals),
+        ...sequences.questions(pid),
       ],
-      numbering,
+      sequences,
       visits: (visits = new Visits({
         node: context.node,
         database: name,
@@ -459,11 +428,6 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
         connect('procedures', 'SET default_transaction_read_only = off').then((client) => queryOf(client)),
       ),
       keyTaken: createKeyTaken(queryOf(grantClient)),
-      async exhausted(sequence) {
-        await leaser.exhausted(sequence)
-        // Where one has run out, the statement's or the load's others are not far.
-        void poll()
-      },
     }
     return services
   }
@@ -482,12 +446,10 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
     end() {
       ended = true
       ending.abort()
-      clearInterval(pollTimer)
       locks?.close()
       living?.close()
       terms?.close()
       visits?.close()
-      numbering?.close()
       brake.close()
       for (const changes of watched) context.order.keys.forget(changes)
       capture.close()

@@ -91,7 +91,7 @@ export interface Database extends DatabaseIdentity {
   ping(): Promise<void>
   /** Begins to apply. */
   enable(): Promise<void>
-  /** From here on shares of sequences are this node's (catalog/sql/sequences.sql). */
+  /** From here on shares of sequences are this node's (features/sequences/ranges.sql). */
   live(): Promise<void>
   /** What its sessions need; made when it is asked for first, which may have to wait for transactions that write. */
   sessions(): Promise<DatabaseSessions>

@@ -300,7 +300,8 @@ export class Channel {
   #frame(kind: number, buffer: Buffer, start: number, end: number, part: number): void {
     const cycle = this.#cycles[0]
     if (cycle?.options.sink !== undefined && isResult(kind)) {
-      cycle.options.sink(kind, buffer, start, end, part)
+      const isOurs = kind === backendType.notice && this.#hooks.told(parseErrorFields(buffer.subarray(start + 5, end)))
+      if (!isOurs) cycle.options.sink(kind, buffer, start, end, part)
       return
     }
     if ((part & Part.first) === 0) {

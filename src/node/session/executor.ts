@@ -20,7 +20,7 @@ import { lockFirst, locksFirst } from './lock-first.ts'
 import { touchLocking } from './locking.ts'
 import { note } from './note.ts'
 import { answered, catchUpBriefly, retriesMax, tellsOfOthers, type UnitResult } from './retry.ts'
-import { newRange, sequenceExhausted } from './sequences.ts'
+import { beforeDrawing, newRange, sequenceExhausted, waitsToDraw } from '../features/sequences/session.ts'
 import { isWithheld, withheldError } from './shown.ts'
 import {
   isUpkeep,
@@ -265,9 +265,9 @@ export function carry(core: Core, plans: readonly Plan[], sending: Sending, send
 const asksForNames = ({ changes, statement }: Plan): boolean => changes?.schema === true || statement?.tag === 'DO'
 
 function carryNumbered(core: Core, plans: readonly Plan[], sending: Sending, send: Send): Promise<Answer | undefined> {
-  const { numbering } = core.options
-  if (core.state !== 'failed' && plans.some(({ statement }) => numbering.wants(statement))) {
-    return numbering.bring(plans.map(({ statement }) => statement)).then(() => carryInTurn(core, plans, sending, send))
+  if (core.state !== 'failed' && plans.some(({ statement }) => waitsToDraw(core, statement))) {
+    const statements = plans.map(({ statement }) => statement)
+    return beforeDrawing(core, statements).then((failed) => failed ?? carryInTurn(core, plans, sending, send))
   }
   return carryInTurn(core, plans, sending, send)
 }

@@ -53,6 +53,7 @@ const functions = {
   turnTables: 9,
   countTransaction: 10,
   lockFirst: 11,
+  seeBounds: 0,
 }
 const captures: ReadonlySet<number> = new Set([functions.capture, functions.captureLocking])
 const calledBy = (oid: number): string =>

@@ -7,6 +7,7 @@
  */
 import { assert } from '../../core/errors.ts'
 import { readBind, readExecute, readTarget } from '../../wire/pgwire/messages.ts'
+import { waitsToDraw } from '../features/sequences/session.ts'
 import { batchTypes } from './batch.ts'
 import type { Answer, CycleOptions } from './channel.ts'
 import type { Core } from './core.ts'
@@ -113,13 +114,13 @@ export class PlainBatches {
 
   /** The plan of a prepared statement that may go this way. */
   #plain(name: string): Plan | undefined {
-    const { names, state, options } = this.#core
+    const { names, state } = this.#core
     const statement = names.statement(name)
     if (statement?.kind === 'harmless') {
       const read = planOf(statement)
       return read.wish === undefined ? read : undefined
     }
-    if (state === 'idle' || statement?.kind !== 'write' || options.numbering.wants(statement)) return undefined
+    if (state === 'idle' || statement?.kind !== 'write' || waitsToDraw(this.#core, statement)) return undefined
     const { locksOnly, schemaTables, shownTag, notice } = statement
     if (locksOnly || schemaTables !== undefined || shownTag !== undefined || notice !== undefined) return undefined
     const plan = planOf(statement)

@@ -11,7 +11,7 @@ import type { ErrorFields } from '../../wire/pgwire/errors.ts'
 import { conflictError, errorFrame } from './answers.ts'
 import type { Conflict, NodeGate } from './contract.ts'
 import type { Core } from './core.ts'
-import { newRange } from './sequences.ts'
+import { newRange } from '../features/sequences/session.ts'
 import { TransactionAborted } from './transaction.ts'
 import { WantedTurn } from './turn.ts'
 

@@ -390,7 +390,11 @@ export async function throughSession(
 }
 
 /** No sequence is another node's. */
-export const noNumbering: SessionNumbering = { wants: () => false, bring: () => Promise.resolve() }
+export const noNumbering: SessionNumbering = {
+  wants: () => false,
+  bring: () => Promise.resolve(),
+  jumpedMs: () => -Infinity,
+}
 
 /** Nobody asks anything. */
 export const noQuestions: SessionQuestions = {

@@ -52,6 +52,8 @@ export interface SessionFunctions {
   readonly turnTables: number
   /** `allwrite.lock_first(locks text) → boolean`: locks tables; true: the transaction has only read so far, at READ COMMITTED. */
   readonly lockFirst: number
+  /** `allwrite.see_bounds()`: the transaction takes note of new ranges of sequences. */
+  readonly seeBounds: number
   /** `current_setting(name text, missing_ok boolean) → text`, PostgreSQL's own. */
   readonly currentSetting: number
   /** `allwrite.truncate_restarted() → void`: makes the restarts of TRUNCATE ... RESTART IDENTITY those of the cluster. */
@@ -168,12 +170,14 @@ export interface SessionTables {
   settled(signal: AbortSignal): Promise<void>
 }
 
-/** Sequences that another node draws from at the moment (features/numbering). */
+/** Sequences that another node draws from at the moment, or that get a new range (features/sequences). */
 export interface SessionNumbering {
   /** The statement may draw from one: {@link bring} is to be waited for. */
   wants(statement: ClassifiedStatement | undefined): boolean
   /** Resolves when the statements may run. Never rejects. */
   bring(statements: readonly (ClassifiedStatement | undefined)[]): Promise<void>
+  /** performance.now() when one last went to another range. */
+  jumpedMs(): number
 }
 
 /** The few lines a session logs; pino's logger fits. */

@@ -56,6 +56,7 @@ export async function sessionServer(): Promise<SessionServer> {
     unseenWrites: await oid('allwrite.unseen_writes'),
     sessionState: await oid('allwrite.session_state'),
     turnTables: await oid('allwrite.turn_tables'),
+    seeBounds: 0,
     lockFirst: await oid('allwrite.lock_first'),
     truncateRestarted: await oid('allwrite.truncate_restarted'),
     currentSetting: Number((await ask("SELECT 'current_setting(text,boolean)'::regprocedure::oid"))[0]?.[0]),

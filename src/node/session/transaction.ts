@@ -88,6 +88,8 @@ export const statusOfState = (state: TransactionState): number =>
 export interface Work {
   /** See {@link Participant.work}. */
   readonly beganMs: number
+  /** When it has looked at the bounds of sequences since, by the same clock. */
+  boundsMs: number | undefined
   /** Applied position before its first statement; undefined: no statement yet. */
   early: Position | undefined
   /**
@@ -131,6 +133,7 @@ export const seesRows = ({ statement }: Plan): boolean => {
 
 export const freshWork = (begin: string): Work => ({
   beganMs: performance.now(),
+  boundsMs: undefined,
   early: undefined,
   held: undefined,
   since: 0n,

@@ -11,7 +11,7 @@ import type { TableRows, Which } from '../catalog/table-rows.ts'
  * its type's array.
  *
  * Plain to read: a table, materialized view, sequence or TOAST table without row security and without a foreign table among its partitions or children;
- * a view of initdb's, or of the agent's in its place (catalog/sql/sequence-views.sql). Rules other than a view's do not act on SELECT.
+ * a view of initdb's, or of the agent's in its place (features/sequences/views.sql). Rules other than a view's do not act on SELECT.
  *
  * Plain to write to: no trigger but those of constraints, no rule, no policy, no user function behind a default, CHECK, index or
  * partition key. The same has to hold for partitions and inheriting tables, and for those that a foreign key's action writes.

@@ -6,7 +6,6 @@
  * function of ours takes its place in pg_catalog. What refers to the built-in by OID goes on working and stays caught
  * by allwrite.unseen_writes().
  */
-import { sqlFile } from '../sql-file.ts'
 
 const ofLargeObjects: readonly (readonly [name: string, args: string, returns: string])[] = [
   ['lo_creat', 'integer', 'oid'],
@@ -57,9 +56,4 @@ BEGIN
   RAISE EXCEPTION 'large objects are not replicated yet' USING ERRCODE = '0A000', HINT = 'Store the data in a bytea column.';
 END $$;`
 
-const setvalForms = ['regclass, bigint', 'regclass, bigint, boolean']
-
-export const builtinsSql =
-  ofLargeObjects.map(refuse).join('\n') +
-  setvalForms.map((args) => moveAway('setval', args)).join('') +
-  sqlFile('catalog/sql/setval.sql')
+export const builtinsSql = ofLargeObjects.map(refuse).join('\n')

@@ -29,6 +29,43 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.concerned_relations(oid[]) FROM PUBLIC;
 
+-- The agent's triggers of a table. Internal, so that \d and pg_dump do not show them. Not by CREATE TRIGGER: event triggers would see it, and to turn those off makes the
+-- session forget its plans.
+CREATE OR REPLACE FUNCTION allwrite.settle_triggers(relation oid) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+  before_truncate CONSTANT smallint := 34;
+  before_insert_of_row CONSTANT smallint := 7;
+  drawn record := allwrite.drawn_by(relation);
+  wanted record; made oid; changed boolean := false;
+BEGIN
+  FOR wanted IN
+    SELECT w.*, g.oid AS present
+      -- Triggers fire by their names, and one of the user's may leave the row out.
+      FROM (VALUES ('allwrite_truncate'::name, 'allwrite.before_truncate()'::regprocedure, before_truncate, 0, ''::bytea, true),
+                   ('!allwrite_draws', 'allwrite.row_draws()', before_insert_of_row, drawn.count, drawn.arguments, drawn.count > 0)) AS w (name, code, type, count, arguments, needed)
+      LEFT JOIN pg_trigger g ON g.tgrelid = relation AND g.tgname = w.name
+     WHERE CASE WHEN g.oid IS NULL THEN w.needed ELSE (g.tgenabled, g.tgisinternal, g.tgargs) <> ('O', true, w.arguments) END LOOP
+    changed := true;
+    IF wanted.present IS NULL THEN
+      made := pg_nextoid('pg_trigger', 'oid', 'pg_trigger_oid_index');
+      INSERT INTO pg_trigger (oid, tgrelid, tgparentid, tgname, tgfoid, tgtype, tgenabled, tgisinternal, tgconstrrelid, tgconstrindid, tgconstraint, tgdeferrable,
+                              tginitdeferred, tgnargs, tgattr, tgargs)
+      VALUES (made, relation, 0, wanted.name, wanted.code, wanted.type, 'O', true, 0, 0, 0, false, false, wanted.count, '', wanted.arguments);
+      INSERT INTO pg_depend (classid, objid, objsubid, refclassid, refobjid, refobjsubid, deptype)
+      VALUES ('pg_trigger'::regclass, made, 0, 'pg_proc'::regclass, wanted.code, 0, 'n'), ('pg_trigger'::regclass, made, 0, 'pg_class'::regclass, relation, 0, 'a');
+    ELSIF wanted.needed THEN
+      UPDATE pg_trigger SET tgisinternal = true, tgenabled = 'O', tgnargs = wanted.count, tgargs = wanted.arguments WHERE oid = wanted.present;
+    ELSE
+      DELETE FROM pg_trigger WHERE oid = wanted.present;
+      DELETE FROM pg_depend WHERE classid = 'pg_trigger'::regclass AND objid = wanted.present;
+    END IF;
+  END LOOP;
+  -- Also where it is true: rows of pg_trigger alone would not be noticed by other sessions.
+  IF changed THEN UPDATE pg_class SET relhastriggers = true WHERE oid = relation; END IF;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.settle_triggers(oid) FROM PUBLIC;
+
 CREATE OR REPLACE FUNCTION allwrite.settle_tables(relations oid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -69,27 +106,12 @@ BEGIN
     END IF;
   END LOOP;
 
-  -- Internal, so that \d and pg_dump do not show them. Not by CREATE TRIGGER: event triggers would see it, and to turn those off makes the session forget its plans.
-  WITH made AS (
-    INSERT INTO pg_trigger (oid, tgrelid, tgparentid, tgname, tgfoid, tgtype, tgenabled, tgisinternal, tgconstrrelid, tgconstrindid, tgconstraint, tgdeferrable,
-                            tginitdeferred, tgnargs, tgattr, tgargs)
-    SELECT pg_nextoid('pg_trigger', 'oid', 'pg_trigger_oid_index')::oid, c.oid, 0, 'allwrite_truncate', 'allwrite.before_truncate()'::regprocedure, 34, 'O', true, 0, 0, 0, false,
-           false, 0, '', ''
-      FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+  FOR target IN
+    SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
      WHERE c.oid = ANY (relations) AND c.relkind = 'r' AND c.relpersistence = 'p'
-       AND n.nspname NOT IN ('pg_catalog', 'pg_toast', 'information_schema', 'allwrite')
-       AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = c.oid AND g.tgname = 'allwrite_truncate')
-    RETURNING oid, tgrelid, tgfoid),
-  dependent AS (
-    INSERT INTO pg_depend (classid, objid, objsubid, refclassid, refobjid, refobjsubid, deptype)
-    SELECT 'pg_trigger'::regclass, m.oid, 0, r.class, r.object, 0, r.type
-      FROM made m, LATERAL (VALUES ('pg_proc'::regclass, m.tgfoid, 'n'::"char"), ('pg_class'::regclass, m.tgrelid, 'a')) AS r (class, object, type))
-  UPDATE pg_class c SET relhastriggers = true FROM made m WHERE c.oid = m.tgrelid;
-  -- A rewritten row of pg_trigger alone would not be noticed by other sessions.
-  WITH enabled AS (
-    UPDATE pg_trigger SET tgisinternal = true, tgenabled = 'O'
-     WHERE tgrelid = ANY (relations) AND tgname = 'allwrite_truncate' AND (tgenabled <> 'O' OR NOT tgisinternal) RETURNING tgrelid)
-  UPDATE pg_class c SET relhastriggers = true FROM enabled e WHERE c.oid = e.tgrelid;
+       AND n.nspname NOT IN ('pg_catalog', 'pg_toast', 'information_schema', 'allwrite') LOOP
+    PERFORM allwrite.settle_triggers(target.oid);
+  END LOOP;
 
   -- The apply worker skips a table without such a row silently.
   SELECT s.oid INTO subscription FROM pg_subscription s

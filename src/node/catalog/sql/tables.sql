@@ -107,7 +107,7 @@ CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.range (
   opened boolean NOT NULL DEFAULT false,
   pending boolean NOT NULL DEFAULT false
 );
--- runs: where the numbering goes on (features/numbering). Of what was there before there was a choice each node has its part. kept: the node's own
+-- runs: where the numbering goes on (features/sequences). Of what was there before there was a choice each node has its part. kept: the node's own
 -- share while it draws from a range that it took over.
 ALTER TABLE allwrite.range ADD COLUMN IF NOT EXISTS runs text NOT NULL DEFAULT 'everywhere' CHECK (runs IN ('here', 'elsewhere', 'everywhere')),
   ADD COLUMN IF NOT EXISTS kept_low bigint, ADD COLUMN IF NOT EXISTS kept_high bigint;

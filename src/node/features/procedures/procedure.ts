@@ -30,7 +30,7 @@ import { terminateMsMax } from '../../session/abort.ts'
 import { askCommitted, submit } from '../../session/ending.ts'
 import type { CommitGates } from '../../session/session-options.ts'
 import { unanswered, type UnitResult } from '../../session/retry.ts'
-import { newRange, sequenceExhausted } from '../../session/sequences.ts'
+import { newRange, sequenceExhausted } from '../sequences/session.ts'
 import { freshWork, TransactionAborted, type ProcedureEnd } from '../../session/transaction.ts'
 import { withoutTwins } from './twins.ts'
 

@@ -5,6 +5,3 @@ import { sqlFile } from '../../catalog/sql-file.ts'
 export const aboutTables = 'tables'
 
 export const tableLocksSql = sqlFile('features/table-locks/schema.sql', { aboutTables })
-
-/** For a server that has no agent: nobody would answer. */
-export const askNobodySql = `CREATE OR REPLACE FUNCTION allwrite.lock_elsewhere(hint oid DEFAULT NULL, dropped boolean DEFAULT true) RETURNS void LANGUAGE sql AS 'SELECT'`

@@ -1,9 +1,9 @@
 /**
  * Leases of sequence values (RULES 14): each node draws only inside ranges that a certified transaction gave it. The first
- * one comes with the DDL (sql/sequences.sql, Shares); this is where all others come from.
+ * one comes with the DDL (ranges.sql, Shares); this is where all others come from.
  *
  * Contract: `leaseTransaction` runs one statement as a transaction of its own through the node's write path and resolves
- * with its rows after the outcome *committed*; a lease is used only then. `control` is a superuser connection to this
+ * with its rows after the outcome *committed*; a lease is used only then. `query` asks on a superuser's connection to this
  * node's own server. {@link SequenceLeaser.poll} is called every {@link pollIntervalMs}; it never rejects for a reason
  * that the next poll would not show again.
  *
@@ -12,15 +12,17 @@
  *
  * @module
  */
-import { AllwriteError } from '../../core/errors.ts'
-import { quoteLiteral } from '../../core/quote.ts'
-import type { SqlClient } from './install.ts'
+import { AllwriteError } from '../../../core/errors.ts'
+import { quoteLiteral } from '../../../core/quote.ts'
+import type { Query } from '../../recovery/progress.ts'
+import type { Jumps } from './jumps.ts'
 
 type Row = Readonly<Record<string, unknown>>
 
 export interface SequenceLeaserOptions {
   readonly leaseTransaction: (sql: string) => Promise<readonly Row[]>
-  readonly control: SqlClient
+  readonly query: Query
+  readonly jumps: Jumps
   /** Milliseconds, monotonic: tells how fast a lease was used up. */
   readonly now: () => number
 }
@@ -32,6 +34,8 @@ export interface SequenceLeaser {
    * @throws AllwriteError with SQLSTATE 2200H when the declared bound is reached cluster-wide; others if no lease was to be had
    */
   exhausted(sequence: string): Promise<void>
+  /** Before a range that ends at `bound` is used up: resolves when there is another. False: none is to be had. @param sequence its OID */
+  makeRoom(sequence: number, bound: bigint): Promise<boolean>
   /**
    * Leases ahead where a sequence in use has gone far enough, and where a range is empty though there are values left: what
    * a crash made void, and what code that swallows exceptions has used up. Costs one small query while nothing is written.
@@ -45,8 +49,8 @@ const blockMin = 1_024
 /** Leases ahead grow to this: one a second then serves a million values a second; more would waste too much with a node. */
 const aheadMax = 1_048_576
 /**
- * One statement can't use more than one lease: its backend sees a new bound only when it takes a lock. So after errors
- * leases grow on, until INSERT ... SELECT of that many rows finds room. As in allwrite.bounded_block().
+ * A statement that calls nextval() by itself can't use more than one lease: its backend sees a new bound only when it takes a lock. So after
+ * errors leases grow on, until it finds room. As in allwrite.bounded_block().
  */
 const blockMax = 67_108_864
 /** A lease used up faster than this makes the next one larger; ten times slower halves it. */
@@ -58,6 +62,8 @@ const blockAfterError = 32
 const growthAhead = 2
 /** A leased range not next to the running one waits until this much is used: the jump loses the rest. */
 const jumpAt = 0.9
+/** Who needs the jump waits this long for other statements that run with the sequence, ms; then these may fail. */
+const jumpPatienceMs = 2_000
 /** A quarter of a block in one poll's time leaves time for three more. */
 const leaseAt = 0.25
 /** Empty ranges filled by one transaction: bounds its writeset and what a conflict with another node's costs. */
@@ -77,6 +83,10 @@ interface Range {
   readonly exhausted: boolean
   /** Enough is left cluster-wide to lease unasked. */
   readonly available: boolean
+  /** A column draws from it: who inserts asks for the next range in time (room.sql). */
+  readonly watched: boolean
+  /** performance.now() before it was read. */
+  readonly readAtMs: number
 }
 
 interface Lease {
@@ -92,6 +102,8 @@ interface Lease {
 interface Memory {
   block: number
   leasedAtMs: number
+  /** performance.now() when it got its range. */
+  grantedAtMs: number
   position: bigint | undefined
   ahead: Lease | undefined
 }
@@ -103,7 +115,12 @@ type Tried = (work: Promise<unknown>) => Promise<void>
 export const exhaustedSequence = (message: string): string | undefined =>
   /sequence "(.+)" \(-?\d+\)$/s.exec(message)?.[1]
 
-export const createSequenceLeaser = ({ leaseTransaction, control, now }: SequenceLeaserOptions): SequenceLeaser => {
+export const createSequenceLeaser = ({
+  leaseTransaction,
+  query,
+  jumps,
+  now,
+}: SequenceLeaserOptions): SequenceLeaser => {
   const memories = new Map<string, Memory>()
   /** One lease at a time for each name: whoever comes later waits for it. */
   const running = new Map<string, Promise<void>>()
@@ -113,7 +130,16 @@ export const createSequenceLeaser = ({ leaseTransaction, control, now }: Sequenc
   const memoryOf = (name: string): Memory => {
     let memory = memories.get(name)
     if (memory === undefined)
-      memories.set(name, (memory = { block: blockMin, leasedAtMs: -Infinity, position: undefined, ahead: undefined }))
+      memories.set(
+        name,
+        (memory = {
+          block: blockMin,
+          leasedAtMs: -Infinity,
+          grantedAtMs: -Infinity,
+          position: undefined,
+          ahead: undefined,
+        }),
+      )
     return memory
   }
 
@@ -128,7 +154,7 @@ export const createSequenceLeaser = ({ leaseTransaction, control, now }: Sequenc
     // After an error what there was did not suffice, however long ago it was leased.
     if (after) memory.block = Math.max(memory.block, Math.min(max, usedUp * growth))
     const [row] = await leaseTransaction(leaseSql([name], memory.block, Math.min(max, needed)))
-    if (row === undefined) throw await reachedBound(control, name)
+    if (row === undefined) throw await reachedBound(query, name)
     return remember(leaseOf(row))
   }
 
@@ -141,10 +167,12 @@ export const createSequenceLeaser = ({ leaseTransaction, control, now }: Sequenc
   }
 
   const grant = async ({ name, epoch, first, last }: Lease): Promise<boolean> => {
-    const result = await control.query(
-      `SELECT allwrite.grant_range(${quoteLiteral(name)}, ${epoch}, ${first}, ${last}) AS granted`,
+    const [row] = await query(
+      `SELECT allwrite.grant_range(${quoteLiteral(name)}, ${epoch}, ${first}, ${last})::text AS granted`,
     )
-    return result.rows[0]?.['granted'] === true
+    const granted = row?.['granted'] === 'true'
+    if (granted) memoryOf(name).grantedAtMs = performance.now()
+    return granted
   }
 
   const once = async (name: string, work: () => Promise<void>): Promise<void> => {
@@ -160,20 +188,29 @@ export const createSequenceLeaser = ({ leaseTransaction, control, now }: Sequenc
       const memory = memoryOf(name)
       const held = memory.ahead
       memory.ahead = undefined
-      if (await grant(held ?? (await lease(name, growthAfterError, blockMax, Math.max(blockMin, size))))) return
+      const next = held ?? (await lease(name, growthAfterError, blockMax, Math.max(blockMin, size)))
+      if (await jumps.within(0, name, () => grant(next))) return
     }
     throw new AllwriteError('unavailable', `no range of sequence ${name} was to be had`, {
       hint: 'The sequence is being altered. Retry.',
     })
   }
 
-  const ahead = async (range: Range, memory: Memory): Promise<void> => {
-    memory.ahead ??= await lease(range.name, growthAhead, aheadMax)
-    if (memory.ahead.first !== range.high + range.increment && range.used < jumpAt) return
-    const ready = memory.ahead
-    memory.ahead = undefined
-    // A void lease is a gap; the next poll sees whether another is needed.
-    await grant(ready)
+  /** @param awaited somebody waits for it */
+  const ahead = async ({ name, high, increment, used, watched, readAtMs }: Range, awaited: boolean): Promise<void> => {
+    const memory = memoryOf(name)
+    // Somebody else has seen to it since.
+    if (memory.grantedAtMs > readAtMs) return
+    const next = (memory.ahead ??= await lease(name, growthAhead, aheadMax))
+    // A void lease is a gap; the next look tells whether another is needed.
+    const take = (): Promise<boolean> => {
+      memory.ahead = undefined
+      return grant(next)
+    }
+    if (awaited) await jumps.within(jumpPatienceMs, name, take)
+    // A statement that is in the way will ask by itself.
+    else if (watched && used >= jumpAt) await jumps.ifQuiet(name, take)
+    else if (!watched && (used >= jumpAt || next.first === high + increment)) await jumps.within(0, name, take)
   }
 
   /** First leases for ranges that a crash or a late arrival left empty: many in one transaction, as after a start. */
@@ -204,24 +241,37 @@ export const createSequenceLeaser = ({ leaseTransaction, control, now }: Sequenc
       if (range.exhausted || !range.available) continue
       const memory = memoryOf(range.name)
       const drawing = memory.position !== undefined && range.position !== memory.position
-      if (drawing) await tried(once(range.name, () => ahead(range, memory)))
+      if (drawing) await tried(once(range.name, () => ahead(range, false)))
       memory.position = range.position
     }
   }
 
   return {
     exhausted: async (sequence) => {
-      const ranges = await readRanges(control, `WHERE relname = ${quoteLiteral(sequence)}`)
+      const ranges = await readRanges(query, `WHERE relname = ${quoteLiteral(sequence)}`)
       if (ranges.length === 0)
         throw new AllwriteError('unavailable', `sequence "${sequence}" is not known or is being altered`)
       for (const range of ranges) if (range.exhausted) await once(range.name, () => refill(range))
     },
+    makeRoom: async (sequence, bound) => {
+      for (let attempt = 0; attempt < attemptsMax; attempt++) {
+        const [range] = await readRanges(
+          query,
+          `WHERE name = (SELECT g.name FROM allwrite.range g WHERE g.sequence = ${sequence})`,
+        )
+        if (range !== undefined && range.high !== bound) return true
+        // The last values of a sequence are too few to leave a gap among them.
+        if (range?.available !== true) return false
+        await once(range.name, () => ahead(range, true))
+      }
+      return false
+    },
     poll: async () => {
-      const { rows } = await control.query(`SELECT pg_current_wal_insert_lsn()::text AS written`)
+      const rows = await query(`SELECT pg_current_wal_insert_lsn()::text AS written`)
       const written = field(rows[0] ?? {}, 'written')
       // nextval writes WAL for every 32nd value at least: without new WAL no large range has gone much further.
       if (written === lookedAt) return
-      const ranges = await readRanges(control, `WHERE used >= ${leaseAt} OR exhausted`)
+      const ranges = await readRanges(query, `WHERE used >= ${leaseAt} OR exhausted`)
       const names = new Set(ranges.map((range) => range.name))
       for (const [name, memory] of memories) {
         const idle = memory.ahead === undefined && now() - memory.leasedAtMs > quickMs
@@ -254,8 +304,8 @@ const leaseSql = (names: readonly string[], wanted: number, needed = 1): string 
 }
 
 /** As PostgreSQL says it. */
-const reachedBound = async (control: SqlClient, name: string): Promise<AllwriteError> => {
-  const { rows } = await control.query(
+const reachedBound = async (query: Query, name: string): Promise<AllwriteError> => {
+  const rows = await query(
     `SELECT CASE WHEN q.increment > 0 THEN 'maximum' ELSE 'minimum' END AS which, c.relname::text,
         (CASE WHEN q.increment > 0 THEN q.user_max ELSE q.user_min END)::text AS bound
       FROM allwrite.sequence q JOIN allwrite.range g ON g.name = q.name JOIN pg_class c ON c.oid = g.sequence WHERE q.name = ${quoteLiteral(name)}`,
@@ -280,9 +330,10 @@ const leaseOf = (row: Row): Lease => ({
   last: BigInt(field(row, 'last')),
 })
 
-const readRanges = async (control: SqlClient, where: string): Promise<Range[]> => {
-  const { rows } = await control.query(
-    `SELECT name, increment::text, high::text, position::text, used::text, size::text, exhausted::text, available::text FROM allwrite.range_use ${where}`,
+const readRanges = async (query: Query, where: string): Promise<Range[]> => {
+  const readAtMs = performance.now()
+  const rows = await query(
+    `SELECT name, increment::text, high::text, position::text, used::text, size::text, exhausted::text, available::text, watched::text FROM allwrite.range_use ${where}`,
   )
   return rows.map((row) => ({
     name: field(row, 'name'),
@@ -293,5 +344,7 @@ const readRanges = async (control: SqlClient, where: string): Promise<Range[]> =
     size: Number(field(row, 'size')),
     exhausted: field(row, 'exhausted') === 'true',
     available: field(row, 'available') === 'true',
+    watched: field(row, 'watched') === 'true',
+    readAtMs,
   }))
 }

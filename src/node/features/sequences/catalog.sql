@@ -1,4 +1,4 @@
-/** The catalog `pg_sequence` gets another name, and a view its own (sequence-views.sql): before everything that names either. */
+/** The catalog `pg_sequence` gets another name, and a view its own (views.sql): before everything that names either. */
 
 DO $move$
 BEGIN

@@ -1,7 +1,9 @@
 import assert from 'node:assert/strict'
 import { after, before, beforeEach, describe, test } from 'node:test'
-import { carry, leasersOf, startPair, transact, type TestNode, type TestPair } from './catalog-testing.ts'
-import { createSequenceLeaser, exhaustedSequence, type SequenceLeaser } from './sequences.ts'
+import { carry, leasersOf, startPair, transact, type TestNode, type TestPair } from '../../catalog/catalog-testing.ts'
+import { queryOf } from '../../server/server.ts'
+import { Jumps } from './jumps.ts'
+import { createSequenceLeaser, exhaustedSequence, type SequenceLeaser } from './leases.ts'
 
 let pair: TestPair
 let leasers: SequenceLeaser[]
@@ -213,12 +215,11 @@ test('empty ranges are filled by a poll, many in one lease; a poll of an idle se
   const asked: string[] = []
   const quiet = createSequenceLeaser({
     leaseTransaction: () => assert.fail('nothing to lease'),
-    control: {
-      query: (sql) => {
-        asked.push(sql)
-        return nodeAt(first).agent.query<Record<string, unknown>>(sql)
-      },
+    query: (sql) => {
+      asked.push(sql)
+      return queryOf(nodeAt(first).agent)(sql)
     },
+    jumps: new Jumps(() => assert.fail('nothing to grant')),
     now: () => nowMs,
   })
   // The server's own work may write WAL between two polls.

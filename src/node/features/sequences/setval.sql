@@ -21,7 +21,7 @@ BEGIN
   END IF;
   -- What follows is carried by triggers (features/replica-role).
   IF replica THEN PERFORM allwrite.as_replica(false); END IF;
-  -- Done outside of the transaction (features/numbering/setval.sql).
+  -- Done outside of the transaction (standing.sql).
   INSERT INTO allwrite.standing (sequence, value, called) VALUES (sequence, value, is_called);
   IF FOUND THEN NULL;
   ELSIF is_called AND value::numeric + step BETWEEN lowest AND highest THEN

@@ -1,6 +1,6 @@
 /**
  * Where the numbering of a sequence runs (ADR 51). As long as one node at a time draws from it, that node has the range in which the numbers go
- * on without a gap; who wants to draw next takes over what is left of it (features/numbering). allwrite.range.runs says of a node:
+ * on without a gap; who wants to draw next takes over what is left of it (numbering.ts). allwrite.range.runs says of a node:
  *
  *   here         it goes on here, until another node asks
  *   elsewhere    another node is asked before something is drawn. What draws without that has the node's own share
@@ -97,10 +97,10 @@ BEGIN
   first := stands::numeric + CASE WHEN called THEN declared.increment ELSE 0 END;
   count := greatest(0, trunc((held.high - first) / declared.increment) + 1);
   IF (held.high - first) * sign(declared.increment) < 0 THEN count := 0; END IF;
-  size := allwrite.first_block(declared.increment, declared.user_min, declared.user_max);
+  size := least(allwrite.first_block(declared.increment, declared.user_min, declared.user_max), trunc(count / 4));
   IF held.kept_low IS NOT NULL THEN
     PERFORM allwrite.move_range(held.sequence, held.kept_low, false, held.kept_high, declared);
-  ELSIF size > 0 AND count >= 2 * size THEN
+  ELSIF size > 0 THEN
     -- The end of it is for what draws here without asking.
     count := count - size;
     PERFORM allwrite.move_range(held.sequence, (first + count * declared.increment)::bigint, false,

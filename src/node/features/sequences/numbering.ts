@@ -4,7 +4,7 @@
  *
  * Contract
  * 1. Only a hint: what draws without asking, or in spite of it, has the node's own share. No number depends on an answer that comes late, or never.
- * 2. A range is given away by who has closed it (features/numbering/schema.sql), once: in the answer to one question. It is taken by who still waits for
+ * 2. A range is given away by who has closed it (numbering.sql), once: in the answer to one question. It is taken by who still waits for
  *    that answer. One that nobody takes is a gap.
  * 3. Whoever takes a range over has applied what was committed before it was given up.
  * 4. Where sessions of two nodes draw at the same time, or the numbering changes hands too often, each has ranges of its own from then on, and nobody asks.
@@ -21,7 +21,7 @@ import type { Query } from '../../recovery/progress.ts'
 import type { SessionNumbering } from '../../session/session-options.ts'
 import { drawnNames } from './drawing.ts'
 
-/** What nodes ask each other (features/numbering/schema.sql). */
+/** What nodes ask each other (numbering.sql). */
 export const numberingTable = 'allwrite.numbering'
 export const sequenceTable = 'allwrite.sequence'
 
@@ -43,7 +43,7 @@ const handoversMs = 1_000
 /** Names that are remembered. */
 const namesMax = 10_000
 
-export interface Numbering extends SessionNumbering {
+export interface Numbering extends Pick<SessionNumbering, 'wants' | 'bring'> {
   /** Takes it over from the node that has it. @param name as allwrite.range has it */
   take(name: string): Promise<void>
   close(): void

@@ -1,6 +1,6 @@
 /**
  * Sequences (RULES 14). A node draws only inside a range leased through the journal: allwrite.sequence.next is moved by
- * a certified transaction, and seqmax of pg_sequence_here, the catalog (sequence-views.sql; seqmin when descending) of this server ends where the lease ends, so
+ * a certified transaction, and seqmax of pg_sequence_here, the catalog (views.sql; seqmin when descending) of this server ends where the lease ends, so
  * nextval itself, in C, keeps the rule. That catalog row is updated directly: ALTER SEQUENCE would wait for every open
  * transaction that has used the sequence, and write a new file.
  *
@@ -14,7 +14,7 @@
  * only by records behind the fence of the agent that applies them (allwrite.node has a row only from there on), which no
  * other incarnation of the node can have applied. All others void the range, and the agent leases.
  *
- * The share of the node that made the sequence is larger: it is where the numbering runs, and what the others take over from there (features/numbering).
+ * The share of the node that made the sequence is larger: it is where the numbering runs, and what the others take over from there (numbering.sql).
  */
 
 DROP FUNCTION IF EXISTS allwrite.first_block();
@@ -375,7 +375,8 @@ END $$;
 REVOKE ALL ON FUNCTION allwrite.grant_range(text, integer, bigint, bigint) FROM PUBLIC;
 
 -- How far this node has drawn. used: part of the range that is gone, 0 .. 1; exhausted: nextval fails; available: there
--- are enough values left in the cluster that a block of them may lie unused at a node. Without the sequences that an open transaction alters: reading their
+-- are enough values left in the cluster that a block of them may lie unused at a node; watched: a column draws from it.
+-- Without the sequences that an open transaction alters: reading their
 -- position would wait for it, and then show the new position beside the old range.
 DROP VIEW IF EXISTS allwrite.range_use;
 CREATE VIEW allwrite.range_use AS
@@ -383,8 +384,10 @@ SELECT u.name, u.relname, u.increment, u.high, u.position, trunc((u.high::numeri
        CASE WHEN u.position IS NULL THEN 0 WHEN u.high = u.low THEN 1
             ELSE least(1, greatest(0, (u.position::numeric - u.low) / (u.high::numeric - u.low))) END::float8 AS used,
        coalesce(CASE WHEN u.increment > 0 THEN u.position::numeric + u.increment > u.high ELSE u.position::numeric + u.increment < u.high END, false) AS exhausted,
-       u.available
-  FROM (SELECT g.name, c.relname::text, q.increment, g.low, g.high, pg_sequence_last_value(g.sequence) AS position,
+       u.available,
+       EXISTS (SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = u.sequence AND d.deptype = 'i'
+               UNION ALL SELECT FROM pg_depend d WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = u.sequence AND d.classid = 'pg_attrdef'::regclass) AS watched
+  FROM (SELECT g.sequence, g.name, c.relname::text, q.increment, g.low, g.high, pg_sequence_last_value(g.sequence) AS position,
                CASE WHEN q.increment > 0 THEN allwrite.first_block(q.increment, q.next, q.user_max)
                     ELSE allwrite.first_block(q.increment, q.user_min, q.next) END > 0 AS available
           FROM allwrite.range g JOIN allwrite.sequence q ON q.name = g.name JOIN pg_class c ON c.oid = g.sequence

@@ -1,7 +1,7 @@
 /**
  * setval() in a transaction that keeps its snapshot (REPEATABLE READ, SERIALIZABLE). What is known of a sequence changes as others draw from it; such a transaction can't
  * change it any more then, and would be told 40001, which one PostgreSQL never says of a sequence. So the agent sets it, outside of the transaction: at once and for
- * good, as PostgreSQL does. Where that would not hold at the other nodes, it is the ALTER SEQUENCE that means the same (catalog/sql/setval.sql).
+ * good, as PostgreSQL does. Where that would not hold at the other nodes, it is the ALTER SEQUENCE that means the same (setval.sql).
  */
 
 -- False: somebody alters the sequence, or other nodes may still draw values before this one.

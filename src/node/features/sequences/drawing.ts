@@ -1,6 +1,6 @@
 /**
  * From which sequences a statement may draw, as far as texts tell: names of the tables that it inserts into, of the sequences that it draws from, of the functions
- * that it calls; and, with a `*` before them, of tables whose triggers alone it may fire. The server knows what is behind them (schema.sql).
+ * that it calls; and, with a `*` before them, of tables whose triggers alone it may fire. The server knows what is behind them (numbering.sql).
  *
  * Texts are read loosely, words in literals too: who asks for a numbering that he does not need loses some milliseconds. What they do not tell, such
  * as an INSERT that a function puts together, draws from the node's own share.

@@ -2,7 +2,7 @@
  * What clients look at: sequences as they were declared.
  *
  * The bounds in the catalog `pg_sequence` are those of this node's lease (ADR 10): \d, drivers and pg_dump would take them for the
- * user's. So the catalog goes by the name `pg_sequence_here` (sequence-catalog.sql), PostgreSQL itself finding it by its OID, and a view with the
+ * user's. So the catalog goes by the name `pg_sequence_here` (catalog.sql), PostgreSQL itself finding it by its OID, and a view with the
  * declared bounds stands in its place; the two views of PostgreSQL's own that read it are made anew on top of that.
  */
 

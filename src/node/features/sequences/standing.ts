@@ -1,5 +1,5 @@
 /**
- * Answers setval() of transactions that keep their snapshot (setval.sql).
+ * Answers setval() of transactions that keep their snapshot (standing.sql).
  *
  * @module
  */
