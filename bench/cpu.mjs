@@ -6,7 +6,8 @@
  *   ALLWRITE_BASELINE=../other/bin/allwrite node bench/cpu.mjs --systems baseline,allwrite
  *
  * Where others use the machine too, rates say little; the processor's time does. A wake-up is a process's voluntary context switch: it had nothing to do
- * and slept. Counted between the first and the last but one second of a run, so that logins are left out.
+ * and slept. Counted from the first to the last but two seconds of a run, so that logins are left out. On a crowded machine a look at all processes takes a
+ * second: so each process's is dated, and counts by its own time.
  */
 import { readFileSync, readdirSync } from 'node:fs'
 import { cpus, loadavg } from 'node:os'
@@ -21,7 +22,7 @@ const { values: options } = parseArgs({
     systems: { type: 'string', default: process.env.ALLWRITE_BASELINE ? 'baseline,allwrite' : 'allwrite' },
     scripts: { type: 'string', default: 'oltp_write_only,oltp_read_write' },
     clients: { type: 'string', default: '8' },
-    time: { type: 'string', default: '8' },
+    time: { type: 'string', default: '10' },
     rounds: { type: 'string', default: '3' },
     warmup: { type: 'string', default: '45' },
     nodes: { type: 'string', default: '4' },
@@ -54,7 +55,9 @@ const look = (processes) =>
           ns += Number(read('schedstat').split(' ')[0])
           wakeups += Number(/^voluntary_ctxt_switches:\s+(\d+)/m.exec(read('status'))[1])
         }
-        return [[pid, { kind: kinds.find(([, pattern]) => pattern.test(command))[0], ns, wakeups }]]
+        return [
+          [pid, { kind: kinds.find(([, pattern]) => pattern.test(command))[0], ns, wakeups, ms: performance.now() }],
+        ]
       } catch {
         return [] // ended while we looked
       }
@@ -63,20 +66,24 @@ const look = (processes) =>
 
 /** Runs a script once: kind → what a transaction cost. */
 const costs = async ({ targets, processes }, script, clients, seconds, size) => {
-  const lookNow = () =>
-    look([...processes(), ...familyOf([process.pid]).filter(({ command }) => command.startsWith('sysbench '))])
-  const [first, last] = [1, seconds - 1]
-  let [before, after] = [new Map(), new Map()]
+  const [first, last] = [1, seconds - 2]
+  let [watched, before, after] = [[], new Map(), new Map()]
   const result = await measure(targets, script, clients, seconds, size, (second) => {
-    if (second === first) before = lookNow()
-    if (second === last) after = lookNow()
+    if (second === first) {
+      watched = [...familyOf([process.pid]).filter(({ command }) => command.startsWith('sysbench ')), ...processes()]
+      before = look(watched)
+    }
+    if (second === last) after = look(watched)
   })
-  const transactions = result.seconds.slice(first, last).reduce((sum, count) => sum + count, 0)
+  const perMs = result.seconds.slice(first, last).reduce((sum, count) => sum + count, 0) / (last - first) / 1000
   const used = new Map(kinds.map(([kind]) => [kind, { us: 0, wakeups: 0 }]))
-  for (const [pid, { kind, ns, wakeups }] of after) {
-    const sum = used.get(kind)
-    sum.us += (ns - (before.get(pid)?.ns ?? 0)) / 1000 / transactions
-    sum.wakeups += (wakeups - (before.get(pid)?.wakeups ?? 0)) / transactions
+  for (const [pid, { kind, ns, wakeups, ms }] of before) {
+    const then = after.get(pid)
+    if (then === undefined && kind === 'others') continue
+    if (!(then?.ns >= ns)) throw new Error(`${kind} ended before they were looked at: give a longer --time`)
+    const transactions = perMs * (then.ms - ms)
+    used.get(kind).us += (then.ns - ns) / 1000 / transactions
+    used.get(kind).wakeups += (then.wakeups - wakeups) / transactions
   }
   const all = [...used.values()].reduce((a, b) => ({ us: a.us + b.us, wakeups: a.wakeups + b.wakeups }))
   return { used: used.set('all', all), tps: result.tps }
