@@ -675,3 +675,18 @@ test('what drivers, triggers and queues remember a table, type or function by is
     assert.ok(others < 3 || log.includes('a new object has another OID here'), seen.join('\n'))
   }
 })
+
+test('a migration that stays open does not hold up those of other tables, at its own node or another', async () => {
+  await on(1).query('create table slow (id int primary key); create table quick (id int primary key)')
+  await assertAllEqual(cluster)
+  const slow = await cluster.connect(1)
+  clients.push(slow)
+  await slow.query('begin; alter table slow add note text')
+  for (const number of [1, 2]) {
+    const since = performance.now()
+    await on(number).query(`begin; alter table quick add by_${number} text; commit`)
+    assert(performance.now() - since < 10_000, 'it has not waited for its turn until it gave up')
+  }
+  await slow.query('commit')
+  await equalEverywhere()
+})

@@ -2,7 +2,7 @@ import { deepEqual, equal } from 'node:assert/strict'
 import { test } from 'node:test'
 import { nodeId, position } from '../../core/ids.ts'
 import { hashBytes, KeyFlag, LockMode, type Entry, type HoldScope } from '../../core/writeset.ts'
-import { createHolds, holdMsMax } from './holds.ts'
+import { aloneMs, createHolds, holdMsMax } from './holds.ts'
 import { appendId, chunkOf, fenceOf, groupOf, holdOf, makeRecord, packKey, rowSchemaKey } from './order-fixtures.ts'
 
 const hashesOf = (...names: string[]): Uint8Array =>
@@ -25,7 +25,7 @@ const setUp = () => {
         timers = timers.filter((other) => other !== timer)
       }
     },
-    onChange: (owner) => changes.push(owner),
+    onChange: ([owner]) => changes.push(owner),
   })
   const read = (entry: Entry, committed: readonly number[] = []): void => {
     at += 1
@@ -65,7 +65,7 @@ test('records of the named tables wait, schema changes among them; others go, an
   const own = setUp()
   own.hold(1)
   equal(own.holds.isHeld(row), false)
-  equal(own.holds.owner, 1)
+  deepEqual(own.holds.owners, [1])
 })
 
 test('a turn ends with its release, or with the fence of its owner; not with a schema change, which may be another session’s', () => {
@@ -94,7 +94,7 @@ test('a turn whose owner is silent ends by the clock; one that is asked for agai
   pass(holdMsMax - 1)
   equal(holds.isHeld(row), true)
   pass(1)
-  equal(holds.owner, undefined)
+  deepEqual(holds.owners, [])
 })
 
 test('two turns come one after another in the order of the journal, each with a time of its own', () => {
@@ -103,14 +103,32 @@ test('two turns come one after another in the order of the journal, each with a 
   hold(3, hashesOf('u'))
   hold(3, hashesOf('t'))
   pass(holdMsMax - 1)
-  equal(holds.owner, 2)
+  deepEqual(holds.owners, [2])
   hold(2, 'none')
-  equal(holds.owner, 3)
+  deepEqual(holds.owners, [3])
   equal(holds.isHeld(row), true)
   pass(holdMsMax - 1)
-  equal(holds.owner, 3)
+  deepEqual(holds.owners, [3])
   pass(1)
   deepEqual(changes, [2, 3, undefined])
+})
+
+test('beside a long turn those for other tables begin, one after another; one for the same table waits on', () => {
+  const { holds, hold, pass } = setUp()
+  hold(2, hashesOf('x'))
+  hold(3, hashesOf('x'))
+  hold(4, hashesOf('t'))
+  hold(5, hashesOf('u'))
+  for (let part = 0; part < 3; part++) {
+    deepEqual([holds.owners, holds.isHeld(row)], [[2], false])
+    pass(aloneMs / 3)
+    hold(2, hashesOf('x'))
+  }
+  deepEqual([holds.owners, holds.isHeld(row)], [[2, 4], true])
+  hold(4, 'none')
+  deepEqual(holds.owners, [2, 5])
+  hold(5, 'none')
+  deepEqual([holds.owners, holds.isFree(hashesOf('t')), holds.isFree(hashesOf('x'))], [[2], true, false])
 })
 
 test('one that waits for its turn may give it up', () => {
@@ -119,7 +137,7 @@ test('one that waits for its turn may give it up', () => {
   hold(3)
   hold(3, 'none')
   hold(2, 'none')
-  equal(holds.owner, undefined)
+  deepEqual(holds.owners, [])
 })
 
 test('holds that are read before the node serves are history', () => {

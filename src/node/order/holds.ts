@@ -5,10 +5,11 @@
  * look at a clock, which certification may not.
  *
  * Contract
- * - One turn at a time, in the order of the journal, and one per node: a node that asks again replaces what it asked for.
+ * - Turns come one after another, in the order of the journal. Beside one that has lasted {@link aloneMs}, those for other tables begin.
+ * - One per node: a node that asks again replaces what it asked for.
  * - A turn ends with its release or its owner's fence; else `holdMsMax` after it began or was last asked for, by this node's clock. Not with a schema
  *   change of its owner: that may be another session's, which needed no turn.
- * - The owner's own records never wait: its schema change waits for their locks.
+ * - The owner's own records of its tables never wait: its schema change waits for their locks.
  * - What is read before the node serves (`listening`) is history.
  *
  * @module
@@ -20,6 +21,11 @@ import type { Judged } from './judge.ts'
 
 /** A turn lasts no longer than this unless it is asked for again, ms: what the death of its owner costs the others. */
 export const holdMsMax = 2_000
+/**
+ * For so long a turn is the only one, ms. A migration names its tables one by one, and would lose to one beside it that has changed a later one of them:
+ * so short ones don't overlap, and a long one does not stop all others.
+ */
+export const aloneMs = 3_000
 
 export interface HoldsOptions {
   readonly node: NodeId
@@ -27,8 +33,8 @@ export interface HoldsOptions {
   readonly listening: () => boolean
   /** Calls back once, after `ms`; the answer takes it back. */
   readonly after: (ms: number, run: () => void) => () => void
-  /** The turn went to another node, or to none; also when its owner asks for less or more. `at`: the last entry seen. */
-  readonly onChange: (owner: NodeId | undefined, at: Position) => void
+  /** A turn began, ended, was asked for again, or is alone no longer. `at`: the last entry seen. */
+  readonly onChange: (owners: readonly NodeId[], at: Position) => void
 }
 
 export interface Holds {
@@ -36,43 +42,76 @@ export interface Holds {
   see(judged: Judged): void
   /** Has this record of the own node to wait? */
   isHeld(record: WritesetRecord): boolean
-  /** Whose turn it is. */
-  readonly owner: NodeId | undefined
+  /** Would the turns of other nodes let one for this begin? */
+  isFree(scope: Wanted): boolean
+  /** Whose turns it is. */
+  readonly owners: readonly NodeId[]
   close(): void
 }
 
+export type Wanted = Exclude<HoldScope, 'none'>
+/** Hashes of the tables' keys as text; undefined: every table. */
+type Tables = ReadonlySet<string> | undefined
+
 interface Hold {
   readonly node: NodeId
-  /** Hashes of the tables' keys as text; undefined: every table. */
-  tables: ReadonlySet<string> | undefined
+  tables: Tables
+  state: 'waiting' | 'alone' | 'long'
+  stopEnding?: () => void
+  stopAging?: () => void
+}
+
+const hasBegun = ({ state }: Hold): boolean => state !== 'waiting'
+const keepsOff = (hold: Hold, tables: Tables): boolean => hold.state === 'alone' || meet(hold.tables, tables)
+
+const stopClocks = (hold: Hold): void => {
+  hold.stopEnding?.()
+  hold.stopAging?.()
 }
 
 export const createHolds = (options: HoldsOptions): Holds => {
   // At most one per node.
   let queue: Hold[] = []
-  let stopClock = (): void => undefined
   let seen = 0 as Position
 
-  const begin = (): void => {
-    stopClock()
-    const front = queue[0]
-    if (front !== undefined) stopClock = options.after(holdMsMax, () => end(front.node))
-    options.onChange(front?.node, seen)
+  const owners = (): NodeId[] => queue.filter(hasBegun).map(({ node }) => node)
+
+  const prolong = (hold: Hold): void => {
+    hold.stopEnding?.()
+    hold.stopEnding = options.after(holdMsMax, () => end(hold.node))
+  }
+
+  const mayBegin = (hold: Hold, at: number): boolean =>
+    !hasBegun(hold) && !queue.some((other, place) => (place < at || hasBegun(other)) && keepsOff(other, hold.tables))
+
+  /** Behind a change of this one. */
+  const goOn = (changed: Hold): void => {
+    const next = queue.find(mayBegin)
+    if (next !== undefined) {
+      next.state = 'alone'
+      prolong(next)
+      next.stopAging = options.after(aloneMs, () => {
+        next.state = 'long'
+        goOn(next)
+      })
+    }
+    if (next !== undefined || hasBegun(changed)) options.onChange(owners(), seen)
   }
 
   const end = (node: NodeId): void => {
-    const at = queue.findIndex((hold) => hold.node === node)
-    if (at < 0) return
-    queue = queue.filter((hold) => hold.node !== node)
-    if (at === 0) begin()
+    const ended = queue.find((hold) => hold.node === node)
+    if (ended === undefined) return
+    stopClocks(ended)
+    queue = queue.filter((hold) => hold !== ended)
+    goOn(ended)
   }
 
-  const ask = (node: NodeId, scope: Exclude<HoldScope, 'none'>): void => {
-    const tables = scope === 'all' ? undefined : hashesOf(scope)
-    const known = queue.find((hold) => hold.node === node)
-    if (known === undefined) queue.push({ node, tables })
-    else known.tables = tables
-    if (queue[0]?.node === node) begin()
+  const ask = (node: NodeId, scope: Wanted): void => {
+    let asked = queue.find((hold) => hold.node === node)
+    if (asked === undefined) queue.push((asked = { node, tables: undefined, state: 'waiting' }))
+    asked.tables = tablesOf(scope)
+    if (hasBegun(asked)) prolong(asked)
+    goOn(asked)
   }
 
   return {
@@ -91,15 +130,18 @@ export const createHolds = (options: HoldsOptions): Holds => {
       }
     },
     isHeld(record) {
-      const front = queue[0]
-      if (front === undefined || front.node === options.node) return false
-      return front.tables === undefined || names(record.keys, front.tables)
+      if (queue.length === 0) return false
+      const about = queue.filter(
+        (hold) => hasBegun(hold) && (hold.tables === undefined || names(record.keys, hold.tables)),
+      )
+      return about.length > 0 && about.every(({ node }) => node !== options.node)
     },
-    get owner() {
-      return queue[0]?.node
+    isFree: (scope) => !queue.some((hold) => hold.node !== options.node && keepsOff(hold, tablesOf(scope))),
+    get owners() {
+      return owners()
     },
     close() {
-      stopClock()
+      queue.forEach(stopClocks)
       queue = []
     },
   }
@@ -108,7 +150,14 @@ export const createHolds = (options: HoldsOptions): Holds => {
 const hashAt = (bytes: Uint8Array, at: number): string =>
   Buffer.from(bytes.buffer, bytes.byteOffset + at, hashBytes).toString('latin1')
 
-const hashesOf = (packed: Uint8Array): ReadonlySet<string> => {
+const meet = (one: Tables, other: Tables): boolean =>
+  one === undefined || other === undefined || [...one].some((table) => other.has(table))
+
+/** Have they a table in common? */
+export const scopesMeet = (one: Wanted, other: Wanted): boolean => meet(tablesOf(one), tablesOf(other))
+
+const tablesOf = (packed: Wanted): Tables => {
+  if (packed === 'all') return undefined
   const hashes = new Set<string>()
   for (let at = 0; at < packed.length; at += hashBytes) hashes.add(hashAt(packed, at))
   return hashes

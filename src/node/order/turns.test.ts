@@ -3,6 +3,7 @@ import { test } from 'node:test'
 import { AllwriteError } from '../../core/errors.ts'
 import { firstDatabase, nodeId, position } from '../../core/ids.ts'
 import type { HoldScope } from '../../core/writeset.ts'
+import { aloneMs, scopesMeet } from './holds.ts'
 import { appendId, holdOf, makeRecord, settleTasks } from './order-fixtures.ts'
 import { createTurns, createTurnTaking, turnMsMax } from './turns.ts'
 
@@ -27,6 +28,7 @@ const setUp = (full = false) => {
       return Promise.resolve()
     },
     tableHash: (name) => (name === 'schema' ? undefined : hashOf(name)),
+    isFree: (scope) => !scopesMeet(scope, hashOf('wanted elsewhere')),
     now: () => now,
     after(ms, run) {
       const timer = { at: now + ms, run }
@@ -62,10 +64,10 @@ test('a turn begins when the journal shows that it is ours and what came before 
   const { turns, take, asked, waited } = setUp()
   const taken = take('a', 'schema')
   await settleTasks()
-  turns.changed(nodeId(2), position(4))
+  turns.changed([nodeId(2)], position(4))
   await settleTasks()
   deepEqual([asked, waited], [[hashOf('a')], []])
-  turns.changed(own, position(5))
+  turns.changed([own], position(5))
   const turn = await taken
   deepEqual([turn?.over, turn?.spent], [false, false])
   deepEqual(waited, [5])
@@ -75,7 +77,7 @@ test('where no table is known all are held, and more may be named later', async 
   const { turns, take, asked } = setUp()
   const taken = take('schema')
   await settleTasks()
-  turns.changed(own, position(5))
+  turns.changed([own], position(5))
   const turn = await taken
   turn?.widen(new Set(['a']))
   turn?.widen(new Set(['b']))
@@ -87,7 +89,7 @@ test('a turn is asked for again while it is kept, and not for ever; it is given 
   const { turns, take, asked, pass, kept } = bench
   const taken = take('a')
   await settleTasks()
-  turns.changed(own, position(5))
+  turns.changed([own], position(5))
   const turn = await taken
   pass(2_000)
   ok(asked.length >= 3, 'asked again')
@@ -95,7 +97,7 @@ test('a turn is asked for again while it is kept, and not for ever; it is given 
   const often = asked.length
   pass(turnMsMax)
   equal(asked.length, often)
-  turns.changed(undefined, position(9))
+  turns.changed([], position(9))
   deepEqual([turn?.over, turn?.spent], [true, true])
   turn?.release()
   turn?.release()
@@ -108,13 +110,29 @@ test('sessions of one node have their turns one after another', async () => {
   const second = take('b')
   await settleTasks()
   equal(asked.length, 1)
-  turns.changed(own, position(5))
+  turns.changed([own], position(5))
   ;(await first)?.release()
-  turns.changed(undefined, position(6))
+  turns.changed([], position(6))
   await settleTasks()
   deepEqual(asked, [hashOf('a'), 'none', hashOf('b')])
-  turns.changed(own, position(7))
+  turns.changed([own], position(7))
   ok(await second)
+})
+
+test('beside a long turn a session of the same node has one for tables that nobody else wants', async () => {
+  const { turns, take, asked, pass } = setUp()
+  const [long, same, , other] = [take('a'), take('a'), take('wanted elsewhere'), take('b')]
+  turns.changed([own], position(5))
+  await long
+  pass(aloneMs)
+  turns.changed([own], position(6))
+  const beside = await other
+  deepEqual(asked.at(-1), Uint8Array.from([...hashOf('a'), ...hashOf('b')]))
+  beside?.release()
+  await settleTasks()
+  deepEqual([asked.at(-1), beside?.over, (await long)?.over], [hashOf('a'), true, false])
+  ;(await long)?.release()
+  ok(await same)
 })
 
 test('who waits too long for a turn, or is cancelled, goes without, and stands in nobody’s way', async () => {

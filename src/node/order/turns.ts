@@ -5,11 +5,11 @@
  *
  * @module
  */
-import { deferred, type Deferred } from '../../core/deferred.ts'
+import { deferred } from '../../core/deferred.ts'
 import { databaseId, type DatabaseId, type NodeId, type Position } from '../../core/ids.ts'
 import { hashBytes, type HoldScope, type WritesetRecord } from '../../core/writeset.ts'
 import { whenAborted } from '../../journal/cancel.ts'
-import { createHolds, holdMsMax } from './holds.ts'
+import { aloneMs, createHolds, holdMsMax, scopesMeet, type Holds, type Wanted } from './holds.ts'
 import type { Judged } from './judge.ts'
 import type { Turn } from '../session/contract.ts'
 
@@ -28,6 +28,7 @@ export interface TurnsOptions {
   readonly whenApplied: (position: Position, signal: AbortSignal) => Promise<void>
   /** The hash of a table's key; undefined where the name is none of a table. */
   readonly tableHash: (name: string) => Uint8Array | undefined
+  readonly isFree: Holds['isFree']
   /** Monotonic, ms. */
   readonly now: () => number
   readonly after: (ms: number, run: () => void) => () => void
@@ -39,7 +40,7 @@ export interface Turns {
   /** Resolves when it is this node's turn and all before it is applied here; undefined where it did not come in time. */
   take(tables: ReadonlySet<string>, signal: AbortSignal): Promise<Turn | undefined>
   /** As the journal tells it (holds.ts). */
-  changed(owner: NodeId | undefined, at: Position): void
+  changed(owners: readonly NodeId[], at: Position): void
 }
 
 /** Both sides of turns: what the journal says of them, and those of this node. */
@@ -57,7 +58,7 @@ export interface TurnTaking {
   close(): void
 }
 
-export interface TurnTakingOptions extends Omit<TurnsOptions, 'tableHash'> {
+export interface TurnTakingOptions extends Omit<TurnsOptions, 'tableHash' | 'isFree'> {
   /** The hash of a table's key; undefined where the database has none of this name. */
   readonly tableHash: (database: DatabaseId, table: string) => Uint8Array | undefined
   readonly listening: () => boolean
@@ -77,6 +78,7 @@ const parseName = (name: string): { readonly database: DatabaseId; readonly tabl
 export const createTurnTaking = (options: TurnTakingOptions): TurnTaking => {
   const turns = createTurns({
     ...options,
+    isFree: (scope) => holds.isFree(scope),
     tableHash(name) {
       const { database, table } = parseName(name)
       return options.tableHash(database, table)
@@ -87,10 +89,10 @@ export const createTurnTaking = (options: TurnTakingOptions): TurnTaking => {
         ms,
       ),
   })
-  const holds = createHolds({
+  const holds: Holds = createHolds({
     ...options,
-    onChange(owner, at) {
-      turns.changed(owner, at)
+    onChange(owners, at) {
+      turns.changed(owners, at)
       options.resume()
     },
   })
@@ -132,91 +134,110 @@ export const callLater = (ms: number, run: () => void): (() => void) => {
   return () => clearTimeout(timer)
 }
 
-export const createTurns = (options: TurnsOptions): Turns => {
-  /** Sessions of this node have their turns one after another: a schema change of either would end both. */
-  let last: Promise<void> = Promise.resolve()
-  let ours = false
-  let waiter: Deferred<Position> | undefined
+/** What one session has asked for. */
+interface Asked {
+  tables: ReadonlySet<string>
+  /** When its turn began; Infinity: not yet. */
+  since: number
+}
 
-  const scopeOf = (tables: ReadonlySet<string>): HoldScope => {
-    const hashes = [...tables].flatMap((name) => options.tableHash(name) ?? [])
-    if (hashes.length === 0 || hashes.length > tablesMax) return 'all'
+/** The journal knows one turn of a node: it is for the tables of all its sessions, which follow each other by the rule of holds.ts. */
+export const createTurns = (options: TurnsOptions): Turns => {
+  const sessions = new Set<Asked>()
+  /** The position at which the journal has last shown that it is this node's turn; undefined: it is not. */
+  let oursAt: Position | undefined
+  let change = deferred<void>()
+
+  const wake = (): void => {
+    change.resolve()
+    change = deferred()
+  }
+  const ageOf = ({ since }: Asked): number => options.now() - since
+  const unspent = (): Asked[] => [...sessions].filter((asked) => ageOf(asked) <= turnMsMax)
+
+  const scopeOf = (...wanted: readonly Asked[]): Wanted => {
+    const each = wanted.map(({ tables }) => [...tables].flatMap((name) => options.tableHash(name) ?? []))
+    const hashes = each.flat()
+    if (each.some(({ length }) => length === 0) || hashes.length > tablesMax) return 'all'
     const packed = new Uint8Array(hashes.length * hashBytes)
     for (const [i, hash] of hashes.entries()) packed.set(hash, i * hashBytes)
     return packed
   }
 
+  const append = (wanted = unspent()): Promise<Position> =>
+    options.append(wanted.length === 0 ? 'none' : scopeOf(...wanted))
   /** A full journal refuses it: then there is no turn. Any other failure ends the agent. */
-  const append = (scope: HoldScope): void => void options.append(scope).catch(() => undefined)
+  const tell = (): void => void append().catch(() => undefined)
 
-  const hold = (tables: ReadonlySet<string>, over: () => void): Turn => {
-    const since = options.now()
-    let asked = tables
-    let released = false
-    let stopRenewing = (): void => undefined
+  /** Who joins a turn that the node has does not queue in the journal: so he looks at the others' here. */
+  const mayAsk = (asked: Asked): boolean => {
+    const scope = scopeOf(asked)
+    return unspent().every(
+      (other) => ageOf(other) >= aloneMs && !scopesMeet(scopeOf(other), scope) && options.isFree(scope),
+    )
+  }
+
+  const leave = (asked: Asked): boolean => {
+    if (!sessions.delete(asked)) return false
+    // Also where it is over: an asking again may be on its way.
+    tell()
+    wake()
+    return true
+  }
+
+  const hold = (asked: Asked): Turn => {
+    asked.since = options.now()
     const renew = (): void => {
-      stopRenewing = options.after(renewMs, () => {
-        if (!ours || options.now() > since + turnMsMax) return
-        append(scopeOf(asked))
-        renew()
-      })
+      if (oursAt === undefined || ageOf(asked) > turnMsMax) return
+      tell()
+      stopRenewing = options.after(renewMs, renew)
     }
-    renew()
+    let stopRenewing = options.after(renewMs, renew)
     return {
       get over() {
-        return released || !ours
+        return oursAt === undefined || !unspent().includes(asked)
       },
       get spent() {
-        return options.now() > since + turnMsMax
+        return ageOf(asked) > turnMsMax
       },
       widen(more) {
-        asked = new Set([...asked, ...more])
-        append(scopeOf(asked))
+        asked.tables = new Set([...asked.tables, ...more])
+        tell()
       },
       release() {
-        if (released) return
-        released = true
         stopRenewing()
-        // Also where it is over: an asking again may be on its way.
-        append('none')
-        over()
-        options.onReleased([...asked], options.now() - since)
+        if (leave(asked)) options.onReleased([...asked.tables], ageOf(asked))
       },
     }
   }
 
   return {
     async take(tables, signal) {
-      const before = last
-      const over = deferred<void>()
-      last = before.then(() => over.promise)
+      const asked: Asked = { tables, since: Infinity }
       const limit = new AbortController()
       const giveUp = (): void => limit.abort()
       const stopClock = options.after(waitMsMax, giveUp)
       signal.addEventListener('abort', giveUp, { once: true })
       if (signal.aborted) giveUp()
-      let asked = false
       try {
-        await unless(limit.signal, before)
-        const turn = (waiter = deferred<Position>())
-        asked = true
-        append(scopeOf(tables))
-        const at = await unless(limit.signal, turn.promise)
-        await options.whenApplied(at, limit.signal)
-        return hold(tables, over.resolve)
+        while (!mayAsk(asked)) await unless(limit.signal, change.promise)
+        limit.signal.throwIfAborted()
+        sessions.add(asked)
+        const askedAt = await unless(limit.signal, append())
+        while (oursAt === undefined || oursAt < askedAt) await unless(limit.signal, change.promise)
+        await options.whenApplied(oursAt, limit.signal)
+        return hold(asked)
       } catch {
-        if (asked) append('none')
-        over.resolve()
+        leave(asked)
         return undefined
       } finally {
         stopClock()
         signal.removeEventListener('abort', giveUp)
-        if (asked) waiter = undefined
       }
     },
-    changed(owner, at) {
-      ours = owner === options.node
-      if (ours) waiter?.resolve(at)
+    changed(owners, at) {
+      oursAt = owners.includes(options.node) ? at : undefined
+      wake()
     },
   }
 }
