@@ -4,9 +4,8 @@
  * @module
  */
 import type { Socket } from 'node:net'
+import { joinBytesMax } from '../wire/pgwire/conversation.ts'
 
-/** Gathers up to this are joined into one buffer for one write, bytes; larger ones are written with writev. */
-export const joinBytesMax = 16 * 1024
 /** What can still be written to a client that is gone, bytes: as a rule PostgreSQL notices when it writes its buffer of 8 KiB for the second time. */
 const lostBytesMax = 16 * 1024
 /** A gather beyond this is written at once, bytes. */

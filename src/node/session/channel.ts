@@ -13,11 +13,11 @@
  * @module
  */
 import type { Socket } from 'node:net'
-import { AllwriteError, assert } from '../../core/errors.ts'
+import { assert } from '../../core/errors.ts'
+import { Conversation } from '../../wire/pgwire/conversation.ts'
 import { parseErrorFields, type ErrorFields } from '../../wire/pgwire/errors.ts'
-import { backendRules, backendType, FrameScanner, Part, type FrameSink } from '../../wire/pgwire/frames.ts'
+import { backendRules, backendType, Part, type FrameSink } from '../../wire/pgwire/frames.ts'
 import { readFunctionValue, readParameter, readTag } from '../../wire/pgwire/messages.ts'
-import { joinBytesMax } from '../../login/client-output.ts'
 import type { HeldOutput } from './output.ts'
 
 /** The backend's connection is gone. */
@@ -112,18 +112,13 @@ export interface ChannelHooks {
 }
 
 export class Channel {
-  readonly #socket: Socket
+  readonly #backend: Conversation
   readonly #out: HeldOutput
   readonly #hooks: ChannelHooks
-  readonly #scanner: FrameScanner
   #cycles: Cycle[] = []
-  #fatal: Buffer | undefined
-  #lost = false
   #pauseWanted = false
   #attentive = false
   #corks = 0
-  #corked: Buffer[] = []
-  #paused = false
   #deferred: Buffer[] | undefined
   /** The last of what was read ends a cycle without the client's ReadyForQuery. */
   #endsUntold = false
@@ -131,31 +126,28 @@ export class Channel {
   #partShown = false
 
   constructor(socket: Socket, out: HeldOutput, hooks: ChannelHooks) {
-    this.#socket = socket
     this.#out = out
     this.#hooks = hooks
-    this.#scanner = new FrameScanner(backendRules, (kind, buffer, start, end, part) =>
-      this.#frame(kind, buffer, start, end, part),
-    )
-    socket.on('data', (chunk: Buffer) => this.#take(chunk))
-    socket.on('end', () => socket.destroy())
-    socket.on('error', () => undefined)
-    socket.on('close', () => this.#close())
+    this.#backend = new Conversation(socket, backendRules, {
+      frame: (kind, buffer, start, end, part) => this.#frame(kind, buffer, start, end, part),
+      read: () => this.#read(),
+      broken: (error) => hooks.broken(error),
+      closed: () => this.#close(),
+    })
   }
 
   /** Takes what came with the login, and begins to read. */
   start(leftover: Buffer): void {
-    if (leftover.length > 0) this.#take(leftover)
-    this.#socket.resume()
+    this.#backend.start(leftover)
   }
 
   get lost(): boolean {
-    return this.#lost
+    return this.#backend.lost
   }
 
   /** The client has had the beginning of a message whose rest has not come. */
   get midFrame(): boolean {
-    return this.#partShown && this.#scanner.midFrame
+    return this.#partShown && this.#backend.midFrame
   }
 
   get busy(): boolean {
@@ -164,7 +156,7 @@ export class Channel {
 
   /** Nobody needs the backend any more: it rolls back what is open when it sees the end. */
   destroy(): void {
-    this.#socket.destroy()
+    this.#backend.destroy()
   }
 
   /**
@@ -186,16 +178,13 @@ export class Channel {
     const cycle = this.#cycles[0]
     const paused =
       this.#pauseWanted && !this.#attentive && (cycle === undefined || (cycle.options.show && !cycle.discarded))
-    if (paused === this.#paused) return
-    this.#paused = paused
-    if (paused) this.#socket.pause()
-    else this.#socket.resume()
+    this.#backend.setPaused(paused)
   }
 
   /** Opens a cycle for bytes that are sent by `write`. @throws (rejects) BackendLost */
   cycle(options: CycleOptions): Promise<Answer> {
     return new Promise((resolve, reject) => {
-      if (this.#lost) {
+      if (this.#backend.lost) {
         reject(new BackendLost())
         return
       }
@@ -215,11 +204,8 @@ export class Channel {
 
   /** Sends bytes. False: the backend is slow, `drained` tells when to go on. */
   write(bytes: Buffer | readonly Buffer[]): boolean {
-    if (this.#lost || this.#socket.destroyed) return true
-    const slices = Buffer.isBuffer(bytes) ? [bytes] : bytes
-    if (this.#corks === 0) return this.#writeAll(slices)
-    this.#corked.push(...slices)
-    return true
+    this.#backend.add(bytes)
+    return this.#corks > 0 || this.#backend.send()
   }
 
   /** What is written until `uncork` goes out in one write: the backend wakes up once. */
@@ -230,39 +216,12 @@ export class Channel {
   uncork(): void {
     assert(this.#corks > 0, 'uncork follows cork')
     this.#corks -= 1
-    if (this.#corks > 0 || this.#corked.length === 0) return
-    const slices = this.#corked
-    this.#corked = []
-    if (!this.#lost && !this.#socket.destroyed) this.#writeAll(slices)
-  }
-
-  #writeAll(slices: readonly Buffer[]): boolean {
-    const [first] = slices
-    if (first === undefined) return true
-    if (slices.length === 1) return this.#socket.write(first)
-    // One small copy costs less than a vectored write.
-    const bytes = slices.reduce((sum, slice) => sum + slice.length, 0)
-    if (bytes <= joinBytesMax) return this.#socket.write(Buffer.concat(slices, bytes))
-    let free = true
-    this.#socket.cork()
-    for (const slice of slices) free = this.#socket.write(slice)
-    this.#socket.uncork()
-    return free
+    if (this.#corks === 0) this.#backend.send()
   }
 
   /** Calls back once when the backend has taken what was written, or is gone. */
   drained(callback: () => void): void {
-    if (this.#lost || !this.#socket.writableNeedDrain) {
-      callback()
-      return
-    }
-    const done = (): void => {
-      this.#socket.off('drain', done)
-      this.#socket.off('close', done)
-      callback()
-    }
-    this.#socket.on('drain', done)
-    this.#socket.on('close', done)
+    this.#backend.drained(callback)
   }
 
   /** From now on nothing of the open cycles' results is shown; a frame that the client has half of is completed. */
@@ -282,19 +241,11 @@ export class Channel {
     if (deferred) for (const frame of deferred) this.#out.pushFact(frame)
   }
 
-  #take(chunk: Buffer): void {
-    this.#endsUntold = false
-    try {
-      this.#scanner.push(chunk)
-    } catch (thrown) {
-      // A broken frame ends this session, never the process; one that is shorter than its fields is read past its end.
-      if (!(thrown instanceof AllwriteError || thrown instanceof RangeError)) throw thrown
-      this.#hooks.broken(thrown)
-      this.#socket.destroy()
-    }
+  #read(): void {
     // The session says ReadyForQuery itself, as a rule in this turn: what comes before it goes in the same write.
     if (this.#endsUntold) setImmediate(() => this.#out.flush())
     else this.#out.flush()
+    this.#endsUntold = false
   }
 
   #frame(kind: number, buffer: Buffer, start: number, end: number, part: number): void {
@@ -372,10 +323,6 @@ export class Channel {
 
   #error(cycle: Cycle | undefined, frame: Buffer): void {
     const fields = parseErrorFields(frame.subarray(5))
-    if (fields.severity === 'FATAL' || fields.severity === 'PANIC') {
-      this.#fatal = frame
-      return
-    }
     if (!cycle) return
     cycle.result.error = fields
     cycle.result.errorFrame = frame
@@ -403,11 +350,9 @@ export class Channel {
   }
 
   #close(): void {
-    assert(!this.#lost, 'a connection closes once')
-    this.#lost = true
     const cycles = this.#cycles
     this.#cycles = []
-    this.#hooks.closed(this.#fatal)
+    this.#hooks.closed(this.#backend.fatal)
     for (const cycle of cycles) cycle.reject(new BackendLost())
   }
 }

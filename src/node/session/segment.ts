@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { joinBytesMax } from '../../login/client-output.ts'
+import { joinBytesMax } from '../../wire/pgwire/conversation.ts'
 import { backendType } from '../../wire/pgwire/frames.ts'
 import { sync } from '../../wire/pgwire/messages.ts'
 import type { Core } from './core.ts'

@@ -11,9 +11,9 @@
  */
 import type { Socket } from 'node:net'
 import { createHash } from 'node:crypto'
-import { AllwriteError, assert } from '../../core/errors.ts'
+import { Conversation } from '../../wire/pgwire/conversation.ts'
 import { parseErrorFields } from '../../wire/pgwire/errors.ts'
-import { backendType as type, FrameScanner, Part } from '../../wire/pgwire/frames.ts'
+import { backendType as type, Part } from '../../wire/pgwire/frames.ts'
 import { positionName } from '../../wire/pgwire/login-messages.ts'
 import { bindPlain, close, describe, flush, query, readParameter, readTag, Status } from '../../wire/pgwire/messages.ts'
 import { announcedName, announcedOf, type Announced } from '../../login/outcome.ts'
@@ -102,23 +102,18 @@ export class ServerConnection {
   counted = 0
   /** The answer of the statements that run, from what was passed on up to their ReadyForQuery, if their transaction is committed (ADR 29). */
   announced: Announced | undefined
-  #lost = false
-  #fatal: Buffer | undefined
-  readonly #socket: Socket
-  readonly #scanner: FrameScanner
+  readonly #node: Conversation
   readonly #onClosed: () => void
   readonly #onInTheWay: () => void
   #expected: Expected[] = []
   #head = 0
   /** An error was met: what follows is skipped up to the next Sync. */
   #skipping = false
-  #out: Buffer[] = []
   #parameters: Buffer | undefined
   /** The frame that arrives in parts is the borrower's. */
   #partShown = false
   #rowParts: Buffer[] = []
   #readyDue = 0
-  #paused = false
 
   constructor(options: {
     readonly socket: Socket
@@ -142,28 +137,27 @@ export class ServerConnection {
     this.secret = options.secret
     this.sight = options.sight
     this.reported = new Map(options.parameters)
-    this.#socket = socket
     this.#onClosed = options.onClosed
     this.#onInTheWay = options.onInTheWay ?? (() => undefined)
-    this.#scanner = new FrameScanner(rules, (kind, buffer, start, end, part) =>
-      this.#frame(kind, buffer, start, end, part),
-    )
-    socket.on('data', (chunk: Buffer) => this.#take(chunk))
-    socket.on('end', () => socket.destroy())
-    socket.on('error', () => undefined)
+    // Who gives the connection back at its last message still has to write what came.
+    let reader: Borrower | undefined
+    this.#node = new Conversation(socket, rules, {
+      frame: (kind, buffer, start, end, part) => this.#frame(kind, buffer, start, end, part),
+      reading: () => (reader = this.borrower),
+      read: () => reader?.wake(),
+      closed: () => this.#close(),
+    })
     socket.on('drain', () => this.borrower?.wake())
-    socket.on('close', () => this.#close())
-    if (options.leftover.length > 0) this.#take(options.leftover)
-    socket.resume()
+    this.#node.start(options.leftover)
   }
 
   get lost(): boolean {
-    return this.#lost
+    return this.#node.lost
   }
 
   /** The server's last words. */
   get fatal(): Buffer | undefined {
-    return this.#fatal
+    return this.#node.fatal
   }
 
   /** ReadyForQuery's that the borrower waits for. */
@@ -178,33 +172,28 @@ export class ServerConnection {
 
   /** Nothing is under way, and nothing of a transaction is open. */
   get clean(): boolean {
-    return (
-      !this.#lost && !this.busy && this.status === Status.idle && this.#out.length === 0 && this.#scanner.atBoundary
-    )
+    return !this.#node.lost && !this.busy && this.status === Status.idle && this.#node.atRest
   }
 
   /** The server does not read as fast as it is written to. */
   get blocked(): boolean {
-    return this.#socket.writableNeedDrain
+    return this.#node.socket.writableNeedDrain
   }
 
   /** For who looks at connections. */
   get socket(): Socket {
-    return this.#socket
+    return this.#node.socket
   }
 
   /** The borrower's client does not read. */
   setPaused(paused: boolean): void {
-    if (paused === this.#paused) return
-    this.#paused = paused
-    if (paused) this.#socket.pause()
-    else this.#socket.resume()
+    this.#node.setPaused(paused)
   }
 
   /** Sends one message of the borrower. `kind` undefined: it has no answer. */
   forward(kind: AnswerKind | undefined, bytes: Buffer, done?: Expected['done']): void {
     if (kind === 'query') this.unnamed = undefined
-    this.#out.push(bytes)
+    this.#node.add(bytes)
     if (kind !== undefined) this.#expect({ kind, hidden: undefined, done })
   }
 
@@ -215,12 +204,7 @@ export class ServerConnection {
 
   /** Writes what was forwarded, in one write. */
   flush(): void {
-    const slices = this.#out
-    if (slices.length === 0) return
-    this.#out = []
-    if (this.#lost || this.#socket.destroyed) return
-    const [first] = slices
-    this.#socket.write(slices.length === 1 && first ? first : Buffer.concat(slices))
+    this.#node.send()
   }
 
   /** A statement of ours, outside the borrower's sight. @throws ConnectionLost */
@@ -234,7 +218,7 @@ export class ServerConnection {
   askAlong(sql: string): Promise<HiddenAnswer> {
     const hidden = emptyAnswer()
     this.unnamed = undefined
-    this.#out.push(query(sql))
+    this.#node.add(query(sql))
     return this.#promise((done) => this.#expect({ kind: 'query', hidden, done }), hidden)
   }
 
@@ -248,9 +232,9 @@ export class ServerConnection {
     if (name === '') this.unnamed = undefined
     else if (this.statements.delete(name)) this.#hide('close', close('S', name), hidden)
     this.#hide('parse', parseMessage(name, body), hidden)
-    this.#out.push(describe('S', name))
+    this.#node.add(describe('S', name))
     const answer = this.#promise((done) => this.#expect({ kind: 'describe', hidden, done }), hidden)
-    this.#out.push(flush)
+    this.#node.add(flush)
     this.flush()
     return answer
   }
@@ -276,24 +260,24 @@ export class ServerConnection {
 
   /** Nobody needs it any more: a transaction that is open is rolled back. */
   destroy(): void {
-    this.#socket.destroy()
+    this.#node.destroy()
   }
 
   /** Called at once if it has. */
   onceClosed(call: () => void): void {
-    if (this.#lost) call()
-    else this.#socket.once('close', call)
+    if (this.#node.lost) call()
+    else this.#node.socket.once('close', call)
   }
 
   #hide(kind: AnswerKind, bytes: Buffer, hidden: HiddenAnswer): void {
-    this.#out.push(bytes)
+    this.#node.add(bytes)
     this.#expect({ kind, hidden, done: undefined })
   }
 
   #promise(send: (done: () => void) => void, hidden: HiddenAnswer): Promise<HiddenAnswer> {
     return new Promise((resolve, reject) => {
-      if (this.#lost) reject(new ConnectionLost())
-      else send(() => (this.#lost ? reject(new ConnectionLost()) : resolve(hidden)))
+      if (this.#node.lost) reject(new ConnectionLost())
+      else send(() => (this.#node.lost ? reject(new ConnectionLost()) : resolve(hidden)))
     })
   }
 
@@ -308,19 +292,6 @@ export class ServerConnection {
     }
     this.#expected.push(expected)
     if (!expected.hidden && endsWithReady(expected.kind)) this.#readyDue++
-  }
-
-  #take(chunk: Buffer): void {
-    // Who gives the connection back at its last message still has to write what came.
-    const { borrower } = this
-    try {
-      this.#scanner.push(chunk)
-    } catch (thrown) {
-      // A broken frame ends this connection, never the process.
-      if (!(thrown instanceof AllwriteError)) throw thrown
-      this.#socket.destroy()
-    }
-    borrower?.wake()
   }
 
   #frame(kind: number, buffer: Buffer, start: number, end: number, part: number): void {
@@ -346,19 +317,10 @@ export class ServerConnection {
     }
     const current = this.#current
     const hidden = current?.hidden
-    if (kind === type.error && this.#isFatal(buffer, start, end)) return
     this.#partShown = hidden === undefined && current !== undefined
     if (hidden) this.#keep(hidden, kind, buffer.subarray(start, end), part)
     else if (current) this.borrower?.visible(kind, buffer, start, end, part)
     if (current) this.#advance(current, kind, buffer, start, end)
-  }
-
-  #isFatal(buffer: Buffer, start: number, end: number): boolean {
-    const frame = buffer.subarray(start, end)
-    const { severity } = parseErrorFields(frame.subarray(5))
-    if (severity !== 'FATAL' && severity !== 'PANIC') return false
-    this.#fatal = frame
-    return true
   }
 
   #advance(current: Expected, kind: number, buffer: Buffer, start: number, end: number): void {
@@ -478,8 +440,6 @@ export class ServerConnection {
   }
 
   #close(): void {
-    assert(!this.#lost, 'a connection closes once')
-    this.#lost = true
     const open = this.#expected.slice(this.#head)
     this.#expected = []
     this.#head = 0

@@ -15,7 +15,8 @@ import { loginAtNode, type NodeAddress } from '../../../login/node-login.ts'
 import { announcedName, announcedOf, type Announced } from '../../../login/outcome.ts'
 import { vouch, vouchName } from '../../../login/vouching.ts'
 import { describeUnnamed, executeUnnamed, bindUnnamed } from '../../../wire/pgwire/batches.ts'
-import { backendRules, backendType, FrameScanner } from '../../../wire/pgwire/frames.ts'
+import { Conversation } from '../../../wire/pgwire/conversation.ts'
+import { backendRules, backendType } from '../../../wire/pgwire/frames.ts'
 import { positionName } from '../../../wire/pgwire/login-messages.ts'
 import { atLeast, parse, query, readParameter, sync } from '../../../wire/pgwire/messages.ts'
 import type { ScramKeys } from '../../../wire/pgwire/scram.ts'
@@ -53,8 +54,7 @@ export const answerTo =
 
 export class Visitor {
   readonly id: string
-  readonly #socket: Socket
-  readonly #scanner: FrameScanner
+  readonly #node: Conversation
   #asked: Asked | undefined
   #counted = 0
   #announced: Announced | undefined
@@ -65,14 +65,11 @@ export class Visitor {
 
   private constructor(id: string, socket: Socket, leftover: Buffer) {
     this.id = id
-    this.#socket = socket
-    this.#scanner = new FrameScanner(backendRules, (kind, buffer, start, end) => this.#frame(kind, buffer, start, end))
-    socket.on('data', (chunk: Buffer) => this.#read(chunk))
-    socket.on('end', () => socket.destroy())
-    socket.on('error', () => undefined)
-    socket.on('close', () => this.#end('lost'))
-    if (leftover.length > 0) this.#read(leftover)
-    socket.resume()
+    this.#node = new Conversation(socket, backendRules, {
+      frame: (kind, buffer, start, end) => this.#frame(kind, buffer, start, end),
+      closed: () => this.#end('lost'),
+    })
+    this.#node.start(leftover)
   }
 
   /** @returns undefined where the other node would give the session other settings. @throws AllwriteError it can't be had */
@@ -101,12 +98,12 @@ export class Visitor {
   }
 
   get closed(): boolean {
-    return this.#socket.destroyed
+    return this.#node.socket.destroyed
   }
 
   /** Ends the connection: what runs is `lost`. */
   close(): void {
-    this.#socket.destroy()
+    this.#node.destroy()
   }
 
   /** @param seen the other node has to be as far as this one */
@@ -157,17 +154,9 @@ export class Visitor {
       }
       this.#announced = undefined
       this.#asked = { take, resolve, failed: false }
-      this.#socket.write(Buffer.concat(frames))
+      this.#node.add(frames)
+      this.#node.send()
     })
-  }
-
-  #read(chunk: Buffer): void {
-    try {
-      this.#scanner.push(chunk)
-    } catch (thrown) {
-      if (!(thrown instanceof AllwriteError || thrown instanceof RangeError)) throw thrown
-      this.close()
-    }
   }
 
   #frame(kind: number, buffer: Buffer, start: number, end: number): void {
