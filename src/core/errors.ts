@@ -30,6 +30,8 @@ export interface ErrorDetails {
   readonly detail?: string | undefined
   readonly hint?: string | undefined
   readonly cause?: unknown
+  /** The table that it is about: programs need not read the sentences. */
+  readonly about?: { readonly schema: string; readonly table: string } | undefined
   /** Overrides the code's SQLSTATE. */
   readonly sqlState?: string | undefined
 }
@@ -39,6 +41,7 @@ export class AllwriteError extends Error {
   readonly sqlState: string
   readonly detail: string | undefined
   readonly hint: string | undefined
+  readonly about: ErrorDetails['about']
 
   constructor(code: ErrorCode, message: string, details: ErrorDetails = {}) {
     super(message, details.cause === undefined ? undefined : { cause: details.cause })
@@ -47,6 +50,7 @@ export class AllwriteError extends Error {
     this.sqlState = details.sqlState ?? sqlStates[code]
     this.detail = details.detail
     this.hint = details.hint
+    this.about = details.about
   }
 
   /** Converts anything thrown by foreign code; an AllwriteError passes as it is. */

@@ -5,6 +5,7 @@
  */
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeName } from '../../core/ids.ts'
+import { shownTable } from '../../core/quote.ts'
 import { errorResponse, fieldsOfError, noticeResponse } from '../../wire/pgwire/errors.ts'
 import type { Conflict } from './contract.ts'
 
@@ -21,6 +22,7 @@ export function conflictError(conflict: Conflict, committed = 0): AllwriteError 
   return new AllwriteError('conflict', 'could not serialize access due to concurrent update on another node', {
     detail: conflictDetail(conflict) + (committed === 0 ? '' : ` The first ${transactions} committed.`),
     hint: committed === 0 ? 'Retry the transaction.' : 'Run what is left of it.',
+    about: shownTable(conflict.table),
   })
 }
 

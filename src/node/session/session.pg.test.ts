@@ -24,7 +24,7 @@ const conflict: Conflict = {
   reason: 'certification',
 }
 const lostText =
-  'E C40001; DKey (id)=(1) of table "public.t" was changed by node n2 at position 7.; HRetry the transaction.; Mcould not serialize access due to concurrent update on another node; VERROR'
+  'E C40001; DKey (id)=(1) of table "public.t" was changed by node n2 at position 7.; HRetry the transaction.; Mcould not serialize access due to concurrent update on another node; VERROR; spublic; tt'
 const failedText = 'E C25P02; Mcurrent transaction is aborted, commands ignored until end of transaction block; VERROR'
 
 describe('a transaction that loses', () => {

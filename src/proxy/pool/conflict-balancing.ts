@@ -16,7 +16,7 @@ import { Guesses } from './guesses.ts'
 import type { SessionState, Statement } from './session-state.ts'
 import type { PoolSettings } from './settings.ts'
 import { TableHomes } from './table-homes.ts'
-import { locksFirst, ownName, shapeOf, writtenTables } from './written-tables.ts'
+import { locksFirst, shapeOf, writtenTables } from './written-tables.ts'
 
 /** What a pool shows of it. */
 export interface BalancingStatus {
@@ -150,9 +150,8 @@ export class Steering {
   /** An error of the node's: a conflict names its table, whatever wrote it. */
   failed(frame: Buffer): void {
     if (!this.#balancing.on) return
-    const { sqlState, detail = '' } = parseErrorFields(frame.subarray(5))
-    const [, table] = sqlState === '40001' ? (/\btable "(.+)" was changed by /i.exec(detail) ?? []) : []
-    this.#lostTo = table === undefined ? undefined : ownName(table)
+    const { sqlState, table } = parseErrorFields(frame.subarray(5))
+    this.#lostTo = sqlState === '40001' ? table : undefined
     if (this.#lostTo !== undefined && this.#shape !== undefined) this.#wrote.add(this.#lostTo)
   }
 

@@ -1,6 +1,7 @@
 import { deepEqual, equal, notEqual, ok } from 'node:assert/strict'
 import { test } from 'node:test'
 import { hotConflicts, quietLooks, rareTransactions, TableHomes, watchLooks } from './table-homes.ts'
+import { writtenTables } from './written-tables.ts'
 
 const nodes = [1, 2, 3, 4]
 const fair = 100
@@ -39,6 +40,14 @@ test('a table gets a home when it has conflicts, not before, and for one of its 
   equal(homeOf(homes, 'rare'), undefined)
   equal(homes.homeOf('other', ['hot']), undefined)
   equal(homes.homeOf('shop', ['cold', 'hot']), homeOf(homes, 'hot'))
+})
+
+test('a table whose name needs quotes gets its home like any other', () => {
+  const { homes, heat } = looking()
+  for (const table of ['Order', 'order items', 'a.b']) {
+    heat(table)
+    ok(homes.homeOf('shop', writtenTables(`update public."${table}" set n = 1`)), table)
+  }
 })
 
 test('one conflict in many transactions makes no home: they are better spread', () => {

@@ -13,9 +13,9 @@
  * @module
  */
 import { homeOf } from '../../core/home.ts'
+import { ownName } from '../../core/quote.ts'
 import type { HotTableEntry } from '../admin/index.ts'
 import type { TableConflicts } from '../view.ts'
-import { ownName } from './written-tables.ts'
 
 /** A second each. */
 export const watchLooks = 5

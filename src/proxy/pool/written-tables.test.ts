@@ -1,6 +1,6 @@
 import { deepEqual, equal } from 'node:assert/strict'
 import { test } from 'node:test'
-import { locksFirst, ownName, shapeOf, writtenTables } from './written-tables.ts'
+import { locksFirst, shapeOf, writtenTables } from './written-tables.ts'
 
 test('the tables that a text writes or locks are named, those that it reads are not', () => {
   const cases: Readonly<Record<string, readonly string[]>> = {
@@ -43,10 +43,6 @@ test('a text that locks before it writes is told from one that only names such w
     'SELECT 1 FROM blocks',
   ])
     equal(locksFirst(text), false, text)
-})
-
-test('a name is told without its schema', () => {
-  deepEqual(['public.a', 'shop."Order"', '"a.b"', 'schema'].map(ownName), ['a', 'Order', 'a.b', 'schema'])
 })
 
 test('what changes from call to call is no part of a shape', () => {

@@ -92,11 +92,6 @@ export function writtenTables(text: string): readonly string[] {
 export const locksFirst = (text: string): boolean =>
   /\bfor\s+(?:no\s+key\s+)?update\b|^\s*lock\b(?!.*\baccess\s+share\b)/is.test(text)
 
-/** A table's own name, of one that is told with its schema: `public.accounts`, `shop."Order"`. */
-export function ownName(qualified: string): string {
-  return tokensOf(qualified).findLast(({ isName }) => isName)?.text ?? qualified
-}
-
 /** What a transaction's first statement is known by: its text without what changes from call to call. */
 export const shapeOf = (text: string): string =>
   text

@@ -92,6 +92,7 @@ export const fieldsOfError = (error: AllwriteError, severity: Severity = 'ERROR'
   message: error.message,
   ...(error.detail === undefined ? {} : { detail: error.detail }),
   ...(error.hint === undefined ? {} : { hint: error.hint }),
+  ...error.about,
 })
 
 /**

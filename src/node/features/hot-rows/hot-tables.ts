@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { ownName } from '../../../core/quote.ts'
 import type { Counts } from '../../order/submissions.ts'
 
 /** Between two looks at the counts at least, ms. */
@@ -62,7 +63,7 @@ export class HotTables {
     const isFirst = this.#lookedMs === -Infinity
     this.#lookedMs = nowMs
     const seen = new Map<string, number>()
-    for (const { table, count } of counts().conflicts) seen.set(nameOf(table), (seen.get(nameOf(table)) ?? 0) + count)
+    for (const { table, count } of counts().conflicts) seen.set(ownName(table), (seen.get(ownName(table)) ?? 0) + count)
     const found: string[] = []
     for (const [table, count] of seen) {
       const lost = count - (this.#seen.get(table) ?? 0)
@@ -74,6 +75,3 @@ export class HotTables {
     return found
   }
 }
-
-/** A conflict names `public.accounts`; a statement may name its table without the schema. */
-const nameOf = (qualified: string): string => qualified.slice(qualified.lastIndexOf('.') + 1)
