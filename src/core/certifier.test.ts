@@ -2,9 +2,9 @@ import assert from 'node:assert/strict'
 import test from 'node:test'
 import * as fc from 'fast-check'
 import { createCertifier } from './certifier.ts'
-import type { Certifier, Verdict } from './certifier.ts'
+import type { Certifier, CertifierOptions, Verdict } from './certifier.ts'
 import { AllwriteError, InvariantError } from './errors.ts'
-import { incarnation, nodeId, position, xid } from './ids.ts'
+import { incarnation, nodeId, position, xid, type Position } from './ids.ts'
 import { keyBytes, KeyFlag } from './writeset.ts'
 import type { Entry, GroupEntry, WritesetRecord } from './writeset.ts'
 
@@ -112,6 +112,91 @@ test('gives the verdicts of the naive model', () => {
     { numRuns: 400 },
   )
   assert.deepEqual([...seen].sort(), ['commit', 'key', 'too_old', 'void'])
+})
+
+test('records that their home has renewed get the verdicts of a window without end', () => {
+  const seen = new Set<string>()
+  const withoutWinner = (verdict: string): string => verdict.replace(/^key .*/, 'key')
+  fc.assert(
+    fc.property(historyArbitrary, fc.integer({ min: 6, max: 12 }), fc.nat({ max: 2 }), (history, window, behind) => {
+      const endless = createModel(Infinity)
+      const open = (): Position[] =>
+        history
+          .slice(home.position)
+          .flatMap((entry) => (entry.kind === 'group' ? entry.records.map((r) => r.early) : []))
+      const home: Certifier = createCertifier({ window, open })
+      const other = createCertifier({ window })
+      const appended: Entry[] = []
+      for (const [i, entry] of history.entries()) {
+        // Entries of others come in between, which the home has not read when it appends.
+        while (home.position < i - behind) home.judge(position(home.position + 1), appended[home.position]!)
+        const expected = endless(i + 1, entry).map(withoutWinner)
+        const renewed = entry.kind === 'group' ? entry.records.map((record) => home.renew(record)) : []
+        const records = renewed.flatMap((one) => (one.kind === 'append' ? [one.record] : []))
+        appended.push(entry.kind === 'group' ? { ...entry, records } : entry)
+        const verdicts = [...other.judge(position(i + 1), appended[i]!)]
+        for (const [r, one] of renewed.entries()) {
+          const told = withoutWinner(say(one.kind === 'abort' ? one : verdicts.shift()!))
+          if (expected[r] === 'void') assert.notEqual(told, 'commit')
+          else assert.equal(told, expected[r])
+          if ((entry as GroupEntry).records[r]!.early < i - window) seen.add(`${one.kind} ${told}`)
+        }
+      }
+    }),
+    { numRuns: 400 },
+  )
+  for (const kind of ['append commit', 'append key', 'abort key']) assert(seen.has(kind), kind)
+})
+
+const keyOf = (hash: number): Uint8Array => Uint8Array.of(0, 0, 0, 0, 0, 0, hash >> 8, hash & 255, 3)
+const recordOf = (hash: number, read: number): WritesetRecord => ({
+  xid: xid(1n),
+  early: position(read),
+  late: position(read),
+  schemaChange: false,
+  keys: keyOf(hash),
+  changes: { kind: 'inline', bytes: new Uint8Array(0) },
+})
+/** The entry at each position writes the key of that number. */
+const behind = (entries: number, options: CertifierOptions): Certifier => {
+  const certifier = createCertifier({ window: 10, ...options })
+  const id = { node: nodeId(2), incarnation: incarnation(1), number: 0 }
+  certifier.judge(position(1), { ...id, kind: 'fence' })
+  for (let at = 2; at <= entries; at++)
+    certifier.judge(position(at), { ...id, kind: 'group', records: [recordOf(at, at - 1)] })
+  return certifier
+}
+const open = (): Position[] => [position(5)]
+
+test('a long transaction loses to a key that the window has forgotten long ago, and to no other', () => {
+  const certifier = behind(1000, { open })
+  assert.deepEqual(certifier.renew(recordOf(6, 5)), {
+    kind: 'abort',
+    conflict: { reason: 'certification', keyIndex: 0, winner: undefined, position: 6 },
+  })
+  assert.deepEqual(certifier.renew(recordOf(5, 5)), { kind: 'append', record: recordOf(5, 1000) })
+})
+
+test('a long transaction has read before its first chunk, and nothing that its home has not judged', () => {
+  for (const [first, read] of [
+    [900, 899],
+    [1005, 1000],
+  ] as const) {
+    const [from, last] = [position(first), position(first)]
+    const changes = { kind: 'chunked', transaction: 1, chunks: 1, first: from, last, byteLength: 1 } as const
+    assert.deepEqual(behind(1000, { open }).renew({ ...recordOf(5, 5), changes }), {
+      kind: 'append',
+      record: { ...recordOf(5, read), changes },
+    })
+  }
+})
+
+test('nothing is remembered beyond the window while no transaction is open, nor more than its bound', () => {
+  for (const options of [{ open, keptMax: 100 }, {}]) {
+    const certifier = behind(1000, options)
+    assert.deepEqual(certifier.renew(recordOf(6, 5)), { kind: 'append', record: recordOf(6, 5) })
+    assert(certifier.size().slots < 200)
+  }
 })
 
 test('a latecomer with one window and the fences judges like a node that has read everything (RULES 9)', () => {

@@ -27,6 +27,10 @@
  * A verdict depends only on entries within (P − W, P) and on fences: a read position is at least P − W, and only
  * entries above it count. So a node that restores one window judges like one that has read everything.
  *
+ * A transaction may be open for longer than the window. Its home has read all entries since it began and remembers their keys (reach.ts): it
+ * applies rule 3 to those by itself, and the record then names the last of them as what it has read (`renew`). The outcome is that of a window
+ * without end.
+ *
  * @module
  */
 import { AllwriteError, assert } from './errors.ts'
@@ -34,6 +38,7 @@ import { nodeId, position } from './ids.ts'
 import type { Incarnation, NodeId, Position } from './ids.ts'
 import { createKeyIndex } from './key-index.ts'
 import type { KeyIndex } from './key-index.ts'
+import { keptMax, Reach } from './reach.ts'
 import { keyBytes, KeyFlag } from './writeset.ts'
 import type { Entry, GroupEntry, WritesetRecord } from './writeset.ts'
 
@@ -41,9 +46,8 @@ import type { Entry, GroupEntry, WritesetRecord } from './writeset.ts'
 export const certifierVersion = 1
 
 /**
- * Default window, in positions: how far a transaction's first lock may lie behind its commit. At the 400 appends a second
- * of a busy small cluster it lasts 40 s; with 100 keys an entry it bounds the index at 1.6 million keys, 70 MB, and a joiner reads
- * it in about a second.
+ * Default window, in positions: how far what a record has read may lie behind it. At the 1,000 appends a second
+ * of a busy small cluster it lasts a minute, and a joiner reads it in about a second.
  */
 export const windowDefault = 65_536
 /** The journal can't keep more than this for certification alone. */
@@ -54,7 +58,7 @@ export interface CertificationConflict {
   readonly reason: 'certification' | 'too_old' | 'void'
   /** Which of the record's keys; undefined unless `certification`. */
   readonly keyIndex: number | undefined
-  /** Who holds the key; the record's own node where its newer incarnation voids it; undefined for `too_old`. */
+  /** Who holds the key; the record's own node where its newer incarnation voids it; undefined for `too_old`, and beyond the window. */
   readonly winner: NodeId | undefined
   /** Of the winning entry; the floor for `too_old`; the newest fence for `void` (0: there was none). */
   readonly position: Position
@@ -78,13 +82,22 @@ export interface CertifierOptions {
   readonly after?: Position
   /** The newest fence of each node before the first entry that will be judged, as far as `restore` won't see it. */
   readonly fences?: Iterable<Fence>
+  /** Early positions of this node's open transactions, for `renew`. */
+  readonly open?: () => readonly Position[]
+  /** @default keptMax */
+  readonly keptMax?: number
 }
+
+/** What to append in place of a record, or why it has lost already. */
+export type Renewed = { readonly kind: 'append'; readonly record: WritesetRecord } | Extract<Verdict, { kind: 'abort' }>
 
 export interface Certifier {
   /** One verdict per record of a group; none for others. */
   judge(position: Position, entry: Entry): readonly Verdict[]
   /** Takes an entry whose verdicts are known: the indexes of all aborted records, void ones included. */
   restore(position: Position, entry: Entry, abortedIndexes: Iterable<number>): void
+  /** For a record of this node's before its append. One that is young, or older than what is remembered, stays as it is. */
+  renew(record: WritesetRecord): Renewed
   /** The last entry given. */
   readonly position: Position
   /** The lowest early position with which a record of the *next* entry can still commit. */
@@ -112,6 +125,7 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
   for (const fence of options.fences ?? []) fences.set(fence.node, fence)
   // Who appended each entry of the window, so that the index needn't hold it for each key.
   const nodes = new Uint16Array(window)
+  const reach = new Reach({ window, after, open: options.open ?? (() => []), keptMax: options.keptMax ?? keptMax })
   let current = after
   let judging = false
 
@@ -120,11 +134,24 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
   const begin = (at: Position, entry: Entry): void => {
     assert(at === current + 1, 'entries are certified in journal order, without a gap')
     current = at
+    reach.passed(at)
     nodes[at % window] = entry.node
     if (entry.kind !== 'fence') return
     const newest = fences.get(entry.node)
     if (newest !== undefined && newest.incarnation >= entry.incarnation) return
     fences.set(entry.node, { node: entry.node, incarnation: entry.incarnation, position: at })
+  }
+
+  const certify = (record: WritesetRecord): Verdict => {
+    const lost = firstConflict(index, record)
+    if (lost === undefined) return commit
+    const winner = lost.position > floorAt(current) ? nodeId(nodes[lost.position % window]!) : undefined
+    return abort('certification', lost.keyIndex, winner, lost.position)
+  }
+
+  const enter = (record: WritesetRecord): void => {
+    enterKeys(index, record, current, reach.from)
+    reach.entered(record.keys.length / keyBytes)
   }
 
   const judgeGroup = (group: GroupEntry): Verdict[] => {
@@ -139,12 +166,10 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
         return abort('void', undefined, group.node, fence.position)
       if (record.keys.length > 0 && record.early < floor) return abort('too_old', undefined, undefined, floor)
       if (record.keys.length > 0 && record.early < after) throw unjudgeable(current, record.early, after)
-      const lost = firstConflict(index, record)
-      if (lost === undefined) return commit
-      return abort('certification', lost.keyIndex, nodeId(nodes[lost.position % window]!), lost.position)
+      return certify(record)
     })
     group.records.forEach((record, i) => {
-      if (verdicts[i]!.kind === 'commit') enterKeys(index, record, current, floor)
+      if (verdicts[i]!.kind === 'commit') enter(record)
     })
     return verdicts
   }
@@ -161,8 +186,18 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
       if (entry.kind !== 'group') return
       const aborted = new Set(abortedIndexes)
       entry.records.forEach((record, i) => {
-        if (!aborted.has(i)) enterKeys(index, record, at, floorAt(at))
+        if (!aborted.has(i)) enter(record)
       })
+    },
+    renew(record) {
+      // Half of the window is left for its way into the journal.
+      if (record.early >= current - window / 2 || record.early < reach.from) return { kind: 'append', record }
+      const verdict = certify(record)
+      if (verdict.kind === 'abort') return verdict
+      // The journal keeps chunks for a window, so a record has read before its first one (node/order/chunk-tracker.ts).
+      const read = record.changes.kind === 'chunked' ? Math.min(current, record.changes.first - 1) : current
+      const [early, late] = [position(Math.max(record.early, read)), position(Math.max(record.late, read))]
+      return { kind: 'append', record: { ...record, early, late } }
     },
     get position() {
       return current

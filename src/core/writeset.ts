@@ -66,7 +66,8 @@ export interface WritesetRecord {
   readonly xid: Xid
   /**
    * Lower bound of the position applied at home when the transaction first locked a row; where its first statement only locks rows,
-   * the position applied when it was seen to hold the first of them (ADR 13, "Waiters").
+   * the position applied when it was seen to hold the first of them (ADR 13, "Waiters"). Both positions of a long
+   * transaction are later ones, up to which its home has certified it (certifier.ts).
    */
   readonly early: Position
   /** Contiguous position applied at home, sampled before the capture message whose answer proved the locks. */

@@ -9,7 +9,7 @@ import { incarnation, nodeId, position } from '../../core/ids.ts'
 import type { Entry } from '../../core/writeset.ts'
 import { MemoryJournal } from '../../journal/memory/memory.ts'
 import { createGroupBuilder, type GroupBuilder } from './group-builder.ts'
-import { runJudge, type Judged } from './judge.ts'
+import { runJudge, seedCertifier, type Judged } from './judge.ts'
 import { appendId, fenceOf, groupOf, makePending, makeRecord, packKey, settleTasks } from './order-fixtures.ts'
 import { openVerdictLog, type VerdictLog } from './verdict-log.ts'
 
@@ -39,7 +39,7 @@ const judgeAll = async ({ journal, verdicts, applied = 0, groups }: Setup): Prom
     node: nodeId(1),
     incarnation: incarnation(1),
     applied: position(applied),
-    first: position(1),
+    certifier: seedCertifier({ applied: position(applied), first: position(1), verdicts }),
     verdicts,
     groups: groups ?? ({ take: () => undefined } as unknown as GroupBuilder),
     push: (one) => void judged.push(one),

@@ -4,7 +4,8 @@
  *
  * @module
  */
-import { certifierVersion, createCertifier, windowDefault, type Certifier, type Verdict } from '../../core/certifier.ts'
+import { createCertifier, windowDefault } from '../../core/certifier.ts'
+import type { Certifier, CertifierOptions, Verdict } from '../../core/certifier.ts'
 import { decodeEntry } from '../../core/entry.ts'
 import { position as toPosition, type Incarnation, type NodeId, type Position } from '../../core/ids.ts'
 import type { Entry, GroupEntry } from '../../core/writeset.ts'
@@ -32,8 +33,8 @@ export interface JudgeOptions {
   readonly incarnation: Incarnation
   /** What the server holds: entries up to here are restored, not judged. */
   readonly applied: Position
-  /** The first position that the journal holds. */
-  readonly first: Position
+  /** As {@link seedCertifier} has made it. */
+  readonly certifier: Certifier
   readonly verdicts: VerdictLog
   readonly groups: GroupBuilder
   /** Takes a judged entry; awaited when the queue is full. */
@@ -43,20 +44,27 @@ export interface JudgeOptions {
   readonly signal: AbortSignal
 }
 
-/** A certifier as it stood before the first entry that has to be read, and where to start reading. */
-const seed = (options: JudgeOptions): { certifier: Certifier; from: Position } => {
+interface SeedOptions extends Pick<JudgeOptions, 'applied' | 'verdicts'>, Pick<CertifierOptions, 'open'> {
+  /** The first position that the journal holds. */
+  readonly first: Position
+}
+
+/** A certifier as it stood before the first entry that has to be read. */
+export const seedCertifier = ({ applied, first, verdicts, ...rest }: SeedOptions): Certifier => {
   // What the journal's cap has cut off of the window is missed only by records that read before it: those are refused.
-  const after = toPosition(Math.max(0, options.applied - windowDefault, options.first - 1))
-  const fences = [...options.verdicts.remembered.fences].flatMap(([node, known]) => {
+  const after = toPosition(Math.max(0, applied - windowDefault, first - 1))
+  const fences = [...verdicts.remembered.fences].flatMap(([node, known]) => {
     const newest = known.findLast((fence) => fence.position <= after)
     return newest === undefined ? [] : [{ node, ...newest }]
   })
-  const certifier = createCertifier({ window: windowDefault, version: certifierVersion, after, fences })
-  return { certifier, from: toPosition(after + 1) }
+  return createCertifier({ ...rest, after, fences })
 }
 
 /** How a lost key is told to the client. */
-const toConflict = (pending: Pending, verdict: Extract<Verdict, { kind: 'abort' }>): Conflict => {
+export const toConflict = (
+  pending: Pick<Pending, 'describeKey'>,
+  verdict: Extract<Verdict, { kind: 'abort' }>,
+): Conflict => {
   const { conflict } = verdict
   if (conflict.reason !== 'certification' || conflict.keyIndex === undefined) {
     return { table: '', key: undefined, winner: undefined, position: conflict.position, reason: 'too_old' }
@@ -81,7 +89,7 @@ const settleAborted = (own: readonly Pending[], verdicts: readonly Verdict[]): v
 
 /** Runs until the signal aborts. @throws what the journal throws; the agent ends with it */
 export const runJudge = async (options: JudgeOptions): Promise<void> => {
-  const { certifier, from } = seed(options)
+  const { certifier } = options
 
   const judgeGroup = (at: Position, entry: GroupEntry, byteLength: number): Judged => {
     const verdicts = certifier.judge(at, entry)
@@ -111,7 +119,7 @@ export const runJudge = async (options: JudgeOptions): Promise<void> => {
     return { position: at, entry, committed: [], own: undefined, byteLength: stored.payload.byteLength }
   }
 
-  for await (const batch of options.journal.read(from, { signal: options.signal })) {
+  for await (const batch of options.journal.read(toPosition(certifier.position + 1), { signal: options.signal })) {
     for (const stored of batch) {
       // Whoever aborts closes the verdict log.
       if (options.signal.aborted) return

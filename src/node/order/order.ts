@@ -21,10 +21,11 @@ import type { Journal } from '../../journal/contract.ts'
 import type { ReadChunks } from '../apply/batch.ts'
 import { heartbeatBatch } from '../apply/heartbeat.ts'
 import type { Lineage } from '../recovery/lineage.ts'
+import type { Participant } from '../session/contract.ts'
 import { createChunkTracker, readChunksOf, type ChunkTracker } from './chunk-tracker.ts'
 import { createExecutor, type Executor, type ExecutorOptions } from './executor.ts'
 import { createGroupBuilder, type GroupBuilder } from './group-builder.ts'
-import { runJudge, type Judged } from './judge.ts'
+import { runJudge, seedCertifier, type Judged } from './judge.ts'
 import { createKeyWatch, type KeyWatch } from './key-changes.ts'
 import { createOrderTracker, type OrderTracker } from './order-tracker.ts'
 import { createRecordsHere, type RecordsHere, type RecordsHereOptions } from './records-here.ts'
@@ -77,7 +78,9 @@ export interface Order
   /** Shows each judged entry from now on, in order and before it is carried out. The answer ends it. */
   watch(see: (judged: Judged) => void): () => void
   /** The way into the journal for the transactions of one database. */
-  openSubmissions(options: Omit<SubmissionsOptions, 'groups' | 'applied' | 'schemaSettled'>): Submissions
+  openSubmissions(
+    options: Omit<SubmissionsOptions, 'groups' | 'applied' | 'schemaSettled' | 'renew' | 'everyone'>,
+  ): Submissions
   /** Numbers the large transactions of this incarnation. */
   readonly nextTransaction: () => number
   /** Sends a part of a large transaction ahead. */
@@ -107,6 +110,14 @@ export const createOrder = (options: OrderOptions): Order => {
     () => toPosition(Math.max(0, Math.min(tracker.applied - 2 * windowDefault, options.verdictsFrom?.() ?? Infinity))),
     options.durable,
   )
+  /** Of all databases. */
+  const participants = new Set<Participant>()
+  const certifier = seedCertifier({
+    applied: start,
+    first: options.first,
+    verdicts,
+    open: () => [...participants].flatMap(({ openSince }) => openSince ?? []),
+  })
   const groups = createGroupBuilder({
     journal,
     node,
@@ -199,6 +210,8 @@ export const createOrder = (options: OrderOptions): Order => {
       createSubmissions({
         ...database,
         groups,
+        everyone: participants,
+        renew: (record) => certifier.renew(record),
         applied: () => tracker.applied,
         schemaSettled: () =>
           tracker
@@ -221,7 +234,7 @@ export const createOrder = (options: OrderOptions): Order => {
           node,
           incarnation,
           applied: start,
-          first: options.first,
+          certifier,
           verdicts,
           groups,
           push(judged) {

@@ -57,6 +57,8 @@ const setUp = (locks?: string, sendAhead?: SubmissionsOptions['sendAhead']) => {
   const submissions = createSubmissions({
     capture: { captured: () => captured.promise } as unknown as Capture,
     groups,
+    everyone: new Set(),
+    renew: (record) => ({ kind: 'append', record }),
     applied: () => position(50),
     build: () => built.promise,
     buildUnwritten: () => unwritten,

@@ -6,6 +6,7 @@
  *
  * @module
  */
+import type { Certifier } from '../../core/certifier.ts'
 import { deferred, type Deferred } from '../../core/deferred.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { type DatabaseId, type Position, xid as toXid } from '../../core/ids.ts'
@@ -17,6 +18,7 @@ import type { RecordKind } from '../capture/keys.ts'
 import type { Writeset } from '../capture/writeset.ts'
 import type { SentAhead } from '../features/large-transactions/waiting.ts'
 import type { GroupBuilder } from './group-builder.ts'
+import { toConflict } from './judge.ts'
 import type { Pending } from './pending.ts'
 import type { Conflict, Outcome, Participant, Submission } from '../session/contract.ts'
 
@@ -28,6 +30,9 @@ export interface SubmissionsOptions {
   readonly database?: DatabaseId
   readonly capture: Capture
   readonly groups: GroupBuilder
+  /** Who is registered stands here too, with those of other databases. */
+  readonly everyone: Set<Participant>
+  readonly renew: Certifier['renew']
   readonly applied: () => Position
   readonly build: (
     transaction: StreamedTransaction,
@@ -189,17 +194,20 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
         conditions.length === 0 ? writeset.keys : Buffer.concat([writeset.keys, ...conditions.map(({ keys }) => keys)]),
       changes: writeset.changes,
     }
+    const describeKey: Pending['describeKey'] = (keyIndex) => {
+      let at = keyIndex * keyBytes - writeset.keys.length
+      if (at < 0) return options.describeKey(record, dependencies, keyIndex)
+      const condition = conditions.find(({ keys }) => (at -= keys.length) < 0)
+      return condition && { table: condition.names, key: undefined }
+    }
+    const renewed = options.renew(record)
+    if (renewed.kind === 'abort') return { kind: 'aborted', conflict: toConflict({ describeKey }, renewed) }
     const pending: Pending = {
       ...(options.database === undefined ? {} : { database: options.database }),
       participant: submission.participant,
-      record,
+      record: renewed.record,
       outcome: deferred(),
-      describeKey: (keyIndex) => {
-        let at = keyIndex * keyBytes - writeset.keys.length
-        if (at < 0) return options.describeKey(record, dependencies, keyIndex)
-        const condition = conditions.find(({ keys }) => (at -= keys.length) < 0)
-        return condition && { table: condition.names, key: undefined }
-      },
+      describeKey,
       // Members of one group don't conflict, since all held their locks at one time; SIREAD locks hold nobody off.
       // What others have carried out is committed there by itself.
       alone: record.schemaChange || captured.reads !== undefined || ahead,
@@ -249,7 +257,9 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     },
     register(participant) {
       participants.set(participant.backendPid, participant)
+      options.everyone.add(participant)
       return () => {
+        options.everyone.delete(participant)
         if (participants.get(participant.backendPid) === participant) participants.delete(participant.backendPid)
       }
     },

@@ -43,6 +43,8 @@ export interface Participant {
   readonly backendPid: number
   /** Of the transaction that is open, or was last; performance.now() no later than its BEGIN was sent, or where it has locked nothing yet. */
   readonly work?: { readonly beganMs: number }
+  /** The early position of a transaction that is open and may commit: the node remembers what has happened since. */
+  readonly openSince?: Position | undefined
   /**
    * Sends COMMIT to the backend. True when the backend reported success; false when it is certain that it did not
    * commit *and* that its locks are gone (rolled back or backend ended). Never rejects.

@@ -13,6 +13,7 @@
  * @module
  */
 import { AllwriteError, assert } from '../../core/errors.ts'
+import type { Position } from '../../core/ids.ts'
 import { parameterStatus } from '../../wire/pgwire/login-messages.ts'
 import {
   clientOnlyEncodings,
@@ -291,6 +292,10 @@ export class Core implements Participant {
       work.since = gate.walPassed()
       // locking.ts has seen to that; if not, nothing is lost but a conflict that need not have been.
     } else if (work.held !== undefined && work.held > gate.applied()) work.held = undefined
+  }
+
+  get openSince(): Position | undefined {
+    return this.state === 'idle' ? undefined : this.work.early
   }
 
   /** The client began a transaction by this text. */

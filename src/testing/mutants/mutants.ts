@@ -79,6 +79,16 @@ export const mutants: readonly Mutant[] = [
     caughtBy: brokenModel,
   },
   {
+    name: 'a long transaction is renewed though its home has forgotten what came since',
+    file: 'core/certifier.js',
+    original: 'record.early < reach.from',
+    replacement: 'false',
+    caughtBy: {
+      ...model(/deep-equal/),
+      test: 'nothing is remembered beyond the window while no transaction is open, nor more than its bound',
+    },
+  },
+  {
     name: 'the early position is not looked at',
     file: 'core/key-index.js',
     original: '(tag & KeyFlag.early) === 0 ? own : early',

@@ -1,0 +1,34 @@
+/** A transaction may stay open while the journal goes on by more than the certification window. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { needsCluster, startCluster } from '#testing/cluster.ts'
+import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
+
+const window = 65_536
+
+test(
+  'behind a window of commits a migration commits, and who has lost at its begin is told',
+  { skip: needsCluster },
+  async () => {
+    await using cluster = await startCluster({ nodes: 2 })
+    const [migration, loser, writer] = [await cluster.connect(1), await cluster.connect(1), await cluster.connect(2)]
+    await writer.query('create table till (id int primary key, n int); insert into till values (1, 0), (2, 0), (3, 0)')
+    await writer.query('create table audit (id int primary key, n int); create table price (id int primary key)')
+    await assertAllEqual(cluster)
+    await migration.query(`begin; create table module (id serial primary key); insert into module default values`)
+    await migration.query('update till set n = 7 where id = 3')
+    // No lock stands in the way of what it has read: only certification can tell.
+    await loser.query('begin isolation level serializable; insert into audit select 1, count(*) from price')
+    await writer.query('insert into price values (1)')
+    const commit = { name: 'sale', text: 'update till set n = n + 1 where id = 1' }
+    for (let count = 0; count < window + 5_000; count++) await writer.query(commit)
+
+    await migration.query('alter table module add name text; commit')
+    await assert.rejects(loser.query('commit'), { code: '40001', detail: /"public.price" was changed by another node/ })
+    await assertAllEqual(cluster)
+    await assertSameCatalogs(cluster)
+    const { rows } = await writer.query('select n, name from till, module where till.id = 3')
+    assert.deepEqual(rows, [{ n: 7, name: null }])
+    await Promise.all([migration, loser, writer].map((client) => client.end()))
+  },
+)
