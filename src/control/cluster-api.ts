@@ -103,7 +103,9 @@ function look(request: IncomingMessage, response: ServerResponse, options: Clust
   if (first === undefined) return answer(response, 404, { message: 'there is nothing here' })
   const { url, ...one } = nodes[0] ?? { url: '' }
   const shown = name === undefined ? { state: status.state } : { ...one, url: hidePassword(url) }
-  return answer(response, codes.includes(200) ? 200 : 503, shown)
+  // Endpoints begin to listen after the first node has begun to serve, and end before the last.
+  const isClosed = path === '/readiness' && status.state !== 'up'
+  return answer(response, codes.includes(200) && !isClosed ? 200 : 503, shown)
 }
 
 async function change(request: IncomingMessage, path: string, options: ClusterApiOptions): Promise<object> {
