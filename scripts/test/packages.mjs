@@ -52,12 +52,17 @@ const needs = {
     pgloader: 'pgloader',
     'prometheus-postgres-exporter': 'prometheus-postgres-exporter',
   },
-  // What Debian's mailman3 and redmine depend on: these two are not installed themselves, as they come with services.
+  // What Debian's mailman3, redmine and tryton-server depend on: these are not installed themselves, as they come with services.
   'test/applications/': {
     ...libraries(
       'python3',
       'aiosmtpd alembic authheaders authres click dateutil dnspython falcon flufl.bounce flufl.i18n flufl.lock gunicorn importlib-resources lazr.config passlib psycopg2 public requests sqlalchemy zope.component zope.configuration zope.event',
     ),
+    ...libraries(
+      'python3',
+      'bcrypt defusedxml genshi lxml pkg-resources polib relatorio simpleeval sql stdnum werkzeug wrapt',
+    ),
+    thin: 'thin',
     ...libraries(
       'ruby',
       'actionpack-action-caching actionpack-xml-parser addressable bundler coderay commonmarker csv html-pipeline jquery-rails mini-magick mocha net-ldap pg rails rails-observers rbpdf redcarpet request-store rmagick roadie-rails rotp rouge rqrcode sanitize task-list zip',

@@ -3,7 +3,7 @@
  *
  * Contract
  * 1. What is installed has exact versions: a lock file beside the application's file, or the packages of the machine's Debian.
- * 2. It runs as several processes on one database. The first that finds it empty makes the schema.
+ * 2. It runs as several processes on one database. The first that finds it empty makes the schema, or `prepare` does.
  * 3. `use` is its main work, for some seconds, by turns through all of its processes, by `ask`. The application
  *    tries nothing again.
  * 4. What is written down is what a user sees, and nothing that depends on time or chance: generated ids only by name.
@@ -11,7 +11,7 @@
  * @module
  */
 import type { Transcript } from '../drivers/transcript.ts'
-import type { Ask } from './http.ts'
+import type { Ask, Request } from './http.ts'
 
 export interface Application {
   readonly name: string
@@ -19,6 +19,8 @@ export interface Application {
   readonly missing?: () => string | false
   /** @returns the folder that it is in, the same for all runs */
   readonly install: () => Promise<string>
+  /** Commands that its manual asks for before the first start. */
+  readonly prepare?: (place: Place) => Promise<void>
   readonly launch: (place: Place) => Launch
   readonly use: Use
   /** Reads again what `use` has made. */
@@ -53,6 +55,6 @@ export interface Launch {
   readonly env?: Readonly<Record<string, string>>
   /** A path that is answered with success once it is ready. */
   readonly ready: string
-  /** Headers that this needs. */
-  readonly headers?: Readonly<Record<string, string>>
+  /** Where a bare GET won't do. */
+  readonly request?: Request
 }

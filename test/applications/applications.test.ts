@@ -12,11 +12,13 @@ import { startPair, type Pair } from '#testing/pair.ts'
 import type { Application } from './application.ts'
 import { mailman } from './mailman.ts'
 import { payload } from './payload.ts'
+import { redmine } from './redmine.ts'
 import { killNode } from './strike.ts'
+import { tryton } from './tryton.ts'
 import { unleash } from './unleash.ts'
 import { databaseOf, useAt } from './usage.ts'
 
-const applications: readonly Application[] = [payload, mailman, unleash]
+const applications: readonly Application[] = [payload, mailman, unleash, redmine, tryton]
 
 let pair: Pair
 before(async () => {

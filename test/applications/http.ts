@@ -9,6 +9,8 @@ export interface Request {
   readonly headers?: Readonly<Record<string, string>>
   /** Sent as JSON. */
   readonly body?: unknown
+  /** Where the server tells its failures with a status of success. */
+  readonly hasFailed?: (text: string) => boolean
 }
 
 /** The answer's JSON, whose shape the caller knows; null where it is empty. */
@@ -44,11 +46,12 @@ export const createUser = (): User => {
     },
     ask: async (url, request = {}) => {
       let response = await fetchOnce(url, request)
-      if (response.status >= 500) {
+      if (response.status >= 500 || request.hasFailed?.(await response.clone().text())) {
         again++
         response = await fetchOnce(url, request)
       }
       const text = await (await succeeded(response)).text()
+      if (request.hasFailed?.(text)) throw new Error(`${url}: ${text}`)
       return JSON.parse(text === '' ? 'null' : text)
     },
   }

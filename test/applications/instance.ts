@@ -7,6 +7,7 @@ import { spawn } from 'node:child_process'
 import { until } from '#testing/wait.ts'
 import { familyOf, isAlive, signal } from '#testing/processes.ts'
 import type { Launch } from './application.ts'
+import { send } from './http.ts'
 
 export interface Instance extends AsyncDisposable {
   /** What it has printed last. */
@@ -52,8 +53,8 @@ export const startInstance = async (launch: Launch, address: string, cwd: string
       `${launch.ready} is answered`,
       async () => {
         if (ended !== undefined) return true
-        const { ok } = await fetch(`${address}${launch.ready}`, { headers: { ...launch.headers } })
-        return ok
+        await send(`${address}${launch.ready}`, launch.request)
+        return true
       },
       { msMax: readyMsMax, everyMs: 50 },
     )

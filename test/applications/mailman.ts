@@ -76,7 +76,7 @@ export const mailman: Application = {
       // A dozen processes would each compile all of it at every start.
       env: { PYTHONPATH: join(installed, 'usr/lib/python3/dist-packages'), PYTHONDONTWRITEBYTECODE: '' },
       ready: '/3.1/system/versions',
-      headers,
+      request: { headers },
     }
   },
 

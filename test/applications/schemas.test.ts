@@ -6,9 +6,14 @@ import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
 import { startPair, type Pair } from '#testing/pair.ts'
 import { condaForgePrograms, libpqEnv, missing as missingProgram } from '#testing/tools.ts'
-import { call } from './packages.ts'
-import { schemas } from './schemas.ts'
+import { call, debianPackages } from './packages.ts'
 import { makeDatabase } from './usage.ts'
+
+/** Applications whose work is not tried here: name, Debian's package, and its file for psql. */
+const schemas = [
+  ['PowerDNS', 'pdns-backend-pgsql', 'usr/share/pdns-backend-pgsql/schema/schema.pgsql.sql'],
+  ['Roundcube', 'roundcube-core', 'usr/share/roundcube/SQL/postgres.initial.sql'],
+] as const
 
 /** Of PostgreSQL's own version: a pg_dump that is older refuses the server. */
 const programs = condaForgePrograms()
@@ -31,15 +36,15 @@ const dumpOf = async (databaseUrl: string): Promise<readonly string[]> => {
   return dump.split('\n').filter((line) => !beside.test(line))
 }
 
-for (const { name, missing, install, load } of schemas) {
-  const skip = needsCluster || lacking || (missing?.() ?? false)
+for (const [name, debianPackage, file] of schemas) {
+  const skip = needsCluster || lacking
   test(`the schema of ${name} comes out as on a bare server`, { skip }, async (context) => {
     const { bare, cluster } = pair
-    const installed = await install()
+    const installed = await debianPackages([debianPackage])
     const loadAt = async (adminUrl: string): Promise<{ dump: readonly string[]; ms: number }> => {
       const url = await makeDatabase(adminUrl, name.toLowerCase())
       const began = performance.now()
-      await load(installed, url)
+      await call('psql', ['-qX', '-v', 'ON_ERROR_STOP=1', '-f', file], installed, libpqEnv(url))
       const ms = performance.now() - began
       return { dump: await dumpOf(url), ms }
     }

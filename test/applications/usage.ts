@@ -52,16 +52,13 @@ export const useAt = async (
   const port = await freePorts(sessionNames.length * portsEach)
   const addresses: Addresses = [`http://127.0.0.1:${port}`, `http://127.0.0.1:${port + portsEach}`]
   const instances: Instance[] = []
-  const start = async (index: 0 | 1): Promise<void> => {
+  const placeOf = (index: 0 | 1): Place => {
     const sessionName = sessionNames[index]
-    const place: Place = {
-      installed,
-      folder: join(folder, sessionName),
-      databaseUrl,
-      port: port + index * portsEach,
-      sessionName,
-    }
-    mkdirSync(place.folder, { recursive: true })
+    mkdirSync(join(folder, sessionName), { recursive: true })
+    return { installed, folder: join(folder, sessionName), databaseUrl, port: port + index * portsEach, sessionName }
+  }
+  const start = async (index: 0 | 1): Promise<void> => {
+    const place = placeOf(index)
     instances.push(await startInstance(application.launch(place), addresses[index], place.folder))
   }
   const stop = async (): Promise<void> => {
@@ -71,6 +68,7 @@ export const useAt = async (
   const user = createUser()
   try {
     const began = performance.now()
+    await application.prepare?.(placeOf(0))
     await start(0)
     const installMs = performance.now() - began
     await start(1)
