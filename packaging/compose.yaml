@@ -29,6 +29,7 @@ services:
     command: [join, 'db1:15441', --address, db2]
     # Asked for once: later starts need none.
     environment: { ALLWRITE_TOKEN: '${ALLWRITE_TOKEN:-}' }
+    ports: ['127.0.0.1:15532-15535:15432-15435']
     volumes: ['db2:/var/lib/allwrite']
     profiles: [machines]
 
@@ -36,6 +37,7 @@ services:
     <<: *machine
     command: [join, 'db1:15441', --address, db3]
     environment: { ALLWRITE_TOKEN: '${ALLWRITE_TOKEN:-}' }
+    ports: ['127.0.0.1:15632-15635:15432-15435']
     volumes: ['db3:/var/lib/allwrite']
     profiles: [machines]
 

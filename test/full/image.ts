@@ -1,0 +1,45 @@
+/** Carries out packaging/Containerfile without an engine: all its stages in one folder, which stands for `/opt`'s parent, and goes when the program ends. */
+import assert from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
+import { chmodSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join, resolve } from 'node:path'
+import { root } from '../system/installed.ts'
+
+export interface Image {
+  readonly folder: string
+  readonly env: Record<string, string>
+  entrypoint: readonly string[]
+  command: readonly string[]
+}
+
+/** Stages and users are the engine's. */
+const leftOut = /^(#|$|FROM |COPY --from|USER |RUN useradd |VOLUME |EXPOSE )/
+
+export const buildImage = (): Image => {
+  const folder = mkdtempSync(join(tmpdir(), 'allwrite-image-'))
+  process.on('exit', () => rmSync(folder, { recursive: true, force: true }))
+  chmodSync(folder, 0o755)
+  const image: Image = { folder, env: { PATH: process.env['PATH'] ?? '' }, entrypoint: [], command: [] }
+  let cwd = folder
+  const instructions: Readonly<Record<string, (text: string, words: string[]) => unknown>> = {
+    RUN: (text) => execFileSync('sh', ['-c', text], { cwd, env: { ...process.env, ...image.env }, encoding: 'utf8' }),
+    WORKDIR: (text) => mkdirSync((cwd = text), { recursive: true }),
+    COPY: (_, words) => execFileSync('cp', ['-r', ...words.slice(0, -1), resolve(cwd, words.at(-1)!)], { cwd: root }),
+    ENV: (_, words) =>
+      Object.assign(
+        image.env,
+        Object.fromEntries(words.map((word) => word.replace('$PATH', image.env['PATH']!).split('='))),
+      ),
+    ENTRYPOINT: (text) => (image.entrypoint = JSON.parse(text)),
+    CMD: (text) => (image.command = JSON.parse(text)),
+  }
+  const file = readFileSync(join(root, 'packaging/Containerfile'), 'utf8').replaceAll('/opt/', `${folder}/opt/`)
+  for (const line of file.split('\n').filter((one) => !leftOut.test(one))) {
+    const [name = '', ...words] = line.split(' ')
+    const carryOut = instructions[name]
+    assert(carryOut, `not known here: ${line}`)
+    carryOut(words.join(' '), words)
+  }
+  return image
+}
