@@ -384,12 +384,13 @@ SELECT u.name, u.relname, u.increment, u.high, u.position, trunc((u.high::numeri
        CASE WHEN u.position IS NULL THEN 0 WHEN u.high = u.low THEN 1
             ELSE least(1, greatest(0, (u.position::numeric - u.low) / (u.high::numeric - u.low))) END::float8 AS used,
        coalesce(CASE WHEN u.increment > 0 THEN u.position::numeric + u.increment > u.high ELSE u.position::numeric + u.increment < u.high END, false) AS exhausted,
-       u.available,
+       -- Out here it is computed for the few rows that are asked for: the agent asks four times a second, of all sequences.
+       CASE WHEN u.increment > 0 THEN allwrite.first_block(u.increment, u.next, u.user_max)
+            ELSE allwrite.first_block(u.increment, u.user_min, u.next) END > 0 AS available,
        EXISTS (SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = u.sequence AND d.deptype = 'i'
                UNION ALL SELECT FROM pg_depend d WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = u.sequence AND d.classid = 'pg_attrdef'::regclass) AS watched
   FROM (SELECT g.sequence, g.name, c.relname::text, q.increment, g.low, g.high, pg_sequence_last_value(g.sequence) AS position,
-               CASE WHEN q.increment > 0 THEN allwrite.first_block(q.increment, q.next, q.user_max)
-                    ELSE allwrite.first_block(q.increment, q.user_min, q.next) END > 0 AS available
+               q.next, q.user_min, q.user_max
           FROM allwrite.range g JOIN allwrite.sequence q ON q.name = g.name JOIN pg_class c ON c.oid = g.sequence
          WHERE NOT g.opened AND NOT g.pending
            AND NOT EXISTS (SELECT FROM pg_lock_status() l WHERE l.relation = g.sequence AND l.locktype = 'relation' AND l.granted
