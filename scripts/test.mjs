@@ -42,9 +42,9 @@ const isOfEveryRun = (path) => isOfSource(path) || path.startsWith('test/system/
 
 const isShared = (path) => path.startsWith('test/system/shared/')
 
-/** Gaps and latencies are asserted here: such a file has the machine for itself. All others run two at a time. */
+/** Gaps and latencies are asserted or told here: such a file has the machine for itself. All others run two at a time. */
 const isAlone = (path) =>
-  /^test\/(chaos\/|system\/(chaos|join|kill)\.|full\/(clock|concurrently|ddl|disk-full|endpoints|hung|life|rejoin)\.)/.test(
+  /^test\/(chaos\/|applications\/|system\/(chaos|join|kill)\.|full\/(clock|concurrently|ddl|disk-full|endpoints|hung|life|rejoin)\.)/.test(
     path,
   )
 
