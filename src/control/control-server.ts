@@ -8,7 +8,7 @@ import { AllwriteError } from '../core/errors.ts'
 import { parseNodeName } from '../core/ids.ts'
 import type { Fields } from './json.ts'
 import { serveLines, type Asker, type LineError } from './line-server.ts'
-import type { MachineReport } from './machines/other-machine.ts'
+import type { MachineReport } from './node-report.ts'
 import type { ClusterStatus } from './status.ts'
 
 /** What the commands may ask of the supervisor. What takes long says its steps. */

@@ -20,6 +20,17 @@ export interface NodeReport {
   status(journalPosition: number): NodeStatus
 }
 
+/** What a machine tells the others, each quarter of a second. */
+export interface MachineReport {
+  readonly nodes: readonly {
+    readonly id: number
+    readonly state: NodeState
+    readonly draining: boolean
+    readonly word: AgentStatus | null
+    readonly status: Omit<NodeStatus, 'url'>
+  }[]
+}
+
 /** Whether a node takes clients, now or soon, if nothing is wrong besides. */
 export const wouldServe = (state: NodeState): boolean => state === 'serving' || state === 'catching_up'
 

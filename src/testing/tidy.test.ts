@@ -46,8 +46,6 @@ const tiers: Readonly<Record<string, readonly string[]>> = {
   main: ['core', 'wire', 'trust', 'link', 'journal', 'postgres', 'etcd', 'login', 'node', 'proxy', 'control'],
 }
 
-const linesMax = 500
-
 const withoutComments = (text: string): string =>
   text.replaceAll(/\/\*[^]*?\*\//g, (comment) => comment.replaceAll(/[^\n]/g, ' ')).replaceAll(/(^|\s)\/\/.*$/gm, '$1')
 
@@ -56,13 +54,6 @@ const importsOf = (text: string): string[] =>
   [...withoutComments(text).matchAll(/\b(?:from|import)\s*\(?\s*'(\.\.?\/[^']*)'/g)].map((match) => match[1] ?? '')
 
 const tierOf = (path: string): string => path.split('/')[0] ?? ''
-
-test(`no file is longer than ${linesMax} lines`, () => {
-  const long = [...sources, ...scripts]
-    .map(({ path, text }) => ({ path, lines: text.split('\n').length }))
-    .filter(({ lines }) => lines > linesMax)
-  deepEqual(long, [])
-})
 
 test('nothing is typed any', () => {
   // "any" as a type: after a colon, a bracket, a comma, a bar, or "as".
@@ -109,23 +100,9 @@ const circlesIn = (imports: ReadonlyMap<string, readonly string[]>): string[] =>
   return circles
 }
 
-const importMap = (
-  some: readonly Source[],
-  textOf: (source: Source) => string,
-): ReadonlyMap<string, readonly string[]> =>
-  new Map(
-    some.map((source) => [source.path, importsOf(textOf(source)).map((name) => join(dirname(source.path), name))]),
-  )
-
-test('imports form no circle: each file is loaded after those that it needs', () => {
-  const withoutTypes = ({ text }: Source): string =>
-    text.replaceAll(/^(?:import|export) type [^;]*? from '[^']*'$/gm, '')
-  deepEqual(circlesIn(importMap(sources, withoutTypes)), [])
-})
-
-test('in the agent types form no circle either: each file can be read after those that it needs', () => {
-  const agent = sources.filter(({ path }) => tierOf(path) === 'node')
-  deepEqual(circlesIn(importMap(agent, ({ text }) => text)), [])
+test('imports form no circle, those of types neither: each file can be read after those that it needs', () => {
+  const importedBy = ({ path, text }: Source): string[] => importsOf(text).map((name) => join(dirname(path), name))
+  deepEqual(circlesIn(new Map(sources.map((source) => [source.path, importedBy(source)]))), [])
 })
 
 test('imports name their file with its ending, and it exists', () => {

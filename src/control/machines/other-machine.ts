@@ -9,22 +9,11 @@ import { createInterface } from 'node:readline'
 import { AllwriteError } from '../../core/errors.ts'
 import { askSocket } from '../control-client.ts'
 import type { ControlAnswer, ControlRequest, Tell } from '../control-server.ts'
-import { hungMsMax, silentMsMax, type AgentStatus } from '../ipc.ts'
-import { wouldServe, type NodeReport } from '../node-report.ts'
+import { hungMsMax, silentMsMax } from '../ipc.ts'
+import { wouldServe, type MachineReport, type NodeReport } from '../node-report.ts'
 import type { NodeState, NodeStatus } from '../status.ts'
 import { machineName } from './credentials.ts'
 import type { MachineEntry } from './registry.ts'
-
-/** What a machine tells the others, each quarter of a second. */
-export interface MachineReport {
-  readonly nodes: readonly {
-    readonly id: number
-    readonly state: NodeState
-    readonly draining: boolean
-    readonly word: AgentStatus | null
-    readonly status: Omit<NodeStatus, 'url'>
-  }[]
-}
 
 export interface OtherMachine extends Disposable {
   readonly entry: MachineEntry

@@ -7,7 +7,7 @@
  * | `log` | one version per batch of entries (batch.ts): u8 parts, then the batch if it has none, else u16 m |
  * | `claim/<m>` | which folder may append as that machine (claim.ts) |
  * | `last/<m>` | which batch was the machine's last one |
- * | `alive/<m>` | put once a second by the claim's holder: up to where it has the log on disk (trim.ts) |
+ * | `alive/<m>` | put once a second by the claim's holder: up to where it has the log on disk (relay.ts trims by it) |
  * | `part/<m>/<i>` | 1 MiB of a batch that is longer; read as of its batch's revision, so the next long one may put it anew |
  *
  * Versions are counted by etcd, without gaps. Positions are counted by who follows the log, and so by all alike: an entry that is none

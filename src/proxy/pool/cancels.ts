@@ -7,11 +7,8 @@
  */
 import { randomBytes, randomInt, timingSafeEqual } from 'node:crypto'
 import { connect } from 'node:net'
-import { cancelledError } from '../../core/errors.ts'
 import { cancelRequest } from '../../wire/pgwire/login-messages.ts'
-import { Status } from '../../wire/pgwire/messages.ts'
 import type { ServerConnection } from './server-connection.ts'
-import type { PooledSession } from './session.ts'
 
 /** How long a node may take to close a cancel connection, ms. */
 const cancelMsMax = 5_000
@@ -42,14 +39,6 @@ export class Cancels {
     const entry = this.#keys.get(pid)
     if (entry?.secret.length === secret.length && timingSafeEqual(entry.secret, secret)) await entry.cancel()
   }
-}
-
-/** Its client's request. Resolves when who has its statement has the request. Never rejects. */
-export async function cancelSession({ waiting, server, unit, status }: PooledSession): Promise<void> {
-  // As PostgreSQL: it is for the statement that runs, and in a block whose client is silent there is none.
-  const isSilent = unit === undefined && status !== Status.idle
-  if (waiting && !isSilent) waiting.abort(cancelledError())
-  else if (server?.busy) await cancelAt(server)
 }
 
 /** Cancels what runs on a connection. Resolves when its node has taken the request, or after some seconds. Never rejects. */

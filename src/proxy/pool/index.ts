@@ -3,7 +3,7 @@
  * a node is borrowed for a transaction; the session's state goes along, and what can't go along pins the session, for a reason that
  * is shown.
  *
- * Contract: see pool.ts (clients and logins), session.ts (one client), failover.ts (a lost connection).
+ * Contract: see pool.ts (clients and logins), requests.ts (one client), failover.ts (a lost connection).
  *
  * @module
  */

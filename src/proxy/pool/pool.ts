@@ -29,13 +29,14 @@ import type { EndpointRoutes, Target } from '../contract.ts'
 import { Administration, clientsMaxDefault } from './administration.ts'
 import { Balance } from './balance.ts'
 import { ConflictBalancing, type BalancingStatus } from './conflict-balancing.ts'
-import { Cancels, cancelSession, type CancelKey } from './cancels.ts'
+import { Cancels, type CancelKey } from './cancels.ts'
 import { Connections, NoNode, requireOpen, type Kind, type NodeCounts } from './connections.ts'
 import { loginAtNode } from '../../login/node-login.ts'
 import type { Progress } from './progress.ts'
 import { ConnectionLost, ServerConnection } from './server-connection.ts'
 import type { FailoverCounts, PoolLog, SessionContext } from './session-context.ts'
 import { keptBy } from './session-state.ts'
+import { serveRequests } from './requests.ts'
 import { PooledSession } from './session.ts'
 import { checkedSettings, type PoolSettings, type RunningSettings } from './settings.ts'
 import { Steward } from './steward.ts'
@@ -361,14 +362,15 @@ class PoolListener implements Pool {
 
   #begin(channel: Channel, minor: number, kind: Kind, parameters: ReadonlyMap<string, string>): void {
     const { socket } = channel
-    const key = this.#cancels.open(minor, () => cancelSession(session))
+    const key = this.#cancels.open(minor, () => session.cancel())
     socket.write(greeting(parameters, key))
-    const session = new PooledSession({
+    const session: PooledSession = new PooledSession({
       client: socket,
       leftover: channel.reader.release(),
       kind,
       parameters,
       context: this.#context,
+      serve: serveRequests,
     })
     this.#sessions.set(session, `${socket.remoteAddress ?? '?'}:${socket.remotePort ?? 0}`)
     void session.closed.then(() => {

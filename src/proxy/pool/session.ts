@@ -1,42 +1,30 @@
 /**
- * A client of the pool: it stays, its connections come and go with its transactions.
- *
- * Contract
- * 1. Units (a Query, a function call, an extended batch) run one at a time, in order; what follows waits unread, bounded.
- * 2. A connection is borrowed at a unit's begin, and given back at the ReadyForQuery that says that no transaction is open; unless the
- *    session is pinned to it, for a reason that is told.
- * 3. Before a unit runs, the connection has the session's settings, and nothing of another session's.
- * 4. A connection that is lost outside a transaction is replaced unseen. Else failover.ts decides: the client is never told a
- *    commit that is none, and nothing is committed twice.
- *
- * Failure cases: no connection in time → 53300, the session goes on; no node, or state that can't be carried over → FATAL.
+ * A client of the pool: it stays, its connections come and go with its transactions. Here is what it has and what it is told; requests.ts
+ * moves it on.
  *
  * @module
  */
 import type { Socket } from 'node:net'
-import { AllwriteError, InvariantError } from '../../core/errors.ts'
+import { AllwriteError, cancelledError } from '../../core/errors.ts'
 import { backendType, Part } from '../../wire/pgwire/frames.ts'
 import { readParameter, Status } from '../../wire/pgwire/messages.ts'
 import type { Target } from '../contract.ts'
-import { borrow } from './borrow.ts'
 import { cancelAt } from './cancels.ts'
-import { ClientInput, lastWordsRead, type ClientFrame } from '../../login/client-input.ts'
+import { ClientInput, type ClientFrame } from '../../login/client-input.ts'
 import { ClientOutput } from '../../login/client-output.ts'
 import type { Home, Kind } from './connections.ts'
 import { Conflicts } from './conflict.ts'
 import { Steering } from './conflict-balancing.ts'
-import { differs, meetConflict, moveBeginning, recover } from './failover.ts'
-import { errorFrame, isAnswer, readyFrame, stateLostError } from './words.ts'
-import { endsUnit, forward, frontend, isCopy, isRollback, type Forwarded } from './forward.ts'
+import { errorFrame, readyFrame, stateLostError } from './words.ts'
+import { endsUnit, forward, frontend, type Forwarded } from './forward.ts'
 import { Recording, type Comparison, type Unit } from './replay.ts'
 import { ConnectionLost, type Borrower, type ServerConnection } from './server-connection.ts'
 import { learnFrom } from './learn-from.ts'
-import { noteFrame } from './note-frame.ts'
 import { discard, freshState, keptBy, type SessionState } from './session-state.ts'
-import { lastWords, logEnd, SessionEnd, type SessionContext } from './session-context.ts'
+import { SessionEnd, type SessionContext } from './session-context.ts'
 
 /** Undefined: it is done already. */
-type Pending = Promise<void> | undefined
+export type Pending = Promise<void> | undefined
 
 export class PooledSession implements Borrower {
   readonly client: Socket
@@ -95,9 +83,9 @@ export class PooledSession implements Borrower {
   /** How often this transaction lost its connection. */
   losses = 0
   /** The transaction is over; its last ReadyForQuery waits for what follows from it. */
-  #ended = false
+  ended = false
   /** Frames up to the Sync are dropped: their unit was answered. */
-  #dropping = false
+  dropping = false
   #wake: (() => void) | undefined
   #woken = false
   /** It was ended at once, for this. */
@@ -109,6 +97,7 @@ export class PooledSession implements Borrower {
     readonly kind: Kind
     readonly parameters: ReadonlyMap<string, string>
     readonly context: SessionContext
+    readonly serve: (session: PooledSession) => Promise<void>
   }) {
     this.client = options.client
     this.kind = options.kind
@@ -124,7 +113,7 @@ export class PooledSession implements Borrower {
       () => this.kill(new AllwriteError('unavailable', 'the client is gone')),
     )
     this.input = new ClientInput(this.client, options.leftover, () => this.wake())
-    this.closed = this.#run()
+    this.closed = options.serve(this)
   }
 
   get pinned(): boolean {
@@ -138,7 +127,7 @@ export class PooledSession implements Borrower {
 
   get movable(): boolean {
     // What its transaction has left in the connection is asked for at its end.
-    return this.context.settings.replay && !this.pinned && !this.recording.lost && !this.#ended
+    return this.context.settings.replay && !this.pinned && !this.recording.lost && !this.ended
   }
 
   /** Waits for a request of its client, outside a transaction. */
@@ -149,6 +138,14 @@ export class PooledSession implements Borrower {
   /** Waits for a request of its client, in a transaction or not. */
   get silent(): boolean {
     return this.unit === undefined && this.waiting === undefined
+  }
+
+  /** Its client's CancelRequest. Resolves when who has its statement has the request. Never rejects. */
+  async cancel(): Promise<void> {
+    // As PostgreSQL: it is for the statement that runs, and in a block whose client is silent there is none.
+    const isSilent = this.unit === undefined && this.status !== Status.idle
+    if (this.waiting && !isSilent) this.waiting.abort(cancelledError())
+    else if (this.server?.busy) await cancelAt(this.server)
   }
 
   /** Ends the session at once, whatever it does: its transaction is rolled back, unless its COMMIT is under way. */
@@ -218,7 +215,7 @@ export class PooledSession implements Borrower {
       this.emit(buffer, start, end)
       this.unit?.delivered.settle()
       this.unit = undefined
-    } else if (this.touches.size > 0 || server === undefined) this.#ended = true
+    } else if (this.touches.size > 0 || server === undefined) this.ended = true
     else {
       this.output.append(buffer, start, end)
       this.#over(server, now)
@@ -232,58 +229,7 @@ export class PooledSession implements Borrower {
     else this.#woken = true
   }
 
-  // --- the client's requests ---
-
-  async #run(): Promise<void> {
-    let reason: unknown
-    try {
-      await this.#serve()
-    } catch (thrown) {
-      if (thrown instanceof InvariantError) throw thrown
-      reason = thrown
-    }
-    reason = this.killed ?? reason
-    const words = reason === undefined ? undefined : lastWords(reason)
-    if (reason !== undefined && !this.client.closed) logEnd(this, words, reason)
-    this.#dropServer()
-    this.#settled?.leave()
-    if (words && !this.partOpen) this.output.push(words)
-    this.output.flush()
-    this.client.end()
-    await lastWordsRead(this.client)
-  }
-
-  async #serve(): Promise<void> {
-    for (;;) {
-      if (this.killed) return
-      try {
-        const pending = this.#step()
-        if (pending === 'end') return
-        if (pending) await pending
-      } catch (thrown) {
-        // Seen again at the next turn, where it is dealt with.
-        if (!(thrown instanceof ConnectionLost) || this.server?.lost !== true) throw thrown
-      }
-    }
-  }
-
-  /** One thing at a time. What has to be waited for is a promise: a request that a free connection serves makes none. */
-  #step(): Pending | 'end' {
-    const { server } = this
-    if (this.conflicts.ended !== undefined && !server?.lost) return meetConflict(this)
-    if (this.comparison?.failed) return differs(this)
-    if (this.#ended) return this.#endTransaction()
-    if (server?.lost) return recover(this)
-    if (server && (server.blocked || (server.readyDue > 0 && !server.copyIn))) return this.sleep()
-    const frame = this.input.take()
-    if (frame === undefined) {
-      if (this.input.exhausted) return 'end'
-      this.idleSince = performance.now()
-      return this.sleep()
-    }
-    this.kind.traffic.received += frame.bytes.length
-    return frame.type === frontend.terminate ? 'end' : this.#handle(frame)
-  }
+  // --- what its requests do ---
 
   /** Until something has happened; what is written goes out first. */
   sleep(): Pending {
@@ -298,57 +244,7 @@ export class PooledSession implements Borrower {
     })
   }
 
-  #handle(frame: ClientFrame): Pending {
-    if (this.#dropping) {
-      if (frame.type !== frontend.sync) return undefined
-      this.#dropping = false
-      this.output.push(readyFrame(this.status))
-      return undefined
-    }
-    if (isCopy(frame.type)) {
-      // Left over from a COPY that has failed: dropped, as PostgreSQL does.
-      if (this.server?.copyIn !== true || this.unit === undefined) return undefined
-    } else if (this.unit === undefined) {
-      if (frame.type === frontend.flush) return undefined
-      if (this.owed && !isRollback(frame)) {
-        this.answer(this.owed, this.status, frame.type)
-        this.owed = undefined
-        return undefined
-      }
-      this.owed = undefined
-      if (this.server === undefined) {
-        const borrowing = borrow(this, frame)
-        if (borrowing) return this.#handleLater(frame, borrowing)
-      } else if (this.status === Status.open) {
-        const moving = moveBeginning(this, frame)
-        if (moving) return moving
-      }
-      return this.#begin(frame)
-    }
-    return this.#pass(frame)
-  }
-
-  /** A connection is not there at once; the client is told where none can be had. */
-  async #handleLater(frame: ClientFrame, borrowing: Promise<void>): Promise<void> {
-    try {
-      await borrowing
-    } catch (thrown) {
-      if (!(thrown instanceof AllwriteError && isAnswer(thrown))) throw thrown
-      this.answer(thrown, Status.idle, frame.type)
-      return
-    }
-    await this.#begin(frame)
-  }
-
-  #pass(frame: ClientFrame): Pending {
-    if (this.unit && this.context.settings.replay) this.recording.add(this.unit, frame)
-    const before = noteFrame(this, frame)
-    this.steering.sent(frame, this.state)
-    return before ? before.then(() => this.send(frame)) : this.send(frame)
-  }
-
-  /** A unit, by its first message. */
-  #begin(frame: ClientFrame): Pending {
+  beginUnit(): void {
     this.requestedAt = performance.now()
     if (this.status === Status.idle) {
       this.#transactionBegan = this.requestedAt
@@ -356,9 +252,6 @@ export class PooledSession implements Borrower {
       this.statementsBefore = undefined
     }
     this.unit = this.recording.begin()
-    const before = this.server?.sight?.due()
-    if (before) this.server?.forward(undefined, before)
-    return this.#pass(frame)
   }
 
   /** Sends one of the client's messages to the connection. @throws ConnectionLost */
@@ -419,7 +312,7 @@ export class PooledSession implements Borrower {
   }
 
   /** What the transaction has left in the session is asked for before the client hears that it is over. */
-  async #endTransaction(): Promise<void> {
+  async endTransaction(): Promise<void> {
     const { server, touches, state } = this
     if (server === undefined) throw new ConnectionLost()
     try {
@@ -432,10 +325,10 @@ export class PooledSession implements Borrower {
       })
     } catch (thrown) {
       // The client has not heard of the end: as if the transaction were still open.
-      if (thrown instanceof ConnectionLost) this.#ended = false
+      if (thrown instanceof ConnectionLost) this.ended = false
       throw thrown
     }
-    this.#ended = false
+    this.ended = false
     this.output.push(readyFrame(Status.idle))
     this.#over(server, performance.now())
   }
@@ -460,7 +353,7 @@ export class PooledSession implements Borrower {
     this.comparison = undefined
     this.losses = 0
     this.conflicts.clear()
-    this.#ended = false
+    this.ended = false
   }
 
   /** A COMMIT whose answer was lost: the transaction is over, and these are its answers. */
@@ -486,10 +379,12 @@ export class PooledSession implements Borrower {
     this.unit = undefined
     if (status === Status.idle) this.closeTransaction()
     if (endsUnit(frame)) this.output.push(readyFrame(status))
-    else this.#dropping = true
+    else this.dropping = true
   }
 
-  #dropServer(): void {
+  /** At its end: what is open is rolled back. */
+  leave(): void {
+    this.#settled?.leave()
     const { server } = this
     this.server = undefined
     if (!server) return

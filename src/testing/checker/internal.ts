@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { shorten } from './explain.ts'
+import { shorten } from './describe.ts'
 import type { Findings } from './findings.ts'
 import { report } from './findings.ts'
 import type { Key, Operation, Transaction } from './history.ts'

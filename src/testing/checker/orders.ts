@@ -8,7 +8,7 @@
 import type { Findings } from './findings.ts'
 import { report } from './findings.ts'
 import type { Key, Transaction } from './history.ts'
-import { describeTransaction, shorten } from './explain.ts'
+import { describeTransaction, shorten } from './describe.ts'
 
 export interface KeyOrder {
   /** The longest list that was read: the appends in their order. */

@@ -12,7 +12,13 @@
  */
 import { existsSync, readFileSync, readdirSync } from 'node:fs'
 import { join } from 'node:path'
-import type { Hunk } from './hunks.ts'
+
+export interface Hunk {
+  /** Line of the bare server's output, 1 …: for the reader. */
+  readonly line: number
+  /** `< …` the bare server's, `> …` the cluster's. */
+  readonly lines: readonly string[]
+}
 
 /** What may differ, and why: the name of a reason (docs/testing.md has the list). */
 export interface Accepted {

@@ -4,17 +4,10 @@
  * @module
  */
 import { execFile } from 'node:child_process'
-import type { Accepted } from './accepted.ts'
+import type { Accepted, Hunk } from './accepted.ts'
 
 /** The suite's largest output has a few MB. */
 const outputBytesMax = 256 * 1024 * 1024
-
-export interface Hunk {
-  /** Line of the bare server's output, 1 …: for the reader. */
-  readonly line: number
-  /** `< …` the bare server's, `> …` the cluster's. */
-  readonly lines: readonly string[]
-}
 
 export interface Judged {
   readonly hunk: Hunk

@@ -1,0 +1,134 @@
+/**
+ * Takes the requests of a pool's client, and carries them to a connection.
+ *
+ * Contract
+ * 1. Units (a Query, a function call, an extended batch) run one at a time, in order; what follows waits unread, bounded.
+ * 2. A connection is borrowed at a unit's begin, and given back at the ReadyForQuery that says that no transaction is open; unless the
+ *    session is pinned to it, for a reason that is told.
+ * 3. Before a unit runs, the connection has the session's settings, and nothing of another session's.
+ * 4. A connection that is lost outside a transaction is replaced unseen. Else failover.ts decides: the client is never told a
+ *    commit that is none, and nothing is committed twice.
+ *
+ * Failure cases: no connection in time → 53300, the session goes on; no node, or state that can't be carried over → FATAL.
+ *
+ * @module
+ */
+import { AllwriteError, InvariantError } from '../../core/errors.ts'
+import { lastWordsRead, type ClientFrame } from '../../login/client-input.ts'
+import { Status } from '../../wire/pgwire/messages.ts'
+import { borrow } from './borrow.ts'
+import { differs, meetConflict, moveBeginning, recover } from './failover.ts'
+import { frontend, isCopy, isRollback } from './forward.ts'
+import { noteFrame } from './note-frame.ts'
+import { ConnectionLost } from './server-connection.ts'
+import { lastWords, logEnd } from './session-context.ts'
+import type { Pending, PooledSession } from './session.ts'
+import { isAnswer, readyFrame } from './words.ts'
+
+/** Resolves when the client's connection is closed. Never rejects. */
+export async function serveRequests(session: PooledSession): Promise<void> {
+  let reason: unknown
+  try {
+    await takeSteps(session)
+  } catch (thrown) {
+    if (thrown instanceof InvariantError) throw thrown
+    reason = thrown
+  }
+  reason = session.killed ?? reason
+  const words = reason === undefined ? undefined : lastWords(reason)
+  if (reason !== undefined && !session.client.closed) logEnd(session, words, reason)
+  session.leave()
+  if (words && !session.partOpen) session.output.push(words)
+  session.output.flush()
+  session.client.end()
+  await lastWordsRead(session.client)
+}
+
+async function takeSteps(session: PooledSession): Promise<void> {
+  for (;;) {
+    if (session.killed) return
+    try {
+      const pending = step(session)
+      if (pending === 'end') return
+      if (pending) await pending
+    } catch (thrown) {
+      // Seen again at the next turn, where it is dealt with.
+      if (!(thrown instanceof ConnectionLost) || session.server?.lost !== true) throw thrown
+    }
+  }
+}
+
+/** One thing at a time. What has to be waited for is a promise: a request that a free connection serves makes none. */
+function step(session: PooledSession): Pending | 'end' {
+  const { server } = session
+  if (session.conflicts.ended !== undefined && !server?.lost) return meetConflict(session)
+  if (session.comparison?.failed) return differs(session)
+  if (session.ended) return session.endTransaction()
+  if (server?.lost) return recover(session)
+  if (server && (server.blocked || (server.readyDue > 0 && !server.copyIn))) return session.sleep()
+  const frame = session.input.take()
+  if (frame === undefined) {
+    if (session.input.exhausted) return 'end'
+    session.idleSince = performance.now()
+    return session.sleep()
+  }
+  session.kind.traffic.received += frame.bytes.length
+  return frame.type === frontend.terminate ? 'end' : handle(session, frame)
+}
+
+function handle(session: PooledSession, frame: ClientFrame): Pending {
+  if (session.dropping) {
+    if (frame.type !== frontend.sync) return undefined
+    session.dropping = false
+    session.output.push(readyFrame(session.status))
+    return undefined
+  }
+  if (isCopy(frame.type)) {
+    // Left over from a COPY that has failed: dropped, as PostgreSQL does.
+    if (session.server?.copyIn !== true || session.unit === undefined) return undefined
+  } else if (session.unit === undefined) {
+    if (frame.type === frontend.flush) return undefined
+    if (session.owed && !isRollback(frame)) {
+      session.answer(session.owed, session.status, frame.type)
+      session.owed = undefined
+      return undefined
+    }
+    session.owed = undefined
+    if (session.server === undefined) {
+      const borrowing = borrow(session, frame)
+      if (borrowing) return handleLater(session, frame, borrowing)
+    } else if (session.status === Status.open) {
+      const moving = moveBeginning(session, frame)
+      if (moving) return moving
+    }
+    return begin(session, frame)
+  }
+  return pass(session, frame)
+}
+
+/** A connection is not there at once; the client is told where none can be had. */
+async function handleLater(session: PooledSession, frame: ClientFrame, borrowing: Promise<void>): Promise<void> {
+  try {
+    await borrowing
+  } catch (thrown) {
+    if (!(thrown instanceof AllwriteError && isAnswer(thrown))) throw thrown
+    session.answer(thrown, Status.idle, frame.type)
+    return
+  }
+  await begin(session, frame)
+}
+
+function pass(session: PooledSession, frame: ClientFrame): Pending {
+  if (session.unit && session.context.settings.replay) session.recording.add(session.unit, frame)
+  const before = noteFrame(session, frame)
+  session.steering.sent(frame, session.state)
+  return before ? before.then(() => session.send(frame)) : session.send(frame)
+}
+
+/** A unit, by its first message. */
+function begin(session: PooledSession, frame: ClientFrame): Pending {
+  session.beginUnit()
+  const before = session.server?.sight?.due()
+  if (before) session.server?.forward(undefined, before)
+  return pass(session, frame)
+}
