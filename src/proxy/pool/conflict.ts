@@ -1,5 +1,5 @@
 /**
- * A conflict (40001) that the client of an application that has opted in does not hear of: its transaction is rolled back and runs
+ * A conflict (40001) that a client does not hear of: its transaction is rolled back and runs
  * again, and the error is dropped if everything that the client has seen comes out the same. Bounded; the last conflict is told as it is.
  *
  * @module
@@ -23,7 +23,7 @@ interface Owner {
   readonly touches: ReadonlySet<string>
 }
 
-/** Who has opted in: `role@database`, either being `*`. */
+/** Whose are kept from them: `role@database`, either being `*`. */
 const masksConflicts = (patterns: readonly string[], user: string, database: string): boolean =>
   patterns.some((pattern) => {
     const [, role, name] = patternForm.exec(pattern) ?? []
