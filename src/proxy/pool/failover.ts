@@ -30,7 +30,7 @@ import { textOf } from './conflict-balancing.ts'
 import type { Home } from './connections.ts'
 import type { ClientFrame } from '../../login/client-input.ts'
 import { conflictDiffersError } from './conflict.ts'
-import { frontend, isCopy } from './forward.ts'
+import { frontend, isCopy, isRollback } from './forward.ts'
 import { Comparison, type Unit } from './replay.ts'
 import { restoreRows } from './same-rows.ts'
 import { ConnectionLost, type ServerConnection } from './server-connection.ts'
@@ -92,6 +92,8 @@ export async function recover(session: PooledSession): Promise<void> {
   if (unit === undefined && session.status === Status.idle) return
   if (!session.context.settings.replay)
     throw new SessionEnd(errorFrame(unit === undefined ? nodeLostError() : unknownError(), 'FATAL'))
+  // A block that was given up has nothing to run again, and its client has its error, or is owed it.
+  if (unit === undefined && session.status === Status.failed && session.recording.lost) return openFailed(session)
   session.losses++
   if (unit) unit.losses++
   const found = await cancellable(session, (signal) => decide(session, server, comparison, signal))
@@ -160,12 +162,17 @@ function showRest(session: PooledSession, answer: Buffer, comparison: Comparison
 /** The unit has committed. @param isShown its answer up to the ReadyForQuery */
 function tellCommitted(session: PooledSession, unit: Unit, isShown: boolean): void {
   const commit = session.recording.lost ? undefined : answersOfCommit(unit.frames, session)
-  if (isShown) session.committed([readyForQuery(Status.idle)])
-  else if (commit && showRest(session, commit, new Comparison(unit.delivered, true))) session.committed([])
+  if (isShown) session.concluded([readyForQuery(Status.idle)])
+  else if (commit && showRest(session, commit, new Comparison(unit.delivered, true))) session.concluded([])
   else session.answer(answerLostError(), Status.idle, session.lastSent)
 }
 
 const commitText = /^\s*(?:commit|end)(?:\s+(?:work|transaction))?\s*;?\s*$/i
+
+const endText = /^\s*(?:commit|end|rollback|abort)(?:\s+(?:work|transaction))?\s*;?\s*$/i
+
+/** Behind such a statement no block is open, though it is answered with an error. */
+const endsBlock = (frame: ClientFrame, { state }: PooledSession): boolean => endText.test(textOf(frame, state))
 
 /** What a unit that is nothing but a COMMIT is answered; undefined: it is more. */
 function answersOfCommit(frames: readonly ClientFrame[], session: PooledSession): Buffer | undefined {
@@ -325,26 +332,33 @@ async function until(session: PooledSession, condition: () => boolean): Promise<
 async function lose(session: PooledSession, error: AllwriteError): Promise<void> {
   const { unit, lastSent } = session
   const wasCommit = unit !== undefined && answersOfCommit(unit.frames, session) !== undefined
-  const inBlock = session.status !== Status.idle && !wasCommit
+  const unanswered = unit?.delivered.bytes === 0 ? session.opening : undefined
+  const inBlock = session.status !== Status.idle && !wasCommit && !(unanswered && endsBlock(unanswered, session))
   session.context.counts.differed++
   session.comparison = undefined
-  const { server } = session
-  session.server = undefined
-  if (server) {
-    server.borrower = undefined
-    server.destroy()
-  }
+  session.dropServer()
   // Whatever becomes of a transaction, statements that were prepared in it stay.
   if (session.statementsKnown) session.state.statements = session.statementsKnown
   if (unit?.delivered.bytes === 0) forgetPrepared(unit, session)
   session.closeTransaction()
-  if (inBlock) {
-    await borrow(session)
-    await openFailed(session)
-  }
+  // It has what it has asked for.
+  if (unanswered && isRollback(unanswered))
+    return session.concluded([commandComplete('ROLLBACK'), readyForQuery(Status.idle)])
   const status = inBlock ? Status.failed : Status.idle
   if (unit) session.answer(error, status, lastSent)
   else session.owed = error
+  if (!inBlock) return
+  // Before anything is waited for: the next connection may be lost as well, and what follows must not run outside of the block.
+  session.status = status
+  session.recording.lost = true
+  await openFailed(session)
+}
+
+/** Answers the first unit behind a loss that its client has not heard of. */
+export function tellOwed(session: PooledSession, error: AllwriteError, frame: ClientFrame): void {
+  const ends = endsBlock(frame, session)
+  if (ends) session.dropServer()
+  session.answer(error, ends ? Status.idle : session.status, frame.type)
 }
 
 /** Of a unit that was answered nothing: its client will prepare them again. */
@@ -356,13 +370,11 @@ function forgetPrepared({ frames }: Unit, { state, statementsBefore }: PooledSes
   }
 }
 
-/** A failed transaction in the place of one that was lost. @throws ConnectionLost, AllwriteError */
+/** A failed transaction in the place of one that was lost. @throws ConnectionLost, NoNode, AllwriteError */
 async function openFailed(session: PooledSession): Promise<void> {
+  await borrow(session)
   const { server } = session
   if (server === undefined) throw new ConnectionLost()
   const [, failed] = await Promise.all([server.ask('BEGIN'), server.ask('SELECT 1 / 0')])
   if (failed.status !== Status.failed) throw furnishError('a transaction could not be opened')
-  session.status = Status.failed
-  // Only a ROLLBACK can follow: there is nothing to be run again.
-  session.recording.lost = true
 }

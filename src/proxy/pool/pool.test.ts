@@ -6,6 +6,7 @@ import { commandComplete } from '../../wire/pgwire/messages.ts'
 import type { EndpointRoutes } from '../contract.ts'
 import { fakeCluster, fakePool, password } from './fake-node.ts'
 import { openPool, type Pool, type PoolOptions } from './pool.ts'
+import { recordedBytesMax } from './replay.ts'
 import { cancel, until } from './pool.fixture.ts'
 
 type Fakes = Awaited<ReturnType<typeof fakeCluster>>
@@ -307,6 +308,60 @@ test('a COMMIT that did not happen, of a transaction whose results differ, is 40
   await rejects(one.query('COMMIT'), { code: '40001' })
   equal(await one.value('SELECT a'), 'a')
 })
+
+for (const commit of [{ text: 'COMMIT' }, { text: 'COMMIT', name: 'prepared' }]) {
+  test(`a COMMIT (${commit.name ?? 'simple'}) that hears of a transaction lost while its client was silent leaves none`, async () => {
+    await using fakes = await fakeCluster(2)
+    await using pool = await poolOf(fakes)
+    await using one = await clientOf(pool)
+    fakes.node(2).script = (text) => (text === 'UPDATE n' ? commandComplete('UPDATE 2') : undefined)
+    await one.query('BEGIN')
+    await one.query('UPDATE n')
+    fakes.node(1).kill()
+    await until(() => fakes.node(2).texts.includes('SELECT 1 / 0'))
+    await rejects(one.client.query(commit), { code: '40001' })
+    equal(await one.value('SELECT a'), 'a')
+  })
+}
+
+for (const isLarge of [false, true]) {
+  for (const end of ['COMMIT', 'ROLLBACK']) {
+    test(`a ${end} that is lost with its node ends a block that ${isLarge ? 'is too large to run' : 'differs when run'} again`, async () => {
+      await using fakes = await fakeCluster(2)
+      await using pool = await poolOf(fakes)
+      await using one = await clientOf(pool)
+      fakes.node(1).script = (text) => (text === end ? 'die' : undefined)
+      fakes.node(2).script = (text) => (text.startsWith('UPDATE') ? commandComplete('UPDATE 2') : undefined)
+      await one.query('BEGIN')
+      await one.query(`UPDATE ${'n'.repeat(isLarge ? recordedBytesMax : 1)}`)
+      if (end === 'COMMIT') await rejects(one.query(end), { code: '40001' })
+      else equal((await one.client.query(end)).command, end)
+      equal(await one.value('SELECT a'), 'a')
+    })
+  }
+}
+
+for (const isSilent of [true, false]) {
+  test(`a block that is lost stays failed though its next node dies too (its client ${isSilent ? 'is silent' : 'waits'})`, async () => {
+    await using fakes = await fakeCluster(3)
+    await using pool = await poolOf(fakes)
+    await using one = await clientOf(pool)
+    fakes.node(1).script = (text) => (text === 'INSERT b' ? 'die' : undefined)
+    fakes.node(2).script = (text) =>
+      text === 'UPDATE n' ? commandComplete('UPDATE 2') : text === 'SELECT 1 / 0' ? 'die' : undefined
+    await one.query('BEGIN')
+    await one.query('UPDATE n')
+    if (isSilent) {
+      fakes.node(1).kill()
+      await until(() => !fakes.node(2).listening)
+    }
+    await rejects(one.query('INSERT b'), { code: '40001' })
+    await rejects(one.query('INSERT c'), { code: '25P02' })
+    await one.query('ROLLBACK')
+    equal(await one.value('SELECT a'), 'a')
+    deepEqual(fakes.cluster.ledger, [])
+  })
+}
 
 test('without replay a transaction under way ends with its node, and its outcome is not guessed', async () => {
   await using fakes = await fakeCluster(2)

@@ -17,7 +17,7 @@ import { AllwriteError, InvariantError } from '../../core/errors.ts'
 import { lastWordsRead, type ClientFrame } from '../../login/client-input.ts'
 import { Status } from '../../wire/pgwire/messages.ts'
 import { borrow } from './borrow.ts'
-import { differs, meetConflict, moveBeginning, recover } from './failover.ts'
+import { differs, meetConflict, moveBeginning, recover, tellOwed } from './failover.ts'
 import { frontend, isCopy, isRollback } from './forward.ts'
 import { noteFrame } from './note-frame.ts'
 import { ConnectionLost } from './server-connection.ts'
@@ -88,12 +88,12 @@ function handle(session: PooledSession, frame: ClientFrame): Pending {
     if (session.server?.copyIn !== true || session.unit === undefined) return undefined
   } else if (session.unit === undefined) {
     if (frame.type === frontend.flush) return undefined
-    if (session.owed && !isRollback(frame)) {
-      session.answer(session.owed, session.status, frame.type)
-      session.owed = undefined
+    const { owed } = session
+    session.owed = undefined
+    if (owed && !isRollback(frame)) {
+      tellOwed(session, owed, frame)
       return undefined
     }
-    session.owed = undefined
     if (session.server === undefined) {
       const borrowing = borrow(session, frame)
       if (borrowing) return handleLater(session, frame, borrowing)
@@ -127,7 +127,7 @@ function pass(session: PooledSession, frame: ClientFrame): Pending {
 
 /** A unit, by its first message. */
 function begin(session: PooledSession, frame: ClientFrame): Pending {
-  session.beginUnit()
+  session.beginUnit(frame)
   const before = session.server?.sight?.due()
   if (before) session.server?.forward(undefined, before)
   return pass(session, frame)

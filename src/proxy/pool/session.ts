@@ -46,6 +46,8 @@ export class PooledSession implements Borrower {
   status: number = Status.idle
   /** What runs now. */
   unit: Unit | undefined
+  /** Its first message, also where the transaction is too large to be recorded. */
+  opening: ClientFrame | undefined
   /** Prepared statements as they were when the transaction began, where it has changed them. */
   statementsBefore: SessionState['statements'] | undefined
   unnamedBefore: SessionState['unnamed']
@@ -244,7 +246,8 @@ export class PooledSession implements Borrower {
     })
   }
 
-  beginUnit(): void {
+  beginUnit(first: ClientFrame): void {
+    this.opening = first
     this.requestedAt = performance.now()
     if (this.status === Status.idle) {
       this.#transactionBegan = this.requestedAt
@@ -350,14 +353,15 @@ export class PooledSession implements Borrower {
     this.statementsBefore = undefined
     this.statementsKnown = undefined
     this.unit = undefined
+    this.opening = undefined
     this.comparison = undefined
     this.losses = 0
     this.conflicts.clear()
     this.ended = false
   }
 
-  /** A COMMIT whose answer was lost: the transaction is over, and these are its answers. */
-  committed(answers: readonly Buffer[]): void {
+  /** A COMMIT or ROLLBACK whose answer was lost: the transaction is over, and these are its answers. */
+  concluded(answers: readonly Buffer[]): void {
     for (const answer of answers) this.output.push(answer)
     this.status = Status.idle
     const changed = this.touches.size > 0
@@ -382,9 +386,14 @@ export class PooledSession implements Borrower {
     else this.dropping = true
   }
 
-  /** At its end: what is open is rolled back. */
+  /** At its end. */
   leave(): void {
+    this.dropServer()
     this.#settled?.leave()
+  }
+
+  /** Ends its connection, which rolls back what is open there. */
+  dropServer(): void {
     const { server } = this
     this.server = undefined
     if (!server) return
