@@ -245,7 +245,8 @@ test('a machine that is gone for good is replaced', options, async (context) => 
     bed.unplug(gone.host)
     await gone.cluster.killEverything()
     await write(load, [helper, third])
-    await helper.cluster.command(['remove', 'm2', '--for-good'])
+    // For a moment it is taken for alive, and such a one is not removed.
+    await until('it is removed', () => helper.cluster.command(['remove', 'm2', '--for-good']).then(() => true))
     bed.heal()
     await gone.cluster[Symbol.asyncDispose]()
     machines[1] = await startMachine(gone.host, 4, helper)

@@ -293,7 +293,7 @@ export const mutants: readonly Mutant[] = [
     name: 'all nodes draw from one share of a new sequence',
     file: 'node/features/sequences/ranges.sql',
     original: '(declared.shares - index)',
-    replacement: '(declared.shares - 0)',
+    replacement: '(declared.shares)',
     caughtBy: { kind: 'workload', workload: suite.sequences, anomalies: ['twice'] },
   },
   {
