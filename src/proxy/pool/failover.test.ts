@@ -1,7 +1,9 @@
 /** Nodes that die at any statement, before it or behind it: what clients are told is what the cluster holds. */
 import { deepEqual, ok } from 'node:assert/strict'
 import { test } from 'node:test'
+import { setTimeout as delay } from 'node:timers/promises'
 import { Client } from 'pg'
+import { commandComplete } from '../../wire/pgwire/messages.ts'
 import { fakeCluster, fakePool, password, type FakeNode } from './fake-node.ts'
 import { openPool } from './pool.ts'
 
@@ -97,5 +99,63 @@ for (const seed of [1, 2, 3, 4]) {
     deepEqual(unexpected, [])
     deepEqual([...fakes.cluster.ledger].sort(), [...acknowledged].sort())
     ok(deaths > 1, `${deaths} deaths`)
+  })
+}
+
+for (const seed of [1, 2, 3, 4]) {
+  test(`nodes die one right after the other, and none answers as another did: a block is whole or nothing (seed ${seed})`, async () => {
+    const random = randomOf(seed)
+    await using fakes = await fakeCluster(4)
+    const restarts: Promise<void>[] = []
+    let dead = 0
+    /** Two stay. */
+    const dies = ({ number }: FakeNode): boolean => {
+      if (dead >= 2 || random() > 0.15) return false
+      dead++
+      restarts.push(
+        delay(5)
+          .then(() => fakes.restart(number))
+          .then(() => void dead--),
+      )
+      return true
+    }
+    const nodes = [1, 2, 3, 4].map(fakes.node)
+    for (const node of nodes) {
+      node.script = (text, { status }) => {
+        if (!/allwrite\./.test(text) && dies(node)) return random() < 0.5 ? 'die' : 'die after'
+        if (status !== 'T') return undefined
+        if (text === 'UPDATE n') return commandComplete(`UPDATE ${node.number}`)
+        return random() < 0.05 && text !== 'ROLLBACK' ? 'conflict' : undefined
+      }
+    }
+    const log = { info: () => undefined, warn: () => undefined }
+    await using pool = await openPool({ routes: fakes.routes, ...fakePool(), log })
+    const client = new Client({ host: '127.0.0.1', port: pool.port, user: 'app', password, database: 'postgres' })
+    client.on('error', () => undefined)
+    await client.connect()
+    const acknowledged: string[] = []
+    const codes = new Set<string>()
+    for (let round = 0; round < 60; round++) {
+      const outcomeOf = async (text: string): Promise<string> => {
+        // While it is silent, too.
+        const node = nodes[Math.floor(random() * nodes.length)]!
+        if (node.listening && dies(node)) await delay(2, node.kill())
+        return client.query(round % 2 === 0 ? text : { name: text, text }).then(
+          ({ command }) => command,
+          ({ code, message }: { code?: string; message: string }) => (codes.add(code ?? message), code ?? message),
+        )
+      }
+      const begun = await outcomeOf('BEGIN')
+      ok(begun !== '25P02', `round ${round} begins in a failed block`)
+      if (begun !== 'BEGIN') continue
+      // As a script does, it goes on behind errors.
+      const writes = [`${round}a`, `${round}b`]
+      for (const text of ['UPDATE n', ...writes.map((id) => `INSERT ${id}`)]) await outcomeOf(text)
+      if ((await outcomeOf(round % 5 === 0 ? 'ROLLBACK' : 'COMMIT')) === 'COMMIT') acknowledged.push(...writes)
+    }
+    await client.end()
+    await Promise.all(restarts)
+    deepEqual(fakes.cluster.ledger, acknowledged)
+    deepEqual([...codes].filter((code) => code !== '57P02').sort(), ['25P02', '40001'])
   })
 }

@@ -116,7 +116,7 @@ async function decide(
   if (unit !== undefined && count > session.countedBefore) {
     session.context.counts.committed++
     if (session.touches.has('procedure')) {
-      session.answer(procedureLostError(), Status.idle, session.lastSent)
+      session.answer(procedureLostError(), Status.idle, session.lastTaken)
       return 'told'
     }
     const { announced } = server
@@ -161,18 +161,16 @@ function showRest(session: PooledSession, answer: Buffer, comparison: Comparison
 
 /** The unit has committed. @param isShown its answer up to the ReadyForQuery */
 function tellCommitted(session: PooledSession, unit: Unit, isShown: boolean): void {
-  const commit = session.recording.lost ? undefined : answersOfCommit(unit.frames, session)
+  const commit = answersOfCommit(unit.frames, session)
   if (isShown) session.concluded([readyForQuery(Status.idle)])
   else if (commit && showRest(session, commit, new Comparison(unit.delivered, true))) session.concluded([])
-  else session.answer(answerLostError(), Status.idle, session.lastSent)
+  else session.answer(answerLostError(), Status.idle, session.lastTaken)
 }
 
 const commitText = /^\s*(?:commit|end)(?:\s+(?:work|transaction))?\s*;?\s*$/i
 
-const endText = /^\s*(?:commit|end|rollback|abort)(?:\s+(?:work|transaction))?\s*;?\s*$/i
-
 /** Behind such a statement no block is open, though it is answered with an error. */
-const endsBlock = (frame: ClientFrame, { state }: PooledSession): boolean => endText.test(textOf(frame, state))
+const endText = /^\s*(?:commit|end|rollback|abort)(?:\s+(?:work|transaction))?\s*;?\s*$/i
 
 /** What a unit that is nothing but a COMMIT is answered; undefined: it is more. */
 function answersOfCommit(frames: readonly ClientFrame[], session: PooledSession): Buffer | undefined {
@@ -222,10 +220,11 @@ export async function meetConflict(session: PooledSession): Promise<void> {
   await runAgain(session)
 }
 
-function onlyBegins({ frames }: Unit, { state }: PooledSession): boolean {
+/** It is one statement, of such a text. */
+function isOnly(text: RegExp, { frames }: Unit, { state }: PooledSession): boolean {
   const [first] = frames
   if (first === undefined || frames.filter(({ type }) => type === frontend.execute).length > 1) return false
-  return beginText.test(textOf(first, state))
+  return text.test(textOf(first, state))
 }
 
 /** So many units may prepare a transaction: BEGIN, SAVEPOINT, SET LOCAL. */
@@ -243,7 +242,7 @@ export function moveBeginning(session: PooledSession, next: ClientFrame): Promis
   // They stay together.
   if (kind.together !== undefined || kind.exporter !== undefined) return undefined
   // As a rule the last one tells.
-  if (units.findLast((unit) => !onlyBegins(unit, session))) return undefined
+  if (units.findLast((unit) => !isOnly(beginText, unit, session))) return undefined
   const node = session.steering.continues(next, session.state, server.target.node)
   if (node === undefined || context.routes.at(node) === undefined) return undefined
   return moveTo(session, server, context.connections.homeOf({ node })).finally(() => {
@@ -330,22 +329,20 @@ async function until(session: PooledSession, condition: () => boolean): Promise<
  * @throws ConnectionLost, NoNode, AllwriteError, SessionEnd
  */
 async function lose(session: PooledSession, error: AllwriteError): Promise<void> {
-  const { unit, lastSent } = session
-  const wasCommit = unit !== undefined && answersOfCommit(unit.frames, session) !== undefined
-  const unanswered = unit?.delivered.bytes === 0 ? session.opening : undefined
-  const inBlock = session.status !== Status.idle && !wasCommit && !(unanswered && endsBlock(unanswered, session))
+  const { unit, lastTaken } = session
   session.context.counts.differed++
   session.comparison = undefined
   session.dropServer()
   // Whatever becomes of a transaction, statements that were prepared in it stay.
   if (session.statementsKnown) session.state.statements = session.statementsKnown
+  const inBlock = session.status !== Status.idle && !(unit && isOnly(endText, unit, session))
   if (unit?.delivered.bytes === 0) forgetPrepared(unit, session)
   session.closeTransaction()
   // It has what it has asked for.
-  if (unanswered && isRollback(unanswered))
+  if (unit?.frames.some(isRollback) && unit.delivered.bytes === 0)
     return session.concluded([commandComplete('ROLLBACK'), readyForQuery(Status.idle)])
   const status = inBlock ? Status.failed : Status.idle
-  if (unit) session.answer(error, status, lastSent)
+  if (unit) session.answer(error, status, lastTaken)
   else session.owed = error
   if (!inBlock) return
   // Before anything is waited for: the next connection may be lost as well, and what follows must not run outside of the block.
@@ -356,7 +353,7 @@ async function lose(session: PooledSession, error: AllwriteError): Promise<void>
 
 /** Answers the first unit behind a loss that its client has not heard of. */
 export function tellOwed(session: PooledSession, error: AllwriteError, frame: ClientFrame): void {
-  const ends = endsBlock(frame, session)
+  const ends = endText.test(textOf(frame, session.state))
   if (ends) session.dropServer()
   session.answer(error, ends ? Status.idle : session.status, frame.type)
 }

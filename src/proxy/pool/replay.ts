@@ -96,18 +96,21 @@ export const newUnit = (): Unit => ({ frames: [], delivered: new Delivered(), lo
 /** The units of one transaction, the one under way being the last. */
 export class Recording {
   units: Unit[] = []
-  /** It became too large. */
+  /** It can't be run again. Only the unit under way is kept then, unless that is too large itself: it may be what ends the block. */
   lost = false
   #bytes = 0
 
   begin(): Unit {
     const unit = newUnit()
+    if (this.lost) {
+      this.units = []
+      this.#bytes = 0
+    }
     this.units.push(unit)
     return unit
   }
 
   add(unit: Unit, frame: ClientFrame): void {
-    if (this.lost) return
     this.#bytes += frame.bytes.length
     if (this.#bytes <= recordedBytesMax) {
       unit.frames.push(frame)

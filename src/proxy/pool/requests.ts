@@ -119,6 +119,7 @@ async function handleLater(session: PooledSession, frame: ClientFrame, borrowing
 }
 
 function pass(session: PooledSession, frame: ClientFrame): Pending {
+  session.lastTaken = frame.type
   if (session.unit && session.context.settings.replay) session.recording.add(session.unit, frame)
   const before = noteFrame(session, frame)
   session.steering.sent(frame, session.state)
@@ -127,7 +128,7 @@ function pass(session: PooledSession, frame: ClientFrame): Pending {
 
 /** A unit, by its first message. */
 function begin(session: PooledSession, frame: ClientFrame): Pending {
-  session.beginUnit(frame)
+  session.beginUnit()
   const before = session.server?.sight?.due()
   if (before) session.server?.forward(undefined, before)
   return pass(session, frame)

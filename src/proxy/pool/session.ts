@@ -46,8 +46,6 @@ export class PooledSession implements Borrower {
   status: number = Status.idle
   /** What runs now. */
   unit: Unit | undefined
-  /** Its first message, also where the transaction is too large to be recorded. */
-  opening: ClientFrame | undefined
   /** Prepared statements as they were when the transaction began, where it has changed them. */
   statementsBefore: SessionState['statements'] | undefined
   unnamedBefore: SessionState['unnamed']
@@ -80,8 +78,8 @@ export class PooledSession implements Borrower {
   #sawError = false
   /** The connection's count when it was borrowed. */
   countedBefore = 0
-  /** The type of the last message of the client that was sent on. */
-  lastSent = 0
+  /** The type of the client's last message that was taken, whatever has been sent again since. */
+  lastTaken = 0
   /** How often this transaction lost its connection. */
   losses = 0
   /** The transaction is over; its last ReadyForQuery waits for what follows from it. */
@@ -246,8 +244,7 @@ export class PooledSession implements Borrower {
     })
   }
 
-  beginUnit(first: ClientFrame): void {
-    this.opening = first
+  beginUnit(): void {
     this.requestedAt = performance.now()
     if (this.status === Status.idle) {
       this.#transactionBegan = this.requestedAt
@@ -261,7 +258,6 @@ export class PooledSession implements Borrower {
   send(frame: ClientFrame): Pending {
     const server = this.server
     if (server === undefined || server.lost) throw new ConnectionLost()
-    this.lastSent = frame.type
     const forwarded = forward(frame, this.state, server)
     if (forwarded instanceof Promise) return forwarded.then((later) => this.#sent(frame, server, later))
     this.#sent(frame, server, forwarded)
@@ -342,7 +338,7 @@ export class PooledSession implements Borrower {
     if (server) {
       this.steering.ended(server.target.node)
       const wrote = server.counted !== this.countedBefore || !this.context.settings.replay
-      if (wrote || this.#sawError || this.touches.size > 0 || this.recording.units.length > 1)
+      if (wrote || this.#sawError || this.touches.size > 0 || this.recording.lost || this.recording.units.length > 1)
         server.sequencesUsed = this.state.drew = true
       this.countedBefore = server.counted
     }
@@ -353,7 +349,6 @@ export class PooledSession implements Borrower {
     this.statementsBefore = undefined
     this.statementsKnown = undefined
     this.unit = undefined
-    this.opening = undefined
     this.comparison = undefined
     this.losses = 0
     this.conflicts.clear()
