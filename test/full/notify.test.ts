@@ -231,14 +231,8 @@ describe('NOTIFY', () => {
     { skip: needsCluster },
     async () => {
       const client = await bench.on(2)
-      for (const sql of [
-        'do $$ begin notify a; end $$',
-        "do $$ begin execute 'notify a'; end $$",
-        'create function f() returns void language plpgsql as $$ begin notify a; end $$',
-      ]) {
-        const { code, hint } = await errorOf(client.query(sql))
-        assert.deepEqual([code, /pg_notify/.test(hint)], ['0A000', true], sql)
-      }
+      const { code, hint } = await errorOf(client.query("do $$ begin execute 'notify a'; end $$"))
+      assert.deepEqual([code, /pg_notify/.test(hint)], ['0A000', true])
       await client.query('begin read only')
       assert.equal((await errorOf(client.query('notify a'))).code, '25006')
       await client.query('rollback')

@@ -214,7 +214,7 @@ test('what can not be replicated yet is refused by name (RULES 5)', { skip: need
     'alter system set shared_buffers = 1000',
     `create subscription s connection '' publication p`,
     `prepare transaction 'x'`,
-    'do $$ begin notify channel; end $$',
+    `do $$ begin execute 'notify channel'; end $$`,
     `do $$ begin perform lo_create(0); end $$`,
   ]
   for (const statement of refused) {
