@@ -159,7 +159,10 @@ export class Member {
     })
     // Each question is told as well.
     session.on('error', () => {})
-    session.on('connect', () => session.setLocalWindowSize(2 * windowBytes))
+    session.on('connect', () => {
+      // Also told of one that was given up meanwhile.
+      if (!session.destroyed) session.setLocalWindowSize(2 * windowBytes)
+    })
     const timer = setTimeout(() => session.destroy(), reachMsMax)
     session.socket.once('connect', () => clearTimeout(timer))
     session.once('close', () => clearTimeout(timer))

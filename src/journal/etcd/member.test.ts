@@ -1,0 +1,17 @@
+import { rejects } from 'node:assert/strict'
+import { once } from 'node:events'
+import { createServer, type AddressInfo, type Socket } from 'node:net'
+import { test } from 'node:test'
+import { Member, statusUnavailable } from './member.ts'
+
+test('a connection that is given up while it is being made ends its question, not the process', async () => {
+  const server = createServer().listen(0, '127.0.0.1')
+  await once(server, 'listening')
+  const ended = once(server, 'connection').then(([socket]) => once((socket as Socket).resume(), 'close'))
+  const member = new Member(`127.0.0.1:${(server.address() as AddressInfo).port}`, undefined)
+  const asked = member.ask('Maintenance/Status', Buffer.alloc(0), new AbortController().signal)
+  member.disconnect()
+  await rejects(asked, { status: statusUnavailable })
+  await ended
+  server.close()
+})
