@@ -32,6 +32,8 @@ const { values: options } = parseArgs({
   options: {
     trials: { type: 'string', default: '30' },
     strikes: { type: 'string', default: 'none,machine,leader,follower' },
+    /** How long a trial is watched behind its strike, s: no longer gap is seen. */
+    watch: { type: 'string', default: '6' },
     /** Of commits a second; 0: none. */
     rounds: { type: 'string', default: '5' },
     clients: { type: 'string', default: '30' },
@@ -40,9 +42,9 @@ const { values: options } = parseArgs({
 if (needsBed !== false) throw new Error(needsBed)
 enterBed()
 
-/** How long a trial is watched behind its strike, and all is well before it, ms. */
-const watchMs = 6_000
-const calmMs = 3_000
+const watchMs = Number(options.watch) * 1000
+/** All is well for so long before a strike. */
+const calmMs = watchMs / 2
 /** Of a measurement of commits a second, and of the one before it, s. */
 const seconds = 8
 const warmup = 3
