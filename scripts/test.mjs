@@ -1,7 +1,7 @@
 /**
  * Runs the compiled tests: `node scripts/test.mjs [full|unit|pg|system|suites|chaos] [part of a file's path …]`.
  *
- * Without a word: what has to hold at every commit, in some ten minutes. A file's folder says what it is:
+ * Without a word: what has to hold at every commit, in under 20 minutes. A file's folder says what it is:
  *
  *     src/…            tests that need nothing but Node, and *.pg.test.ts, which start PostgreSQL servers    every run
  *     test/system/     whole clusters, driven from outside: each file has its own                           every run
