@@ -98,7 +98,10 @@ describe('the journal in etcd', { skip }, () => {
     for (let n = 0; machine.said.length === 0; n++) {
       assert.ok(n < 200, 'it is told')
       await append(machine.journal, n, 1, 2000)
-      await etcd.compact(await etcd.revision())
+      // The journal may have been quicker.
+      await etcd
+        .compact(await etcd.revision())
+        .catch((error: unknown) => assert.match(String(error), /has been compacted/))
       await new Promise((resolve) => setTimeout(resolve, 50))
     }
     assert.match(machine.said.join('\n'), /^error journal: somebody else has etcd forget its history/m)
