@@ -38,10 +38,10 @@ const conflictColumns = [
 
 /**
  * Nobody blocks what waits for a transaction to end (CREATE INDEX CONCURRENTLY, once its index is in the catalog): it holds no
- * apply up.
+ * apply up. Nor who adds pages to a table, or tidies a GIN index: that lock is not his transaction's, and is gone in a moment.
  */
 const blockersSql = `SELECT DISTINCT unnest(pg_blocking_pids(p))::text AS pid FROM unnest($1::int4[]) p
-  WHERE NOT EXISTS (SELECT FROM pg_stat_get_activity(p) a WHERE a.wait_event = 'virtualxid')`
+  WHERE NOT EXISTS (SELECT FROM pg_stat_get_activity(p) a WHERE a.wait_event IN ('virtualxid', 'extend', 'page'))`
 
 const behindSql = `WITH RECURSIVE behind (pid) AS (SELECT unnest(pg_blocking_pids($1::int4)) UNION SELECT unnest(pg_blocking_pids(pid)) FROM behind)
   SELECT pid::text FROM behind`
