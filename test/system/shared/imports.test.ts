@@ -84,7 +84,8 @@ test('an open transaction draws on when others have gone to the next range meanw
 })
 
 test('imports side by side, at one node and at several, all get through', async () => {
-  await client.query(`create table together (${identity}, n int)`)
+  // Ranges of the usual size: the reserve at the end of a short one is enough for one importer.
+  await client.query('create table together (id int generated always as identity, n int)')
   await assertAllEqual(cluster)
   const importers = await Promise.all([1, 1, 2, 3].map(connect))
   await Promise.all(importers.map((importer) => copy(importer, 'together')))

@@ -16,11 +16,11 @@ const lookMs = 2
 /** Then they go on for this long, ms: a long statement holds up only those who need its sequence. */
 const openMs = 50
 
-/** Who waits for a lock may be waiting for the one who wants the jump. */
+/** Who waits for a lock may be waiting for the one who wants the jump; not so who waits to add pages to a table, as importers do. */
 const drawingSql = `SELECT l.pid::text FROM allwrite.range g
     JOIN pg_lock_status() l ON l.locktype = 'relation' AND l.relation = g.sequence, pg_stat_get_activity(l.pid) a
   WHERE g.name = $1 AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
-    AND a.state = 'active' AND a.wait_event_type IS DISTINCT FROM 'Lock'`
+    AND a.state = 'active' AND (a.wait_event_type IS DISTINCT FROM 'Lock' OR a.wait_event = 'extend')`
 
 export class Jumps {
   /** Backends that wait for a range: they look at the bounds when they have their answer. */
