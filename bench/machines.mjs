@@ -27,6 +27,7 @@ import { describeErrors, longestGap, startLoad } from '../dist/testing/load.js'
 import { processesOf, signal } from '../dist/testing/processes.js'
 import { runFor } from '../dist/testing/wait.js'
 import { median } from './median.mjs'
+import { startWriters } from './writers.mjs'
 
 const { values: options } = parseArgs({
   options: {
@@ -82,22 +83,18 @@ const trial = async ({ strike, repair, isLeader, isLost }) => {
   const leader = await leaderOf(machines)
   const struck = machines.find((machine) => (machine === leader) === isLeader)
   const writers = machines.filter((machine) => !isLost || machine !== struck)
-  const writing = startLoad(writers.map(({ cluster }) => cluster.url))
+  const writing = await startWriters(writers.map(({ cluster }) => cluster.url))
   await runFor(calmMs)
   const from = performance.now()
   // The writes go on while it dies.
   await Promise.all([strike(struck), runFor(watchMs)])
-  const gap = longestGap(
-    writing,
-    [...writers.keys()].map((at) => at + 1),
-    from,
-    from + watchMs,
-  )
+  const written = await writing.stop()
   await repair(struck)
   await allMachinesServe(machines)
-  await writing.stop()
-  await assertDoneOnce(machines, writing)
-  return { gap, errors: describeErrors(writing) }
+  await assertDoneOnce(machines, written)
+  await withClient(machines[0].cluster.url, (client) => client.query('truncate load'))
+  const endpoints = [...writers.keys()].map((at) => at + 1)
+  return { gap: longestGap(written, endpoints, from, from + watchMs), errors: describeErrors(written) }
 }
 
 try {
