@@ -1,0 +1,130 @@
+/** A data folder of the release, made by the release's own code out of this repository's history: it opens, is backed up and restored. */
+import assert from 'node:assert/strict'
+import { spawnSync } from 'node:child_process'
+import { chmodSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { after, before, test } from 'node:test'
+import { fileURLToPath } from 'node:url'
+import { withClient } from '#testing/client.ts'
+import { allwriteBin, needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
+import { assertAllEqual } from '#testing/equality.ts'
+import { allServing } from '#testing/healed.ts'
+import { run } from '#testing/tools.ts'
+
+/** The last commit of format 1 that was released. */
+const release = '1fb513f'
+const checkout = fileURLToPath(new URL('../../../', import.meta.url))
+const hasHistory = spawnSync('git', ['cat-file', '-e', `${release}^{commit}`], { cwd: checkout }).status === 0
+const skip = needsCluster || (!hasHistory && `missing: commit ${release} in git's history`)
+
+const root = mkdtempSync(join(tmpdir(), 'allwrite-released-'))
+chmodSync(root, 0o755)
+
+const succeed = async (program: string, words: readonly string[], cwd = checkout): Promise<void> => {
+  const { code, stdout, stderr } = await run(program, words, { cwd, msMax: 300_000 })
+  assert.equal(code, 0, `${program} ${words.join(' ')}\n${stdout}${stderr}`)
+}
+
+/** @returns its `bin/allwrite` */
+const buildRelease = async (): Promise<string> => {
+  const folder = join(root, 'release')
+  mkdirSync(folder)
+  await succeed('git', ['archive', '--output', join(root, 'release.tar'), release])
+  await succeed('tar', ['-xf', join(root, 'release.tar')], folder)
+  await succeed('npm', ['ci', '--no-audit', '--no-fund'], folder)
+  return join(folder, 'bin/allwrite')
+}
+
+const ask = (cluster: Cluster, node: number, sql: string, database = 'postgres'): Promise<unknown[]> =>
+  withClient(Object.assign(new URL(cluster.urlOf(node)), { pathname: database }).href, async (client) => {
+    const { rows } = await client.query<unknown[]>({ text: sql, rowMode: 'array' })
+    return rows
+  })
+
+const schema = [
+  `create role clerk login password 'of the release'`,
+  `create type state as enum ('open', 'paid')`,
+  `create table customer (id serial primary key, name text unique, since timestamptz default now())`,
+  `create table invoice (id bigint generated always as identity primary key, customer int references customer on delete cascade, state state default 'open')`,
+  `create table reading (day int, value numeric) partition by range (day)`,
+  `create table reading_early partition of reading for values from (0) to (50)`,
+  `create table reading_late partition of reading default`,
+  `create function note_reading() returns trigger language plpgsql as $$ begin insert into reading values (new.id % 100, random()); return null; end $$`,
+  `create trigger noted after insert on invoice for each row execute function note_reading()`,
+  `create view unpaid as select * from invoice where state = 'open'`,
+  `grant select on unpaid to clerk`,
+  `create database second`,
+]
+
+/** Each node draws from the sequences, and writes to both databases. */
+const work = async (cluster: Cluster, nodes: readonly number[]): Promise<void> => {
+  const sale = `with one as (insert into customer (name) values (gen_random_uuid()) returning id)
+                insert into invoice (customer) select id from one, generate_series(1, 200)`
+  for (const node of nodes) {
+    await ask(cluster, node, sale)
+    await ask(cluster, node, `insert into note (text) values (repeat(gen_random_uuid()::text, 500))`, 'second')
+  }
+}
+
+const contents = async (cluster: Cluster, node: number): Promise<unknown> => {
+  const all = (table: string, database?: string) =>
+    ask(cluster, node, `select t::text from ${table} t order by 1`, database)
+  return [await all('customer'), await all('unpaid'), await all('reading'), await all('note', 'second')]
+}
+
+let released: Cluster
+let acknowledged: unknown
+
+/** It is killed while n3 has rows and schema changes still to apply: today's code meets the release's journal, too. */
+before(async () => {
+  if (skip !== false) return
+  released = await startCluster({ nodes: 3, fsync: true, bin: await buildRelease() })
+  for (const statement of schema) await ask(released, 1, statement)
+  await ask(released, 1, 'create table note (id serial primary key, text text)', 'second')
+  await assertAllEqual(released)
+  await work(released, [1, 2, 3])
+  await released.command(['stop', 'n3'])
+  await ask(released, 1, 'alter table customer add column checked timestamptz default now()')
+  await ask(released, 1, 'create index on invoice (customer)')
+  await ask(released, 1, `update invoice set state = 'paid' where id % 3 = 0`)
+  await work(released, [1])
+  acknowledged = await contents(released, 1)
+  await released.killEverything()
+})
+after(async () => {
+  await released?.[Symbol.asyncDispose]()
+  rmSync(root, { recursive: true, force: true })
+})
+
+const assertHolds = async (cluster: Cluster, expected: unknown): Promise<void> => {
+  await allServing(cluster)
+  await assertAllEqual(cluster)
+  assert.deepEqual(await contents(cluster, 3), expected)
+}
+
+test('a folder of the release opens whole, and all its nodes write on', { skip }, async () => {
+  await using opened = await startCluster({ nodes: 3, fsync: true, from: { dir: released.dir } })
+  await assertHolds(opened, acknowledged)
+  const asClerk = Object.assign(new URL(opened.url), { username: 'clerk', password: 'of the release' }).href
+  await withClient(asClerk, (client) => client.query('select from unpaid'))
+  await ask(opened, 2, 'alter table invoice add column total int default 0')
+  await work(opened, [1, 2, 3])
+  await assertAllEqual(opened)
+  assert.deepEqual(await ask(opened, 3, 'select count(*)::int from invoice'), [[7 * 200]])
+})
+
+test('a folder of the release is backed up, verified and restored', { skip }, async () => {
+  const [archive, target] = [join(root, 'archive'), join(root, 'restored')]
+  {
+    await using opened = await startCluster({ nodes: 3, fsync: true, from: { dir: released.dir } })
+    await allServing(opened)
+    await opened.command(['backup', '--to', archive])
+  }
+  await succeed(allwriteBin, ['backup', 'verify', archive])
+  await succeed(allwriteBin, ['restore', '--from', archive, '--to', target])
+  await using restored = await startCluster({ nodes: 3, from: { dir: target } })
+  await assertHolds(restored, acknowledged)
+  await work(restored, [1, 2, 3])
+  await assertAllEqual(restored)
+})
