@@ -25,6 +25,7 @@ import {
   Status,
 } from '../../wire/pgwire/messages.ts'
 import { framesOf } from './answers.ts'
+import { commitText, endText } from './block-ends.ts'
 import { borrow, whileWaiting } from './borrow.ts'
 import { textOf } from './conflict-balancing.ts'
 import type { Home } from './connections.ts'
@@ -166,11 +167,6 @@ function tellCommitted(session: PooledSession, unit: Unit, isShown: boolean): vo
   else if (commit && showRest(session, commit, new Comparison(unit.delivered, true))) session.concluded([])
   else session.answer(answerLostError(), Status.idle, session.lastTaken)
 }
-
-const commitText = /^\s*(?:commit|end)(?:\s+(?:work|transaction))?\s*;?\s*$/i
-
-/** Behind such a statement no block is open, though it is answered with an error. */
-const endText = /^\s*(?:commit|end|rollback|abort)(?:\s+(?:work|transaction))?\s*;?\s*$/i
 
 /** What a unit that is nothing but a COMMIT is answered; undefined: it is more. */
 function answersOfCommit(frames: readonly ClientFrame[], session: PooledSession): Buffer | undefined {

@@ -8,6 +8,7 @@ import { typeByte } from '../../wire/pgwire/frames.ts'
 import { close, query, readBind, readQuery, readTarget, describe } from '../../wire/pgwire/messages.ts'
 import type { ClientFrame } from '../../login/client-input.ts'
 import { noStatement, parseMessage, type AnswerKind } from './answers.ts'
+import { rollbackText } from './block-ends.ts'
 import type { ServerConnection } from './server-connection.ts'
 import { namedStatement, namePrefix, type SessionState, type Statement } from './session-state.ts'
 
@@ -239,8 +240,7 @@ export const endsUnit = (type: number): boolean =>
 
 /** A Query that is nothing but a ROLLBACK: what has lost its transaction hears of it in answer to anything else. */
 export const isRollback = ({ type, bytes }: ClientFrame): boolean =>
-  type === frontend.query &&
-  /^\s*(?:rollback|abort)(?:\s+(?:work|transaction))?\s*;?\s*\0$/i.test(bytes.toString('latin1', 5))
+  type === frontend.query && rollbackText.test(bytes.toString('latin1', 5, bytes.length - 1))
 
 /** The message may change which prepared statements there are; texts may as well. */
 export const changesStatements = (type: number, bytes: Buffer): boolean =>
