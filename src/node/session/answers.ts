@@ -32,6 +32,7 @@ function conflictDetail(conflict: Conflict): string {
   const by = conflict.winner === undefined ? 'another node' : `node ${nodeName(conflict.winner)}`
   const at = conflict.position === undefined ? '' : ` at position ${conflict.position}`
   if (conflict.table === 'schema') return `The schema was changed by ${by}${at}.`
+  if (conflict.table === '') return `What the transaction had locked was changed by ${by}${at}.`
   const subject =
     conflict.key === undefined ? `Table "${conflict.table}"` : `${conflict.key} of table "${conflict.table}"`
   return `${subject} was changed by ${by}${at}.`

@@ -132,6 +132,7 @@ test('a conflict is told by key, table, node and position, as far as known', () 
     conflictError({ ...base, key: undefined, winner: undefined, position: undefined }).detail,
     'Table "public.accounts" was changed by another node.',
   )
+  assert.match(conflictError({ ...base, table: '' }).detail ?? '', /^What the transaction had locked was changed/)
   assert.match(conflictError({ ...base, table: 'schema' }).detail ?? '', /schema was changed by node n2/)
   assert.match(conflictError({ ...base, reason: 'too_old' }).detail ?? '', /older than the window/)
 })
