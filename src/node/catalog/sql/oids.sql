@@ -84,7 +84,7 @@ REVOKE ALL ON FUNCTION allwrite.reach_oid(bigint) FROM PUBLIC;
 -- Behind it. For what a command names no name for, a serial column's sequence or an index, PostgreSQL takes one that nobody has, not even a transaction that is
 -- open at this server and will lose. Giving it home's name waits for that one's end, and so brings it about (blockers.ts).
 CREATE OR REPLACE FUNCTION allwrite.name_as_at_home(first oid, names text[]) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE made record;
 BEGIN
   -- By what is missing on either side: what ALTER TABLE makes anew comes in another order.

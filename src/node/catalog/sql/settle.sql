@@ -67,7 +67,7 @@ END $$;
 REVOKE ALL ON FUNCTION allwrite.settle_triggers(oid) FROM PUBLIC;
 
 CREATE OR REPLACE FUNCTION allwrite.settle_tables(relations oid[]) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   target record; role text := current_setting('session_replication_role'); subscription oid;
 BEGIN

@@ -114,7 +114,7 @@ export const createMending = ({ query, start, log }: MendingOptions): Mending =>
 
   const round = async (): Promise<void> => {
     due = false
-    for (const item of await query(todoSql)) {
+    for (const item of await query(todoSql, [], 'indexes_to_mend')) {
       const [oid, name] = [item['oid'] ?? '', item['name'] ?? '']
       if (closed || hopeless.has(oid)) continue
       due = true

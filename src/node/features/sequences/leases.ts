@@ -271,7 +271,7 @@ export const createSequenceLeaser = ({
       const written = field(rows[0] ?? {}, 'written')
       // nextval writes WAL for every 32nd value at least: without new WAL no large range has gone much further.
       if (written === lookedAt) return
-      const ranges = await readRanges(query, `WHERE used >= ${leaseAt} OR exhausted`)
+      const ranges = await readRanges(query, `WHERE used >= ${leaseAt} OR exhausted`, 'used_ranges')
       const names = new Set(ranges.map((range) => range.name))
       for (const [name, memory] of memories) {
         const idle = memory.ahead === undefined && now() - memory.leasedAtMs > quickMs
@@ -330,10 +330,12 @@ const leaseOf = (row: Row): Lease => ({
   last: BigInt(field(row, 'last')),
 })
 
-const readRanges = async (query: Query, where: string): Promise<Range[]> => {
+const readRanges = async (query: Query, where: string, name?: string): Promise<Range[]> => {
   const readAtMs = performance.now()
   const rows = await query(
     `SELECT name, increment::text, high::text, position::text, used::text, size::text, exhausted::text, available::text, watched::text FROM allwrite.range_use ${where}`,
+    [],
+    name,
   )
   return rows.map((row) => ({
     name: field(row, 'name'),

@@ -21,7 +21,7 @@ REVOKE ALL ON allwrite.numbering FROM PUBLIC;
 -- Which sequences a statement may draw from, by the names in it (drawing.ts), and whose numbering runs elsewhere. Functions and triggers are looked
 -- into, views looked through.
 CREATE OR REPLACE FUNCTION allwrite.numbered_elsewhere(names text[]) RETURNS SETOF text
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
   WITH RECURSIVE reached (name) AS (
     SELECT unnest(names)
     UNION SELECT more.name FROM reached r, parse_ident(ltrim(r.name, '*'), false) AS part, LATERAL (

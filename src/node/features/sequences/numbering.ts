@@ -186,7 +186,7 @@ export const createNumbering = (options: NumberingOptions): Numbering => {
     const { at } = sequences
     const before = gifts
     const isNew = options.applied() >= at
-    const rows = await query('SELECT name FROM allwrite.numbered_elsewhere($1) AS name', [names])
+    const rows = await query('SELECT name FROM allwrite.numbered_elsewhere($1) AS name', [names], 'numbered_elsewhere')
     await Promise.all(rows.map((row) => comes(row['name'] ?? '')))
     if (isNew && at === sequences.at && before === gifts) for (const name of names) if (!isClear(name)) clear.add(name)
   }
