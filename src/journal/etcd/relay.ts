@@ -59,6 +59,8 @@ const keptMsMax = 600_000
 const muchMsMax = 5_000
 /** How often the claim's holder says that it lives, syncs its store, and looks whether its watch is behind, ms. */
 const beatMs = 1_000
+/** Between two batches, where the second is waiting already, ms: less than etcd takes for one. */
+const gatherMs = 3
 /** A store without room is tried again after this, ms. */
 const fullMs = 500
 /** etcd's silence is worth a word after this, ms: longer than an election. */
@@ -142,6 +144,8 @@ export class Relay implements Appender, AsyncDisposable {
       if (batch.length === 0) continue
       const error = this.#full() ?? (await this.#refusalOf(batch))
       for (const { id, done } of batch) done(error === undefined ? await this.#stored(id) : { ok: false, error })
+      // Nodes that take turns would each pay for a transaction of etcd's: those just answered are back in a moment, and go along.
+      if (this.#queue.length > 0) await delay(gatherMs)
     }
     this.#isSending = false
   }
