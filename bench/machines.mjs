@@ -12,6 +12,7 @@
 import { loadavg } from 'node:os'
 import { parseArgs } from 'node:util'
 import {
+  allFollow,
   allMachinesServe,
   allVote,
   assertDoneOnce,
@@ -71,15 +72,21 @@ const killEtcd = ({ cluster }) => {
   const member = processesOf(cluster.dir).find(({ command }) => /^\S*etcd /.test(command))
   signal(member.pid, 'SIGKILL')
 }
+/** Its supervisor would wait longer each time before it starts the member again. */
+const startAnew = async ({ cluster }) => {
+  await cluster.killEverything()
+  await cluster.restart()
+}
 const nothing = () => undefined
 const strikes = {
   none: { strike: nothing, repair: nothing, isLeader: false, isLost: false },
   machine: { strike: powerOff, repair: powerOn, isLeader: false, isLost: true },
   leader: { strike: powerOff, repair: powerOn, isLeader: true, isLost: true },
-  follower: { strike: killEtcd, repair: nothing, isLeader: false, isLost: false },
+  follower: { strike: killEtcd, repair: startAnew, isLeader: false, isLost: false },
 }
 
 const trial = async ({ strike, repair, isLeader, isLost }) => {
+  await allFollow(machines)
   const leader = await leaderOf(machines)
   const struck = machines.find((machine) => (machine === leader) === isLeader)
   const writers = machines.filter((machine) => !isLost || machine !== struck)

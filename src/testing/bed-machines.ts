@@ -59,12 +59,22 @@ export const leaderOf = (machines: readonly Machine[]): Promise<Machine> =>
     return undefined
   })
 
-const leads = async ({ host, cluster }: Machine): Promise<boolean> => {
+/** The members of all these machines run, and know who leads. */
+export const allFollow = (machines: readonly Machine[]): Promise<true> =>
+  until('all members of the etcd know its leader', async () =>
+    (await Promise.all(machines.map(memberOf))).every(({ leader }) => leader !== 0n),
+  )
+
+const leads = async (machine: Machine): Promise<boolean> => {
+  const { id, leader } = await memberOf(machine)
+  return id === leader && leader !== 0n
+}
+
+const memberOf = ({ host, cluster }: Machine): Promise<typeof noStatus> => {
   const file = (name: string): string => `${cluster.dir}/tls/${name}`
   const members = [`${host.address}:${Number(new URL(cluster.url).port) + 8}`]
   const tls = { ca: file('ca.crt'), cert: file('machine.crt'), key: file('machine.key') }
-  const { id, leader } = await statusOf({ members, tls }, AbortSignal.timeout(1_000)).catch(() => noStatus)
-  return id === leader && leader !== 0n
+  return statusOf({ members, tls }, AbortSignal.timeout(1_000)).catch(() => noStatus)
 }
 
 const noStatus = { id: 0n, leader: 0n }
