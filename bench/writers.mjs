@@ -2,6 +2,7 @@
  * The writers of src/testing/load.ts in a thread of their own: whoever strikes runs programs and reads /proc, and writers that wait for that
  * would show gaps which are not the cluster's.
  */
+/* oxlint-disable unicorn/require-post-message-target-origin -- threads have no origin */
 import { once } from 'node:events'
 import { Worker, isMainThread, parentPort, workerData } from 'node:worker_threads'
 import { startLoad } from '../dist/testing/load.js'
