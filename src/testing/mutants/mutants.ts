@@ -292,8 +292,9 @@ export const mutants: readonly Mutant[] = [
   {
     name: 'all nodes draw from one share of a new sequence',
     file: 'node/features/sequences/ranges.sql',
-    original: '(declared.shares - index)',
-    replacement: '(declared.shares)',
+    // From its beginning: the home's share is long, and a short load does not come to its end.
+    original: 'declared.next - (declared.shares - index)::numeric * declared.block * declared.increment',
+    replacement: 'declared.user_min',
     caughtBy: { kind: 'workload', workload: suite.sequences, anomalies: ['twice'] },
   },
   {
