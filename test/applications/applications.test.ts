@@ -1,6 +1,6 @@
 /**
  * Real applications, unmodified, on one bare PostgreSQL and through the cluster's endpoint: what their users see is the same, though a node is
- * killed while two processes of theirs work.
+ * killed while two processes of theirs work at different ones.
  */
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'

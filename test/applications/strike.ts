@@ -35,10 +35,8 @@ export const killNode = (cluster: Cluster): { readonly run: Strike; readonly tol
     run: async (database, lines) => {
       await until('the work is under way', () => lines() >= linesBefore)
       const [first = new Set(), second = new Set()] = (await placesOf(cluster, database)).values()
-      const used = cluster.nodes.filter(({ id }) => first.has(id))
-      // Where they are is the endpoint's choice: it sends those who lock the same tables to one node (ADR 44).
-      const victim = used.find(({ id }) => [...second].some((other) => other !== id)) ?? used[0]
-      assert(victim && second.size > 0, 'both processes have sessions')
+      const victim = cluster.nodes.find(({ id }) => first.has(id) && [...second].some((other) => other !== id))
+      assert(victim, `its processes are at different nodes: ${[...first].join(' ')}; ${[...second].join(' ')}`)
       const before = lines()
       const began = performance.now()
       signal(victim.agentPid, 'SIGKILL')
