@@ -5,32 +5,25 @@ import { chmodSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
-import { fileURLToPath } from 'node:url'
 import { withClient } from '#testing/client.ts'
 import { allwriteBin, needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { allServing } from '#testing/healed.ts'
-import { run } from '#testing/tools.ts'
+import { root as checkout, succeed } from '../system/installed.ts'
 
 /** The last commit of format 1 that was released. */
 const release = '1fb513f'
-const checkout = fileURLToPath(new URL('../../../', import.meta.url))
 const hasHistory = spawnSync('git', ['cat-file', '-e', `${release}^{commit}`], { cwd: checkout }).status === 0
 const skip = needsCluster || (!hasHistory && `missing: commit ${release} in git's history`)
 
 const root = mkdtempSync(join(tmpdir(), 'allwrite-released-'))
 chmodSync(root, 0o755)
 
-const succeed = async (program: string, words: readonly string[], cwd = checkout): Promise<void> => {
-  const { code, stdout, stderr } = await run(program, words, { cwd, msMax: 300_000 })
-  assert.equal(code, 0, `${program} ${words.join(' ')}\n${stdout}${stderr}`)
-}
-
 /** @returns its `bin/allwrite` */
 const buildRelease = async (): Promise<string> => {
   const folder = join(root, 'release')
   mkdirSync(folder)
-  await succeed('git', ['archive', '--output', join(root, 'release.tar'), release])
+  await succeed('git', ['archive', '--output', join(root, 'release.tar'), release], checkout)
   await succeed('tar', ['-xf', join(root, 'release.tar')], folder)
   await succeed('npm', ['ci', '--no-audit', '--no-fund'], folder)
   return join(folder, 'bin/allwrite')
@@ -121,8 +114,8 @@ test('a folder of the release is backed up, verified and restored', { skip }, as
     await allServing(opened)
     await opened.command(['backup', '--to', archive])
   }
-  await succeed(allwriteBin, ['backup', 'verify', archive])
-  await succeed(allwriteBin, ['restore', '--from', archive, '--to', target])
+  await succeed(allwriteBin, ['backup', 'verify', archive], root)
+  await succeed(allwriteBin, ['restore', '--from', archive, '--to', target], root)
   await using restored = await startCluster({ nodes: 3, from: { dir: target } })
   await assertHolds(restored, acknowledged)
   await work(restored, [1, 2, 3])
