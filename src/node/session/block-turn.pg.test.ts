@@ -143,6 +143,26 @@ test('a cancel ends the wait for a turn, and the statement with it', async () =>
   assert.deepEqual(await bench.say('rollback'), ['C "ROLLBACK\\u0000"'])
 })
 
+test('a cancel ends a schema change that waits for its node to catch up, and undoes what came with it', async () => {
+  await using bench = await open()
+  bench.gate.catchUp = () => new Promise(() => setImmediate(() => void bench.through.session.cancel()))
+  const cancelled = /^E C57014/
+  assert.match((await bench.say('create table never (id int)')).join('\n'), cancelled)
+  assert.match((await bench.say('insert into t values (9); create table never (id int)')).at(-1) ?? '', cancelled)
+  assert.match((await bench.say('begin', 'create table never (id int)')).at(-1) ?? '', cancelled)
+  assert.deepEqual(await bench.say('commit'), ['C "ROLLBACK\\u0000"'])
+  const { client } = bench.through
+  client.send(parse('', 'create table never (id int)'), bindPlain('', ''), execute(''), sync)
+  assert.deepEqual(
+    (await client.until('Z')).map((message) => show(message).slice(0, 8)),
+    ['E C57014', 'Z "I"'],
+  )
+  assert.deepEqual(await bench.say("select from t where id = 9 or to_regclass('never') is not null"), [
+    'C "SELECT 0\\u0000"',
+  ])
+  assert.deepEqual(bench.gate.submissions, [])
+})
+
 test('what a repeatable read sees is as old as the question for its tables', async () => {
   await using bench = await open()
   bench.gate.takeTurn = () => {

@@ -10,6 +10,7 @@ import { assert, unreachable, type AllwriteError } from '../../core/errors.ts'
 import { commandComplete } from '../../wire/pgwire/messages.ts'
 import { conflictError, errorFrame, needsBlockError } from './answers.ts'
 import type { ErrorFields } from '../../wire/pgwire/errors.ts'
+import { cancelledBefore } from './before-sending.ts'
 import type { Answer } from './channel.ts'
 import type { Conflict } from './contract.ts'
 import { takeReplicaRole } from '../features/replica-role/replica-role.ts'
@@ -254,7 +255,9 @@ function collisionsOf({ sqlState, schema, routine }: ErrorFields): number {
  */
 export function carry(core: Core, plans: readonly Plan[], sending: Sending, send: Send): Promise<Answer | undefined> {
   if ((core.state === 'idle' || (core.state !== 'failed' && !core.work.ddl)) && plans.some(asksForNames))
-    return catchUpBriefly(core.options.gate).then(() => carryNumbered(core, plans, sending, send))
+    return cancelledBefore(core, catchUpBriefly(core.options.gate)).then((told) =>
+      told ? undefined : carryNumbered(core, plans, sending, send),
+    )
   return carryNumbered(core, plans, sending, send)
 }
 
@@ -267,7 +270,9 @@ const asksForNames = ({ changes, statement }: Plan): boolean => changes?.schema 
 function carryNumbered(core: Core, plans: readonly Plan[], sending: Sending, send: Send): Promise<Answer | undefined> {
   if (core.state !== 'failed' && plans.some(({ statement }) => waitsToDraw(core, statement))) {
     const statements = plans.map(({ statement }) => statement)
-    return beforeDrawing(core, statements).then((failed) => failed ?? carryInTurn(core, plans, sending, send))
+    return beforeDrawing(core, statements).then((failed) =>
+      failed === 'cancelled' ? undefined : (failed ?? carryInTurn(core, plans, sending, send)),
+    )
   }
   return carryInTurn(core, plans, sending, send)
 }

@@ -7,6 +7,7 @@
 import { AllwriteError } from '../../../core/errors.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { errorFrame, withoutContext } from '../../session/answers.ts'
+import { cancelledBefore } from '../../session/before-sending.ts'
 import type { Answer } from '../../session/channel.ts'
 import type { Core } from '../../session/core.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
@@ -23,13 +24,13 @@ const hasOldBounds = ({ state, work, options }: Core): boolean =>
 export const waitsToDraw = (core: Core, statement: ClassifiedStatement | undefined): boolean =>
   core.options.numbering.wants(statement) || (hasOldBounds(core) && drawnNames(statement).length > 0)
 
-/** @returns the server's error, such as of a cancel: the client was told, as if by the statement itself */
+/** @returns the server's error, or that the wait was cancelled: the client was told, as if by the statement itself */
 export async function beforeDrawing(
   core: Core,
   statements: readonly (ClassifiedStatement | undefined)[],
-): Promise<Answer | undefined> {
+): Promise<Answer | 'cancelled' | undefined> {
   for (;;) {
-    await core.options.numbering.bring(statements)
+    if (await cancelledBefore(core, core.options.numbering.bring(statements))) return 'cancelled'
     if (!hasOldBounds(core)) return undefined
     core.work.boundsMs = performance.now()
     const answer = await core.call(core.options.functions.seeBounds, [])
