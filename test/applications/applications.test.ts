@@ -52,7 +52,7 @@ for (const application of applications) {
       const expected = await useAt(application, bare.url)
       const strike = killNode(cluster)
       const toldBefore = await toldToRepeat(cluster)
-      const seen = await useAt(application, cluster.url, strike.run)
+      const seen = await useAt(application, cluster.url, strike)
 
       const seconds = (of: 'installMs' | 'useMs'): string =>
         `${(seen[of] / 1000).toFixed(1)} s, ${(seen[of] / expected[of]).toFixed(1)} times a bare server's`

@@ -28,10 +28,14 @@ const placesOf = async (cluster: Cluster, database: string): Promise<Map<string,
 }
 
 /** @returns what to run beside the main work, and what it has done */
-export const killNode = (cluster: Cluster): { readonly run: Strike; readonly told: () => string } => {
+export const killNode = (cluster: Cluster): Strike & { readonly told: () => string } => {
   let told = 'no node was killed'
   return {
     told: () => told,
+    async areTogether(database) {
+      const places = [...(await placesOf(cluster, database)).values()]
+      return places.every(({ size }) => size === 1) && new Set(places.flatMap((nodes) => [...nodes])).size === 1
+    },
     run: async (database, lines) => {
       await until('the work is under way', () => lines() >= linesBefore)
       const [first = new Set(), second = new Set()] = (await placesOf(cluster, database)).values()

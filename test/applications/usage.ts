@@ -23,8 +23,16 @@ export interface Usage {
   readonly again: number
 }
 
-/** What happens to the server during the main work, once `lines()` of the transcript are written. */
-export type Strike = (database: string, lines: () => number) => Promise<void>
+/** What happens to the server during the main work. */
+export interface Strike {
+  /** All sessions of both processes are at one node: the endpoint gives them out in turn, whoever they belong to. */
+  areTogether(database: string): Promise<boolean>
+  /** @param lines of the transcript, so far */
+  run(database: string, lines: () => number): Promise<void>
+}
+
+/** Of the second process, until it is at another node than the first. */
+const startsMax = 6
 
 export const sessionNames = ['first', 'second'] as const
 
@@ -40,11 +48,7 @@ export const makeDatabase = (adminUrl: string, name: string): Promise<string> =>
 
 export const databaseOf = ({ name }: Application): string => name.toLowerCase().replaceAll(/\W/g, '_')
 
-export const useAt = async (
-  application: Application,
-  adminUrl: string,
-  strike: Strike = () => Promise.resolve(),
-): Promise<Usage> => {
+export const useAt = async (application: Application, adminUrl: string, strike?: Strike): Promise<Usage> => {
   const database = databaseOf(application)
   const databaseUrl = await makeDatabase(adminUrl, database)
   const installed = await application.install()
@@ -72,8 +76,12 @@ export const useAt = async (
     await start(0)
     const installMs = performance.now() - began
     await start(1)
+    for (let starts = 1; starts < startsMax && (await strike?.areTogether(database)); starts++) {
+      await instances.pop()?.[Symbol.asyncDispose]()
+      await start(1)
+    }
     const workBegan = performance.now()
-    const struck = strike(database, () => transcript.lines.length)
+    const struck = strike?.run(database, () => transcript.lines.length)
     await Promise.all([application.use(addresses, transcript, user.ask), struck])
     const useMs = performance.now() - workBegan
     await application.look(addresses, transcript, user.ask)
