@@ -12,6 +12,7 @@
  *
  * @module
  */
+import { dependencies, dependents } from '../catalog/depend.ts'
 import type { Which } from '../catalog/table-rows.ts'
 
 /** bytea, float4, float8, and what is made of floats: point, lseg, path, box, polygon, line, circle. */
@@ -22,7 +23,7 @@ export const userCodeSql = (which: Which): string => `WITH
   code AS MATERIALIZED (
     SELECT p.oid FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_language l ON l.oid = p.prolang
      WHERE p.oid >= 16384 AND p.provolatile = 'i' AND l.lanname NOT IN ('internal', 'c') AND p.pronamespace <> 'allwrite'::pg_catalog.regnamespace
-       AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend e WHERE e.classid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND e.objid = p.oid AND e.deptype = 'e')),
+       AND NOT EXISTS (SELECT FROM ${dependencies("'pg_catalog.pg_proc'::pg_catalog.regclass", 'p.oid')} e WHERE e.deptype = 'e')),
   called AS MATERIALIZED (
     SELECT 'pg_catalog.pg_proc'::pg_catalog.regclass AS class, oid FROM code
     UNION ALL SELECT 'pg_catalog.pg_operator'::pg_catalog.regclass, o.oid FROM pg_catalog.pg_operator o JOIN code ON code.oid = o.oprcode),
@@ -38,7 +39,7 @@ export const userCodeSql = (which: Which): string => `WITH
         AS e (classid, objid, tree)
      WHERE e.tree LIKE '%{COERCEVIAIO %' AND e.tree ~ ':(vartype|funcresulttype|opresulttype|resulttype|consttype) (${textBySettings})\\M'
     UNION
-    SELECT d.classid, d.objid FROM called JOIN pg_catalog.pg_depend d ON d.refclassid = called.class AND d.refobjid = called.oid
+    SELECT d.classid, d.objid FROM called, ${dependents('called.class', 'called.oid')} d
      WHERE d.classid IN ('pg_catalog.pg_class'::pg_catalog.regclass, 'pg_catalog.pg_attrdef'::pg_catalog.regclass)),
   found AS (
     SELECT a.attrelid AS oid, true AS computed

@@ -6,6 +6,11 @@
  *
  * @module
  */
+import { dependents } from './depend.ts'
+
+/** Not by a join, for which all of a thousand collations are read. */
+const isDeterministic = (collation: string): string =>
+  `coalesce((select co.collisdeterministic from pg_catalog.pg_collation co where co.oid = ${collation}), true)`
 
 /**
  * One row, one text column.
@@ -24,12 +29,11 @@ relation as materialized (select r.* from known r where ${which}),
 columns as (
   select a.attrelid, json_agg(json_build_object(
     'name', a.attname, 'typeSchema', tn.nspname, 'typeName', t.typname, 'isEnum', t.typtype = 'e',
-    'deterministic', coalesce(co.collisdeterministic, true), 'generated', a.attgenerated) order by a.attnum) as list
+    'deterministic', ${isDeterministic('a.attcollation')}, 'generated', a.attgenerated) order by a.attnum) as list
   from pg_catalog.pg_attribute a
   join relation r on r.oid = a.attrelid
   join pg_catalog.pg_type t on t.oid = pg_catalog.pg_basetype(a.atttypid)
   join pg_catalog.pg_namespace tn on tn.oid = t.typnamespace
-  left join pg_catalog.pg_collation co on co.oid = a.attcollation
   where a.attnum > 0 and not a.attisdropped
   group by a.attrelid
 ),
@@ -41,11 +45,10 @@ unique_index as (
 index_columns as (
   select i.indexrelid, json_agg(json_build_object(
     'name', (select a.attname from pg_catalog.pg_attribute a where a.attrelid = i.indrelid and a.attnum = i.indkey[k.n] and a.attnum <> 0),
-    'deterministic', coalesce(co.collisdeterministic, true), 'builtin', op.opcnamespace = 'pg_catalog'::regnamespace) order by k.n) as list
+    'deterministic', ${isDeterministic('i.indcollation[k.n]')}, 'builtin', op.opcnamespace = 'pg_catalog'::regnamespace) order by k.n) as list
   from unique_index i
   cross join lateral generate_series(0, i.indnkeyatts - 1) as k (n)
   join pg_catalog.pg_opclass op on op.oid = i.indclass[k.n]
-  left join pg_catalog.pg_collation co on co.oid = i.indcollation[k.n]
   group by i.indexrelid
 )
 select json_build_object(
@@ -91,6 +94,5 @@ export const relationsSql = readingSql('true')
 /** Of those whose OIDs are in `$1`, and of those that refer to them: a foreign key names the other table's columns. Found by indexes alone. */
 export const someRelationsSql = readingSql(`r.oid = any (array(
   select unnest ($1::oid[])
-  union select k.conrelid from pg_catalog.pg_depend d join pg_catalog.pg_constraint k on k.oid = d.objid
-   where d.refclassid = 'pg_catalog.pg_class'::regclass and d.refobjid = any ($1::oid[])
-     and d.classid = 'pg_catalog.pg_constraint'::regclass and k.contype = 'f'))`)
+  union select k.conrelid from ${dependents("'pg_catalog.pg_class'::regclass", 'any ($1::oid[])')} d join pg_catalog.pg_constraint k on k.oid = d.objid
+   where d.classid = 'pg_catalog.pg_constraint'::regclass and k.contype = 'f'))`)

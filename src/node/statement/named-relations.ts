@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { dependencies, dependents } from '../catalog/depend.ts'
 import type { CatalogChanges } from '../catalog/relations.ts'
 import type { TableRows, Which } from '../catalog/table-rows.ts'
 
@@ -36,13 +37,13 @@ export const relationsSql = (running: string, which: Which): string => `
     UNION SELECT w.ev_class FROM pg_catalog.pg_rewrite w WHERE ${which('w.ev_class')}
     UNION SELECT l.polrelid FROM pg_catalog.pg_policy l WHERE ${which('l.polrelid')}
     UNION SELECT e.relation FROM part e WHERE e.tree ~ ':funcid (${running}) '
-    UNION SELECT e.relation FROM part e JOIN pg_catalog.pg_depend d ON d.classid = e.class AND d.objid = e.oid
+    UNION SELECT e.relation FROM part e, ${dependencies('e.class', 'e.oid')} d
       WHERE d.refclassid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND d.refobjid >= 16384),
   edge (written, also) AS (
     SELECT inhparent, inhrelid FROM pg_catalog.pg_inherits WHERE ${which('inhparent')}
-    UNION SELECT k.confrelid, k.conrelid FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_constraint k ON k.oid = d.objid
-      WHERE d.refclassid = 'pg_catalog.pg_class'::pg_catalog.regclass AND d.refobjid = k.confrelid AND ${which('d.refobjid')}
-        AND d.classid = 'pg_catalog.pg_constraint'::pg_catalog.regclass
+    UNION SELECT k.confrelid, k.conrelid FROM pg_catalog.pg_class t, ${dependents("'pg_catalog.pg_class'::pg_catalog.regclass", 't.oid')} d
+      JOIN pg_catalog.pg_constraint k ON k.oid = d.objid
+      WHERE ${which('t.oid')} AND t.relkind IN ('r', 'p') AND d.refobjid = k.confrelid AND d.classid = 'pg_catalog.pg_constraint'::pg_catalog.regclass
         AND k.contype = 'f' AND (k.confdeltype IN ('c', 'n', 'd') OR k.confupdtype IN ('c', 'n', 'd'))),
   edges AS (SELECT written, pg_catalog.string_agg(also::text, ' ') AS also FROM edge GROUP BY written)
   SELECT c.oid::text, n.nspname, c.relname,

@@ -105,7 +105,10 @@ export function readTexts(state: SessionState, texts: Iterable<string>): void {
   }
 }
 
-/** Asks for settings and for what pins. Outside a transaction: what a transaction holds is gone by then. */
+/**
+ * Asks for settings and for what pins. Outside a transaction: what a transaction holds is gone by then. Without the CASE three catalogs are read whole before
+ * PostgreSQL looks whether there is a temporary schema.
+ */
 export function stateQuery(customNames: Iterable<string>): string {
   const custom = [...customNames].map((name) => `(${quoteString(name)})`)
   const customQuery =
@@ -116,10 +119,10 @@ export function stateQuery(customNames: Iterable<string>): string {
   return `SELECT 's', s.name, pg_catalog.current_setting(s.name) FROM pg_catalog.pg_show_all_settings() AS s
    WHERE s.source = 'session' AND s.name NOT IN ('transaction_isolation', 'transaction_deferrable') AND s.name !~ 'transaction_read_only$'
  ${customQuery}UNION ALL SELECT 'role', pg_catalog.current_setting('role'), session_user::pg_catalog.text
- UNION ALL SELECT 'p', 'temporary objects', NULL WHERE pg_catalog.pg_my_temp_schema() <> 0 AND
-   (EXISTS (SELECT FROM pg_catalog.pg_class AS c WHERE c.relnamespace = pg_catalog.pg_my_temp_schema())
+ UNION ALL SELECT 'p', 'temporary objects', NULL WHERE CASE WHEN pg_catalog.pg_my_temp_schema() <> 0 THEN
+    EXISTS (SELECT FROM pg_catalog.pg_class AS c WHERE c.relnamespace = pg_catalog.pg_my_temp_schema())
     OR EXISTS (SELECT FROM pg_catalog.pg_type AS t WHERE t.typnamespace = pg_catalog.pg_my_temp_schema())
-    OR EXISTS (SELECT FROM pg_catalog.pg_proc AS f WHERE f.pronamespace = pg_catalog.pg_my_temp_schema()))
+    OR EXISTS (SELECT FROM pg_catalog.pg_proc AS f WHERE f.pronamespace = pg_catalog.pg_my_temp_schema()) END
  UNION ALL SELECT 'p', 'a session-level advisory lock', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_lock_status() AS l
    WHERE l.locktype = 'advisory' AND l.pid = allwrite.raw_pg_backend_pid())
  UNION ALL SELECT 'p', 'pg_backend_pid()', NULL WHERE pg_catalog.current_setting('allwrite.announced', true) = allwrite.raw_pg_backend_pid()::pg_catalog.text
