@@ -50,6 +50,29 @@ const valueOf = async (client: Client, text: string, values?: unknown[]): Promis
   return Object.values(rows[0] ?? {})[0]
 }
 
+test(
+  'a function that makes a setting by itself keeps its session on its connection, from when it does',
+  { skip },
+  async () => {
+    const client = await connect()
+    const tenantOf = (one: Client) => valueOf(one, "SELECT coalesce(current_setting('hidden.tenant', true), '')")
+    // Its connection has searched all functions once, and found none.
+    await client.query(`CREATE FUNCTION enter() RETURNS text LANGUAGE sql AS $$SELECT 'nothing'$$`)
+    await client.query('SELECT enter()')
+    // The pool reads texts, too: this one does not say set_config.
+    await client.query(`DO $do$ BEGIN EXECUTE format('CREATE OR REPLACE FUNCTION enter() RETURNS text LANGUAGE sql AS %L',
+    'SELECT set_' || $$config('hidden.tenant', 'mine', false)$$); END $do$`)
+    await client.query('SELECT enter()')
+    await client.query('DROP FUNCTION enter()')
+    const crowd = await Promise.all(Array.from({ length: 12 }, connect))
+    for (let round = 0; round < 3; round++) {
+      assert.deepEqual(new Set(await Promise.all(crowd.map(tenantOf))), new Set(['']))
+      assert.equal(await tenantOf(client), 'mine')
+    }
+    await Promise.all([client, ...crowd].map((one) => one.end()))
+  },
+)
+
 test('sessions keep their settings, and see nothing of each other’s', { skip }, async () => {
   const clients = await Promise.all(Array.from({ length: 12 }, connect))
   for (const [index, client] of clients.entries()) {

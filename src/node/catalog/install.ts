@@ -103,6 +103,7 @@ export const installSchema = async (client: SqlClient, options: InstallOptions):
     sqlFile('catalog/sql/capture.sql', { currentSettings, usualSettings, sharedCatalogs }),
     sqlFile('catalog/sql/known-settings.sql'),
     sqlFile('catalog/sql/session-state.sql'),
+    sqlFile('catalog/sql/left-in-session.sql'),
     sqlFile('catalog/sql/turn-tables.sql'),
     sqlFile('features/concurrent-indexes/schema.sql'),
     databasesSql,

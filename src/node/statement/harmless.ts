@@ -154,10 +154,14 @@ function relationPasses(body: Tree, walk: Walk, scope: Names): boolean {
   return walk.context.isPlainRelation(schema, name)
 }
 
+/** What a pool asks behind a transaction. It reads catalogs, and only the agent makes functions in its schema. */
+const leftInSession = 'left_in_session'
+
 /** An unqualified name must be free of user functions: search_path may put any schema before pg_catalog. */
 function functionPasses(path: readonly string[], context: HarmlessContext): boolean {
   const name = path.at(-1) ?? ''
   if (path.length === 1) return !context.isUserFunctionName(name) && context.isNonVolatileBuiltin(name)
+  if (path.length === 2 && path[0] === 'allwrite') return name === leftInSession
   // A user function may have been put into pg_catalog too.
   return (
     path.length === 2 &&

@@ -346,7 +346,7 @@ export class FakeSession {
       return Buffer.concat([...rows, commandComplete('SELECT 1')])
     }
     if (text.includes('role_record')) return rowOf([roleRecordOf(this.node.cluster.superuser)], 'SELECT 1')
-    if (text.startsWith("SELECT 's'")) return this.#stateRows()
+    if (text.includes('left_in_session')) return this.#stateRows()
     if (text.includes('1 / 0')) return this.#error('22012', 'division by zero')
     switch (word) {
       case 'BEGIN':

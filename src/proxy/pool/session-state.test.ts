@@ -103,5 +103,5 @@ test('equal statements share a name under equal settings only', () => {
 })
 
 test('names of custom settings can not break out of the question', () => {
-  equal(stateQuery(["a.b'c"]).includes("('a.b''c')"), true)
+  equal(stateQuery(["a.b'c"]).includes("(ARRAY['a.b''c'])"), true)
 })

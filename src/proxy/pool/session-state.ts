@@ -105,39 +105,11 @@ export function readTexts(state: SessionState, texts: Iterable<string>): void {
   }
 }
 
-/**
- * Asks for settings and for what pins. Outside a transaction: what a transaction holds is gone by then. Without the CASE three catalogs are read whole before
- * PostgreSQL looks whether there is a temporary schema.
- */
+/** Asks for settings and for what pins (node/catalog/sql/left-in-session.sql). Outside a transaction: what a transaction holds is gone by then. */
 export function stateQuery(customNames: Iterable<string>): string {
-  const custom = [...customNames].map((name) => `(${quoteString(name)})`)
-  const customQuery =
-    custom.length === 0
-      ? ''
-      : `UNION ALL SELECT 's', c.name, pg_catalog.current_setting(c.name, true) FROM (VALUES ${custom.join(', ')}) AS c (name)
-   WHERE pg_catalog.current_setting(c.name, true) IS NOT NULL `
-  return `SELECT 's', s.name, pg_catalog.current_setting(s.name) FROM pg_catalog.pg_show_all_settings() AS s
-   WHERE s.source = 'session' AND s.name NOT IN ('transaction_isolation', 'transaction_deferrable') AND s.name !~ 'transaction_read_only$'
- ${customQuery}UNION ALL SELECT 'role', pg_catalog.current_setting('role'), session_user::pg_catalog.text
- UNION ALL SELECT 'p', 'temporary objects', NULL WHERE CASE WHEN pg_catalog.pg_my_temp_schema() <> 0 THEN
-    EXISTS (SELECT FROM pg_catalog.pg_class AS c WHERE c.relnamespace = pg_catalog.pg_my_temp_schema())
-    OR EXISTS (SELECT FROM pg_catalog.pg_type AS t WHERE t.typnamespace = pg_catalog.pg_my_temp_schema())
-    OR EXISTS (SELECT FROM pg_catalog.pg_proc AS f WHERE f.pronamespace = pg_catalog.pg_my_temp_schema()) END
- UNION ALL SELECT 'p', 'a session-level advisory lock', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_lock_status() AS l
-   WHERE l.locktype = 'advisory' AND l.pid = allwrite.raw_pg_backend_pid())
- UNION ALL SELECT 'p', 'pg_backend_pid()', NULL WHERE pg_catalog.current_setting('allwrite.announced', true) = allwrite.raw_pg_backend_pid()::pg_catalog.text
- UNION ALL SELECT 'p', 'a WITH HOLD cursor', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_cursors AS c WHERE c.is_holdable)
- UNION ALL SELECT 'p', 'LISTEN', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_listening_channels() AS c)
- UNION ALL SELECT 'p', 'a statement made by PREPARE', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_prepared_statements AS s WHERE s.from_sql)
- UNION ALL SELECT 'hidden', 'a function', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_proc AS f
-   WHERE f.oid >= 16384 AND f.pronamespace <> 'allwrite'::pg_catalog.regnamespace AND f.prosrc ~* '${hiddenSetting}')`
+  const custom = [...customNames].map((name) => quoteString(name)).join(', ')
+  return `SELECT * FROM allwrite.left_in_session(${custom === '' ? '' : `ARRAY[${custom}]`})`
 }
-
-/**
- * The body of a function that may make a custom setting for the session. Over-approximated, but for those that last until the
- * transaction's end: they are what row security uses.
- */
-const hiddenSetting = String.raw`\mset_config\M(?!\s*\([^;]*,\s*true\s*\))|\mset\s+(session\s+)?"?\w+"?\.`
 
 const pinReasons: ReadonlySet<string> = new Set<PinReason>([
   'temporary objects',

@@ -114,15 +114,14 @@ END $$;
 
 -- Commands about event triggers fire none: what this transaction did to them must stand in its journaled statements. And whatever did
 -- it, those that are there must be as statement/event-triggers.ts lets them be.
-CREATE OR REPLACE FUNCTION allwrite.unseen_event_trigger(own_xid xid8) RETURNS boolean
+-- locked: those that the transaction has locked against all. A DROP locks what it removes, to the end of the transaction.
+DROP FUNCTION IF EXISTS allwrite.unseen_event_trigger(xid8);
+CREATE OR REPLACE FUNCTION allwrite.unseen_event_trigger(own_xid xid8, locked oid[]) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   WITH journaled AS (
     SELECT d.kind, lower(d.statement) AS text FROM allwrite.ddl d WHERE d.xid = own_xid),
   dropped AS (
-    -- A DROP locks what it removes, to the end of the transaction.
-    SELECT count(DISTINCT l.objid) AS number FROM pg_lock_status() l
-     WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.locktype = 'object' AND l.classid = 'pg_event_trigger'::regclass AND l.mode = 'AccessExclusiveLock'
-       AND NOT EXISTS (SELECT FROM pg_event_trigger e WHERE e.oid = l.objid))
+    SELECT count(DISTINCT l.objid) AS number FROM unnest(locked) AS l (objid) WHERE NOT EXISTS (SELECT FROM pg_event_trigger e WHERE e.oid = l.objid))
   SELECT EXISTS (SELECT FROM pg_event_trigger e WHERE age(e.xmin) <= 0 AND allwrite.own_write(e.xmin)
                   AND NOT EXISTS (SELECT FROM journaled j WHERE j.kind = 'statement'
                                     AND (j.text ~ '\mevent\s+trigger\M' AND strpos(j.text, lower(e.evtname)) > 0 OR j.text ~ '\mreassign\s+owned\M')))
@@ -140,20 +139,24 @@ $$;
 -- Found by experiment on 18.4: catalogs keep their lock to the end of the transaction where the C code closes them
 -- with NoLock; the rest is found by rows of one's own in small catalogs (age() <= 0 rules out nearly all rows without a call).
 -- Exempt: what ANALYZE writes, and comments (also on temporary tables). Of schema allwrite, our own functions write three tables.
+-- Each transaction that fires a trigger comes here: the server's locks, 0.3 ms to read, are read once, and name all tables and sequences that are looked at.
 CREATE OR REPLACE FUNCTION allwrite.unseen_writes() RETURNS text
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   own_xid xid8 := allwrite.raw_pg_current_xact_id_if_assigned();
-  ddl boolean; statements boolean; found_name text;
+  ddl boolean; statements boolean; found_name text; written oid[]; closed oid[]; event_triggers oid[];
 BEGIN
   IF own_xid IS NULL THEN RETURN NULL; END IF;
   SELECT count(*) > 0, coalesce(bool_or(kind = 'statement'), false) INTO ddl, statements FROM allwrite.ddl d WHERE d.xid = own_xid;
+  SELECT array_agg(l.relation) FILTER (WHERE l.locktype = 'relation'),
+         array_agg(l.relation) FILTER (WHERE l.locktype = 'relation' AND l.mode = 'AccessExclusiveLock'),
+         array_agg(l.objid) FILTER (WHERE l.locktype = 'object' AND l.classid = 'pg_event_trigger'::regclass AND l.mode = 'AccessExclusiveLock')
+    INTO written, closed, event_triggers FROM pg_lock_status() l
+   WHERE l.mode IN ('RowExclusiveLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') AND l.pid = allwrite.raw_pg_backend_pid();
   SELECT CASE WHEN n.nspname = 'allwrite' THEN 'table allwrite.' || c.relname
               WHEN c.relname LIKE 'pg_largeobject%' THEN 'a large object' ELSE 'catalog ' || c.relname END INTO found_name
-    FROM pg_lock_status() l JOIN pg_class c ON c.oid = l.relation JOIN pg_namespace n ON n.oid = c.relnamespace
-   WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.locktype = 'relation'
-     AND n.nspname IN ('pg_catalog', 'allwrite') AND c.relkind = 'r'
-     AND l.mode IN ('RowExclusiveLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
+    FROM (SELECT * FROM pg_class WHERE oid = ANY (written) OFFSET 0) c JOIN pg_namespace n ON n.oid = c.relnamespace
+   WHERE n.nspname IN ('pg_catalog', 'allwrite') AND c.relkind = 'r'
      AND c.relname NOT IN ('pg_statistic', 'pg_statistic_ext_data', 'pg_description')
      -- ALTER TYPE of a temporary table's column keeps this lock.
      AND NOT (c.relname = 'pg_depend' AND coalesce(current_setting('allwrite.temporary', true) = own_xid::text, false))
@@ -162,7 +165,7 @@ BEGIN
               ELSE c.relname LIKE 'pg_largeobject%' OR NOT statements AND c.relisshared OR NOT ddl END
    ORDER BY c.relname IN (@sharedCatalogs@), c.relname LIMIT 1;
   IF found_name IS NOT NULL THEN RETURN allwrite.untold(found_name); END IF;
-  IF allwrite.unseen_event_trigger(own_xid) THEN RETURN 'an event trigger'; END IF;
+  IF allwrite.unseen_event_trigger(own_xid, event_triggers) THEN RETURN 'an event trigger'; END IF;
   IF EXISTS (SELECT FROM pg_largeobject_metadata m WHERE age(m.xmin) <= 0 AND allwrite.own_write(m.xmin)) THEN RETURN 'a large object'; END IF;
   IF NOT statements THEN
     IF EXISTS (SELECT FROM pg_tablespace t WHERE age(t.xmin) <= 0 AND allwrite.own_write(t.xmin)) THEN RETURN 'privileges on a tablespace'; END IF;
@@ -173,9 +176,8 @@ BEGIN
   IF NOT ddl THEN
     -- CREATE TABLE AS under EXPLAIN ANALYZE fires no event trigger; a new relation's file is named by its OID.
     SELECT 'table ' || c.oid::regclass INTO found_name
-      FROM pg_lock_status() l JOIN pg_class c ON c.oid = l.relation
-     WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.locktype = 'relation' AND l.mode = 'AccessExclusiveLock'
-       AND c.relkind IN ('r', 'm') AND c.relpersistence <> 't' AND c.relfilenode = c.oid AND age(c.xmin) <= 0 AND allwrite.own_write(c.xmin)
+      FROM (SELECT *, xmin FROM pg_class WHERE oid = ANY (closed) OFFSET 0) c
+     WHERE c.relkind IN ('r', 'm') AND c.relpersistence <> 't' AND c.relfilenode = c.oid AND age(c.xmin) <= 0 AND allwrite.own_write(c.xmin)
        AND c.relnamespace <> 'pg_toast'::regnamespace
      LIMIT 1;
     IF found_name IS NOT NULL THEN RETURN found_name; END IF;
@@ -189,7 +191,9 @@ BEGIN
     END IF;
   END IF;
   -- A function ran TRUNCATE ... RESTART IDENTITY: journaled late, but completely.
-  PERFORM allwrite.truncate_restarted();
+  IF EXISTS (SELECT FROM allwrite.range g WHERE g.sequence = ANY (written) AND g.filenode <> (SELECT c.relfilenode FROM pg_class c WHERE c.oid = g.sequence)) THEN
+    PERFORM allwrite.truncate_restarted();
+  END IF;
   PERFORM allwrite.finish_sequences();
   PERFORM allwrite.write_statements();
   RETURN NULL;
