@@ -44,7 +44,7 @@ const isShared = (path) => path.startsWith('test/system/shared/')
 
 /** Gaps and latencies are asserted or told here: such a file has the machine for itself. All others run two at a time. */
 const isAlone = (path) =>
-  /^test\/(chaos\/|applications\/|system\/(chaos|join|kill)\.|full\/(clock|concurrently|ddl|disk-full|endpoints|hung|life|rejoin)\.)/.test(
+  /^test\/(chaos\/|applications\/|system\/(chaos|kill)\.|full\/(clock|concurrently|disk-full|endpoints|hung|join|life|rejoin)\.)/.test(
     path,
   )
 

@@ -1,5 +1,5 @@
 /**
- * Mutants of the product that only a load on a whole cluster catches; the others: test/system/mutants.test.ts.
+ * Mutants of the product that only a load on a whole cluster catches; the others: test/full/mutants.test.ts.
  *
  * One of them: `node --test --test-name-pattern='foreign key' dist/test/chaos/mutants.test.js`.
  */

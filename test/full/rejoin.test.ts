@@ -7,7 +7,7 @@ import { needsCluster, startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { allServing } from '#testing/healed.ts'
-import { folderOf, lineageOf, machineEnded, startForgetful, trimJournal, underLoad } from '../system/joining.ts'
+import { folderOf, lineageOf, machineEnded, startForgetful, trimJournal, underLoad } from './joining.ts'
 
 const skip = needsCluster
 

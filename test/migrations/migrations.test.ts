@@ -11,7 +11,7 @@ import type { Cluster } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
 import { libpqEnv, missing, run } from '#testing/tools.ts'
 import { dump18 } from '../suites/dumps.ts'
-import { hotWriters } from '../system/hot-writers.ts'
+import { hotWriters } from '../full/hot-writers.ts'
 import { deploy } from './prisma.ts'
 
 /** The sources' folder: this file is dist/test/migrations/migrations.test.js. */

@@ -2,7 +2,7 @@
  * Who tests the tests: each mutant of the product must be caught, by what is said to catch it. One that survives is a hole in the
  * suite, and fails. Here are those that a single test catches; test/chaos/mutants.test.ts has those that need a cluster.
  *
- * One of them: `node --test --test-name-pattern='fsync' dist/test/system/mutants.test.js`.
+ * One of them: `node --test --test-name-pattern='fsync' dist/test/full/mutants.test.js`.
  */
 import assert from 'node:assert/strict'
 import { join } from 'node:path'

@@ -1,0 +1,57 @@
+/**
+ * Four nodes for all tests of a file, with a client at each that stays open.
+ *
+ * @module
+ */
+import assert from 'node:assert/strict'
+import { after, before } from 'node:test'
+import type pg from 'pg'
+import { startCluster, type Cluster } from '#testing/cluster.ts'
+import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
+import { fieldsOf } from '#testing/errors.ts'
+
+export interface FourNodes {
+  readonly cluster: () => Cluster
+  readonly clients: pg.Client[]
+  /** The open client of node `number`. */
+  readonly on: (number: number) => pg.Client
+  /** Rows and catalogs. */
+  readonly equalEverywhere: () => Promise<void>
+  /** Runs statements one after another, each on the next node, each after the one before is visible there. */
+  readonly roundRobin: (statements: readonly string[]) => Promise<void>
+}
+
+export const useFourNodes = (): FourNodes => {
+  let started: Cluster | undefined
+  const clients: pg.Client[] = []
+  const cluster = (): Cluster => started ?? assert.fail('the cluster runs')
+  before(async () => {
+    started = await startCluster({ nodes: 4 })
+    clients.push(...(await Promise.all([1, 2, 3, 4].map((number) => cluster().connect(number)))))
+  })
+  after(async () => {
+    await Promise.all(clients.map((client) => client.end()))
+    await started?.[Symbol.asyncDispose]()
+  })
+  const on = (number: number): pg.Client => clients[number - 1] ?? assert.fail(`there is a node ${number}`)
+  return {
+    cluster,
+    clients,
+    on,
+    async roundRobin(statements) {
+      for (const [index, statement] of statements.entries()) {
+        await on(1 + (index % 4))
+          .query(statement)
+          .catch((error: unknown) => {
+            throw new Error(`${statement}: ${fieldsOf(error).message}`, { cause: error })
+          })
+        await assertAllEqual(cluster())
+      }
+      await assertSameCatalogs(cluster())
+    },
+    async equalEverywhere() {
+      await assertAllEqual(cluster())
+      await assertSameCatalogs(cluster())
+    },
+  }
+}
