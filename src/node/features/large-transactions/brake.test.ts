@@ -9,7 +9,7 @@ const writerPid = 70
 const marksPid = 71
 
 /** A server whose stream shows a mark when the test says so. */
-const bench = (options: { readonly locked?: boolean } = {}) => {
+const bench = (options: { readonly locked?: boolean; readonly unanswered?: boolean } = {}) => {
   const signals: string[] = []
   const marks: Deferred<void>[] = []
   const errors: unknown[] = []
@@ -23,7 +23,11 @@ const bench = (options: { readonly locked?: boolean } = {}) => {
   }
   const brake = createBrake({
     open: () => Promise.resolve({ make, pid: marksPid }),
-    backendOf: (xid) => Promise.resolve(xid === transaction.xid ? writerPid : undefined),
+    backendOf: (xid) =>
+      options.unanswered === true
+        ? deferred<number>().promise
+        : Promise.resolve(xid === transaction.xid ? writerPid : undefined),
+    suspects: () => [writerPid],
     signal: (pid, name) => void signals.push(`${name} ${pid}`),
     isRunning: (pid) => pid === writerPid,
     pause: () => undefined,
@@ -59,6 +63,17 @@ test('who writes more than is read is stopped until that is read', async () => {
   const count = (signal: string): number => signals.filter((one) => one === signal).length
   assert(count(stop) <= count(goOn))
   assert.deepEqual(errors, [])
+})
+
+test('who has been writing for a while is stopped before the server has said whose rows they are', async () => {
+  const { brake, transaction, seen, signals } = bench({ unanswered: true })
+  void brake.look()
+  await delay(20)
+  assert.deepEqual(signals, [], 'a stream that is slow and shows no rows stops nobody')
+  brake.grown(transaction)
+  await seen(stop)
+  brake.close()
+  assert.equal(signals.at(-1), goOn)
 })
 
 test('who is read in time is not stopped', async () => {

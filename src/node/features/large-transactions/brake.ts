@@ -13,6 +13,7 @@
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
+import { deferred } from '../../../core/deferred.ts'
 import type { Capture } from '../../capture/capture.ts'
 import type { StreamedTransaction } from '../../capture/decoder.ts'
 import type { Query } from '../../recovery/progress.ts'
@@ -49,10 +50,12 @@ export interface Marks {
 }
 
 export interface BrakeOptions {
-  /** Connects, when it is needed first. */
+  /** Connects; called once. */
   readonly open: () => Promise<Marks>
   /** The backend that has the transaction open. */
   readonly backendOf: (xid: number) => Promise<number | undefined>
+  /** Backends that have been writing for a while. Until `backendOf` has answered, one of them is taken for it: each ms is a thousand rows. */
+  readonly suspects: () => readonly number[]
   readonly signal: (pid: number, name: 'SIGSTOP' | 'SIGCONT') => void
   /** The process has a processor, or waits for one. */
   readonly isRunning: (pid: number) => boolean
@@ -64,8 +67,10 @@ export interface BrakeOptions {
 }
 
 export interface Brake {
-  /** Somebody writes for long, and nothing was read meanwhile: it would be with the next commit only. */
-  look(): void
+  /** Somebody is about to write: a table is emptied in the time that it takes to connect. */
+  prepare(): void
+  /** Somebody writes for long, and nothing was read meanwhile: it would be with the next commit only. Resolves when the stream is not behind. */
+  look(): Promise<void>
   /** Many more rows of a running transaction were read. */
   grown(transaction: StreamedTransaction): void
   close(): void
@@ -84,33 +89,40 @@ export const openMarks = async (capture: Pick<Capture, 'nonce' | 'captured'>, qu
   },
 })
 
-const within = async (promise: Promise<unknown>, ms: number): Promise<boolean> => {
-  const enough = new AbortController()
-  const late = delay(ms, false, { signal: enough.signal }).catch(() => false)
-  return Promise.race([promise.then(() => true), late]).finally(() => enough.abort())
-}
+/** Without an AbortSignal: this runs a thousand times a second, and each abort makes an exception. */
+const within = (promise: Promise<unknown>, ms: number): Promise<boolean> =>
+  new Promise((resolve, reject) => {
+    const timer = setTimeout(resolve, ms, false)
+    promise.then(() => resolve(true), reject).finally(() => clearTimeout(timer))
+  })
 
 export const createBrake = (options: BrakeOptions): Brake => {
   /** Transactions that grow, and when they did, ms. */
   const growing = new Map<StreamedTransaction, number>()
-  const backends = new WeakMap<StreamedTransaction, number>()
+  /** Undefined: it has none any more. */
+  const backends = new WeakMap<StreamedTransaction, number | undefined>()
+  let growth = deferred<void>()
   let opened: Promise<Marks> | undefined
   let stopped: readonly number[] = []
   /** Since it was asked last. */
   let grew = false
-  let running = false
+  let running: Promise<void> | undefined
   let closed = false
 
   const find = async (transaction: StreamedTransaction): Promise<void> => {
-    const pid = await options.backendOf(transaction.xid)
-    if (pid !== undefined) backends.set(transaction, pid)
+    backends.set(transaction, await options.backendOf(transaction.xid))
+  }
+
+  const stillGrowing = (): readonly StreamedTransaction[] => {
+    for (const [transaction, at] of growing)
+      if (transaction.sealed || transaction.aborted || options.now() - at > growingMs) growing.delete(transaction)
+    return [...growing.keys()]
   }
 
   /** Who waits for anything writes nothing. Their processes are there: the stream has not shown the end of their transactions. */
   const writers = (): readonly number[] => {
-    for (const [transaction, at] of growing)
-      if (transaction.sealed || transaction.aborted || options.now() - at > growingMs) growing.delete(transaction)
-    return [...growing.keys()].flatMap((one) => backends.get(one) ?? []).filter((pid) => options.isRunning(pid))
+    const pids = stillGrowing().flatMap((one) => (backends.has(one) ? (backends.get(one) ?? []) : options.suspects()))
+    return pids.filter((pid) => options.isRunning(pid))
   }
 
   const stop = (pids: readonly number[]): void => {
@@ -153,34 +165,47 @@ export const createBrake = (options: BrakeOptions): Brake => {
     }
   }
 
+  /** The stream is slow to reach the end of the WAL, and rows are why: it may also just lack a processor. */
+  const isBehind = async ({ read }: Mark): Promise<boolean> => {
+    growth = deferred()
+    if (await within(read, behindMsMax)) return false
+    return stillGrowing().length > 0 || Promise.race([read.then(() => false), growth.promise.then(() => true)])
+  }
+
+  const open = (): Promise<Marks> => (opened ??= options.open())
+
+  const fail = (error: unknown): void => {
+    if (!closed) options.onError(error)
+  }
+
   const run = async (): Promise<void> => {
-    const marks = await (opened ??= options.open())
+    const marks = await open()
     do {
       grew = false
-      if (!(await within(marks.make().read, behindMsMax))) await slowDown(marks)
-      await delay(restMs)
+      if (await isBehind(marks.make())) await slowDown(marks)
+      // The first rows of a statement must not meet a rest.
+      if (stillGrowing().length > 0) await delay(restMs)
     } while (grew && !closed)
   }
 
-  const start = (): void => {
-    if (running || closed) return
-    running = true
-    run()
-      .catch((error: unknown) => {
-        if (!closed) options.onError(error)
-      })
-      .finally(() => {
-        running = false
-      })
-  }
+  const start = (): Promise<void> =>
+    closed
+      ? Promise.resolve()
+      : (running ??= run()
+          .catch(fail)
+          .finally(() => (running = undefined)))
 
   return {
+    prepare() {
+      if (opened === undefined && !closed) open().catch(fail)
+    },
     look: start,
     grown(transaction) {
       if (!growing.has(transaction) && !backends.has(transaction)) find(transaction).catch(options.onError)
       growing.set(transaction, options.now())
       grew = true
-      start()
+      growth.resolve()
+      void start()
     },
     close() {
       closed = true

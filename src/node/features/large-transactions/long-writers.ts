@@ -6,14 +6,14 @@
  */
 
 /** Between two looks, ms: each asks the kernel about all who are still writing then. */
-const lookEveryMs = 10
+const lookEveryMs = 5
 
 export interface LongWritersOptions {
   /** A place in the WAL that was read: others commit as long as it moves. */
   readonly passed: () => bigint
   /** The process has a processor, or waits for one. */
   readonly isRunning: (pid: number) => boolean
-  readonly look: () => void
+  readonly look: () => Promise<void>
   readonly after: (ms: number, run: () => void) => () => void
 }
 
@@ -26,6 +26,8 @@ export interface LongWriters {
   began(session: Session): void
   /** Its client is answered, or gone. */
   ended(session: Session): void
+  /** Backends of those that were writing at the last look already. */
+  backends(): readonly number[]
   close(): void
 }
 
@@ -36,15 +38,16 @@ export const createLongWriters = ({ passed, isRunning, look, after }: LongWriter
   let before = 0n
   let stopClock: (() => void) | undefined
 
-  const isLong = ([{ backendPid }, began]: readonly [Session, number]): boolean =>
-    began < looks && isRunning(backendPid)
+  const backends = (): readonly number[] =>
+    [...sessions].flatMap(([{ backendPid }, began]) => (began < looks ? backendPid : []))
 
   const lookLater = (): void => {
     stopClock = after(lookEveryMs, () => {
       stopClock = undefined
       if (sessions.size === 0) return
       const now = passed()
-      if (now === before && [...sessions].some(isLong)) look()
+      // A look moves the place, too, and is nobody's commit.
+      if (now === before && backends().some(isRunning)) void look().then(() => (before = passed()))
       before = now
       looks += 1
       lookLater()
@@ -57,6 +60,7 @@ export const createLongWriters = ({ passed, isRunning, look, after }: LongWriter
       if (stopClock === undefined) lookLater()
     },
     ended: (session) => void sessions.delete(session),
+    backends,
     close: () => stopClock?.(),
   }
 }

@@ -74,19 +74,20 @@ interface BrakeContext {
   readonly now: () => number
 }
 
-export type WritersBrake = Pick<Brake, 'grown'> & LongWriters
+export type WritersBrake = Pick<Brake, 'grown'> & Omit<LongWriters, 'backends'>
 
 const isRunning = (pid: number): boolean => processActivity(pid)?.runnable === true
 
-/** @param connect a connection to the capture's database for this alone, when it is needed first */
+/** @param connect a connection to the capture's database for this alone, made when somebody writes for the first time */
 export const openBrake = (
   { inspector, log, now }: BrakeContext,
   capture: Capture,
   connect: () => Promise<Query>,
 ): WritersBrake => {
-  const brake = createBrake({
+  const brake: Brake = createBrake({
     open: async () => openMarks(capture, await connect()),
     backendOf: (xid) => inspector.backendOf(xid),
+    suspects: () => writers.backends(),
     signal: sendSignal,
     isRunning,
     pause(ms) {
@@ -102,7 +103,11 @@ export const openBrake = (
     after: callLater,
   })
   return {
-    ...writers,
+    began(session) {
+      brake.prepare()
+      writers.began(session)
+    },
+    ended: (session) => writers.ended(session),
     grown: (transaction) => brake.grown(transaction),
     close() {
       writers.close()
