@@ -12,8 +12,10 @@ import { parseArgs } from 'node:util'
 import { findSocketFolder, socketsIn } from '../dist/control/socket-folder.js'
 import { position } from '../dist/core/ids.js'
 import { connectFileJournal } from '../dist/journal/file/client.js'
+import { withClient } from '../dist/testing/client.js'
 import { startCluster } from '../dist/testing/cluster.js'
 import { assertAllEqual } from '../dist/testing/equality.js'
+import { startPlainServer } from '../dist/testing/plain-server.js'
 import { run } from '../dist/testing/tools.js'
 import { median } from './median.mjs'
 
@@ -78,6 +80,26 @@ const compare = async (plain, kept) => {
   console.log(`throughput with ÷ without: ${(median(sides.with.rates) / median(sides.without.rates)).toFixed(2)}`)
 }
 
+const table = 'create table item (id int primary key, name text, price int)'
+const filling = `insert into item select g, 'item ' || g, g % 1000 from generate_series(1, ${Number(options.rows)}) g`
+const mistake = 'update item set price = 0'
+
+/** What no cluster of this machine can be below: as many plain servers, each of which changes its own rows, all at once. */
+const plainSeconds = async () => {
+  const servers = []
+  const everywhere = (sql) => Promise.all(servers.map(({ url }) => withClient(url, (client) => client.query(sql))))
+  try {
+    while (servers.length < nodes) servers.push(await startPlainServer())
+    await everywhere(`${table}; ${filling}`)
+    const begun = performance.now()
+    await everywhere(mistake)
+    return (performance.now() - begun) / 1000
+  } finally {
+    await Promise.all(servers.map((server) => server[Symbol.asyncDispose]()))
+  }
+}
+
+console.log(`UPDATE of ${options.rows} rows at ${nodes} plain servers at once: ${(await plainSeconds()).toFixed(1)} s`)
 const kept = await start(['--backtrack-window', '24h'])
 try {
   if (Number(options.rounds) > 0) {
@@ -95,10 +117,10 @@ try {
     return { row: rows[0], s: (performance.now() - begun) / 1000 }
   }
   const latest = async () => (await ask('select latest_position as at from allwrite.backtrack_reach()')).row.at
-  await ask('create table item (id int primary key, name text, price int)')
-  await ask(`insert into item select g, 'item ' || g, g % 1000 from generate_series(1, ${Number(options.rows)}) g`)
+  await ask(table)
+  await ask(filling)
   const right = await latest()
-  const { s } = await ask('update item set price = 0')
+  const { s } = await ask(mistake)
   const wrong = await latest()
   console.log(`UPDATE of ${options.rows} rows: ${s.toFixed(1)} s`)
   const load = ['-n', '-N', '-T', '100000', '-c', options.writers, '--max-tries', '100', kept.urlOf(nodes)]
