@@ -6,7 +6,12 @@
 import { cancelledError } from '../../core/errors.ts'
 import { errorFrame } from './answers.ts'
 import type { Core } from './core.ts'
-import { cancelOf } from './outside.ts'
+
+/** Resolves when the client cancels. */
+export const cancelOf = (core: Core): Promise<'cancelled'> =>
+  new Promise((resolve) => {
+    core.onCancel = () => resolve('cancelled')
+  })
 
 /**
  * True: the client has cancelled first. It is told so, its transaction has failed, and nothing may be sent. What was waited for goes on by itself.

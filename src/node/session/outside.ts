@@ -27,12 +27,6 @@ export async function toldOf(core: Core, failure: Failure, tries: number): Promi
   return undefined
 }
 
-/** Resolves when the client cancels. */
-export const cancelOf = (core: Core): Promise<'cancelled'> =>
-  new Promise((resolve) => {
-    core.onCancel = () => resolve('cancelled')
-  })
-
 /**
  * Waits for what others do, or for the client's cancel; what was begun goes on by itself. A client that leaves frees its backend, whose locks
  * that may wait for.

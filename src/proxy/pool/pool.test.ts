@@ -50,7 +50,7 @@ async function clientOf(pool: Pool, more: { application_name?: string } = {}) {
   }
 }
 
-const visible = (texts: readonly string[]): string[] => texts.filter((text) => !/allwrite\.|^SELECT 's'/.test(text))
+const visible = (texts: readonly string[]): string[] => texts.filter((text) => !/allwrite\./.test(text))
 
 test('many clients share few connections, each for a transaction at a time', async () => {
   await using fakes = await fakeCluster(1)
@@ -398,7 +398,8 @@ test('a node that is silent while it is asked what a transaction has left in its
   await using one = await clientOf(pool)
   let asked = 0
   fakes.node(1).script = (text) => {
-    if (text.startsWith("SELECT 's'") && asked++ === 0) for (const tell of listeners) tell({ type: 'silent', node: 1 })
+    if (text.includes('left_in_session') && asked++ === 0)
+      for (const tell of listeners) tell({ type: 'silent', node: 1 })
     return undefined
   }
   await one.query('BEGIN')
