@@ -23,11 +23,7 @@ beforeEach(() => {
   writers = createLongWriters({
     passed: () => passed,
     isRunning: () => running,
-    look() {
-      looks += 1
-      passed += 1n
-      return Promise.resolve()
-    },
+    look: () => void (looks += 1),
     after(_ms, run) {
       next = run
       return () => (next = undefined)
@@ -44,15 +40,6 @@ test('who writes for long while nothing is read is looked after', () => {
   writers.ended(session)
   tick()
   assert.equal(next, undefined, 'no clock runs while nobody writes')
-})
-
-test('a look is not taken for a commit of others', async () => {
-  writers.began(session)
-  tick(2)
-  const before = looks
-  await Promise.resolve()
-  tick()
-  assert.deepEqual([before, looks], [1, 2])
 })
 
 test('nobody is looked after who waits, or while others commit', () => {

@@ -6,16 +6,14 @@
  */
 
 /** Between two looks, ms: each asks the kernel about all who are still writing then. */
-const lookEveryMs = 5
-/** For so many of them nobody must have committed: a busy node has shorter gaps all the time, and each look flushes its WAL. */
-const quietLooksMin = 2
+const lookEveryMs = 10
 
 export interface LongWritersOptions {
   /** A place in the WAL that was read: others commit as long as it moves. */
   readonly passed: () => bigint
   /** The process has a processor, or waits for one. */
   readonly isRunning: (pid: number) => boolean
-  readonly look: () => Promise<void>
+  readonly look: () => void
   readonly after: (ms: number, run: () => void) => () => void
 }
 
@@ -38,7 +36,6 @@ export const createLongWriters = ({ passed, isRunning, look, after }: LongWriter
   const sessions = new Map<Session, number>()
   let looks = 0
   let before = 0n
-  let quietLooks = 0
   let stopClock: (() => void) | undefined
 
   const backends = (): readonly number[] =>
@@ -49,9 +46,7 @@ export const createLongWriters = ({ passed, isRunning, look, after }: LongWriter
       stopClock = undefined
       if (sessions.size === 0) return
       const now = passed()
-      quietLooks = now === before ? quietLooks + 1 : 0
-      // A look moves the place, too, and is nobody's commit.
-      if (quietLooks >= quietLooksMin && backends().some(isRunning)) void look().then(() => (before = passed()))
+      if (now === before && backends().some(isRunning)) look()
       before = now
       looks += 1
       lookLater()
@@ -61,10 +56,7 @@ export const createLongWriters = ({ passed, isRunning, look, after }: LongWriter
   return {
     began(session) {
       if (!sessions.has(session)) sessions.set(session, looks)
-      if (stopClock !== undefined) return
-      before = passed()
-      quietLooks = 0
-      lookLater()
+      if (stopClock === undefined) lookLater()
     },
     ended: (session) => void sessions.delete(session),
     backends,

@@ -99,7 +99,7 @@ export const openBrake = (
   const writers = createLongWriters({
     passed: () => capture.passed,
     isRunning,
-    look: () => brake.look(),
+    look: () => void brake.look(),
     after: callLater,
   })
   return {
