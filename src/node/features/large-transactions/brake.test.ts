@@ -67,7 +67,7 @@ test('who writes more than is read is stopped until that is read', async () => {
 
 test('who has been writing for a while is stopped before the server has said whose rows they are', async () => {
   const { brake, transaction, seen, signals } = bench({ unanswered: true })
-  void brake.look()
+  brake.look()
   await delay(20)
   assert.deepEqual(signals, [], 'a stream that is slow and shows no rows stops nobody')
   brake.grown(transaction)

@@ -69,8 +69,8 @@ export interface BrakeOptions {
 export interface Brake {
   /** Somebody is about to write: a table is emptied in the time that it takes to connect. */
   prepare(): void
-  /** Somebody writes for long, and nothing was read meanwhile: it would be with the next commit only. Resolves when the stream is not behind. */
-  look(): Promise<void>
+  /** Somebody writes for long, and nothing was read meanwhile: it would be with the next commit only. */
+  look(): void
   /** Many more rows of a running transaction were read. */
   grown(transaction: StreamedTransaction): void
   close(): void
@@ -199,7 +199,7 @@ export const createBrake = (options: BrakeOptions): Brake => {
     prepare() {
       if (opened === undefined && !closed) open().catch(fail)
     },
-    look: start,
+    look: () => void start(),
     grown(transaction) {
       if (!growing.has(transaction) && !backends.has(transaction)) find(transaction).catch(options.onError)
       growing.set(transaction, options.now())

@@ -99,7 +99,7 @@ export const openBrake = (
   const writers = createLongWriters({
     passed: () => capture.passed,
     isRunning,
-    look: () => void brake.look(),
+    look: () => brake.look(),
     after: callLater,
   })
   return {
