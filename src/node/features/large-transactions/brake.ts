@@ -106,7 +106,7 @@ export const createBrake = (options: BrakeOptions): Brake => {
   let stopped: readonly number[] = []
   /** Since it was asked last. */
   let grew = false
-  let running: Promise<void> | undefined
+  let running = false
   let closed = false
 
   const find = async (transaction: StreamedTransaction): Promise<void> => {
@@ -188,24 +188,27 @@ export const createBrake = (options: BrakeOptions): Brake => {
     } while (grew && !closed)
   }
 
-  const start = (): Promise<void> =>
-    closed
-      ? Promise.resolve()
-      : (running ??= run()
-          .catch(fail)
-          .finally(() => (running = undefined)))
+  const start = (): void => {
+    if (running || closed) return
+    running = true
+    run()
+      .catch(fail)
+      .finally(() => {
+        running = false
+      })
+  }
 
   return {
     prepare() {
       if (opened === undefined && !closed) open().catch(fail)
     },
-    look: () => void start(),
+    look: start,
     grown(transaction) {
       if (!growing.has(transaction) && !backends.has(transaction)) find(transaction).catch(options.onError)
       growing.set(transaction, options.now())
       grew = true
       growth.resolve()
-      void start()
+      start()
     },
     close() {
       closed = true
