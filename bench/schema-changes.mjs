@@ -133,6 +133,8 @@ const measure = async ({ urls, restart }, client, size) => {
       client.query(`CREATE TABLE child_${size}_${i} (${child})`),
     ),
     'ALTER TABLE': await several((i) => client.query(`ALTER TABLE one_${size}_${i} ADD COLUMN more int`)),
+    GRANT: await several((i) => client.query(`GRANT SELECT ON one_${size}_${i} TO PUBLIC`)),
+    'CREATE FUNCTION': await several((i) => client.query(`CREATE FUNCTION f_${size}_${i}() RETURNS int RETURN 1`)),
     'DROP TABLE': await several((i) => client.query(`DROP TABLE one_${size}_${i}`)),
     'CREATE TEMP TABLE': await several((i) => client.query(`CREATE TEMP TABLE temporary_${size}_${i} (id int)`)),
     'a write beside CREATE TABLE': await besides(client, writer, size),

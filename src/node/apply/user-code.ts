@@ -12,7 +12,7 @@
  *
  * @module
  */
-import { dependencies, dependents } from '../catalog/depend.ts'
+import { dependencies, dependents } from '../catalog/lookups.ts'
 import type { Which } from '../catalog/table-rows.ts'
 
 /** bytea, float4, float8, and what is made of floats: point, lseg, path, box, polygon, line, circle. */

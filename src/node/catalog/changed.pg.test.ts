@@ -10,9 +10,10 @@ import { userCodeSql } from '../apply/user-code.ts'
 import type { WritesetRecord } from '../../core/writeset.ts'
 import { payloadOf } from '../../wire/pgoutput/pgoutput-fixtures.ts'
 import { makeRecord } from '../order/order-fixtures.ts'
+import { loadParser } from '../statement/parser.ts'
 import { createContextReader, loadBuiltins, type HarmlessContext } from '../statement/index.ts'
-import { changedBy } from './changed.ts'
-import { createRelationReader, type CatalogChanges, type RelationCatalog } from './relations.ts'
+import { allChanged, changedBy, type SchemaChanges } from './changed.ts'
+import { createRelationReader, type RelationCatalog } from './relations.ts'
 import type { Query } from '../recovery/progress.ts'
 import { createTableRows } from './table-rows.ts'
 
@@ -26,6 +27,7 @@ let query: Query
 let asArrays: (sql: string, values?: readonly unknown[]) => Promise<readonly (readonly (string | null)[])[]>
 
 before(async () => {
+  await loadParser()
   server = await startTestServer()
   client = await server.connect()
   other = await server.connect()
@@ -102,6 +104,12 @@ const randomChange = (random: Random): string => {
     `DROP INDEX ${table}_${pick(['x', 'y'])}`,
     `ALTER SCHEMA s1 RENAME TO s3; ALTER SCHEMA s2 RENAME TO s1; ALTER SCHEMA s3 RENAME TO s2`,
     `ALTER TYPE pair RENAME TO couple; CREATE TYPE pair AS (a int); DROP TYPE couple CASCADE`,
+    `CREATE OR REPLACE FUNCTION f(int) RETURNS int ${pick(['IMMUTABLE', 'STABLE'])} LANGUAGE sql AS $$SELECT $1; $$`,
+    `CREATE FUNCTION ${table}() RETURNS int LANGUAGE sql AS 'SELECT 1'; CREATE INDEX ON ${another} (f(id))`,
+    `DROP FUNCTION ${pick([table, `${table} CASCADE`])}`,
+    `CREATE ${pick([`TYPE ${table} AS ENUM ('a')`, `TYPE ${table} AS (a int)`, `DOMAIN ${table} AS int CHECK (f(VALUE) > 0)`])}`,
+    `${pick([`REVOKE ALL ON ${table} FROM`, `GRANT ALL ON ${table} TO`])} somebody`,
+    `ALTER ROLE somebody ${pick(['SUPERUSER', 'NOSUPERUSER'])}`,
     `VACUUM FULL pg_catalog.pg_${pick(['class', 'attribute', 'index'])}`,
   ])
 }
@@ -119,10 +127,11 @@ const verdicts = (context: HarmlessContext): readonly unknown[] =>
       context.isPlainTarget(schema, name),
       context.isPlainType(schema, name),
       context.isSystemRelation(name),
+      context.isUserFunctionName(name),
     ]),
   )
 
-type Reader = (changes: CatalogChanges) => Promise<unknown>
+type Reader = (changes: SchemaChanges) => Promise<unknown>
 
 /** Everything that is kept of the catalogs from one schema change to the next. */
 const newReaders = async (): Promise<Reader[]> => {
@@ -130,16 +139,17 @@ const newReaders = async (): Promise<Reader[]> => {
   const context = createContextReader(asArrays, await loadBuiltins(asArrays))
   const tables = [equalRowsSql, userCodeSql, specialTablesSql].map((sql): Reader => {
     const read = createTableRows(query, sql, (row) => Number(row['oid']))
-    return async (changes) => new Map([...(await read(changes))].toSorted(([a], [b]) => a - b))
+    return async (changes) =>
+      new Map([...(await read(changes.surroundings ? 'all' : changes.relations))].toSorted(([a], [b]) => a - b))
   })
   return [
-    async (changes) => sorted(await relations(changes)),
+    async (changes) => sorted(await relations(changes.relations)),
     async (changes) => verdicts(await context(changes)),
     ...tables,
   ]
 }
 
-const read = async (readers: readonly Reader[], changes: CatalogChanges): Promise<readonly unknown[]> => {
+const read = async (readers: readonly Reader[], changes: SchemaChanges): Promise<readonly unknown[]> => {
   const all: unknown[] = []
   for (const reader of readers) all.push(await reader(changes))
   return all
@@ -151,7 +161,7 @@ const recordOf = (text: string): WritesetRecord => {
 }
 
 /** Runs the statement in a transaction, and tells what it has changed; undefined: the server refused it. */
-const change = async (statement: string): Promise<CatalogChanges | undefined> => {
+const change = async (statement: string): Promise<SchemaChanges | undefined> => {
   try {
     await client.query('BEGIN')
     await client.query(statement)
@@ -168,7 +178,7 @@ test('what has changed, read by itself, makes the same as reading all of it', as
   const seed = Number(process.env['ALLWRITE_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 32))
   const random = createRandom(seed)
   const readers = await newReaders()
-  await read(readers, 'all')
+  await read(readers, allChanged)
   const done: string[] = []
   let parts = 0
   let isOpen = false
@@ -185,10 +195,10 @@ test('what has changed, read by itself, makes the same as reading all of it', as
     const changes = await change(statement)
     if (changes === undefined) continue
     done.push(statement)
-    if (changes !== 'all') parts++
+    if (changes.relations !== 'all') parts++
     assert.deepEqual(
       await read(readers, changes),
-      await read(await newReaders(), 'all'),
+      await read(await newReaders(), allChanged),
       `seed ${seed}, behind ${done.slice(-3).join('; ')}`,
     )
   }
@@ -217,7 +227,7 @@ test('where a context says that it is like the one before, nothing is refused to
     }
     return found
   }
-  let before = await allowed(await readContext('all'))
+  let before = await allowed(await readContext(allChanged))
   let [alike, changed] = [0, 0]
   while (alike + changed < changesMin) {
     const statement = randomChange(random)
@@ -238,9 +248,9 @@ test('where a context says that it is like the one before, nothing is refused to
 test('an index that was built anew meanwhile is found by who refers to it', async () => {
   const readers = await newReaders()
   await client.query('CREATE TABLE public.parent (id int PRIMARY KEY)')
-  await read(readers, 'all')
+  await read(readers, allChanged)
   await client.query('REINDEX TABLE CONCURRENTLY public.parent')
   const changes = await change('CREATE TABLE public.child (id int REFERENCES public.parent)')
-  assert.ok(changes !== undefined && changes !== 'all')
-  assert.deepEqual(await read(readers, changes), await read(await newReaders(), 'all'))
+  assert.ok(changes !== undefined && changes.relations !== 'all')
+  assert.deepEqual(await read(readers, changes), await read(await newReaders(), allChanged))
 })

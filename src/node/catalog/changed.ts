@@ -2,11 +2,12 @@
  * What a schema change has changed in the catalogs, so that no more than that has to be read again.
  *
  * Most schema changes concern nothing but relations that PostgreSQL locks for them until they commit (within-locks.ts): asked for right before
- * the COMMIT, the locks name them, and no catalog is searched. Behind all others everything is read.
+ * the COMMIT, the locks name them, and no catalog is searched. Many others touch no table (beside-tables.ts). Behind the rest everything is read.
  *
  * @module
  */
 import { forEachMessage } from '../apply/frames.ts'
+import { isBesideTables } from './beside-tables.ts'
 import { isWithinLocks } from './within-locks.ts'
 import type { Statement, WritesetRecord } from '../../core/writeset.ts'
 import { MessageType, parseRelation } from '../../wire/pgoutput/messages.ts'
@@ -21,37 +22,64 @@ export const lockedSql = `SELECT coalesce(pg_catalog.string_agg(DISTINCT l.relat
 /** Rows of these ask for more than a transaction can do (features/concurrent-indexes, features/databases). */
 const commandTables: ReadonlySet<string> = new Set(['concurrent', 'database_command'])
 
-/** Nothing but what its transaction has locked is changed by the record. */
-const staysWithinLocks = ({ changes }: WritesetRecord): boolean => {
-  if (changes.kind !== 'inline') return false
-  let stays = true
-  forEachMessage(changes.bytes, (message) => {
-    if (!stays) return
-    if (message[0] === MessageType.statement)
-      stays = isWithinLocks((JSON.parse(message.toString('utf8', 1)) as Statement).text)
-    else if (message[0] === MessageType.relation) {
-      const { schema, name } = parseRelation(message.subarray(5))
-      stays = schema !== 'allwrite' || !commandTables.has(name)
-    }
-  })
-  return stays
+export interface SchemaChanges {
+  readonly relations: CatalogChanges
+  /** Functions, types or rights may have changed. */
+  readonly surroundings: boolean
 }
 
+export const nothingChanged: SchemaChanges = { relations: new Set(), surroundings: false }
+export const allChanged: SchemaChanges = { relations: 'all', surroundings: true }
+
+export const together = (some: SchemaChanges, others: SchemaChanges): SchemaChanges =>
+  some.relations === 'all' || others.relations === 'all'
+    ? allChanged
+    : {
+        relations: new Set([...some.relations, ...others.relations]),
+        surroundings: some.surroundings || others.surroundings,
+      }
+
+/** What records change besides the relations that their transaction has locked. */
+const beyondLocks = (records: readonly WritesetRecord[]): SchemaChanges => {
+  let surroundings = false
+  let anything = false
+  for (const { changes } of records) {
+    if (changes.kind !== 'inline') return allChanged
+    forEachMessage(changes.bytes, (message) => {
+      if (anything) return
+      if (message[0] === MessageType.statement) {
+        const { text } = JSON.parse(message.toString('utf8', 1)) as Statement
+        if (isWithinLocks(text)) return
+        surroundings = true
+        anything = !isBesideTables(text)
+      } else if (message[0] === MessageType.relation) {
+        const { schema, name } = parseRelation(message.subarray(5))
+        anything = schema === 'allwrite' && commandTables.has(name)
+      }
+    })
+  }
+  return anything ? allChanged : { ...nothingChanged, surroundings }
+}
+
+/** @param relations OIDs, with commas */
+const locked = (relations: string): SchemaChanges => ({
+  relations: new Set(relations === '' ? [] : relations.split(',').map(Number)),
+  surroundings: false,
+})
+
 /** What records with schema changes have changed. @param relations what their transaction had locked: OIDs, with commas */
-export const changedWithin = (records: readonly WritesetRecord[], relations: string): CatalogChanges =>
-  records.every(staysWithinLocks) ? new Set(relations === '' ? [] : relations.split(',').map(Number)) : 'all'
+export const changedWithin = (records: readonly WritesetRecord[], relations: string): SchemaChanges =>
+  together(beyondLocks(records), locked(relations))
 
 /** The same, by the locks of the backend that is about to commit them. */
 export const changedBy = async (
   records: readonly WritesetRecord[],
   query: Query,
   backendPid: number,
-): Promise<CatalogChanges> => {
-  if (!records.every(staysWithinLocks)) return 'all'
+): Promise<SchemaChanges> => {
+  const beyond = beyondLocks(records)
+  if (beyond.relations === 'all') return beyond
   const [row] = await query(lockedSql, [backendPid])
   const relations = Object.values(row ?? {})[0]
-  return typeof relations === 'string' ? changedWithin(records, relations) : 'all'
+  return typeof relations === 'string' ? together(beyond, locked(relations)) : allChanged
 }
-
-export const together = (some: CatalogChanges, others: CatalogChanges): CatalogChanges =>
-  some === 'all' || others === 'all' ? 'all' : new Set([...some, ...others])

@@ -21,9 +21,15 @@ import { createPublisher, type ApplyBatch, type Publisher } from '../apply/publi
 import { createSqlApplier, type SqlApplier } from '../apply/sql-applier.ts'
 import { isAboutData } from '../apply/waivers.ts'
 import type { WaitedFor } from '../apply/waiting-for.ts'
-import { changedBy, changedWithin, together } from '../catalog/changed.ts'
+import {
+  allChanged,
+  changedBy,
+  changedWithin,
+  nothingChanged,
+  together,
+  type SchemaChanges,
+} from '../catalog/changed.ts'
 import { applyEpilogue, statementsFor } from '../catalog/ddl.ts'
-import type { CatalogChanges } from '../catalog/relations.ts'
 import { createIndexBuilds, type IndexBuilds } from '../features/concurrent-indexes/index-builds.ts'
 import { openDatabaseSessions, type DatabaseSessions, type SessionsContext } from './database-sessions.ts'
 import type { ApplyTarget } from '../order/executor.ts'
@@ -136,11 +142,11 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
   let sessions: DatabaseSessions | undefined
 
   /** Since the catalogs were read; undefined: nobody has told. */
-  let changes: CatalogChanges | undefined
+  let changes: SchemaChanges | undefined
 
   const changing = async (records: readonly WritesetRecord[], pids: readonly number[]): Promise<void> => {
     schema.changing()
-    for (const pid of pids) changes = together(changes ?? new Set(), await changedBy(records, query, pid))
+    for (const pid of pids) changes = together(changes ?? nothingChanged, await changedBy(records, query, pid))
   }
 
   const openApplier = async (client: pg.Client, origin: string): Promise<SqlApplier> => {
@@ -154,7 +160,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
       settleSql: applyEpilogue.join('; '),
       onSchemaChanging: () => schema.changing(),
       onSchemaChanged(records, relations) {
-        changes = together(changes ?? new Set(), changedWithin(records, relations))
+        changes = together(changes ?? nothingChanged, changedWithin(records, relations))
       },
       keyNamesOf: schema.keyNamesOf,
       rootOf: schema.rootOf,
@@ -185,7 +191,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     connect: () => server.connectSpare('indexes', name),
     onBusy: context.onBusy,
     onChanged() {
-      changes = 'all'
+      changes = allChanged
     },
     log,
   })
@@ -265,11 +271,11 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     onSchemaChanging: changing,
     async onSchemaChange() {
       // Where it is known which tables have changed, nobody has asked for more than a transaction can do (catalog/changed.ts).
-      if (changes === undefined || changes === 'all') {
+      if (changes === undefined || changes.relations === 'all') {
         await builds.begin()
         await context.onCommands(database)
       }
-      const toRead = changes ?? new Set()
+      const toRead = changes ?? nothingChanged
       changes = undefined
       await schema.reload(toRead)
     },

@@ -28,6 +28,7 @@ import { narrow, type Narrowed } from '../features/backtrack/past.ts'
 import { feedDependencies, type Dependencies } from '../capture/dependencies.ts'
 import { createKeyExtractor, keyAt, type KeyDescription, type KeyExtractor, type RecordKeys } from '../capture/keys.ts'
 import { nameHash } from '../capture/key-plan.ts'
+import { allChanged, type SchemaChanges } from '../catalog/changed.ts'
 import { createOneTrip } from '../catalog/one-trip.ts'
 import { createRelationReader, isPartition, type CatalogChanges, type QualifiedName } from '../catalog/relations.ts'
 import { createTableRows, type Which } from '../catalog/table-rows.ts'
@@ -46,7 +47,7 @@ export interface SchemaCache {
   /** A schema change is about to be committed; `reload` follows. */
   changing(): void
   /** Reads what the schema change has changed. */
-  reload(changes: CatalogChanges): Promise<void>
+  reload(changes: SchemaChanges): Promise<void>
   readonly keys: KeyExtractor
   readonly hasDeferrable: boolean
   /** Names of the primary key's columns. */
@@ -103,8 +104,8 @@ export const createSchemaCache = async (
   classifier: StatementClassifier,
   database: DatabaseId,
 ): Promise<SchemaCache> => {
-  /** What is asked behind each schema change costs more to plan than to run: planned once, whatever was changed. */
-  await query('SET plan_cache_mode = force_generic_plan; SET jit = off')
+  /** What is asked behind each schema change costs more to plan than to run: planned once, so also for catalogs that have grown since. */
+  await query('SET plan_cache_mode = force_generic_plan; SET jit = off; SET enable_seqscan = off')
   const names = new Map<string, string>()
   const ask = createOneTrip((sql, values) => {
     let name = names.get(sql)
@@ -122,13 +123,15 @@ export const createSchemaCache = async (
   const readContext = createContextReader(asArrays, await loadBuiltins(asArrays))
   const [readSpecial, readEqualRows, readCode] = [rowsOf(specialTablesSql), rowsOf(equalRowsSql), rowsOf(userCodeSql)]
 
-  const load = async (changes: CatalogChanges) => {
+  const load = async (changes: SchemaChanges) => {
+    // What these few say of a table goes by functions, types and rights, too.
+    const judged = changes.surroundings ? 'all' : changes.relations
     const [relations, harmless, special, equal, code] = await Promise.all([
-      readRelations(changes),
+      readRelations(changes.relations),
       readContext(changes),
-      readSpecial(changes),
-      readEqualRows(changes),
-      readCode(changes),
+      readSpecial(judged),
+      readEqualRows(judged),
+      readCode(judged),
     ])
     classifier.setContext(harmless)
     return {
@@ -149,7 +152,7 @@ export const createSchemaCache = async (
       ),
     }
   }
-  let state = await load('all')
+  let state = await load(allChanged)
   let epoch = 0
   /** The table that was asked for last: there may be many rows of it. */
   let asked: { readonly relation: StreamRelation; readonly state: unknown; readonly isStored: boolean } | undefined

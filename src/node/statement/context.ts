@@ -5,7 +5,7 @@
  *
  * @module
  */
-import type { CatalogChanges } from '../catalog/relations.ts'
+import { allChanged, type SchemaChanges } from '../catalog/changed.ts'
 import { createTableRows } from '../catalog/table-rows.ts'
 import type { HarmlessContext } from './contract.ts'
 import { createNamedRelations, relationsSql } from './named-relations.ts'
@@ -182,7 +182,7 @@ async function loadSurroundings(query: ContextQuery, builtins: Builtins): Promis
 
 /** Reads the catalog of the database that `query` is connected to. Rejects with what `query` rejects with. */
 export const loadHarmlessContext = (query: ContextQuery, builtins: Builtins): Promise<HarmlessContext> =>
-  createContextReader(query, builtins)('all')
+  createContextReader(query, builtins)(allChanged)
 
 export interface ReadContext extends HarmlessContext {
   /** Statements that were read by the one before would be read alike now, or less carefully. */
@@ -193,7 +193,7 @@ export interface ReadContext extends HarmlessContext {
 export function createContextReader(
   query: ContextQuery,
   builtins: Builtins,
-): (changes: CatalogChanges) => Promise<ReadContext> {
+): (changes: SchemaChanges) => Promise<ReadContext> {
   const readRelations = createTableRows(
     query,
     (which) => relationsSql(builtins.running, which),
@@ -204,8 +204,8 @@ export function createContextReader(
   return async (changes) => {
     const before = known
     known = undefined
-    const around = before !== undefined && changes !== 'all' ? before : await loadSurroundings(query, builtins)
-    const toRead = around === before ? changes : 'all'
+    const around = before !== undefined && !changes.surroundings ? before : await loadSurroundings(query, builtins)
+    const toRead = before === undefined ? 'all' : changes.relations
     const rows = await readRelations(toRead)
     const alike = relations.update(rows, toRead)
     // The types that tables bring along may take the place of others.
@@ -217,7 +217,7 @@ export function createContextReader(
     return {
       ...around.functions,
       ...around.flags,
-      alike: alike && toRead !== 'all' && ![...toRead].some(hides),
+      alike: alike && around === before && toRead !== 'all' && ![...toRead].some(hides),
       isPlainRelation: (schema, name) => relations.isReadable(schema, name),
       isPlainTarget: (schema, name) => !around.hasCodedDomains && relations.isWritable(schema, name),
       isSystemRelation: (name) => relations.isSystem(name),

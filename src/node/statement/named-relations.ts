@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { dependencies, dependents } from '../catalog/depend.ts'
+import { dependencies, dependents, rowOf } from '../catalog/lookups.ts'
 import type { CatalogChanges } from '../catalog/relations.ts'
 import type { TableRows, Which } from '../catalog/table-rows.ts'
 
@@ -41,8 +41,8 @@ export const relationsSql = (running: string, which: Which): string => `
       WHERE d.refclassid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND d.refobjid >= 16384),
   edge (written, also) AS (
     SELECT inhparent, inhrelid FROM pg_catalog.pg_inherits WHERE ${which('inhparent')}
-    UNION SELECT k.confrelid, k.conrelid FROM pg_catalog.pg_class t, ${dependents("'pg_catalog.pg_class'::pg_catalog.regclass", 't.oid')} d
-      JOIN pg_catalog.pg_constraint k ON k.oid = d.objid
+    UNION SELECT k.confrelid, k.conrelid FROM pg_catalog.pg_class t, ${dependents("'pg_catalog.pg_class'::pg_catalog.regclass", 't.oid')} d,
+      ${rowOf('pg_constraint', 'd.objid')} k
       WHERE ${which('t.oid')} AND t.relkind IN ('r', 'p') AND d.refobjid = k.confrelid AND d.classid = 'pg_catalog.pg_constraint'::pg_catalog.regclass
         AND k.contype = 'f' AND (k.confdeltype IN ('c', 'n', 'd') OR k.confupdtype IN ('c', 'n', 'd'))),
   edges AS (SELECT written, pg_catalog.string_agg(also::text, ' ') AS also FROM edge GROUP BY written)

@@ -160,7 +160,7 @@ $$;
 
 -- Is one of the tables a partition or a child, or does it refer to another one? Then the command has locked others besides.
 CREATE OR REPLACE FUNCTION allwrite.has_relatives(tables oid[]) RETURNS boolean
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
   SELECT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = ANY (tables))
       OR EXISTS (SELECT FROM pg_constraint f WHERE f.conrelid = ANY (tables) AND f.contype = 'f')
 $$;

@@ -49,11 +49,9 @@ BEGIN
   IF pg_catalog.current_setting('allwrite.announced', true) OPERATOR(pg_catalog.=) allwrite.raw_pg_backend_pid()::pg_catalog.text THEN
     RETURN QUERY SELECT 'p', 'pg_backend_pid()', NULL;
   END IF;
-  -- Three catalogs are read whole for it.
   IF temporary OPERATOR(pg_catalog.<>) 0 THEN
-    RETURN QUERY SELECT 'p', 'temporary objects', NULL
-      WHERE EXISTS (SELECT FROM pg_catalog.pg_class c WHERE c.relnamespace OPERATOR(pg_catalog.=) temporary)
-         OR EXISTS (SELECT FROM pg_catalog.pg_type t WHERE t.typnamespace OPERATOR(pg_catalog.=) temporary)
-         OR EXISTS (SELECT FROM pg_catalog.pg_proc f WHERE f.pronamespace OPERATOR(pg_catalog.=) temporary);
+    RETURN QUERY SELECT 'p', 'temporary objects', NULL WHERE EXISTS (
+      SELECT FROM pg_catalog.pg_depend d
+       WHERE d.refclassid OPERATOR(pg_catalog.=) 'pg_catalog.pg_namespace'::pg_catalog.regclass AND d.refobjid OPERATOR(pg_catalog.=) temporary);
   END IF;
 END $$;

@@ -55,7 +55,7 @@ REVOKE ALL ON FUNCTION allwrite.made_behind(oid) FROM PUBLIC;
 -- Behind it: the first OID that it has taken, for the settings under which others repeat it. What ALTER TABLE has made, an index as a rule, is not told:
 -- that came next, unless another session was quicker.
 CREATE OR REPLACE FUNCTION allwrite.first_oid() RETURNS jsonb
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
   SELECT CASE WHEN led IS NULL THEN '{}' ELSE jsonb_strip_nulls(jsonb_build_object(
       'allwrite.first_oid', coalesce((
       SELECT min(o) FROM pg_event_trigger_ddl_commands() c LEFT JOIN pg_type t ON c.classid = 'pg_type'::regclass AND t.oid = c.objid,
@@ -84,7 +84,7 @@ REVOKE ALL ON FUNCTION allwrite.reach_oid(bigint) FROM PUBLIC;
 -- Behind it. For what a command names no name for, a serial column's sequence or an index, PostgreSQL takes one that nobody has, not even a transaction that is
 -- open at this server and will lose. Giving it home's name waits for that one's end, and so brings it about (blockers.ts).
 CREATE OR REPLACE FUNCTION allwrite.name_as_at_home(first oid, names text[]) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
 DECLARE made record;
 BEGIN
   -- By what is missing on either side: what ALTER TABLE makes anew comes in another order.

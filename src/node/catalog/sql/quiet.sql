@@ -27,8 +27,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
                   WHEN 'CREATE INDEX' THEN statement ~* '@plainIndex@'
                   WHEN 'ALTER TABLE' THEN statement ~* '@plainAlter@'
                   ELSE tag IN ('CREATE VIEW', 'CREATE SEQUENCE', 'CREATE TRIGGER', 'COMMENT', 'GRANT', 'REVOKE') END
-     AND NOT EXISTS (SELECT FROM pg_constraint k JOIN pg_depend d ON d.classid = 'pg_constraint'::regclass AND d.objid = k.oid AND d.refclassid = 'pg_proc'::regclass
-                      WHERE k.contypid > 0)
+     AND NOT EXISTS (SELECT FROM pg_constraint k, LATERAL (SELECT * FROM pg_depend WHERE classid = 'pg_constraint'::regclass AND objid = k.oid OFFSET 0) d
+                      WHERE k.contypid > 0 AND d.refclassid = 'pg_proc'::regclass)
 $$;
 
 -- What this transaction has written up to there has no rows that still have to be decoded.

@@ -17,22 +17,22 @@ REVOKE ALL ON FUNCTION allwrite.changed_relations() FROM PUBLIC;
 -- The same of one command, which says that it has made or altered these relations: their tables and sequences. A transaction may have changed thousands before.
 -- What partitions and children have in common with others is not told.
 CREATE OR REPLACE FUNCTION allwrite.concerned_relations(altered oid[]) RETURNS oid[]
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 DECLARE tables oid[] := altered || ARRAY(SELECT i.indrelid FROM pg_index i WHERE i.indexrelid = ANY (altered));
 BEGIN
   IF cardinality(altered) = 0 OR EXISTS (SELECT FROM pg_class c WHERE c.oid = ANY (tables) AND c.relkind IN ('p', 'I'))
      OR EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = ANY (tables)) OR EXISTS (SELECT FROM pg_inherits i WHERE i.inhparent = ANY (tables)) THEN
     RETURN allwrite.changed_relations();
   END IF;
-  RETURN tables || ARRAY(SELECT d.objid FROM pg_depend d JOIN pg_class c ON c.oid = d.objid
-                          WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = ANY (tables) AND d.classid = 'pg_class'::regclass AND c.relkind = 'S');
+  RETURN tables || ARRAY(SELECT c.oid FROM pg_class c WHERE c.relkind = 'S' AND c.oid = ANY (ARRAY(
+    SELECT d.objid FROM pg_depend d WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = ANY (tables) AND d.classid = 'pg_class'::regclass)));
 END $$;
 REVOKE ALL ON FUNCTION allwrite.concerned_relations(oid[]) FROM PUBLIC;
 
 -- The agent's triggers of a table. Internal, so that \d and pg_dump do not show them. Not by CREATE TRIGGER: event triggers would see it, and to turn those off makes the
 -- session forget its plans.
 CREATE OR REPLACE FUNCTION allwrite.settle_triggers(relation oid) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
 DECLARE
   before_truncate CONSTANT smallint := 34;
   before_insert_of_row CONSTANT smallint := 7;
@@ -67,7 +67,7 @@ END $$;
 REVOKE ALL ON FUNCTION allwrite.settle_triggers(oid) FROM PUBLIC;
 
 CREATE OR REPLACE FUNCTION allwrite.settle_tables(relations oid[]) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
 DECLARE
   target record; role text := current_setting('session_replication_role'); subscription oid;
 BEGIN
@@ -125,7 +125,7 @@ BEGIN
        AND (n.nspname <> 'allwrite' OR c.relname IN ('sequence', 'heartbeat', 'notification', 'pinned', 'connection',
                                                       'subscription', 'subscription_progress', 'subscription_table',
                                                       'advisory_lock', 'lock_beat', 'numbering', 'living_session', 'transaction_term', 'transaction_floor'))
-       AND NOT EXISTS (SELECT FROM pg_subscription_rel r WHERE r.srsubid = subscription AND r.srrelid = c.oid);
+       AND c.oid NOT IN (SELECT r.srrelid FROM pg_subscription_rel r WHERE r.srsubid = subscription AND r.srrelid = ANY (relations));
   END IF;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.settle_tables(oid[]) FROM PUBLIC;

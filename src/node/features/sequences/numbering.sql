@@ -19,9 +19,9 @@ CREATE TABLE IF NOT EXISTS allwrite.numbering (
 REVOKE ALL ON allwrite.numbering FROM PUBLIC;
 
 -- Which sequences a statement may draw from, by the names in it (drawing.ts), and whose numbering runs elsewhere. Functions and triggers are looked
--- into, views looked through.
+-- into, views looked through. By arrays and OFFSET 0, not by joins, for which catalogs may be read whole (catalog/lookups.ts).
 CREATE OR REPLACE FUNCTION allwrite.numbered_elsewhere(names text[]) RETURNS SETOF text
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
   WITH RECURSIVE reached (name) AS (
     SELECT unnest(names)
     UNION SELECT more.name FROM reached r, parse_ident(ltrim(r.name, '*'), false) AS part, LATERAL (
@@ -35,17 +35,19 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = 
         JOIN pg_class seen ON d.refclassid = 'pg_class'::regclass AND seen.oid = d.refobjid AND seen.oid <> c.oid JOIN pg_namespace s ON s.oid = seen.relnamespace
        WHERE c.relname = part[cardinality(part)] AND c.relkind = 'v' AND c.oid >= 16384) more),
   named AS (
-    SELECT c.oid, c.relkind FROM reached r, parse_ident(r.name, false) AS part, pg_class c JOIN pg_namespace s ON s.oid = c.relnamespace
-     WHERE left(r.name, 1) <> '*' AND c.relname = part[cardinality(part)] AND c.relkind IN ('r', 'p', 'S')
+    SELECT c.oid, c.relkind FROM reached r, parse_ident(r.name, false) AS part,
+           LATERAL (SELECT * FROM pg_class WHERE relname = part[cardinality(part)] OFFSET 0) c JOIN pg_namespace s ON s.oid = c.relnamespace
+     WHERE left(r.name, 1) <> '*' AND c.relkind IN ('r', 'p', 'S')
        AND s.nspname = coalesce(part[cardinality(part) - 1], s.nspname)),
   drawn AS (
     SELECT oid FROM named WHERE relkind = 'S'
-    UNION SELECT d.objid FROM named JOIN pg_depend d ON d.refclassid = 'pg_class'::regclass AND d.refobjid = named.oid
-     WHERE d.classid = 'pg_class'::regclass AND d.deptype IN ('a', 'i')
-    UNION SELECT d.refobjid FROM named JOIN pg_attrdef a ON a.adrelid = named.oid
-      JOIN pg_depend d ON d.classid = 'pg_attrdef'::regclass AND d.objid = a.oid AND d.refclassid = 'pg_class'::regclass)
-  SELECT g.name FROM drawn JOIN allwrite.range g ON g.sequence = drawn.oid
-   WHERE g.runs = 'elsewhere' AND NOT g.opened AND NOT g.pending AND (SELECT nodes FROM allwrite.node) > 1
+    UNION SELECT d.objid FROM pg_depend d
+     WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = ANY (ARRAY(SELECT oid FROM named)) AND d.classid = 'pg_class'::regclass AND d.deptype IN ('a', 'i')
+    UNION SELECT d.refobjid FROM pg_depend d
+     WHERE d.classid = 'pg_attrdef'::regclass AND d.refclassid = 'pg_class'::regclass
+       AND d.objid = ANY (ARRAY(SELECT a.oid FROM pg_attrdef a WHERE a.adrelid = ANY (ARRAY(SELECT oid FROM named)))))
+  SELECT g.name FROM allwrite.range g
+   WHERE g.sequence = ANY (ARRAY(SELECT oid FROM drawn)) AND g.runs = 'elsewhere' AND NOT g.opened AND NOT g.pending AND (SELECT nodes FROM allwrite.node) > 1
      -- Who alters it will have the numbering.
      AND NOT EXISTS (SELECT FROM pg_lock_status() l WHERE l.relation = g.sequence AND l.locktype = 'relation' AND l.granted
                         AND l.mode IN ('ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock'))

@@ -163,7 +163,7 @@ REVOKE ALL ON FUNCTION allwrite.shares_from(allwrite.sequence, numeric) FROM PUB
 -- At the others the same changes leave the node's share, or an empty range; the rows come by themselves.
 -- relations: those that may have been changed, sequences among them.
 CREATE OR REPLACE FUNCTION allwrite.settle_sequences(home boolean, statement text, relations oid[]) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
 DECLARE
   s record; declared allwrite.sequence; declared_by xid; position bigint; called boolean; restarted boolean; fresh boolean;
   changed oid[] := relations || ARRAY(SELECT g.sequence FROM allwrite.range g WHERE g.opened); gone text[]; unknown boolean;
@@ -298,7 +298,7 @@ REVOKE ALL ON FUNCTION allwrite.settle_sequences(boolean, text) FROM PUBLIC;
 -- a block for every node, this one's first, and beyond that anybody's. Any user may call it: it only looks at what this
 -- transaction has done.
 CREATE OR REPLACE FUNCTION allwrite.finish_sequences() RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 DECLARE
   s record; declared allwrite.sequence; position bigint; called boolean; first numeric; last bigint; dealt record; own_size bigint; told allwrite.sequence[] := '{}';
   quiet boolean := allwrite.begin_quiet();

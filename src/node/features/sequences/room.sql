@@ -47,7 +47,7 @@ END $$;
 
 -- The arguments of a table's trigger, as pg_trigger has them. A partition's rows may have the defaults of the tables above it.
 CREATE OR REPLACE FUNCTION allwrite.drawn_by(relation oid, OUT count smallint, OUT arguments bytea)
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
 DECLARE tables oid[] := relation || ARRAY(SELECT a.relid::oid FROM pg_partition_ancestors(relation) a);
 BEGIN
   SELECT count(*), coalesce(string_agg(textsend(s.seqrelid::text) || '\x00', '' ORDER BY s.seqrelid), '') INTO count, arguments

@@ -6,6 +6,7 @@
  *
  * @module
  */
+import { rowOf } from '../../catalog/lookups.ts'
 import type { SharedTarget } from '../../statement/contract.ts'
 import { blindFunctions } from '../../statement/shareable.ts'
 
@@ -15,14 +16,13 @@ type Query = (sql: string, values?: readonly unknown[]) => Promise<readonly Read
 /** Expressions are read as they are stored: pg_get_expr() would wait for an open schema change. What is written to a table may land in those below it. */
 const askingSql = `
   WITH RECURSIVE
-  asking AS (
-    SELECT p.oid::text AS oid FROM pg_catalog.pg_proc p WHERE p.provolatile <> 'i' AND p.proname <> ALL ($1::text[])),
   expression AS (
     SELECT adrelid AS relation, adbin::text AS code, true AS defaults FROM pg_catalog.pg_attrdef
     UNION ALL SELECT conrelid, conbin::text, false FROM pg_catalog.pg_constraint WHERE conrelid <> 0 AND conbin IS NOT NULL),
   found AS (
     SELECT e.relation, e.defaults FROM expression e
-     WHERE EXISTS (SELECT FROM pg_catalog.regexp_matches(e.code, ':funcid (\\d+)', 'g') m WHERE m[1] IN (SELECT oid FROM asking))
+     WHERE EXISTS (SELECT FROM pg_catalog.regexp_matches(e.code, ':funcid (\\d+)', 'g') m, ${rowOf('pg_proc', 'm[1]::oid')} p
+                    WHERE p.provolatile <> 'i' AND p.proname <> ALL ($1::text[]))
     UNION SELECT attrelid, true FROM pg_catalog.pg_attribute WHERE attidentity <> ''),
   above AS (
     SELECT * FROM found

@@ -1,0 +1,68 @@
+/** Catalog queries are planned in an empty database, and run in a full one. What they cost is counted in rows that the server handles, not in time. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import type { Client } from 'pg'
+import type { DatabaseId } from '../../core/ids.ts'
+import { createSchemaCache } from '../database/schema-cache.ts'
+import type { Query } from '../recovery/progress.ts'
+import { startTestServer } from '../server/test-server.ts'
+import { createSharedTables } from '../session/shared/tables.ts'
+import { createStatementClassifier, nothingHarmless } from '../statement/index.ts'
+import { allChanged } from './changed.ts'
+
+interface Step {
+  readonly 'Actual Loops': number
+  readonly 'Actual Rows': number
+  readonly 'Rows Removed by Filter'?: number
+  readonly Plans?: readonly Step[]
+}
+
+const rowsOf = (step: Step): number =>
+  step['Actual Loops'] * (1 + step['Actual Rows'] + (step['Rows Removed by Filter'] ?? 0)) +
+  (step.Plans ?? []).reduce((sum, below) => sum + rowsOf(below), 0)
+
+const countingRows = async (client: Client) => {
+  await client.query(`LOAD 'auto_explain'; SET auto_explain.log_min_duration = 0; SET auto_explain.log_analyze = on; SET auto_explain.log_timing = off;
+    SET auto_explain.log_nested_statements = on; SET auto_explain.log_format = json; SET auto_explain.log_level = notice; SET client_min_messages = notice`)
+  let rows = 0
+  client.on('notice', ({ message = '' }) => {
+    rows += rowsOf((JSON.parse(message.slice(message.indexOf('{'))) as { Plan: Step }).Plan)
+  })
+  return async (work: () => unknown): Promise<number> => {
+    rows = 0
+    await work()
+    // Behind whatever was sent and not waited for.
+    await client.query('')
+    return rows
+  }
+}
+
+test('behind a schema change, reading all tables costs as much for each of many as of few, and reading one hardly depends on the others', async () => {
+  await using server = await startTestServer()
+  const [client, control] = [await server.connect(), await server.connect()]
+  await client.query('SET session_replication_role = replica; CREATE TABLE t0 (id serial PRIMARY KEY)')
+  const query: Query = async (text, values = [], name) =>
+    (await control.query<Record<string, string>>({ text, values: [...values], ...(name && { name }) })).rows
+  const classifier = createStatementClassifier({ harmless: nothingHarmless, cacheBytesMax: 1024 })
+  const schema = await createSchemaCache(query, classifier, 0 as DatabaseId)
+  const count = await countingRows(control)
+  let tables = 1
+  const costsAt = async (wanted: number) => {
+    for (; tables < wanted; tables++) {
+      await client.query(
+        `CREATE TABLE t${tables} (id serial PRIMARY KEY, at timestamptz DEFAULT now(), parent int REFERENCES t${tables - 1} ON DELETE CASCADE)`,
+      )
+    }
+    const one = new Set([Number((await query(`SELECT 't1'::regclass::oid`))[0]?.['oid'])])
+    return {
+      all: await count(() => schema.reload(allChanged)),
+      shared: await count(() => createSharedTables(query, () => 0).allow([])),
+      one: await count(() => schema.reload({ relations: one, surroundings: false })),
+      numbering: await count(() => query(`SELECT allwrite.numbered_elsewhere('{t1}')`)),
+    }
+  }
+  const [few, many] = [await costsAt(40), await costsAt(400)]
+  const told = JSON.stringify({ few, many })
+  for (const what of ['all', 'shared'] as const) assert.ok(many[what] < 10 * few[what], told)
+  for (const what of ['one', 'numbering'] as const) assert.ok(many[what] < 3 * few[what], told)
+})
