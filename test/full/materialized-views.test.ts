@@ -4,10 +4,10 @@ import { test } from 'node:test'
 import { needsCluster } from '#testing/cluster.ts'
 import { fieldsOf, outcomeOf } from '#testing/errors.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
-import { overlap, useSharedCluster } from '../rules-cluster.ts'
+import { overlap, useCluster } from '../system/rules-cluster.ts'
 
 const skip = needsCluster
-const bench = useSharedCluster()
+const bench = useCluster()
 
 const equalEverywhere = async (): Promise<void> => {
   await assertAllEqual(bench.cluster())

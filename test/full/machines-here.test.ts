@@ -1,4 +1,4 @@
-/** Several machines, each a folder with ports of its own on this one. With real networks between them: test/full/machines.test.ts. */
+/** Several machines, each a folder with ports of its own on this one. With real networks between them: machines.test.ts. */
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import { needsCluster, startCluster } from '#testing/cluster.ts'

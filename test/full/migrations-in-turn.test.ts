@@ -4,10 +4,10 @@ import { test } from 'node:test'
 import { needsCluster } from '#testing/cluster.ts'
 import { outcomeOf } from '#testing/errors.ts'
 import { assertSameCatalogs } from '#testing/equality.ts'
-import { useSharedCluster } from '../rules-cluster.ts'
+import { useCluster } from '../system/rules-cluster.ts'
 
 const skip = needsCluster
-const bench = useSharedCluster()
+const bench = useCluster()
 
 test(
   'what was just made at another node is there for IF NOT EXISTS, and exists already for who leaves that out',
