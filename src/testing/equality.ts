@@ -230,12 +230,7 @@ const assertSame = async <T>(
     answers = await fromEveryNode(cluster, ask)
     return compare()
   }
-  // Nodes that serve catch up when they are asked: to wait until they also say so would be most of a test's time.
-  const serving = await cluster.status().then(
-    (nodes) => nodes.every(({ state }) => state === 'serving'),
-    () => false,
-  )
-  if (!serving) await whenAllSay(cluster, msMax)
+  await whenAllSay(cluster, msMax)
   const atOnce = await look().catch(() => undefined)
   if (atOnce !== undefined) return atOnce
   await whenQuiescent(cluster, msMax)

@@ -9,7 +9,7 @@ import { after, before, test } from 'node:test'
 import { Client } from 'pg'
 import { allwriteBin, needsCluster, startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
-import { assertAllEqual, whenQuiescent } from '#testing/equality.ts'
+import { assertAllEqual } from '#testing/equality.ts'
 import { allServing } from '#testing/healed.ts'
 import { startPlainServer } from '#testing/plain-server.ts'
 import { needsS3, startS3 } from '#testing/s3.ts'
@@ -204,7 +204,7 @@ test(
 )
 
 const positionNow = async (): Promise<number> => {
-  await whenQuiescent(cluster)
+  await assertAllEqual(cluster)
   return Math.max(...(await cluster.status()).map(({ position }) => position))
 }
 

@@ -7,7 +7,7 @@ import assert from 'node:assert/strict'
 import { after, before } from 'node:test'
 import type pg from 'pg'
 import { startCluster, type Cluster } from '#testing/cluster.ts'
-import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
+import { assertAllEqual, assertSameCatalogs, checksums } from '#testing/equality.ts'
 import { fieldsOf } from '#testing/errors.ts'
 
 export interface FourNodes {
@@ -24,13 +24,17 @@ export interface FourNodes {
 export const useFourNodes = (): FourNodes => {
   let started: Cluster | undefined
   const clients: pg.Client[] = []
+  /** They see all that is committed. To connect anew for each comparison would be most of a test's time. */
+  const observers: pg.Client[] = []
   const cluster = (): Cluster => started ?? assert.fail('the cluster runs')
   before(async () => {
     started = await startCluster({ nodes: 4 })
-    clients.push(...(await Promise.all([1, 2, 3, 4].map((number) => cluster().connect(number)))))
+    for (const some of [clients, observers])
+      some.push(...(await Promise.all([1, 2, 3, 4].map((number) => cluster().connect(number)))))
+    for (const observer of observers) await observer.query(`SET allwrite.consistency TO 'cluster'`)
   })
   after(async () => {
-    await Promise.all(clients.map((client) => client.end()))
+    await Promise.all([...clients, ...observers].map((client) => client.end()))
     await started?.[Symbol.asyncDispose]()
   })
   const on = (number: number): pg.Client => clients[number - 1] ?? assert.fail(`there is a node ${number}`)
@@ -45,7 +49,8 @@ export const useFourNodes = (): FourNodes => {
           .catch((error: unknown) => {
             throw new Error(`${statement}: ${fieldsOf(error).message}`, { cause: error })
           })
-        await assertAllEqual(cluster())
+        const [first, ...others] = await Promise.all(observers.map(checksums))
+        for (const other of others) assert.deepEqual(other, first, `behind ${statement}`)
       }
       await assertSameCatalogs(cluster())
     },

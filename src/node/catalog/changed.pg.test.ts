@@ -213,7 +213,9 @@ test('where a context says that it is like the one before, nothing is refused to
   const allowed = async (context: HarmlessContext): Promise<Map<string, boolean>> => {
     const there = new Set(
       (
-        await asArrays(`SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace`)
+        await asArrays(
+          `SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind <> 'c'`,
+        )
       ).flatMap(([schema, name]) => [`${schema}.${name}`, `.${name}`]),
     )
     const found = new Map<string, boolean>()
