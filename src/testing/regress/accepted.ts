@@ -1,5 +1,5 @@
 /**
- * Which differences are accepted, each for a reason of docs/testing.md. A folder of them has three kinds of files:
+ * Which differences are accepted, each for a reason of test/regress/README.md. A folder of them has three kinds of files:
  *
  *     patterns.json   kinds of hunks, in whatever file
  *     <file>.diff     hunks of one file, literally
@@ -20,7 +20,7 @@ export interface Hunk {
   readonly lines: readonly string[]
 }
 
-/** What may differ, and why: the name of a reason (docs/testing.md has the list). */
+/** What may differ, and why: the name of a reason (test/regress/README.md has the list). */
 export interface Accepted {
   readonly reason: string
   /** Of a hunk that is accepted literally: whoever looks for it misses it where it is no difference any more. */

@@ -11,4 +11,4 @@ const inCheckout = (path: string): string => fileURLToPath(new URL(`../../../${p
 export const acceptedDir = inCheckout('test/regress/accepted')
 
 /** Says why they are. */
-export const docPath = inCheckout('docs/testing.md')
+export const docPath = inCheckout('test/regress/README.md')

@@ -54,7 +54,7 @@ test('nothing is accepted without a reason', () => {
   assert.throws(() => parseAccepted('# because\nNOTICE:  more\n'), /line 2: neither/)
 })
 
-test('every reason for which a difference is accepted stands in docs/testing.md', () => {
+test('every reason for which a difference is accepted stands in test/regress/README.md', () => {
   const doc = readFileSync(docPath, 'utf8')
   assert.deepEqual(
     [...reasonsUsed(acceptedDir)].filter((reason) => !doc.includes(`\`${reason}\``)),
