@@ -389,10 +389,10 @@ test('what drivers, triggers and queues remember a table, type or function by is
     }),
   )
   assert.ok((seen[0]?.split(', ').length ?? 0) > 25, seen[0])
-  // Whoever has taken OIDs in the moment of a command, as a second attempt at it does, has to say so.
-  for (const [i, { dataDir }] of cluster().nodes.entries()) {
-    const others = seen.filter((other) => other !== seen[i]).length
-    const log = others < 3 ? '' : await readFile(join(dataDir, '../postgres.log'), 'utf8')
-    assert.ok(others < 3 || log.includes('a new object has another OID here'), seen.join('\n'))
-  }
+  // Who has others than a command's home says so: of two that differ, one at least.
+  const logs = await Promise.all(
+    cluster().nodes.map(({ dataDir }) => readFile(join(dataDir, '../postgres.log'), 'utf8')),
+  )
+  const ofSilent = seen.filter((_, i) => !logs[i]?.includes('a new object has another OID here'))
+  assert.ok(new Set(ofSilent).size <= 1, seen.join('\n'))
 })

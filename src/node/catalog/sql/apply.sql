@@ -185,6 +185,9 @@ BEGIN
   ELSE
     EXECUTE 'SELECT allwrite.as_role($1)' USING statement;
   END IF;
+  IF settings OPERATOR(pg_catalog.?) 'allwrite.oids' THEN
+    PERFORM allwrite.compare_oids((settings OPERATOR(pg_catalog.->>) 'allwrite.first_oid')::pg_catalog.oid, settings OPERATOR(pg_catalog.->>) 'allwrite.oids');
+  END IF;
   IF settings OPERATOR(pg_catalog.?) 'allwrite.made' THEN
     PERFORM allwrite.name_as_at_home((settings OPERATOR(pg_catalog.->>) 'allwrite.first_oid')::pg_catalog.oid,
       ARRAY(SELECT pg_catalog.json_array_elements_text((settings OPERATOR(pg_catalog.->>) 'allwrite.made')::pg_catalog.json)));

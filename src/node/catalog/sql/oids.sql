@@ -52,18 +52,30 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.made_behind(oid) FROM PUBLIC;
 
+-- How many relations, types and functions this transaction has made from that OID on, and the sum of their OIDs.
+CREATE OR REPLACE FUNCTION allwrite.oids_from(first oid) RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+  SELECT concat(count(*), ' ', sum(made.oid::bigint)) FROM (
+    SELECT c.oid, c.xmin FROM pg_class c WHERE c.oid >= first AND c.relnamespace <> 'pg_toast'::regnamespace
+    UNION ALL SELECT t.oid, t.xmin FROM pg_type t WHERE t.oid >= first
+    UNION ALL SELECT p.oid, p.xmin FROM pg_proc p WHERE p.oid >= first) made
+   WHERE allwrite.own_write(made.xmin)
+$$;
+REVOKE ALL ON FUNCTION allwrite.oids_from(oid) FROM PUBLIC;
+
 -- Behind it: the first OID that it has taken, for the settings under which others repeat it. What ALTER TABLE has made, an index as a rule, is not told:
 -- that came next, unless another session was quicker.
 CREATE OR REPLACE FUNCTION allwrite.first_oid() RETURNS jsonb
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
-  SELECT CASE WHEN led IS NULL THEN '{}' ELSE jsonb_strip_nulls(jsonb_build_object(
-      'allwrite.first_oid', coalesce((
-      SELECT min(o) FROM pg_event_trigger_ddl_commands() c LEFT JOIN pg_type t ON c.classid = 'pg_type'::regclass AND t.oid = c.objid,
-             unnest(ARRAY[c.objid, t.typarray, t.typrelid]::bigint[]) o
-       WHERE o > led), led + 1)::text,
-      'allwrite.made', (SELECT json_agg(relname)::text FROM allwrite.made_behind(led::oid)))) END
-    FROM (SELECT nullif(nullif(current_setting('allwrite.led_oid', true), ''), '0')::bigint AS led) l
-$$;
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+DECLARE led oid := nullif(nullif(current_setting('allwrite.led_oid', true), ''), '0'); first oid;
+BEGIN
+  IF led IS NULL THEN RETURN '{}'; END IF;
+  SELECT coalesce(min(o)::bigint, led::bigint + 1) INTO first FROM pg_event_trigger_ddl_commands() c,
+         unnest(c.objid || (SELECT ARRAY[t.typarray, t.typrelid] FROM pg_type t WHERE c.classid = 'pg_type'::regclass AND t.oid = c.objid)) o
+   WHERE o > led;
+  RETURN jsonb_strip_nulls(jsonb_build_object('allwrite.first_oid', first::text, 'allwrite.oids', allwrite.oids_from(first),
+    'allwrite.made', (SELECT json_agg(relname)::text FROM allwrite.made_behind(led))));
+END $$;
 REVOKE ALL ON FUNCTION allwrite.first_oid() FROM PUBLIC;
 
 -- At other nodes, before it is repeated.
@@ -72,16 +84,21 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE at bigint := pg_nextoid('pg_class', 'oid', 'pg_class_oid_index')::oid::bigint;
 BEGIN
   IF at < first - 1 AND first - at < 500000 THEN
-    SELECT max(pg_nextoid('pg_class', 'oid', 'pg_class_oid_index')::oid::bigint) INTO at FROM generate_series(at + 1, first - 1);
-  END IF;
-  IF at <> first - 1 THEN
-    RAISE LOG 'a new object has another OID here than at its home: the counter is at %, not %', at, first - 1;
+    PERFORM count(pg_nextoid('pg_class', 'oid', 'pg_class_oid_index')) FROM generate_series(at + 1, first - 1);
   END IF;
   PERFORM allwrite.note_oids_met();
 END $$;
 REVOKE ALL ON FUNCTION allwrite.reach_oid(bigint) FROM PUBLIC;
 
--- Behind it. For what a command names no name for, a serial column's sequence or an index, PostgreSQL takes one that nobody has, not even a transaction that is
+-- Behind it. To have begun alike is not enough: any session may take an OID in the middle of a command, here or at home, as ANALYZE does for long values.
+CREATE OR REPLACE FUNCTION allwrite.compare_oids(first oid, at_home text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF allwrite.oids_from(first) <> at_home THEN RAISE LOG 'a new object has another OID here than at its home, where the first is %', first; END IF;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.compare_oids(oid, text) FROM PUBLIC;
+
+-- Behind it too. For what a command names no name for, a serial column's sequence or an index, PostgreSQL takes one that nobody has, not even a transaction that is
 -- open at this server and will lose. Giving it home's name waits for that one's end, and so brings it about (blockers.ts).
 CREATE OR REPLACE FUNCTION allwrite.name_as_at_home(first oid, names text[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$

@@ -1,0 +1,50 @@
+/** What a command makes has the same OIDs at every node, or the server's log says that it has not. */
+import assert from 'node:assert/strict'
+import { after, before, test } from 'node:test'
+import { carry, startPair, transact, type TestNode, type TestPair } from './catalog-testing.ts'
+
+let pair: TestPair
+let home: TestNode
+let other: TestNode
+let logged = 0
+
+before(async () => {
+  pair = await startPair()
+  ;[home, other] = pair.nodes
+  await other.agent.query('SET client_min_messages = log')
+  other.agent.on('notice', ({ message }) => void (logged += Number(message?.includes('another OID here'))))
+})
+after(() => pair.close())
+
+const everywhere = async (...statements: string[]): Promise<void> =>
+  void (await carry(home, await transact(home.user, statements), other))
+
+const oidsOf = async ({ agent }: TestNode): Promise<unknown> =>
+  (
+    await agent.query(`SELECT oid, relname FROM pg_class WHERE relnamespace = 'public'::regnamespace
+      UNION ALL SELECT oid, typname FROM pg_type WHERE typnamespace = 'public'::regnamespace
+      UNION ALL SELECT oid, proname FROM pg_proc WHERE pronamespace = 'public'::regnamespace ORDER BY 1`)
+  ).rows
+
+test('tables, types and functions have their home’s OIDs, and the log is silent', async () => {
+  await everywhere('CREATE TABLE t (id serial PRIMARY KEY, mail text UNIQUE)', `CREATE TYPE mood AS ENUM ('good')`)
+  await everywhere('CREATE TYPE pair AS (a int)', 'CREATE DOMAIN positive AS int CHECK (VALUE > 0)')
+  await everywhere('CREATE FUNCTION f(mood) RETURNS int RETURN 1', 'CREATE TABLE copied AS SELECT * FROM t')
+  await everywhere('ALTER TABLE t ADD since date, ADD UNIQUE (since)', 'CREATE VIEW v AS SELECT id FROM t')
+  await everywhere('CREATE MATERIALIZED VIEW m AS SELECT mail FROM t', 'ALTER TABLE t ALTER since TYPE timestamp')
+  assert.deepEqual(await oidsOf(other), await oidsOf(home))
+  assert.equal(logged, 0)
+})
+
+test('where one is taken for something else in the middle of a command, the log tells', async () => {
+  await everywhere(
+    'CREATE TABLE two (a int, b int)',
+    `CREATE FUNCTION takes_one(a int) RETURNS int IMMUTABLE LANGUAGE sql
+       AS $$ SELECT a + 0 * (pg_nextoid('pg_class', 'oid', 'pg_class_oid_index') IS NULL)::int $$`,
+  )
+  // Its index is built over a row at one server only.
+  await other.agent.query('INSERT INTO public.two VALUES (1, 1)')
+  await everywhere('ALTER TABLE two ADD EXCLUDE (takes_one(a) WITH =), ADD UNIQUE (b)')
+  assert.notDeepEqual(await oidsOf(other), await oidsOf(home))
+  assert.equal(logged, 1)
+})
