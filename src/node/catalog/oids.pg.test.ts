@@ -17,7 +17,7 @@ before(async () => {
 after(() => pair.close())
 
 const everywhere = async (...statements: string[]): Promise<void> =>
-  void (await carry(home, await transact(home.user, statements), other))
+  carry(home, await transact(home.user, statements), other)
 
 const oidsOf = async ({ agent }: TestNode): Promise<unknown> =>
   (
