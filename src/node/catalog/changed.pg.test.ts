@@ -12,7 +12,7 @@ import { payloadOf } from '../../wire/pgoutput/pgoutput-fixtures.ts'
 import { makeRecord } from '../order/order-fixtures.ts'
 import { loadParser } from '../statement/parser.ts'
 import { createContextReader, loadBuiltins, type HarmlessContext } from '../statement/index.ts'
-import { allChanged, changedBy, type SchemaChanges } from './changed.ts'
+import { affected, allChanged, changedBy, type SchemaChanges } from './changed.ts'
 import { createRelationReader, type RelationCatalog } from './relations.ts'
 import type { Query } from '../recovery/progress.ts'
 import { createTableRows } from './table-rows.ts'
@@ -139,8 +139,7 @@ const newReaders = async (): Promise<Reader[]> => {
   const context = createContextReader(asArrays, await loadBuiltins(asArrays))
   const tables = [equalRowsSql, userCodeSql, specialTablesSql].map((sql): Reader => {
     const read = createTableRows(query, sql, (row) => Number(row['oid']))
-    return async (changes) =>
-      new Map([...(await read(changes.surroundings ? 'all' : changes.relations))].toSorted(([a], [b]) => a - b))
+    return async (changes) => new Map([...(await read(affected(changes)))].toSorted(([a], [b]) => a - b))
   })
   return [
     async (changes) => sorted(await relations(changes.relations)),

@@ -31,6 +31,10 @@ export interface SchemaChanges {
 export const nothingChanged: SchemaChanges = { relations: new Set(), surroundings: false }
 export const allChanged: SchemaChanges = { relations: 'all', surroundings: true }
 
+/** Of which tables all that goes by functions, types and rights has to be read again. */
+export const affected = ({ relations, surroundings }: SchemaChanges): CatalogChanges =>
+  surroundings ? 'all' : relations
+
 export const together = (some: SchemaChanges, others: SchemaChanges): SchemaChanges =>
   some.relations === 'all' || others.relations === 'all'
     ? allChanged

@@ -28,9 +28,9 @@ import { narrow, type Narrowed } from '../features/backtrack/past.ts'
 import { feedDependencies, type Dependencies } from '../capture/dependencies.ts'
 import { createKeyExtractor, keyAt, type KeyDescription, type KeyExtractor, type RecordKeys } from '../capture/keys.ts'
 import { nameHash } from '../capture/key-plan.ts'
-import { allChanged, type SchemaChanges } from '../catalog/changed.ts'
+import { affected, allChanged, type SchemaChanges } from '../catalog/changed.ts'
 import { createOneTrip } from '../catalog/one-trip.ts'
-import { createRelationReader, isPartition, type CatalogChanges, type QualifiedName } from '../catalog/relations.ts'
+import { createRelationReader, isPartition, type QualifiedName } from '../catalog/relations.ts'
 import { createTableRows, type Which } from '../catalog/table-rows.ts'
 import type { Query } from '../recovery/progress.ts'
 import { createContextReader, loadBuiltins, type StatementClassifier } from '../statement/index.ts'
@@ -117,21 +117,19 @@ export const createSchemaCache = async (
 
   const rowsOf = (sqlOf: (which: Which) => string) => {
     const read = createTableRows(ask, sqlOf, (row) => Number(row['oid']))
-    return async (changes: CatalogChanges) => [...(await read(changes)).values()].flat()
+    return async (changes: SchemaChanges) => [...(await read(affected(changes))).values()].flat()
   }
   const readRelations = createRelationReader(ask)
   const readContext = createContextReader(asArrays, await loadBuiltins(asArrays))
   const [readSpecial, readEqualRows, readCode] = [rowsOf(specialTablesSql), rowsOf(equalRowsSql), rowsOf(userCodeSql)]
 
   const load = async (changes: SchemaChanges) => {
-    // What these few say of a table goes by functions, types and rights, too.
-    const judged = changes.surroundings ? 'all' : changes.relations
     const [relations, harmless, special, equal, code] = await Promise.all([
       readRelations(changes.relations),
       readContext(changes),
-      readSpecial(judged),
-      readEqualRows(judged),
-      readCode(judged),
+      readSpecial(changes),
+      readEqualRows(changes),
+      readCode(changes),
     ])
     classifier.setContext(harmless)
     return {
