@@ -97,7 +97,6 @@ const newApplier = async (applierClient: pg.Client, primary: ReadonlySet<string>
     backendPid: pids[0]?.pid ?? 0,
     readChunks: never,
     statementsFor,
-    settleSql: 'SELECT allwrite.settle()',
     keyNamesOf: (relation) => (relation.identity === 'f' ? undefined : primary),
     rootOf: () => undefined,
     onRetry: () => undefined,

@@ -32,6 +32,7 @@ export interface Owner {
 /** What `allwrite.open_to_owner` answers. */
 interface Opened {
   readonly call: string
+  readonly oid: string
   readonly undo: readonly string[]
 }
 
@@ -63,16 +64,24 @@ const counting = (change: string, computed: readonly ColumnValues[]): string => 
 export const createAsOwner = (client: pg.Client): AsOwner => {
   /** By table; null: its owner is a superuser, as the agent is. */
   const tables = new Map<string, Opened | null>()
+  /** OIDs of runners that are gone: the next ones take them again (catalog/sql/runners.sql). */
+  const spare: string[] = []
+
+  const forget = (): void => {
+    for (const opened of tables.values()) if (opened !== null) spare.push(opened.oid)
+    tables.clear()
+  }
 
   const open = async (table: string): Promise<Opened | null> => {
     const known = tables.get(table)
     if (known !== undefined) return known
     if (table.startsWith(ownTables)) return null
     const { rows } = await client.query<{ opened: Opened | null }>(
-      'SELECT allwrite.open_to_owner($1::pg_catalog.regclass) AS opened',
-      [table],
+      'SELECT allwrite.open_to_owner($1::pg_catalog.regclass, $2::pg_catalog.oid) AS opened',
+      [table, spare.at(-1)],
     )
     const opened = rows[0]?.opened ?? null
+    if (opened !== null) spare.pop()
     tables.set(table, opened)
     return opened
   }
@@ -109,10 +118,8 @@ export const createAsOwner = (client: pg.Client): AsOwner => {
     async end() {
       for (const opened of [...tables.values()].toReversed())
         for (const sql of opened?.undo ?? []) await client.query(sql)
-      tables.clear()
+      forget()
     },
-    forget() {
-      tables.clear()
-    },
+    forget,
   }
 }

@@ -42,7 +42,6 @@ before(async () => {
     backendPid: 0,
     readChunks: () => chunksOf(),
     statementsFor,
-    settleSql: 'SELECT allwrite.settle()',
     onSchemaChanging: () => undefined,
     onSchemaChanged: () => undefined,
     keyNamesOf: () => undefined,

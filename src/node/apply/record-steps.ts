@@ -42,7 +42,7 @@ export const createRecordSteps = (
   const bypass = createCheckBypass(client)
   const asOwner = createAsOwner(client)
   const rows = createRowSteps(client, session, bypass, asOwner)
-  /** A statement has run, which may have made a table: it has no replica identity, and PostgreSQL updates no row of it. */
+  /** A statement has run, which may have made a table: it has no replica identity, and PostgreSQL updates and deletes no row of it. */
   let unsettled = false
   /** But for these, which were settled behind it. */
   const settled = new Set<string>()
@@ -102,7 +102,7 @@ export const createRecordSteps = (
       await runOther(step, waived)
       return 1
     }
-    if (unsettled && step.relation.schema !== ownSchema) await settle(step.relation)
+    if (unsettled && step.kind === 'change' && step.relation.schema !== ownSchema) await settle(step.relation)
     return rows.run(at, step, waived)
   }
 

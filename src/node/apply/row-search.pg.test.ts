@@ -71,7 +71,6 @@ before(async () => {
       throw new Error('nothing is large')
     },
     statementsFor,
-    settleSql: 'SELECT allwrite.settle()',
     keyNamesOf: (relation) => (relation.identity === 'f' ? undefined : new Set(['mood'])),
     rootOf: () => undefined,
     onRetry: () => undefined,

@@ -13,7 +13,7 @@ import type pg from 'pg'
 import { assert } from '../../core/errors.ts'
 import { formatLsn, lsnOfPosition, type Position } from '../../core/ids.ts'
 import type { WritesetRecord } from '../../core/writeset.ts'
-import { applyPreamble, changedSql } from '../catalog/ddl.ts'
+import { applyEpilogue, applyPreamble } from '../catalog/ddl.ts'
 import { openApplySession } from './apply-session.ts'
 import type { ReadChunks } from './batch.ts'
 import type { Waived } from './check-bypass.ts'
@@ -56,11 +56,9 @@ export interface SqlApplierOptions extends RecordStepsOptions {
   readonly origin: string
   readonly backendPid: number
   readonly readChunks: ReadChunks
-  /** Runs once at the end of a transaction that held statements. */
-  readonly settleSql: string
-  /** One that held statements is about to be committed. */
+  /** A transaction that held statements is about to be committed. */
   readonly onSchemaChanging: () => void
-  /** It is. @param relations what it had locked, as `changedSql` tells it */
+  /** It is. @param relations what it had locked, as `applyEpilogue` tells it */
   readonly onSchemaChanged: (records: readonly WritesetRecord[], relations: string) => void
   /** An attempt failed; the next asks less of the rows. */
   readonly onRetry: (position: Position, error: Error) => void
@@ -113,7 +111,7 @@ export const createSqlApplier = async (options: SqlApplierOptions): Promise<SqlA
   /** One that held statements. */
   const commitSchemaChange = async (position: Position, records: readonly WritesetRecord[]): Promise<void> => {
     options.onSchemaChanging()
-    const answers = [await session.end(options.settleSql, changedSql, positionSql(position), 'COMMIT')].flat()
+    const answers = [await session.end(applyEpilogue, positionSql(position), 'COMMIT')].flat()
     const [told] = answers.flatMap(({ rows }) => rows as { relations?: string }[]).filter((row) => 'relations' in row)
     assert(told?.relations !== undefined, 'each query of a trip is answered')
     options.onSchemaChanged(records, told.relations)

@@ -165,7 +165,7 @@ export const carry = async (from: TestNode, xid: string | null, to: TestNode): P
     }
     await bypass.end()
     await carrySequenceRows(from, to)
-    for (const sql of applyEpilogue) await to.agent.query(sql)
+    await to.agent.query(applyEpilogue)
     await to.agent.query('COMMIT')
   } catch (thrown) {
     await to.agent.query('ROLLBACK')

@@ -35,11 +35,8 @@ export const applyPreamble: readonly string[] = [
   `SET LOCAL statement_timeout = 0`,
 ]
 
-/** Replica identities, subscription rows and sequence ranges of what the statements made. */
-export const applyEpilogue: readonly string[] = [`SELECT allwrite.settle_changed()`]
-
-/** What their transaction has changed, if nothing reaches further (changed.ts). Without an operator: a statement may have left another search_path. */
-export const changedSql = `SELECT pg_catalog.array_to_string(allwrite.changed_relations(), ',') AS relations`
+/** Settles replica identities, subscription rows and sequence ranges of what the statements made. Answers what their transaction has locked (changed.ts). */
+export const applyEpilogue = `SELECT allwrite.end_statements() AS relations`
 
 /** The SQL that runs one statement of another node, between {@link applyPreamble} and {@link applyEpilogue}. */
 export const statementsFor = (item: Statement): string[] => [

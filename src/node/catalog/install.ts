@@ -91,6 +91,7 @@ export const installSchema = async (client: SqlClient, options: InstallOptions):
     backtrackSql,
     slotChangesSql,
     subscriptionsSql,
+    sqlFile('catalog/sql/runners.sql'),
     sqlFile('catalog/sql/owners.sql'),
     sqlFile('catalog/sql/oids.sql'),
     quietSql,

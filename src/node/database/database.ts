@@ -29,7 +29,7 @@ import {
   together,
   type SchemaChanges,
 } from '../catalog/changed.ts'
-import { applyEpilogue, statementsFor } from '../catalog/ddl.ts'
+import { statementsFor } from '../catalog/ddl.ts'
 import { createIndexBuilds, type IndexBuilds } from '../features/concurrent-indexes/index-builds.ts'
 import { openDatabaseSessions, type DatabaseSessions, type SessionsContext } from './database-sessions.ts'
 import type { ApplyTarget } from '../order/executor.ts'
@@ -90,7 +90,7 @@ export interface Database extends DatabaseIdentity {
   readonly workerPid: number | undefined
   /** False where its worker should be there and is not. */
   readonly connected: boolean
-  /** Backends of this node's that a lock may hold up. */
+  /** Backends of this node's that a lock may hold up: not a worker that has nothing to do, which would be taken for one that waits. */
   readonly applyingPids: readonly number[]
   /** Removes journaled statements that nobody will read again. */
   sweep(): Promise<void>
@@ -157,7 +157,6 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
       backendPid,
       readChunks: order.readChunks,
       statementsFor,
-      settleSql: applyEpilogue.join('; '),
       onSchemaChanging: () => schema.changing(),
       onSchemaChanged(records, relations) {
         changes = together(changes ?? nothingChanged, changedWithin(records, relations))
@@ -335,7 +334,8 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
       return enabling === undefined || publisher.connected
     },
     get applyingPids() {
-      return [builds.beginningPid ?? preparations.committingPid ?? applierPid ?? workerPid ?? []].flat()
+      const working = publisher.outstanding > 0 ? workerPid : undefined
+      return [builds.beginningPid ?? preparations.committingPid ?? applierPid ?? working ?? []].flat()
     },
     async sweep() {
       if (context.serving()) subscriptions.poll()

@@ -151,26 +151,20 @@ EXCEPTION WHEN OTHERS THEN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.apply_indexing(regclass, text) FROM PUBLIC;
 
--- Runs another node's statement with its settings, in a SECURITY DEFINER function owned by its role: there PostgreSQL
--- refuses SET ROLE and SET SESSION AUTHORIZATION, so what an ordinary user's statement evaluates can't climb to the agent's
--- superuser.
+-- Runs another node's statement with its settings, in a runner of its role (runners.sql). end_statements() follows before the transaction is committed.
 CREATE OR REPLACE FUNCTION allwrite.apply_statement(statement text, role text, settings jsonb) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-  saved jsonb := '{}'; name text; value text;
+  saved jsonb;
 BEGIN
   IF statement OPERATOR(pg_catalog.~*) '\malter\s+(sequence|table)\M'
      AND (allwrite.needs_open_sequences('ALTER TABLE', statement) OR allwrite.needs_open_sequences('ALTER SEQUENCE', statement)) THEN
     PERFORM allwrite.open_sequences(statement);
     PERFORM allwrite.place_sequences(statement);
   END IF;
-  EXECUTE 'CREATE FUNCTION allwrite.as_role(text) RETURNS void LANGUAGE plpgsql SECURITY DEFINER AS ''BEGIN EXECUTE $1; END''';
-  EXECUTE pg_catalog.format('ALTER FUNCTION allwrite.as_role(text) OWNER TO %I', role);
-  EXECUTE 'REVOKE ALL ON FUNCTION allwrite.as_role(text) FROM PUBLIC';
-  FOR name, value IN SELECT * FROM pg_catalog.jsonb_each_text(settings) LOOP
-    saved := pg_catalog.jsonb_set(saved, ARRAY[name], coalesce(pg_catalog.to_jsonb(pg_catalog.current_setting(name, true)), 'null'));
-    PERFORM pg_catalog.set_config(name, value, true);
-  END LOOP;
+  PERFORM allwrite.open_to_role(role);
+  SELECT pg_catalog.jsonb_object_agg(name, pg_catalog.current_setting(name, true)) INTO saved FROM pg_catalog.jsonb_object_keys(settings) AS name;
+  PERFORM pg_catalog.set_config(s.key, s.value, true) FROM pg_catalog.jsonb_each_text(settings) s;
   IF settings OPERATOR(pg_catalog.?) 'allwrite.first_oid' THEN PERFORM allwrite.reach_oid((settings OPERATOR(pg_catalog.->>) 'allwrite.first_oid')::pg_catalog.int8); END IF;
   IF statement OPERATOR(pg_catalog.~*) '\muser\M.*\mmapping\M|\msubscription\M' THEN
     -- Its options hold passwords: an error must show neither the statement nor where it stood.
@@ -192,10 +186,19 @@ BEGIN
     PERFORM allwrite.name_as_at_home((settings OPERATOR(pg_catalog.->>) 'allwrite.first_oid')::pg_catalog.oid,
       ARRAY(SELECT pg_catalog.json_array_elements_text((settings OPERATOR(pg_catalog.->>) 'allwrite.made')::pg_catalog.json)));
   END IF;
-  FOR name, value IN SELECT * FROM pg_catalog.jsonb_each_text(saved) LOOP
-    PERFORM pg_catalog.set_config(name, value, true);
-  END LOOP;
-  -- DROP OWNED BY that role has dropped it already.
-  EXECUTE 'DROP FUNCTION IF EXISTS allwrite.as_role(text)';
+  PERFORM pg_catalog.set_config(s.key, s.value, true) FROM pg_catalog.jsonb_each_text(saved) s;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.apply_statement(text, text, jsonb) FROM PUBLIC;
+
+-- Behind a transaction's last statement: settles what they have changed, and says which relations these are (changed.ts).
+DROP FUNCTION IF EXISTS allwrite.settle_changed();
+CREATE OR REPLACE FUNCTION allwrite.end_statements() RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE changed oid[] := allwrite.changed_relations();
+BEGIN
+  PERFORM allwrite.close_to_role();
+  PERFORM allwrite.settle_tables(changed);
+  PERFORM allwrite.settle_sequences(false, NULL, coalesce(allwrite.moved_sequences(), changed));
+  RETURN array_to_string(changed, ',');
+END $$;
+REVOKE ALL ON FUNCTION allwrite.end_statements() FROM PUBLIC;

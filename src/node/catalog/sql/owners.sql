@@ -1,7 +1,6 @@
 /**
  * Statements that the agent runs about a table as the table's owner, where that is no superuser (ADR 47): what CHECKs, indexes and generated
- * columns call is code that the owner has vouched for, and anybody may own a table; it must not run with the agent's rights. In a SECURITY
- * DEFINER function PostgreSQL refuses SET ROLE and SET SESSION AUTHORIZATION, so that code can't climb either.
+ * columns call is code that the owner has vouched for, and anybody may own a table; it must not run with the agent's rights (runners.sql).
  *
  * The owner may have less than the agent needs: rights to its own table can be taken away, FORCE ROW LEVEL SECURITY filters its rows, its schema
  * may be closed to it. All that is out of force in the catalog inside the transaction, and in force again before it commits: no other
@@ -15,21 +14,20 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.owner_lacks(oid, oid) FROM PUBLIC;
 
--- call: a function of the owner's that runs a statement and returns its first value; undo: statements that take all of this back, in order. NULL:
--- the owner is a superuser. Another backend may have a function of its own for the table.
-CREATE OR REPLACE FUNCTION allwrite.open_to_owner(target regclass) RETURNS jsonb
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE own record; call text := 'allwrite.as_owner_' || target::oid || '_' || allwrite.raw_pg_backend_pid(); undo text[];
+-- call: a runner of the owner's for queries; oid: its OID, to be given as `spare` when it is gone; undo: statements that take all of this back, in order. NULL:
+-- the owner is a superuser. Another backend may have a runner of its own for the table.
+DROP FUNCTION IF EXISTS allwrite.open_to_owner(regclass);
+CREATE OR REPLACE FUNCTION allwrite.open_to_owner(target regclass, spare oid) RETURNS jsonb
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+DECLARE own record; called text := 'as_owner_' || target::oid || '_' || allwrite.raw_pg_backend_pid(); call text := 'allwrite.' || called; runner oid; undo text[];
 BEGIN
-  SELECT r.rolname AS role, c.relforcerowsecurity AS forced, allwrite.owner_lacks(c.oid, r.oid) AS lacks,
+  SELECT r.oid AS owner, r.rolname AS role, c.relforcerowsecurity AS forced, allwrite.owner_lacks(c.oid, r.oid) AS lacks,
          n.oid AS schema_oid, n.nspname AS schema, NOT has_schema_privilege(r.oid, n.oid, 'USAGE') AS lacks_schema
     INTO own
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_roles r ON r.oid = c.relowner
    WHERE c.oid = target AND NOT r.rolsuper;
   IF NOT FOUND THEN RETURN NULL; END IF;
-  EXECUTE format('CREATE FUNCTION %s(text) RETURNS text LANGUAGE plpgsql SECURITY DEFINER AS ''DECLARE value text; BEGIN EXECUTE $1 INTO value; RETURN value; END''', call);
-  EXECUTE format('REVOKE ALL ON FUNCTION %s(text) FROM PUBLIC', call);
-  EXECUTE format('ALTER FUNCTION %s(text) OWNER TO %I', call, own.role);
+  runner := allwrite.make_runner('allwrite.run_query(text)', called::name, own.owner, spare);
   undo := ARRAY[format('DROP FUNCTION %s(text)', call)];
   IF own.lacks IS NOT NULL OR own.forced THEN
     -- Whoever changes the table's schema or its rights has to be gone first: its catalog row would be changed by two.
@@ -53,14 +51,14 @@ BEGIN
     END IF;
     EXECUTE format('GRANT USAGE ON SCHEMA %I TO %I', own.schema, own.role);
   END IF;
-  RETURN jsonb_build_object('call', call, 'undo', undo);
+  RETURN jsonb_build_object('call', call, 'oid', runner, 'undo', undo);
 END $$;
-REVOKE ALL ON FUNCTION allwrite.open_to_owner(regclass) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.open_to_owner(regclass, oid) FROM PUBLIC;
 
--- Runs one statement so. Reading is no safer than writing: the planner calls what is IMMUTABLE in a table's indexes, with whose rights it plans.
+-- Runs one statement so, for one of the journal's. Reading is no safer than writing: the planner calls what is IMMUTABLE in a table's indexes, with whose rights it plans.
 CREATE OR REPLACE FUNCTION allwrite.as_owner(target regclass, statement text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE opened jsonb := allwrite.open_to_owner(target); step text; result text;
+DECLARE opened jsonb := allwrite.open_to_owner(target, 16382); step text; result text;
 BEGIN
   IF opened IS NULL THEN
     EXECUTE statement INTO result;

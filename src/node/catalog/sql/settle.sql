@@ -141,11 +141,3 @@ BEGIN
   PERFORM allwrite.settle_sequences(false, NULL, allwrite.every_sequence());
 END $$;
 REVOKE ALL ON FUNCTION allwrite.settle() FROM PUBLIC;
-
-CREATE OR REPLACE FUNCTION allwrite.settle_changed() RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-  PERFORM allwrite.settle_tables();
-  PERFORM allwrite.settle_sequences(false, NULL);
-END $$;
-REVOKE ALL ON FUNCTION allwrite.settle_changed() FROM PUBLIC;

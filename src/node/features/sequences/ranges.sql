@@ -284,13 +284,18 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.every_sequence() FROM PUBLIC;
 
--- At the end of a command, or of all: PostgreSQL has locked the sequences that it concerns, but for those of a schema that has another name.
+-- PostgreSQL locks the sequences that a command concerns, but for those of a schema that gets another name: then any may have moved. Else NULL.
+CREATE OR REPLACE FUNCTION allwrite.moved_sequences() RETURNS oid[]
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  SELECT allwrite.every_sequence() WHERE EXISTS (SELECT FROM pg_namespace n WHERE age(n.xmin) <= 0 AND allwrite.own_write(n.xmin))
+$$;
+REVOKE ALL ON FUNCTION allwrite.moved_sequences() FROM PUBLIC;
+
+-- At the end of a command.
 CREATE OR REPLACE FUNCTION allwrite.settle_sequences(home boolean, statement text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  PERFORM allwrite.settle_sequences(home, statement, CASE
-    WHEN EXISTS (SELECT FROM pg_namespace n WHERE age(n.xmin) <= 0 AND allwrite.own_write(n.xmin)) THEN allwrite.every_sequence()
-    ELSE allwrite.changed_relations() END);
+  PERFORM allwrite.settle_sequences(home, statement, coalesce(allwrite.moved_sequences(), allwrite.changed_relations()));
 END $$;
 REVOKE ALL ON FUNCTION allwrite.settle_sequences(boolean, text) FROM PUBLIC;
 
