@@ -192,7 +192,9 @@ BEGIN
         HINT = 'Other sessions can''t use it anyway.';
     END IF;
   END IF;
-  IF pg_my_temp_schema() <> 0 AND tag NOT IN ('CREATE TABLE AS', 'SELECT INTO') THEN
+  -- A session keeps its temporary schema when all in it is gone.
+  IF pg_my_temp_schema() <> 0 AND tag NOT IN ('CREATE TABLE AS', 'SELECT INTO')
+     AND EXISTS (SELECT FROM pg_depend d WHERE d.refclassid = 'pg_namespace'::regclass AND d.refobjid = pg_my_temp_schema()) THEN
     temporary := allwrite.needs_temporary(statement);
     IF temporary IS NOT NULL THEN
       RAISE EXCEPTION '% with the help of temporary object "%" is not supported in a cluster', tag, temporary USING ERRCODE = '0A000',

@@ -9,7 +9,7 @@
  * - A transaction's first command goes ahead by 1024: a few hundred temporary tables at another node; 2 ms. Later ones keep a little distance, 16.
  * - Behind another schema change it is less: the nodes were together then, and need time to part. So it is 64, and 5 for each ms.
  * - A node that is 500,000 behind or more stays there: a second would be lost for all that follows.
- * - pg_nextoid() is called a thousand times in a row: it is no function of ours.
+ * - pg_nextoid() is called a thousand times in a row: it is no function of ours. It looks each OID up in a catalog, so it is given one that is empty as a rule.
  */
 
 DROP FUNCTION IF EXISTS allwrite.next_oid();
@@ -34,19 +34,19 @@ REVOKE ALL ON FUNCTION allwrite.oid_lead() FROM PUBLIC;
 
 -- In front of a command that makes something.
 CREATE OR REPLACE FUNCTION allwrite.lead_oids() RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE is_first boolean := coalesce(current_setting('allwrite.led_oid', true), '') = '';
 BEGIN
   -- Only for event triggers: this raises 39P03 if a user calls it.
   PERFORM count(*) FROM pg_event_trigger_ddl_commands();
-  PERFORM set_config('allwrite.led_oid', (SELECT max(pg_nextoid('pg_class', 'oid', 'pg_class_oid_index')::oid::bigint)::text FROM generate_series(1,
+  PERFORM set_config('allwrite.led_oid', (SELECT max(pg_nextoid('pg_transform', 'oid', 'pg_transform_oid_index')::oid::bigint)::text FROM generate_series(1,
     CASE WHEN is_first THEN allwrite.oid_lead() ELSE 16 END)), true);
   IF is_first THEN PERFORM allwrite.note_oids_met(); END IF;
 END $$;
 
 -- Relations that this transaction has made with a higher OID, in the order in which it made them.
 CREATE OR REPLACE FUNCTION allwrite.made_behind(led oid) RETURNS TABLE (relation oid, relname name)
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
   SELECT c.oid, c.relname FROM pg_class c
    WHERE c.oid > led AND c.relnamespace <> 'pg_toast'::regnamespace AND allwrite.own_write(c.xmin) ORDER BY c.oid
 $$;
@@ -54,7 +54,7 @@ REVOKE ALL ON FUNCTION allwrite.made_behind(oid) FROM PUBLIC;
 
 -- How many relations, types and functions this transaction has made from that OID on, and the sum of their OIDs.
 CREATE OR REPLACE FUNCTION allwrite.oids_from(first oid) RETURNS text
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
   SELECT concat(count(*), ' ', sum(made.oid::bigint)) FROM (
     SELECT c.oid, c.xmin FROM pg_class c WHERE c.oid >= first AND c.relnamespace <> 'pg_toast'::regnamespace
     UNION ALL SELECT t.oid, t.xmin FROM pg_type t WHERE t.oid >= first
@@ -80,11 +80,11 @@ REVOKE ALL ON FUNCTION allwrite.first_oid() FROM PUBLIC;
 
 -- At other nodes, before it is repeated.
 CREATE OR REPLACE FUNCTION allwrite.reach_oid(first bigint) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE at bigint := pg_nextoid('pg_class', 'oid', 'pg_class_oid_index')::oid::bigint;
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+DECLARE at bigint := pg_nextoid('pg_transform', 'oid', 'pg_transform_oid_index')::oid::bigint;
 BEGIN
   IF at < first - 1 AND first - at < 500000 THEN
-    PERFORM count(pg_nextoid('pg_class', 'oid', 'pg_class_oid_index')) FROM generate_series(at + 1, first - 1);
+    PERFORM count(pg_nextoid('pg_transform', 'oid', 'pg_transform_oid_index')) FROM generate_series(at + 1, first - 1);
   END IF;
   PERFORM allwrite.note_oids_met();
 END $$;

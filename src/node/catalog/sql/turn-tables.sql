@@ -6,21 +6,20 @@
 -- Not those that the transaction has made: nobody else knows them. System columns keep the xmin of their table's creation.
 -- Below each of them its partitions and children. With drops, tables on the other side of a foreign key too: their triggers go as well.
 CREATE OR REPLACE FUNCTION allwrite.turn_reach(relations oid[], drops boolean) RETURNS text
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
   WITH RECURSIVE tables AS (
-    SELECT coalesce(x.indrelid, r.relation) AS relation
-      FROM unnest(relations) AS r (relation) LEFT JOIN pg_index x ON x.indexrelid = r.relation
-    UNION SELECT i.inhrelid FROM tables t JOIN pg_inherits i ON i.inhparent = t.relation
+    SELECT coalesce((SELECT x.indrelid FROM pg_index x WHERE x.indexrelid = r.relation), r.relation) AS relation FROM unnest(relations) AS r (relation)
+    UNION SELECT i.inhrelid FROM tables t, LATERAL (SELECT * FROM pg_inherits WHERE inhparent = t.relation OFFSET 0) i
   ), reached AS (
     SELECT relation FROM tables
     UNION SELECT CASE WHEN k.conrelid = t.relation THEN k.confrelid ELSE k.conrelid END
       FROM tables t JOIN pg_constraint k ON k.contype = 'f' AND t.relation IN (k.conrelid, k.confrelid) WHERE drops
   )
   SELECT string_agg(concat(n.nspname, '.', c.relname), E'\n' ORDER BY n.nspname, c.relname)
-    FROM reached r JOIN pg_class c ON c.oid = r.relation JOIN pg_namespace n ON n.oid = c.relnamespace
+    FROM reached r, LATERAL (SELECT * FROM pg_class WHERE oid = r.relation OFFSET 0) c, LATERAL (SELECT * FROM pg_namespace WHERE oid = c.relnamespace OFFSET 0) n
    WHERE c.relkind IN ('r', 'p', 'm') AND c.relpersistence <> 't'
      AND NOT EXISTS (SELECT FROM pg_attribute a
-                      WHERE a.attrelid = c.oid AND a.attname = 'tableoid' AND allwrite.own_write(a.xmin))
+                      WHERE a.attrelid = c.oid AND a.attname = 'tableoid' AND allwrite.own_write(a.xmin) OFFSET 0)
 $$;
 
 -- The isolation level, then a line for each table. names: a JSON array of names as the statement has them, read by the caller's
