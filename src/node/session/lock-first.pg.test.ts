@@ -15,8 +15,8 @@ const conflict = { table: 'public.t', key: undefined, winner: undefined, reason:
 interface Bench extends AsyncDisposable {
   readonly gate: TestGate
   readonly client: RawClient
-  /** Another client of this node begins to refer to the table's rows, as soon as it may. */
-  hold(): void
+  /** Another client of this node begins to refer to the table's rows, as soon as it may. Resolves when it has its lock, or stands in the queue. */
+  hold(): Promise<void>
   /** Its commit stands at position 50, and the client waits for it. */
   letGo(): Promise<void>
 }
@@ -29,16 +29,26 @@ const open = async (): Promise<Bench> => {
   const writer = await bareClient(cluster.server, database)
   const watcher = await bareClient(cluster.server, database)
   let held: Promise<unknown> = Promise.resolve()
+  const seen = (what: string, lock: string): Promise<true> =>
+    eventually(what, async () => {
+      const found = await watcher.query(`select 1 from pg_locks where ${lock}`)
+      return found.some((answer) => answer.startsWith('D'))
+    })
   return {
     gate,
     client: through.client,
-    hold: () => void (held = writer.query('begin; lock table t in row share mode')),
+    async hold() {
+      const locked = writer.query('begin; lock table t in row share mode')
+      const wanted = seen(
+        'the writer wants the table',
+        `relation = 't'::regclass and mode = 'RowShareLock' and pid <> ${through.pid}`,
+      )
+      held = Promise.all([locked, wanted])
+      await wanted
+    },
     async letGo() {
       await held
-      await eventually('the client waits for the writer', async () => {
-        const found = await watcher.query(`select 1 from pg_locks where not granted and pid = ${through.pid}`)
-        return found.some((answer) => answer.startsWith('D'))
-      })
+      await seen('the client waits for the writer', `not granted and pid = ${through.pid}`)
       gate.at = 50
       await writer.query('commit')
     },
@@ -55,7 +65,7 @@ for (const text of ['alter table t add column x int', 'create index on t (v)', '
     const { client } = bench
     await client.query('begin')
     await client.query('select * from parent')
-    bench.hold()
+    await bench.hold()
     await Promise.all([client.query(text), bench.letGo()])
     await client.query('commit')
     assert.equal(bench.gate.submissions.at(-1)?.early, position(50))
@@ -67,7 +77,7 @@ test('behind a write of its transaction it may lose to them: what was written is
   const { client } = bench
   await client.query('begin')
   await client.query('insert into parent values (7)')
-  bench.hold()
+  await bench.hold()
   await Promise.all([client.query('alter table t add column x int'), bench.letGo()])
   await client.query('commit')
   assert.equal(bench.gate.submissions.at(-1)?.early, position(1))
@@ -77,9 +87,9 @@ for (const text of ['alter table t add column x int', 'create table u (id int); 
   test(`outside of blocks it loses to them once at most: ${text}`, async () => {
     await using bench = await open()
     const { gate, client } = bench
-    gate.plans.push(() => {
-      bench.hold()
-      return Promise.resolve({ kind: 'aborted', conflict: { ...conflict, position: position(1) } })
+    gate.plans.push(async () => {
+      await bench.hold()
+      return { kind: 'aborted', conflict: { ...conflict, position: position(1) } }
     })
     const answers = client.query(text)
     await eventually('the first attempt has lost', () => gate.submissions.length > 0)
@@ -92,7 +102,7 @@ for (const text of ['alter table t add column x int', 'create table u (id int); 
 test('a lock timeout is told as by the statement itself', async () => {
   await using bench = await open()
   const { client } = bench
-  bench.hold()
+  await bench.hold()
   await client.query("set lock_timeout = '100ms'")
   await client.query('begin')
   const answers = await client.query('alter table t add column x int')
