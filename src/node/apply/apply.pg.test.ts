@@ -13,7 +13,6 @@ import {
   truncateMessage,
   updateMessage,
 } from '../../wire/pgoutput/pgoutput-fixtures.ts'
-import { statementsFor } from '../catalog/ddl.ts'
 import { makeRecord } from '../order/order-fixtures.ts'
 import { originPosition, sqlOriginName, transactionCommitted } from '../recovery/progress.ts'
 import { queryOf } from '../server/server.ts'
@@ -96,7 +95,6 @@ const newApplier = async (applierClient: pg.Client, primary: ReadonlySet<string>
     origin: sqlOriginName,
     backendPid: pids[0]?.pid ?? 0,
     readChunks: never,
-    statementsFor,
     keyNamesOf: (relation) => (relation.identity === 'f' ? undefined : primary),
     rootOf: () => undefined,
     onRetry: () => undefined,

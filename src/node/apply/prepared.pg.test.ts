@@ -10,7 +10,6 @@ import {
   relationBody,
   relationMessage,
 } from '../../wire/pgoutput/pgoutput-fixtures.ts'
-import { statementsFor } from '../catalog/ddl.ts'
 import { originPosition, sqlOriginName } from '../recovery/progress.ts'
 import { queryOf } from '../server/server.ts'
 import { startTestServer, type TestServer } from '../server/test-server.ts'
@@ -41,7 +40,6 @@ before(async () => {
     origin: sqlOriginName,
     backendPid: 0,
     readChunks: () => chunksOf(),
-    statementsFor,
     onSchemaChanging: () => undefined,
     onSchemaChanged: () => undefined,
     keyNamesOf: () => undefined,

@@ -6,7 +6,7 @@
 import type pg from 'pg'
 import type { Statement } from '../../core/writeset.ts'
 import type { Relation } from '../../wire/pgoutput/messages.ts'
-import { tableOfRows } from '../catalog/ddl.ts'
+import { statementsFor, tableOfRows } from '../catalog/ddl.ts'
 import type { ApplySession } from './apply-session.ts'
 import { createAsOwner } from './as-owner.ts'
 import { createCheckBypass, type Waived } from './check-bypass.ts'
@@ -19,11 +19,6 @@ import { createStepReader, type ChangeStep, type InsertStep, type Step, type Tab
 const queuedMax = 16_384
 const queuedBytesMax = 8 << 20
 
-export interface RecordStepsOptions extends TablesOfRows {
-  /** SQL that runs one journaled statement (catalog/ddl.ts). */
-  readonly statementsFor: (statement: Statement) => readonly string[]
-}
-
 /** The changes of one record, or its chunks. */
 export type Changes = Uint8Array | AsyncIterable<Uint8Array>
 
@@ -34,11 +29,7 @@ export interface RecordSteps {
   forget(): void
 }
 
-export const createRecordSteps = (
-  client: pg.Client,
-  session: ApplySession,
-  options: RecordStepsOptions,
-): RecordSteps => {
+export const createRecordSteps = (client: pg.Client, session: ApplySession, options: TablesOfRows): RecordSteps => {
   const bypass = createCheckBypass(client)
   const asOwner = createAsOwner(client)
   const rows = createRowSteps(client, session, bypass, asOwner)
@@ -68,7 +59,7 @@ export const createRecordSteps = (
     await bypass.end()
     await asOwner.end()
     rows.forget()
-    for (const sql of options.statementsFor(statement)) await client.query(sql)
+    for (const sql of statementsFor(statement)) await client.query(sql)
   }
 
   const runOther = async (step: Exclude<Step, InsertStep | ChangeStep>, waived: ReadonlySet<Waived>): Promise<void> => {

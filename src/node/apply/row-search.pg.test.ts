@@ -10,7 +10,6 @@ import {
   relationMessage,
   updateMessage,
 } from '../../wire/pgoutput/pgoutput-fixtures.ts'
-import { statementsFor } from '../catalog/ddl.ts'
 import { makeRecord } from '../order/order-fixtures.ts'
 import { sqlOriginName } from '../recovery/progress.ts'
 import { startTestServer, type TestServer } from '../server/test-server.ts'
@@ -70,7 +69,6 @@ before(async () => {
     readChunks: () => {
       throw new Error('nothing is large')
     },
-    statementsFor,
     keyNamesOf: (relation) => (relation.identity === 'f' ? undefined : new Set(['mood'])),
     rootOf: () => undefined,
     onRetry: () => undefined,

@@ -17,7 +17,8 @@ import { applyEpilogue, applyPreamble } from '../catalog/ddl.ts'
 import { openApplySession } from './apply-session.ts'
 import type { ReadChunks } from './batch.ts'
 import type { Waived } from './check-bypass.ts'
-import { createRecordSteps, type Changes, type RecordStepsOptions } from './record-steps.ts'
+import { createRecordSteps, type Changes } from './record-steps.ts'
+import type { TablesOfRows } from './steps.ts'
 import { createWaivers } from './waivers.ts'
 
 const beginSql = 'BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE'
@@ -50,7 +51,7 @@ export interface SqlApplier {
   readonly backendPid: number
 }
 
-export interface SqlApplierOptions extends RecordStepsOptions {
+export interface SqlApplierOptions extends TablesOfRows {
   readonly client: pg.Client
   /** The replication origin under which this connection's commits are recorded. */
   readonly origin: string

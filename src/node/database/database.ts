@@ -29,7 +29,6 @@ import {
   together,
   type SchemaChanges,
 } from '../catalog/changed.ts'
-import { statementsFor } from '../catalog/ddl.ts'
 import { createIndexBuilds, type IndexBuilds } from '../features/concurrent-indexes/index-builds.ts'
 import { openDatabaseSessions, type DatabaseSessions, type SessionsContext } from './database-sessions.ts'
 import type { ApplyTarget } from '../order/executor.ts'
@@ -156,7 +155,6 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
       origin,
       backendPid,
       readChunks: order.readChunks,
-      statementsFor,
       onSchemaChanging: () => schema.changing(),
       onSchemaChanged(records, relations) {
         changes = together(changes ?? nothingChanged, changedWithin(records, relations))
