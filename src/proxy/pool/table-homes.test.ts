@@ -1,6 +1,6 @@
 import { deepEqual, equal, notEqual, ok } from 'node:assert/strict'
 import { test } from 'node:test'
-import { hotConflicts, quietLooks, rareTransactions, TableHomes, watchLooks } from './table-homes.ts'
+import { hotConflicts, quietLooks, rareTransactions, TableHomes, tablesMax, watchLooks } from './table-homes.ts'
 import { writtenTables } from './written-tables.ts'
 
 const nodes = [1, 2, 3, 4]
@@ -58,6 +58,22 @@ test('one conflict in many transactions makes no home: they are better spread', 
   for (let n = 0; n <= hotConflicts * rareTransactions; n++) homes.ended('shop', new Set(['large']), 1)
   look(watchLooks)
   equal(homeOf(homes, 'large'), undefined)
+})
+
+test('where too many tables have a home, one that is wanted takes the place of one that is not used', () => {
+  const { homes, look } = looking()
+  look()
+  const tables = Array.from({ length: tablesMax }, (_, n) => `t${n}`)
+  homes.hold('shop', [...tables, 'more'])
+  equal(homeOf(homes, 'more'), undefined, 'all are in use')
+  look(2)
+  homes.hold('shop', tables.toSpliced(7, 1))
+  homes.hold('shop', ['more'])
+  notEqual(homeOf(homes, 'more'), undefined)
+  deepEqual(
+    tables.filter((table) => homeOf(homes, table) === undefined),
+    ['t7'],
+  )
 })
 
 test('whoever wants to be waited for gets a home at once, and keeps it while it is used', () => {

@@ -4,7 +4,8 @@
  *
  * Contract
  * 1. Only tables that have conflicts get a home: {@link hotConflicts} within {@link watchLooks} looks, and no fewer than one in {@link rareTransactions} transactions; at once where a client
- *    was told of one, or says itself that it wants to be waited for (`hold`). It is let go after {@link quietLooks} looks without any.
+ *    was told of one, or says itself that it wants to be waited for (`hold`). It is let go after {@link quietLooks} looks without any,
+ *    or sooner for another one where {@link tablesMax} are followed.
  * 2. Tables with a home that are written together have the same. It follows from their names and the nodes that take transactions alone,
  *    so that proxies that know the same agree; when a node goes, only its tables move.
  * 3. A node to which more of this pool's transactions go than twice its share keeps fewer sessions between such transactions at the next look; beyond its bound, and
@@ -23,8 +24,8 @@ export const quietLooks = 300
 export const hotConflicts = 5
 /** With fewer than one conflict in so many transactions it is better for them to be spread. */
 export const rareTransactions = 100
-/** Tables that are followed at a time. */
-const tablesMax = 64
+/** Tables that are followed at a time, of all databases. */
+export const tablesMax = 1_024
 /** Sets of tables that are known to be written together. */
 const setsMax = 256
 /** What is left of a node's count of transactions at the next look: it is of the last one or two. */
@@ -227,14 +228,22 @@ export class TableHomes {
     entry.quiet = -1
   }
 
-  /** Undefined: too many are followed. */
+  /** Undefined: too many are followed, and all are in use. */
   #entryOf(key: string): Entry | undefined {
     let entry = this.#entries.get(key)
-    if (entry === undefined && this.#entries.size < tablesMax) {
+    if (entry === undefined && (this.#entries.size < tablesMax || this.#makeRoom())) {
       const [database = '', table = ''] = partsOf(key)
       this.#entries.set(key, (entry = newEntry(database, table)))
     }
     return entry
+  }
+
+  /** Lets the one go that has been quiet for longest. False: none has been for a whole look. */
+  #makeRoom(): boolean {
+    let quietest: readonly [string, Entry] | undefined
+    for (const one of this.#entries) if (one[1].quiet > (quietest?.[1].quiet ?? 0)) quietest = one
+    if (quietest) this.#letGo(...quietest)
+    return quietest !== undefined
   }
 
   #letGo(key: string, entry: Entry): void {
