@@ -6,6 +6,7 @@
 import { position } from '../../core/ids.ts'
 import type { Core } from './core.ts'
 import type { Plan } from '../statement/plan.ts'
+import { judgedAnew } from './read-text.ts'
 import { seesRows } from './transaction.ts'
 
 /**
@@ -20,9 +21,9 @@ export function touchLocking(core: Core, plans: readonly Plan[], goesOn: boolean
   core.touch()
   const statement = plans[0]?.statement
   if (!first || goesOn || plans.length > 1 || statement?.kind !== 'write' || !statement.locksOnly) return undefined
-  const { gate, catalogState } = core.options
-  // A view, a policy or a temporary table may have come since it was judged.
-  if (statement.catalogState !== catalogState() || core.temporaryObjects) return undefined
+  const [now = statement] = judgedAnew(core, statement)
+  if (now.kind !== 'write' || !now.locksOnly) return undefined
+  const { gate } = core.options
   return () => {
     // What an own transaction commits at this moment may be whom it has waited for.
     if (work === core.work) work.held ??= position(Math.max(gate.applied(), gate.committing()))

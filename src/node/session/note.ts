@@ -6,6 +6,7 @@
 import type { Core } from './core.ts'
 import type { HarmlessStatement, SavepointStatement, WriteStatement } from '../statement/contract.ts'
 import type { Changes, Plan } from '../statement/plan.ts'
+import { judgedAnew } from './read-text.ts'
 
 export function note(core: Core, plan: Plan): void {
   const { changes, statement } = plan
@@ -42,17 +43,14 @@ function noteChanges(core: Core, changes: Changes): void {
   else if (forgets) core.names.forgetAll()
 }
 
-/** A prepared statement was judged by what the catalog was then: a trigger, a view or a temporary table may have come since. */
 function noteCode(core: Core, statement: WriteStatement | HarmlessStatement): void {
-  const { options, work } = core
+  const { work } = core
   if (statement.kind === 'write') {
     work.unseen ||= statement.opaque
     work.code ||= statement.opaque
     work.mayLock ||= statement.mayLock
   }
-  if (statement.catalogState === options.catalogState() && !core.temporaryObjects) return
-  const facts = { standardConformingStrings: core.standardStrings, temporaryObjects: core.temporaryObjects }
-  for (const judged of options.classify(statement.text, facts).statements) {
+  for (const judged of judgedAnew(core, statement)) {
     if (judged.kind === 'harmless') continue
     if (judged.kind !== 'write' || judged.opaque) core.tell('code')
     work.unseen ||= judged.kind !== 'write' || judged.opaque

@@ -5,7 +5,7 @@
  */
 import { isAscii, isUtf8 } from 'node:buffer'
 import type { Core } from './core.ts'
-import type { ClassifiedStatement } from '../statement/contract.ts'
+import type { ClassifiedStatement, HarmlessStatement, WriteStatement } from '../statement/contract.ts'
 
 /** Longest statement that can be looked at, bytes: below V8's longest string. */
 const statementBytesMax = 256 * 1024 * 1024
@@ -25,8 +25,21 @@ export function readText(core: Core, bytes: Buffer): ReadText {
   // Bytes that are no UTF-8: the server says so when it is asked to parse them.
   if (!ascii && core.encoding === 'utf8' && !isUtf8(bytes))
     return { text, statements: [{ kind: 'invalid', text, tag: '', offset: 0 }] }
+  return { text, statements: classified(core, text) }
+}
+
+/**
+ * A prepared statement was judged by what the catalog was then: a trigger, a view or a temporary table may have come since.
+ * @returns what it is now; nothing where it is the same
+ */
+export function judgedAnew(core: Core, statement: WriteStatement | HarmlessStatement): readonly ClassifiedStatement[] {
+  if (statement.catalogState === core.options.catalogState() && !core.temporaryObjects) return []
+  return classified(core, statement.text)
+}
+
+function classified(core: Core, text: string): readonly ClassifiedStatement[] {
   const facts = { standardConformingStrings: core.standardStrings, temporaryObjects: core.temporaryObjects }
-  return { text, statements: core.options.classify(text, facts).statements }
+  return core.options.classify(text, facts).statements
 }
 
 function refusedText(what: string, sqlState: '0A000' | '54001'): ReadText {

@@ -136,18 +136,21 @@ test(
   },
 )
 
-test('waiters at one node for a row that they only lock are let in one by one', { skip: needsCluster }, async () => {
+test('waiters at one node for a row that they only lock are let in one by one', { skip: needsCluster }, async (t) => {
   const id = nextItem()
-  const clients = await Promise.all(Array.from({ length: 8 }, () => cluster.connect(1)))
+  const clients = await Promise.all(Array.from({ length: 9 }, () => cluster.connect(1)))
+  t.after(() => Promise.all(clients.map((client) => client.end())))
+  const text = 'select n from item where id = $1 for update'
+  // By either protocol, and prepared before a schema change.
+  const ways = [{ text: text.replace('$1', `${id}`) }, { text, values: [id] }, { name: 'lock', text, values: [id] }]
+  for (const client of clients) await client.query(ways[2]!)
+  await clients[0]!.query('create table beside (id int primary key)')
   const rounds = 5
   const worker = async (client: Client, number: number): Promise<number> => {
     let lost = 0
     for (let round = 0; round < rounds; round++) {
       await client.query('begin')
-      // By either protocol.
-      await (number % 2 === 0
-        ? client.query(`select n from item where id = ${id} for update`)
-        : client.query('select n from item where id = $1 for update', [id]))
+      await client.query(ways[number % ways.length]!)
       await client.query(`insert into note (what) select 'waiter ' || count(*) from note where what like 'waiter %'`)
       if (!(await succeeds(client, 'commit'))) lost += 1
     }
@@ -162,7 +165,6 @@ test('waiters at one node for a row that they only lock are let in one by one', 
     `select from note where what like 'waiter %' group by what having count(*) > 1`,
   )
   assert.equal(rows.length, 0, 'each has found what the ones before have done')
-  await Promise.all(clients.map((client) => client.end()))
 })
 
 test(
@@ -301,8 +303,9 @@ const eachOnce = async (from: number, to: number): Promise<void> => {
   await client.end()
 }
 
-test('clients of the endpoint wait for the rows that others have locked, at whatever node they began: no error, no update lost', async () => {
+test('clients of the endpoint wait for the rows that others have locked, at whatever node they began: no error, no update lost', async (t) => {
   const clients = await Promise.all(Array.from({ length: 9 }, () => connectTo(cluster.url)))
+  t.after(() => Promise.all(clients.map((client) => client.end())))
   await clients[0]!.query('create table account (id int primary key, n int not null, times int not null default 0)')
   await clients[0]!.query('insert into account select i, 0 from generate_series(0, 4) i')
   const rounds = 15
@@ -320,5 +323,4 @@ test('clients of the endpoint wait for the rows that others have locked, at what
   )
   const { rows } = await clients[0]!.query('select sum(n)::int as n, sum(times)::int as times from account')
   assert.deepEqual(rows, [{ n: 9 * rounds, times: 9 * rounds }])
-  await Promise.all(clients.map((client) => client.end()))
 })

@@ -15,6 +15,7 @@ import type { Core } from '../core.ts'
 import type { WriteStatement } from '../../statement/contract.ts'
 import type { Consistency } from '../consistency.ts'
 import type { Settings } from '../known-settings.ts'
+import { judgedAnew } from '../read-text.ts'
 import type { Lanes, Shared } from './lane.ts'
 import { memberOfBatch, memberOfQuery, type Member } from './member.ts'
 
@@ -106,12 +107,9 @@ export class SharedSession {
     return core.settings.current !== undefined || core.settings.due || this.#visiting
   }
 
-  /** By the catalog as it is: a trigger may have come since the statement was prepared. */
   #targets(statement: WriteStatement): WriteStatement['sharedTargets'] {
-    const { options, standardStrings: standardConformingStrings } = this.#core
-    if (statement.catalogState === options.catalogState()) return statement.sharedTargets
-    const [again] = options.classify(statement.text, { standardConformingStrings, temporaryObjects: false }).statements
-    return again?.kind === 'write' ? again.sharedTargets : undefined
+    const [now = statement] = judgedAnew(this.#core, statement)
+    return now.kind === 'write' ? now.sharedTargets : undefined
   }
 
   async #join(member: Member): Promise<boolean> {
