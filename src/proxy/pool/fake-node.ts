@@ -85,6 +85,8 @@ export class FakeCluster {
   readonly ledger: string[] = []
   readonly connections = new Map<string, number>()
   readonly closed = new Set<string>()
+  /** Names of databases that nobody can log in to. */
+  readonly dropped = new Set<string>()
   /** All roles are. */
   superuser = true
 }
@@ -159,6 +161,10 @@ export class FakeNode {
         wrongCertificate: false,
         mockSecret: Buffer.alloc(32),
       })
+      if (this.cluster.dropped.has(opening.database)) {
+        socket.end(errorResponse({ severity: 'FATAL', sqlState: '3D000', message: 'database does not exist' }))
+        return
+      }
       const parameters = new Map(opening.settings)
       const session = new FakeSession(this, socket, parameters, ++this.#serial)
       this.sessions.add(session)

@@ -276,6 +276,7 @@ class PoolListener implements Pool {
   #lookAround(): void {
     this.#balancing.look()
     this.#traffics.tick(performance.now())
+    this.#dismissStewards()
     const { IdleClientTimeout } = this.#settings
     if (IdleClientTimeout === 0) return
     const before = performance.now() - IdleClientTimeout * 1000
@@ -384,6 +385,15 @@ class PoolListener implements Pool {
     let found = this.#stewards.get(database)
     if (found === undefined) this.#stewards.set(database, (found = new Steward({ routes, keys, database })))
     return found
+  }
+
+  /** Databases come and go. */
+  #dismissStewards(): void {
+    for (const [database, steward] of this.#stewards) {
+      if (steward === this.#steward || !steward.idle) continue
+      steward.close()
+      this.#stewards.delete(database)
+    }
   }
 
   /** One object for all clients that start alike. */

@@ -32,6 +32,20 @@ test(
   },
 )
 
+test('a database that was dropped puts no node out of use, and its steward comes to an end', async () => {
+  await using fakes = await fakeCluster(3)
+  fakes.cluster.dropped.add('gone')
+  const failed: number[] = []
+  const routes = { ...fakes.routes, failed: ({ node }: { node: number }) => void failed.push(node) }
+  const steward = new Steward({ routes, ...fakePool(), database: 'gone', forgetMs: 1 })
+  steward.forget('abc')
+  equal(steward.idle, false)
+  equal(await steward.outcome('abc', 3_600_000), undefined, 'each node is asked once')
+  await until(() => steward.idle)
+  deepEqual(failed, [])
+  steward.close()
+})
+
 test('an outcome is asked for again after an error that passes', async () => {
   await using fakes = await fakeCluster(1)
   fakes.cluster.connections.set('abc', 3)

@@ -25,6 +25,10 @@ const retryMs = 50
 /** Classes of errors that another try meets as well. */
 const isLasting = /^(?:0A|22|28|3D|42|XX)/
 
+/** The node serves, but not this login: as a rule its database was dropped. That says nothing of it for others. */
+const isRefusal = (thrown: unknown): boolean =>
+  thrown instanceof AllwriteError && thrown.code === 'postgres' && isLasting.test(thrown.sqlState)
+
 export interface StewardOptions {
   readonly routes: EndpointRoutes
   readonly database: string
@@ -55,6 +59,8 @@ export class Steward {
   #over: string[] = []
   #overLonger: string[] = []
   #forgetting: NodeJS.Timeout | undefined
+  /** Questions that are under way. */
+  #asking = 0
   readonly #stopListening: () => void
 
   constructor(options: StewardOptions) {
@@ -64,6 +70,11 @@ export class Steward {
       if (event.type !== 'down' && event.type !== 'silent') return
       for (const link of this.#links) if (link.node === event.node) this.#drop(link)
     })
+  }
+
+  /** It has no connection, and nothing to ask now or later. */
+  get idle(): boolean {
+    return this.#links.length === 0 && this.#asking === 0 && this.#forgetting === undefined
   }
 
   /** @throws AllwriteError unavailable */
@@ -130,12 +141,20 @@ export class Steward {
     for (const link of this.#links) this.#drop(link)
   }
 
-  /** Asks one node after the other. @throws AllwriteError unavailable */
-  async #ask(sql: string, withinMs: number): Promise<HiddenAnswer> {
+  /** @throws AllwriteError unavailable */
+  #ask(sql: string, withinMs: number): Promise<HiddenAnswer> {
+    this.#asking++
+    return this.#askInTurn(sql, withinMs).finally(() => this.#asking--)
+  }
+
+  /** Asks one node after the other, until all that serve have refused. */
+  async #askInTurn(sql: string, withinMs: number): Promise<HiddenAnswer> {
     const giveUp = performance.now() + withinMs
+    const refusing = new Set<number>()
     let last: unknown
     while (!this.#closed && performance.now() < giveUp) {
-      const link = this.#links[0] ?? this.#open()
+      const link = this.#links[0] ?? this.#open(refusing)
+      if (link === undefined && refusing.size > 0) break
       try {
         if (link === undefined) throw new AllwriteError('unavailable', 'no node serves')
         const connection = await link.connection
@@ -148,6 +167,7 @@ export class Steward {
       } catch (thrown) {
         last = thrown
         if (link) this.#drop(link)
+        if (link && isRefusal(thrown)) refusing.add(link.node)
         if (this.#links.length > 0) continue
         await new Promise((resolve) => setTimeout(resolve, retryMs))
       }
@@ -156,8 +176,9 @@ export class Steward {
   }
 
   /** To a node that it has none to. Undefined: there is no such node */
-  #open(): Link | undefined {
-    const target = this.#closed ? undefined : this.#options.routes.any(new Set(this.#links.map(({ node }) => node)))
+  #open(refusing: Iterable<number> = []): Link | undefined {
+    const avoided = new Set([...refusing, ...this.#links.map(({ node }) => node)])
+    const target = this.#closed ? undefined : this.#options.routes.any(avoided)
     if (target === undefined) return undefined
     const link: Link = { node: target.node, connection: this.#connect(target, () => this.#drop(link)) }
     // Whoever asks is told; one that stands by just is not there.
@@ -188,7 +209,7 @@ export class Steward {
       if (this.#closed) connection.destroy()
       return connection
     } catch (thrown) {
-      routes.failed(target)
+      if (!isRefusal(thrown)) routes.failed(target)
       throw thrown
     }
   }
