@@ -94,6 +94,7 @@ test('rows without a key are changed as at home: equal ones, nulls, quotes, rows
     [null, '(1,2)'],
     [null, null],
     ['"NULL"', '(0,-0)'],
+    ['["", "\\"\\"\\"", ""]', null],
     ['{"ä": "\'"}', '(1e+300,NaN)'],
   ]
   const some = (): Row => values[roll(values.length)] ?? values[0]!

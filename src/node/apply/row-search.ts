@@ -96,6 +96,9 @@ export const soughtRow = (
   return { kind, table, columns, key: `{${there.map((place) => element(tuple[place])).join(',')}}` }
 }
 
+/** Between keys, which are not quoted once more so: in an array literal no more than two quotes stand together. */
+const keySeparator = '"""'
+
 /**
  * Answers (index in `sought`, from 0; ctid) of those that are there. Of equal rows each is given once. All are of one kind. Texts are sorted and joined by
  * their hashes, which is several times quicker; OFFSET 0 keeps each row's from being computed more than once.
@@ -108,7 +111,7 @@ export const searchSql = (sought: readonly [SoughtRow, ...SoughtRow[]]): SqlStat
   SELECT index, hash, key, pg_catalog.row_number() OVER (PARTITION BY hash, key ORDER BY index) AS nth
     FROM (SELECT index, pg_catalog.hash_array_extended(key, 0) AS hash, key
             FROM (SELECT w.ordinality AS index, w.key::pg_catalog.text[] AS key
-                    FROM pg_catalog.unnest($1::pg_catalog.text[]) WITH ORDINALITY AS w (key, ordinality) OFFSET 0) AS w OFFSET 0) AS w),
+                    FROM pg_catalog.string_to_table($1::pg_catalog.text, $2::pg_catalog.text) WITH ORDINALITY AS w (key, ordinality) OFFSET 0) AS w OFFSET 0) AS w),
 there AS (
   SELECT at, hash, key, pg_catalog.row_number() OVER (PARTITION BY hash, key) AS nth
     FROM (SELECT at, pg_catalog.hash_array_extended(key, 0) AS hash, key
@@ -117,7 +120,7 @@ there AS (
 SELECT (wanted.index OPERATOR(pg_catalog.-) 1)::pg_catalog.int4 AS index, there.at::pg_catalog.text AS at
   FROM wanted JOIN there ON wanted.hash OPERATOR(pg_catalog.=) there.hash AND wanted.nth OPERATOR(pg_catalog.=) there.nth
    AND wanted.key OPERATOR(pg_catalog.=) there.key`,
-    values: [`{${sought.map(({ key: row }) => quotedElement(row)).join(',')}}`],
+    values: [sought.map(({ key: row }) => row).join(keySeparator), keySeparator],
   }
 }
 
@@ -126,7 +129,7 @@ const firstWindow = 64
 const windowMax = 16_384
 
 /** Rows that are put together before others have their turn in this process. */
-const rowsPerTurn = 1_024
+const rowsPerTurn = 256
 
 /** After a search that found all, how many times more are looked for: each reads the table. */
 const windowGrowth = 8
