@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import { beforeEach, test } from 'node:test'
-import { createLongWriters, type LongWriters } from './long-writers.ts'
+import { createLongWriters, firstLooks, rareLooks, type LongWriters } from './long-writers.ts'
 
 const session = { backendPid: 5 }
 let passed = 0n
@@ -35,8 +35,10 @@ test('who writes for long while nothing is read is looked after', () => {
   writers.began(session)
   tick()
   assert.equal(looks, 0, 'it has just begun')
-  tick(2)
-  assert(looks > 0)
+  tick(firstLooks)
+  assert.equal(looks, firstLooks)
+  tick(2 * rareLooks)
+  assert.equal(looks, firstLooks + 2, 'seldom once it has run for long')
   writers.ended(session)
   tick()
   assert.equal(next, undefined, 'no clock runs while nobody writes')

@@ -5,8 +5,11 @@
  * @module
  */
 
-/** Between two looks, ms: each asks the kernel about all who are still writing then. */
-const lookEveryMs = 10
+/** Between two looks, ms: others wait some ten times as long as he has written before he is noticed. */
+const lookEveryMs = 3
+/** A look asks the kernel about him, and may flush the WAL. Most statements write from their beginning: who has run for so many looks gets one in {@link rareLooks}. */
+export const firstLooks = 12
+export const rareLooks = 6
 
 export interface LongWritersOptions {
   /** A place in the WAL that was read: others commit as long as it moves. */
@@ -41,12 +44,17 @@ export const createLongWriters = ({ passed, isRunning, look, after }: LongWriter
   const backends = (): readonly number[] =>
     [...sessions].flatMap(([{ backendPid }, began]) => (began < looks ? backendPid : []))
 
+  const isDue = (age: number): boolean => age > 0 && (age <= firstLooks || age % rareLooks === 0)
+
+  const someoneWrites = (): boolean =>
+    [...sessions].some(([{ backendPid }, began]) => isDue(looks - began) && isRunning(backendPid))
+
   const lookLater = (): void => {
     stopClock = after(lookEveryMs, () => {
       stopClock = undefined
       if (sessions.size === 0) return
       const now = passed()
-      if (now === before && backends().some(isRunning)) look()
+      if (now === before && someoneWrites()) look()
       before = now
       looks += 1
       lookLater()
