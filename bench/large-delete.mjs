@@ -44,13 +44,15 @@ try {
     return Promise.all(waits)
   }
 
-  const [own, others] = [[], []]
+  const [own, others, took] = [[], [], []]
   for (let trial = 0; trial < Number(options.trials); trial++) {
     await client.query(
       `insert into log select now(), gen_random_uuid(), repeat(md5(g::text), 2) from generate_series(1, ${Number(options.rows)}) g`,
     )
     await waitsDuring(delay(1000))
-    const [first, ...rest] = await waitsDuring(client.query('delete from log').then(() => delay(300)))
+    const began = performance.now()
+    const deleted = client.query('delete from log').then(() => took.push(performance.now() - began))
+    const [first, ...rest] = await waitsDuring(deleted.then(() => delay(300)))
     own.push(first)
     others.push(Math.max(...rest))
   }
@@ -58,6 +60,7 @@ try {
   await assertAllEqual(cluster)
   for (const [name, ms] of Object.entries({ 'at its node': own, 'at the others': others }))
     console.log(`longest wait ${name}: p50 ${median(ms).toFixed(0)} ms, max ${Math.max(...ms).toFixed(0)} ms`)
+  console.log(`the DELETE: p50 ${median(took).toFixed(0)} ms`)
 } finally {
   await cluster[Symbol.asyncDispose]()
 }
