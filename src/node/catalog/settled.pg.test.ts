@@ -4,6 +4,7 @@
  */
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
+import type { Client } from 'pg'
 import { createRandom } from '../order/simulation/world.ts'
 import { startPair, transact, type TestNode, type TestPair } from './catalog-testing.ts'
 
@@ -122,4 +123,33 @@ test('a session is as before behind commands that call no code of users, and com
   const listen = 'CREATE EVENT TRIGGER heard ON ddl_command_end EXECUTE FUNCTION heard()'
   assert.notEqual(await stateBehind(listen, 'CREATE TABLE plain (id int)'), 'same')
   assert.notEqual(await stateBehind('CREATE TEMP TABLE mine (id int)'), 'same')
+})
+
+/** A command that fails stays as quiet as it was. */
+const isQuiet = async (client: Client): Promise<boolean | undefined> => {
+  await assert.rejects(client.query('CREATE TABLE never (id no_such_type)'), { code: '42704' })
+  const { rows } = await client.query<{ quiet: boolean }>('SELECT pg_replication_origin_session_is_setup() AS quiet')
+  await client.query('SELECT allwrite.end_quiet()')
+  return rows[0]?.quiet
+}
+
+test('a session writes, and changes schemas quietly, whenever it was cancelled before', async () => {
+  const { agent, bob } = home
+  const { rows } = await bob.query<{ pid: number }>('SELECT allwrite.raw_pg_backend_pid() AS pid')
+  const stop = new AbortController()
+  const cancels = (async () => {
+    while (!stop.signal.aborted)
+      await agent.query('SELECT pg_sleep(random() / 1000), allwrite.raw_pg_cancel_backend($1)', [rows[0]?.pid])
+  })()
+  // PL/pgSQL remembers a cancel that comes while it plans.
+  for (let round = 0; round < 200; round++)
+    for (const sql of ['SELECT allwrite.finish_sequences()', 'CREATE TABLE never (id no_such_type)'])
+      await bob.query(`DISCARD PLANS; SELECT allwrite.end_quiet(); ${sql}`).catch(() => undefined)
+  stop.abort()
+  await cancels
+  // The last signal may be on its way.
+  await bob.query('SELECT pg_sleep(0.1)').catch(() => undefined)
+  await bob.query('SELECT allwrite.end_quiet()')
+  assert.equal(await isQuiet(bob), true)
+  assert(await transact(bob, ['CREATE TABLE cancelled (id serial)']))
 })

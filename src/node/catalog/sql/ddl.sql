@@ -66,7 +66,7 @@ END $$;
 CREATE OR REPLACE FUNCTION allwrite.ddl_start() RETURNS event_trigger
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
-  context text; quiet boolean;
+  context text;
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
   PERFORM allwrite.assert_heard();
@@ -105,7 +105,7 @@ BEGIN
   IF (tg_tag ~ '^CREATE ' AND current_query() !~* '\mtemp(orary)?\M') OR tg_tag IN ('ALTER TABLE', 'SELECT INTO') THEN PERFORM allwrite.lead_oids(); END IF;
   -- Any other may call code of users, and that change the session (session-state.sql).
   IF strpos(context, E'\n') = 0 AND allwrite.is_quiet(tg_tag, current_query()) THEN
-    quiet := allwrite.begin_quiet();
+    PERFORM allwrite.begin_quiet();
     IF coalesce(current_setting('allwrite.code', true), '') = '' THEN PERFORM set_config('allwrite.code', 'none', true); END IF;
   ELSE
     PERFORM set_config('allwrite.code', 'some', true);

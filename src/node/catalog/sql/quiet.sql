@@ -35,19 +35,27 @@ $$;
 CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.quiet_until (xid xid8 PRIMARY KEY, at pg_lsn NOT NULL);
 REVOKE ALL ON allwrite.quiet_until FROM PUBLIC;
 
--- For two callers, and for nobody else: they assign its result, so that their own line of the context comes next, and not the text of a statement. False: another
--- session is quiet, and this one is heard as usual.
+-- False: another session is quiet, and this one is heard as usual.
+CREATE OR REPLACE FUNCTION allwrite.try_quiet() RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  PERFORM pg_replication_origin_session_setup('allwrite_quiet');
+  RETURN true;
+EXCEPTION WHEN object_in_use OR configuration_limit_exceeded THEN RETURN false;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.try_quiet() FROM PUBLIC;
+
+-- For ddl_start() of a command by itself, which runs as the user, and for nobody else. It is known by the whole context: a part of one can be forged.
+-- It calls by PERFORM, whose lines are always the same. An assignment gets one more, for the rest of the session, once a cancel has come while it was planned.
 CREATE OR REPLACE FUNCTION allwrite.begin_quiet() RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE context text;
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
-  IF split_part(context, E'\n', 2) !~ '^PL/pgSQL function allwrite\.(ddl_start|finish_sequences)\(\) line ' THEN
+  IF context !~ '^[^\n]*\nSQL statement "SELECT allwrite\.begin_quiet\(\)"\nPL/pgSQL function allwrite\.ddl_start\(\) line \d+ at PERFORM$' THEN
     RAISE EXCEPTION 'permission denied for function begin_quiet' USING ERRCODE = '42501';
   END IF;
-  PERFORM pg_replication_origin_session_setup('allwrite_quiet');
-  RETURN true;
-EXCEPTION WHEN object_in_use OR configuration_limit_exceeded THEN RETURN false;
+  RETURN allwrite.try_quiet();
 END $$;
 
 -- The end of a command. One that was quiet to its end has written no rows.

@@ -306,8 +306,8 @@ CREATE OR REPLACE FUNCTION allwrite.finish_sequences() RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 DECLARE
   s record; declared allwrite.sequence; position bigint; called boolean; first numeric; last bigint; dealt record; own_size bigint; told allwrite.sequence[] := '{}';
-  quiet boolean := allwrite.begin_quiet();
 BEGIN
+  PERFORM allwrite.try_quiet();
   FOR s IN SELECT g.sequence, g.name, p.seqincrement, p.seqmin, p.seqmax, p.seqcycle
              FROM allwrite.range g JOIN pg_sequence_here p ON p.seqrelid = g.sequence WHERE g.pending AND allwrite.own_write(g.xmin) LOOP
     SELECT * INTO declared FROM allwrite.sequence q WHERE q.name = s.name;
