@@ -117,6 +117,7 @@ export const installSchema = async (client: SqlClient, options: InstallOptions):
     proxyRoleSql(options.agentSecret),
     sqlFile('catalog/sql/login.sql'),
     sqlFile('catalog/sql/rebind.sql'),
+    sqlFile('catalog/sql/plain-names.sql'),
     `INSERT INTO allwrite.secret VALUES ('\\x${digest}') ON CONFLICT DO NOTHING`,
     `DELETE FROM allwrite.secret WHERE sha256 <> '\\x${digest}'`,
   ]

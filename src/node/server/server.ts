@@ -106,7 +106,13 @@ const settingsOf = (options: ServerOptions): Record<string, string> => ({
   password_encryption: 'scram-sha-256',
 })
 
-const parameters = { datestyle: 'ISO, MDY', intervalstyle: 'postgres', timezone: 'UTC', extra_float_digits: '3' }
+const parameters = {
+  datestyle: 'ISO, MDY',
+  intervalstyle: 'postgres',
+  timezone: 'UTC',
+  extra_float_digits: '3',
+  quote_all_identifiers: 'off',
+}
 
 /** Start-up settings of the replication connection: values in the stream look the same on every node (TRAPS, Capture). */
 export const captureSettings: readonly (readonly [string, string])[] = [

@@ -144,11 +144,11 @@ export const withoutContext = (frame: Buffer): Buffer => changeField(frame, 'W',
 
 /** Lines of a CONTEXT about the agent's functions, which wait for locks and look at schema changes inside of the client's statement. */
 const ownContext =
-  /^(?:SQL statement ".*\ballwrite\.|(?:PL\/pgSQL|SQL) function (?:allwrite\.|ddl_(?:start|end|drop|rewrite)\())/
+  /^(?:SQL statement ".*\ballwrite\.|(?:PL\/pgSQL|SQL) function "?(?:allwrite"?\.|ddl_(?:start|end|drop|rewrite)"?\())/
 
 /** The error as PostgreSQL alone would tell it. */
 export const withoutOwnContext = (frame: Buffer): Buffer =>
-  frame.includes('allwrite.')
+  frame.includes('allwrite')
     ? changeField(frame, 'W', (lines) =>
         lines
           .split('\n')

@@ -25,7 +25,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE context text;
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
-  IF session_user <> 'allwrite' AND context !~ E'\nPL/pgSQL function allwrite\\.' THEN
+  IF session_user <> 'allwrite' AND context !~ E'\nPL/pgSQL function "?allwrite"?\\.' THEN
     RAISE EXCEPTION '% in a function is not supported under session_replication_role = replica in a cluster', tg_tag USING ERRCODE = '0A000',
       HINT = 'Give the command by itself, or SET session_replication_role = origin.';
   END IF;
