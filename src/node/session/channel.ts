@@ -9,15 +9,17 @@
  * 3. A FATAL error is not forwarded but kept: the session shows it when it knows what became of the transaction.
  * 4. When the connection ends, open cycles are rejected with BackendLost, after the locks are gone: PostgreSQL leaves the
  *    socket open until the process has ended.
+ * 5. A cancel or a timeout that hits a request of ours was meant for the client's statement behind it. That one finds its transaction
+ *    failed (25P02), and gets the cancel's error instead.
  *
  * @module
  */
 import type { Socket } from 'node:net'
 import { assert } from '../../core/errors.ts'
 import { Conversation } from '../../wire/pgwire/conversation.ts'
-import { parseErrorFields, type ErrorFields } from '../../wire/pgwire/errors.ts'
+import { isCancel, parseErrorFields, type ErrorFields } from '../../wire/pgwire/errors.ts'
 import { backendRules, backendType, Part, type FrameSink } from '../../wire/pgwire/frames.ts'
-import { readFunctionValue, readParameter, readTag } from '../../wire/pgwire/messages.ts'
+import { readFunctionValue, readParameter, readTag, Status } from '../../wire/pgwire/messages.ts'
 import type { HeldOutput } from './output.ts'
 
 /** The backend's connection is gone. */
@@ -120,6 +122,8 @@ export class Channel {
   #attentive = false
   #corks = 0
   #deferred: Buffer[] | undefined
+  /** The error of a cancel that has failed the transaction unseen, in the unit that runs. */
+  #unseenCancel: Buffer | undefined
   /** The last of what was read ends a cycle without the client's ReadyForQuery. */
   #endsUntold = false
   /** Whether the frame that is arriving in parts is shown. */
@@ -307,10 +311,16 @@ export class Channel {
     } else this.#out.append(buffer, start, end)
   }
 
+  /** The client has its answer: what fails from now on fails by itself. */
+  unitEnded(): void {
+    this.#unseenCancel = undefined
+  }
+
   #ready(buffer: Buffer, start: number, end: number): void {
     const cycle = this.#cycles.shift()
     if (!cycle) return
     cycle.result.status = buffer[end - 1] ?? 0
+    if (cycle.result.status !== Status.failed) this.#unseenCancel = undefined
     this.#endsUntold = !cycle.options.ready
     if (cycle.options.ready && !cycle.discarded && !cycle.withheld) {
       cycle.result.readyShown = true
@@ -324,6 +334,11 @@ export class Channel {
   #error(cycle: Cycle | undefined, frame: Buffer): void {
     const fields = parseErrorFields(frame.subarray(5))
     if (!cycle) return
+    // What goes to a sink may be of other clients.
+    if (!cycle.options.sink) {
+      if (fields.sqlState === '25P02' && this.#unseenCancel) return this.#error(cycle, this.#unseenCancel)
+      this.#unseenCancel = !cycle.options.show && isCancel(fields) ? frame : undefined
+    }
     cycle.result.error = fields
     cycle.result.errorFrame = frame
     this.#hooks.erred()

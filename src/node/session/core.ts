@@ -14,6 +14,7 @@
  */
 import { AllwriteError, assert } from '../../core/errors.ts'
 import type { Position } from '../../core/ids.ts'
+import { isCancel } from '../../wire/pgwire/errors.ts'
 import { parameterStatus } from '../../wire/pgwire/login-messages.ts'
 import {
   clientOnlyEncodings,
@@ -50,8 +51,8 @@ import {
 } from './transaction.ts'
 import { ReadOnlyWish } from './wish.ts'
 
-/** How often a ROLLBACK, or a BEGIN of a failed transaction, is repeated: each try survives one late cancel. */
-const rollbackTriesMax = 10
+/** How often a statement of ours that has to succeed is sent: each try survives one late cancel. */
+const triesMax = 10
 
 /** A ROLLBACK of ours may come when the server has none to roll back: that is no news for the client. */
 const rollbackCycle: CycleOptions = { ...hiddenCycle, notice: withoutNotice('25P01') }
@@ -201,7 +202,7 @@ export class Core implements Participant {
   /** A failed transaction that stands for the client's lost one: the server itself answers as PostgreSQL does. */
   async openFailed(): Promise<void> {
     const keep = this.names.unnamedLive
-    for (let tries = 0; tries < rollbackTriesMax; tries++) {
+    for (let tries = 0; tries < triesMax; tries++) {
       const [, failed] = await Promise.all([
         this.raw(control(this.work.begin, keep), hiddenCycle),
         this.raw(control(failTransaction, keep), hiddenCycle),
@@ -278,6 +279,7 @@ export class Core implements Participant {
   /** Behind it: what goes on of its transaction remembers whether the schema stood still. */
   endUnit(): void {
     this.steadiness.end(this.work)
+    this.channel.unitEnded()
     this.options.tables.unitEnded(this.state !== 'idle')
     this.onAnswered?.()
   }
@@ -368,13 +370,21 @@ export class Core implements Participant {
   async mendGuard(): Promise<void> {
     if (this.state === 'failed') return
     if (this.#mayBeQuiet) {
-      const { error } = await this.hidden('SELECT allwrite.end_quiet()', true)
-      if (error) throw new AllwriteError('internal', 'what the session writes could not be made heard again')
+      await this.#mend('SELECT allwrite.end_quiet()', 'what the session writes could not be made heard again')
       this.#mayBeQuiet = false
     }
-    if (!this.#guardBroken) return
-    const answer = await this.hidden('SET default_transaction_read_only = on', true)
-    if (answer.error) throw new AllwriteError('internal', 'the read-only guard could not be restored')
+    if (this.#guardBroken)
+      await this.#mend('SET default_transaction_read_only = on', 'the read-only guard could not be restored')
+  }
+
+  /** @throws AllwriteError internal, which ends the session: nothing may run without it */
+  async #mend(sql: string, failure: string): Promise<void> {
+    for (let tries = 0; tries < triesMax; tries++) {
+      const { error, status } = await this.hidden(sql, true)
+      if (!error) return
+      if (!isCancel(error) || status !== Status.idle) break
+    }
+    throw new AllwriteError('internal', failure)
   }
 
   /**
@@ -445,7 +455,7 @@ export class Core implements Participant {
 
   /** ROLLBACK until the backend is idle: a late cancel may hit the ROLLBACK itself. */
   async rollback(): Promise<void> {
-    for (let tries = 0; tries < rollbackTriesMax; tries++) {
+    for (let tries = 0; tries < triesMax; tries++) {
       const answer = await this.raw(control('ROLLBACK', this.names.unnamedLive), rollbackCycle)
       if (answer.status === Status.idle) return
     }

@@ -24,6 +24,7 @@ import {
 } from '../../wire/pgwire/messages.ts'
 import { conflictError, errorFrame, needsBlockError, noTransactionNotice, queryInBatchError } from './answers.ts'
 import { maySayCommit, procedureOfBatch, withTwins } from '../features/procedures/batch-procedure.ts'
+import { textWithTwins } from '../features/procedures/twins.ts'
 import { BatchReader, batchBytesMax, batchTypes, collectBatch, ranBy, type Batch } from './batch.ts'
 import { withoutNotice, type Answer, type CycleOptions } from './channel.ts'
 import type { Conflict } from './contract.ts'
@@ -194,9 +195,11 @@ class BatchUnit extends Execution {
       this.#segment.push(message, { kind: 'parse', name, statement: kept })
     }
     if (!maySayCommit(judged)) return parsed(judged, sentText(judged, text, core.wish.value))
-    return withTwins(core, judged).then(([statement, twin]) =>
-      parsed(statement, twin ?? sentText(statement, text, core.wish.value)),
-    )
+    return withTwins(core, judged).then((found) => {
+      if (found instanceof AllwriteError) return this.#refuseParse(found)
+      const [statement, twin] = found
+      return parsed(statement, twin ?? sentText(statement, text, core.wish.value))
+    })
   }
 
   async #refuseParse(error: AllwriteError): Promise<UnitResult> {
@@ -405,6 +408,9 @@ class BatchUnit extends Execution {
   }
 
   protected async procedure(plan: ProcedurePlan): Promise<Step> {
+    // What it calls may have changed since it was prepared: then its twin is renewed.
+    const renewed = await textWithTwins(this.core, plan.statement, true)
+    if (renewed instanceof AllwriteError) return this.refuse(renewed)
     const segment = this.#segment
     this.#segment = new Segment()
     this.#executed = false

@@ -213,6 +213,7 @@ class QueryUnit extends Execution {
   protected async procedure(plan: ProcedurePlan): Promise<Step> {
     const { core } = this
     const text = await textWithTwins(core, plan.statement)
+    if (text instanceof AllwriteError) return this.refuse(text)
     if (text === undefined) return this.run(plan)
     note(core, plan)
     const bytes = query(text, core.encoding)

@@ -121,3 +121,6 @@ export const parseErrorFields = (body: Buffer): ErrorFields => {
     message: fields.message ?? '',
   }
 }
+
+/** Of a cancel request, or of statement_timeout. */
+export const isCancel = ({ sqlState }: ErrorFields): boolean => sqlState === '57014'

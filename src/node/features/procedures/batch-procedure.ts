@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { AllwriteError } from '../../../core/errors.ts'
 import type { CycleOptions } from '../../session/channel.ts'
 import type { Core } from '../../session/core.ts'
 import { procedureAnswered, runProcedure } from './procedure.ts'
@@ -24,8 +25,9 @@ export const maySayCommit = (statement: ClassifiedStatement): statement is Write
 export async function withTwins(
   core: Core,
   statement: WriteStatement,
-): Promise<readonly [WriteStatement, string | undefined]> {
+): Promise<readonly [WriteStatement, string | undefined] | AllwriteError> {
   const text = core.state === 'failed' ? undefined : await textWithTwins(core, statement)
+  if (text instanceof AllwriteError) return text
   if (text !== undefined) return [statement, text]
   const { endsTransactions: _, ...others } = statement
   return [others, undefined]
@@ -46,8 +48,6 @@ export async function procedureOfBatch(
   { segment, execute, plan, mayHold }: BatchProcedure,
 ): Promise<UnitResult | undefined> {
   const { statement } = plan
-  // What it calls may have changed since it was prepared: then its twin is renewed.
-  await textWithTwins(core, statement, true)
   if (mayHold) core.out.hold()
   segment.push(execute, { kind: 'execute', plan })
   note(core, plan)

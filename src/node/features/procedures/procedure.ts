@@ -20,7 +20,7 @@ import { tellCommitted } from '../../session/pool-words.ts'
 import type { Position } from '../../../core/ids.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
 import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
-import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
+import { isCancel, type ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { procedureNoticeState } from './sql.ts'
 import { conflictError, errorFrame } from '../../session/answers.ts'
 import type { Answer, CycleOptions } from '../../session/channel.ts'
@@ -143,7 +143,7 @@ class Procedure implements ProcedureEnd {
     let answer: Answer
     try {
       const writable = await core.hidden('SET default_transaction_read_only = off')
-      if (writable.error) return await this.#ended({ kind: 'unbegun' })
+      if (writable.errorFrame) return await this.#ended({ kind: 'failed', frame: writable.errorFrame })
       answer = await core.exchange(bytes, {
         ...options,
         show: true,
@@ -171,7 +171,7 @@ class Procedure implements ProcedureEnd {
     if (this.#isComplete) return { kind: 'done', complete: commandComplete(this.#tag) }
     if (this.#cause && 'error' in this.#cause) return { kind: 'failed', frame: errorFrame(this.#cause.error) }
     if (this.#cause) return this.#lostTo(this.#cause.conflict)
-    if (this.#wantsUnbegun && !this.#hasBegun) return { kind: 'unbegun' }
+    if (this.#wantsUnbegun && !this.#hasBegun && !isCancel(error)) return { kind: 'unbegun' }
     return { kind: 'failed', frame: options.error?.(error, frame) ?? frame, fields: error }
   }
 

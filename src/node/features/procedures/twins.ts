@@ -6,6 +6,9 @@
  *
  * @module
  */
+import { AllwriteError } from '../../../core/errors.ts'
+import { isCancel } from '../../../wire/pgwire/errors.ts'
+import { errorOf } from '../../session/outside.ts'
 import type { Core } from '../../session/core.ts'
 import type { WriteStatement } from '../../statement/contract.ts'
 import { parse } from '../../statement/parser.ts'
@@ -39,11 +42,16 @@ interface Called {
 const namesMax = 1_000
 
 /** All that is called from here on, by the names that it is called by. */
-async function follow(core: Core, first: readonly string[]): Promise<ReadonlyMap<string, readonly Called[]>> {
+async function follow(
+  core: Core,
+  first: readonly string[],
+): Promise<ReadonlyMap<string, readonly Called[]> | AllwriteError> {
   const found = new Map<string, Called[]>()
   for (let names = first; names.length > 0 && found.size < namesMax;) {
     for (const name of names) found.set(name, [])
-    const { value } = await core.call(core.options.functions.proceduresCalled, [JSON.stringify(names)])
+    const { value, error } = await core.call(core.options.functions.proceduresCalled, [JSON.stringify(names)])
+    // Of a name that is wrong the server tells when the statement runs.
+    if (error && isCancel(error)) return errorOf(error)
     const rows = typeof value === 'string' ? (JSON.parse(value) as readonly Called[]) : []
     for (const row of rows) found.get(row.called)?.push(row)
     names = [...new Set(rows.flatMap((row) => controlOf(row).calls))].filter((name) => !found.has(name))
@@ -60,7 +68,8 @@ const twinName = ({ called, namespace }: Called): string =>
   `${twinSchemaPrefix}${namespace}.${lastPart.exec(called)?.[0] ?? ''}`
 
 /**
- * Makes the twins that a statement needs. @returns its text with their names; undefined: it ends no transactions after all
+ * Makes the twins that a statement needs.
+ * @returns its text with their names; undefined: it ends no transactions after all; an error: the client has cancelled it
  * @param isPrepared it has the names of twins already, whatever their procedures do now
  * @throws as Core.exchange; what the server says to a twin
  */
@@ -68,11 +77,12 @@ export async function textWithTwins(
   core: Core,
   { tag, text }: WriteStatement,
   isPrepared = false,
-): Promise<string | undefined> {
+): Promise<string | undefined | AllwriteError> {
   const code = tag === 'DO' ? codeIn(text) : undefined
   const own = code === undefined ? undefined : readControl(code)
   const name = code === undefined ? nameCalled(text) : undefined
   const found = await follow(core, own?.calls ?? (name === undefined ? [] : [name]))
+  if (found instanceof AllwriteError) return found
   const bodies = new Map([...found].map(([called, rows]) => [called, rows.map(controlOf)]))
   const ending = isPrepared ? new Set(found.keys()) : endingNames(bodies, (called) => called)
   if (own ? !own.ends && ending.size === 0 : name === undefined || !ending.has(name)) return undefined
@@ -101,7 +111,7 @@ function codeIn(text: string): string | undefined {
 const twinInMessage = new RegExp(`"?(${twinSchemaPrefix}\\d+)"?\\.`, 'g')
 /** The line of the agent's function that a COMMIT calls; and before it, where deferred constraints are checked. */
 const atCommit =
-  /(SQL statement "SET CONSTRAINTS ALL IMMEDIATE"\n)?PL\/pgSQL function (?:allwrite\.)?allwrite_at_commit\(\)[^\n]*(?:\n|$)/
+  /(SQL statement "SET CONSTRAINTS ALL IMMEDIATE"\n)?PL\/pgSQL function (?:"?allwrite"?\.)?"?allwrite_at_commit"?\(\)[^\n]*(?:\n|$)/
 
 /** A context without what the agent does at a COMMIT; what deferred triggers say stands before it, and stays. */
 function contextShown(field: string): string {

@@ -1,0 +1,106 @@
+/**
+ * A cancel may come at any moment, also while the agent's own functions run in the session. Whatever it hits, the client is told 57014 or nothing, its session goes on,
+ * and just what was acknowledged is there. ALLWRITE_TEST_SECONDS: for each kind of transaction.
+ */
+import assert from 'node:assert/strict'
+import { once } from 'node:events'
+import { connect } from 'node:net'
+import { test } from 'node:test'
+import type pg from 'pg'
+import { needsCluster } from '#testing/cluster.ts'
+import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
+import { outcomeOf } from '#testing/errors.ts'
+import { runFor, testSeconds } from '#testing/wait.ts'
+import { useCluster } from '../system/rules-cluster.ts'
+
+const skip = needsCluster
+const bench = useCluster({ nodes: 3 })
+
+const log = (id: number): string => `insert into log values (${id})`
+const block = (id: number, ...statements: string[]): string[] => ['begin', ...statements, log(id), 'commit']
+
+/** Each writes its row last. */
+const kinds: Record<string, (id: number) => readonly (string | pg.QueryConfig)[]> = {
+  'plain writes': (id) => [log(id)],
+  'writes that call a function': (id) => ['discard plans', `insert into log values (same(${id}))`],
+  'prepared writes': (id) => [{ name: 'kept', text: 'insert into log values (same($1))', values: [id] }],
+  'several statements in one query': (id) => [`select same(1); ${log(id)}; select 2`],
+  'schema changes by themselves': (id) => [
+    'create table if not exists passing (id serial primary key)',
+    'alter table passing alter id set statistics 5',
+    'drop table passing',
+    log(id),
+  ],
+  'schema changes in a transaction': (id) =>
+    block(id, 'create table brief (id serial primary key)', 'insert into brief default values', 'drop table brief'),
+  'temporary tables': (id) => block(id, 'create temp table mine (id int) on commit drop'),
+  setval: (id) => [`select setval('numbers', 5)`, log(id)],
+  'advisory locks': (id) => block(id, 'select pg_advisory_xact_lock(7)'),
+  'row locks': (id) => block(id, 'select from hot for update', 'update hot set n = n + 1'),
+  notifications: (id) => block(id, `select pg_notify('news', 'x')`),
+  'serializable transactions': (id) => ['begin isolation level serializable', 'table hot', log(id), 'commit'],
+  'procedures that commit': (id) => [`call commits(${id})`],
+  'prepared procedures that commit': (id) => [{ text: 'call commits($1)', values: [id] }],
+}
+
+/** Resolves when the server has taken it. */
+const cancel = async (client: pg.Client): Promise<void> => {
+  const { processID, secretKey } = client as unknown as { readonly processID: number; readonly secretKey: number }
+  const request = Buffer.alloc(16)
+  for (const [i, value] of [16, 80_877_102, processID, secretKey].entries()) request.writeInt32BE(value, i * 4)
+  const socket = connect({ host: client.host, port: client.port })
+  socket.write(request)
+  socket.resume()
+  await once(socket, 'close')
+}
+
+const attempt = async (client: pg.Client, statements: readonly (string | pg.QueryConfig)[]): Promise<string> => {
+  for (const statement of statements) {
+    const outcome = await outcomeOf(client.query(statement))
+    if (outcome === 'ok') continue
+    while ((await outcomeOf(client.query('rollback'))) === '57014');
+    return outcome
+  }
+  return 'ok'
+}
+
+test('what the transactions use', { skip }, () =>
+  bench.setUp(
+    'create table log (id int primary key, n serial)',
+    'create table hot as select 0 as n',
+    'create sequence numbers',
+    `create function same(int) returns int language plpgsql as 'begin return $1; end'`,
+    `create procedure commits(id int) language plpgsql as 'begin update hot set n = n + 1; commit; insert into log values (id); end'`,
+  ),
+)
+
+for (const [kind, statementsOf] of Object.entries(kinds)) {
+  test(`cancels at any moment do no harm to ${kind}`, { skip }, async (context) => {
+    await bench.setUp('delete from log')
+    const outcomes: string[] = []
+    await bench.withClient(1, async (client) => {
+      const untilMs = performance.now() + testSeconds(3) * 1_000
+      // So that some get through, however long they take.
+      let pauseMs = 20
+      const cancels = (async () => {
+        while (performance.now() < untilMs) await runFor(Math.random() * pauseMs).then(() => cancel(client))
+      })()
+      while (performance.now() < untilMs) {
+        outcomes.push(await attempt(client, statementsOf(outcomes.length)))
+        pauseMs = outcomes.at(-1) === 'ok' ? Math.max(1, pauseMs * 0.85) : Math.min(500, pauseMs * 1.08)
+      }
+      await cancels
+      outcomes.push(await attempt(client, statementsOf(outcomes.length)))
+    })
+    const acknowledged = outcomes.flatMap((outcome, id) => (outcome === 'ok' ? [id] : []))
+    context.diagnostic(`${acknowledged.length} of ${outcomes.length} were committed`)
+    assert.deepEqual(
+      outcomes.filter((outcome) => outcome !== 'ok' && outcome !== '57014'),
+      [],
+    )
+    assert.equal(outcomes.at(-1), 'ok', 'behind the cancels')
+    await assertAllEqual(bench.cluster())
+    await assertSameCatalogs(bench.cluster())
+    assert.equal(await bench.everywhere(`select string_agg(id::text, ',' order by id) from log`), acknowledged.join())
+  })
+}
