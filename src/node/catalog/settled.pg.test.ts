@@ -139,7 +139,7 @@ test('a session writes, and changes schemas quietly, whenever it was cancelled b
   const stop = new AbortController()
   const cancels = (async () => {
     while (!stop.signal.aborted)
-      await agent.query('SELECT pg_sleep(random() / 1000), allwrite.raw_pg_cancel_backend($1)', [rows[0]?.pid])
+      await agent.query('SELECT pg_sleep(random() * 0.001), allwrite.raw_pg_cancel_backend($1)', [rows[0]?.pid])
   })()
   // PL/pgSQL remembers a cancel that comes while it plans.
   for (let round = 0; round < 200; round++)
