@@ -64,6 +64,8 @@ const attempt = async (client: pg.Client, statements: readonly (string | pg.Quer
   return 'ok'
 }
 
+const isAllowed = (outcome: string): boolean => outcome === 'ok' || outcome === '57014'
+
 test('what the transactions use', { skip }, () =>
   bench.setUp(
     'create table log (id int primary key, n serial)',
@@ -85,7 +87,7 @@ for (const [kind, statementsOf] of Object.entries(kinds)) {
       const cancels = (async () => {
         while (performance.now() < untilMs) await runFor(Math.random() * pauseMs).then(() => cancel(client))
       })()
-      while (performance.now() < untilMs) {
+      while (performance.now() < untilMs && outcomes.every(isAllowed)) {
         outcomes.push(await attempt(client, statementsOf(outcomes.length)))
         pauseMs = outcomes.at(-1) === 'ok' ? Math.max(1, pauseMs * 0.85) : Math.min(500, pauseMs * 1.08)
       }
@@ -95,7 +97,7 @@ for (const [kind, statementsOf] of Object.entries(kinds)) {
     const acknowledged = outcomes.flatMap((outcome, id) => (outcome === 'ok' ? [id] : []))
     context.diagnostic(`${acknowledged.length} of ${outcomes.length} were committed`)
     assert.deepEqual(
-      outcomes.filter((outcome) => outcome !== 'ok' && outcome !== '57014'),
+      outcomes.filter((outcome) => !isAllowed(outcome)),
       [],
     )
     assert.equal(outcomes.at(-1), 'ok', 'behind the cancels')
@@ -104,3 +106,32 @@ for (const [kind, statementsOf] of Object.entries(kinds)) {
     assert.equal(await bench.everywhere(`select string_agg(id::text, ',' order by id) from log`), acknowledged.join())
   })
 }
+
+test('of statements that share a transaction a cancel hits only its own', { skip }, async () => {
+  await bench.setUp(
+    'create table counter as select id, 0 as n from generate_series(0, 5) as id',
+    'alter table counter add primary key (id)',
+  )
+  const untilMs = performance.now() + testSeconds(3) * 2_000
+  const counted = await Promise.all(
+    [0, 1, 2, 3, 4, 5].map((id) =>
+      bench.withClient(1, async (client) => {
+        const isCancelled = id < 2
+        const cancels = (async () => {
+          while (performance.now() < untilMs)
+            await runFor(Math.random() * 20).then(() => (isCancelled ? cancel(client) : undefined))
+        })()
+        let count = 0
+        while (performance.now() < untilMs) {
+          const outcome = await outcomeOf(client.query('update counter set n = n + 1 where id = $1', [id]))
+          if (outcome === 'ok') count += 1
+          else assert.equal(outcome, isCancelled ? '57014' : 'ok')
+        }
+        await cancels
+        return count
+      }),
+    ),
+  )
+  await assertAllEqual(bench.cluster())
+  assert.equal(await bench.everywhere(`select string_agg(n::text, ',' order by id) from counter`), counted.join())
+})

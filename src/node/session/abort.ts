@@ -80,7 +80,7 @@ export class BruteForce {
   /** Resolves when no cancel of ours is on its way. */
   #cancelsSent: Promise<unknown> = Promise.resolve()
   /** The same of the client's own. As in PostgreSQL it may come late: waited for, so that it seldom does, but not for long. */
-  #passed: Promise<unknown> = Promise.resolve()
+  #passed: Promise<void> | undefined
   /** Interrupts a wait of COPY IN for the client. */
   onAbort: (() => void) | undefined
   /** Why we asked for the backend's end. */
@@ -229,8 +229,16 @@ export class BruteForce {
   /** Passes the client's own cancel on. */
   passCancel(): Promise<void> {
     const passed = this.#core.options.passCancel()
-    this.#passed = Promise.all([this.#passed, passed])
+    const all: Promise<void> = Promise.all([this.#passed, passed]).then(() => {
+      if (this.#passed === all) this.#passed = undefined
+    })
+    this.#passed = all
     return passed
+  }
+
+  /** Resolves when the server has taken the client's cancels, which hit whatever runs by then; undefined: it has. */
+  get passing(): Promise<void> | undefined {
+    return this.#passed
   }
 
   /**

@@ -1,6 +1,8 @@
 /** A cancel hits whatever the backend runs at that moment, and that may be a request of the session's own. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { deferred } from '../../core/deferred.ts'
+import { position } from '../../core/ids.ts'
 import { parse, sync } from '../../wire/pgwire/messages.ts'
 import { fakeSession } from './fake-backend.ts'
 import { show, TestGate } from './session-fixtures.ts'
@@ -43,4 +45,54 @@ test('a cancel of what tidies up behind a failed schema change does not end the 
   assert.equal(stateOf(await client.query('create table t ()')), '42601')
   assert.deepEqual(await client.query('begin'), ['C "BEGIN\\u0000"', 'Z "T"'])
   assert.equal(tidied, 2)
+})
+
+test('a statement whose BEGIN is cancelled is told so where it writes, and else has ended before', async () => {
+  await using fake = await fakeSession({ gate: new TestGate() })
+  const { backend, client } = fake
+  const cancelBegin = (statement: () => Buffer): void => {
+    let begins = 0
+    backend.script = (request) => {
+      if (request.startsWith('BEGIN') && begins++ === 0) return backend.failed('57014')
+      if (request === 'capture') return backend.returned(null)
+      return request.startsWith('update') ? statement() : undefined
+    }
+  }
+  cancelBegin(() => backend.failed('25006'))
+  assert.equal(stateOf(await client.query('update t set v = 1')), '57014')
+  cancelBegin(() => backend.done('UPDATE 0'))
+  assert.deepEqual(await client.query('update t set v = 1'), ['C "UPDATE 0\\u0000"', 'Z "I"'])
+})
+
+test('a cancelled COMMIT of what has written nothing leaves no transaction behind', async () => {
+  await using fake = await fakeSession({ gate: new TestGate() })
+  const { backend, client } = fake
+  backend.script = (request) => {
+    if (request === 'capture') return backend.returned(null)
+    return request === 'COMMIT' ? backend.failed('57014') : undefined
+  }
+  assert.equal(stateOf(await client.query('update t set v = 1')), '57014')
+  assert.equal(backend.requests.at(-1), 'ROLLBACK')
+})
+
+test('nothing is committed while a cancel is on its way to the server', async () => {
+  const gate = new TestGate()
+  const taken = deferred<void>()
+  await using fake = await fakeSession({ gate, passCancel: () => taken.promise })
+  const { backend, client, session } = fake
+  gate.plans.push(async ({ participant }) => {
+    await participant.commit()
+    return { kind: 'committed', position: position(1), local: true }
+  })
+  backend.script = (request) => {
+    if (request !== 'capture') return undefined
+    void session.cancel()
+    setTimeout(() => {
+      backend.requests.push('taken')
+      taken.resolve()
+    }, 50)
+    return undefined
+  }
+  await client.query('update t set v = 1')
+  assert.deepEqual(backend.requests.slice(-3), ['capture', 'taken', 'COMMIT'])
 })

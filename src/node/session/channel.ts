@@ -10,7 +10,7 @@
  * 4. When the connection ends, open cycles are rejected with BackendLost, after the locks are gone: PostgreSQL leaves the
  *    socket open until the process has ended.
  * 5. A cancel or a timeout that hits a request of ours was meant for the client's statement behind it. That one finds its transaction
- *    failed (25P02), and gets the cancel's error instead.
+ *    failed (25P02), or not begun (25006), and gets the cancel's error instead.
  *
  * @module
  */
@@ -122,7 +122,7 @@ export class Channel {
   #attentive = false
   #corks = 0
   #deferred: Buffer[] | undefined
-  /** The error of a cancel that has failed the transaction unseen, in the unit that runs. */
+  /** The error of a cancel that has hit a request of ours, in the unit that runs. */
   #unseenCancel: Buffer | undefined
   /** The last of what was read ends a cycle without the client's ReadyForQuery. */
   #endsUntold = false
@@ -320,7 +320,7 @@ export class Channel {
     const cycle = this.#cycles.shift()
     if (!cycle) return
     cycle.result.status = buffer[end - 1] ?? 0
-    if (cycle.result.status !== Status.failed) this.#unseenCancel = undefined
+    if (!cycle.result.error && cycle.result.status !== Status.failed) this.#unseenCancel = undefined
     this.#endsUntold = !cycle.options.ready
     if (cycle.options.ready && !cycle.discarded && !cycle.withheld) {
       cycle.result.readyShown = true
@@ -336,7 +336,8 @@ export class Channel {
     if (!cycle) return
     // What goes to a sink may be of other clients.
     if (!cycle.options.sink) {
-      if (fields.sqlState === '25P02' && this.#unseenCancel) return this.#error(cycle, this.#unseenCancel)
+      if (this.#unseenCancel && (fields.sqlState === '25P02' || fields.sqlState === '25006'))
+        return this.#error(cycle, this.#unseenCancel)
       this.#unseenCancel = !cycle.options.show && isCancel(fields) ? frame : undefined
     }
     cycle.result.error = fields

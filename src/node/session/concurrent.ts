@@ -78,7 +78,7 @@ async function journal(
   const ofDatabase = request.kind === 'database'
   const result = ofDatabase ? core.options.databaseResult(id) : core.options.buildResult(id)
   for (let tries = 1; ; tries++) {
-    if (core.state === 'idle') await core.wrap()
+    if (core.state === 'idle') await core.openWrap()
     else core.touch()
     const { error, value } = await core.call(ofDatabase ? functions.journalDatabase : functions.journalConcurrently, [
       journalSecret,
@@ -106,7 +106,7 @@ async function journal(
 
 /** The build failed here for what the rows are: the index, not valid, goes from all nodes. If that fails it stays, as in PostgreSQL. */
 async function dropLeft(core: Core, index: string): Promise<void> {
-  await core.wrap()
+  await core.openWrap()
   core.work.unseen = true
   const { error } = await core.hidden(`DROP INDEX IF EXISTS ${index}`)
   if (error) await core.rollbackWrap()

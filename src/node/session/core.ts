@@ -305,13 +305,35 @@ export class Core implements Participant {
     this.work = freshWork(text)
   }
 
-  /** Sends the BEGIN that goes in front of statements that need one; the caller sends those in the same tick. */
+  /** Sends the BEGIN that goes in front of statements that need one; the caller sends those in the same tick, and then asks {@link keepWrapped}. */
   wrap(): Promise<Answer> {
     const begin = this.wish.value ? 'BEGIN READ ONLY' : 'BEGIN READ WRITE'
     this.work = freshWork(begin)
     this.touch()
     this.follow('wrapped')
     return this.exchange(control(begin, this.names.unnamedLive), hiddenCycle)
+  }
+
+  /**
+   * A cancel that hits the wrap's BEGIN leaves the backend without a transaction, where the guard refuses what writes. What has run all the same has ended
+   * before the cancel could stop it, and the unit goes on in a new one.
+   * @param last the latest answer since that BEGIN, or its own @throws as exchange
+   */
+  async keepWrapped(last: Answer): Promise<Answer> {
+    if (last.status !== Status.idle) return last
+    const { status } = await this.hidden(this.work.begin)
+    return { ...last, status }
+  }
+
+  /** A wrap by itself. @throws as exchange */
+  async openWrap(): Promise<void> {
+    await this.keepWrapped(await this.wrap())
+  }
+
+  /** Before a COMMIT, which a cancel would turn into a rollback here. @throws TransactionAborted */
+  async outwaitCancels(): Promise<void> {
+    await this.brute.passing
+    if (this.aborting) throw new TransactionAborted()
   }
 
   /** ReadyForQuery of our own making, with the parameter report that precedes it. */

@@ -184,6 +184,7 @@ export class Ending {
         if (refusal) return await this.#fail(failureOf(refusal))
         checks = await this.#sendChecks(nonce, checks[1])
       }
+      if (core.brute.passing) await core.outwaitCancels()
       const [capture, count, state, unseen] = checks
       this.#state = state?.value
       this.#count = count?.value
@@ -301,8 +302,9 @@ export class Ending {
     const answer = await core.raw(control(commitText, core.names.unnamedLive), hiddenCycle)
     if (answer.error || answer.tag !== 'COMMIT') {
       if (core.aborting) throw new TransactionAborted()
-      core.follow('ended')
-      if (answer.error && answer.errorFrame) return { kind: 'error', frame: answer.errorFrame, fields: answer.error }
+      // A COMMIT that is cancelled before it begins leaves its transaction open.
+      if (answer.error && answer.errorFrame)
+        return this.#fail({ kind: 'error', frame: answer.errorFrame, fields: answer.error })
       throw new AllwriteError('internal', 'the server ended a transaction without committing it')
     }
     // An abort that came too late has nothing to tell: the transaction is over, its locks were gone before.
@@ -346,7 +348,8 @@ export class Ending {
     if (core.channel.lost) return false
     try {
       const answer = await core.raw(control(this.#commitText, core.names.unnamedLive), hiddenCycle)
-      if (answer.tag === 'COMMIT' && !answer.error) return true
+      // Whatever fails behind the tag, by a cancel, it is committed.
+      if (answer.tag === 'COMMIT') return true
       this.#refusal = answer
       if (answer.status !== Status.idle) await core.rollback()
       return false

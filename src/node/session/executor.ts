@@ -287,7 +287,7 @@ async function carryBehindLocks(core: Core, plans: readonly Plan[], sending: Sen
   const { wraps, holds, wrapped = plans } = sending
   if (!locksFirst(wrapped)) return carryNow(core, plans, sending, send)
   if (wraps && holds) core.out.hold()
-  if (wraps) await core.wrap()
+  if (wraps) await core.openWrap()
   return (await lockFirst(core, wrapped)) ?? carryNow(core, plans, { ...sending, wraps: false }, send)
 }
 
@@ -306,7 +306,10 @@ function carryNow(core: Core, plans: readonly Plan[], { wraps, holds, goesOn }: 
   for (const plan of plans) note(core, plan)
   const answer = send(locking)
   core.channel.uncork()
-  return begun || lifted || role ? Promise.all([answer, begun, lifted, role]).then(([first]) => first) : answer
+  if (!begun && !lifted && !role) return answer
+  return Promise.all([answer, begun, lifted, role]).then(([first, begin]) =>
+    begin?.error && !first.error ? core.keepWrapped(first) : first,
+  )
 }
 
 /**

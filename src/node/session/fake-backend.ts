@@ -114,12 +114,12 @@ export class FakeBackend {
   }
 
   /** A function's value. */
-  returned(text: string): Buffer {
-    const value = Buffer.from(text)
+  returned(text: string | null): Buffer {
+    const value = Buffer.from(text ?? '')
     const body = Buffer.alloc(9)
     body.write('V', 'latin1')
     body.writeUInt32BE(8 + value.length, 1)
-    body.writeInt32BE(value.length, 5)
+    body.writeInt32BE(text === null ? -1 : value.length, 5)
     return Buffer.concat([body, value, readyForQuery(this.#status.charCodeAt(0))])
   }
 

@@ -167,6 +167,7 @@ export function runSession(start: Handover, options: SessionOptions, meeting?: M
         consistency.atLeast(position(readAtLeast(frame.bytes)))
         continue
       }
+      if (core.brute.passing) await core.brute.passing
       if (core.aborting) await core.aborted()
       if (consistency.due && !shared.goesOut(frame)) await consistency.beforeUnit()
       if (core.guardBroken) await core.mendGuard()

@@ -24,7 +24,7 @@ type Changed = SubscriptionFacts | undefined | AllwriteError
 async function change(core: Core, request: Request, commits: boolean): Promise<Changed> {
   const { functions, journalSecret } = core.options
   for (let tries = 1; ; tries++) {
-    if (core.state === 'idle') await core.wrap()
+    if (core.state === 'idle') await core.openWrap()
     else core.touch()
     core.work.unseen = true
     core.schemaChange = true

@@ -172,6 +172,8 @@ class Lane {
     )
     try {
       const { answered, conflicts } = await transaction.run(this.#careful === 0)
+      // Another client's cancel must not hit what the leader runs next.
+      if (core.brute.passing) await core.brute.passing
       this.#careful = conflicts > 0 ? carefulRuns : Math.max(0, this.#careful - 1)
       for (const { resolve, cancelled } of members) resolve(answered ? 'answered' : cancelled ? 'cancelled' : 'alone')
     } catch (thrown) {

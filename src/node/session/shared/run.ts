@@ -177,6 +177,7 @@ export class SharedTransaction {
       this.#count(batch)
       const { answer, values, capture } = await this.#exchangeCapturing(nonce, batch, members)
       if (answer.error !== undefined || this.#members.some(({ tooLong }) => tooLong)) return undefined
+      if (this.#core.brute.passing) await this.#core.outwaitCancels()
       const [xid, locks] = capture?.split(' ') ?? []
       if (xid !== undefined) this.#counted(values[0])
       captured = { nonce, late, xid, locks, transactions: this.#members.length }
@@ -202,8 +203,8 @@ export class SharedTransaction {
     const exchanging = this.#exchange(batch, members)
     const capturing = captureLocking(core, nonce)
     core.channel.uncork()
-    const [exchanged, { value }] = await Promise.all([exchanging, capturing])
-    return { ...exchanged, capture: value ?? undefined }
+    const [{ answer, values }, captured] = await Promise.all([exchanging, capturing])
+    return { answer: answer.error ? answer : captured, values, capture: captured.value ?? undefined }
   }
 
   /** Those of pools are counted, so that any node can tell what became of them (ADR 29). */
