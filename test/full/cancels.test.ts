@@ -7,6 +7,7 @@ import { once } from 'node:events'
 import { connect } from 'node:net'
 import { test } from 'node:test'
 import type pg from 'pg'
+import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
@@ -76,11 +77,17 @@ test('what the transactions use', { skip }, () =>
   ),
 )
 
-for (const [kind, statementsOf] of Object.entries(kinds)) {
-  test(`cancels at any moment do no harm to ${kind}`, { skip }, async (context) => {
+const places = { 'a node': () => bench.cluster().urlOf(1), 'the cluster endpoint': () => bench.cluster().url }
+const cases = Object.entries(places).flatMap((place) =>
+  Object.entries(kinds).map((kind) => [...place, ...kind] as const),
+)
+
+for (const [place, url, kind, statementsOf] of cases) {
+  test(`at ${place} cancels at any moment do no harm to ${kind}`, { skip }, async (context) => {
     await bench.setUp('delete from log')
     const outcomes: string[] = []
-    await bench.withClient(1, async (client) => {
+    const client = await connectTo(url())
+    try {
       const untilMs = performance.now() + testSeconds(3) * 1_000
       // So that some get through, however long they take.
       let pauseMs = 20
@@ -93,7 +100,9 @@ for (const [kind, statementsOf] of Object.entries(kinds)) {
       }
       await cancels
       outcomes.push(await attempt(client, statementsOf(outcomes.length)))
-    })
+    } finally {
+      await client.end()
+    }
     const acknowledged = outcomes.flatMap((outcome, id) => (outcome === 'ok' ? [id] : []))
     context.diagnostic(`${acknowledged.length} of ${outcomes.length} were committed`)
     assert.deepEqual(

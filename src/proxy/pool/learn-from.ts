@@ -3,12 +3,24 @@
  *
  * @module
  */
+import { isCancel } from '../../wire/pgwire/errors.ts'
 import { readTexts, learn, stateQuery, type SessionState } from './session-state.ts'
+import type { HiddenAnswer } from './answers.ts'
 import type { ServerConnection } from './server-connection.ts'
 import type { PoolSettings } from './settings.ts'
 import { furnishError } from './words.ts'
 
 const readOnlyName = 'default_transaction_read_only'
+/** Each try survives one cancel. */
+const triesMax = 10
+
+/** A cancel may come after the statement that it was meant for has ended. */
+async function askPastCancels(server: ServerConnection, sql: string): Promise<HiddenAnswer> {
+  for (let tries = 1; ; tries++) {
+    const answer = await server.ask(sql)
+    if (!answer.error || !isCancel(answer.error) || tries === triesMax) return answer
+  }
+}
 
 /** @throws ConnectionLost; AllwriteError: it can't be told */
 export async function learnFrom(
@@ -30,7 +42,7 @@ export async function learnFrom(
     if (name?.includes('.')) state.customNames.add(name)
   }
   readTexts(state, session.texts)
-  const answer = await server.ask(stateQuery(state.customNames))
+  const answer = await askPastCancels(server, stateQuery(state.customNames))
   if (answer.error) throw furnishError(answer.error.message)
   const readOnly = server.reported.get(readOnlyName)
   learn(state, answer.rows, {

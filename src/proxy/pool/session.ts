@@ -145,7 +145,8 @@ export class PooledSession implements Borrower {
     // As PostgreSQL: it is for the statement that runs, and in a block whose client is silent there is none.
     const isSilent = this.unit === undefined && this.status !== Status.idle
     if (this.waiting && !isSilent) this.waiting.abort(cancelledError())
-    else if (this.server?.busy) await cancelAt(this.server)
+    // Behind its transaction's end only questions of ours run.
+    else if (this.server?.busy && !this.ended) await cancelAt(this.server)
   }
 
   /** Ends the session at once, whatever it does: its transaction is rolled back, unless its COMMIT is under way. */
