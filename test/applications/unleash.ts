@@ -33,6 +33,8 @@ const featuresOf = async (ask: Ask, address: string): Promise<readonly Feature[]
 /** Sessions are rows: whoever logs in at one instance is known to the other. */
 const logIn = async (address: string): Promise<Readonly<Record<string, string>>> => {
   const response = await send(`${address}/auth/simple/login`, { body: { username: 'admin', password: 'unleash4all' } })
+  // express-session sends the headers at once, and the body's last byte when the row is written.
+  await response.text()
   return {
     cookie: response.headers
       .getSetCookie()
