@@ -3,6 +3,8 @@
  *
  * @module
  */
+import { once } from 'node:events'
+import { connect } from 'node:net'
 import { get } from 'node:http'
 import { text } from 'node:stream/consumers'
 import { Client } from 'pg'
@@ -50,3 +52,14 @@ export const readStatus = (api: string): Promise<readonly NodeStatus[]> =>
     request.once('timeout', () => request.destroy(new Error('the supervisor does not answer')))
     request.once('error', reject)
   })
+
+/** Sends the client's CancelRequest, to its own server or to another one. Resolves when that has taken it. */
+export const cancel = async (client: Client, { host, port }: Pick<Client, 'host' | 'port'> = client): Promise<void> => {
+  const request = Buffer.alloc(16)
+  const words = [16, 80_877_102, Reflect.get(client, 'processID'), Reflect.get(client, 'secretKey')]
+  for (const [i, word] of words.entries()) request.writeInt32BE(Number(word), i * 4)
+  const socket = connect({ host, port })
+  socket.write(request)
+  socket.resume()
+  await once(socket, 'close')
+}

@@ -3,11 +3,9 @@
  * and just what was acknowledged is there. ALLWRITE_TEST_SECONDS: for each kind of transaction.
  */
 import assert from 'node:assert/strict'
-import { once } from 'node:events'
-import { connect } from 'node:net'
 import { test } from 'node:test'
 import type pg from 'pg'
-import { connectTo } from '#testing/cluster-client.ts'
+import { cancel, connectTo } from '#testing/cluster-client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
@@ -44,17 +42,6 @@ const kinds: Record<string, (id: number) => readonly (string | pg.QueryConfig)[]
   'prepared procedures that commit': (id) => [{ text: 'call commits($1)', values: [id] }],
 }
 
-/** Resolves when the server has taken it. */
-const cancel = async (client: pg.Client): Promise<void> => {
-  const { processID, secretKey } = client as unknown as { readonly processID: number; readonly secretKey: number }
-  const request = Buffer.alloc(16)
-  for (const [i, value] of [16, 80_877_102, processID, secretKey].entries()) request.writeInt32BE(value, i * 4)
-  const socket = connect({ host: client.host, port: client.port })
-  socket.write(request)
-  socket.resume()
-  await once(socket, 'close')
-}
-
 const attempt = async (client: pg.Client, statements: readonly (string | pg.QueryConfig)[]): Promise<string> => {
   for (const statement of statements) {
     const outcome = await outcomeOf(client.query(statement))
@@ -67,15 +54,15 @@ const attempt = async (client: pg.Client, statements: readonly (string | pg.Quer
 
 const isAllowed = (outcome: string): boolean => outcome === 'ok' || outcome === '57014'
 
-test('what the transactions use', { skip }, () =>
-  bench.setUp(
+let made: Promise<void> | undefined
+const makeTables = (): Promise<void> =>
+  (made ??= bench.setUp(
     'create table log (id int primary key, n serial)',
     'create table hot as select 0 as n',
     'create sequence numbers',
     `create function same(int) returns int language plpgsql as 'begin return $1; end'`,
     `create procedure commits(id int) language plpgsql as 'begin update hot set n = n + 1; commit; insert into log values (id); end'`,
-  ),
-)
+  ))
 
 const places = { 'a node': () => bench.cluster().urlOf(1), 'the cluster endpoint': () => bench.cluster().url }
 const cases = Object.entries(places).flatMap((place) =>
@@ -84,6 +71,7 @@ const cases = Object.entries(places).flatMap((place) =>
 
 for (const [place, url, kind, statementsOf] of cases) {
   test(`at ${place} cancels at any moment do no harm to ${kind}`, { skip }, async (context) => {
+    await makeTables()
     await bench.setUp('delete from log')
     const outcomes: string[] = []
     const client = await connectTo(url())

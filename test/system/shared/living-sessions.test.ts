@@ -1,8 +1,7 @@
 /** A process id that an application keeps tells at every node whether its session lives. */
 import assert from 'node:assert/strict'
-import { once } from 'node:events'
-import { connect } from 'node:net'
 import { test } from 'node:test'
+import { cancel } from '#testing/cluster-client.ts'
 import { outcomeOf } from '#testing/errors.ts'
 import { until } from '#testing/wait.ts'
 import { useSharedCluster } from '../rules-cluster.ts'
@@ -59,17 +58,11 @@ test('whoever is cancelled and ended in one breath from another node is ended', 
 
 test('a cancel finds its session, whichever node it comes to', async () => {
   const worker = await bench.on(1)
-  const { processID, secretKey } = worker as unknown as { readonly processID: number; readonly secretKey: number }
   const { hostname, port } = new URL(bench.cluster().nodes[1]?.url ?? '')
-  const request = Buffer.alloc(16)
-  for (const [i, value] of [16, 80_877_102, processID, secretKey].entries()) request.writeInt32BE(value, i * 4)
   let ended: string | undefined
   void outcomeOf(worker.query('select pg_sleep(60)')).then((code) => (ended = code))
   await until('the statement is cancelled', async () => {
-    const socket = connect({ host: hostname, port: Number(port) })
-    socket.write(request)
-    socket.resume()
-    await once(socket, 'close')
+    await cancel(worker, { host: hostname, port: Number(port) })
     return ended
   })
   assert.equal(ended, '57014')
