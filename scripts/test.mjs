@@ -19,6 +19,7 @@
  * Missing tools are installed where that is possible. With CI=true a test that is skipped because a tool is missing is a
  * failure: nobody reads skips.
  */
+import { randomInt } from 'node:crypto'
 import { existsSync, readdirSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -69,6 +70,8 @@ async function main(kind, parts) {
   // psql and pgbench, where the machine has none of its own.
   process.env.PATH = [process.env.PATH, condaForgePrograms()].filter(Boolean).join(delimiter)
   const missing = provideTools(files)
+  // Every commit meets the same chance; the long run looks for what that does not find.
+  if (kind === 'full') process.env.ALLWRITE_TEST_SEED ||= String(randomInt(2 ** 31))
   const begun = performance.now()
   const results = await runFiles(files)
   printReport(results, (performance.now() - begun) / 1000)

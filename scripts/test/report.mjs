@@ -12,6 +12,7 @@ export function failure(what, details = '') {
 export function printReport(results, seconds) {
   const output = results.map((result) => result.output).join('')
   printFailures(output)
+  printSeed()
   printSlowest(results)
   printTotals(output, seconds)
 }
@@ -30,6 +31,11 @@ function printFailures(output) {
   if (failures.length === 0) return
   const shorten = (block) => block.split('\n', 40).map((line) => line.slice(0, 300))
   process.stdout.write(`\n# failed: ${failures.length}\n${failures.flatMap(shorten).join('\n')}\n`)
+}
+
+function printSeed() {
+  const seed = process.env.ALLWRITE_TEST_SEED
+  if (seed) process.stdout.write(`\n# the same chance again: ALLWRITE_TEST_SEED=${seed}\n`)
 }
 
 /** Whoever makes a run slower should see it. */

@@ -1,10 +1,10 @@
 import assert from 'node:assert/strict'
 import test from 'node:test'
-import * as fc from 'fast-check'
 import { createCertifier } from './certifier.ts'
 import type { Certifier, CertifierOptions, Verdict } from './certifier.ts'
 import { AllwriteError, InvariantError } from './errors.ts'
 import { incarnation, nodeId, position, xid, type Position } from './ids.ts'
+import { fc } from './property-testing.ts'
 import { keyBytes, KeyFlag } from './writeset.ts'
 import type { Entry, GroupEntry, WritesetRecord } from './writeset.ts'
 

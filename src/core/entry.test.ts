@@ -1,10 +1,10 @@
 import assert from 'node:assert/strict'
 import test from 'node:test'
-import * as fc from 'fast-check'
 import { decodeEntry, encodeEntry, recordByteLength } from './entry.ts'
 import { AllwriteError, InvariantError } from './errors.ts'
 import { databaseId, incarnation, nodeId, position, xid } from './ids.ts'
 import type { Position } from './ids.ts'
+import { fc } from './property-testing.ts'
 import type { AppendId, Entry, GroupEntry, WritesetRecord } from './writeset.ts'
 
 const id: AppendId = { node: nodeId(3), incarnation: incarnation(2), number: 7 }

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict'
 import test from 'node:test'
-import * as fc from 'fast-check'
 import { createKeyIndex, modesConflict } from './key-index.ts'
+import { fc } from './property-testing.ts'
 import { KeyFlag, LockMode } from './writeset.ts'
 
 test("modes exclude each other as PostgreSQL's table of row-level locks says", () => {

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import * as fc from 'fast-check'
+import { fc } from '../core/property-testing.ts'
 import type { EtcdMember } from './messages.ts'
 import { nextChange, votersOf } from './next-change.ts'
 import type { Machine } from './next-change.ts'

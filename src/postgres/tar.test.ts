@@ -3,7 +3,7 @@ import { spawnSync } from 'node:child_process'
 import { mkdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import { fc } from '../core/property-testing.ts'
 import { createTarReader } from './tar.ts'
 import { testFolder } from './test-folder.ts'
 

@@ -10,12 +10,12 @@
  */
 import { rmSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
+import type { Random } from '../core/random-testing.ts'
 import type { NodeStatus } from './cluster-client.ts'
 import type { Cluster } from './cluster.ts'
 import { tearJournal } from './journal-damage.ts'
 import { familyOf, signal as sendSignal } from './processes.ts'
 import type { ProcessInfo } from './processes.ts'
-import type { Random } from './random.ts'
 import { until } from './wait.ts'
 
 export interface Strike {

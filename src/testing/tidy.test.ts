@@ -136,6 +136,11 @@ test('tests do not wait for fixed times', () => {
   deepEqual(found, [])
 })
 
+test('properties are tried with the seed of the run', () => {
+  const found = sources.filter(({ text }) => /from 'fast-[c]heck'/.test(text)).map(({ path }) => path)
+  deepEqual(found, ['core/property-testing.ts'])
+})
+
 function lineAt(text: string, index: number): string {
   return text.slice(text.lastIndexOf('\n', index) + 1, index)
 }

@@ -14,7 +14,7 @@ import type { RunOptions, Target } from '#testing/chaos/run.ts'
 import { startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { kills } from '#testing/faults.ts'
-import { createRandom, testSeed } from '#testing/random.ts'
+import { createRandom, testSeed } from '#core/random-testing.ts'
 import { testSeconds } from '#testing/wait.ts'
 import type { Verdict, Workload } from '#testing/workloads/contract.ts'
 

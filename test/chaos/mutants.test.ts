@@ -14,7 +14,7 @@ import { whenQuiescent } from '#testing/equality.ts'
 import { mutants } from '#testing/mutants/mutants.ts'
 import type { CaughtByWorkload } from '#testing/mutants/mutants.ts'
 import type { Workshop } from '#testing/mutants/workshop.ts'
-import { createRandom, testSeed } from '#testing/random.ts'
+import { createRandom, testSeed } from '#core/random-testing.ts'
 import { sideBySide, useWorkshops } from './workshops.ts'
 
 /** A mutant's load, s; one that lives is given more time, each time on a new cluster: a busy machine does little in the first. */

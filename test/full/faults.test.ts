@@ -13,7 +13,7 @@ import type { Fault } from '#testing/faults.ts'
 import { allServing, assertNothingLost } from '#testing/healed.ts'
 import { flipBit, tearJournal } from '#testing/journal-damage.ts'
 import { describeErrors, loadTable, startLoad } from '#testing/load.ts'
-import { createRandom, testSeed } from '#testing/random.ts'
+import { createRandom, testSeed } from '#core/random-testing.ts'
 import { runFor, until } from '#testing/wait.ts'
 
 const skip = needsCluster

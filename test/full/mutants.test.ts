@@ -26,10 +26,9 @@ const catchByTest = async (
 ): Promise<void> => {
   const pattern = `^${test.replaceAll(/[.*+?^${}()|[\]\\]/g, String.raw`\$&`)}$`
   const options = ['--test-reporter=tap', `--test-name-pattern=${pattern}`, join(workshop.dist, file)]
-  // Inside a test of ours node:test would take it for a part of that.
-  const { code, stdout } = await run('env', ['-u', 'NODE_TEST_CONTEXT', process.execPath, ...options], {
-    msMax: testMsMax,
-  })
+  // Inside a test of ours node:test would take it for a part of that. And it is the seed of every commit that has to catch it.
+  const without = ['-u', 'NODE_TEST_CONTEXT', '-u', 'ALLWRITE_TEST_SEED']
+  const { code, stdout } = await run('env', [...without, process.execPath, ...options], { msMax: testMsMax })
   context.diagnostic(/ALLWRITE_TEST_SEED=\d+/.exec(stdout)?.[0] ?? 'no seed')
   assert.notEqual(code, 0, `it survived "${test}"`)
   assert.match(stdout, says, 'it was caught, but not for what it does')

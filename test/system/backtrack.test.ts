@@ -5,7 +5,7 @@ import type { Client } from 'pg'
 import { allwriteBin, needsCluster, startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { assertAllEqual, checksums } from '#testing/equality.ts'
-import { createRandom, testSeed } from '#testing/random.ts'
+import { createRandom, testSeed } from '#core/random-testing.ts'
 import { run } from '#testing/tools.ts'
 import { runFor, until } from '#testing/wait.ts'
 

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import { it } from 'node:test'
-import * as fc from 'fast-check'
+import { fc } from '../../core/property-testing.ts'
 import { crc32c } from './crc32c.ts'
 
 /** One bit at a time, from the definition. */

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict'
 import { it } from 'node:test'
-import * as fc from 'fast-check'
 import { incarnation, nodeId, position } from '../../core/ids.ts'
+import { fc } from '../../core/property-testing.ts'
 import { decodeRecords, encodeRecord, recordHeaderBytes, recordIsValid, recordPlace } from './record.ts'
 
 const anyRecord = fc.record({

@@ -1,7 +1,7 @@
 import { deepEqual, equal, match, ok, throws } from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
 import { nodeId, position } from '../../core/ids.ts'
+import { fc } from '../../core/property-testing.ts'
 import { createMessageCutter } from '../../wire/pgoutput/copy-stream.ts'
 import { parseRelation, parseRowChange } from '../../wire/pgoutput/messages.ts'
 import { FrameWriter } from '../../wire/pgoutput/publish.ts'

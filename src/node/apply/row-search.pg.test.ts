@@ -2,6 +2,7 @@ import { deepEqual, equal, ok, rejects } from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import type pg from 'pg'
 import { position } from '../../core/ids.ts'
+import { createRandom, testSeed } from '../../core/random-testing.ts'
 import {
   deleteMessage,
   insertMessage,
@@ -77,17 +78,8 @@ before(async () => {
 
 after(() => server[Symbol.asyncDispose]())
 
-/** Numbers that look random and are the same each time. */
-const dice = (seed: number): ((sides: number) => number) => {
-  let state = seed
-  return (sides) => {
-    state = (state * 1_103_515_245 + 12_345) % 2_147_483_648
-    return Math.floor((state / 2_147_483_648) * sides)
-  }
-}
-
 test('rows without a key are changed as at home: equal ones, nulls, quotes, rows that are changed again and again', async () => {
-  const roll = dice(7)
+  const roll = createRandom(testSeed()).int
   const values: readonly Row[] = [
     ['{"a": "x\\"y"}', '(1,2)'],
     ['["{NULL}", "\\\\"]', null],

@@ -1,16 +1,16 @@
 /**
  * Two schema changes that don't conflict may be made beside each other at two nodes, whatever they are: each runs behind the other one elsewhere, and both
- * end with the same schema. ALLWRITE_TEST_SEED brings a run back.
+ * end with the same schema.
  */
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import type { Client } from 'pg'
 import { createCertifier } from '../../core/certifier.ts'
 import { incarnation, nodeId, position, xid } from '../../core/ids.ts'
+import { createRandom, testSeed } from '../../core/random-testing.ts'
 import { carry, startPair, type TestPair } from '../catalog/catalog-testing.ts'
 import { parseEntries, type JournaledStatement } from '../catalog/ddl.ts'
 import { buildCatalog } from '../catalog/relations.ts'
-import { createRandom } from '../order/simulation/world.ts'
 import { createKeyExtractor } from './keys.ts'
 import { schemaNames } from './schema-names.ts'
 
@@ -163,8 +163,8 @@ const begin = async (client: Client, random: Random): Promise<Begun | undefined>
 }
 
 test('of two schema changes made beside each other the second loses, or every node ends with the same schema', async () => {
-  const seed = Number(process.env['ALLWRITE_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 32))
-  const random = createRandom(seed)
+  const seed = testSeed()
+  const random = createRandom(seed).int
   const [first, second] = pair.nodes
   let [conflicts, together] = [0, 0]
   const done: string[] = []

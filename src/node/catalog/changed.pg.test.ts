@@ -1,8 +1,8 @@
-/** Reading what has changed must give what reading all of it gives, whatever the schema changes were. ALLWRITE_TEST_SEED brings a run back. */
+/** Reading what has changed must give what reading all of it gives, whatever the schema changes were. */
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import type { Client } from 'pg'
-import { createRandom } from '../order/simulation/world.ts'
+import { createRandom, testSeed } from '../../core/random-testing.ts'
 import { startTestServer, type TestServer } from '../server/test-server.ts'
 import { equalRowsSql } from '../apply/equal-rows.ts'
 import { specialTablesSql } from '../apply/special-tables.ts'
@@ -174,8 +174,8 @@ const change = async (statement: string): Promise<SchemaChanges | undefined> => 
 }
 
 test('what has changed, read by itself, makes the same as reading all of it', async () => {
-  const seed = Number(process.env['ALLWRITE_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 32))
-  const random = createRandom(seed)
+  const seed = testSeed()
+  const random = createRandom(seed).int
   const readers = await newReaders()
   await read(readers, allChanged)
   const done: string[] = []
@@ -206,8 +206,8 @@ test('what has changed, read by itself, makes the same as reading all of it', as
 })
 
 test('where a context says that it is like the one before, nothing is refused to a name that it allowed', async () => {
-  const seed = Number(process.env['ALLWRITE_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 32))
-  const random = createRandom(seed)
+  const seed = testSeed()
+  const random = createRandom(seed).int
   const readContext = createContextReader(asArrays, await loadBuiltins(asArrays))
   const allowed = async (context: HarmlessContext): Promise<Map<string, boolean>> => {
     const there = new Set(

@@ -1,11 +1,11 @@
 /**
  * A command brings what it concerns into the state that replication needs, and looks at nothing else of its transaction: behind any of them there is nothing left
- * to do. ALLWRITE_TEST_SEED brings a run back.
+ * to do.
  */
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import type { Client } from 'pg'
-import { createRandom } from '../order/simulation/world.ts'
+import { createRandom, testSeed } from '../../core/random-testing.ts'
 import { startPair, transact, type TestNode, type TestPair } from './catalog-testing.ts'
 
 const transactions = 60
@@ -73,9 +73,9 @@ const stateOf = async (): Promise<{ readonly tables: string; readonly sequences:
 }
 
 test('behind whatever commands of one transaction nothing is left to settle', async (context) => {
-  const seed = Number(process.env['ALLWRITE_TEST_SEED'] ?? Math.floor(Math.random() * 2 ** 31))
+  const seed = testSeed()
   context.diagnostic(`ALLWRITE_TEST_SEED=${seed}`)
-  const below = createRandom(seed)
+  const below = createRandom(seed).int
   await home.user.query('SET client_min_messages = error')
   await transact(home.user, ['CREATE SCHEMA s1', 'CREATE SCHEMA s2'])
   let done = 0

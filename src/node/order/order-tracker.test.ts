@@ -1,7 +1,7 @@
 import { deepEqual, equal, rejects, throws } from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
 import { position } from '../../core/ids.ts'
+import { fc } from '../../core/property-testing.ts'
 import { createOrderTracker } from './order-tracker.ts'
 
 const quiet = (): void => undefined

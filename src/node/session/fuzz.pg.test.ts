@@ -1,6 +1,6 @@
 /**
  * Random scripts in both protocols, with the node committing, refusing and aborting at random moments: whatever comes, the
- * client's protocol holds. `ALLWRITE_FUZZ_MS` and `ALLWRITE_FUZZ_SEED` make it longer or repeat a run.
+ * client's protocol holds. `ALLWRITE_FUZZ_MS` makes it longer.
  *
  * Invariants, each looked at after every step:
  * 1. one ReadyForQuery per Query and per Sync, within {@link hangMsMax};
@@ -11,6 +11,7 @@ import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeId, position } from '../../core/ids.ts'
+import { createRandom, testSeed } from '../../core/random-testing.ts'
 import { copyData, copyDone, flush, query, sync } from '../../wire/pgwire/messages.ts'
 import type { Conflict } from './contract.ts'
 import { bareClient, show, TestGate, type RawClient, type Through } from './session-fixtures.ts'
@@ -18,7 +19,7 @@ import { run } from './session-scripts.ts'
 import { sessionServer, valueOf, type SessionServer } from './session-server.ts'
 
 const runMs = Number(process.env['ALLWRITE_FUZZ_MS'] ?? 3_000)
-const seed = Number(process.env['ALLWRITE_FUZZ_SEED'] ?? Date.now() % 1_000_000)
+const seed = testSeed()
 /** Only what never comes takes so long: statements sleep 30 ms at most, but the machine may be busy with other tests. */
 const hangMsMax = 30_000
 const sessionsMax = 4
@@ -29,17 +30,6 @@ const conflict: Conflict = {
   winner: nodeId(2),
   position: position(7),
   reason: 'brute_force',
-}
-
-/** Marsaglia's xorshift: the same numbers for the same seed. */
-function randomFrom(start: number): () => number {
-  let state = start | 1
-  return () => {
-    state ^= state << 13
-    state ^= state >>> 17
-    state ^= state << 5
-    return (state >>> 0) / 2 ** 32
-  }
 }
 
 let cluster: SessionServer
@@ -220,7 +210,7 @@ class Fuzzed {
 }
 
 test(`the protocol holds whatever the node does (seed ${seed})`, async (t) => {
-  const random = randomFrom(seed)
+  const random = createRandom(seed).next
   const [, database] = await cluster.twins('fuzz')
   const gate = new TestGate()
   gate.at = 7
@@ -245,7 +235,7 @@ test(`the protocol holds whatever the node does (seed ${seed})`, async (t) => {
     await using through = await cluster.ours(database, gate, {
       terminateBackend: () => Promise.reject(new Error(`seed ${seed}: nothing here resists a cancel`)),
     })
-    const fuzzed = new Fuzzed(through, admin, randomFrom(Math.floor(random() * 2 ** 31)), first)
+    const fuzzed = new Fuzzed(through, admin, createRandom(Math.floor(random() * 2 ** 31)).next, first)
     while (performance.now() < deadline) await fuzzed.step()
     await fuzzed.finish()
     steps += fuzzed.steps

@@ -1,28 +1,18 @@
 /**
  * Backends that say anything: whatever comes, it ends its own session at most, and the session ends when its backend does.
- * `ALLWRITE_FUZZ_SEED` repeats a run, `ALLWRITE_FUZZ_RUNS` makes it longer.
+ * `ALLWRITE_FUZZ_RUNS` makes it longer.
  */
 import assert from 'node:assert/strict'
 import { describe, test } from 'node:test'
+import { createRandom, testSeed } from '../../core/random-testing.ts'
 import { copyData, copyDone, flush, functionCall, query, sync } from '../../wire/pgwire/messages.ts'
 import { fakeSession } from './fake-backend.ts'
 import { heldBytesMax } from './output.ts'
 import { eventually, show, TestGate } from './session-fixtures.ts'
 import { run } from './session-scripts.ts'
 
-const seed = Number(process.env['ALLWRITE_FUZZ_SEED'] ?? Date.now() % 1_000_000)
+const seed = testSeed()
 const runs = Number(process.env['ALLWRITE_FUZZ_RUNS'] ?? 120)
-
-/** Marsaglia's xorshift: the same numbers for the same seed. */
-const randomFrom = (start: number): ((below: number) => number) => {
-  let state = start | 1
-  return (below) => {
-    state ^= state << 13
-    state ^= state >>> 17
-    state ^= state << 5
-    return (state >>> 0) % below
-  }
-}
 
 const frame = (type: number, length: number, body: Buffer): Buffer => {
   const head = Buffer.alloc(5)
@@ -64,7 +54,7 @@ const units: readonly (readonly Buffer[])[] = [
 ]
 
 test(`what a backend says ends its own session at most (seed ${seed})`, async (t) => {
-  const random = randomFrom(seed)
+  const random = createRandom(seed).int
   let answered = 0
   for (let round = 0; round < runs; round++) {
     await using fake = await fakeSession({ gate: new TestGate() })

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import { before, test } from 'node:test'
-import * as fc from 'fast-check'
+import { fc } from '../../core/property-testing.ts'
 import { createStatementClassifier } from './classifier.ts'
 import { fixtureContext } from './fixtures.ts'
 import { blankLiterals } from './lexer.ts'

@@ -3,6 +3,7 @@ import { deepEqual, ok } from 'node:assert/strict'
 import { test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
 import { Client } from 'pg'
+import { createRandom } from '../../core/random-testing.ts'
 import { commandComplete } from '../../wire/pgwire/messages.ts'
 import { fakeCluster, fakePool, password, type FakeNode } from './fake-node.ts'
 import { openPool } from './pool.ts'
@@ -14,20 +15,9 @@ const deathRate = 0.03
 /** Statements between a node's return and the next death: who loses connections again and again is given up, as it should be. */
 const calm = 60
 
-/** A small generator of numbers below 1 (mulberry32): the same for the same seed. */
-function randomOf(seed: number): () => number {
-  let state = seed
-  return () => {
-    state = (state + 0x6d2b79f5) | 0
-    let mixed = Math.imul(state ^ (state >>> 15), 1 | state)
-    mixed = (mixed + Math.imul(mixed ^ (mixed >>> 7), 61 | mixed)) ^ mixed
-    return ((mixed ^ (mixed >>> 14)) >>> 0) / 4_294_967_296
-  }
-}
-
 for (const seed of [1, 2, 3, 4]) {
   test(`whatever node dies at whatever statement, each acknowledged write is there exactly once (seed ${seed})`, async () => {
-    const random = randomOf(seed)
+    const random = createRandom(seed).next
     await using fakes = await fakeCluster(3)
     const restarts: Promise<void>[] = []
     let deaths = 0
@@ -104,7 +94,7 @@ for (const seed of [1, 2, 3, 4]) {
 
 for (const seed of [1, 2, 3, 4]) {
   test(`nodes die one right after the other, and none answers as another did: a block is whole or nothing (seed ${seed})`, async () => {
-    const random = randomOf(seed)
+    const random = createRandom(seed).next
     await using fakes = await fakeCluster(4)
     const restarts: Promise<void>[] = []
     let dead = 0

@@ -4,12 +4,13 @@
  *
  * @module
  */
+import { randomInt } from 'node:crypto'
 import { cpSync, statSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
+import { createRandom } from '../../core/random-testing.ts'
 import { timeLimit } from '../../journal/cancel.ts'
 import type { Cluster } from '../cluster.ts'
-import { createRandom, testSeed } from '../random.ts'
 import { assertReplayEqual } from '../replay.ts'
 import { groundFor } from './ground.ts'
 import { parseOptions, usage } from './options.ts'
@@ -101,7 +102,7 @@ const main = async (args: readonly string[]): Promise<number> => {
     process.stderr.write(`chaos: ${thrown instanceof Error ? thrown.message : String(thrown)}\n\n${usage}`)
     return 2
   }
-  const seed = options.seed ?? testSeed()
+  const seed = options.seed ?? randomInt(2 ** 31)
   const stop = new AbortController()
   for (const name of ['SIGINT', 'SIGTERM'] as const) process.once(name, () => stop.abort())
   await using ground = await groundFor(options, (text) => say(`seed ${seed}, ${withoutPasswords(text)}`))

@@ -11,6 +11,7 @@
  * @module
  */
 import type { Client } from 'pg'
+import type { Random } from '../../core/random-testing.ts'
 import { withClient } from '../client.ts'
 import { isControl } from '../cluster.ts'
 import type { Cluster } from '../cluster.ts'
@@ -19,7 +20,6 @@ import type { Comparable } from '../equality.ts'
 import { strikeAtRandom } from '../faults.ts'
 import type { Fault, Strike } from '../faults.ts'
 import { allServing } from '../healed.ts'
-import type { Random } from '../random.ts'
 import type { Verdict, Workload } from '../workloads/contract.ts'
 import { connectTo } from '../workloads/sessions.ts'
 import { gapsOf, startProbe } from './probe.ts'

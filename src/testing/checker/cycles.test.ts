@@ -1,7 +1,7 @@
 /** Cycles and components against naive enumeration, on small random graphs. */
 import assert from 'node:assert/strict'
 import test from 'node:test'
-import * as fc from 'fast-check'
+import { fc } from '../../core/property-testing.ts'
 import type { AnomalyName } from './anomalies.ts'
 import { findCycles } from './cycles.ts'
 import type { Findings } from './findings.ts'

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { createRandom } from '../random.ts'
+import { createRandom } from '../../core/random-testing.ts'
 import { createAppendPlan } from '../workloads/append-plan.ts'
 import type { HistoryEvent, Key, Operation } from './history.ts'
 import type { FinalRead } from './orders.ts'

@@ -1,7 +1,7 @@
 /** The checker against simulated stores: it finds nothing where nothing is wrong, and the fault where a rule is broken. */
 import assert from 'node:assert/strict'
 import test from 'node:test'
-import * as fc from 'fast-check'
+import { fc } from '../../core/property-testing.ts'
 import type { AnomalyName, Level } from './anomalies.ts'
 import { check } from './check.ts'
 import { simulateStore } from './store.fixture.ts'

@@ -6,8 +6,8 @@
  *
  * @module
  */
+import type { Random } from '../../core/random-testing.ts'
 import type { Key, Operation } from '../checker/history.ts'
-import type { Random } from '../random.ts'
 
 export interface AppendPlanOptions {
   readonly liveKeys?: number

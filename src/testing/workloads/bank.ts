@@ -5,7 +5,7 @@
  * @module
  */
 import type pg from 'pg'
-import type { Random } from '../random.ts'
+import type { Random } from '../../core/random-testing.ts'
 import type { Workload } from './contract.ts'
 import { atEveryNode, readCommitted, repeatableRead, runSessions } from './sessions.ts'
 import type { Outcome, Query, Session } from './sessions.ts'

@@ -13,7 +13,7 @@
  * @module
  */
 import type pg from 'pg'
-import type { Random } from '../random.ts'
+import type { Random } from '../../core/random-testing.ts'
 
 export interface RunContext {
   readonly urls: readonly string[]

@@ -5,12 +5,12 @@
  * @module
  */
 import type pg from 'pg'
+import type { Random } from '../../core/random-testing.ts'
 import { check } from '../checker/check.ts'
 import type { Level } from '../checker/anomalies.ts'
 import { formatEvent } from '../checker/history.ts'
 import type { HistoryEvent, Key, Operation } from '../checker/history.ts'
 import type { FinalRead } from '../checker/orders.ts'
-import type { Random } from '../random.ts'
 import { createAppendPlan } from './append-plan.ts'
 import type { AppendPlanOptions } from './append-plan.ts'
 import type { Workload } from './contract.ts'

@@ -11,8 +11,8 @@
  * @module
  */
 import type pg from 'pg'
+import type { Random } from '../../core/random-testing.ts'
 import { catalogs } from '../equality.ts'
-import type { Random } from '../random.ts'
 import type { Workload } from './contract.ts'
 import { atEveryNode, readCommitted, runSessions } from './sessions.ts'
 import type { Outcome, Session } from './sessions.ts'

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { Random } from '../random.ts'
+import type { Random } from '../../core/random-testing.ts'
 import type { Workload } from './contract.ts'
 import { atEveryNode, readCommitted, runSessions } from './sessions.ts'
 import type { Outcome, Session } from './sessions.ts'

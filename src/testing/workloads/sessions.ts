@@ -13,8 +13,8 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import pg from 'pg'
+import type { Random } from '../../core/random-testing.ts'
 import { fieldsOf } from '../errors.ts'
-import type { Random } from '../random.ts'
 import type { RunContext } from './contract.ts'
 
 export type Outcome<T> = { readonly kind: 'ok'; readonly value: T } | Refusal<'fail'> | Refusal<'info'>

@@ -1,6 +1,6 @@
 import { deepEqual, throws } from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import { fc } from '../../core/property-testing.ts'
 import { withoutColumns, withoutValues } from './columns.ts'
 import { deleteMessage, insertMessage, relationBody, updateMessage, type ValueSpec } from './pgoutput-fixtures.ts'
 

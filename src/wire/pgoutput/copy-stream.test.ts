@@ -1,6 +1,6 @@
 import { deepEqual, equal, throws } from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import { fc } from '../../core/property-testing.ts'
 import { createMessageCutter, keepalive, postgresTimestamp, standbyStatusUpdate } from './copy-stream.ts'
 
 const framed = (type: number, body: Uint8Array): Buffer => {

@@ -1,7 +1,7 @@
 import { deepEqual, equal, ok, throws } from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
 import { AllwriteError } from '../../core/errors.ts'
+import { fc } from '../../core/property-testing.ts'
 import { parseRelation, parseRowChange, parseTruncate, type Value } from './messages.ts'
 import {
   deleteMessage,

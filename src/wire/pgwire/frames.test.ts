@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import * as fc from 'fast-check'
+import { fc } from '../../core/property-testing.ts'
 import { backendRules, FrameScanner, frontendRules, Part, typeByte } from './frames.ts'
 import {
   copyData,

@@ -1,8 +1,8 @@
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { test } from 'node:test'
-import * as fc from 'fast-check'
 import { AllwriteError } from '../../core/errors.ts'
+import { fc } from '../../core/property-testing.ts'
 import {
   keysOfPassword,
   saslPrepare,

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { createRandom } from '../../../core/random-testing.ts'
 import type { Relation, Value } from '../../../wire/pgoutput/messages.ts'
-import { createRandom } from '../../order/simulation/world.ts'
 import { createNetChanges, type OldValue } from './net.ts'
 import type { PastChange } from './records.ts'
 
@@ -44,7 +44,7 @@ for (const [what, keys] of [
 ] as const) {
   test(`the net sum of random changes takes them back, with ${what}`, () => {
     for (let seed = 1; seed <= 300; seed++) {
-      const random = createRandom(seed)
+      const random = createRandom(seed).int
       const value = (): string | null => ['x', 'y', null][random(3)] ?? null
       const first: Row[] = [0, 1, 2, 3].map((id) => [String(id), value(), value()])
       const rows: Row[] = [...first]

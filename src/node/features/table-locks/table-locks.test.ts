@@ -1,10 +1,10 @@
 /**
- * Three nodes whose sessions read, write and change a few tables, by chance (order/simulation/world.ts). `ALLWRITE_TEST_SEED=n` runs one
- * schedule again.
+ * Three nodes whose sessions read, write and change a few tables, by chance (order/simulation/world.ts).
  */
 import { deepEqual, equal, fail, ok } from 'node:assert/strict'
 import { test } from 'node:test'
 import { firstDatabase, incarnation, nodeId, position, type NodeId, type Position } from '../../../core/ids.ts'
+import { testSeeds } from '../../../core/random-testing.ts'
 import type { Entry, WritesetRecord } from '../../../core/writeset.ts'
 import { appendId, groupOf, makeRecord } from '../../order/order-fixtures.ts'
 import type { Judged } from '../../order/judge.ts'
@@ -319,11 +319,8 @@ const run = async (seed: number): Promise<Cluster['tally']> => {
 }
 
 test('schema changes of several nodes wait for each other and for readers, and all come to an end', async () => {
-  const only = Number(process.env['ALLWRITE_TEST_SEED'] ?? 0)
-  const seeds =
-    only > 0 ? [only] : Array.from({ length: Number(process.env['ALLWRITE_TEST_SEEDS'] ?? 40) }, (_, i) => i + 1)
   const sum = { changed: 0, wrote: 0, read: 0, lostReads: 0, lostWrites: 0, deadlocks: 0, lostChanges: 0 }
-  for (const seed of seeds) {
+  for (const seed of testSeeds(40)) {
     try {
       const tally = await run(seed)
       for (const key of Object.keys(sum) as (keyof typeof sum)[]) sum[key] += tally[key]
@@ -331,7 +328,6 @@ test('schema changes of several nodes wait for each other and for readers, and a
       fail(`ALLWRITE_TEST_SEED=${seed}: ${(error as Error).stack ?? String(error)}`)
     }
   }
-  if (only > 0) return
   for (const kind of ['changed', 'wrote', 'read', 'deadlocks', 'lostChanges'] as const)
     ok(sum[kind] > 0, `none was ${kind}`)
   // Only where the journal brought a write that a lock had to make way for, at the very moment of the change.

@@ -1,6 +1,6 @@
 /**
  * Three nodes over one journal, by chance: brute force, lost COMMITs, killed backends, dying agents, crashing servers, late and
- * repeated appends. `ALLWRITE_TEST_SEED=n` runs one schedule again.
+ * repeated appends.
  *
  * @module
  */
@@ -11,6 +11,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { createCertifier } from '../../../core/certifier.ts'
 import { decodeEntry, encodeEntry } from '../../../core/entry.ts'
+import { testSeeds } from '../../../core/random-testing.ts'
 import type { StoredEntry } from '../../../journal/contract.ts'
 import { createMessageJoiner, forEachMessage } from '../../apply/frames.ts'
 import { MessageType, parseRowChange } from '../../../wire/pgoutput/messages.ts'
@@ -178,12 +179,9 @@ const check = async (seed: number, folder: string) => {
 
 test('every schedule ends with equal nodes, each client told the truth, and no update lost', async () => {
   const folder = mkdtempSync(join(tmpdir(), 'simulation-'))
-  const only = Number(process.env['ALLWRITE_TEST_SEED'] ?? 0)
-  const seeds =
-    only > 0 ? [only] : Array.from({ length: Number(process.env['ALLWRITE_TEST_SEEDS'] ?? 250) }, (_, i) => i + 1)
   const sum = { committed: 0, remote: 0, aborted: 0, refused: 0, untold: 0, holds: 0 }
   try {
-    for (const seed of seeds) {
+    for (const seed of testSeeds(250)) {
       try {
         const outcomes = await check(seed, folder)
         for (const kind of Object.keys(sum) as (keyof typeof sum)[]) sum[kind] += outcomes[kind]
@@ -194,7 +192,5 @@ test('every schedule ends with equal nodes, each client told the truth, and no u
   } finally {
     rmSync(folder, { recursive: true, force: true })
   }
-  if (only === 0) {
-    for (const [kind, count] of Object.entries(sum)) ok(count > 0, `no transaction was ${kind}: ${JSON.stringify(sum)}`)
-  }
+  for (const [kind, count] of Object.entries(sum)) ok(count > 0, `no transaction was ${kind}: ${JSON.stringify(sum)}`)
 })

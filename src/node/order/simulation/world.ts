@@ -4,17 +4,7 @@
  *
  * @module
  */
-
-/** xorshift32: small, and the same everywhere. */
-export const createRandom = (seed: number): ((below: number) => number) => {
-  let state = (Math.imul(seed, 0x9e37_79b1) ^ 0x5bd1_e995) | 1
-  return (below) => {
-    state ^= state << 13
-    state ^= state >>> 17
-    state ^= state << 5
-    return (state >>> 0) % below
-  }
-}
+import { createRandom } from '../../../core/random-testing.ts'
 
 interface Ticket {
   readonly owner: object
@@ -34,7 +24,7 @@ export interface World {
 }
 
 export const createWorld = (seed: number): World => {
-  const random = createRandom(seed)
+  const random = createRandom(seed).int
   let tickets: Ticket[] = []
   const dropped = new WeakSet<object>()
   return {

@@ -1,16 +1,15 @@
 /**
- * Randomness that a seed brings back: everything random in a test comes from here, and the seed is printed.
+ * Randomness that a seed brings back: everything random in a test comes from here. It stands in `core` so that the tests of every tier reach it.
  *
  * @module
  */
-import { randomInt } from 'node:crypto'
 
 export interface Random {
   readonly seed: number
   /** In [0, 1). */
-  next(): number
+  readonly next: () => number
   /** A whole number in [0, below). */
-  int(below: number): number
+  readonly int: (below: number) => number
   pick<T>(items: readonly T[]): T
   chance(probability: number): boolean
   /** An independent source: what one client draws must not depend on how fast another is. */
@@ -41,11 +40,15 @@ export const createRandom = (seed: number): Random => {
   }
 }
 
-/** ALLWRITE_TEST_SEED, else a fresh seed; whoever uses it prints it. */
+/** ALLWRITE_TEST_SEED, else always the same: a commit is judged by what it has changed. `npm run test:full` draws a new one. */
 export const testSeed = (): number => {
   const text = process.env['ALLWRITE_TEST_SEED']
-  if (text === undefined || text === '') return randomInt(2 ** 31)
+  if (text === undefined || text === '') return 1
   const seed = Number(text)
   if (!Number.isSafeInteger(seed) || seed < 0) throw new RangeError(`ALLWRITE_TEST_SEED is not a seed: ${text}`)
   return seed
 }
+
+/** One seed for each schedule of a simulation, `count` or ALLWRITE_TEST_SEEDS of them. The test's seed is the first, so a schedule that failed comes again at once. */
+export const testSeeds = (count: number): number[] =>
+  Array.from({ length: Number(process.env['ALLWRITE_TEST_SEEDS'] ?? count) }, (_, i) => testSeed() + i)
