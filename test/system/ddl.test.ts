@@ -324,6 +324,43 @@ test('who reads a table at another node is waited for, as at one server; timeout
   await equalEverywhere()
 })
 
+test('a node that is late with a write goes on, though a migration has that table and asks for the next', async () => {
+  await on(1).query('create table one (id int primary key); create table next (id int primary key)')
+  await on(1).query('insert into one values (1)')
+  await assertAllEqual(cluster())
+  const [changer, writer, reader] = await Promise.all([
+    cluster().connect(1),
+    cluster().connect(3),
+    cluster().connect(3),
+  ])
+  const locks = (number: number, table: string, granted: boolean): Promise<unknown> =>
+    until(`node ${number} locks ${table}`, async () => {
+      const sql = `select from pg_locks where relation = $1::regclass and mode = 'AccessExclusiveLock' and granted = $2`
+      return (await on(number).query(sql, [table, granted])).rows.length > 0
+    })
+  const { rows } = await on(2).query<{ pid: number }>(
+    `select pid from pg_stat_activity where backend_type = 'logical replication apply worker' and datname = current_database()`,
+  )
+  const worker = rows[0]!.pid
+  await writer.query('begin; insert into one values (2)')
+  await reader.query('begin; select from next')
+  const changed = outcomeOf(changer.query('alter table one add column a int; alter table next add column a int'))
+  await locks(2, 'one', true)
+  process.kill(worker, 'SIGSTOP')
+  try {
+    await writer.query('commit')
+    await locks(3, 'next', false)
+  } finally {
+    process.kill(worker, 'SIGCONT')
+  }
+  // They do so only behind the write.
+  for (const number of [2, 4]) await locks(number, 'next', true)
+  assert.equal(await outcomeOf(reader.query('commit')), 'ok')
+  assert.equal(await changed, 'ok')
+  await Promise.all([changer, writer, reader].map((client) => client.end()))
+  await equalEverywhere()
+})
+
 test('serial and identity columns give no value twice, whichever node inserts', async () => {
   await roundRobin([
     'create table ticket (id serial primary key, node int)',

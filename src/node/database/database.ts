@@ -354,6 +354,8 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
       return (
         tableLocks.guards.makeWay(pid) ??
         preparations.makeWay(pid) ??
+        // One whose work is over lets go by itself. Taken for a stranger it would be ended, and the node with it.
+        (tableLocks.keepers.has(pid) ? Promise.resolve() : undefined) ??
         sessions?.submissions.abort(pid, bruteForced(order.applying, waited, schema.keyNamesOf), askedMs)
       )
     },

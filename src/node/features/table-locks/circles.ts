@@ -9,8 +9,6 @@ import type { LockerId } from './words.ts'
 export interface Waits {
   /** At `teller`, `locker` waits for these. */
   told(teller: number, locker: LockerId, waitsFor: readonly LockerId[]): void
-  /** What the teller has said of it. */
-  of(teller: number, locker: LockerId): readonly LockerId[]
   forget(locker: LockerId): void
   /** Those who wait for each other in a circle with this one; empty: it is in none. */
   circleOf(locker: LockerId): ReadonlySet<LockerId>
@@ -40,7 +38,6 @@ export const createWaits = (): Waits => {
       if (known.size > 0) waits.set(locker, known)
       else waits.delete(locker)
     },
-    of: (teller, locker) => waits.get(locker)?.get(teller) ?? [],
     forget: (locker) => void waits.delete(locker),
     circleOf: (locker) => new Set([...reach(locker)].filter((other) => reach(other).has(locker))),
   }

@@ -8,13 +8,15 @@
  *
  * @module
  */
-import { deferred } from '../../../core/deferred.ts'
+import { deferred, type Deferred } from '../../../core/deferred.ts'
 import type { WritesetRecord } from '../../../core/writeset.ts'
 import type { NodeId, Position } from '../../../core/ids.ts'
 import { homeOf, meet, type LockerId, type TableLine, type Word } from './words.ts'
 
 /** A locker that has said nothing for so long is gone, ms. */
 export const forgottenMs = 4_000
+/** A cancel that comes before its statement is lost: it is sent again after this, ms. */
+const cancelEveryMs = 10
 
 /** A connection that locks tables, and can apply a record in the same transaction. */
 export interface Keeper {
@@ -37,6 +39,7 @@ export interface GuardsOptions {
   /** A session of this node has wanted one of these before, and has not had its turn. */
   readonly isWantedBefore: (tables: ReadonlySet<TableLine>, since: Position) => boolean
   readonly now: () => number
+  readonly after: (ms: number, run: () => void) => () => void
   readonly onError: (error: unknown) => void
 }
 
@@ -52,8 +55,12 @@ interface Guard {
   /** Of the newest round: the locks are held. */
   held: boolean
   keeper: Keeper | undefined
-  /** It waits for locks. */
-  locking: boolean
+  /** Its keeper is in a transaction, and may have some of the locks. */
+  begun: boolean
+  /** Rounds whose position is not applied yet. */
+  early: number
+  /** Somebody else needs its locks: resolves when it has none. */
+  inTheWay: Deferred<void> | undefined
   over: boolean
   /** Its record is certified, and waits for its place. */
   due: boolean
@@ -97,16 +104,7 @@ export const createGuards = (options: GuardsOptions): Guards => {
   const guards = new Map<LockerId, Guard>()
   const records = new WeakMap<WritesetRecord, Guard>()
 
-  const dismiss = async (guard: Guard): Promise<void> => {
-    const { keeper } = guard
-    guard.held = false
-    guard.keeper = undefined
-    if (keeper === undefined) return
-    await keeper.rollback()
-    options.dismiss(keeper)
-  }
-
-  /** Resolves when somebody has got his locks, or wants none any more. */
+  /** Resolves when a guard may have something to do. */
   let changed = deferred<void>()
   const goOn = (): void => {
     changed.resolve()
@@ -117,85 +115,105 @@ export const createGuards = (options: GuardsOptions): Guards => {
     options.isWantedBefore(tables, since) ||
     [...guards.values()].some((other) => other.since < since && !other.held && !other.due && meet(tables, other.tables))
 
-  const forget = (guard: Guard): void => {
+  const end = (guard: Guard): void => {
     guard.over = true
     guards.delete(guard.locker)
     goOn()
   }
 
-  /** Until the locks of the newest round are held, or the guard is over. */
-  const lock = async (guard: Guard, at: Position): Promise<void> => {
-    await options.whenApplied(at)
-    while (!guard.over && !guard.held) {
-      const { round, locker } = guard
-      const change = changed.promise
-      if (isBehind(guard)) {
-        // It may have some of them.
-        await guard.keeper?.rollback()
-        await change
-        continue
-      }
-      guard.keeper ??= await options.hire()
-      const { keeper } = guard
-      if (guard.over) break
-      try {
-        // Without anybody to lock them it is as if nobody had asked.
-        if (keeper === undefined) forget(guard)
-        else await keeper.lock([...guard.tables])
-      } catch (error) {
-        const code = codeOf(error)
-        if (code === '57014') continue
-        forget(guard)
-        if (code !== '40P01') options.onError(error)
-        else {
-          options.answer(locker, round, 'deadlock')
-          break
-        }
-      }
-      if (!guard.over && isBehind(guard)) continue
-      guard.held = !guard.over && guard.round === round
-      goOn()
-      if (guard.held || guard.over) options.answer(locker, round, 'have')
+  /** Resolves when it has no locks; then it asks again, behind whoever may have the tables now. */
+  const release = (guard: Guard): Promise<void> => {
+    guard.held = false
+    guard.inTheWay ??= deferred()
+    goOn()
+    return guard.inTheWay.promise
+  }
+
+  const letGo = async (guard: Guard): Promise<void> => {
+    if (guard.begun) await guard.keeper?.rollback()
+    guard.begun = false
+    guard.inTheWay?.resolve()
+    guard.inTheWay = undefined
+  }
+
+  /** Has the keeper lock the tables, for as long as the guard wants them. @throws the server's error */
+  const ask = async (guard: Guard, keeper: Keeper): Promise<void> => {
+    const asked = keeper.lock([...guard.tables])
+    let waits = true
+    const ended = asked.catch(() => undefined).then(() => (waits = false))
+    while (waits) {
+      if (guard.over || guard.inTheWay !== undefined) {
+        await keeper.cancel()
+        await Promise.race([ended, new Promise<void>((resolve) => options.after(cancelEveryMs, resolve))])
+      } else await Promise.race([ended, changed.promise])
     }
-    if (guard.over) await dismiss(guard)
+    await asked
   }
 
-  const start = (guard: Guard, at: Position): void => {
-    if (guard.locking) return
-    guard.locking = true
-    lock(guard, at)
-      .catch(options.onError)
-      .finally(() => {
-        guard.locking = false
-        // More was wanted, or they were taken away, in this very moment.
-        if (!guard.held && !guard.over) start(guard, at)
-      })
+  const lock = async (guard: Guard, keeper: Keeper): Promise<void> => {
+    const { round, locker } = guard
+    guard.begun = true
+    try {
+      await ask(guard, keeper)
+    } catch (error) {
+      const code = codeOf(error)
+      if (code === '57014') return letGo(guard)
+      end(guard)
+      if (code !== '40P01') options.onError(error)
+      return options.answer(locker, round, code === '40P01' ? 'deadlock' : 'have')
+    }
+    if (guard.over || guard.inTheWay !== undefined || guard.round !== round || isBehind(guard)) return
+    guard.held = true
+    goOn()
+    options.answer(locker, round, 'have')
   }
 
-  const end = async (guard: Guard): Promise<void> => {
-    forget(guard)
-    if (!guard.locking) return dismiss(guard)
-    await guard.keeper?.cancel()
+  const hire = async (guard: Guard): Promise<void> => {
+    guard.keeper = await options.hire()
+    if (guard.keeper !== undefined) return
+    // Without anybody to lock them it is as if nobody had asked.
+    end(guard)
+    options.answer(guard.locker, guard.round, 'have')
   }
 
-  const endLater = (guard: Guard): void => void end(guard).catch(options.onError)
+  /**
+   * A guard's life. Nothing else speaks to its keeper, and whatever it waits for, it hears when it is in the way: the position that it waits for may
+   * stand behind a write that needs its locks.
+   */
+  const keep = async (guard: Guard): Promise<void> => {
+    try {
+      while (!guard.over) {
+        const behind = !guard.held && isBehind(guard)
+        if (guard.inTheWay !== undefined || (behind && guard.begun)) await letGo(guard)
+        else if (guard.held || behind || guard.early > 0) await changed.promise
+        else if (guard.keeper === undefined) await hire(guard)
+        else await lock(guard, guard.keeper)
+      }
+      await letGo(guard)
+      if (guard.keeper !== undefined) options.dismiss(guard.keeper)
+    } catch (error) {
+      if (!guard.over) end(guard)
+      guard.inTheWay?.resolve()
+      options.onError(error)
+    }
+  }
+
+  /** The tables may be new, or have new names. */
+  const askFrom = async (guard: Guard, at: Position): Promise<void> => {
+    guard.early += 1
+    await options.whenApplied(at)
+    guard.early -= 1
+    goOn()
+  }
 
   const ofPid = (pid: number): Guard | undefined => [...guards.values()].find(({ keeper }) => keeper?.pid === pid)
-
-  /** It asks again, behind whoever may have the tables now. */
-  const release = async (guard: Guard): Promise<void> => {
-    if (guard.locking) return guard.keeper?.cancel()
-    guard.held = false
-    await guard.keeper?.rollback()
-    start(guard, guard.since)
-  }
 
   /** Who wants a table has locked it at home: so nobody who came later has it at all nodes, and what he has is only in the way. */
   const goFirst = (guard: Guard): void => {
     for (const other of guards.values()) {
       if (other.since <= guard.since || other.due || other.keeper === undefined || !meet(other.tables, guard.tables))
         continue
-      release(other).catch(options.onError)
+      void release(other)
     }
   }
 
@@ -203,6 +221,7 @@ export const createGuards = (options: GuardsOptions): Guards => {
     want({ locker, round, xid, tables, ...word }, at) {
       const since = word.since ?? at
       let guard = guards.get(locker)
+      const isNew = guard === undefined
       if (guard === undefined) {
         guard = {
           locker,
@@ -213,7 +232,9 @@ export const createGuards = (options: GuardsOptions): Guards => {
           heardAt: 0,
           held: false,
           keeper: undefined,
-          locking: false,
+          begun: false,
+          early: 0,
+          inTheWay: undefined,
           over: false,
           due: false,
         }
@@ -230,19 +251,20 @@ export const createGuards = (options: GuardsOptions): Guards => {
       guard.held = false
       for (const table of tables) guard.tables.add(table)
       goFirst(guard)
-      start(guard, at)
+      askFrom(guard, at).catch(options.onError)
+      if (isNew) void keep(guard)
     },
     over(locker) {
       const guard = guards.get(locker)
-      if (guard !== undefined) endLater(guard)
+      if (guard !== undefined) end(guard)
     },
     forget(node) {
-      for (const guard of guards.values()) if (!guard.due && homeOf(guard.locker) === node) endLater(guard)
+      for (const guard of guards.values()) if (!guard.due && homeOf(guard.locker) === node) end(guard)
     },
     goOn,
     sweep() {
       for (const guard of guards.values()) {
-        if (!guard.due && options.now() - guard.heardAt > forgottenMs) endLater(guard)
+        if (!guard.due && options.now() - guard.heardAt > forgottenMs) end(guard)
       }
     },
     committed(home, record) {
@@ -251,21 +273,22 @@ export const createGuards = (options: GuardsOptions): Guards => {
       if (guard === undefined) return undefined
       guard.due = true
       if (guard.held) records.set(record, guard)
-      else endLater(guard)
+      else end(guard)
       return guard.locker
     },
     has: (record) => records.has(record),
     apply(position, some) {
       const [guard, ...others] = some.flatMap((record) => records.get(record) ?? [])
-      for (const other of others) endLater(other)
+      for (const other of others) end(other)
       const keeper = guard?.keeper
       if (guard === undefined || keeper === undefined) return undefined
       if (!guard.held) {
-        endLater(guard)
+        end(guard)
         return undefined
       }
-      guards.delete(guard.locker)
-      goOn()
+      // Its transaction is the record's from here on.
+      guard.keeper = undefined
+      end(guard)
       return { pid: keeper.pid, done: keeper.apply(position, some).then(() => options.dismiss(keeper)) }
     },
     makeWay(pid) {

@@ -48,6 +48,8 @@ export interface Keepers {
   /** undefined: there are as many as there may be. */
   hire(): Promise<Hired | undefined>
   dismiss(keeper: { readonly pid: number }): void
+  /** It is one of these connections. */
+  has(pid: number): boolean
 }
 
 export const createKeepers = (options: KeepersOptions): Keepers => {
@@ -90,7 +92,10 @@ export const createKeepers = (options: KeepersOptions): Keepers => {
       if (known !== undefined) return known
       const number = options.numbers.take()
       if (number === undefined) return undefined
-      const { applier, close } = await options.open(number)
+      const { applier, close } = await options.open(number).catch((error: unknown) => {
+        options.numbers.giveBack(number)
+        throw error
+      })
       const keeper = keeperOf(applier)
       hired.set(keeper.pid, { keeper, close: () => void close().finally(() => options.numbers.giveBack(number)) })
       return keeper
@@ -104,5 +109,6 @@ export const createKeepers = (options: KeepersOptions): Keepers => {
         one.close()
       }
     },
+    has: (pid) => hired.has(pid),
   }
 }

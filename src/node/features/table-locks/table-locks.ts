@@ -70,7 +70,10 @@ export interface TableLocks {
 
 export const createTableLocks = (options: TableLocksOptions): TableLocks => {
   const { node, incarnation, database } = options
+  /** From the journal alone: all nodes see the same circles, and agree on who gives way. */
   const waits = createWaits()
+  /** Whom other nodes' lockers have waited for here at the last look. */
+  let waitingHere = new Map<LockerId, readonly LockerId[]>()
   let stopLooking: (() => void) | undefined
   let closed = false
 
@@ -86,7 +89,7 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
     answer(locker, round, say) {
       if (say !== 'wait') tell({ say, locker, round })
       // A server that does not answer is not waited for.
-      else if (options.listening()) tell({ say, locker, round, waitsFor: waits.of(node, locker) })
+      else if (options.listening()) tell({ say, locker, round, waitsFor: waitingHere.get(locker) ?? [] })
     },
   })
 
@@ -144,13 +147,15 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
 
   /** A commit that is kept back for the turn of just this schema change would wait for it, and it for the commit. */
   const look = async (): Promise<void> => {
+    const seen = new Map<LockerId, readonly LockerId[]>()
     for (const { locker, pid } of guards.waiting) {
       const blockers = await options.behind(pid)
-      waits.told(node, locker, lockersAmong(blockers))
+      seen.set(locker, lockersAmong(blockers))
       for (const blocker of blockers) {
         if (options.isHeldBack(blocker)) options.abort(blocker, conflictWith(homeOf(locker)))
       }
     }
+    waitingHere = seen
   }
 
   const lookLater = (): void => {
@@ -178,11 +183,9 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
       lookLater()
     } else if (word.say === 'over') guards.over(locker)
     else wants.answered(from, word, at)
-    if (word.say === 'over') waits.forget(locker)
-    else if (word.waitsFor !== undefined) {
-      waits.told(from, locker, word.waitsFor)
-      endCircle()
-    }
+    if (word.say === 'over') return waits.forget(locker)
+    waits.told(from, locker, word.waitsFor ?? [])
+    endCircle()
   }
 
   return {

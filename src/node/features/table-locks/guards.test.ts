@@ -1,0 +1,65 @@
+import { deepEqual } from 'node:assert/strict'
+import { test } from 'node:test'
+import { setImmediate as turn } from 'node:timers/promises'
+import { deferred } from '../../../core/deferred.ts'
+import { firstDatabase, position } from '../../../core/ids.ts'
+import { createGuards, type Keeper } from './guards.ts'
+import { sqlError } from './table-locks-fixtures.ts'
+
+const locker = '2/1/1'
+
+/** Guards with one keeper, at a node that has applied position 1 and gets no further. */
+const guardsWith = (parts: Partial<Keeper>) => {
+  const done: string[] = []
+  const does = (what: string): Promise<void> => Promise.resolve(void done.push(what))
+  const keeper: Keeper = {
+    pid: 7,
+    lock: (tables) => does(`lock ${tables.join(', ')}`),
+    cancel: () => does('cancel'),
+    rollback: () => does('rollback'),
+    apply: () => does('apply'),
+    ...parts,
+  }
+  const guards = createGuards({
+    hire: () => Promise.resolve(keeper),
+    dismiss: () => void does('dismiss'),
+    whenApplied: (at) => (at <= 1 ? Promise.resolve() : deferred<void>().promise),
+    answer: (_locker, round, say) => void does(`${say} ${round}`),
+    isWantedBefore: () => false,
+    now: () => 0,
+    after(_ms, run) {
+      queueMicrotask(run)
+      return () => undefined
+    },
+    onError: (error) => void does(String(error)),
+  })
+  const want = (round: number, ...tables: string[]): Promise<void> => {
+    guards.want(
+      { say: 'want', database: firstDatabase, locker, round, xid: '5', tables, waitsFor: [] },
+      position(round),
+    )
+    return turn()
+  }
+  return { guards, want, done }
+}
+
+test('a guard makes way while it waits for the position at which more was wanted', async () => {
+  const { guards, want, done } = guardsWith({})
+  await want(1, '1 t')
+  await want(2, '1 t', '2 u')
+  await guards.makeWay(7)
+  deepEqual(done, ['lock 1 t', 'have 1', 'rollback'])
+})
+
+test('a guard that is over leaves the queue, though a cancel comes before its statement', async () => {
+  const locked = deferred<void>()
+  let cancels = 0
+  const { guards, want, done } = guardsWith({
+    lock: () => locked.promise,
+    cancel: () => Promise.resolve((cancels += 1) > 1 ? locked.reject(sqlError('57014')) : undefined),
+  })
+  await want(1, '1 t')
+  guards.over(locker)
+  await turn()
+  deepEqual(done, ['rollback', 'dismiss'])
+})
