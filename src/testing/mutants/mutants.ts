@@ -217,7 +217,7 @@ export const mutants: readonly Mutant[] = [
     file: 'node/order/executor.js',
     original: 'if (!(await options.committedBefore(record)))',
     replacement: 'if (true)',
-    caughtBy: simulation(/n\d committed in journal order|the origin moves forward/),
+    caughtBy: simulation(/n\d has applied nothing twice|n\d committed in journal order|the origin moves forward/),
   },
   {
     name: 'a transaction that has lost its locks goes into a group with their next holder',

@@ -161,6 +161,10 @@ const check = async (seed: number, folder: string) => {
   }
   // After what leads to it: who has read what a broken node holds has lost an update too.
   deepEqual(rows, counts, 'no update is lost')
+  for (const [number, server] of servers) {
+    const written = server.commits.flatMap(({ writes }) => [...writes].map(([row, value]) => `${row} = ${value}`))
+    deepEqual([...new Set(written)], written, `n${number} has applied nothing twice`)
+  }
   const outcomes = { committed: 0, remote: 0, aborted: 0, refused: 0, untold: 0, holds }
   for (const one of told) {
     const position = positions.get(nameOf(one))
