@@ -3,7 +3,7 @@ import { deepEqual, ok } from 'node:assert/strict'
 import { test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
 import { Client } from 'pg'
-import { createRandom } from '../../core/random-testing.ts'
+import { createRandom, testSeeds } from '../../core/random-testing.ts'
 import { commandComplete } from '../../wire/pgwire/messages.ts'
 import { fakeCluster, fakePool, password, type FakeNode } from './fake-node.ts'
 import { openPool } from './pool.ts'
@@ -15,7 +15,7 @@ const deathRate = 0.03
 /** Statements between a node's return and the next death: who loses connections again and again is given up, as it should be. */
 const calm = 60
 
-for (const seed of [1, 2, 3, 4]) {
+for (const seed of testSeeds(4)) {
   test(`whatever node dies at whatever statement, each acknowledged write is there exactly once (seed ${seed})`, async () => {
     const random = createRandom(seed).next
     await using fakes = await fakeCluster(3)
@@ -70,7 +70,8 @@ for (const seed of [1, 2, 3, 4]) {
         client.on('error', (error) => unexpected.push(`client ${number}: ${error.message}`))
         await client.connect()
         await client.query(`SET mine TO '${number}'`)
-        for (let round = 0; round < roundCount; round++) {
+        // How many die in so many rounds depends on how fast they come back.
+        for (let round = 0; round < roundCount || (deaths < 2 && round < 20 * roundCount); round++) {
           const id = `${number}-${round}`
           const by = (text: string) => (round % 2 === 0 ? client.query(text) : client.query({ name: text, text }))
           await attempt(id, async () => {
@@ -92,7 +93,7 @@ for (const seed of [1, 2, 3, 4]) {
   })
 }
 
-for (const seed of [1, 2, 3, 4]) {
+for (const seed of testSeeds(4)) {
   test(`nodes die one right after the other, and none answers as another did: a block is whole or nothing (seed ${seed})`, async () => {
     const random = createRandom(seed).next
     await using fakes = await fakeCluster(4)

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { createRandom } from '../../../core/random-testing.ts'
+import { createRandom, testSeeds } from '../../../core/random-testing.ts'
 import type { Relation, Value } from '../../../wire/pgoutput/messages.ts'
 import { createNetChanges, type OldValue } from './net.ts'
 import type { PastChange } from './records.ts'
@@ -43,7 +43,7 @@ for (const [what, keys] of [
   ['no key', undefined],
 ] as const) {
   test(`the net sum of random changes takes them back, with ${what}`, () => {
-    for (let seed = 1; seed <= 300; seed++) {
+    for (const seed of testSeeds(300)) {
       const random = createRandom(seed).int
       const value = (): string | null => ['x', 'y', null][random(3)] ?? null
       const first: Row[] = [0, 1, 2, 3].map((id) => [String(id), value(), value()])
