@@ -97,6 +97,22 @@ test('sessions of all nodes at once draw nothing twice, and none is told to try 
   assert.deepEqual([ids.length, new Set(ids).size], [each * 6, each * 6])
 })
 
+test('nodes that answer late again and again use no sequence up', { skip: needsCluster }, async () => {
+  await step(cluster.urlOf(1), (client) => client.query('create table late (id serial primary key)'))
+  await assertAllEqual(cluster)
+  const agents = (await cluster.status()).map(({ agentPid }) => agentPid!)
+  for (let turn = 0; turn < 30; turn++) {
+    const other = agents[turn % 2]!
+    await step(cluster.urlOf(2 - (turn % 2)), async (client) => {
+      process.kill(other, 'SIGSTOP')
+      await client.query('insert into late default values').finally(() => process.kill(other, 'SIGCONT'))
+    })
+    await assertAllEqual(cluster)
+  }
+  const ids = await idsOf('late')
+  assert.ok(ids.filter((id) => !ids.includes(id - 1)).length <= 4, `gaps: ${ids.join(', ')}`)
+})
+
 test('a node that dies takes along what it had, and nobody waits for it', { skip: needsCluster }, async () => {
   await step(cluster.urlOf(3), (client) => client.query('create table left_over (id serial primary key)'))
   await step(cluster.urlOf(3), (client) => client.query('insert into left_over default values'))

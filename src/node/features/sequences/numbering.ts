@@ -8,6 +8,7 @@
  *    that answer. One that nobody takes is a gap.
  * 3. Whoever takes a range over has applied what was committed before it was given up.
  * 4. Where sessions of two nodes draw at the same time, or the numbering changes hands too often, each has ranges of its own from then on, and nobody asks.
+ *    So has a node that could not take what it was given: else nodes that are late would lose range after range, until the sequence has none.
  * 5. Nobody waits longer than {@link answerMsMax} for a node that is silent.
  *
  * @module
@@ -44,7 +45,7 @@ const handoversMs = 1_000
 const namesMax = 10_000
 
 export interface Numbering extends Pick<SessionNumbering, 'wants' | 'bring'> {
-  /** Takes it over from the node that has it. @param name as allwrite.range has it */
+  /** Takes it over from the node that has it, with all patience: for who fails without it. @param name as allwrite.range has it */
   take(name: string): Promise<void>
   close(): void
 }
@@ -98,6 +99,7 @@ const writeAnswer = `INSERT INTO ${numberingTable} AS n (node, answers) VALUES (
   ON CONFLICT (node) DO UPDATE SET answers = n.answers || excluded.answers`
 const giveRange =
   'SELECT runs, epoch::text, stands::text, called::text, last::text, leads::text FROM allwrite.give_range($1)'
+const keepApart = `UPDATE allwrite.range g SET runs = 'everywhere' FROM ${sequenceTable} q WHERE g.name = $1 AND q.name = g.name AND q.epoch = $2`
 const readOthers = `SELECT node::text, question::text, (answers -> $1::text)::text AS answer FROM ${numberingTable} WHERE node <> $1::int`
 
 export const createNumbering = (options: NumberingOptions): Numbering => {
@@ -107,17 +109,25 @@ export const createNumbering = (options: NumberingOptions): Numbering => {
   let clearAt = sequences.at
   /** Sequences that were asked for and are not here yet. */
   const coming = new Map<string, Promise<void>>()
+  /** Those of them that somebody can't do without. */
+  const needed = new Set<string>()
   let waiting: Set<string> | undefined
   let asking: Promise<void> = Promise.resolve()
   let asked: Asked | undefined
   /** The newest question of each node that was seen. */
   const seen = new Map<string, string>()
+  /** The same of their answers. */
+  const heard = new Map<string, string>()
   const handovers = new Map<string, number[]>()
   /** How often something was given away. */
   let gifts = 0
   let looking = false
   let again = false
   let closed = false
+
+  const onError = (error: unknown): void => {
+    if (!closed) options.onError(error)
+  }
 
   const isClear = (name: string): boolean => {
     if (clearAt !== sequences.at || clear.size > namesMax) {
@@ -129,11 +139,14 @@ export const createNumbering = (options: NumberingOptions): Numbering => {
 
   // --- asking ---
 
+  const notTaken = (name: string, [epoch]: Range): Promise<unknown> => query(keepApart, [name, epoch])
+
   const takeOver = async (name: string, given: Given | undefined): Promise<void> => {
     if (given?.range !== undefined) {
       const values = [name, ...given.range, given.leads === true]
       const [row] = await query('SELECT allwrite.take_range($1, $2, $3, $4, $5, $6)::text AS taken', values)
       if (row?.['taken'] === 'true') return
+      await notTaken(name, given.range)
     }
     // From the node's own share, then. Where nobody has answered, others find the numbering here.
     await query(`UPDATE allwrite.range SET runs = $2 WHERE name = $1 AND runs = 'elsewhere'`, [
@@ -151,7 +164,8 @@ export const createNumbering = (options: NumberingOptions): Numbering => {
     try {
       const start = options.now()
       await internal.run(writeQuestion, [node, JSON.stringify(question)])
-      const patience = Math.min(answerMsMax, Math.max(answerMsMin, answerPatience * (options.now() - start)))
+      const least = names.some((name) => needed.has(name)) ? answerMsMax : answerMsMin
+      const patience = Math.min(answerMsMax, Math.max(least, answerPatience * (options.now() - start)))
       const late = new AbortController()
       await Promise.race([complete, delay(patience, undefined, { signal: late.signal })]).finally(() => late.abort())
     } finally {
@@ -171,7 +185,7 @@ export const createNumbering = (options: NumberingOptions): Numbering => {
         try {
           if (!closed) await ask([...names])
         } catch (error) {
-          if (!closed) options.onError(error)
+          onError(error)
         } finally {
           for (const one of names) coming.delete(one)
         }
@@ -230,10 +244,13 @@ export const createNumbering = (options: NumberingOptions): Numbering => {
     await internal.run(writeAnswer, [node, asker, JSON.stringify({ id, given } satisfies Answer)])
   }
 
-  const hear = (text: string | null | undefined): void => {
-    if (asked === undefined || text == null) return
-    const { id, given } = JSON.parse(text) as Answer
-    if (id !== asked.question.id) return
+  const hear = async (other: string, { id, given }: Answer): Promise<void> => {
+    if (heard.get(other) === id) return
+    heard.set(other, id)
+    if (id !== asked?.question.id) {
+      for (const [name, { range }] of Object.entries(given)) if (range !== undefined) await notTaken(name, range)
+      return
+    }
     for (const [name, one] of Object.entries(given)) if (!asked.given.has(name)) asked.given.set(name, one)
     if (asked.given.size === asked.question.sequences.length) asked.answered()
   }
@@ -242,6 +259,7 @@ export const createNumbering = (options: NumberingOptions): Numbering => {
   const before = query(readOthers, [node]).then((rows) => {
     for (const row of rows) {
       if (row['question'] != null) seen.set(row['node'] ?? '', (JSON.parse(row['question']) as Question).id)
+      if (row['answer'] != null) heard.set(row['node'] ?? '', (JSON.parse(row['answer']) as Answer).id)
     }
   })
 
@@ -249,16 +267,14 @@ export const createNumbering = (options: NumberingOptions): Numbering => {
     await before
     await options.whenApplied(changes.at)
     for (const row of await query(readOthers, [node])) {
-      hear(row['answer'])
       const [other, text] = [row['node'] ?? '', row['question']]
+      if (row['answer'] != null) hear(other, JSON.parse(row['answer']) as Answer).catch(onError)
       if (text == null) continue
       const question = JSON.parse(text) as Question
       if (seen.get(other) === question.id) continue
       seen.set(other, question.id)
       // Answers to this node's own question are heard meanwhile.
-      void answer(other, question).catch((error: unknown) => {
-        if (!closed) options.onError(error)
-      })
+      answer(other, question).catch(onError)
     }
   }
 
@@ -274,9 +290,7 @@ export const createNumbering = (options: NumberingOptions): Numbering => {
     if (looking) return
     looking = true
     void lookAll()
-      .catch((error: unknown) => {
-        if (!closed) options.onError(error)
-      })
+      .catch(onError)
       .finally(() => {
         looking = false
         if (again && !closed) kick()
@@ -286,15 +300,16 @@ export const createNumbering = (options: NumberingOptions): Numbering => {
   before.catch(options.onError)
 
   return {
-    take: comes,
+    take(name) {
+      needed.add(name)
+      return comes(name).finally(() => needed.delete(name))
+    },
     wants: (statement) => drawnNames(statement).some((name) => !isClear(name)),
     async bring(statements) {
       const names = statements.flatMap(drawnNames).filter((name) => !isClear(name))
       if (names.length === 0 || closed) return
       const enough = new AbortController()
-      const brought = bringNames([...new Set(names)]).catch((error: unknown) => {
-        if (!closed) options.onError(error)
-      })
+      const brought = bringNames([...new Set(names)]).catch(onError)
       await Promise.race([brought, delay(waitMsMax, undefined, { signal: enough.signal })]).finally(() =>
         enough.abort(),
       )
