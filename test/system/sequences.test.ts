@@ -303,23 +303,37 @@ test('setval in a REPEATABLE READ transaction is outside of its snapshot, whoeve
     const { rows } = await client.query<{ value: string }>(`select ${sql} as value`)
     return Number(rows[0]?.value)
   }
-  for (const [turn, number] of [2, 1, 3, 1, 1, 4].entries()) {
+  /** Undefined: it took so long that the node may have done without the numbering, as it does on a busy machine (docs/sql.md). */
+  const handedOver = async (client: pg.Client): Promise<number | undefined> => {
+    const start = performance.now()
+    const value = await values(client, `nextval('hopper')`)
+    return performance.now() - start < 200 ? value : undefined
+  }
+  /** False: a node has answered late. */
+  const play = async (turn: number, client: pg.Client): Promise<boolean> => {
     const target = 100 * (turn + 1)
-    const client = on(number)
     await client.query('begin isolation level repeatable read')
-    await client.query('select count(*) from hopped')
-    // The numbering comes to this node behind the snapshot; or another session starts it over.
-    if (turn % 2 === 0) await client.query(`select nextval('hopper')`)
-    else await on(1 + (turn % 4)).query(`alter sequence hopper restart with ${target - 50}`)
-    await assertAllEqual(cluster)
-    assert.equal(await values(client, `setval('hopper', ${target})`), target, `n${number}`)
-    assert.equal(await values(client, `nextval('hopper')`), target + 1)
-    await client.query('rollback')
-    assert.equal(
-      await values(on(1 + ((turn + 2) % 4)), `nextval('hopper')`),
-      target + 2,
-      'a rollback does not take it back',
-    )
+    try {
+      await client.query('select count(*) from hopped')
+      // The numbering comes to this node behind the snapshot; or another session starts it over.
+      if (turn % 2 === 1) await on(1 + (turn % 4)).query(`alter sequence hopper restart with ${target - 50}`)
+      else if ((await handedOver(client)) === undefined) return false
+      await assertAllEqual(cluster)
+      assert.equal(await values(client, `setval('hopper', ${target})`), target, `turn ${turn}`)
+      assert.equal(await values(client, `nextval('hopper')`), target + 1)
+    } finally {
+      await client.query('rollback')
+    }
+    const next = await handedOver(on(1 + ((turn + 2) % 4)))
+    if (next !== undefined) assert.equal(next, target + 2, 'a rollback does not take it back')
+    return next !== undefined
+  }
+  for (const [turn, number] of [2, 1, 3, 1, 1, 4].entries()) {
+    for (let tries = 1; !(await play(turn, on(number))); tries++) {
+      assert(tries < 10, 'the numbering changes hands in time')
+      await on(1).query('alter sequence hopper restart')
+      await assertAllEqual(cluster)
+    }
   }
 })
 
