@@ -99,7 +99,9 @@ const writeAnswer = `INSERT INTO ${numberingTable} AS n (node, answers) VALUES (
   ON CONFLICT (node) DO UPDATE SET answers = n.answers || excluded.answers`
 const giveRange =
   'SELECT runs, epoch::text, stands::text, called::text, last::text, leads::text FROM allwrite.give_range($1)'
-const keepApart = `UPDATE allwrite.range g SET runs = 'everywhere' FROM ${sequenceTable} q WHERE g.name = $1 AND q.name = g.name AND q.epoch = $2`
+/** Not where the numbering has started over since, or is about to. */
+const keepApart = `UPDATE allwrite.range SET runs = 'everywhere' WHERE sequence = (
+  SELECT g.sequence FROM allwrite.range g JOIN ${sequenceTable} q USING (name) WHERE name = $1 AND q.epoch = $2 FOR UPDATE OF g SKIP LOCKED)`
 const readOthers = `SELECT node::text, question::text, (answers -> $1::text)::text AS answer FROM ${numberingTable} WHERE node <> $1::int`
 
 export const createNumbering = (options: NumberingOptions): Numbering => {
