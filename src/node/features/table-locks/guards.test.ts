@@ -2,7 +2,8 @@ import { deepEqual } from 'node:assert/strict'
 import { test } from 'node:test'
 import { setImmediate as turn } from 'node:timers/promises'
 import { deferred } from '../../../core/deferred.ts'
-import { firstDatabase, position } from '../../../core/ids.ts'
+import { firstDatabase, nodeId, position } from '../../../core/ids.ts'
+import { makeRecord } from '../../order/order-fixtures.ts'
 import { createGuards, type Keeper } from './guards.ts'
 import { sqlError } from './table-locks-fixtures.ts'
 
@@ -62,4 +63,15 @@ test('a guard that is over leaves the queue, though a cancel comes before its st
   guards.over(locker)
   await turn()
   deepEqual(done, ['rollback', 'dismiss'])
+})
+
+test('a record is not applied by a keeper that was given back while it waited for its place', async () => {
+  const { guards, want, done } = guardsWith({})
+  await want(1, '1 t')
+  const record = makeRecord({ xid: 5, schemaChange: true })
+  deepEqual(guards.committed(nodeId(2), record), locker)
+  guards.over(locker)
+  await turn()
+  deepEqual(guards.apply(position(2), [record]), undefined)
+  deepEqual(done, ['lock 1 t', 'have 1', 'rollback', 'dismiss'])
 })

@@ -116,7 +116,10 @@ export const createGuards = (options: GuardsOptions): Guards => {
     [...guards.values()].some((other) => other.since < since && !other.held && !other.due && meet(tables, other.tables))
 
   const end = (guard: Guard): void => {
+    // Its locker may have another one by now.
+    if (guard.over) return
     guard.over = true
+    guard.held = false
     guards.delete(guard.locker)
     goOn()
   }
@@ -192,7 +195,7 @@ export const createGuards = (options: GuardsOptions): Guards => {
       await letGo(guard)
       if (guard.keeper !== undefined) options.dismiss(guard.keeper)
     } catch (error) {
-      if (!guard.over) end(guard)
+      end(guard)
       guard.inTheWay?.resolve()
       options.onError(error)
     }
