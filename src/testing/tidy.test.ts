@@ -41,7 +41,8 @@ const tiers: Readonly<Record<string, readonly string[]>> = {
   node: ['core', 'wire', 'journal', 'postgres', 'login'],
   backup: ['core', 'wire', 'journal', 'postgres', 'node'],
   proxy: ['core', 'wire', 'login'],
-  control: ['core', 'wire', 'trust', 'link', 'journal', 'postgres', 'etcd', 'login', 'backup', 'proxy'],
+  console: ['core', 'wire', 'login'],
+  control: ['core', 'wire', 'trust', 'link', 'journal', 'postgres', 'etcd', 'login', 'backup', 'proxy', 'console'],
   testing: ['core', 'wire', 'trust', 'journal', 'postgres', 'etcd', 'backup'],
   main: ['core', 'wire', 'trust', 'link', 'journal', 'postgres', 'etcd', 'login', 'node', 'proxy', 'control'],
 }

@@ -5,6 +5,7 @@
  */
 import { isIP } from 'node:net'
 import { parseDurationMs } from '../../core/duration.ts'
+import type { DemoFigures } from '../../console/api.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import type { EndpointSpec } from '../../proxy/index.ts'
 import { validatePoolSettings, settingFromText, type PoolSettings } from '../../proxy/pool/settings.ts'
@@ -53,6 +54,8 @@ export interface UpOptions {
   readonly readerLag: number | undefined
   /** The pool settings for all endpoints except those of kind `any`. If undefined, the endpoints are pass-through. */
   readonly pool: Partial<PoolSettings> | undefined
+  /** Set by `allwrite demo`. The console then shows these figures and allows killing nodes. */
+  readonly demo?: () => DemoFigures
 }
 
 export const defaults = {
