@@ -7,7 +7,7 @@
  *     Feature          SQL and statement rules; the same on every node
  *     DatabaseHooks    one database on this node, from the moment the agent opens it; takes part in the apply
  *     ServingHooks     that database, once it has had a client
- *     FeatureSession   one client session (session/hooks.ts)
+ *     SessionHooks     one client session (session/hooks.ts)
  *
  * @module
  */
@@ -31,7 +31,9 @@ import type { LocalServer } from './server/server.ts'
 import type { NodeApi, Participant } from './contract.ts'
 import type { Core } from './session/core.ts'
 import type { BuildResult, SessionUpcalls } from './session/session-options.ts'
-import type { FeatureSession } from './session/session.ts'
+import type { SessionHandle } from './session/handle.ts'
+import type { SessionHooks } from './session/hooks.ts'
+import type { ProcedureRunner } from './session/procedure-runner.ts'
 import type { WriteForwarding } from './session/batching/session.ts'
 import type { StatementRule } from './statement/rules.ts'
 import type { NodeLog, NodeStatus } from './status.ts'
@@ -175,7 +177,9 @@ export interface ServingHost extends NodeServices {
 export interface ServingHooks {
   /** Returns the handlers for one backend's upcalls. */
   readonly upcalls?: (backend: UpcallSource) => readonly SessionUpcalls[]
-  readonly session?: (core: Core, host: SessionHost) => FeatureSession
+  readonly session?: (session: SessionHandle, host: SessionHost) => SessionHooks
+  /** Runs procedures that end their own transactions. It replaces the commit path, so it gets the session's core. */
+  readonly procedures?: (core: Core) => ProcedureRunner
   /** Runs autocommit statements on other nodes, and counts them. */
   readonly forwarding?: WriteForwarding & { readonly count: number }
 }

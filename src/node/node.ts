@@ -282,7 +282,6 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   const databases = await openDatabases(
     {
       ...services,
-      features,
       nodes: options.nodes,
       publisherDir,
       spoolDir,

@@ -42,6 +42,8 @@ export interface FeatureSql {
   readonly builtinSql?: string
   /** Runs after the core's SQL for capture, DDL and apply. */
   readonly sql?: string
+  /** Runs whenever the agent opens the database. It deletes what the sessions of an earlier agent left behind. */
+  readonly resetSql?: string
 }
 
 export interface InstallOptions {

@@ -199,7 +199,10 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
         }),
         log,
       },
-      (core) => services.hooks.flatMap((hooks) => hooks.session?.(core, host) ?? []),
+      {
+        hooks: (handle) => services.hooks.flatMap((hooks) => hooks.session?.(handle, host) ?? []),
+        procedures: services.procedures,
+      },
       { lanes: database.lanes, visits: services.forwarding },
     )
     start.setCancel(() => session.cancel())

@@ -25,7 +25,8 @@ import { agentRole, captureSettings, queryOf } from '../server/server.ts'
 import { connectBackend } from '../session/backend/connect.ts'
 import { rowTooLargeError } from '../session/protocol/errors.ts'
 import type { NodeApi } from '../contract.ts'
-import type { SessionFunctions, SessionUpcalls } from '../session/session-options.ts'
+import { loadFunctionOids, type FunctionOids } from '../session/backend/functions.ts'
+import type { SessionUpcalls } from '../session/session-options.ts'
 import type { Query } from '../util/query.ts'
 import { callLater } from '../util/timers.ts'
 import { combineUpcallHandlers } from '../coordination/upcall.ts'
@@ -67,10 +68,11 @@ export interface DatabaseSessions {
 
 export interface SessionServices {
   readonly gate: NodeApi
-  readonly functions: SessionFunctions
+  readonly functions: FunctionOids
   readonly hooks: readonly ServingHooks[]
   /** Returns the handler for one backend's upcalls. */
   readonly upcalls: (backend: UpcallSource) => SessionUpcalls
+  readonly procedures: NonNullable<ServingHooks['procedures']>
   readonly forwarding: ServingHooks['forwarding']
   readonly connectionRows: ConnectionRows
 }
@@ -92,34 +94,6 @@ interface Owner {
  */
 const fenceKey = (database: DatabaseId, what: string, node: number): Uint8Array =>
   packedHash(nameHash(database, 'index', { schema: 'allwrite', name: `${what} of n${node}` }))
-
-const functionsOf = async (client: pg.Client): Promise<SessionFunctions> => {
-  const oid = async (signature: string): Promise<number> => {
-    const { rows } = await client.query<{ oid: string }>('SELECT $1::regprocedure::oid::text AS oid', [signature])
-    return Number(rows[0]?.oid)
-  }
-  return {
-    capture: await oid('allwrite.capture(text)'),
-    captureLocking: await oid('allwrite.capture_locking(text, text, pg_lsn)'),
-    turnTables: await oid('allwrite.turn_tables(text, boolean)'),
-    seeBounds: await oid('allwrite.see_bounds()'),
-    lockFirst: await oid('allwrite.lock_first(text)'),
-    unseenWrites: await oid('allwrite.unseen_writes()'),
-    journalShared: await oid('allwrite.journal_shared(text, text)'),
-    sessionState: await oid('allwrite.session_state()'),
-    currentSetting: await oid('pg_catalog.current_setting(text, boolean)'),
-    truncateRestarted: await oid('allwrite.truncate_restarted()'),
-    journalStatement: await oid('allwrite.journal_statement(text, text, text[])'),
-    countTransaction: await oid('allwrite.count_transaction(text)'),
-    journalConcurrently: await oid('allwrite.journal_concurrently(text, text, text)'),
-    journalDatabase: await oid('allwrite.journal_database(text, text, text)'),
-    proceduresCalled: await oid('allwrite.procedures_called(text)'),
-    asReplica: await oid('allwrite.as_replica(boolean)'),
-    knownSettings: await oid('allwrite.known_settings()'),
-    settingsSet: await oid('allwrite.settings_set()'),
-    changeSubscription: await oid('allwrite.change_subscription(text, text)'),
-  }
-}
 
 const gateOf = (
   context: SessionsContext,
@@ -335,9 +309,12 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
     }
     const hooks: ServingHooks[] = []
     for (const { serve } of owner.hooks) if (serve) hooks.push(await serve(host))
+    const procedures = hooks.find((feature) => feature.procedures)?.procedures
+    assert(procedures, 'one feature runs procedures')
     services = {
       gate,
-      functions: await functionsOf(grantClient),
+      procedures,
+      functions: await loadFunctionOids(async (text) => (await grantClient.query({ text, rowMode: 'array' })).rows),
       hooks,
       upcalls: (source) => combineUpcallHandlers(hooks.flatMap(({ upcalls }) => upcalls?.(source) ?? [])),
       forwarding: hooks.find(({ forwarding }) => forwarding)?.forwarding,

@@ -41,8 +41,9 @@ import { createBatchableTables } from '../session/batching/tables.ts'
 import { createStatementClassifier, emptyCatalogFacts, type StatementClassifier } from '../statement/index.ts'
 import type { Query } from '../util/query.ts'
 import { createHelperConnections, type NumberAllocator } from '../coordination/helper-connections.ts'
-import type { DatabaseHooks, DatabaseHost, Feature } from '../feature.ts'
-import { firstResult } from '../session/hooks.ts'
+import type { DatabaseHooks, DatabaseHost } from '../feature.ts'
+import { features, statementRules } from '../features.ts'
+import { firstResult, groupHooks } from '../util/hooks.ts'
 
 /** The interval between queries for the apply worker's pid, in ms. */
 const findWorkerMs = 50
@@ -51,7 +52,6 @@ const classifierBytesMax = 16 * 1024 * 1024
 
 /** The node services that all databases share. */
 export interface DatabaseContext extends SessionsContext {
-  readonly features: readonly Feature[]
   /** Allocates the numbers of helper connections across all databases. */
   readonly keeperNumbers: NumberAllocator
   readonly nodes: number
@@ -130,7 +130,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
   const query = queryOf(admin)
   await prepareDatabase(admin, {
     node,
-    features: context.features,
+    features,
     database: name,
     log,
     onProgress: context.onProgress,
@@ -138,9 +138,8 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     pastSince: context.pastSince,
     subscription: { publisherDir: context.publisherDir, publisherPort: port, publisherUser: user },
   })
-  const rules = context.features.flatMap(({ statements }) => statements ?? [])
   const classifier = createStatementClassifier({
-    rules,
+    rules: statementRules,
     harmless: emptyCatalogFacts,
     cacheBytesMax: classifierBytesMax,
   })
@@ -221,21 +220,30 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     openGate: async () => (await (await getSessions()).serve()).gate,
     onClose: (close) => void closers.push(close),
   }
-  const hooks = context.features.flatMap(
-    ({ open, serve }): DatabaseHooks | [] => open?.(host) ?? (serve ? { serve } : []),
-  )
-  const hooksFor = <Name extends keyof DatabaseHooks>(hook: Name): NonNullable<DatabaseHooks[Name]>[] =>
-    hooks.map((feature) => feature[hook]).filter((found) => found !== undefined)
-  const [claims, applyingPids] = [hooksFor('claims'), hooksFor('applyingPid')]
+  const hooks = features.flatMap(({ open, serve }): DatabaseHooks | [] => open?.(host) ?? (serve ? { serve } : []))
+  const hookLists = groupHooks(hooks, {
+    claims: [],
+    commitPrepared: [],
+    beforeSqlApply: [],
+    applyBySql: [],
+    afterSqlApply: [],
+    startCommands: [],
+    applyingPid: [],
+    releaseLocks: [],
+    sendAhead: [],
+    watchCapture: [],
+    poll: [],
+    serve: [],
+  })
 
   const applyBySql = async (position: Position, records: readonly WritesetRecord[]): Promise<void> => {
     try {
       applierPid = applier.backendPid
-      for (const hook of hooksFor('beforeSqlApply')) await hook(records)
-      const claimed = firstResult(hooksFor('applyBySql'), position, records)
+      for (const hook of hookLists.beforeSqlApply) await hook(records)
+      const claimed = firstResult(hookLists.applyBySql, position, records)
       applierPid = claimed?.pid ?? applier.backendPid
       await (claimed?.done ?? applier.apply(position, records))
-      for (const hook of hooksFor('afterSqlApply')) hook()
+      for (const hook of hookLists.afterSqlApply) hook()
     } catch (error) {
       if (!isDataError(error)) onFatal(AllwriteError.from(error, 'postgres'))
       else {
@@ -297,9 +305,9 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
       forgetRelations: () => publisher.forgetRelations(),
     },
     requiresSqlApply: schema.requiresSqlApply,
-    needsOwnTransaction: (record) => firstResult(claims, record) === true,
+    needsOwnTransaction: (record) => firstResult(hookLists.claims, record) === true,
     async commitPrepared(position, record) {
-      for (const hook of hooksFor('commitPrepared')) if (await hook(position, record)) return true
+      for (const hook of hookLists.commitPrepared) if (await hook(position, record)) return true
       return false
     },
     applyBySql,
@@ -357,7 +365,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     lanes: new BatchQueues(createBatchableTables(query, () => classifier.state)),
     applier,
     async startCommands(resumed) {
-      for (const hook of hooksFor('startCommands')) await hook(resumed)
+      for (const hook of hookLists.startCommands) await hook(resumed)
     },
     query,
     get workerPid() {
@@ -368,10 +376,10 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     },
     get applyingPids() {
       const working = publisher.outstanding > 0 ? workerPid : undefined
-      return [firstResult(applyingPids, undefined) ?? applierPid ?? working ?? []].flat()
+      return [firstResult(hookLists.applyingPid, undefined) ?? applierPid ?? working ?? []].flat()
     },
     async sweep() {
-      if (context.serving()) for (const hook of hooksFor('poll')) hook()
+      if (context.serving()) for (const hook of hookLists.poll) hook()
       await Promise.all([applier.sweep(), query('SELECT allwrite.scan_reused_xids()')]).catch((error: unknown) => {
         if (!closed) throw error
       })
@@ -387,7 +395,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     },
     abort(pid, waited, askedMs) {
       return (
-        firstResult(hooksFor('releaseLocks'), pid) ??
+        firstResult(hookLists.releaseLocks, pid) ??
         // A helper connection that has finished releases its locks itself. Treated as an unknown backend, it would be
         // terminated, which would stop the node.
         (helpers.has(pid) ? Promise.resolve() : undefined) ??

@@ -56,8 +56,10 @@ import {
   type TransactionState,
   type TransactionEffects,
 } from './transaction/state.ts'
+import type { SessionHandle } from './handle.ts'
 import { RequestedReadOnly } from './transaction/read-only-setting.ts'
-import { listHooks, type HookLists, type SessionHooks } from './hooks.ts'
+import { type HookLists } from '../util/hooks.ts'
+import { groupSessionHooks, type SessionHooks } from './hooks.ts'
 
 /** The maximum number of attempts for an agent statement that must succeed. Each late cancel can fail one attempt. */
 const triesMax = 10
@@ -73,7 +75,7 @@ const readyFrames = {
   submitted: readyForQuery(Status.idle),
 } as const satisfies Record<TransactionState, Buffer>
 
-export class Core implements Participant {
+export class Core implements Participant, SessionHandle {
   readonly options: SessionOptions
   readonly out: BufferedOutput
   readonly input: ClientInput
@@ -146,7 +148,7 @@ export class Core implements Participant {
     this.turn = new TransactionReservation(this)
     this.settings = new SettingsCache(
       () => options.catalogState() + (options.settingsVersion?.() ?? 0),
-      () => this.raw(this.callMessage(options.functions.knownSettings, []), hiddenRoundTrip),
+      () => this.raw(this.callMessage('known_settings', []), hiddenRoundTrip),
     )
     this.prepared = new AgentPreparedStatements(this.names)
     this.steadiness = new SchemaVersionCheck(options.gate)
@@ -154,7 +156,7 @@ export class Core implements Participant {
       this.#resolveGone = resolve
     })
     this.channel = start.openChannel(this)
-    this.hooks = listHooks(start.openHooks(this))
+    this.hooks = groupSessionHooks(start.openHooks(this))
   }
 
   // --- cycles ---
@@ -256,12 +258,14 @@ export class Core implements Participant {
   }
 
   /** Calls an Allwrite SQL function in the client's transaction. @throws as exchange */
-  call(oid: number, args: readonly string[]): Promise<RoundTripResult> {
-    return this.exchange(this.callMessage(oid, args), hiddenRoundTrip)
+  call(name: string, args: readonly string[]): Promise<RoundTripResult> {
+    return this.exchange(this.callMessage(name, args), hiddenRoundTrip)
   }
 
   /** Returns the message that {@link call} sends. */
-  callMessage(oid: number, args: readonly string[]): Buffer {
+  callMessage(name: string, args: readonly string[]): Buffer {
+    const oid = this.options.functions(name, args.length)
+    assert(oid !== undefined, 'the SQL function is installed')
     return functionCall(oid, args, this.encoding)
   }
 

@@ -2,8 +2,8 @@
  * The hooks through which features take part in a session (feature.ts).
  *
  * A hook with nothing to do returns undefined, never a promise, so that an ordinary statement pays one call per hook.
- * If a hook may return undefined, the first feature that returns a result handles the event; only `beforeCommit` runs for
- * every feature.
+ * `withStatements`, `beforeCommit`, `editError`, `beforeRetry` and `onRequestEnd` run for every feature. For the other
+ * hooks, the first feature that returns a result handles the event.
  *
  * @module
  */
@@ -11,6 +11,7 @@ import type { AllwriteError } from '../../core/errors.ts'
 import type { ErrorFields } from '../../wire/pgwire/errors.ts'
 import type { ClassifiedStatement, ConcurrentStatement } from '../statement/contract.ts'
 import type { Plan } from '../statement/plan.ts'
+import { groupHooks, type HookLists } from '../util/hooks.ts'
 import type { RoundTripResult } from './backend/channel.ts'
 
 /** Removes the cause of an error. Resolves to true if a retry can succeed. */
@@ -48,39 +49,19 @@ export interface SessionHooks {
   readonly onRequestEnd?: (open: boolean) => void
 }
 
-/** For each hook, its implementations in the order of the features. */
-export type HookLists<Hooks> = { readonly [Name in keyof Hooks]-?: readonly NonNullable<Hooks[Name]>[] }
-
-/** Groups the hooks by name, so that a call site visits only the features that implement its hook. */
-export function listHooks(features: readonly SessionHooks[]): HookLists<SessionHooks> {
-  const list = <Name extends keyof SessionHooks>(name: Name): NonNullable<SessionHooks[Name]>[] =>
-    features.map((hooks) => hooks[name]).filter((hook) => hook !== undefined)
-  return {
-    delays: list('delays'),
-    beforeStatements: list('beforeStatements'),
-    withStatements: list('withStatements'),
-    runCommand: list('runCommand'),
-    beforeCommit: list('beforeCommit'),
-    onUndecodedWrite: list('onUndecodedWrite'),
-    withholdsError: list('withholdsError'),
-    replaceError: list('replaceError'),
-    editError: list('editError'),
-    remedyOf: list('remedyOf'),
-    beforeRetry: list('beforeRetry'),
-    holdsRemoteLocks: list('holdsRemoteLocks'),
-    onRequestEnd: list('onRequestEnd'),
-  }
-}
-
-/** Calls the hooks in order, and returns the first result that is neither undefined nor false. */
-export function firstResult<A, B, Result>(
-  hooks: readonly ((a: A, b: B) => Result | undefined | false)[],
-  a: A,
-  b?: B,
-): Result | undefined {
-  for (const hook of hooks) {
-    const result = hook(a, b as B)
-    if (result !== undefined && result !== false) return result
-  }
-  return undefined
-}
+export const groupSessionHooks = (features: readonly SessionHooks[]): HookLists<SessionHooks> =>
+  groupHooks(features, {
+    delays: [],
+    beforeStatements: [],
+    withStatements: [],
+    runCommand: [],
+    beforeCommit: [],
+    onUndecodedWrite: [],
+    withholdsError: [],
+    replaceError: [],
+    editError: [],
+    remedyOf: [],
+    beforeRetry: [],
+    holdsRemoteLocks: [],
+    onRequestEnd: [],
+  })

@@ -11,7 +11,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import { noticeResponse } from '../../wire/pgwire/errors.ts'
 import { commandComplete } from '../../wire/pgwire/messages.ts'
 import { wantsNotices } from './protocol/response-rewriting.ts'
-import type { Core } from './core.ts'
+import type { SessionHandle } from './handle.ts'
 import { whenCancelled } from './protocol/cancellable-wait.ts'
 import { awaitUnlessCancelled, errorOf, commitErrorOrRetry } from './transaction/non-transactional-steps.ts'
 import type { BuildResult } from './session-options.ts'
@@ -20,8 +20,8 @@ import type { ConcurrentRequest, DatabaseRequest } from '../statement/contract.t
 export interface JournaledCommand {
   readonly tag: string
   readonly request: ConcurrentRequest | DatabaseRequest
-  /** The OID of the SQL function that journals the request. */
-  readonly journal: number
+  /** The SQL function that journals the request. */
+  readonly journal: string
   /** Returns this node's result for the command with this id. It is called before the command is journaled. */
   readonly result: (id: string) => Promise<BuildResult>
   /** Called when the attempt to journal the command has ended. */
@@ -32,10 +32,13 @@ export interface JournaledCommand {
  * Runs the command and sends the response if it succeeds. Otherwise returns the error, which the caller must report and
  * roll back for.
  */
-export async function runJournaled(core: Core, command: JournaledCommand): Promise<AllwriteError | undefined> {
-  const journaled = await journal(core, command)
+export async function runJournaled(
+  session: SessionHandle,
+  command: JournaledCommand,
+): Promise<AllwriteError | undefined> {
+  const journaled = await journal(session, command)
     .catch((thrown: unknown) => {
-      core.onCancel = undefined
+      session.onCancel = undefined
       throw thrown
     })
     .finally(command.onJournaled)
@@ -43,14 +46,14 @@ export async function runJournaled(core: Core, command: JournaledCommand): Promi
   const result =
     typeof journaled === 'string'
       ? skipped(journaled)
-      : await awaitUnlessCancelled(core, journaled.result, journaled.cancel)
+      : await awaitUnlessCancelled(session, journaled.result, journaled.cancel)
   if (result instanceof AllwriteError) return result
-  const told = result.notices.length > 0 && (await wantsNotices(core)) ? result.notices : []
-  for (const notice of told) core.out.push(noticeResponse({ severity: 'NOTICE', ...notice }))
-  if (result.left !== undefined) await dropLeft(core, result.left)
+  const told = result.notices.length > 0 && (await wantsNotices(session)) ? result.notices : []
+  for (const notice of told) session.out.push(noticeResponse({ severity: 'NOTICE', ...notice }))
+  if (result.left !== undefined) await dropLeft(session, result.left)
   if (result.error) return result.error
-  core.out.push(commandComplete(command.tag))
-  core.channel.undefer()
+  session.out.push(commandComplete(command.tag))
+  session.channel.undefer()
   return undefined
 }
 
@@ -66,29 +69,33 @@ interface Journaled {
 /**
  * Journals the request. A string result means that nothing remains to be done, and is the notice to send ('' for none).
  */
-async function journal(core: Core, command: JournaledCommand): Promise<AllwriteError | string | Journaled> {
+async function journal(session: SessionHandle, command: JournaledCommand): Promise<AllwriteError | string | Journaled> {
   const { request } = command
   const id = randomUUID()
   const result = command.result(id)
   for (let tries = 1; ; tries++) {
-    if (core.state === 'idle') await core.openImplicit()
-    else core.recordEarlyPosition()
-    const { error, value } = await core.call(command.journal, [core.options.journalSecret, id, JSON.stringify(request)])
+    if (session.state === 'idle') await session.openImplicit()
+    else session.recordEarlyPosition()
+    const { error, value } = await session.call(command.journal, [
+      session.options.journalSecret,
+      id,
+      JSON.stringify(request),
+    ])
     if (error) return errorOf(error)
     if (value === '' && request.kind !== 'database') {
-      const failed = await core.runHidden(request.plain)
+      const failed = await session.runHidden(request.plain)
       if (failed.error) return errorOf(failed.error)
     } else if (typeof value === 'string') {
-      await core.rollbackImplicit()
+      await session.rollbackImplicit()
       return value
     }
     // Catch cancels from here on: while the journal decides, the server has no statement to cancel.
-    const cancel = whenCancelled(core)
-    const failure = await core.end()
+    const cancel = whenCancelled(session)
+    const failure = await session.end()
     if (!failure && value !== '') return { result, cancel }
-    core.onCancel = undefined
+    session.onCancel = undefined
     if (!failure) return ''
-    const told = await commitErrorOrRetry(core, failure, tries)
+    const told = await commitErrorOrRetry(session, failure, tries)
     if (told) return told
   }
 }
@@ -97,10 +104,10 @@ async function journal(core: Core, command: JournaledCommand): Promise<AllwriteE
  * Drops the invalid index on all nodes after the build failed here because of the table's data. If the drop fails, the
  * index remains, as in PostgreSQL.
  */
-async function dropLeft(core: Core, index: string): Promise<void> {
-  await core.openImplicit()
-  core.work.unseen = true
-  const { error } = await core.runHidden(`DROP INDEX IF EXISTS ${index}`)
-  if (error) await core.rollbackImplicit()
-  else await core.end()
+async function dropLeft(session: SessionHandle, index: string): Promise<void> {
+  await session.openImplicit()
+  session.work.unseen = true
+  const { error } = await session.runHidden(`DROP INDEX IF EXISTS ${index}`)
+  if (error) await session.rollbackImplicit()
+  else await session.end()
 }

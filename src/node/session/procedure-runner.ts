@@ -8,6 +8,7 @@ import type { AllwriteError } from '../../core/errors.ts'
 import type { WriteStatement } from '../statement/contract.ts'
 import type { ProcedurePlan } from '../statement/plan.ts'
 import type { RequestResult } from './transaction/retry.ts'
+import type { SessionHooks } from './hooks.ts'
 import type { Segment } from './protocol/segment.ts'
 
 export interface BatchProcedure {
@@ -19,7 +20,7 @@ export interface BatchProcedure {
   readonly mayHold: boolean
 }
 
-export interface ProcedureRunner {
+export interface ProcedureRunner extends SessionHooks {
   /**
    * Returns the SQL to run instead of the statement, undefined if the statement ends no transactions after all, or an
    * error if the client cancelled.

@@ -10,6 +10,7 @@ import type { ErrorFields } from '../../wire/pgwire/errors.ts'
 import type { ScramKeys } from '../../wire/pgwire/scram.ts'
 import type { Condition, NodeApi, Restriction } from '../contract.ts'
 import type { ClassifiedQuery, SessionFacts } from '../statement/contract.ts'
+import type { FunctionOids } from './backend/functions.ts'
 
 /** Two logged-in connections; the client has had its first ReadyForQuery. Sockets are paused and have no listeners. */
 export interface Handover {
@@ -34,78 +35,6 @@ export interface Handover {
   readonly replicaRole?: boolean
   /** True if the role, database or connection may have set `allwrite.consistency`. @default false */
   readonly consistencyUnknown?: boolean
-}
-
-/** The OIDs, in this database, of the functions that a session calls with FunctionCall. */
-export interface SessionFunctions {
-  /** `allwrite.capture(nonce text) → text`: emits the capture message; the xid, or NULL if nothing was written. */
-  readonly capture: number
-  /**
-   * `allwrite.capture_locking(secret text, nonce text, since pg_lsn) → text`: like `capture`, followed by the locks
-   * held and, at READ COMMITTED, `rc`, separated by spaces.
-   */
-  readonly captureLocking: number
-  /** `allwrite.unseen_writes() → text`: names a write that is not visible to logical decoding, or returns NULL. */
-  readonly unseenWrites: number
-  /**
-   * `allwrite.journal_shared(secret text, committed text) → text`: the commands as JSON, or NULL if it cannot determine
-   * them (features/shared-objects).
-   */
-  readonly journalShared: number
-  /**
-   * `allwrite.session_state() → text`: a digest of the session state that a rollback would lose. NULL if unknown,
-   * `same` if there is none.
-   */
-  readonly sessionState: number
-  /** `allwrite.turn_tables(names text, drops boolean) → text`: the isolation level, then a line for each table (`schema.name`). */
-  readonly turnTables: number
-  /**
-   * `allwrite.lock_first(locks text) → boolean`: locks tables. Returns true if the transaction has only read so far, at
-   * READ COMMITTED.
-   */
-  readonly lockFirst: number
-  /** `allwrite.see_bounds()`: makes the transaction see new sequence ranges. */
-  readonly seeBounds: number
-  /** `current_setting(name text, missing_ok boolean) → text`, PostgreSQL's own. */
-  readonly currentSetting: number
-  /**
-   * `allwrite.truncate_restarted() → void`: applies the sequence restarts of TRUNCATE ... RESTART IDENTITY
-   * cluster-wide.
-   */
-  readonly truncateRestarted: number
-  /** `allwrite.journal_statement(secret text, statement text, context text)`. */
-  readonly journalStatement: number
-  /**
-   * `allwrite.count_transaction(id text) → text`: if the open transaction has written, counts it and returns the new
-   * count. Otherwise NULL.
-   */
-  readonly countTransaction: number
-  /**
-   * `allwrite.journal_concurrently(secret text, id text, request text) → text`: NULL, or the reason why nothing needs
-   * to be done.
-   */
-  readonly journalConcurrently: number
-  /** `allwrite.journal_database(secret text, id text, request text) → text`: as above. */
-  readonly journalDatabase: number
-  /**
-   * `allwrite.procedures_called(names text) → text`: the procedures that CALL would find under these names, as JSON
-   * (instrumented-copies.ts).
-   */
-  readonly proceduresCalled: number
-  /** `allwrite.as_replica(wanted boolean) → void` (features/replica-role). */
-  readonly asReplica: number
-  /**
-   * `allwrite.known_settings() → text`: a fingerprint of the session's settings, a space and its context. NULL if the
-   * capture call must look up some settings.
-   */
-  readonly knownSettings: number
-  /** `allwrite.settings_set() → text`: the settings that the session has set itself, as JSON by name. */
-  readonly settingsSet: number
-  /**
-   * `allwrite.change_subscription(secret text, request text) → text`: a `SubscriptionFacts` as JSON. NULL if the
-   * subscription does not exist and the command allows that.
-   */
-  readonly changeSubscription: number
 }
 
 /** The result of an index or database command on this node. */
@@ -154,7 +83,7 @@ export interface SessionOptions {
   readonly catalogState: () => number
   /** Changes when a reload changes the server's defaults (`LocalServer.settingsVersion`). */
   readonly settingsVersion?: () => number
-  readonly functions: SessionFunctions
+  readonly functions: FunctionOids
   /** Proof for journal_statement that the caller is the agent; never part of a query's text. */
   readonly journalSecret: string
   /**

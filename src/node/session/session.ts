@@ -26,13 +26,12 @@
  * pipeline.ts). There are two fast paths: plain prepared statements (fast-path.ts), and autocommit writes that are batched
  * with those of other clients (batching/queue.ts).
  *
- * These build on core (transaction state, round trips, the participant), channel (backend), output (client), ending
- * (COMMIT), abort (brute-force abort), names and wish (requested read-only setting). Special cases are in retry, copy,
- * locking, procedure and twins, concurrent, subscription, consistency and sequences.
+ * These build on core.ts (transaction state and round trips), channel.ts (the backend connection), commit.ts and
+ * abort.ts. Features take part through hooks.ts.
  *
  * @module
  */
-import { AllwriteError, assert, InvariantError } from '../../core/errors.ts'
+import { AllwriteError, InvariantError } from '../../core/errors.ts'
 import { position } from '../../core/ids.ts'
 import { poolRules, typeByte } from '../../wire/pgwire/frames.ts'
 import { readMinPosition } from '../../wire/pgwire/messages.ts'
@@ -61,14 +60,16 @@ import { SessionBatching, type BatchingServices } from './batching/session.ts'
 import { reportNotifyPosition } from './protocol/pool-reports.ts'
 import { runSimpleQuery } from './protocol/simple-query.ts'
 import { TemporaryObjects } from './backend/temporary-objects.ts'
+import type { SessionHandle } from './handle.ts'
 import type { SessionHooks } from './hooks.ts'
 import type { ProcedureRunner } from './procedure-runner.ts'
 
-export type { Handover, Session, SessionFunctions, SessionLog, SessionOptions } from './session-options.ts'
+export type { Handover, Session, SessionLog, SessionOptions } from './session-options.ts'
 
-/** A feature's part in one session. */
-export interface FeatureSession extends SessionHooks {
-  readonly procedures?: ProcedureRunner
+/** The features' parts in one session. */
+export interface SessionFeatures {
+  readonly hooks: (session: SessionHandle) => readonly SessionHooks[]
+  readonly procedures: (core: Core) => ProcedureRunner
 }
 
 const type = {
@@ -88,7 +89,7 @@ const type = {
 export function runSession(
   start: Handover,
   options: SessionOptions,
-  openFeatures: (core: Core) => readonly FeatureSession[],
+  features: SessionFeatures,
   meeting?: BatchingServices,
 ): Session {
   const { client, backend } = start
@@ -128,7 +129,7 @@ export function runSession(
         backendClosed()
       },
     })
-  let features: readonly FeatureSession[] = []
+  let procedures!: ProcedureRunner
   const core: Core = new Core(options, {
     backendPid: start.backendPid,
     readOnlyWish: start.readOnlyWish,
@@ -137,10 +138,9 @@ export function runSession(
     input,
     out,
     openChannel,
-    openHooks: (owner) => (features = openFeatures(owner)),
+    openHooks: (owner) => [...features.hooks(owner), (procedures = features.procedures(owner))],
     openEnding: (owner) => new TransactionCommitter(owner),
   })
-  const procedures = runnerOf(features)
   const consistency = new Consistency(core, start.consistencyUnknown ?? false)
   const shared = new SessionBatching(core, consistency, start.visiting ?? false, meeting)
   const plain = new FastPathBatches(core)
@@ -279,12 +279,6 @@ export function runSession(
       else input.wake()
     },
   }
-}
-
-function runnerOf(features: readonly FeatureSession[]): ProcedureRunner {
-  const runner = features.find((feature) => feature.procedures)?.procedures
-  assert(runner, 'one feature runs procedures')
-  return runner
 }
 
 async function unit(

@@ -15,6 +15,7 @@ const windowStart = async (query: Query): Promise<Position | undefined> => {
 
 export const backtrack: Feature = {
   sql: sqlFile('features/backtrack/schema.sql', { aboutPast, setExact: losslessSetClauses }),
+  resetSql: 'DELETE FROM allwrite.past_answer; DELETE FROM allwrite.past_row',
   monitor({ journal, order, query, now, closing }) {
     const since = (): Promise<Position | undefined> => windowStart(query)
     const watch = createEarliestPointWatch({

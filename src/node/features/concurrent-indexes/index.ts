@@ -1,7 +1,7 @@
 /** CREATE INDEX, DROP INDEX and DETACH PARTITION with CONCURRENTLY (index-builds.ts). */
 import { sqlFile } from '../../catalog/sql-file.ts'
 import type { Feature } from '../../feature.ts'
-import type { Core } from '../../session/core.ts'
+import type { SessionHandle } from '../../session/handle.ts'
 import type { SessionHooks } from '../../session/hooks.ts'
 import { runJournaled, type JournaledCommand } from '../../session/journaled-command.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
@@ -45,11 +45,11 @@ function classifyDetach(piece: ParsedStatement, asWrite: AsWrite): ClassifiedSta
 const withNotice = (statement: ClassifiedStatement, notice: string): ClassifiedStatement =>
   statement.kind === 'write' ? { ...statement, notice } : statement
 
-export const indexHooks = (core: Core, result: JournaledCommand['result']): SessionHooks => ({
+export const indexHooks = (session: SessionHandle, result: JournaledCommand['result']): SessionHooks => ({
   runCommand: ({ tag, request }) =>
     request.kind === 'database' || request.kind === 'subscription'
       ? undefined
-      : runJournaled(core, { tag, request, journal: core.options.functions.journalConcurrently, result }),
+      : runJournaled(session, { tag, request, journal: 'journal_concurrently', result }),
 })
 
 export const concurrentIndexes: Feature = {
@@ -78,7 +78,7 @@ export const concurrentIndexes: Feature = {
       afterSqlApply: () => builds.scheduleRepair(),
       startCommands: (resumed) => builds.begin(resumed),
       applyingPid: () => builds.beginningPid,
-      serve: () => ({ session: (core) => indexHooks(core, (id) => builds.result(id)) }),
+      serve: () => ({ session: (session) => indexHooks(session, (id) => builds.result(id)) }),
     }
   },
 }

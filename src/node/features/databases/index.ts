@@ -2,7 +2,7 @@
 import { proxyRole } from '../../../login/proxy-token.ts'
 import { sqlFile } from '../../catalog/sql-file.ts'
 import type { Feature, SessionHost } from '../../feature.ts'
-import type { Core } from '../../session/core.ts'
+import type { SessionHandle } from '../../session/handle.ts'
 import type { SessionHooks } from '../../session/hooks.ts'
 import { runJournaled } from '../../session/journaled-command.ts'
 import { databasesMax } from '../../util/limits.ts'
@@ -13,15 +13,15 @@ import {
   classifyRenameDatabase,
 } from './statement.ts'
 
-export const databaseHooks = (core: Core, host: SessionHost): SessionHooks => ({
+export const databaseHooks = (session: SessionHandle, host: SessionHost): SessionHooks => ({
   runCommand({ tag, request }) {
     if (request.kind !== 'database') return undefined
     // This database must have no connections during the command.
     const vacated = request.command === 'create' ? request.template : request.name
-    return runJournaled(core, {
+    return runJournaled(session, {
       tag,
       request,
-      journal: core.options.functions.journalDatabase,
+      journal: 'journal_database',
       result: host.databaseResult,
       onJournaled: vacated === undefined ? undefined : host.clearPools(vacated),
     })

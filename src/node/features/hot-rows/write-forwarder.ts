@@ -211,9 +211,9 @@ export class WriteForwarder implements WriteForwarding {
 
   async #open(key: string, address: NodeAddress, core: Core, { word, context }: Settings): Promise<ForwardingPool> {
     const { database, vouchKey } = this.#options
-    const { user = '', functions } = core.options
+    const { user = '' } = core.options
     // The session's backend is idle while the statement is forwarded.
-    const { value } = await core.raw(core.callMessage(functions.settingsSet, []), hiddenRoundTrip)
+    const { value } = await core.raw(core.callMessage('settings_set', []), hiddenRoundTrip)
     const settings: Readonly<Record<string, string>> = JSON.parse(value ?? '{}')
     // Another session may have created the pool in the meantime.
     const known = this.#pools.get(key)

@@ -52,7 +52,7 @@ async function follow(
   const found = new Map<string, Called[]>()
   for (let names = first; names.length > 0 && found.size < namesMax;) {
     for (const name of names) found.set(name, [])
-    const { value, error } = await core.call(core.options.functions.proceduresCalled, [JSON.stringify(names)])
+    const { value, error } = await core.call('procedures_called', [JSON.stringify(names)])
     // Ignore other errors: the server reports an invalid name when the statement runs.
     if (error && isCancel(error)) return errorOf(error)
     const rows = typeof value === 'string' ? (JSON.parse(value) as readonly Called[]) : []

@@ -32,7 +32,7 @@ import type { CommitBarriers } from './commit-barriers.ts'
 import { unanswered, type RequestResult } from '../../session/transaction/retry.ts'
 import { initialEffects, TransactionAborted, type ProcedureEnd } from '../../session/transaction/state.ts'
 import { hideInstrumentedCopies, type ProcedureSession } from './instrumented-copies.ts'
-import { firstResult } from '../../session/hooks.ts'
+import { firstResult } from '../../util/hooks.ts'
 
 /** The SQLSTATE of the notices that report a procedure's transactions. */
 export const procedureNoticeState = 'AW001'

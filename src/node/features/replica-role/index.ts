@@ -4,7 +4,7 @@
  *
  * @module
  */
-import type { Core } from '../../session/core.ts'
+import type { SessionHandle } from '../../session/handle.ts'
 import type { Plan } from '../../statement/plan.ts'
 import type { SessionHooks } from '../../session/hooks.ts'
 import { sqlFile } from '../../catalog/sql-file.ts'
@@ -18,17 +18,17 @@ const needsTriggers = ({ kind, changes, statement }: Plan): boolean =>
  * Selects the replication role for these statements. The call is sent before them, in the same tick. Returns undefined
  * if no call is needed.
  */
-function selectReplicationRole(core: Core, plans: readonly Plan[]): Promise<unknown> | undefined {
-  if (!core.settings.mayBeReplica || plans.length === 0) return undefined
-  if (core.state !== 'wrap' && core.state !== 'client') return undefined
-  return core.call(core.options.functions.asReplica, [plans.some(needsTriggers) ? 'f' : 't'])
+function selectReplicationRole(session: SessionHandle, plans: readonly Plan[]): Promise<unknown> | undefined {
+  if (!session.settings.mayBeReplica || plans.length === 0) return undefined
+  if (session.state !== 'wrap' && session.state !== 'client') return undefined
+  return session.call('as_replica', [plans.some(needsTriggers) ? 'f' : 't'])
 }
 
-export const replicaRoleHooks = (core: Core): SessionHooks => ({
-  withStatements: (plans) => selectReplicationRole(core, plans),
+export const replicaRoleHooks = (session: SessionHandle): SessionHooks => ({
+  withStatements: (plans) => selectReplicationRole(session, plans),
   // Switch from `replica` to `local`, because the capture depends on triggers.
   beforeCommit: () =>
-    core.settings.mayBeReplica ? core.call(core.options.functions.asReplica, ['f']).then(() => undefined) : undefined,
+    session.settings.mayBeReplica ? session.call('as_replica', ['f']).then(() => undefined) : undefined,
 })
 
 export const replicaRole: Feature = {

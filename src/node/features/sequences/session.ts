@@ -9,7 +9,7 @@ import { AllwriteError } from '../../../core/errors.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { errorFrame, withoutContext } from '../../session/protocol/errors.ts'
 import { waitOrCancel } from '../../session/protocol/cancellable-wait.ts'
-import type { Core } from '../../session/core.ts'
+import type { SessionHandle } from '../../session/handle.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
 import { findAllocatingNames } from './allocation-scan.ts'
 import type { SessionHooks } from '../../session/hooks.ts'
@@ -29,9 +29,9 @@ export interface SessionSequences {
 /** The SQLSTATE that nextval raises at the end of its range. */
 const sequenceExhausted = '2200H'
 
-export function sequenceHooks(core: Core, ranges: SessionSequences): SessionHooks {
+export function sequenceHooks(session: SessionHandle, ranges: SessionSequences): SessionHooks {
   /** Whether the transaction may have allocated values before a range switch and still sees the old bounds (range-switches.ts). */
-  const hasOldBounds = ({ state, work }: Core): boolean =>
+  const hasOldBounds = ({ state, work }: SessionHandle): boolean =>
     state !== 'idle' && work.early !== undefined && (work.boundsMs ?? work.beganMs) < ranges.jumpedMs()
 
   /** Requests a new range for the sequence that an error names. Returns false if there is none. */
@@ -40,23 +40,24 @@ export function sequenceHooks(core: Core, ranges: SessionSequences): SessionHook
       await ranges.exhausted(detail === undefined ? { message } : { message, detail })
       return true
     } catch (thrown) {
-      core.options.log.warn({ error: String(thrown) }, 'could not lease a new range for a sequence')
+      session.options.log.warn({ error: String(thrown) }, 'could not lease a new range for a sequence')
       return false
     }
   }
 
   return {
-    delays: (statement) => ranges.wants(statement) || (hasOldBounds(core) && findAllocatingNames(statement).length > 0),
+    delays: (statement) =>
+      ranges.wants(statement) || (hasOldBounds(session) && findAllocatingNames(statement).length > 0),
     // Waits for the active ranges that the statements need, and refreshes stale bounds.
     async beforeStatements(plans) {
       const statements = plans.map(({ statement }) => statement)
       for (;;) {
-        if (await waitOrCancel(core, ranges.bring(statements))) return 'cancelled'
-        if (!hasOldBounds(core)) return undefined
-        core.work.boundsMs = performance.now()
-        const answer = await core.call(core.options.functions.seeBounds, [])
+        if (await waitOrCancel(session, ranges.bring(statements))) return 'cancelled'
+        if (!hasOldBounds(session)) return undefined
+        session.work.boundsMs = performance.now()
+        const answer = await session.call('see_bounds', [])
         if (answer.errorFrame === undefined) continue
-        core.out.push(withoutContext(answer.errorFrame))
+        session.out.push(withoutContext(answer.errorFrame))
         return answer
       }
     },
@@ -64,7 +65,7 @@ export function sequenceHooks(core: Core, ranges: SessionSequences): SessionHook
     withholdsError: ({ sqlState }) => sqlState === sequenceExhausted,
     // In an explicit transaction, only the client can retry, so it gets a serialization failure.
     replaceError: (fields, frame) =>
-      fields.sqlState === sequenceExhausted && core.state !== 'idle'
+      fields.sqlState === sequenceExhausted && session.state !== 'idle'
         ? leaseRange(fields).then((leased) => (leased ? retryFrame(fields) : frame))
         : undefined,
   }

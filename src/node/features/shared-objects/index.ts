@@ -6,7 +6,7 @@
  */
 import type { AllwriteError } from '../../../core/errors.ts'
 import { undecodableWriteError } from '../../session/protocol/errors.ts'
-import type { Core } from '../../session/core.ts'
+import type { SessionHandle } from '../../session/handle.ts'
 import { errorOf } from '../../session/transaction/non-transactional-steps.ts'
 import { planOf } from '../../statement/plan.ts'
 import type { Query } from '../../util/query.ts'
@@ -34,12 +34,12 @@ const isReplicable = (unseen: string): boolean => sharedCatalogNames.some((name)
  * describe the changes
  */
 const journalChanges = async (
-  core: Core,
+  session: SessionHandle,
   sharedFacts: () => Promise<string>,
   unseen?: string,
 ): Promise<AllwriteError | undefined> => {
-  const { functions, journalSecret, classify } = core.options
-  const { value, error } = await core.call(functions.journalShared, [journalSecret, await sharedFacts()])
+  const { journalSecret, classify } = session.options
+  const { value, error } = await session.call('journal_shared', [journalSecret, await sharedFacts()])
   if (error) return errorOf(error)
   if (typeof value !== 'string') return unseen === undefined ? undefined : undecodableWriteError(unseen)
   for (const command of JSON.parse(value) as readonly string[]) {
@@ -50,12 +50,14 @@ const journalChanges = async (
   return undefined
 }
 
-export const sharedObjectHooks = (core: Core, sharedFacts: () => Promise<string>): SessionHooks => ({
-  beforeCommit: () => (core.work.journaled && core.work.code ? journalChanges(core, sharedFacts) : undefined),
-  onUndecodedWrite: (write) => (isReplicable(write) ? journalChanges(core, sharedFacts, write) : undefined),
+export const sharedObjectHooks = (session: SessionHandle, sharedFacts: () => Promise<string>): SessionHooks => ({
+  beforeCommit: () => (session.work.journaled && session.work.code ? journalChanges(session, sharedFacts) : undefined),
+  onUndecodedWrite: (write) => (isReplicable(write) ? journalChanges(session, sharedFacts, write) : undefined),
 })
 
 export const sharedObjects: Feature = {
   sql: sqlFile('features/shared-objects/schema.sql', { sharedCatalogs }),
-  serve: ({ controlQuery }) => ({ session: (core) => sharedObjectHooks(core, () => readCommittedFacts(controlQuery)) }),
+  serve: ({ controlQuery }) => ({
+    session: (session) => sharedObjectHooks(session, () => readCommittedFacts(controlQuery)),
+  }),
 }

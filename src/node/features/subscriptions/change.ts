@@ -9,7 +9,7 @@ import { AllwriteError } from '../../../core/errors.ts'
 import { noticeResponse } from '../../../wire/pgwire/errors.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
 import { wantsNotices } from '../../session/protocol/response-rewriting.ts'
-import type { Core } from '../../session/core.ts'
+import type { SessionHandle } from '../../session/handle.ts'
 import { whenCancelled } from '../../session/protocol/cancellable-wait.ts'
 import { awaitUnlessCancelled, errorOf, commitErrorOrRetry } from '../../session/transaction/non-transactional-steps.ts'
 import type { PublisherResult, Publishers, SubscriptionFacts } from './contract.ts'
@@ -23,23 +23,23 @@ type Request = SubscriptionRequest & Pick<PublisherResult, 'published'>
 type Changed = SubscriptionFacts | undefined | AllwriteError
 
 /** Runs the command in the client's backend, and returns the outcome from the journal or the server. */
-async function change(core: Core, request: Request, commits: boolean): Promise<Changed> {
-  const { functions, journalSecret } = core.options
+async function change(session: SessionHandle, request: Request, commits: boolean): Promise<Changed> {
+  const { journalSecret } = session.options
   for (let tries = 1; ; tries++) {
-    if (core.state === 'idle') await core.openImplicit()
-    else core.recordEarlyPosition()
-    core.work.unseen = true
-    core.schemaChange = true
-    const { error, value } = await core.call(functions.changeSubscription, [journalSecret, JSON.stringify(request)])
+    if (session.state === 'idle') await session.openImplicit()
+    else session.recordEarlyPosition()
+    session.work.unseen = true
+    session.schemaChange = true
+    const { error, value } = await session.call('change_subscription', [journalSecret, JSON.stringify(request)])
     if (error) return errorOf(error)
     const facts = typeof value === 'string' ? (JSON.parse(value) as SubscriptionFacts) : undefined
     if (!commits || facts === undefined) {
-      await core.rollbackImplicit()
+      await session.rollbackImplicit()
       return facts
     }
-    const failure = await core.end()
+    const failure = await session.end()
     if (!failure) return facts
-    const told = await commitErrorOrRetry(core, failure, tries)
+    const told = await commitErrorOrRetry(session, failure, tries)
     if (told) return told
   }
 }
@@ -48,11 +48,11 @@ async function change(core: Core, request: Request, commits: boolean): Promise<C
  * Waits for the publisher.
  * @throws ClientGone
  */
-const asked = <Result>(core: Core, work: Promise<Result>): Promise<Result | AllwriteError> =>
+const asked = <Result>(session: SessionHandle, work: Promise<Result>): Promise<Result | AllwriteError> =>
   awaitUnlessCancelled(
-    core,
+    session,
     work.catch((thrown: unknown) => AllwriteError.from(thrown)),
-    whenCancelled(core),
+    whenCancelled(session),
   )
 
 const done: PublisherResult = { notices: [] }
@@ -62,17 +62,17 @@ const done: PublisherResult = { notices: [] }
  * stays disabled if the drop fails.
  */
 async function dropAtPublisher(
-  core: Core,
+  session: SessionHandle,
   publishers: Publishers,
   facts: SubscriptionFacts,
 ): Promise<PublisherResult | AllwriteError> {
   if (facts.slot === null) return done
   if (facts.enabled) {
-    const disabled = await change(core, disable(facts.name), true)
+    const disabled = await change(session, disable(facts.name), true)
     if (disabled instanceof AllwriteError) return disabled
   }
   return asked(
-    core,
+    session,
     publishers.dropSlot(facts).then(() => done),
   )
 }
@@ -92,41 +92,41 @@ const disable = (name: string): Request => ({
  * it and roll back.
  */
 async function changeSubscription(
-  core: Core,
+  session: SessionHandle,
   publishers: Publishers,
   tag: string,
   request: SubscriptionRequest,
 ): Promise<AllwriteError | undefined> {
-  const facts = await change(core, request, false)
+  const facts = await change(session, request, false)
   if (facts instanceof AllwriteError) return facts
   if (facts !== undefined) {
     const preparing = request.command === 'drop' ? undefined : publishers.prepare(request, facts)
     const there =
-      preparing === undefined ? await dropAtPublisher(core, publishers, facts) : await asked(core, preparing)
+      preparing === undefined ? await dropAtPublisher(session, publishers, facts) : await asked(session, preparing)
     if (there instanceof AllwriteError) {
       // The slot may still be created after the client has stopped waiting for it.
       if (request.createsSlot) preparing?.then(() => publishers.dropSlot(facts)).catch(() => undefined)
       return there
     }
     const { published, notices } = there
-    const changed = await change(core, published === undefined ? request : { ...request, published }, true)
+    const changed = await change(session, published === undefined ? request : { ...request, published }, true)
     if (changed instanceof AllwriteError) {
       if (request.createsSlot) await publishers.dropSlot(facts).catch(() => undefined)
       return changed
     }
-    const wanted = notices.length === 0 || (await wantsNotices(core))
+    const wanted = notices.length === 0 || (await wantsNotices(session))
     for (const notice of notices)
-      if (wanted || notice.severity === 'WARNING') core.out.push(noticeResponse({ sqlState: '00000', ...notice }))
-  } else if (await wantsNotices(core)) {
+      if (wanted || notice.severity === 'WARNING') session.out.push(noticeResponse({ sqlState: '00000', ...notice }))
+  } else if (await wantsNotices(session)) {
     const message = `subscription "${request.name}" does not exist, skipping`
-    core.out.push(noticeResponse({ severity: 'NOTICE', sqlState: '00000', message }))
+    session.out.push(noticeResponse({ severity: 'NOTICE', sqlState: '00000', message }))
   }
-  core.out.push(commandComplete(tag))
-  core.channel.undefer()
+  session.out.push(commandComplete(tag))
+  session.channel.undefer()
   return undefined
 }
 
-export const subscriptionHooks = (core: Core, publishers: Publishers): SessionHooks => ({
+export const subscriptionHooks = (session: SessionHandle, publishers: Publishers): SessionHooks => ({
   runCommand: ({ tag, request }) =>
-    request.kind === 'subscription' ? changeSubscription(core, publishers, tag, request) : undefined,
+    request.kind === 'subscription' ? changeSubscription(session, publishers, tag, request) : undefined,
 })

@@ -16,14 +16,14 @@
  */
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { conflictError, errorFrame } from '../../session/protocol/errors.ts'
-import type { Core } from '../../session/core.ts'
+import type { SessionHandle } from '../../session/handle.ts'
 import type { SessionHooks } from '../../session/hooks.ts'
 import { sqlFile } from '../../catalog/sql-file.ts'
 import type { Feature } from '../../feature.ts'
 import { createKeyWriterLookup, type KeyWriterLookup } from './key-writer.ts'
 
 /** Whether this error may be a cross-node unique violation, which must be checked before it is sent to the client. */
-const mayBeCrossNodeViolation = ({ work }: Core, { sqlState, constraint, detail }: ErrorFields): boolean =>
+const mayBeCrossNodeViolation = ({ work }: SessionHandle, { sqlState, constraint, detail }: ErrorFields): boolean =>
   (sqlState === '23505' || sqlState === '23P01') &&
   constraint !== undefined &&
   detail !== undefined &&
@@ -37,29 +37,29 @@ const mayBeCrossNodeViolation = ({ work }: Core, { sqlState, constraint, detail 
  * original.
  */
 async function resolveUniqueViolation(
-  core: Core,
+  session: SessionHandle,
   keyTaken: KeyWriterLookup,
   error: ErrorFields,
   frame: Buffer,
 ): Promise<Buffer> {
-  const { early, held, since } = core.work
-  const known = held ?? early ?? core.options.gate.applied()
+  const { early, held, since } = session.work
+  const known = held ?? early ?? session.options.gate.applied()
   try {
-    const taken = await keyTaken({ error, known, since, formats: core.settings.reported })
+    const taken = await keyTaken({ error, known, since, formats: session.settings.reported })
     return taken === undefined ? frame : errorFrame(conflictError(taken))
   } catch (thrown) {
-    core.options.log.warn({ error: String(thrown) }, 'could not determine which transaction wrote a duplicate key')
+    session.options.log.warn({ error: String(thrown) }, 'could not determine which transaction wrote a duplicate key')
     return frame
   }
 }
 
-export const uniqueViolationHooks = (core: Core, keyTaken: KeyWriterLookup): SessionHooks => ({
-  withholdsError: (fields) => mayBeCrossNodeViolation(core, fields),
+export const uniqueViolationHooks = (session: SessionHandle, keyTaken: KeyWriterLookup): SessionHooks => ({
+  withholdsError: (fields) => mayBeCrossNodeViolation(session, fields),
   replaceError: (fields, frame) =>
-    mayBeCrossNodeViolation(core, fields) ? resolveUniqueViolation(core, keyTaken, fields, frame) : undefined,
+    mayBeCrossNodeViolation(session, fields) ? resolveUniqueViolation(session, keyTaken, fields, frame) : undefined,
 })
 
 export const uniqueViolations: Feature = {
   sql: sqlFile('features/unique-violations/schema.sql'),
-  serve: ({ query }) => ({ session: (core) => uniqueViolationHooks(core, createKeyWriterLookup(query)) }),
+  serve: ({ query }) => ({ session: (session) => uniqueViolationHooks(session, createKeyWriterLookup(query)) }),
 }

@@ -8,9 +8,6 @@
 import { hiddenRoundTrip } from './channel.ts'
 import type { Core } from '../core.ts'
 
-/** The OID of `pg_my_temp_schema()`, which returns 0 until the session creates a temporary object. */
-export const myTempSchema = 2854
-
 export class TemporaryObjects {
   readonly #core: Core
   /** True if the session has a temporary schema. It keeps that schema until it ends. */
@@ -28,7 +25,7 @@ export class TemporaryObjects {
   /** @throws BackendLost */
   async refresh(): Promise<void> {
     const core = this.#core
-    const { value } = await core.raw(core.callMessage(myTempSchema, []), hiddenRoundTrip)
+    const { value } = await core.raw(core.callMessage('pg_my_temp_schema', []), hiddenRoundTrip)
     // If a cancel prevented the result, query again later.
     if (value === '0') core.temporaryObjects = false
     else this.#known = typeof value === 'string'

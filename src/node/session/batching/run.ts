@@ -30,7 +30,7 @@ import { catchUpAfterError, mayBeStaleReadError } from '../transaction/retry.ts'
 import { errorForClient } from '../protocol/response-rewriting.ts'
 import { initialEffects, TransactionAborted, type Captured } from '../transaction/state.ts'
 import type { BatchedStatement } from './member.ts'
-import { firstResult } from '../hooks.ts'
+import { firstResult } from '../../util/hooks.ts'
 
 /** The number of lost conflicts after which a batch is abandoned. Some of its statements may succeed when run alone. */
 const triesMax = 10

@@ -19,7 +19,7 @@ import type { Settings } from '../backend/settings-cache.ts'
 import { reclassify } from '../protocol/decode-sql.ts'
 import type { BatchQueues, BatchedResult } from './queue.ts'
 import { batchedStatementFromExtended, batchedStatementFromQuery, type BatchedStatement } from './member.ts'
-import { firstResult } from '../hooks.ts'
+import { firstResult } from '../../util/hooks.ts'
 
 const type = batchTypes
 

@@ -6,12 +6,12 @@
  */
 import { cancelledError } from '../../../core/errors.ts'
 import { errorFrame } from './errors.ts'
-import type { Core } from '../core.ts'
+import type { SessionHandle } from '../handle.ts'
 
 /** Resolves when the client cancels. */
-export const whenCancelled = (core: Core): Promise<'cancelled'> =>
+export const whenCancelled = (session: SessionHandle): Promise<'cancelled'> =>
   new Promise((resolve) => {
-    core.onCancel = () => resolve('cancelled')
+    session.onCancel = () => resolve('cancelled')
   })
 
 /**
@@ -19,11 +19,11 @@ export const whenCancelled = (core: Core): Promise<'cancelled'> =>
  * transaction has failed, and the caller must send nothing. The awaited operation continues in the background.
  * @throws as Core.exchange
  */
-export async function waitOrCancel(core: Core, waited: Promise<void>): Promise<boolean> {
-  const outcome = await Promise.race([waited, whenCancelled(core)]).finally(() => (core.onCancel = undefined))
+export async function waitOrCancel(session: SessionHandle, waited: Promise<void>): Promise<boolean> {
+  const outcome = await Promise.race([waited, whenCancelled(session)]).finally(() => (session.onCancel = undefined))
   if (outcome !== 'cancelled') return false
-  core.assertAlive()
-  core.out.push(errorFrame(cancelledError()))
-  await (core.state === 'wrap' ? core.rollbackImplicit() : core.failClient())
+  session.assertAlive()
+  session.out.push(errorFrame(cancelledError()))
+  await (session.state === 'wrap' ? session.rollbackImplicit() : session.failClient())
   return true
 }

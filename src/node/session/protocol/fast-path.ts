@@ -17,7 +17,7 @@ import { runRequest } from '../transaction/retry.ts'
 import { errorForClient, withheldError } from './response-rewriting.ts'
 import { planOf, type Plan } from '../../statement/plan.ts'
 import { TransactionAborted } from '../transaction/state.ts'
-import { firstResult } from '../hooks.ts'
+import { firstResult } from '../../util/hooks.ts'
 
 const type = batchTypes
 

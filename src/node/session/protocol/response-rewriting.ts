@@ -9,8 +9,9 @@ import { noticeResponse, type ErrorFields } from '../../../wire/pgwire/errors.ts
 import { backendType } from '../../../wire/pgwire/frames.ts'
 import { shiftPosition, withoutOwnContext } from './errors.ts'
 import type { Core } from '../core.ts'
+import type { SessionHandle } from '../handle.ts'
 import type { Plan } from '../../statement/plan.ts'
-import { firstResult } from '../hooks.ts'
+import { firstResult } from '../../util/hooks.ts'
 
 /** Returns true if {@link rewriteResponse} applies to the plan. Only then is it called for each row. */
 export const rewritesResponse = ({ wish, statement }: Plan): boolean =>
@@ -31,8 +32,8 @@ export function rewriteResponse(core: Core, { wish, statement }: Plan, type: num
  * Returns true if client_min_messages allows the agent's notices. The server does not report that setting, so it is
  * queried when there is a notice to send.
  */
-export async function wantsNotices(core: Core): Promise<boolean> {
-  const { value } = await core.call(core.options.functions.currentSetting, ['client_min_messages', 't'])
+export async function wantsNotices(session: SessionHandle): Promise<boolean> {
+  const { value } = await session.call('current_setting', ['client_min_messages', 't'])
   return value !== 'warning' && value !== 'error'
 }
 

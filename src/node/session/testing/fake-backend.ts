@@ -25,7 +25,6 @@ import {
 import { noUpcalls, type TestOptions, testFeatures, RawClient } from './fixtures.ts'
 import type { SessionOptions } from '../session-options.ts'
 import { runSession, type Session } from '../session.ts'
-import { myTempSchema } from '../backend/temporary-objects.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
 import { createStatementClassifier, loadParser, emptyCatalogFacts } from '../../statement/index.ts'
 import { statementRules } from '../../features.ts'
@@ -37,36 +36,18 @@ import { statementRules } from '../../features.ts'
  */
 export type Script = (request: string, backend: FakeBackend) => Buffer | 'silence' | 'die' | undefined
 
-const functions = {
-  capture: 1,
-  unseenWrites: 2,
-  journalStatement: 3,
-  truncateRestarted: 4,
-  currentSetting: 5,
-  captureLocking: 6,
-  journalConcurrently: 7,
-  journalDatabase: 0,
-  journalShared: 0,
-  proceduresCalled: 0,
-  asReplica: 0,
-  knownSettings: 0,
-  settingsSet: 0,
-  changeSubscription: 0,
-  sessionState: 8,
-  turnTables: 9,
-  countTransaction: 10,
-  lockFirst: 11,
-  seeBounds: 0,
+/** The requests that stand for calls of SQL functions. A function's fake OID is its index, or 1,000 for all others. */
+const calls = [
+  ['capture', 'capture'],
+  ['capture_locking', 'capture'],
+  ['count_transaction', 'count'],
+  ['pg_my_temp_schema', 'temporary schema'],
+] as const
+const functions = (name: string): number => {
+  const index = calls.findIndex(([known]) => known === name)
+  return index < 0 ? 1_000 : index
 }
-const captures: ReadonlySet<number> = new Set([functions.capture, functions.captureLocking])
-const calledBy = (oid: number): string =>
-  captures.has(oid)
-    ? 'capture'
-    : oid === functions.countTransaction
-      ? 'count'
-      : oid === myTempSchema
-        ? 'temporary schema'
-        : 'call'
+const calledBy = (oid: number): string => calls[oid]?.[1] ?? 'call'
 
 export class FakeBackend {
   readonly requests: string[] = []

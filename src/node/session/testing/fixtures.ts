@@ -14,12 +14,11 @@ import { ensureOwned, initDatabase, locateBinaries, serverIdentity, startPostgre
 import { backendRules, FrameScanner } from '../../../wire/pgwire/frames.ts'
 import { cancelRequest, startupMessage } from '../../../wire/pgwire/login-messages.ts'
 import { query } from '../../../wire/pgwire/messages.ts'
-import { runSession, type FeatureSession, type Session } from '../session.ts'
+import { runSession, type SessionFeatures, type Session } from '../session.ts'
 import type { ProcedureServices } from '../../features/procedures/commit-barriers.ts'
 import type { SessionOptions, SessionUpcalls } from '../session-options.ts'
 import type { Publishers } from '../../features/subscriptions/contract.ts'
 import type { NodeApi, Outcome, Participant, Submission } from '../../contract.ts'
-import type { Core } from '../core.ts'
 import type { SessionHost } from '../../feature.ts'
 import type { KeyWriterLookup } from '../../features/unique-violations/key-writer.ts'
 import { sequenceHooks, type SessionSequences } from '../../features/sequences/session.ts'
@@ -29,7 +28,7 @@ import { sharedObjectHooks } from '../../features/shared-objects/index.ts'
 import { indexHooks } from '../../features/concurrent-indexes/index.ts'
 import { databaseHooks } from '../../features/databases/index.ts'
 import { uniqueViolationHooks } from '../../features/unique-violations/index.ts'
-import { procedureHooks } from '../../features/procedures/index.ts'
+import { procedureRunner } from '../../features/procedures/index.ts'
 
 /** One message as a test compares it. */
 export interface Message {
@@ -421,9 +420,8 @@ const missing = (): Promise<never> => Promise.reject(new Error('the test provide
 const noNotices = () => Promise.resolve({ notices: [] })
 
 /** Returns the features' real session hooks, connected to the test's fakes. */
-export const testFeatures =
-  (options: Partial<TestOptions>) =>
-  (core: Core): readonly FeatureSession[] => [
+export const testFeatures = (options: Partial<TestOptions>): SessionFeatures => ({
+  hooks: (core) => [
     sequenceHooks(core, {
       ...(options.numbering ?? { wants: () => false, bring: () => Promise.resolve(), jumpedMs: () => -Infinity }),
       exhausted: options.onSequenceExhausted ?? missing,
@@ -434,5 +432,6 @@ export const testFeatures =
     indexHooks(core, options.buildResult ?? noNotices),
     databaseHooks(core, { databaseResult: noNotices, clearPools: () => () => undefined, ...options }),
     uniqueViolationHooks(core, options.keyTaken ?? (() => Promise.resolve(undefined))),
-    procedureHooks(core, options.procedures ?? { makeTwin: missing, open: missing }),
-  ]
+  ],
+  procedures: (core) => procedureRunner(core, options.procedures ?? { makeTwin: missing, open: missing }),
+})

@@ -24,6 +24,7 @@ import {
   loadParser,
   emptyCatalogFacts,
 } from '../../statement/index.ts'
+import { loadFunctionOids } from '../backend/functions.ts'
 import { statementRules } from '../../features.ts'
 
 export interface SessionServer extends AsyncDisposable {
@@ -49,31 +50,11 @@ export async function sessionServer(): Promise<SessionServer> {
     return answer.filter(({ type }) => type === 'D').map(({ body }) => rowOf(body))
   }
   await ask(setup)
-  const oid = async (name: string): Promise<number> => Number((await ask(`SELECT '${name}'::regproc::oid`))[0]?.[0])
   await loadParser()
-  const functions = {
-    capture: await oid('allwrite.capture'),
-    captureLocking: await oid('allwrite.capture_locking'),
-    unseenWrites: await oid('allwrite.unseen_writes'),
-    sessionState: await oid('allwrite.session_state'),
-    turnTables: await oid('allwrite.turn_tables'),
-    seeBounds: 0,
-    lockFirst: await oid('allwrite.lock_first'),
-    truncateRestarted: await oid('allwrite.truncate_restarted'),
-    currentSetting: Number((await ask("SELECT 'current_setting(text,boolean)'::regprocedure::oid"))[0]?.[0]),
-    journalStatement: await oid('allwrite.journal_statement'),
-    countTransaction: 0,
-    journalConcurrently: 0,
-    journalDatabase: 0,
-    journalShared: 0,
-    proceduresCalled: 0,
-    asReplica: 0,
-    knownSettings: 0,
-    settingsSet: 0,
-    changeSubscription: 0,
-  }
+  const oids = await loadFunctionOids(ask)
   const common = {
-    functions,
+    // The server rejects a call of a function that has no stub.
+    functions: (name: string, argumentCount: number) => oids(name, argumentCount) ?? 0,
     journalSecret: 'secret',
     hasDeferrable: () => true,
     cancelBackend: () => Promise.resolve(),

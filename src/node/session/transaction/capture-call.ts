@@ -55,7 +55,7 @@ export const captureFast = async (core: Core, nonce: string, context: string): P
 
 /** Runs the capture call for a transaction that may have locked rows without writing them. @throws as Core.exchange */
 export const captureWithRowLocks = (core: Core, nonce: string): Promise<RoundTripResult> =>
-  core.call(core.options.functions.captureLocking, [core.options.journalSecret, nonce, formatLsn(core.work.since)])
+  core.call('capture_locking', [core.options.journalSecret, nonce, formatLsn(core.work.since)])
 
 /** Collects the first column of each row that the agent's own statements return, as text. NULL becomes undefined. */
 export class FirstColumns {

@@ -31,7 +31,7 @@ import {
   type Failure,
   type TransactionEffects,
 } from './state.ts'
-import { firstResult } from '../hooks.ts'
+import { firstResult } from '../../util/hooks.ts'
 
 /** The interval between attempts to query a COMMIT's status, in ms. The server is probably restarting. */
 const statusRetryMs = 100
@@ -289,12 +289,12 @@ export class TransactionCommitter {
    */
   async #sendChecks(nonce: string, counted?: RoundTripResult): Promise<Checks> {
     const core = this.#core
-    const { gate, functions } = core.options
+    const { gate } = core.options
     core.channel.cork()
     const constraints = this.#mayDefer ? core.runHidden('SET CONSTRAINTS ALL IMMEDIATE') : undefined
-    const unseen = core.work.unseen ? core.call(functions.unseenWrites, []) : undefined
+    const unseen = core.work.unseen ? core.call('unseen_writes', []) : undefined
     const { ddl, sessionState } = core.work
-    const state = ddl && !sessionState ? core.call(functions.sessionState, []) : undefined
+    const state = ddl && !sessionState ? core.call('session_state', []) : undefined
     this.#late = gate.applied()
     const count = counted ?? this.#callCount()
     const capture = this.#callCapture(nonce)
@@ -307,7 +307,7 @@ export class TransactionCommitter {
    */
   #callCount(): Promise<RoundTripResult> | undefined {
     const core = this.#core
-    return core.pooled ? core.call(core.options.functions.countTransaction, [core.pooled]) : undefined
+    return core.pooled ? core.call('count_transaction', [core.pooled]) : undefined
   }
 
   /**
@@ -320,12 +320,11 @@ export class TransactionCommitter {
 
   #callCapture(nonce: string): Promise<RoundTripResult> {
     const core = this.#core
-    const { functions } = core.options
     const { mayLock, unseen, sessionState, begin } = core.work
     // A BEGIN that names an isolation level may be SERIALIZABLE, and the capture call must then report the reads.
     const isPlain = !mayLock && !unseen && !sessionState && !begin.includes('ISOLATION')
     if (isPlain && core.settings.current !== undefined) return captureFast(core, nonce, core.settings.current.context)
-    if (!mayLock) return core.call(functions.capture, [nonce])
+    if (!mayLock) return core.call('capture', [nonce])
     return captureWithRowLocks(core, nonce)
   }
 
@@ -458,7 +457,7 @@ export class TransactionCommitter {
     // Its functions may have changed settings or created temporary tables. All other session state is unaffected.
     if (typeof this.#state !== 'string') return true
     if (this.#state === 'same') return false
-    const { value } = await core.call(core.options.functions.sessionState, [])
+    const { value } = await core.call('session_state', [])
     return value !== this.#state
   }
 }

@@ -107,7 +107,7 @@ export class Consistency {
 
   async #ask(): Promise<void> {
     const core = this.#core
-    const ask = core.callMessage(core.options.functions.currentSetting, [consistencyName, 't'])
+    const ask = core.callMessage('current_setting', [consistencyName, 't'])
     const answer = await core.raw(ask, hiddenRoundTrip)
     if (answer.error) {
       // The client's cancel or statement_timeout hit this query, but was meant for the client's statement.

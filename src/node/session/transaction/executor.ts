@@ -31,7 +31,7 @@ import {
   type RunPlan,
 } from '../../statement/plan.ts'
 import type { EndResult } from './state.ts'
-import { firstResult } from '../hooks.ts'
+import { firstResult } from '../../util/hooks.ts'
 
 /** The outcome of one step of a request. A defined result ends the request. */
 export type Step = RequestResult | undefined
@@ -183,10 +183,10 @@ export abstract class Execution {
   /** Runs a plan's follow-up call in the same transaction, for effects that the server does not produce by itself. */
   protected async followUp({ followUp, statement }: RunPlan): Promise<Step> {
     const { core } = this
-    const { functions, journalSecret } = core.options
+    const { journalSecret } = core.options
     const answer = await (followUp === 'journal'
-      ? core.call(functions.journalStatement, [journalSecret, statement?.text ?? '', '{}'])
-      : core.call(functions.truncateRestarted, []))
+      ? core.call('journal_statement', [journalSecret, statement?.text ?? '', '{}'])
+      : core.call('truncate_restarted', []))
     if (!answer.error || !answer.errorFrame) return undefined
     core.out.push(answer.errorFrame)
     return this.failed(answer)
@@ -343,7 +343,11 @@ function sendNow(
   if (holds && (wraps || plans.some(({ statement }) => isMaintenance(statement)))) core.out.hold()
   const begun = wraps ? core.sendImplicitBegin() : undefined
   const lifted = plans.some(asksForGuard) ? core.liftGuard() : undefined
-  const sentWith = firstResult(core.hooks.withStatements, plans)
+  let sentWith: Promise<unknown> | undefined
+  for (const hook of core.hooks.withStatements) {
+    const sent = hook(plans)
+    if (sent) sentWith = Promise.all([sentWith, sent])
+  }
   for (const plan of plans) recordEffects(core, plan)
   const answer = send(locking)
   core.channel.uncork()

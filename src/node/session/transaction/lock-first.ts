@@ -25,9 +25,9 @@ export const needsLocksInAdvance = (plans: readonly Plan[]): boolean => locksOf(
  * as if the statement itself had failed
  */
 export async function lockTablesInAdvance(core: Core, plans: readonly Plan[]): Promise<RoundTripResult | undefined> {
-  const { gate, functions } = core.options
+  const { gate } = core.options
   const locks = locksOf(plans)
-  const answer = await core.call(functions.lockFirst, [JSON.stringify(locks)])
+  const answer = await core.call('lock_first', [JSON.stringify(locks)])
   if (answer.error && answer.errorFrame) {
     core.out.push(withoutContext(answer.errorFrame))
     return answer

@@ -8,7 +8,7 @@ import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { conflictError } from '../protocol/errors.ts'
 import { ClientGone } from '../protocol/copy.ts'
-import type { Core } from '../core.ts'
+import type { SessionHandle } from '../handle.ts'
 import { retriesMax } from './retry.ts'
 import type { Failure } from './state.ts'
 
@@ -22,14 +22,14 @@ export const errorOf = ({ message, sqlState, detail, hint }: ErrorFields): Allwr
  * @param tries the number of attempts so far
  */
 export async function commitErrorOrRetry(
-  core: Core,
+  session: SessionHandle,
   failure: Failure,
   tries: number,
 ): Promise<AllwriteError | undefined> {
   if (failure.kind === 'error') return errorOf(failure.fields)
   const { conflict } = failure
   if (tries >= retriesMax) return conflictError(conflict)
-  if (conflict.position !== undefined) await core.options.gate.whenApplied(conflict.position)
+  if (conflict.position !== undefined) await session.options.gate.whenApplied(conflict.position)
   return undefined
 }
 
@@ -39,16 +39,16 @@ export async function commitErrorOrRetry(
  * @throws ClientGone
  */
 export async function awaitUnlessCancelled<Result>(
-  core: Core,
+  session: SessionHandle,
   work: Promise<Result>,
   cancel: Promise<'cancelled'>,
 ): Promise<Result | AllwriteError> {
   // Flush earlier output now, because the client may have a long wait.
-  core.out.flush()
-  const outcome = await Promise.race([work, cancel, core.input.left]).finally(() => {
-    core.onCancel = undefined
+  session.out.flush()
+  const outcome = await Promise.race([work, cancel, session.input.left]).finally(() => {
+    session.onCancel = undefined
   })
-  core.assertAlive()
+  session.assertAlive()
   if (outcome === undefined) throw new ClientGone()
   if (outcome !== 'cancelled') return outcome
   return cancelledError({ detail: 'The command is already in the journal and continues on all nodes.' })

@@ -14,7 +14,8 @@ import type { BufferedOutput } from '../protocol/output-buffer.ts'
 import type { SessionOptions } from '../session-options.ts'
 import type { Plan } from '../../statement/plan.ts'
 import type { TransactionState, TransactionEffects } from './state.ts'
-import type { HookLists, SessionHooks } from '../hooks.ts'
+import type { HookLists } from '../../util/hooks.ts'
+import type { SessionHooks } from '../hooks.ts'
 
 /**
  * Bounds, in ms, on the wait for records that other nodes sent before they saw the reservation. Within them, the wait
@@ -30,7 +31,7 @@ const carefulLocks = 8
 
 /** The session that owns the transaction. Implemented in core.ts. */
 export interface ReservingSession {
-  readonly options: Pick<SessionOptions, 'gate' | 'functions'>
+  readonly options: Pick<SessionOptions, 'gate'>
   readonly hooks: HookLists<SessionHooks>
   readonly state: TransactionState
   readonly work: TransactionEffects
@@ -38,7 +39,7 @@ export interface ReservingSession {
   readonly out: BufferedOutput
   readonly aborting: boolean
   onCancel: (() => void) | undefined
-  call(oid: number, args: readonly string[]): Promise<RoundTripResult>
+  call(name: string, args: readonly string[]): Promise<RoundTripResult>
   failClient(): Promise<void>
   assertAlive(): void
 }
@@ -103,9 +104,9 @@ export class TransactionReservation {
    */
   async #locked(relations: readonly string[], drops: boolean): Promise<readonly string[]> {
     const core = this.#core
-    const { gate, functions } = core.options
+    const { gate } = core.options
     const [early, since] = [gate.applied(), gate.walPassed()]
-    const { value } = await core.call(functions.turnTables, [JSON.stringify(relations), String(drops)])
+    const { value } = await core.call('turn_tables', [JSON.stringify(relations), String(drops)])
     const [level, ...tables] = typeof value === 'string' ? value.split('\n') : []
     // Above READ COMMITTED, this query took the transaction's snapshot.
     if (level !== 'read committed' && core.work.early === undefined) {

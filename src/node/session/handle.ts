@@ -1,0 +1,35 @@
+/**
+ * The part of a session that features may use. `Core` implements it, and documents each member.
+ *
+ * A feature can run statements in the client's transaction, end a transaction that it opened, and send messages to the
+ * client. It cannot change the transaction state directly, or intervene in a commit or an abort.
+ *
+ * @module
+ */
+import type { ClientInput } from '../../login/client-input.ts'
+import type { Channel, RoundTripResult } from './backend/channel.ts'
+import type { SettingsCache } from './backend/settings-cache.ts'
+import type { BufferedOutput } from './protocol/output-buffer.ts'
+import type { SessionOptions } from './session-options.ts'
+import type { EndResult, TransactionEffects, TransactionState } from './transaction/state.ts'
+
+export interface SessionHandle {
+  readonly options: Pick<SessionOptions, 'gate' | 'log' | 'journalSecret' | 'classify'>
+  readonly backendPid: number
+  readonly state: TransactionState
+  readonly work: TransactionEffects
+  readonly settings: Pick<SettingsCache, 'reported' | 'mayBeReplica'>
+  readonly input: Pick<ClientInput, 'left'>
+  readonly out: Pick<BufferedOutput, 'push' | 'flush'>
+  readonly channel: Pick<Channel, 'undefer'>
+  schemaChange: boolean
+  onCancel: (() => void) | undefined
+  call(name: string, args: readonly string[]): Promise<RoundTripResult>
+  runHidden(sql: string): Promise<RoundTripResult>
+  openImplicit(): Promise<void>
+  recordEarlyPosition(): void
+  rollbackImplicit(): Promise<void>
+  failClient(): Promise<void>
+  end(): Promise<EndResult>
+  assertAlive(): void
+}
