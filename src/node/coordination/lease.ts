@@ -11,9 +11,10 @@
  * @module
  */
 import type pg from 'pg'
-import type { NodeId } from '../../core/ids.ts'
+import type { NodeId, Position } from '../../core/ids.ts'
 import type { InternalTransactions } from './internal-transaction.ts'
 import type { KeyChanges } from '../order/key-changes.ts'
+import { createPoller } from '../util/timers.ts'
 import type { Query } from '../util/query.ts'
 
 /** The interval between heartbeats, and between polls, in ms. */
@@ -32,6 +33,7 @@ export interface LeaseServices {
   readonly fenceOf: (node: number) => KeyChanges
   /** Resolves when this node has applied everything that was committed on any node before the call. */
   readonly catchUp: () => Promise<void>
+  readonly whenApplied: (position: Position) => Promise<void>
   readonly after: (ms: number, run: () => void) => () => void
   readonly onLost: (error: Error) => void
 }
@@ -39,17 +41,19 @@ export interface LeaseServices {
 export interface LeaseKind {
   /** The table of the leases, which conflict errors name. */
   readonly table: string
-  /** Selects `node` and `heartbeat` for each lease holder except node $1. */
+  /** Selects `node` and `heartbeat` for each lease that a node other than $1 holds. A node may hold several. */
   readonly holdersSql: string
   /** The number of consecutive polls without a new heartbeat after which a lease expires. */
   readonly missedMax: number
   /** Deletes a node's lease, unless its heartbeat has changed. */
-  readonly expire: (
-    run: (sql: string, values: unknown[]) => Promise<pg.QueryResult>,
-    node: number,
-    heartbeat: string,
-  ) => Promise<unknown>
+  readonly expire: (run: RunInTransaction, node: number, heartbeat: string) => Promise<unknown>
 }
+
+export type RunInTransaction = (sql: string, values: unknown[]) => Promise<pg.QueryResult<Record<string, string>>>
+
+/** Whether PostgreSQL rolled the transaction back, for example in a deadlock with the apply worker. */
+export const isRolledBack = (error: unknown): boolean =>
+  error instanceof Error && 'code' in error && String(error.code).startsWith('40')
 
 /** Expires the leases of unresponsive nodes. Polls only while another node holds a lease. Returns a function that stops it. */
 export const watchLeases = (
@@ -57,42 +61,43 @@ export const watchLeases = (
   kind: LeaseKind,
   onError: (error: unknown) => void,
 ): (() => void) => {
-  let holders = new Map<number, { readonly heartbeat: string; readonly missed: number }>()
-  let stop: (() => void) | undefined
-  let closed = false
+  /** For each lease and heartbeat, the number of consecutive polls that have seen it before. */
+  let missed = new Map<string, number>()
+  let changed = true
 
   const expire = async (node: number, heartbeat: string): Promise<void> => {
     const { internal } = await services.open()
-    await internal.attempt(
-      (inTransaction) =>
-        kind.expire((sql, values) => inTransaction((client) => client.query(sql, values)), node, heartbeat),
-      [{ keys: services.fenceOf(node).changes, names: kind.table, refusal: () => undefined }],
-    )
+    try {
+      await internal.attempt(
+        (inTransaction) =>
+          kind.expire((sql, values) => inTransaction((client) => client.query(sql, values)), node, heartbeat),
+        [{ keys: services.fenceOf(node).changes, names: kind.table, refusal: () => undefined }],
+      )
+    } catch (error) {
+      if (!isRolledBack(error)) throw error
+    }
   }
   const poll = async (): Promise<void> => {
-    await services.catchUp()
-    const current: typeof holders = new Map()
+    changed = false
+    // A poll counts against a lease only if it could have seen every committed heartbeat.
+    if (missed.size > 0) await services.catchUp()
+    else await services.whenApplied(services.changes.at)
+    const before = missed
+    missed = new Map()
     for (const row of await services.query(kind.holdersSql, [services.node])) {
       const [node, heartbeat] = [Number(row['node']), row['heartbeat'] ?? '0']
-      const before = holders.get(node)
-      current.set(node, { heartbeat, missed: before?.heartbeat === heartbeat ? before.missed + 1 : 0 })
+      const polls = (before.get(`${node} ${heartbeat}`) ?? -1) + 1
+      missed.set(`${node} ${heartbeat}`, polls)
+      if (polls >= kind.missedMax) await expire(node, heartbeat)
     }
-    holders = current
-    for (const [node, { heartbeat, missed }] of holders) if (missed >= kind.missedMax) await expire(node, heartbeat)
-    stop = holders.size > 0 ? pollLater() : undefined
   }
-  const pollLater = (): (() => void) =>
-    services.after(heartbeatMs, () => {
-      if (!closed) poll().catch(onError)
-    })
-  const start = (): void => {
-    if (!closed) stop ??= pollLater()
-  }
+  const isNeeded = (): boolean => changed || missed.size > 0
+  const poller = createPoller({ after: services.after, intervalMs: heartbeatMs, isNeeded, poll, onError })
 
-  services.changes.onChange(start)
-  start()
-  return () => {
-    closed = true
-    stop?.()
-  }
+  services.changes.onChange(() => {
+    changed = true
+    poller.start()
+  })
+  poller.start()
+  return poller.close
 }

@@ -1,9 +1,10 @@
 /**
- * The requesting side of a reservation, which asks all other nodes through the journal to prepare for a transaction.
+ * A reservation asks all other nodes, through the journal, to prepare for a transaction on a helper connection.
  * The request is renewed until it is released, and each node acknowledges it or reports that it is still working.
  *
- * If a node does not respond within {@link silentMs}, no request waits for it until it is heard from again. A
- * reservation is advisory: no certification result depends on a response.
+ * If a node does not respond within {@link silentMs}, no request waits for it until it is heard from again. If the
+ * origin node stops renewing, the request expires after {@link requestExpiryMs}. A reservation is advisory: no
+ * certification result depends on it.
  *
  * @module
  */
@@ -13,6 +14,10 @@ import type { NodeId } from '../../core/ids.ts'
 export const renewMs = 700
 /** How long a node may stay silent before it counts as unresponsive, in ms. */
 export const silentMs = 2_000
+/** A request that has not been renewed for this long expires, in ms. */
+export const requestExpiryMs = 4_000
+/** The interval at which a cancel is repeated, in ms. */
+const cancelEveryMs = 10
 
 export interface RespondersOptions {
   /** Returns the other current members. */
@@ -61,4 +66,44 @@ export class Responders {
     }
     return missing.size === 0
   }
+}
+
+/** Another node's request, as the node that prepares for it tracks it. */
+export interface IncomingRequest {
+  readonly origin: NodeId
+  /** The time of the last renewal, in ms. */
+  renewedAt: number
+  /** The transaction's record has committed and waits for its place in the commit order. The request cannot expire. */
+  certified: boolean
+}
+
+/** The active requests of other nodes, by ID. */
+export class IncomingRequests<Request extends IncomingRequest> extends Map<string, Request> {
+  readonly #end: (request: Request) => void
+
+  /** @param end undoes the preparation and deletes the request */
+  constructor(end: (request: Request) => void) {
+    super()
+    this.#end = end
+  }
+
+  expire(now: number): void {
+    for (const one of this.values()) if (!one.certified && now - one.renewedAt > requestExpiryMs) this.#end(one)
+  }
+
+  /** Ends a node's requests after its agent has restarted, because their records will never arrive. */
+  forget(node: NodeId): void {
+    for (const one of this.values()) if (!one.certified && one.origin === node) this.#end(one)
+  }
+}
+
+/** Cancels a helper connection's work until it ends. A cancel that arrives between two statements has no effect. */
+export async function cancelUntilSettled(
+  connection: { cancel(): Promise<void> },
+  work: Promise<unknown>,
+  after: (ms: number, run: () => void) => unknown,
+): Promise<void> {
+  const settled = Promise.allSettled([work])
+  do await connection.cancel()
+  while (!(await Promise.race([settled, new Promise<void>((resolve) => after(cancelEveryMs, resolve))])))
 }

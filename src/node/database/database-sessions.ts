@@ -266,13 +266,16 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
   const leasesOf = (query: Query, kind: string, table: string): LeaseServices => {
     // Only this node's fence key is watched for changes.
     const own = watchKey(fenceKey(id, kind, context.node))
+    const open = async () => ({ internal: await connectInternal(kind), answers: await openAnswers() })
+    let opening: ReturnType<typeof open> | undefined
     return {
       node: context.node,
-      open: async () => ({ internal: await connectInternal(kind), answers: await openAnswers() }),
+      open: () => (opening ??= open()),
       query,
       changes: watchTable(table),
       fenceOf: (node) => (node === context.node ? own : createKeyChanges(fenceKey(id, kind, node))),
       catchUp,
+      whenApplied: (position) => gate.whenApplied(position),
       after: callLater,
       onLost,
     }

@@ -10,7 +10,7 @@
  *    granted it, but a session that holds it may acquire it again.
  * 3. All reads and writes of the rows run in rounds, one round at a time. Between rounds, requests are answered from
  *    the cached state.
- * 4. wait-monitor.ts checks long waits for cross-node deadlocks and dead holders.
+ * 4. wait-monitor.ts checks long waits for cross-node deadlocks.
  * 5. A node's locks are revoked only if it has been unresponsive for a long time. Its sessions that held a lock can
  *    then no longer commit, because their records depend on a key that the revocation changes.
  *
@@ -19,34 +19,22 @@
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
-import type { NodeId, Position } from '../../../core/ids.ts'
-import type { KeyChanges } from '../../order/key-changes.ts'
-import type { Condition } from '../../contract.ts'
+import { watchLeases, type LeaseServices } from '../../coordination/lease.ts'
 import type { SessionUpcalls } from '../../session/session-options.ts'
 import { createLockCache } from './lock-cache.ts'
-import { lockTable, type LockRows } from './lock-rows.ts'
+import { createLockRows, lockLeases } from './lock-rows.ts'
 import { createLockSession } from './lock-session.ts'
 import { createLockWaitMonitor } from './wait-monitor.ts'
 import { createRounds, unusedLockRetentionMs } from './rounds.ts'
-import type { Query } from '../../util/query.ts'
 
 /** The initial and maximum interval between checks whether a lock that other nodes want is free, in ms. */
 const lookMsMin = 3
 const lookMsMax = 50
 
-export interface ClusterLocksOptions {
-  readonly node: NodeId
-  /** Opens the connections when the first session requests a lock. */
-  readonly open: () => Promise<{ readonly rows: LockRows; readonly answers: Query }>
-  /** Reports changes to the lock table. */
-  readonly changes: KeyChanges
-  /** Returns the fence key of a node, which prevents its sessions from committing after its locks are revoked. */
-  readonly fenceOf: (node: number) => KeyChanges
-  readonly whenApplied: (position: Position) => Promise<void>
+export interface ClusterLocksOptions extends LeaseServices {
   /** Returns monotonic time in ms. */
   readonly now: () => number
-  readonly after: (ms: number, run: () => void) => () => void
-  readonly onLost: (error: Error) => void
+  /** Called when another node has expired this node's locks. */
   readonly onTaken: () => void
 }
 
@@ -66,7 +54,6 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
   const fence = options.fenceOf(node)
   const locks = createLockCache(node, now)
   const holders = new Set<{ readonly end: () => void }>()
-  let opening: ReturnType<typeof options.open> | undefined
   let closed = false
   let running = false
   let again = false
@@ -75,7 +62,10 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
   let isUsed = false
   let stopLooking = (): void => undefined
 
-  const open = (): ReturnType<typeof options.open> => (opening ??= options.open())
+  const open = async () => {
+    const { internal, answers } = await options.open()
+    return { rows: createLockRows(node, answers, internal), answers }
+  }
   const onLost = (error: unknown): void => {
     if (!closed) options.onLost(AllwriteError.from(error, 'postgres'))
   }
@@ -86,11 +76,6 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
     node,
     locks: locks.all,
     now,
-    fenceOf: (dead): Condition => ({
-      keys: options.fenceOf(dead).changes,
-      names: lockTable,
-      refusal: () => undefined,
-    }),
     refuse: (lock, ask) => locks.answer(lock, ask, false),
     onChange: onMore,
   })
@@ -131,6 +116,7 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
     })
   }
 
+  const stopWatching = watchLeases(options, lockLeases(node), onLost)
   changes.onChange(() => {
     if (locks.all.size > 0) kick()
   })
@@ -143,12 +129,10 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
   return {
     enter: (pid, end) =>
       createLockSession({ locks, fence, now, after, open, onLost, kick, isUsed: () => isUsed }, holders, pid, end),
-    async releaseStaleLocks() {
-      const { rows } = await open()
-      await rows.remove(node, { keys: new Uint8Array(0), names: lockTable, refusal: () => undefined })
-    },
+    releaseStaleLocks: async () => (await open()).rows.leave(),
     close() {
       closed = true
+      stopWatching()
       stopLooking()
     },
   }

@@ -1,7 +1,7 @@
 /** Cluster-wide advisory locks (cluster-locks.ts). */
 import type { Feature } from '../../feature.ts'
 import { createClusterLocks } from './cluster-locks.ts'
-import { createLockRows, hadLocksSql, lockTable } from './lock-rows.ts'
+import { hadLocksSql, lockTable } from './lock-rows.ts'
 import { advisoryLocksSql } from './sql.ts'
 import { takesAdvisoryLock } from './statement.ts'
 
@@ -10,14 +10,8 @@ export const advisoryLocks: Feature = {
   statements: { locksOnly: takesAdvisoryLock },
   async serve(host) {
     const { node, name, log } = host
-    const leases = host.leases('locks', lockTable)
     const locks = createClusterLocks({
-      ...leases,
-      async open() {
-        const { internal, answers } = await leases.open()
-        return { rows: createLockRows(node, answers, internal), answers }
-      },
-      whenApplied: (position) => host.gate.whenApplied(position),
+      ...host.leases('locks', lockTable),
       now: host.now,
       onTaken: () => log.warn({ database: name }, 'another node expired the advisory locks of this unresponsive node'),
     })

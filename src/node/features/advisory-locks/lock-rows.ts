@@ -4,8 +4,8 @@
  *
  * @module
  */
-import type { Condition } from '../../contract.ts'
 import type { InternalTransactions } from '../../coordination/internal-transaction.ts'
+import { isRolledBack, type LeaseKind } from '../../coordination/lease.ts'
 import {
   applyLockUpdate,
   removeDeadNode,
@@ -35,10 +35,9 @@ export interface LockRows {
   readContended(): Promise<LockStates>
   /** Applies the moves in one transaction and returns the resulting states. */
   move(moves: ReadonlyMap<LockId, LockUpdate>): Promise<LockStates>
-  /** Removes a dead node from all locks. `fence` prevents its sessions from committing afterwards. */
-  remove(node: number, fence: Condition): Promise<void>
-  /** Writes this node's heartbeat and returns the heartbeat count of every node. */
-  writeHeartbeat(): Promise<ReadonlyMap<number, string>>
+  /** Removes this node from all locks. */
+  leave(): Promise<void>
+  writeHeartbeat(): Promise<unknown>
   /** Returns the local backends that hold or wait for the given locks. */
   users(ids: readonly LockId[]): Promise<ReadonlyMap<LockId, readonly LockUser[]>>
   /** Returns the given backends and all backends that block them, directly or indirectly. */
@@ -54,6 +53,8 @@ export const lockTable = 'allwrite.advisory_lock'
 /** Matches the locks that node $1 holds or waits for. */
 const concernsSql = `(state -> 'holders' @> to_jsonb($1::int4) OR state -> 'waiting' @> jsonb_build_array(jsonb_build_object('node', $1::int4)))`
 export const hadLocksSql = `SELECT FROM ${lockTable} WHERE ${concernsSql} LIMIT 1`
+
+const heartbeatSql = `INSERT INTO allwrite.lock_beat AS b VALUES ($1, 1) ON CONFLICT (node) DO UPDATE SET beats = b.beats + 1`
 
 const stateSql = `SELECT space::text, key::text, state::text FROM ${lockTable}`
 const someSql = `(space, key) IN (SELECT * FROM unnest($1::int2[], $2::int8[]))`
@@ -103,6 +104,52 @@ const write = async (run: Run, states: LockStates, found: LockStates): Promise<v
   )
 }
 
+/** Locks the rows that match `where`, and stores the states that `next` computes from them. */
+const change = async (
+  run: Run,
+  where: string,
+  values: readonly unknown[],
+  next: (found: Map<LockId, LockState>) => LockStates,
+): Promise<LockStates> => {
+  const found = statesOf(await run(`${stateSql} WHERE ${where} FOR UPDATE`, values))
+  const states = next(found)
+  const changed = new Map([...states].filter(([id, state]) => state !== found.get(id)))
+  if (changed.size > 0) await write(run, changed, found)
+  return states
+}
+
+const removeNode = (run: Run, node: number): Promise<LockStates> =>
+  change(
+    run,
+    concernsSql,
+    [node],
+    (found) => new Map([...found].map(([id, state]) => [id, removeDeadNode(state, node)])),
+  )
+
+/**
+ * Selects the holders of the locks that node $1 waits for. The heartbeat includes the lock and its grant generation,
+ * because a node that holds each grant only briefly writes no heartbeats.
+ */
+const awaitedHoldersSql = `SELECT h.node, concat_ws(' ', b.beats, l.space, l.key, l.state ->> 'turn') AS heartbeat
+  FROM ${lockTable} l CROSS JOIN jsonb_array_elements_text(l.state -> 'holders') h (node)
+  LEFT JOIN allwrite.lock_beat b ON b.node = h.node::int4
+ WHERE l.waited AND l.state -> 'waiting' @> jsonb_build_array(jsonb_build_object('node', $1::int4)) AND h.node::int4 <> $1`
+
+/** The leases of the locks that `waiter` waits for. If one expires, its holder loses all of its locks. */
+export const lockLeases = (waiter: number): LeaseKind => ({
+  table: lockTable,
+  holdersSql: awaitedHoldersSql,
+  missedMax: 12,
+  async expire(runInTransaction, node, heartbeat) {
+    const run: Run = async (sql, values) => (await runInTransaction(sql, [...values])).rows
+    const awaited = await run(awaitedHoldersSql, [waiter])
+    if (!awaited.some((row) => Number(row['node']) === node && row['heartbeat'] === heartbeat)) return
+    // This write conflicts with a heartbeat that is still in flight.
+    await run(heartbeatSql, [node])
+    await removeNode(run, node)
+  },
+})
+
 /**
  * Creates the accessor for the lock table.
  * @param query runs on a connection that nothing else blocks
@@ -118,41 +165,22 @@ export const createLockRows = (
    * worker.
    */
   const ended = (thrown: unknown): { readonly lost: true } => {
-    const code = thrown instanceof Error && 'code' in thrown ? String(thrown.code) : ''
-    if (!code.startsWith('40') && !(thrown instanceof Overtaken)) throw thrown
+    if (!isRolledBack(thrown) && !(thrown instanceof Overtaken)) throw thrown
     return { lost: true }
   }
-  const transaction = async <Result>(
-    work: (run: Run) => Promise<Result>,
-    conditions?: readonly Condition[],
-  ): Promise<Result> => {
+  const transaction = async <Result>(work: (run: Run) => Promise<Result>): Promise<Result> => {
     for (let i = 0; i < attemptsMax; i++) {
       const attempted = await internal
-        .attempt(
-          (inTransaction) =>
-            work(async (sql, values) => {
-              const { rows } = await inTransaction((client) => client.query<Record<string, string>>(sql, [...values]))
-              return rows
-            }),
-          conditions,
+        .attempt((inTransaction) =>
+          work(async (sql, values) => {
+            const { rows } = await inTransaction((client) => client.query<Record<string, string>>(sql, [...values]))
+            return rows
+          }),
         )
         .catch(ended)
       if (!attempted.lost) return attempted.result
     }
     throw new Error('could not update advisory locks because of repeated conflicts with other nodes')
-  }
-  /** Locks the rows that match `where`, and stores the states that `next` computes from them. */
-  const change = async (
-    run: Run,
-    where: string,
-    values: readonly unknown[],
-    next: (found: Map<LockId, LockState>) => LockStates,
-  ): Promise<LockStates> => {
-    const found = statesOf(await run(`${stateSql} WHERE ${where} FOR UPDATE`, values))
-    const states = next(found)
-    const changed = new Map([...states].filter(([id, state]) => state !== found.get(id)))
-    if (changed.size > 0) await write(run, changed, found)
-    return states
   }
   return {
     async read(ids) {
@@ -171,27 +199,8 @@ export const createLockRows = (
           (found) => new Map([...moves].map(([id, move]) => [id, applyLockUpdate(found.get(id) ?? freeLock, move)])),
         ),
       ),
-    async remove(dead, fence) {
-      await transaction(
-        (run) =>
-          change(
-            run,
-            concernsSql,
-            [dead],
-            (found) => new Map([...found].map(([id, state]) => [id, removeDeadNode(state, dead)])),
-          ),
-        [fence],
-      )
-    },
-    async writeHeartbeat() {
-      await transaction((run) =>
-        run(`INSERT INTO allwrite.lock_beat AS b VALUES ($1, 1) ON CONFLICT (node) DO UPDATE SET beats = b.beats + 1`, [
-          node,
-        ]),
-      )
-      const rows = await query('SELECT node::text, beats::text FROM allwrite.lock_beat')
-      return new Map(rows.map((row) => [Number(row['node']), row['beats'] ?? '']))
-    },
+    leave: async () => void (await transaction((run) => removeNode(run, node))),
+    writeHeartbeat: () => transaction((run) => run(heartbeatSql, [node])),
     async users(ids) {
       const users = new Map<LockId, LockUser[]>()
       for (const row of await query(usersSql, columnsOf(ids))) {

@@ -20,7 +20,7 @@ CREATE TABLE IF NOT EXISTS allwrite.advisory_lock (
   PRIMARY KEY (space, key)
 );
 CREATE INDEX IF NOT EXISTS advisory_lock_waited ON allwrite.advisory_lock (waited) WHERE waited;
--- Heartbeat counters. A node increments its counter while other nodes wait for it.
+-- Heartbeat counters. A node increments its counter while other nodes wait for it. So does the expiry of its locks.
 CREATE TABLE IF NOT EXISTS allwrite.lock_beat (node integer PRIMARY KEY, beats bigint NOT NULL);
 REVOKE ALL ON allwrite.advisory_lock, allwrite.lock_beat FROM PUBLIC;
 

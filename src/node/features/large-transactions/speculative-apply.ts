@@ -7,17 +7,13 @@
  *
  * @module
  */
-import { setTimeout as delay } from 'node:timers/promises'
 import type { NodeId, Position } from '../../../core/ids.ts'
 import type { ChunkedChanges, WritesetRecord } from '../../../core/writeset.ts'
 import type { LargeTransactionId } from './messages.ts'
-import { renewMs } from '../../coordination/reservation.ts'
+import { cancelUntilSettled, IncomingRequests, type IncomingRequest } from '../../coordination/reservation.ts'
+import { createPoller } from '../../util/timers.ts'
 import type { SpeculativeApplyConnection } from '../../coordination/helper-connections.ts'
 
-/** If the origin node is silent for this long, it is considered gone, in ms. */
-const forgottenMs = 6 * renewMs
-/** The interval at which a cancel is repeated, in ms. A cancel that arrives between two statements has no effect. */
-const cancelEveryMs = 10
 /** The interval between checks for backends that block a speculative apply, in ms. */
 const lookMs = 50
 /**
@@ -47,17 +43,14 @@ export interface SpeculativeApplierOptions {
   readonly onError: (error: unknown) => void
 }
 
-interface Preparation {
+interface Preparation extends IncomingRequest {
   readonly id: LargeTransactionId
   preparer: SpeculativeApplyConnection | undefined
   /** Resolves with true if all changes were applied. */
   work: Promise<boolean>
   working: boolean
-  heardAt: number
   /** Since when the apply has been waiting for a lock, in ms. */
   blockedSince: number | undefined
-  /** The record is certified and waits for its place in the commit order. */
-  due: boolean
   over: boolean
 }
 
@@ -95,11 +88,9 @@ const nameOf = ({ node, incarnation, transaction }: LargeTransactionId): string 
   `${node}/${incarnation}/${transaction}`
 
 export const createSpeculativeApplier = (options: SpeculativeApplierOptions): SpeculativeApplier => {
-  const all = new Map<string, Preparation>()
+  const all = new IncomingRequests<Preparation>((one) => endLater(one))
   const due = new WeakMap<WritesetRecord, Preparation>()
   let committing: Preparation | undefined
-  let stopSweeping: (() => void) | undefined
-  let closed = false
 
   const dismiss = async (one: Preparation): Promise<void> => {
     const { preparer } = one
@@ -128,10 +119,7 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
     if (one.over) return
     one.over = true
     all.delete(nameOf(one.id))
-    while (one.working && one.preparer !== undefined) {
-      await one.preparer.cancel()
-      await Promise.race([one.work, delay(cancelEveryMs)])
-    }
+    if (one.working && one.preparer !== undefined) await cancelUntilSettled(one.preparer, one.work, options.after)
     await one.work
     await dismiss(one)
   }
@@ -140,40 +128,27 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
     if (one !== undefined) end(one).catch(options.onError)
   }
 
-  const sweepLater = (): void => {
-    if (stopSweeping !== undefined || closed || all.size === 0) return
-    stopSweeping = options.after(renewMs, () => {
-      stopSweeping = undefined
-      for (const one of all.values()) if (!one.due && options.now() - one.heardAt > forgottenMs) endLater(one)
-      sweepLater()
-    })
+  const poll = async (): Promise<void> => {
+    all.expire(options.now())
+    for (const one of all.values()) {
+      if (!one.working || one.preparer === undefined) continue
+      const blockers = await options.blockersOf(one.preparer.pid)
+      one.blockedSince = blockers.length === 0 ? undefined : (one.blockedSince ?? options.now())
+      for (const blocker of blockers) options.abortHeldBack(blocker, one.origin)
+    }
   }
-
-  const look = async (one: Preparation): Promise<void> => {
-    const pid = one.preparer?.pid
-    const blockers = pid === undefined ? [] : await options.blockersOf(pid)
-    one.blockedSince = blockers.length === 0 ? undefined : (one.blockedSince ?? options.now())
-    for (const blocker of blockers) options.abortHeldBack(blocker, one.id.node)
-  }
-
-  const lookLater = (one: Preparation): void => {
-    options.after(lookMs, () => {
-      if (!one.working || closed) return
-      look(one)
-        .catch(options.onError)
-        .finally(() => lookLater(one))
-    })
-  }
+  const poller = createPoller({ ...options, intervalMs: lookMs, isNeeded: () => all.size > 0, poll })
 
   const start = (id: LargeTransactionId, changes: ChunkedChanges, at: Position): void => {
     const one: Preparation = {
       id,
+      origin: id.node,
       preparer: undefined,
       work: Promise.resolve(false),
       working: true,
-      heardAt: options.now(),
+      renewedAt: options.now(),
       blockedSince: undefined,
-      due: false,
+      certified: false,
       over: false,
     }
     all.set(nameOf(id), one)
@@ -182,8 +157,7 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
       options.answer(id, 'have')
       if (!done) endLater(one)
     })
-    sweepLater()
-    lookLater(one)
+    poller.start()
   }
 
   const isStuck = ({ blockedSince }: Preparation): boolean =>
@@ -193,22 +167,20 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
     handleRequest(id, changes, at) {
       const one = all.get(nameOf(id))
       if (one === undefined) return start(id, changes, at)
-      one.heardAt = options.now()
+      one.renewedAt = options.now()
       options.answer(id, one.working && !isStuck(one) ? 'wait' : 'have')
     },
     handleRelease(id) {
       const one = all.get(nameOf(id))
       // Keep a certified transaction: the origin node may have lost the local transaction although its record commits.
-      if (one?.due === false) endLater(one)
+      if (one?.certified === false) endLater(one)
     },
-    forget(node) {
-      for (const one of all.values()) if (!one.due && one.id.node === node) endLater(one)
-    },
+    forget: (node) => all.forget(node),
     handleCertificationResult(id, record, committed) {
       const one = all.get(nameOf(id))
       if (one === undefined) return
       if (!committed) return endLater(one)
-      one.due = true
+      one.certified = true
       due.set(record, one)
     },
     has: (record) => due.get(record)?.over === false,
@@ -243,9 +215,6 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
     get count() {
       return all.size
     },
-    close() {
-      closed = true
-      stopSweeping?.()
-    },
+    close: poller.close,
   }
 }

@@ -9,7 +9,6 @@ export const pidRegistry: Feature = {
     const { inspector, name, log } = host
     const registry = createPidRegistry({
       ...host.leases('sessions', pidRegistryTable),
-      whenApplied: (position) => host.gate.whenApplied(position),
       cancel: (pid) => inspector.cancel(pid),
       terminate: (pid) => inspector.terminate(pid),
       onTaken: () => log.warn({ database: name }, 'another node expired the sessions of this unresponsive node'),

@@ -15,7 +15,7 @@
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
-import type { Position } from '../../../core/ids.ts'
+
 import type { Condition } from '../../contract.ts'
 import type { SessionUpcalls } from '../../session/session-options.ts'
 import { heartbeatMs, watchLeases, type LeaseServices } from '../../coordination/lease.ts'
@@ -58,7 +58,6 @@ const doneSql = `UPDATE ${pidRegistryTable} SET signal = NULL WHERE node = $1 AN
 const forgetSql = `DELETE FROM ${pidRegistryTable} WHERE node = $1`
 
 export interface PidRegistryOptions extends LeaseServices {
-  readonly whenApplied: (position: Position) => Promise<void>
   readonly cancel: (pid: number) => Promise<void>
   readonly terminate: (pid: number) => Promise<void>
   readonly onTaken: () => void
@@ -88,13 +87,12 @@ export const createPidRegistry = (options: PidRegistryOptions): PidRegistry => {
   const told = new Map<number, Holder>()
   const asking = new Map<UpcallResponder, Holder>()
   const ended = new Set<number>()
-  let opening: ReturnType<typeof options.open> | undefined
   let closed = false
   let writing = false
   let stopBeating: (() => void) | undefined
   let stopWaiting: (() => void) | undefined
 
-  const open = (): ReturnType<typeof options.open> => (opening ??= options.open())
+  const { open } = options
   const lost = (error: unknown): void => {
     if (!closed) options.onLost(AllwriteError.from(error, 'postgres'))
   }
@@ -144,7 +142,7 @@ export const createPidRegistry = (options: PidRegistryOptions): PidRegistry => {
   }
 
   const stopWatching = watchLeases(
-    { ...options, open },
+    options,
     {
       table: pidRegistryTable,
       holdersSql: othersSql,

@@ -21,11 +21,7 @@ import {
   type TableLockMessage,
 } from './messages.ts'
 import type { LockingConnection } from '../../coordination/helper-connections.ts'
-
-/** If a locker is silent for this long, it is considered gone, in ms. */
-export const lockerExpiryMs = 4_000
-/** The interval at which a cancel is repeated, in ms. A cancel that arrives before its statement has no effect. */
-const cancelEveryMs = 10
+import { cancelUntilSettled, IncomingRequests, type IncomingRequest } from '../../coordination/reservation.ts'
 
 export interface RemoteLocksOptions {
   /**
@@ -43,7 +39,7 @@ export interface RemoteLocksOptions {
   readonly onError: (error: unknown) => void
 }
 
-interface Guard {
+interface Guard extends IncomingRequest {
   readonly locker: LockerId
   /** The position of the first request. */
   readonly since: Position
@@ -51,7 +47,6 @@ interface Guard {
   /** The ID of the remote transaction whose record the locks are for. */
   xid: string
   round: number
-  heardAt: number
   /** Whether the locks of the latest round are held. */
   held: boolean
   keeper: LockingConnection | undefined
@@ -62,8 +57,6 @@ interface Guard {
   /** Set while the locks are being preempted. Resolves when they have been released. */
   inTheWay: Deferred<void> | undefined
   over: boolean
-  /** The record is certified and waits for its place in the commit order. */
-  due: boolean
 }
 
 export interface RemoteLocks {
@@ -106,7 +99,7 @@ export interface RemoteLocks {
 const codeOf = (error: unknown): string => (error instanceof Error && 'code' in error ? String(error.code) : '')
 
 export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
-  const guards = new Map<LockerId, Guard>()
+  const guards = new IncomingRequests<Guard>((guard) => end(guard))
   const records = new WeakMap<WritesetRecord, Guard>()
 
   /** Resolves when any guard may have work to do. */
@@ -119,7 +112,7 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
   const isBehind = ({ since, tables }: Guard): boolean =>
     options.isRequestedBefore(tables, since) ||
     [...guards.values()].some(
-      (other) => other.since < since && !other.held && !other.due && haveCommonTable(tables, other.tables),
+      (other) => other.since < since && !other.held && !other.certified && haveCommonTable(tables, other.tables),
     )
 
   const end = (guard: Guard): void => {
@@ -154,12 +147,8 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
     const asked = keeper.lock([...guard.tables])
     let waits = true
     const ended = asked.catch(() => undefined).then(() => (waits = false))
-    while (waits) {
-      if (guard.over || guard.inTheWay !== undefined) {
-        await keeper.cancel()
-        await Promise.race([ended, new Promise<void>((resolve) => options.after(cancelEveryMs, resolve))])
-      } else await Promise.race([ended, changed.promise])
-    }
+    while (waits && !guard.over && guard.inTheWay === undefined) await Promise.race([ended, changed.promise])
+    if (waits) await cancelUntilSettled(keeper, asked, options.after)
     await asked
   }
 
@@ -229,7 +218,7 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
     for (const other of guards.values()) {
       if (
         other.since <= guard.since ||
-        other.due ||
+        other.certified ||
         other.keeper === undefined ||
         !haveCommonTable(other.tables, guard.tables)
       )
@@ -246,22 +235,23 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
       if (guard === undefined) {
         guard = {
           locker,
+          origin: originNodeOfLocker(locker),
           since,
           tables: new Set(),
           xid,
           round: 0,
-          heardAt: 0,
+          renewedAt: 0,
           held: false,
           keeper: undefined,
           begun: false,
           early: 0,
           inTheWay: undefined,
           over: false,
-          due: false,
+          certified: false,
         }
         guards.set(locker, guard)
       }
-      guard.heardAt = options.now()
+      guard.renewedAt = options.now()
       guard.xid = xid
       if (guard.round === round) {
         if (!guard.held) options.answer(locker, round, 'wait')
@@ -279,22 +269,14 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
       const guard = guards.get(locker)
       if (guard !== undefined) end(guard)
     },
-    forget(node) {
-      for (const guard of guards.values()) if (!guard.due && originNodeOfLocker(guard.locker) === node) end(guard)
-    },
+    forget: (node) => guards.forget(node),
     recheckWaiting: goOn,
-    sweep() {
-      for (const guard of guards.values()) {
-        if (!guard.due && options.now() - guard.heardAt > lockerExpiryMs) end(guard)
-      }
-    },
+    sweep: () => guards.expire(options.now()),
     committed(home, record) {
       const xid = String(record.xid)
-      const guard = [...guards.values()].find(
-        (one) => one.xid === xid && !one.due && originNodeOfLocker(one.locker) === home,
-      )
+      const guard = [...guards.values()].find((one) => one.xid === xid && !one.certified && one.origin === home)
       if (guard === undefined) return undefined
-      guard.due = true
+      guard.certified = true
       if (guard.held) records.set(record, guard)
       else end(guard)
       return guard.locker

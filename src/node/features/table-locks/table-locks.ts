@@ -19,6 +19,7 @@ import type { DatabaseId, Incarnation, NodeId, Position } from '../../../core/id
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import type { CertifiedEntry } from '../../order/certification-loop.ts'
 import type { Conflict } from '../../contract.ts'
+import { createPoller } from '../../util/timers.ts'
 import { parseTableLockUpcall } from './upcall.ts'
 import { createWaitForGraph } from './wait-for-graph.ts'
 import { createRemoteLocks, type RemoteLocks, type RemoteLocksOptions } from './remote-locks.ts'
@@ -95,8 +96,6 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
   const waits = createWaitForGraph()
   /** For each remote locker, the lockers that blocked it here at the last poll. */
   let waitingHere = new Map<LockerId, readonly LockerId[]>()
-  let stopLooking: (() => void) | undefined
-  let closed = false
 
   const tell = (word: LocalTableLockMessage): void => {
     // A full journal rejects the message. The wait for the other nodes then times out.
@@ -174,6 +173,7 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
    * reservation belongs to this DDL, the two would otherwise wait for each other.
    */
   const look = async (): Promise<void> => {
+    guards.sweep()
     const seen = new Map<LockerId, readonly LockerId[]>()
     for (const { locker, pid } of guards.waiting) {
       const blockers = await options.blockersOf(pid)
@@ -185,18 +185,7 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
     waitingHere = seen
   }
 
-  const lookLater = (): void => {
-    if (stopLooking !== undefined || closed || guards.count === 0) return
-    stopLooking = options.after(lookMs, () => {
-      guards.sweep()
-      void look()
-        .catch(options.onError)
-        .finally(() => {
-          stopLooking = undefined
-          lookLater()
-        })
-    })
-  }
+  const poller = createPoller({ ...options, intervalMs: lookMs, isNeeded: () => guards.count > 0, poll: look })
 
   const hear = (from: NodeId, word: TableLockMessage, at: Position): void => {
     const { locker } = word
@@ -207,7 +196,7 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
       if (!options.listening()) return
       guards.handleRequest(word, at)
       giveWay()
-      lookLater()
+      poller.start()
     } else if (word.say === 'over') guards.handleRelease(locker)
     else wants.answered(from, word, at)
     if (word.say === 'over') return waits.forget(locker)
@@ -261,8 +250,7 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
       signal.removeEventListener('abort', giveUp)
     },
     close() {
-      closed = true
-      stopLooking?.()
+      poller.close()
       wants.close()
       tellLocked()
     },

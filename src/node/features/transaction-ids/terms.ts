@@ -75,7 +75,6 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
   const { node, query, now } = options
   const fence = options.fenceOf(node)
   const asking = new Set<UpcallResponder>()
-  let opening: ReturnType<typeof options.open> | undefined
   /** The term in which IDs are being allocated, or 0 for none. */
   let term = 0
   /** The position of the fence key's last change when the node began to allocate. */
@@ -83,7 +82,7 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
   let serving = false
   let closed = false
 
-  const open = (): ReturnType<typeof options.open> => (opening ??= options.open())
+  const { open } = options
   const lost = (error: unknown): void => {
     if (!closed) options.onLost(AllwriteError.from(error, 'postgres'))
   }
@@ -162,7 +161,7 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
   }
 
   const stopWatching = watchLeases(
-    { ...options, open },
+    options,
     {
       table: lowWaterMarkTable,
       holdersSql: othersSql,
