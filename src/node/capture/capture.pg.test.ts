@@ -186,16 +186,11 @@ test('100,000 rows are spooled and read back completely, and the spool file is t
   equal(readdirSync(server.spoolDir).length, 1)
   let sum = 0
   let rows = 0
-  await changes.log.forEachSlice(
-    {
-      message(message) {
-        if (message[0] !== MessageType.insert) return
-        rows += 1
-        sum += Number(Buffer.from(parseRowChange(message).new?.[0] ?? []).toString())
-      },
-    },
-    () => Promise.resolve(),
-  )
+  for (const { message } of changes.log.read()) {
+    if (message[0] !== MessageType.insert) continue
+    rows += 1
+    sum += Number(Buffer.from(parseRowChange(message).new?.[0] ?? []).toString())
+  }
   deepEqual([rows, sum], [100_000, (100_000 * 100_001) / 2])
   await commit(transaction)
   deepEqual(readdirSync(server.spoolDir), [])

@@ -20,6 +20,15 @@ export interface FrameReader {
   message(message: Buffer, at: number): void
 }
 
+export interface Frame {
+  /** Valid only until the next frame is read. */
+  readonly message: Buffer
+  /** The LSN of the change. */
+  readonly at: number
+  /** The frame's position in the log, in bytes. Reading can resume there. */
+  readonly offset: number
+}
+
 export class ChangeLog {
   readonly #spoolPath: string
   readonly #aborted = new Set<number>()
@@ -119,51 +128,64 @@ export class ChangeLog {
     return this.#frames === 0
   }
 
-  #deliver(bytes: Buffer, end: number, reader: FrameReader): number {
-    let at = 0
-    while (end - at >= headerBytes) {
-      const length = bytes.readUInt32BE(at)
-      const next = at + headerBytes + length
-      if (next > end) break
-      const subxid = bytes.readUInt32BE(at + 4)
-      if (subxid === 0 || !this.#aborted.has(subxid))
-        reader.message(bytes.subarray(at + headerBytes, next), bytes.readDoubleBE(at + 8))
-      at = next
-    }
-    return at
+  #isLive(bytes: Buffer, start: number): boolean {
+    const subxid = bytes.readUInt32BE(start + 4)
+    return subxid === 0 || !this.#aborted.has(subxid)
   }
 
   /**
-   * Delivers all frames at once. Only for a log that has not been spooled.
+   * Delivers all frames at once, without allocating an object for each. Only for a log that has not been spooled.
    * @throws AllwriteError the log's `failure`
    */
   forEach(reader: FrameReader): void {
     if (this.#failure !== undefined) throw this.#failure
-    assert(this.#fd === undefined, 'a spooled change log is read in slices')
-    const end = this.#deliver(this.#tail, this.#tailBytes, reader)
-    assert(end === this.#tailBytes, 'a change log ends with a whole frame')
+    assert(this.#fd === undefined, 'a spooled change log is read frame by frame')
+    const bytes = this.#tail
+    for (let start = 0, end = 0; start < this.#tailBytes; start = end) {
+      end = start + headerBytes + bytes.readUInt32BE(start)
+      if (this.#isLive(bytes, start))
+        reader.message(bytes.subarray(start + headerBytes, end), bytes.readDoubleBE(start + 8))
+    }
   }
 
   /**
-   * Delivers all frames in slices of about a megabyte. `pause` is awaited between slices, so that a huge transaction
-   * does not block the event loop.
+   * Yields the frames from this offset on, and holds about a megabyte of them in memory. Several readers may be active
+   * at once.
    * @throws AllwriteError the log's `failure`
    */
-  async forEachSlice(reader: FrameReader, pause: () => Promise<void>): Promise<void> {
-    this.#spill()
+  *read(offset = 0): Generator<Frame, void> {
+    if (this.#fd !== undefined) this.#spill()
     // Check after the final write, which may fail too. A partial transaction must never be taken for a complete one.
     if (this.#failure !== undefined) throw this.#failure
-    if (this.#fd === undefined) return
-    let buffer = Buffer.allocUnsafe(readBytes)
-    let at = 0
-    while (at < this.#fileBytes) {
-      const read = readSync(this.#fd, buffer, 0, Math.min(buffer.length, this.#fileBytes - at), at)
-      assert(read > 0, 'the spool file contains all bytes written to it')
-      const used = this.#deliver(buffer, read, reader)
-      if (used === 0) buffer = Buffer.allocUnsafe(Math.max(buffer.length * 2, headerBytes + buffer.readUInt32BE(0)))
-      at += used
-      await pause()
+    if (this.#fd === undefined) {
+      yield* this.#wholeFrames(this.#tail.subarray(offset, this.#tailBytes), offset)
+      return
     }
+    let buffer = Buffer.allocUnsafe(readBytes)
+    while (offset < this.#fileBytes) {
+      const read = readSync(this.#fd, buffer, 0, Math.min(buffer.length, this.#fileBytes - offset), offset)
+      assert(read > 0, 'the spool file contains all bytes written to it')
+      const used = yield* this.#wholeFrames(buffer.subarray(0, read), offset)
+      if (used === 0) buffer = Buffer.allocUnsafe(Math.max(buffer.length * 2, headerBytes + buffer.readUInt32BE(0)))
+      offset += used
+    }
+  }
+
+  /** Yields the complete frames in `bytes`, which begin at `offset` in the log, and returns their total length. */
+  *#wholeFrames(bytes: Buffer, offset: number): Generator<Frame, number> {
+    let start = 0
+    while (bytes.length - start >= headerBytes) {
+      const end = start + headerBytes + bytes.readUInt32BE(start)
+      if (end > bytes.length) break
+      if (this.#isLive(bytes, start))
+        yield {
+          message: bytes.subarray(start + headerBytes, end),
+          at: bytes.readDoubleBE(start + 8),
+          offset: offset + start,
+        }
+      start = end
+    }
+    return start
   }
 
   dispose(): void {

@@ -57,7 +57,9 @@ const transactionOf = (changes: readonly Buffer[], rolledBack: readonly number[]
   return captured
 }
 
-const build = async (transaction: StreamedTransaction) => {
+/** @param onChunk receives the number of statement rows that have been parsed so far */
+const build = async (transaction: StreamedTransaction, onChunk?: (parsed: number) => void) => {
+  let parsed = 0
   const seen: string[] = []
   const chunks: { transaction: number; index: number; bytes: Uint8Array }[] = []
   const keys: RecordKeys = {
@@ -77,8 +79,9 @@ const build = async (transaction: StreamedTransaction) => {
       keys,
       dependencies: noDependencies,
       // Each line is one statement: its LSN, then its text.
-      statementsOf: (_, change) =>
-        [
+      statementsOf: (_, change) => {
+        parsed += 1
+        return [
           ...Buffer.from(change.new?.[0] ?? [])
             .toString()
             .matchAll(/^(\d+) (.*)$/gm),
@@ -88,9 +91,11 @@ const build = async (transaction: StreamedTransaction) => {
           tables: [{ schema: 'public', name: 'altered' }],
           kind: text.startsWith('CREATE') ? 'create table as' : 'alter table',
           objects: ['altered'],
-        })),
+        }))
+      },
       appendChunk: (number, index, bytes) => {
         chunks.push({ transaction: number, index, bytes })
+        onChunk?.(parsed)
         // Leave gaps for other nodes' entries.
         return Promise.resolve(position(100 + 3 * chunks.length))
       },
@@ -230,6 +235,21 @@ test('a large transaction is split into chunks that together contain all its cha
   joiner.end()
   const expected = payloadOf([relationMessage(0, t), ...values.map((value, i) => insertMessage(0, [String(i), value]))])
   ok(payloadOf(got).equals(expected))
+})
+
+test('statements that hold the rows of a table are appended as they are read, so memory stays bounded', async () => {
+  const parts = 12
+  const rows = Array.from({ length: parts }, (_, part) => insertMessage(600, [`0 ${part} ${'x'.repeat(1 << 20)}`], 10))
+  const readAhead: number[] = []
+  const { chunks } = await build(transactionOf([relationMessage(600, statements, 10), ...rows]), (parsed) => {
+    // The first pass over all parts keeps none of them.
+    readAhead.push(parsed - parts - readAhead.length)
+  })
+  ok(Math.max(...readAhead) <= 2, `parts read ahead of their chunk: ${readAhead.join()}`)
+  const placed = messagesOf(Buffer.concat(chunks.map(({ bytes }) => bytes))).flatMap(
+    (message) => /"text":"(\d+) /.exec(message.toString('latin1', 0, 20))?.[1] ?? [],
+  )
+  deepEqual(placed.map(Number), [...rows.keys()])
 })
 
 test('a transaction over the size limit is rejected before anything is appended', async () => {

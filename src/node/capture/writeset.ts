@@ -20,7 +20,7 @@ import {
   type RowChange,
 } from '../../wire/pgoutput/messages.ts'
 import { authorMessage, narrowChange, narrowDefinition, type Author, type NarrowedRelation } from './old-values.ts'
-import type { FrameReader } from './change-log.ts'
+import type { Frame, FrameReader } from './change-log.ts'
 import { addDependencyKeys, holdsLocks, type Dependencies } from './dependencies.ts'
 import {
   isConcurrentTable,
@@ -169,6 +169,8 @@ class Translator implements FrameReader {
   readonly #options: WritesetOptions
   readonly #out: Payload
   readonly #statements: Statements
+  /** The first statement that has not been placed. */
+  #next: CapturedStatement | undefined
   /** The number of statements that have been placed. */
   #placed = 0
   readonly #commands: string[] = []
@@ -197,6 +199,7 @@ class Translator implements FrameReader {
     this.#options = options
     this.#out = out
     this.#statements = statements
+    this.#next = statements.next()
     // After DDL, the transaction's tables may differ from the cached catalog.
     this.#narrow = transaction.statements ? undefined : options.past?.narrowed
     const { searchPath, settings } = transaction
@@ -210,7 +213,7 @@ class Translator implements FrameReader {
   }
 
   message(message: Buffer, at: number): void {
-    this.#statementsBefore(at)
+    while (this.placeStatement(at));
     if (message[0] === MessageType.relation) this.#define(message)
     else if (message[0] === MessageType.truncate) {
       this.empty = false
@@ -221,12 +224,15 @@ class Translator implements FrameReader {
     } else this.#row(message, at)
   }
 
-  /** Places the remaining statements. Call it once, after the last message. */
-  end(): void {
-    this.#statementsBefore(Infinity)
+  /** Places the next statement if it precedes this WAL position, and returns whether it did. */
+  placeStatement(before: number): boolean {
+    if (this.#next === undefined || this.#next.at > before) return false
+    this.#journaled(this.#next)
+    this.#next = this.#statements.next()
+    return true
   }
 
-  /** Returns the packed keys. Call it once, after `end`. */
+  /** Returns the packed keys. Call it once, after all messages and statements. */
   pack(): Uint8Array {
     const { keys, dependencies } = this.#options
     if (this.#written.size > 0 && this.#commands.some((command) => mayRename(command, this.#written))) keys.everyTable()
@@ -307,13 +313,6 @@ class Translator implements FrameReader {
     this.#options.keys.databases(value('kind') === 'drop' ? databaseId(Number(value('target'))) : undefined)
   }
 
-  /** Places the statements that precede this WAL position. */
-  #statementsBefore(at: number): void {
-    const { list } = this.#statements
-    for (let next = list[this.#placed]; next !== undefined && next.at <= at; next = list[this.#placed])
-      this.#journaled(next)
-  }
-
   #journaled({ statement, tables, kind, objects }: CapturedStatement): void {
     this.#keyed = true
     this.schemaChange = true
@@ -334,55 +333,69 @@ class Translator implements FrameReader {
 
 /** A transaction's statements, and which of them must be moved. */
 interface Statements {
-  readonly list: readonly CapturedStatement[]
+  /** Returns the next statement. They are read one by one, because they may hold all rows of a table. */
+  readonly next: () => CapturedStatement | undefined
   readonly hoists: Hoists
 }
 
-/** Collects the statements in a separate pass over a transaction that has any. */
-class StatementReader implements FrameReader {
-  readonly #relations: readonly Relation[]
-  readonly #options: WritesetOptions
-  readonly #announced: { readonly local: number; readonly at: number }[] = []
-  readonly #list: CapturedStatement[] = []
+const noStatements: Statements = { next: () => undefined, hoists: createHoistFinder().found }
 
-  constructor(relations: readonly Relation[], options: WritesetOptions) {
-    this.#relations = relations
+/** Finds the statements in a separate pass over a transaction that has any. */
+class StatementFinder {
+  readonly #transaction: StreamedTransaction
+  readonly #options: WritesetOptions
+  readonly #hoists = createHoistFinder()
+  readonly #announced: { readonly local: number; readonly at: number }[] = []
+  /** The number of announced relations that `#hoists` has received. */
+  #reported = 0
+  /** The offset in the log of the first frame that holds statements. */
+  #first: number | undefined
+
+  constructor(transaction: StreamedTransaction, options: WritesetOptions) {
+    this.#transaction = transaction
     this.#options = options
   }
 
-  message(message: Buffer, at: number): void {
+  frame({ message, at, offset }: Frame): void {
     if (message[0] === MessageType.relation) this.#announced.push({ local: message.readUInt32BE(1), at })
-    else if (message[0] === MessageType.insert) {
-      const relation = this.#relations[message.readUInt32BE(1)]
-      if (relation !== undefined && isStatementTable(relation))
-        this.#list.push(...this.#options.statementsOf(relation, parseRowChange(message)))
+    for (const captured of this.#statementsIn(message)) {
+      this.#first ??= offset
+      for (; (this.#announced[this.#reported]?.at ?? Infinity) < captured.at; this.#reported += 1) {
+        const { local } = this.#announced[this.#reported]!
+        this.#hoists.relation(local, this.#transaction.announced[local]!)
+      }
+      this.#hoists.statement(captured)
     }
   }
 
   found(): Statements {
-    if (this.#list.length === 0) return noStatements
-    const finder = createHoistFinder()
-    let next = 0
-    for (const captured of this.#list) {
-      for (let one = this.#announced[next]; one !== undefined && one.at < captured.at; one = this.#announced[next]) {
-        finder.relation(one.local, this.#relations[one.local]!)
-        next += 1
-      }
-      finder.statement(captured)
-    }
-    return { list: this.#list, hoists: finder.found }
+    if (this.#first === undefined) return noStatements
+    const statements = this.#readFrom(this.#first)
+    return { next: () => statements.next().value, hoists: this.#hoists.found }
+  }
+
+  *#readFrom(offset: number): Generator<CapturedStatement, undefined> {
+    for (const { message } of this.#transaction.log.read(offset)) yield* this.#statementsIn(message)
+  }
+
+  #statementsIn(message: Buffer): readonly CapturedStatement[] {
+    const relation = message[0] === MessageType.insert && this.#transaction.announced[message.readUInt32BE(1)]
+    return relation && isStatementTable(relation) ? this.#options.statementsOf(relation, parseRowChange(message)) : []
   }
 }
 
-const noStatements: Statements = { list: [], hoists: createHoistFinder().found }
+const findInlineStatements = (transaction: StreamedTransaction, options: WritesetOptions): Statements => {
+  const finder = new StatementFinder(transaction, options)
+  for (const frame of transaction.log.read()) finder.frame(frame)
+  return finder.found()
+}
 
 const buildInline = (transaction: StreamedTransaction, options: WritesetOptions): Writeset => {
   const out = new Payload(transaction.log.byteLength)
-  const statements = new StatementReader(transaction.announced, options)
-  if (transaction.statements) transaction.log.forEach(statements)
-  const translator = new Translator(transaction, options, out, statements.found())
+  const statements = transaction.statements ? findInlineStatements(transaction, options) : noStatements
+  const translator = new Translator(transaction, options, out, statements)
   transaction.log.forEach(translator)
-  translator.end()
+  while (translator.placeStatement(Infinity));
   return {
     changes: { kind: 'inline', bytes: out.bytes },
     keys: translator.pack(),
@@ -392,11 +405,25 @@ const buildInline = (transaction: StreamedTransaction, options: WritesetOptions)
   }
 }
 
+const findChunkedStatements = async (
+  transaction: StreamedTransaction,
+  options: WritesetOptions,
+): Promise<Statements> => {
+  const finder = new StatementFinder(transaction, options)
+  let paused = 0
+  for (const frame of transaction.log.read()) {
+    finder.frame(frame)
+    if (frame.offset - paused < chunkBytes) continue
+    paused = frame.offset
+    await options.pause()
+  }
+  return finder.found()
+}
+
 const buildChunked = async (transaction: StreamedTransaction, options: WritesetOptions): Promise<Writeset> => {
   const out = new Payload(2 * chunkBytes)
-  const statements = new StatementReader(transaction.announced, options)
-  if (transaction.statements) await transaction.log.forEachSlice(statements, options.pause)
-  const translator = new Translator(transaction, options, out, statements.found())
+  const statements = transaction.statements ? await findChunkedStatements(transaction, options) : noStatements
+  const translator = new Translator(transaction, options, out, statements)
   const number = options.transactionNumber()
   let chunks = 0
   let first = position(0)
@@ -411,11 +438,16 @@ const buildChunked = async (transaction: StreamedTransaction, options: WritesetO
   const appendWhole = async (): Promise<void> => {
     while (out.byteLength >= chunkBytes) await append(chunkBytes)
   }
-  await transaction.log.forEachSlice(translator, async () => {
+  let paused = 0
+  for (const { message, at, offset } of transaction.log.read()) {
+    while (translator.placeStatement(at)) await appendWhole()
+    translator.message(message, at)
+    if (offset - paused < chunkBytes) continue
+    paused = offset
     await appendWhole()
     await options.pause()
-  })
-  translator.end()
+  }
+  while (translator.placeStatement(Infinity)) await appendWhole()
   await appendWhole()
   if (out.byteLength > 0) await append(out.byteLength)
   return {
