@@ -330,7 +330,6 @@ describe('rejected with 0A000 and a HINT', () => {
       `CREATE SERVER s FOREIGN DATA WRAPPER w OPTIONS (host '/tmp')`,
     ],
     'DDL in an SQL-language function': ['SELECT f_sql()'],
-    'DDL in a SECURITY DEFINER function': ['SET LOCAL ROLE bob', 'SELECT app.f_definer()'],
     'ENABLE ALWAYS': [
       'CREATE TRIGGER tr BEFORE INSERT ON full_table FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()',
       'ALTER TABLE full_table ENABLE ALWAYS TRIGGER tr',
@@ -367,7 +366,6 @@ describe('rejected with 0A000 and a HINT', () => {
       'CREATE TABLE full_table(i int)',
       'INSERT INTO full_table VALUES (1)',
       `CREATE FUNCTION f_sql() RETURNS void LANGUAGE sql AS 'CREATE TABLE no(i int)'`,
-      `CREATE FUNCTION f_definer() RETURNS void LANGUAGE plpgsql SECURITY DEFINER AS 'BEGIN CREATE TABLE no(i int); END'`,
     ])
   })
   for (const [name, statements] of Object.entries(cases)) {
@@ -472,7 +470,7 @@ describe('ordinary roles cannot use the agent’s objects', () => {
     `SELECT allwrite.journal('a', 'postgres', '{}', '{}', 'x')`,
     `SELECT allwrite.journal_statement('guess', 'CREATE ROLE x', '{}')`,
     `SELECT allwrite.apply_statement('SELECT 1', 'postgres', '{}')`,
-    `SELECT allwrite.on_ddl('CREATE TABLE', 'x', '{}')`,
+    `SELECT allwrite.on_ddl('CREATE TABLE', 'postgres', 'x', '{}', '{}')`,
     `SELECT allwrite.settle()`,
     `SELECT allwrite.raw_setval('pg_class'::regclass, 1)`,
     `SELECT allwrite.raw_pg_notify('a', 'b')`,

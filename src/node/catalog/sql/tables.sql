@@ -221,8 +221,7 @@ BEGIN
   RETURN true;
 END $$;
 
--- Returns the role as which this session's statements run outside SECURITY DEFINER functions (allwrite.ddl_start
--- rejects DDL inside those).
+-- Returns the role as which this session's statements run outside SECURITY DEFINER functions.
 CREATE OR REPLACE FUNCTION allwrite.session_role() RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT coalesce(nullif(current_setting('role'), 'none'), session_user::text)

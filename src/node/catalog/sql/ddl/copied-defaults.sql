@@ -13,8 +13,9 @@ LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT statement ~* '\m(now|today|tomorrow|yesterday)\M'
 $$;
 
--- relations: those that the running command has changed. removed: the columns whose default the replay lacks.
-CREATE OR REPLACE FUNCTION allwrite.journal_defaults(statement text, relations oid[], removed name[], settings jsonb) RETURNS void
+-- actor: the role that ran the command. relations: those that it has changed. removed: the columns whose default the replay lacks.
+DROP FUNCTION IF EXISTS allwrite.journal_defaults(text, oid[], name[], jsonb);
+CREATE OR REPLACE FUNCTION allwrite.journal_defaults(statement text, actor text, relations oid[], removed name[], settings jsonb) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp @setExact@ AS $$
 DECLARE dated boolean := allwrite.names_moment(statement); since bigint; command text;
 BEGIN
@@ -31,10 +32,10 @@ BEGIN
       FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace
      WHERE dated AND statement ~* '\mdomain\M' AND t.typtype = 'd' AND n.oid <> pg_my_temp_schema()
        AND allwrite.written_after(t.xmin, t.cmin, since) AND allwrite.has_clock_constant(t.typdefaultbin::text) LOOP
-    PERFORM allwrite.journal(command, allwrite.session_role(), settings || '@exact@'::jsonb || '{"search_path": "pg_catalog", "array_nulls": "on", "transform_null_equals": "off"}', '{}', 'value');
+    PERFORM allwrite.journal(command, actor, settings || '@exact@'::jsonb || '{"search_path": "pg_catalog", "array_nulls": "on", "transform_null_equals": "off"}', '{}', 'value');
   END LOOP;
 END $$;
-REVOKE ALL ON FUNCTION allwrite.journal_defaults(text, oid[], name[], jsonb) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.journal_defaults(text, text, oid[], name[], jsonb) FROM PUBLIC;
 
 -- Returns whether the running command has stored a date or time constant in an expression other than a default.
 CREATE OR REPLACE FUNCTION allwrite.stores_clock_constant() RETURNS boolean

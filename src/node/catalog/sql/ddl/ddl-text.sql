@@ -67,22 +67,41 @@ BEGIN
   END LOOP;
 END $$;
 
+-- Returns whether the SQL string is syntactically valid. PostgreSQL parses a whole string before it runs the first
+-- statement, so nothing in the argument runs.
+CREATE OR REPLACE FUNCTION allwrite.is_valid_syntax(statement text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET client_min_messages = error AS $$
+BEGIN
+  EXECUTE 'SELECT 1 / 0; ' || statement;
+EXCEPTION WHEN OTHERS THEN
+  RETURN SQLSTATE = '22012';
+END $$;
+
 -- Returns the complete innermost SQL statement if the PG_CONTEXT lines begin with one. It ends at a quote that is
 -- followed by its caller's line. The statement can contain such a line itself, but only inside quotes. Returns NULL if
 -- the first line is of another kind or no end is found.
+--
+-- If a statement seems to end with a quoted name, that name may instead continue with a doubled quote and such a line.
+-- The caller of a SECURITY DEFINER function could use this to shorten the function's command on other nodes, so a
+-- statement with a second valid reading is rejected.
 CREATE OR REPLACE FUNCTION allwrite.first_statement(lines text) RETURNS text
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   rest text := substr(lines, length('SQL statement "') + 1);
-  piece text; candidate text;
+  piece text; candidate text; shortest text;
 BEGIN
   IF lines NOT LIKE 'SQL statement "%' THEN RETURN NULL; END IF;
   FOR piece IN SELECT * FROM regexp_split_to_table(rest, '"\n(?=(?:PL/\w+|SQL) function |extension script file )') LOOP
     candidate := concat(candidate || E'"\n', piece);
     IF candidate = rest THEN candidate := left(candidate, -1); END IF;
-    IF allwrite.is_complete(candidate) THEN RETURN candidate; END IF;
+    IF shortest IS NULL AND allwrite.is_complete(candidate) THEN
+      shortest := candidate;
+      EXIT WHEN right(shortest, 1) <> '"';
+    ELSIF shortest IS NOT NULL AND allwrite.is_valid_syntax(candidate) THEN
+      RAISE EXCEPTION 'cannot identify the text of a command for replication' USING ERRCODE = '0A000', HINT = 'Use names without line breaks.';
+    END IF;
   END LOOP;
-  RETURN NULL;
+  RETURN shortest;
 END $$;
 
 -- Returns the command's SQL string. context is the event trigger's PG_CONTEXT, which has one line at top level and

@@ -4,10 +4,10 @@
  *
  * Each command writes one row of allwrite.ddl, ordered among the row changes.
  *
- * Security: the row names the role as which other nodes run the command, so no user may forge it. ddl_start therefore
- * runs as the invoker and rejects DDL inside SECURITY DEFINER functions. After that check, the role is the session's,
- * whose setting cannot be changed without permission. The recording functions, which only the event triggers' owner may
- * execute, thus need no role argument.
+ * Security: the row names the role as which other nodes run the command, so no user may forge it. That role is the
+ * effective user, which in a SECURITY DEFINER function is the function's owner. The recording triggers run as the agent
+ * and cannot see it. ddl_actor therefore runs as the invoker immediately before each of them, and stores the role in a
+ * setting. A user can change that setting, but no user code runs between the two triggers.
  *
  * Triggers for one event fire in name order, and users' event triggers may change the schema and rows. Allwrite's
  * triggers are named so that no user trigger runs between them and the command (statement/event-triggers.ts). After a
@@ -68,7 +68,7 @@ BEGIN
   RETURN NULL;
 END $$;
 
--- Runs as the invoker, because it compares the effective user with the session's role.
+-- Rejects unsupported commands and prepares for the others. Runs as the invoker.
 CREATE OR REPLACE FUNCTION allwrite.ddl_start() RETURNS event_trigger
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
@@ -97,13 +97,6 @@ BEGIN
   -- Instrumented copies (features/procedures) have the same owners as their originals, and exist only on this node.
   IF allwrite.statement_text(context) ~* '\m@twinSchemaPrefix@\d' THEN
     RAISE EXCEPTION 'schemas @twinSchemaPrefix@… belong to the cluster' USING ERRCODE = '0A000', HINT = 'Do not alter or drop them.';
-  END IF;
-  -- REFRESH MATERIALIZED VIEW CONCURRENTLY runs as the view's owner, and creates, alters and drops a temporary table.
-  IF current_user <> coalesce(nullif(current_setting('role'), 'none'), session_user::text)
-     AND NOT coalesce(allwrite.statement_text(context) ~
-       '^((CREATE TEMP|ALTER) TABLE pg_temp_\d+\.[^;]*|DROP TABLE pg_temp_\d+\.\w+(, pg_temp_\d+\.\w+)*)$', false) THEN
-    RAISE EXCEPTION '% inside a SECURITY DEFINER function is not supported in a cluster yet', tg_tag USING ERRCODE = '0A000',
-      HINT = 'Make the function SECURITY INVOKER, or run the command at top level after SET ROLE.';
   END IF;
   -- A transaction without an ID has written nothing, not even in a savepoint.
   IF allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL THEN PERFORM allwrite.await_decoding(); END IF;
@@ -154,9 +147,9 @@ END $$;
 
 -- Journals the commands in pg_event_trigger_ddl_commands(), except those on temporary objects. Uses generic plans,
 -- because planning its queries takes longer than running them.
--- facts: for catalog/resolve.ts.
-DROP FUNCTION IF EXISTS allwrite.on_ddl(text, text, jsonb);
-CREATE OR REPLACE FUNCTION allwrite.on_ddl(tag text, context text, settings jsonb, facts jsonb DEFAULT '{}') RETURNS void
+-- actor: the role that ran the command. facts: for catalog/resolve.ts.
+DROP FUNCTION IF EXISTS allwrite.on_ddl(text, text, jsonb), allwrite.on_ddl(text, text, jsonb, jsonb);
+CREATE OR REPLACE FUNCTION allwrite.on_ddl(tag text, actor text, context text, settings jsonb, facts jsonb) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   command record; relation record; statement text; permanent boolean := false; created oid[] := '{}'; made oid[] := '{}'; tables text[]; objects text[] := '{}'; relations oid[]; nonempty boolean; temporary text; origin_only jsonb;
@@ -286,10 +279,10 @@ BEGIN
   IF tag IN ('ALTER TABLE', 'CREATE INDEX', 'CREATE EXTENSION', 'ALTER EXTENSION') THEN settings := settings || allwrite.asked_settings(statement); END IF;
   IF tag ~ '^(CREATE|ALTER) (TABLE|FOREIGN TABLE|SCHEMA)$' AND statement ~* '\mvalues\M' THEN facts := facts || allwrite.partition_bounds(relations); END IF;
   origin_only := allwrite.plan_origin_only(tag, statement, made, relations);
-  PERFORM allwrite.journal(statement, allwrite.session_role(), settings || allwrite.first_oid(), tables, lower(tag), objects, facts || coalesce(origin_only, '{}'));
+  PERFORM allwrite.journal(statement, actor, settings || allwrite.first_oid(), tables, lower(tag), objects, facts || coalesce(origin_only, '{}'));
   -- The recorded OID applies only to this command.
   IF current_setting('allwrite.led_oid', true) <> '' THEN PERFORM set_config('allwrite.led_oid', '0', true); END IF;
-  PERFORM allwrite.journal_defaults(statement, relations, ARRAY(SELECT jsonb_array_elements_text(origin_only -> 'nullDefaults')), settings);
+  PERFORM allwrite.journal_defaults(statement, actor, relations, ARRAY(SELECT jsonb_array_elements_text(origin_only -> 'nullDefaults')), settings);
   IF tag = 'ALTER TABLE' THEN PERFORM allwrite.journal_missing(relations); END IF;
   IF origin_only @> '{"suspended": true}' THEN PERFORM allwrite.journal('SELECT allwrite.resume_evaluation()', 'allwrite', settings, '{}', 'value'); END IF;
   PERFORM allwrite.journal_rewritten(settings ->> 'search_path');
@@ -306,7 +299,7 @@ BEGIN
     PERFORM allwrite.lock_elsewhere(NULL, tag IN ('DROP OWNED', 'ALTER EXTENSION'));
   END IF;
 END $$;
-REVOKE ALL ON FUNCTION allwrite.on_ddl(text, text, jsonb, jsonb) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.on_ddl(text, text, text, jsonb, jsonb) FROM PUBLIC;
 
 -- Replicates the value of each default that the running command computed once for all existing rows. If reading the value could run code of the
 -- type's owner as the agent (a domain inside an array, row or range type), the other nodes compute it or receive the rows instead (origin-only.sql).
@@ -324,7 +317,8 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.journal_missing(oid[]) FROM PUBLIC;
 
-CREATE OR REPLACE FUNCTION allwrite.on_drop(tag text, context text, settings jsonb) RETURNS void
+DROP FUNCTION IF EXISTS allwrite.on_drop(text, text, jsonb);
+CREATE OR REPLACE FUNCTION allwrite.on_drop(tag text, actor text, context text, settings jsonb) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE statement text; permanent bigint; temporary bigint; tables text[]; objects text[];
 BEGIN
@@ -350,25 +344,33 @@ BEGIN
   IF statement IS NULL THEN
     RAISE EXCEPTION '% inside an SQL-language function is not supported in a cluster', tag USING ERRCODE = '0A000', HINT = 'Write the function in PL/pgSQL.';
   END IF;
-  PERFORM allwrite.journal(statement, allwrite.session_role(), settings, tables || allwrite.locked_tables(), lower(tag), objects, allwrite.command_ordinal(context));
+  PERFORM allwrite.journal(statement, actor, settings, tables || allwrite.locked_tables(), lower(tag), objects, allwrite.command_ordinal(context));
   PERFORM allwrite.settle_tables();
   PERFORM allwrite.settle_sequences(true, statement);
   PERFORM allwrite.lock_elsewhere();
 END $$;
-REVOKE ALL ON FUNCTION allwrite.on_drop(text, text, jsonb) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.on_drop(text, text, text, jsonb) FROM PUBLIC;
+
+-- Passes the effective user to the trigger that fires next.
+CREATE OR REPLACE FUNCTION allwrite.ddl_actor() RETURNS event_trigger
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  PERFORM set_config('allwrite.actor', current_user, true);
+END $$;
 
 -- These two functions record the caller's search_path, so they cannot have a SET clause. Until they replace the path,
 -- every name is qualified and no operator is used.
 CREATE OR REPLACE FUNCTION allwrite.ddl_end() RETURNS event_trigger
 LANGUAGE plpgsql SECURITY DEFINER AS $$
 DECLARE
+  actor text := pg_catalog.current_setting('allwrite.actor');
   path text := pg_catalog.current_setting('search_path');
   settings jsonb := allwrite.session_settings();
   context text;
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
   PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
-  PERFORM allwrite.on_ddl(tg_tag, context, settings, allwrite.from_current(allwrite.statement_text(context)));
+  PERFORM allwrite.on_ddl(tg_tag, actor, context, settings, allwrite.from_current(allwrite.statement_text(context)));
   PERFORM allwrite.leave_command();
   PERFORM allwrite.end_quiet_command();
   PERFORM pg_catalog.set_config('allwrite.midway', '', true);
@@ -378,13 +380,14 @@ END $$;
 CREATE OR REPLACE FUNCTION allwrite.ddl_drop() RETURNS event_trigger
 LANGUAGE plpgsql SECURITY DEFINER AS $$
 DECLARE
+  actor text := pg_catalog.current_setting('allwrite.actor');
   path text := pg_catalog.current_setting('search_path');
   settings jsonb := allwrite.session_settings();
   context text;
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
   PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
-  PERFORM allwrite.on_drop(tg_tag, context, settings);
+  PERFORM allwrite.on_drop(tg_tag, actor, context, settings);
   IF tg_tag OPERATOR(pg_catalog.!~~) 'DROP %' OR tg_tag OPERATOR(pg_catalog.=) 'DROP OWNED' THEN
     PERFORM pg_catalog.set_config('allwrite.midway', tg_tag, true);
   END IF;
@@ -416,3 +419,11 @@ CREATE EVENT TRIGGER "~allwrite_ddl_start" ON ddl_command_start EXECUTE FUNCTION
 CREATE EVENT TRIGGER "!allwrite_ddl_end" ON ddl_command_end EXECUTE FUNCTION allwrite.ddl_end();
 CREATE EVENT TRIGGER "!allwrite_ddl_drop" ON sql_drop EXECUTE FUNCTION allwrite.ddl_drop();
 CREATE EVENT TRIGGER "!allwrite_ddl_rewrite" ON table_rewrite EXECUTE FUNCTION allwrite.ddl_rewrite();
+-- These names sort before those of ddl_end and ddl_drop. ENABLE ALWAYS permits a downgrade, because older releases
+-- require exactly four triggers that fire on the origin only.
+DROP EVENT TRIGGER IF EXISTS "!allwrite_ddl_actor_drop";
+DROP EVENT TRIGGER IF EXISTS "!allwrite_ddl_actor_end";
+CREATE EVENT TRIGGER "!allwrite_ddl_actor_drop" ON sql_drop EXECUTE FUNCTION allwrite.ddl_actor();
+CREATE EVENT TRIGGER "!allwrite_ddl_actor_end" ON ddl_command_end EXECUTE FUNCTION allwrite.ddl_actor();
+ALTER EVENT TRIGGER "!allwrite_ddl_actor_drop" ENABLE ALWAYS;
+ALTER EVENT TRIGGER "!allwrite_ddl_actor_end" ENABLE ALWAYS;
