@@ -258,11 +258,22 @@ export interface Operation {
  * one-time link from `supervisor.createConsoleLink()`.
  */
 export interface DemoFigures {
+  readonly clients: number
   readonly acknowledgedTransfers: number
   readonly clientErrors: number
+  readonly lastError: string | null
+  /** The longest time in which no client received an acknowledgement, including a pause that has not ended. */
   readonly longestPauseMs: number
-  /** The sum of all balances at the latest audit. Null before the first audit. */
-  readonly auditedTotal: number | null
+  /** The longest time from the BEGIN of a transfer to its acknowledgement. */
+  readonly slowestTransferMs: number
+  /** The latest audit, or null before the first. */
+  readonly audit: {
+    readonly time: number
+    /** The sum of all balances. */
+    readonly total: number
+    /** Transfers that were acknowledged before the audit began, but have no row. */
+    readonly missingTransfers: number
+  } | null
   readonly expectedTotal: number
 }
 

@@ -25,7 +25,7 @@ const sourcesOf = (ending: string): readonly Source[] =>
     .filter((path) => path.endsWith(ending))
     .map((path) => ({ path, text: readFileSync(join(sourceRoot, path), 'utf8'), isTest: path.endsWith('.test.ts') }))
 
-const sources = sourcesOf('.ts')
+const sources = [...sourcesOf('.ts'), ...sourcesOf('.tsx')]
 const scripts = sourcesOf('.sql')
 
 /** What each tier may import besides itself (docs/design/README.md, Folders). */
@@ -159,7 +159,7 @@ test('there are no import cycles, including type-only imports', () => {
 test('every relative import includes the file extension and names an existing file', () => {
   const wrong = sources.flatMap(({ path, text }) =>
     importsOf(text)
-      .filter((name) => !name.endsWith('.ts') || !existsSync(resolve(sourceRoot, dirname(path), name)))
+      .filter((name) => !/\.tsx?$/.test(name) || !existsSync(resolve(sourceRoot, dirname(path), name)))
       .map((name) => `${path} imports ${name}`),
   )
   deepEqual(wrong, [])

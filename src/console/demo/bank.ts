@@ -1,0 +1,161 @@
+/**
+ * The workload of `allwrite demo`: clients that transfer money between accounts, and an auditor that checks the result.
+ *
+ * The clients behave like an application that has no failover logic. They never retry a transfer, and every error
+ * counts. A client that gets an error opens a new connection and continues with the next transfer.
+ *
+ * @module
+ */
+import { randomInt } from 'node:crypto'
+import { setTimeout as delay } from 'node:timers/promises'
+import pg from 'pg'
+import type { DemoFigures } from '../api.ts'
+import { Tally } from './tally.ts'
+
+const clientCount = 6
+const accountCount = 1_000
+const openingBalance = 1_000
+const amountMax = 50
+/** A client pauses up to this long between transfers, so that the demo does not saturate a small machine, ms. */
+const thinkMsMax = 80
+const reconnectMs = 250
+const auditEveryMs = 1_000
+/** An audit reads all transfers, so the auditor pauses longer as the table grows: 1 ms for this many transfers. */
+const auditedTransfersPerMs = 200
+
+const schema = `
+  CREATE EXTENSION pg_stat_statements;
+  CREATE TABLE accounts (id int PRIMARY KEY, balance bigint NOT NULL);
+  CREATE TABLE transfers (
+    connection int, number int, source int NOT NULL, target int NOT NULL, amount int NOT NULL,
+    PRIMARY KEY (connection, number)
+  )`
+
+const auditSql = `SELECT (SELECT coalesce(sum(balance), 0) FROM accounts) AS total, count(*) AS found
+FROM transfers JOIN unnest($1::int[], $2::int[]) AS acknowledged (connection, last) USING (connection)
+WHERE number <= last`
+
+export class Bank {
+  readonly #tally = new Tally(() => performance.now())
+  readonly #stopping = new AbortController()
+  readonly #open = new Set<pg.Client>()
+  #url = ''
+  #lastConnection = 0
+  #audit: DemoFigures['audit'] = null
+
+  figures(): DemoFigures {
+    return {
+      ...this.#tally.figures(),
+      clients: clientCount,
+      audit: this.#audit,
+      expectedTotal: accountCount * openingBalance,
+    }
+  }
+
+  /**
+   * Creates the tables and starts the clients. Times are measured once every client has made its first transfer, so
+   * they do not include the first login to each node.
+   */
+  async start(url: string): Promise<void> {
+    this.#url = url
+    await this.#withClient('bank setup', async (client) => {
+      await client.query(schema)
+      await client.query('INSERT INTO accounts SELECT id, $2 FROM generate_series(1, $1) AS id', [
+        accountCount,
+        openingBalance,
+      ])
+    })
+    const firstTransfers = Array.from(
+      { length: clientCount },
+      () => new Promise<void>((resolve) => void this.#runClient(resolve)),
+    )
+    await Promise.all(firstTransfers)
+    this.#tally.startTiming()
+    void this.#runAuditor()
+  }
+
+  /** Disconnects the clients. The errors that this causes are not counted. */
+  stop(): void {
+    this.#stopping.abort()
+    this.#tally.stopTiming()
+    for (const client of this.#open) client.end().catch(() => undefined)
+  }
+
+  get #isRunning(): boolean {
+    return !this.#stopping.signal.aborted
+  }
+
+  #pause(ms: number): Promise<void> {
+    return delay(ms, undefined, { signal: this.#stopping.signal }).catch(() => undefined)
+  }
+
+  async #withClient(name: string, work: (client: pg.Client) => Promise<void>): Promise<void> {
+    // An explicit `ssl` keeps the user's PGSSLMODE from affecting the demo.
+    const client = new pg.Client({ connectionString: this.#url, application_name: name, ssl: false })
+    client.on('error', () => undefined) // the next query fails, and is counted
+    this.#open.add(client)
+    try {
+      await client.connect()
+      await work(client)
+    } finally {
+      this.#open.delete(client)
+      client.end().catch(() => undefined)
+    }
+  }
+
+  /** @param onAttempt is called after each transfer, whether or not it succeeded */
+  async #runClient(onAttempt: () => void): Promise<void> {
+    while (this.#isRunning) {
+      const connection = ++this.#lastConnection
+      try {
+        await this.#withClient('bank', async (client) => {
+          for (let number = 1; this.#isRunning; number++) {
+            const startedAt = performance.now()
+            await transfer(client, connection, number)
+            this.#tally.acknowledge(connection, startedAt)
+            onAttempt()
+            await this.#pause(randomInt(thinkMsMax))
+          }
+        })
+      } catch (thrown) {
+        if (this.#isRunning) this.#tally.fail(thrown instanceof Error ? thrown.message : String(thrown))
+        onAttempt()
+        await this.#pause(reconnectMs)
+      }
+    }
+    onAttempt()
+  }
+
+  async #runAuditor(): Promise<void> {
+    while (this.#isRunning) {
+      await this.#withClient('bank auditor', async (client) => {
+        // A node must have applied every commit that was acknowledged before the audit began.
+        await client.query("SET allwrite.consistency = 'cluster'")
+        while (this.#isRunning) {
+          const time = Date.now()
+          const { connections, counts, total: acknowledged } = this.#tally.acknowledged()
+          const { rows } = await client.query<{ total: string; found: string }>(auditSql, [connections, counts])
+          this.#audit = { time, total: Number(rows[0]?.total), missingTransfers: acknowledged - Number(rows[0]?.found) }
+          await this.#pause(auditEveryMs + acknowledged / auditedTransfersPerMs)
+        }
+        // The console shows the age of the latest audit, so a failed one needs no report.
+      }).catch(() => this.#pause(auditEveryMs))
+    }
+  }
+}
+
+async function transfer(client: pg.Client, connection: number, number: number): Promise<void> {
+  const source = 1 + randomInt(accountCount)
+  const target = 1 + ((source + randomInt(accountCount - 1)) % accountCount)
+  const amount = 1 + randomInt(amountMax)
+  await client.query('BEGIN')
+  // Locking in the order of the IDs avoids deadlocks.
+  for (const id of [Math.min(source, target), Math.max(source, target)]) {
+    await client.query('UPDATE accounts SET balance = balance + $1 WHERE id = $2', [
+      id === source ? -amount : amount,
+      id,
+    ])
+  }
+  await client.query('INSERT INTO transfers VALUES ($1, $2, $3, $4, $5)', [connection, number, source, target, amount])
+  await client.query('COMMIT')
+}

@@ -1,0 +1,193 @@
+/**
+ * A time-series chart. Its legend shows the values under the pointer, or otherwise a summary. Series differ in line style as
+ * well as in colour.
+ *
+ * @module
+ */
+import type { VNode } from 'preact'
+import { useEffect, useRef, useState } from 'preact/hooks'
+import uPlot from 'uplot'
+import { formatClock, unknown } from '../format.ts'
+import { resolveColor, theme } from '../theme.ts'
+
+export interface Series {
+  readonly label: string
+  /** One value for each time. Null leaves a gap. */
+  readonly values: readonly (number | null)[]
+}
+
+/** A moment that is marked by a vertical line, such as a node failure. */
+export interface Marker {
+  readonly ms: number
+  readonly label: string
+}
+
+interface Props {
+  readonly title: string
+  /** Unix times in ms, ascending. */
+  readonly times: readonly number[]
+  /** At most five. */
+  readonly series: readonly Series[]
+  readonly fromMs: number
+  readonly toMs: number
+  readonly format: (value: number) => string
+  readonly markers?: readonly Marker[]
+  /** The value that the legend shows while the pointer is elsewhere. Default: `latest`. */
+  readonly summary?: 'latest' | 'sum'
+}
+
+const dashes = [[], [5, 3], [1.5, 3], [9, 3], [7, 3, 1.5, 3]]
+const font = '11px Inter, system-ui, sans-serif'
+
+function drawMarkers(plot: uPlot, markers: readonly Marker[], color: string): void {
+  const { ctx, bbox } = plot
+  const ratio = devicePixelRatio
+  ctx.save()
+  ctx.strokeStyle = ctx.fillStyle = color
+  ctx.lineWidth = ratio
+  ctx.setLineDash([3 * ratio, 3 * ratio])
+  ctx.font = font.replace('11', String(10 * ratio))
+  ctx.textAlign = 'center'
+  ctx.textBaseline = 'bottom'
+  let labelledUpTo = 0
+  for (const { ms, label } of markers.toSorted((a, b) => a.ms - b.ms)) {
+    const x = plot.valToPos(ms, 'x', true)
+    if (x < bbox.left || x > bbox.left + bbox.width) continue
+    ctx.beginPath()
+    ctx.moveTo(x, bbox.top)
+    ctx.lineTo(x, bbox.top + bbox.height)
+    ctx.stroke()
+    const half = ctx.measureText(label).width / 2
+    const center = Math.min(x, ctx.canvas.width - half)
+    if (center - half < labelledUpTo) continue
+    ctx.fillText(label, center, bbox.top - 2 * ratio)
+    labelledUpTo = center + half + 4 * ratio
+  }
+  ctx.restore()
+}
+
+/** Returns the indexes of values that have a gap on both sides. No line would show them. */
+function isolatedPoints(plot: uPlot, series: number): number[] {
+  const values = Array.from(plot.data[series] ?? [])
+  const isGap = (index: number): boolean => typeof values[index] !== 'number'
+  return [...values.keys()].filter((index) => !isGap(index) && isGap(index - 1) && isGap(index + 1))
+}
+
+function optionsOf(host: HTMLElement, current: () => Props, onCursor: (index: number | null) => void): uPlot.Options {
+  const axis = { stroke: resolveColor('text-faint'), font, ticks: { show: false } }
+  const markerColor = resolveColor('bad')
+  return {
+    width: host.clientWidth,
+    height: host.clientHeight,
+    ms: 1,
+    padding: [14, 6, 0, 0],
+    legend: { show: false },
+    cursor: { y: false, drag: { x: false, y: false }, points: { size: 6 } },
+    scales: {
+      x: { range: () => [current().fromMs, current().toMs] },
+      y: { range: (_plot, _min, max) => [0, max > 0 ? max * 1.1 : 1] },
+    },
+    axes: [
+      {
+        ...axis,
+        size: 24,
+        space: 76,
+        grid: { show: false },
+        values: (_plot, ticks, _axis, _space, stepMs) =>
+          ticks.map((ms) => formatClock(ms).slice(0, stepMs < 60_000 ? 8 : 5)),
+      },
+      {
+        ...axis,
+        size: 54,
+        space: 32,
+        grid: { stroke: resolveColor('line-soft'), width: 1 },
+        values: (_plot, ticks) => ticks.map((value) => (value === 0 ? '0' : current().format(value))),
+      },
+    ],
+    series: [
+      {},
+      ...current().series.map((_, index) => {
+        const stroke = resolveColor(`series-${index + 1}`)
+        const fill = index === 0 ? { fill: stroke.replace('rgb(', 'rgba(').replace(')', ', 0.1)') } : {}
+        return {
+          stroke,
+          width: 1.5,
+          dash: (dashes[index] ?? []).map((px) => px * devicePixelRatio),
+          points: { show: true, size: 3, fill: stroke, filter: isolatedPoints },
+          ...fill,
+        }
+      }),
+    ],
+    hooks: {
+      setCursor: [(plot) => onCursor(plot.cursor.idx ?? null)],
+      draw: [(plot) => drawMarkers(plot, current().markers ?? [], markerColor)],
+    },
+  }
+}
+
+const dataOf = ({ times, series }: Props): uPlot.AlignedData => [[...times], ...series.map(({ values }) => [...values])]
+
+export function Chart(props: Props): VNode {
+  const { title, times, series, format } = props
+  const host = useRef<HTMLDivElement>(null)
+  const plot = useRef<uPlot | undefined>(undefined)
+  const current = useRef(props)
+  current.current = props
+  const [cursor, setCursor] = useState<number | null>(null)
+
+  useEffect(() => {
+    const element = host.current
+    if (element === null) return undefined
+    const created = new uPlot(
+      optionsOf(element, () => current.current, setCursor),
+      dataOf(current.current),
+      element,
+    )
+    const observer = new ResizeObserver(() =>
+      created.setSize({ width: element.clientWidth, height: element.clientHeight }),
+    )
+    observer.observe(element)
+    plot.current = created
+    return () => {
+      observer.disconnect()
+      created.destroy()
+    }
+  }, [theme.value, series.length])
+  useEffect(() => plot.current?.setData(dataOf(current.current)), [times, series, props.fromMs, props.toMs])
+
+  const legendValue = (values: Series['values']): number | null =>
+    cursor === null && props.summary === 'sum'
+      ? values.reduce<number>((sum, value) => sum + (value ?? 0), 0)
+      : (values[cursor ?? times.length - 1] ?? null)
+  const cursorMs = cursor === null ? undefined : times[cursor]
+  return (
+    <figure class="card chart" aria-label={title}>
+      <figcaption>
+        <h3>
+          {title}
+          {cursorMs !== undefined && <span class="faint"> at {formatClock(cursorMs)}</span>}
+        </h3>
+        <dl class="legend">
+          {series.map(({ label, values }, number) => {
+            const value = legendValue(values)
+            return (
+              <div key={number}>
+                <dt
+                  class={series.length === 1 && props.summary !== 'sum' ? 'visually-hidden' : undefined}
+                  title={label}
+                >
+                  <svg viewBox="0 0 16 4" class={`swatch series-${number + 1}`} aria-hidden="true">
+                    <path d="M0 2h16" stroke-dasharray={dashes[number]?.join(' ')} />
+                  </svg>
+                  <span>{label}</span>
+                </dt>
+                <dd>{value === null ? unknown : format(value)}</dd>
+              </div>
+            )
+          })}
+        </dl>
+      </figcaption>
+      <div class="plot" ref={host} aria-hidden="true" />
+    </figure>
+  )
+}

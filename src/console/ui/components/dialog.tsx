@@ -1,0 +1,95 @@
+/**
+ * Modal dialogs. The browser keeps the focus inside an open dialog, and closes it on Escape.
+ *
+ * @module
+ */
+import type { ComponentChildren, VNode } from 'preact'
+import { useId, useLayoutEffect, useRef } from 'preact/hooks'
+import { useTask } from '../data/hooks.ts'
+import { focusHeading } from '../router.ts'
+import { ErrorNotice } from './feedback.tsx'
+import { Icon } from './icon.tsx'
+
+interface DialogProps {
+  readonly title: string
+  readonly onClose: () => void
+  readonly children: ComponentChildren
+  readonly isWide?: boolean
+  /** The label of the button that closes the dialog. That button gets the initial focus, so Enter is always harmless. */
+  readonly closeLabel?: string
+  readonly actions?: ComponentChildren
+  /** If true, the user cannot close the dialog. */
+  readonly isBusy?: boolean
+}
+
+export function Dialog({
+  title,
+  onClose,
+  children,
+  isWide,
+  closeLabel = 'Close',
+  actions,
+  isBusy = false,
+}: DialogProps): VNode {
+  const dialog = useRef<HTMLDialogElement>(null)
+  const titleId = useId()
+  useLayoutEffect(() => {
+    const [element, opener] = [dialog.current, document.activeElement]
+    element?.showModal()
+    return () => {
+      element?.close()
+      // The dialog's action may have removed the button that opened it.
+      if (opener instanceof HTMLElement && opener.isConnected) opener.focus()
+      else focusHeading()
+    }
+  }, [])
+  return (
+    <dialog
+      ref={dialog}
+      class={isWide === true ? 'dialog wide' : 'dialog'}
+      aria-labelledby={titleId}
+      onCancel={(event) => isBusy && event.preventDefault()}
+      onClose={onClose}
+    >
+      <div class="stack">
+        <h2 id={titleId}>{title}</h2>
+        {children}
+      </div>
+      <footer>
+        <button type="button" class="button" autofocus disabled={isBusy} onClick={onClose}>
+          {closeLabel}
+        </button>
+        {actions}
+      </footer>
+    </dialog>
+  )
+}
+
+interface ConfirmProps extends Pick<DialogProps, 'title' | 'onClose' | 'children'> {
+  readonly confirmLabel: string
+  readonly isDestructive?: boolean
+  /** If it rejects, the dialog stays open and shows the error. */
+  readonly onConfirm: () => Promise<void>
+}
+
+/** Asks before an action, and stays open until the server has responded. */
+export function Confirm({ title, onClose, children, confirmLabel, isDestructive, onConfirm }: ConfirmProps): VNode {
+  const { isBusy, error, run } = useTask<void>()
+  const confirm = (
+    <button
+      type="button"
+      class={isDestructive === true ? 'button danger' : 'button primary'}
+      aria-disabled={isBusy}
+      onClick={() => isBusy || run(() => onConfirm().then(onClose))}
+    >
+      {isBusy && <Icon name="busy" />}
+      {confirmLabel}
+    </button>
+  )
+  return (
+    <Dialog title={title} onClose={onClose} closeLabel="Go back" actions={confirm} isBusy={isBusy}>
+      {children}
+      <ErrorNotice error={error} />
+    </Dialog>
+  )
+}
