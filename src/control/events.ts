@@ -4,7 +4,7 @@
  * @module
  */
 import { createColors } from 'picocolors'
-import { formatNodeState, type ClusterStatus, type NodeState, type NodeStatus } from './status.ts'
+import { consoleUrl, formatNodeState, type ClusterStatus, type NodeState, type NodeStatus } from './status.ts'
 import { hidePassword } from './config/url-password.ts'
 
 export { hidePassword }
@@ -39,6 +39,8 @@ export interface PrettyOptions {
   readonly color: boolean
   /** Whether to show passwords in URLs. They are shown on a terminal but not written to a log file. */
   readonly secrets: boolean
+  /** True if the cluster has a certificate, so that the console uses HTTPS. */
+  readonly tls?: boolean
   readonly startedAt: number
 }
 
@@ -91,6 +93,10 @@ function card(event: ReadyFields, paint: ReturnType<typeof createColors>, option
     row('pinned', show(event.proxy)),
     ...event.endpoints.map(({ name, url }) => row(name, show(url))),
     ...event.nodes.map((node) => row(node.id, `${show(node.url)}${unready(node)}`)),
+    row(
+      'console',
+      `${paint.cyan(consoleUrl(event.http, options.tls === true))}  ${paint.dim('(login link: allwrite console)')}`,
+    ),
     row('http', event.http),
     row('data', event.dir),
     '',

@@ -42,6 +42,10 @@ export interface NodeStatus {
 export const formatNodeState = ({ state, stopped }: Pick<NodeStatus, 'state' | 'stopped'>): string =>
   stopped ? 'stopped' : state.replace('_', ' ')
 
+/** Returns the URL of the web console, given that of the HTTP API. */
+export const consoleUrl = (http: string, tls: boolean): string =>
+  `${tls ? http.replace(/^http:/, 'https:') : http}/console/`
+
 export interface ClusterStatus {
   /** `unattended` means that the cluster is serving but its supervisor has died. */
   readonly state: 'down' | 'starting' | 'up' | 'stopping' | 'unattended'

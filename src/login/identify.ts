@@ -1,6 +1,6 @@
 /**
  * Authenticates a client after its start-up message. It applies the pg_hba.conf rules, the delay after failed logins,
- * the certificate check and the password check. Nodes and pools share this code.
+ * the certificate check and the password check. Nodes, pools and the console share this code.
  *
  * @module
  */
@@ -10,7 +10,8 @@ import { AllwriteError } from '../core/errors.ts'
 import type { LocalAddress } from '../wire/hba/address.ts'
 import { ruleFor } from '../wire/hba/match.ts'
 import type { HbaRule } from '../wire/hba/rules.ts'
-import type { ScramKeys } from '../wire/pgwire/scram.ts'
+import { checkPassword } from '../wire/pgwire/scram-client.ts'
+import { mockVerifier, parseVerifier, type ScramKeys } from '../wire/pgwire/scram.ts'
 import type { StartupMessage } from '../wire/pgwire/startup.ts'
 import { authenticate, type LookupRole, type RoleRecord } from './authenticate.ts'
 import { ClosedError } from './byte-reader.ts'
@@ -51,9 +52,9 @@ export const identifyClient = async (
     const keys = await authenticate(channel, user, { role, wrongCertificate: false, mockSecret })
     return { keys, role }
   }
-  const rule = ruleOf(channel, startup, role, address, admission)
+  const rule = admittingRule({ ...channel, address }, startup, role, admission.rules())
   await waitTurn(throttle.enter(address, user, now()), user, channel.reader.gone)
-  const wrongCertificate = rule.clientCert === 'verify-full' && commonNameOf(channel) !== user
+  const wrongCertificate = hasWrongCertificate(rule, channel, user)
   const keys = await authenticate(channel, user, { role, wrongCertificate, mockSecret }).catch((error: unknown) => {
     if (error instanceof AllwriteError && error.sqlState === '28P01') throttle.failed(address, user, now())
     throw error
@@ -62,23 +63,59 @@ export const identifyClient = async (
   return { keys, role }
 }
 
+/** The properties of a client's connection that the pg_hba.conf rules match. */
+export interface Peer extends Pick<Channel, 'secure' | 'clientCertificate'> {
+  /** The client's address, without the port. */
+  readonly address: string
+}
+
+type Login = Pick<StartupMessage, 'user' | 'database'>
+
 /**
- * Returns the rule that admits this connection.
+ * Like {@link identifyClient}, for a client that has sent its password instead of running a SCRAM exchange.
+ * @param role undefined if the role does not exist
+ * @param gone aborts when the client disconnects
+ * @throws AllwriteError 28000, 28P01, 53300; ClosedError if the client disconnects
+ */
+export const identifyByPassword = async (
+  peer: Peer,
+  login: Login & { readonly password: string },
+  role: RoleRecord | undefined,
+  { rules, throttle, now, mockSecret }: Omit<Admission, 'lookupRole'>,
+  gone: AbortSignal,
+): Promise<ScramKeys> => {
+  const { user, password } = login
+  const rule = admittingRule(peer, login, role, rules())
+  const waitMs = throttle.enter(peer.address, user, now())
+  // The attempt counts as failed until it succeeds. Otherwise concurrent attempts would all pass before the first failed.
+  if (waitMs !== undefined) throttle.failed(peer.address, user, now())
+  await waitTurn(waitMs, user, gone)
+  const stored = role?.expired === false && role.verifier ? parseVerifier(role.verifier) : undefined
+  const keys = await checkPassword(password, stored ?? mockVerifier(mockSecret, user))
+  if (keys === undefined || hasWrongCertificate(rule, peer, user))
+    throw new AllwriteError('protocol', `password authentication failed for user "${user}"`, { sqlState: '28P01' })
+  if (!role?.canLogin)
+    throw new AllwriteError('protocol', `role "${user}" is not permitted to log in`, { sqlState: '28000' })
+  throttle.succeeded(peer.address, user)
+  return keys
+}
+
+/**
+ * Returns the rule that admits this connection. The caller must also check {@link hasWrongCertificate}.
  * @throws AllwriteError 28000 if the rules reject it or a required client certificate is missing
  */
-const ruleOf = (
-  channel: Channel,
-  { user, database }: StartupMessage,
+export const admittingRule = (
+  { address, secure, clientCertificate }: Peer,
+  { user, database }: Login,
   role: RoleRecord | undefined,
-  address: string,
-  { rules }: Admission,
+  rules: readonly HbaRule[],
 ): HbaRule => {
   const memberOf = new Set(role?.memberOf)
-  const rule = ruleFor(rules(), { address, tls: channel.secure, user, database, memberOf, local: ownAddresses })
-  if (rule.clientCert === 'no' || channel.clientCertificate.state === 'verified') return rule
+  const rule = ruleFor(rules, { address, tls: secure, user, database, memberOf, local: ownAddresses })
+  if (rule.clientCert === 'no' || clientCertificate.state === 'verified') return rule
   throw new AllwriteError(
     'protocol',
-    channel.clientCertificate.state === 'none'
+    clientCertificate.state === 'none'
       ? 'connection requires a valid client certificate'
       : 'client certificates can only be checked if a root certificate store is available',
     { sqlState: '28000' },
@@ -87,8 +124,12 @@ const ruleOf = (
 
 const ownAddresses = (): LocalAddress[] => Object.values(networkInterfaces()).flatMap((addresses) => addresses ?? [])
 
-const commonNameOf = ({ clientCertificate }: Channel): string | undefined =>
-  clientCertificate.state === 'verified' ? clientCertificate.commonName : undefined
+/** Returns true if the rule requires a certificate for the role's name, and the client has not presented one. */
+export const hasWrongCertificate = (
+  rule: HbaRule,
+  { clientCertificate: shown }: Pick<Peer, 'clientCertificate'>,
+  user: string,
+): boolean => rule.clientCert === 'verify-full' && (shown.state !== 'verified' || shown.commonName !== user)
 
 /**
  * Waits for the delay that the throttle has imposed.

@@ -113,10 +113,11 @@ const caOf = async <T>({ caFile }: TlsFiles, use: (path: string) => Promise<T>):
 /**
  * Performs the server side of the TLS handshake on an accepted socket. Any bytes already read from it must have been
  * put back with `unshift`.
+ * @param protocol the ALPN name of the application protocol
  * @throws ClosedError if the handshake fails or the client's certificate is not valid for the configured CA; no error
  * is sent to the client
  */
-export const startTls = (socket: Socket, identity: TlsIdentity): Promise<Secured> =>
+export const startTls = (socket: Socket, identity: TlsIdentity, protocol = alpnName): Promise<Secured> =>
   new Promise((resolve, reject) => {
     const secured = new TLSSocket(socket, {
       isServer: true,
@@ -125,7 +126,7 @@ export const startTls = (socket: Socket, identity: TlsIdentity): Promise<Secured
       // Invalid certificates are rejected below.
       rejectUnauthorized: false,
       secureContext: identity.context,
-      ALPNProtocols: [alpnName],
+      ALPNProtocols: [protocol],
     })
     const onClose = (): void => reject(new ClosedError())
     // For a manually constructed TLSSocket, Node reports TLS errors only through this event (which tls.Server also

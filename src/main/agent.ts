@@ -148,6 +148,7 @@ const run = async (): Promise<void> => {
       draining: sessions?.draining ?? false,
       pinned: sessions?.pinned.current ?? { epoch: 0, node: 0 },
       counts: sessions?.counts ?? [],
+      uptimeMs: Math.round(performance.now()),
       ...(now?.earliest === undefined ? {} : { earliest: now.earliest }),
       ...(now?.note === undefined ? {} : { note: now.note }),
     }

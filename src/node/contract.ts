@@ -175,6 +175,8 @@ export interface NodeApi {
   /** Stops watching for a nonce, because the capture call failed or found no writes. */
   discardNonce(nonce: string): void
   submit(submission: Submission): Promise<Outcome>
+  /** Counts a conflict after which the session runs the transaction again. */
+  countRetry(): void
   /** Reports that a statement that may write is starting. */
   writes(participant: Participant): void
   /**

@@ -181,7 +181,10 @@ export interface ServingHooks {
   /** Runs procedures that end their own transactions. It replaces the commit path, so it gets the session's core. */
   readonly procedures?: (core: Core) => ProcedureRunner
   /** Runs autocommit statements on other nodes, and counts them. */
-  readonly forwarding?: WriteForwarding & { readonly count: number }
+  readonly forwarding?: WriteForwarding & {
+    readonly count: number
+    readonly affinities: readonly { readonly table: string; readonly node: number }[]
+  }
 }
 
 export interface UpcallSource {

@@ -11,6 +11,7 @@ import { addAdd } from './commands/add.ts'
 import { addBacktrack, addHistory } from './commands/backtrack.ts'
 import { addBackup } from './commands/backup.ts'
 import { addClone } from './commands/clone.ts'
+import { addConsole } from './commands/console.ts'
 import { addDrain } from './commands/drain.ts'
 import { addJoin } from './commands/join.ts'
 import { addKill } from './commands/kill.ts'
@@ -52,6 +53,7 @@ export async function runCli(argv: readonly string[], programs: Programs, versio
   addToken(program)
   addJoin(program, programs, done)
   addStatus(program, done)
+  addConsole(program)
   addStop(program)
   addKill(program)
   addStart(program)

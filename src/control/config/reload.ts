@@ -3,15 +3,17 @@
  *
  * @module
  */
+import { AllwriteError } from '../../core/errors.ts'
 import { requiresRestart, signalProcess } from '../../postgres/index.ts'
 import { readAgentConfig } from './agent-config.ts'
+import { requestSupervisor } from '../ipc/control-client.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { agentConfigPath } from '../supervisor/node-slot.ts'
 import { findRunningProcesses } from '../supervisor/unattended.ts'
 import { checkSettings, checkUserConfigFiles } from './user-config-files.ts'
 
 /**
- * Validates both files, then signals the agents and the proxy. If either file is invalid, nothing is signalled.
+ * Validates both files, then signals the agents, the proxy and the console. If either file is invalid, nothing is signalled.
  * @param dir without symbolic links
  * @returns false if the cluster is not running
  * @throws AllwriteError configuration
@@ -24,6 +26,9 @@ export async function reloadConfiguration(dir: string, tell: ProgressCallback): 
   const binaries = new Set([...agents.keys()].map((node) => readAgentConfig(agentConfigPath(dir, node)).pgBin))
   for (const pgBin of binaries) await checkSettings(dir, pgBin)
   for (const target of [...agents.values(), helpers.get('proxy')]) if (target) signalProcess(target, 'SIGHUP')
+  await requestSupervisor(dir, 'reload').catch((thrown: unknown) =>
+    tell(`the console did not reload pg_hba.conf: ${AllwriteError.from(thrown).message}`),
+  )
   tell(`reloading pg_hba.conf (rules: ${rules}) and postgresql.conf (settings: ${settings.length})`)
   const deferred = new Set(settings.map(({ name }) => name).filter(requiresRestart))
   if (deferred.size > 0) tell(`changes to ${[...deferred].join(', ')} take effect after "allwrite restart --all"`)

@@ -8,17 +8,21 @@
  *     GET  /, /primary … /liveness    health.ts: 200 if at least one node passes the check
  *     GET  /nodes/n1/primary …        health.ts: one node, as the supervisor sees it
  *     POST /nodes/n1/drain, /nodes/n1/undrain, /pause, /resume
+ *     /console/…                      the web console (console/api.ts)
  *
  * @module
  */
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
+import type { ConsoleServer } from '../../console/server/index.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { parseNodeName } from '../../core/ids.ts'
+import type { TlsSource } from '../../login/tls.ts'
 import type { ClusterView } from '../../proxy/index.ts'
 import { healthCode } from './health.ts'
-import { checkReadAccess } from './http-access.ts'
+import { checkReadAccess, transportOf } from './http-access.ts'
 import { sendJson, deny, isReadRequest, send, serveWriteRequest, targetOf } from './http.ts'
 import { metricsType } from './metrics.ts'
+import { acceptTls } from './optional-tls.ts'
 import type { ClusterStatus } from '../status.ts'
 import { hidePassword } from '../config/url-password.ts'
 
@@ -27,6 +31,9 @@ export interface ClusterApiOptions {
   readonly port: number
   /** The bearer token that authorizes other users (http-access.ts). */
   readonly token: string
+  /** If set, the port accepts HTTPS as well as plain HTTP. */
+  readonly tls?: TlsSource | undefined
+  readonly console?: Pick<ConsoleServer, 'serve'>
   readonly status: () => ClusterStatus
   readonly view: () => ClusterView
   readonly metrics: () => string
@@ -70,6 +77,12 @@ export async function serveClusterApi(options: ClusterApiOptions): Promise<Clust
 
   const server = createServer((request, response) => {
     const { path } = targetOf(request)
+    if (options.console !== undefined) {
+      if (/^\/console(?:\/|$)/.test(path)) return options.console.serve(request, response, transportOf(request))
+      // `/` is a health check, so only a browser's navigation is redirected.
+      if (path === '/' && request.headers['sec-fetch-dest'] === 'document')
+        return void response.writeHead(302, { location: '/console/', 'cache-control': 'no-store' }).end()
+    }
     if (request.method === 'POST') return serveWriteRequest(response, options, () => change(path, options))
     if (!isReadRequest(request)) return sendJson(response, 405, { message: 'method not allowed' })
     const denial = path === '/status' || path === '/watch' ? checkReadAccess(request, options) : undefined
@@ -77,6 +90,7 @@ export async function serveClusterApi(options: ClusterApiOptions): Promise<Clust
     if (path === '/watch') return watch(response)
     return look(request, response, options)
   })
+  const closeHandshakes = options.tls && acceptTls(server, options.tls)
   await new Promise<void>((resolve, reject) => {
     server.once('error', (cause) => {
       const details = { detail: cause.message, hint: 'Choose different ports with --base-port.', cause }
@@ -92,6 +106,7 @@ export async function serveClusterApi(options: ClusterApiOptions): Promise<Clust
       return new Promise((resolve) => {
         server.close(() => resolve())
         server.closeAllConnections()
+        closeHandshakes?.()
       })
     },
   }

@@ -5,14 +5,18 @@
  * - A request that changes state needs the bearer token, unless its socket belongs to the cluster's user or to root.
  * - A browser runs as its user but acts for a web page. Requests without the token are therefore rejected if they come from another
  *   origin, or use a host name that the page could have pointed at this machine (DNS rebinding).
+ * - The console has its own logins (console/server/access).
  *
  * @module
  */
 import { createHash, createHmac, timingSafeEqual } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import type { IncomingMessage } from 'node:http'
-import { isIP } from 'node:net'
+import { isIP, type Socket } from 'node:net'
 import { hostname } from 'node:os'
+import { TLSSocket } from 'node:tls'
+import type { Transport } from '../../console/server/index.ts'
+import { clientCertificateOf } from './optional-tls.ts'
 import { findPeerOwner, isLoopback, type SocketOwner } from './socket-owner.ts'
 
 export interface Denial {
@@ -55,27 +59,40 @@ export const checkReadAccess = (request: IncomingMessage, access: HttpAccess): D
     ? undefined
     : checkHostAndOrigin(request)
 
+/** Describes the connection of a request for the console. */
+export function transportOf({ socket, headers: { host = '' } }: IncomingMessage): Transport {
+  const address = socket.remoteAddress ?? ''
+  return {
+    address,
+    secure: socket instanceof TLSSocket,
+    clientCertificate: clientCertificateOf(socket),
+    isLoopback: isLoopback(address),
+    isOwnHost: isOwnName(host, socket),
+  }
+}
+
 function hasToken({ headers }: IncomingMessage, { token }: HttpAccess): boolean {
   const sent = /^Bearer +(\S+)$/i.exec(headers.authorization ?? '')?.[1]
   const digest = (text: string): Buffer => createHash('sha256').update(text).digest()
   return sent !== undefined && token !== undefined && timingSafeEqual(digest(sent), digest(token))
 }
 
-function checkHostAndOrigin({ headers: { host, origin } }: IncomingMessage): Denial | undefined {
+function checkHostAndOrigin({ socket, headers: { host, origin } }: IncomingMessage): Denial | undefined {
   // Browsers always send Host. HTTP/1.0 clients may omit it.
-  if (host !== undefined && !isLocalName(host)) {
+  if (host !== undefined && !isOwnName(host, socket)) {
     const hint = `Use an IP address, "localhost" or a name from /etc/hosts, or authenticate. ${tokenHint}`
     return { status: 403, message: 'the Host header does not name this machine', hint }
   }
-  if (origin === undefined || origin === `http://${host}`) return undefined
+  if (origin === undefined || origin === `${socket instanceof TLSSocket ? 'https' : 'http'}://${host}`) return undefined
   return { status: 403, message: 'cross-origin requests are not allowed', hint: tokenHint }
 }
 
-/** Whether the name in a Host header resolves without DNS. */
-function isLocalName(host: string): boolean {
+/** Whether the name in a Host header resolves without DNS, or is in the certificate of this connection. */
+function isOwnName(host: string, socket: Socket): boolean {
   const [, ipv6, other = ''] = /^(?:\[(.+)\]|([^:]+))(?::\d*)?$/.exec(host.toLowerCase()) ?? []
   const name = ipv6 ?? other
   if (name === '') return false
+  if (socket instanceof TLSSocket && /^[\w.-]+$/.test(name) && socket.getX509Certificate()?.checkHost(name)) return true
   return isIP(name) > 0 || name === 'localhost' || name === hostname().toLowerCase() || readHostsFile().includes(name)
 }
 

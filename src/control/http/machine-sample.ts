@@ -1,12 +1,14 @@
 /**
- * Reads the metrics that come from this machine's files: backup progress, journal size and certificate expiry.
+ * Reads the state that metrics and the console take from this machine's files: backup progress, journal size, free
+ * space and certificate expiry.
  *
  * @module
  */
 import { X509Certificate } from 'node:crypto'
 import { existsSync, readdirSync, readFileSync, statfsSync, statSync } from 'node:fs'
 import { join } from 'node:path'
-import { readBackupState } from '../../backup/backup-state.ts'
+import { readBackupRanges, readBackupState, type BackupPoint } from '../../backup/backup-state.ts'
+import type { MachineFiles } from '../../console/server/cluster.ts'
 import { parseEtcdAddress } from '../../journal/etcd/address.ts'
 import { capBytesDefault, retainBytesDefault } from '../../journal/file/retention.ts'
 import { ownEtcd, pathsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
@@ -14,16 +16,55 @@ import { credentialFiles } from '../machines/credentials.ts'
 import type { MachineSample } from './metrics.ts'
 import type { UpOptions } from '../config/options.ts'
 
+type Directory = Pick<ClusterDir, 'dir' | 'file'>
+type Options = Pick<UpOptions, 'tlsCert' | 'journalRetainBytes' | 'journalCapBytes'>
+
 /** Never throws: an unreadable file must not fail a scrape. @param nowMs Unix time */
-export function sampleMachine(
-  { dir, file }: Pick<ClusterDir, 'dir' | 'file'>,
-  options: Pick<UpOptions, 'tlsCert' | 'journalRetainBytes' | 'journalCapBytes'>,
-  nowMs: number,
-): MachineSample {
-  const { backup, archived } = readBackupState(dir)
+export function sampleMachine(cluster: Directory, options: Options, nowMs: number): MachineSample {
+  const { backup, archived } = readBackupState(cluster.dir)
   const secondsSince = (ms: number): number => Math.max(nowMs - ms, 0) / 1000
-  const { journal, root } = pathsOf(dir)
-  const retainBytes = options.journalRetainBytes ?? retainBytesDefault
+  const { journal } = pathsOf(cluster.dir)
+  return {
+    backupAgeSeconds: backup && secondsSince(backup.ms),
+    archiveLagSeconds: archived && secondsSince(archived.ms),
+    archivePosition: archived?.position,
+    journalBytes: attempt(() => directoryBytes(journal)),
+    journalRetainBytes: retainBytesOf(options),
+    journalCapBytes: capBytesOf(options),
+    journalFreeBytes: attempt(() => diskOf(journal).freeBytes),
+    certificates: certificatesOf(cluster, options),
+  }
+}
+
+/** Like {@link sampleMachine}, for the console. */
+export function readMachineFiles(cluster: Directory, options: Options): MachineFiles {
+  const { dir, file } = cluster
+  const paths = pathsOf(dir)
+  const pointOf = ({ position, ms }: BackupPoint) => ({ position, time: ms })
+  const ranges = readBackupRanges(dir)
+  const disks = [paths.journal, ...file.members.map(paths.pgData)].flatMap((path) => attempt(() => diskOf(path)) ?? [])
+  return {
+    dir,
+    backups: ranges.map(({ from }) => pointOf(from)),
+    restorable: ranges.map(({ from, to }) => ({ from: pointOf(from), to: pointOf(to) })),
+    archivedTime: readBackupState(dir).archived?.ms ?? null,
+    disk: disks.toSorted((one, other) => one.freeBytes - other.freeBytes)[0] ?? null,
+    journalBytes: attempt(() => directoryBytes(paths.journal)) ?? null,
+    journalCapBytes: capBytesOf(options),
+    certificates: certificatesOf(cluster, options).map(({ name, path, expirySeconds }) => ({
+      name,
+      path,
+      expiry: expirySeconds * 1000,
+    })),
+  }
+}
+
+const retainBytesOf = (options: Options): number => options.journalRetainBytes ?? retainBytesDefault
+const capBytesOf = (options: Options): number =>
+  Math.max(options.journalCapBytes ?? capBytesDefault, retainBytesOf(options))
+
+function certificatesOf({ dir, file }: Directory, options: Options) {
+  const { root } = pathsOf(dir)
   const link = file.machine === undefined ? undefined : credentialFiles(dir)
   const etcd = attempt(() =>
     file.journal && file.journal !== ownEtcd ? parseEtcdAddress(file.journal).tls : undefined,
@@ -36,27 +77,18 @@ export function sampleMachine(
     etcd_client: etcd?.cert,
     etcd_ca: etcd?.ca,
   }
-  return {
-    backupAgeSeconds: backup && secondsSince(backup.ms),
-    archiveLagSeconds: archived && secondsSince(archived.ms),
-    archivePosition: archived?.position,
-    journalBytes: attempt(() => directoryBytes(journal)),
-    journalRetainBytes: retainBytes,
-    journalCapBytes: Math.max(options.journalCapBytes ?? capBytesDefault, retainBytes),
-    journalFreeBytes: attempt(() => freeBytes(journal)),
-    // An unreadable certificate is reported as expired, so that it raises the alert.
-    certificates: Object.entries(certificates).flatMap(([name, path]) =>
-      path === undefined ? [] : [{ name, expirySeconds: attempt(() => earliestExpiry(path)) ?? 0 }],
-    ),
-  }
+  // An unreadable certificate is reported as expired, so that it raises the alert.
+  return Object.entries(certificates).flatMap(([name, path]) =>
+    path === undefined ? [] : [{ name, path, expirySeconds: attempt(() => earliestExpiry(path)) ?? 0 }],
+  )
 }
 
 const directoryBytes = (dir: string): number =>
   readdirSync(dir).reduce((sum, name) => sum + (statSync(join(dir, name), { throwIfNoEntry: false })?.size ?? 0), 0)
 
-function freeBytes(path: string): number {
-  const { bavail, bsize } = statfsSync(path)
-  return bavail * bsize
+function diskOf(path: string): NonNullable<MachineFiles['disk']> {
+  const { bavail, blocks, bsize } = statfsSync(path)
+  return { path, freeBytes: bavail * bsize, totalBytes: blocks * bsize }
 }
 
 /** A PEM file can hold a chain. @returns Unix time in seconds; 0 if the file has no certificate */

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { latencyBoundsMs } from '../../core/latency.ts'
 import { voterCountFor } from '../../etcd/membership-plan.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
 import { isReady } from './health.ts'
@@ -81,6 +82,7 @@ export function nodeMetrics(nodes: readonly NodeSample[]): string {
         counts.map(({ database, committed }): Sample => [{ node: name, database }, committed]),
       ),
     ),
+    commitLatency(nodes),
     family(
       'allwrite_visits_total',
       'counter',
@@ -100,6 +102,25 @@ export function nodeMetrics(nodes: readonly NodeSample[]): string {
       ),
     ),
   ].join('')
+}
+
+function commitLatency(nodes: readonly NodeSample[]): string {
+  const name = 'allwrite_commit_duration_seconds'
+  const lines = nodes.flatMap(({ name: node, counts }) =>
+    counts.flatMap(({ database, latency }) => {
+      if (latency === undefined) return []
+      let total = 0
+      const buckets = latency.buckets.map((count, index) => {
+        const boundMs = latencyBoundsMs[index]
+        total += count
+        return line(`${name}_bucket`, [{ node, database, le: boundMs === undefined ? '+Inf' : boundMs / 1000 }, total])
+      })
+      const labels = { node, database }
+      return [...buckets, line(`${name}_sum`, [labels, latency.sumMs / 1000]), line(`${name}_count`, [labels, total])]
+    }),
+  )
+  const help = 'Time from the submission of a write transaction to its commit on its own node.'
+  return family(name, 'histogram', help, []) + lines.join('')
 }
 
 export interface ClusterSample {
@@ -274,10 +295,16 @@ export function proxyMetrics({ endpoints, pinnedMoves }: ProxyStatus): string {
 const pooled = (endpoints: ProxyStatus['endpoints']) =>
   endpoints.flatMap((endpoint) => (endpoint.pool === undefined ? [] : [{ ...endpoint, pool: endpoint.pool }]))
 
-function family(name: string, type: 'counter' | 'gauge', help: string, samples: readonly Sample[]): string {
-  const lines = samples.map(([labels, value]) => `${name}${labelText(labels)} ${value}`)
-  return [`# HELP ${name} ${help}`, `# TYPE ${name} ${type}`, ...lines, ''].join('\n')
+function family(
+  name: string,
+  type: 'counter' | 'gauge' | 'histogram',
+  help: string,
+  samples: readonly Sample[],
+): string {
+  return `# HELP ${name} ${help}\n# TYPE ${name} ${type}\n${samples.map((sample) => line(name, sample)).join('')}`
 }
+
+const line = (name: string, [labels, value]: Sample): string => `${name}${labelText(labels)} ${value}\n`
 
 function labelText(labels: Labels): string {
   const parts = Object.entries(labels).map(([name, value]) => `${name}="${escaped(String(value))}"`)

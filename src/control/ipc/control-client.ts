@@ -20,6 +20,8 @@ const answerWithinMsMax = 180_000
  * database.
  */
 const startWithinMsMax = 24 * 3_600_000
+/** `allwrite reload` must also finish if the supervisor hangs. */
+const reloadWithinMsMax = 10_000
 const long: ReadonlySet<Command> = new Set(['start', 'add', 'remove', 'restart', 'drain'])
 
 /**
@@ -55,13 +57,24 @@ export async function requestJoinToken(dir: string, address: string | undefined)
   )?.token
 }
 
+/**
+ * Returns a one-time link to the console, or undefined if no supervisor is running.
+ * @throws as {@link requestSupervisor}
+ */
+export async function requestConsoleLink(dir: string): Promise<string | undefined> {
+  const runtime = findSocketDir(resolvePath(dir))
+  if (runtime === undefined) return undefined
+  return (await sendControlRequest(socketsIn(runtime).control, { command: 'console' }))?.link
+}
+
 /** Like {@link requestSupervisor}, but takes the socket path of any supervisor. */
 export async function sendControlRequest(
   path: string,
   request: ControlRequest,
   tell: ProgressCallback = () => undefined,
 ): Promise<Extract<ControlResult, { ok: true }> | undefined> {
-  const withinMs = long.has(request.command) ? startWithinMsMax : answerWithinMsMax
+  const { command } = request
+  const withinMs = long.has(command) ? startWithinMsMax : command === 'reload' ? reloadWithinMsMax : answerWithinMsMax
   const result = await exchange(path, `${JSON.stringify(request)}\n`, withinMs, tell)
   if (result === undefined || result.ok) return result
   const { message, ...details } = result.error

@@ -44,6 +44,10 @@ export interface ControlTarget {
    * used.
    */
   makeToken(address: string | undefined): Promise<string>
+  /** Returns a one-time link that logs a browser in to this machine's console. */
+  createConsoleLink(): string
+  /** Makes the console use the current pg_hba.conf. */
+  reloadRules(): Promise<void>
   /** Returns the report that this machine sends to the other machines. */
   report(): MachineReport
 }
@@ -66,6 +70,8 @@ export const commands = [
   'resume',
   'token',
   'follow',
+  'console',
+  'reload',
 ] as const
 export type Command = (typeof commands)[number]
 
@@ -93,6 +99,8 @@ export type ControlResult =
       readonly status: ClusterStatus
       /** For `token`: the join command. */
       readonly token?: string
+      /** For `console`: the one-time link. */
+      readonly link?: string
     }
   | { readonly ok: false; readonly error: LineError }
 
@@ -107,6 +115,7 @@ export const serveControl = (path: string, controlled: ControlTarget): Promise<A
       const token = await controlled.makeToken(typeof address === 'string' ? address : undefined)
       return { status: controlled.status(), token }
     }
+    if (request['command'] === 'console') return { status: controlled.status(), link: controlled.createConsoleLink() }
     if (request['command'] === 'follow') await follow(controlled, asker)
     else await run(request, controlled, (progress) => asker.send({ progress }))
     return { status: controlled.status() }
@@ -156,6 +165,9 @@ async function run(request: Fields, controlled: ControlTarget, tell: ProgressCal
       const ids = Array.isArray(nodes) ? nodes.map(nodeOf) : undefined
       return controlled.restartNodes(ids, typeof pgBin === 'string' ? pgBin : undefined, tell)
     }
+    case 'reload':
+      return controlled.reloadRules()
+    case 'console':
     case 'token':
     case 'follow':
     case undefined:

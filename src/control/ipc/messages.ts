@@ -3,6 +3,7 @@
  *
  * @module
  */
+import type { DatabaseCounters } from '../../console/server/cluster.ts'
 import type { Pin, PoolStatus, ProxyStatus } from '../../proxy/index.ts'
 import { fieldsOf, type Fields } from '../json.ts'
 
@@ -37,6 +38,8 @@ export interface AgentStatus {
   /** The writer of the single-writer endpoints as of `position`. Epoch 0 means that there is none. */
   readonly pinned: Pin
   readonly counts: readonly DatabaseCounts[]
+  /** The time since the agent started. Absent if the agent belongs to an earlier release. */
+  readonly uptimeMs?: number
 }
 
 export interface Earliest {
@@ -45,12 +48,9 @@ export interface Earliest {
 }
 
 /** Counters for one database since the agent started. */
-export interface DatabaseCounts {
-  readonly database: string
-  readonly committed: number
+export interface DatabaseCounts extends DatabaseCounters {
   /** The number of autocommit statements that were forwarded to their affinity node. */
   readonly visits: number
-  readonly conflicts: readonly { readonly table: string; readonly reason: string; readonly count: number }[]
 }
 
 /** Child → supervisor. The journal and the proxy send `ready` only, without `postgresPid`. */
@@ -163,6 +163,7 @@ export function parseChildMessage(value: unknown): ChildMessage | undefined {
         ...(typeof fields['note'] === 'string' ? { note: fields['note'] } : {}),
         pinned: parsePin(fields['pinned']),
         counts: list(fields['counts']).map(parseCounts),
+        ...(typeof fields['uptimeMs'] === 'number' ? { uptimeMs: fields['uptimeMs'] } : {}),
       }
     }
     case 'proxy':
@@ -254,7 +255,7 @@ function parseEarliest({ position, ms }: Fields): { readonly earliest?: Earliest
 }
 
 function parseCounts(value: unknown): DatabaseCounts {
-  const { database, committed, visits, conflicts } = fieldsOf(value)
+  const { database, committed, visits, conflicts, ...details } = fieldsOf(value)
   return {
     database: String(database),
     committed: wholeNumber(committed) ?? 0,
@@ -263,6 +264,26 @@ function parseCounts(value: unknown): DatabaseCounts {
       const { table, reason, count } = fieldsOf(conflict)
       return { table: String(table), reason: String(reason), count: wholeNumber(count) ?? 0 }
     }),
+    ...(details['latency'] === undefined ? {} : parseCountDetails(details)),
+  }
+}
+
+function parseCountDetails({ latency, winners, retried, recent, affinities }: Fields): Partial<DatabaseCounts> {
+  const { buckets, sumMs } = fieldsOf(latency)
+  const countOf = (value: unknown): number => wholeNumber(value) ?? 0
+  const rowsOf = (value: unknown): readonly Fields[] => list(value).map(fieldsOf)
+  return {
+    latency: { buckets: list(buckets).map(countOf), sumMs: typeof sumMs === 'number' ? sumMs : 0 },
+    winners: rowsOf(winners).map(({ node, count }) => ({ node: countOf(node), count: countOf(count) })),
+    retried: countOf(retried),
+    recent: rowsOf(recent).map(({ number, table, reason, winner, key }) => ({
+      number: countOf(number),
+      table: String(table),
+      reason: String(reason),
+      winner: countOf(winner),
+      key: typeof key === 'string' ? key : null,
+    })),
+    affinities: rowsOf(affinities).map(({ table, node }) => ({ table: String(table), node: countOf(node) })),
   }
 }
 

@@ -45,6 +45,8 @@ export interface Machines extends AsyncDisposable {
   readonly others: readonly RemoteMachine[]
   /** The status of all machines, or undefined if this is the only one. */
   readonly status: readonly MachineStatus[] | undefined
+  /** The machine that hosts the leader of the cluster's own etcd, if there is one. */
+  readonly etcdLeader: number | undefined
   /** The nodes on other machines, in ascending order. */
   readonly nodes: readonly NodeReport[]
   /** Returns the name of the node's machine, if the cluster has several machines. */
@@ -276,6 +278,9 @@ export const openMachines = (options: MachinesOptions): Machines => {
     },
     get status() {
       return status()
+    },
+    get etcdLeader() {
+      return etcd.leader()
     },
     get removal() {
       return registry.isRemoved ? removedError(cluster) : undefined

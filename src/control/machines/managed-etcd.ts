@@ -60,6 +60,8 @@ export interface ManagedEtcd {
   address(): string
   /** Returns the state of a machine's member as of the last poll. */
   stateOf(machine: number): Pick<MachineStatus, 'vote' | 'etcd'>
+  /** Returns the machine whose member was the leader at the last poll. */
+  leader(): number | undefined
   /** Makes this machine's member reject the certificates of all removed machines. */
   revokeRemoved(): Promise<void>
   /**
@@ -96,6 +98,7 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
   let voters: ReadonlySet<string> | undefined
   /** Machines whose members responded to the last poll; undefined before the first poll. */
   let responding: ReadonlySet<number> | undefined
+  let leaderMachine: number | undefined
   /** Cancels the current attempt to start this machine's member. */
   let attempt = new AbortController()
   let isMember = false
@@ -156,14 +159,16 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     await own.join(addressOf(others).members, signal)
   }
 
-  /** Returns the machines whose members respond and know a leader. */
+  /** Returns the machines whose members respond and know a leader, and records which of them is the leader. */
   const probe = async (): Promise<readonly MachineEntry[]> => {
     const signal = AbortSignal.any([closing.signal, AbortSignal.timeout(probeMsMax)])
     const probes = machines().map(async (entry) => {
       const status = await fetchMemberStatus(addressOf([entry]), signal).catch(() => undefined)
-      return status === undefined || status.leader === 0n ? [] : [entry]
+      return status === undefined || status.leader === 0n ? [] : [{ entry, isLeader: status.leader === status.id }]
     })
-    return (await Promise.all(probes)).flat()
+    const found = (await Promise.all(probes)).flat()
+    leaderMachine = found.find(({ isLeader }) => isLeader)?.entry.machine
+    return found.map(({ entry }) => entry)
   }
 
   /** Updates the reported state. Returns the members and an address at which they respond, or undefined without a quorum. */
@@ -266,6 +271,7 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
       ...(voters && { vote: voters.has(machineName(machine)) }),
       ...(responding && { etcd: responding.has(machine) ? 'up' : 'down' }),
     }),
+    leader: () => leaderMachine,
     revokeRemoved,
     address: () => formatEtcdAddress(addressOf(machines()), (path) => path),
     async begin() {

@@ -10,7 +10,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import { sendControlRequest } from '../ipc/control-client.ts'
 import type { ControlResponse, ControlRequest, ProgressCallback } from '../ipc/control-server.ts'
 import { hungMsMax, silentMsMax } from '../ipc/messages.ts'
-import { wouldServe, type MachineReport, type NodeReport } from '../supervisor/node-report.ts'
+import { wouldServe, type MachineDetails, type MachineReport, type NodeReport } from '../supervisor/node-report.ts'
 import type { NodeState, NodeStatus } from '../status.ts'
 import { machineName } from './credentials.ts'
 import type { MachineEntry } from './registry.ts'
@@ -19,6 +19,8 @@ export interface RemoteMachine extends Disposable {
   readonly entry: MachineEntry
   /** True if the machine's supervisor has sent a report within {@link silentMsMax}. */
   readonly isLive: boolean
+  /** From the latest report, however old it is. */
+  readonly details: MachineDetails | undefined
   /** Returns the state of a node on that machine. */
   report(node: number): NodeReport
   /**
@@ -103,6 +105,9 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     entry,
     get isLive() {
       return last !== undefined && performance.now() - last.at < silentMsMax
+    },
+    get details() {
+      return last?.report.details
     },
     report(id) {
       const told = last?.report.nodes.find((node) => node.id === id)

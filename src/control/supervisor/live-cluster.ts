@@ -4,8 +4,13 @@
  * @module
  */
 import { existsSync, readFileSync } from 'node:fs'
+import { createConsoleServer, type ConsoleServer } from '../../console/server/index.ts'
+import { AllwriteError } from '../../core/errors.ts'
+import { openHbaSource, type HbaSource } from '../../login/hba-source.ts'
+import { openTlsSource, type TlsSource } from '../../login/tls.ts'
 import { newerPin, type ClusterView, type Pin, type ProxyStatus } from '../../proxy/index.ts'
 import type { Child } from './child.ts'
+import { createConsoleCluster } from './console-cluster.ts'
 import { pathsOf, urlsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import { serveClusterApi, type ClusterApi } from '../http/cluster-api.ts'
 import { clusterView } from '../http/cluster-view.ts'
@@ -14,21 +19,23 @@ import type { Reporter } from '../events.ts'
 import { deriveHttpToken } from '../http/http-access.ts'
 import type { JournalWatch } from './journal-watch.ts'
 import { writePrivate } from '../json.ts'
-import { sampleMachine } from '../http/machine-sample.ts'
+import { readMachineFiles, sampleMachine } from '../http/machine-sample.ts'
 import { clusterMetrics, machineMetrics, nodeMetrics, proxyMetrics, quorumMetrics } from '../http/metrics.ts'
 import { createCommandRouter } from '../machines/command-routing.ts'
 import type { Machines } from '../machines/machines.ts'
-import { backtrackOf, lastPosition, type NodeReport } from './node-report.ts'
+import { backtrackOf, lastPosition, type MachineDetails, type NodeReport } from './node-report.ts'
 import type { NodeSlot } from './node-slot.ts'
 import { slotOf, type Operations } from './operations.ts'
 import { endpointPorts, type UpOptions } from '../config/options.ts'
 import { clearOperatorState, writeOperatorState, type OperatorState } from '../data-dir/operator-state.ts'
 import { removeSocketDir } from '../data-dir/socket-dir.ts'
-import type { ClusterStatus } from '../status.ts'
+import { consoleUrl, type ClusterStatus } from '../status.ts'
 import { stopTimeoutsMs } from './stop-timeouts.ts'
 
 /** The polling interval for detecting unresponsive nodes, in ms. */
 const lookEveryMs = 250
+/** How long the state of this machine's files is reused, in ms. */
+const filesReuseMs = 2_000
 
 export interface LiveClusterParts {
   readonly cluster: ClusterDir
@@ -73,6 +80,8 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   let stopping: Promise<void> | undefined
   const controls: AsyncDisposable[] = []
   let api: ClusterApi | undefined
+  let webConsole: ConsoleServer | undefined
+  let hba: HbaSource | undefined
   let pausedHere = parts.orders.paused
   const isPaused = (): boolean => machines.paused ?? pausedHere
   const timer = setInterval(() => {
@@ -139,6 +148,20 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     ].join('')
   }
 
+  let files: { readonly state: MachineDetails['files']; readonly readMs: number } | undefined
+  const details = (): MachineDetails => {
+    if (files === undefined || performance.now() - files.readMs > filesReuseMs)
+      files = { state: readMachineFiles(cluster, options), readMs: performance.now() }
+    return { files: files.state, proxy: parts.proxyStatus() }
+  }
+
+  const openTls = async (): Promise<TlsSource | undefined> => {
+    const { tlsCert: certFile, tlsKey: keyFile } = options
+    if (certFile === null || keyFile === null) return undefined
+    // The nodes use the same files, and log a failed reload.
+    return openTlsSource({ certFile, keyFile, caFile: pathsOf(cluster.dir).root }, () => undefined)
+  }
+
   let written = JSON.stringify(parts.orders)
   const remember = () => {
     if (state === 'stopping') return
@@ -156,6 +179,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   const leave = async () => {
     clearInterval(timer)
     for (const control of controls) await control[Symbol.asyncDispose]()
+    webConsole?.[Symbol.dispose]()
     await api?.[Symbol.asyncDispose]()
   }
 
@@ -214,10 +238,16 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       pausedHere = wanted
       remember()
       await machines.setPaused(wanted)
-      api?.changed()
+      supervisor.changed()
     },
     makeToken: (wishes) => machines.makeToken(wishes),
+    createConsoleLink() {
+      if (webConsole === undefined) throw new AllwriteError('unavailable', 'the cluster is starting')
+      return consoleUrl(urls.http, options.tlsCert !== null) + webConsole.createLinkFragment()
+    },
+    reloadRules: async () => hba?.reload(),
     report: () => ({
+      details: details(),
       nodes: own().map((slot) => {
         const { id, state, draining, word = null } = slot
         return { id, state, draining, word, status: slot.status(lastPosition(all())) }
@@ -230,8 +260,17 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     async serveHttp() {
       const token = deriveHttpToken(cluster.secrets.agentSecret)
       publishToken(pathsOf(cluster.dir).httpToken, token)
+      hba = await openHbaSource(pathsOf(cluster.dir).hba)
+      const tls = await openTls()
+      const rules = () => hba?.rules() ?? []
+      webConsole = createConsoleServer({
+        cluster: createConsoleCluster({ cluster, options, runtime, machines, commands, nodes: all, details, rules }),
+        requiresTls: tls !== undefined,
+      })
       api = await serveClusterApi({
         token,
+        tls,
+        console: webConsole,
         host: options.listen,
         port: endpointPorts(cluster.file.basePort).http,
         status,
@@ -250,9 +289,11 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     changed() {
       remember()
       api?.changed()
+      webConsole?.changed()
     },
     up() {
       state = 'up'
+      webConsole?.changed()
       report({ event: 'ready', ...status() })
     },
     async release() {

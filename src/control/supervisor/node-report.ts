@@ -3,6 +3,8 @@
  *
  * @module
  */
+import type { MachineFiles } from '../../console/server/cluster.ts'
+import type { ProxyStatus } from '../../proxy/index.ts'
 import type { AgentStatus } from '../ipc/messages.ts'
 import type { ClusterStatus, NodeState, NodeStatus } from '../status.ts'
 
@@ -20,6 +22,12 @@ export interface NodeReport {
   status(journalPosition: number): NodeStatus
 }
 
+/** The state of a machine that the consoles of the other machines show. */
+export interface MachineDetails {
+  readonly files: MachineFiles
+  readonly proxy: ProxyStatus | undefined
+}
+
 /** The report that a machine sends to the other machines every 250 ms. */
 export interface MachineReport {
   readonly nodes: readonly {
@@ -29,6 +37,8 @@ export interface MachineReport {
     readonly word: AgentStatus | null
     readonly status: Omit<NodeStatus, 'url'>
   }[]
+  /** Absent if the machine runs an earlier release. */
+  readonly details?: MachineDetails
 }
 
 /** Returns true if a node in this state accepts clients now or soon, unless something else is wrong. */

@@ -26,7 +26,7 @@ import { openTlsSource, type TlsFiles } from '../../login/tls.ts'
 import { proxyKeys } from '../../login/proxy-token.ts'
 import { runReplication, type Replication, type ReplicationOptions } from '../replication/relay.ts'
 import { userSlotsMax } from '../util/limits.ts'
-import type { Counts } from '../order/submissions.ts'
+import type { Counts } from '../order/outcome-counters.ts'
 import type { Query } from '../util/query.ts'
 import type { SessionHost } from '../feature.ts'
 
@@ -60,7 +60,11 @@ export interface Sessions {
   readonly pooled: number
   readonly pinned: Pick<SingleWriter, 'current' | 'sessions' | 'take'>
   /** Statistics for each database that has had a client. */
-  readonly counts: readonly ({ readonly database: string; readonly visits: number } & Counts)[]
+  readonly counts: readonly ({
+    readonly database: string
+    readonly visits: number
+    readonly affinities: readonly { readonly table: string; readonly node: number }[]
+  } & Counts)[]
   /**
    * Ends each session with 57P01 as soon as it is outside a transaction, and ends new sessions immediately. The
    * endpoints no longer choose this node, so new sessions come only from those that have not learned of the drain yet.
@@ -266,11 +270,11 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     },
     pinned,
     get counts() {
-      return running.databases.all.flatMap(({ name, openSessions: opened }) =>
-        opened === undefined
-          ? []
-          : [{ database: name, visits: opened.services?.forwarding?.count ?? 0, ...opened.submissions.counts }],
-      )
+      return running.databases.all.flatMap(({ name, openSessions: opened }) => {
+        if (opened === undefined) return []
+        const { count = 0, affinities = [] } = opened.services?.forwarding ?? {}
+        return [{ database: name, visits: count, affinities, ...opened.submissions.counts }]
+      })
     },
     get draining() {
       return draining

@@ -67,6 +67,7 @@ const setUp = () => {
       watched.add(nonce)
       return nonce
     },
+    countRetry: () => undefined,
     discardNonce: (nonce) => void watched.delete(nonce),
     submit(submission) {
       const outcome = deferred<Outcome>()

@@ -100,7 +100,7 @@ const gateOf = (
   { id, schema }: Owner,
   capture: Capture,
   watches: readonly CaptureWatch[],
-  submissions: Pick<Submissions, 'submit' | 'register'>,
+  submissions: Pick<Submissions, 'submit' | 'register' | 'countRetry'>,
 ): NodeApi => {
   const { gate, order } = context
   return {
@@ -121,6 +121,7 @@ const gateOf = (
     captureNonce: (given) => capture.nonce(given),
     discardNonce: (nonce) => capture.discard(nonce),
     submit: (submission) => submissions.submit(submission),
+    countRetry: () => submissions.countRetry(),
     writes(participant) {
       for (const watch of watches) watch.began(participant)
     },
@@ -211,6 +212,7 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
   const conditional = new Set<Promise<unknown>>()
   const gate = gateOf(context, owner, capture, watches, {
     register: (participant) => submissions.register(participant),
+    countRetry: () => submissions.countRetry(),
     submit(submission) {
       const outcome = submissions.submit(submission)
       if ((submission.conditions ?? []).length > 0) {

@@ -19,6 +19,7 @@ import type { RecordKind } from '../capture/keys.ts'
 import type { Writeset } from '../capture/writeset.ts'
 import type { GroupBuilder } from './group-builder.ts'
 import { toConflict } from './certification-loop.ts'
+import { OutcomeCounters, type Counts } from './outcome-counters.ts'
 import type { Pending } from './pending.ts'
 import type { Conflict, Outcome, Participant, Submission } from '../contract.ts'
 
@@ -66,21 +67,9 @@ export interface SubmissionsOptions {
   readonly stillOpen: (backendPid: number, xid: bigint) => Promise<boolean>
 }
 
-/** Counters of this node's transaction outcomes since its agent started. They never decrease. */
-export interface Counts {
-  readonly committed: number
-  /**
-   * Conflicts by reason and by the table name reported to the client. After {@link countedTablesMax} labels, further
-   * tables are counted as `other`.
-   */
-  readonly conflicts: readonly { readonly table: string; readonly reason: Conflict['reason']; readonly count: number }[]
-}
-
-/** Bounds the metric's label cardinality, which must not grow with the schema. */
-const countedTablesMax = 500
-
 export interface Submissions {
   readonly counts: Counts
+  countRetry(): void
   submit(submission: Submission): Promise<Outcome>
   register(participant: Participant): () => void
   /**
@@ -126,14 +115,7 @@ const vanished: Outcome = {
 }
 
 export const createSubmissions = (options: SubmissionsOptions): Submissions => {
-  let committed = 0
-  const conflicts = new Map<string, { table: string; reason: Conflict['reason']; count: number }>()
-  const countConflict = ({ table: name, reason }: Conflict): void => {
-    const table = conflicts.size < countedTablesMax || conflicts.has(`${reason} ${name}`) ? name : 'other'
-    const counted = conflicts.get(`${reason} ${table}`)
-    if (counted) counted.count++
-    else conflicts.set(`${reason} ${table}`, { table, reason, count: 1 })
-  }
+  const counters = new OutcomeCounters()
   const participants = new Map<number, Participant>()
   const underway = new Map<Participant, Underway>()
 
@@ -260,19 +242,22 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
 
   return {
     get counts() {
-      return { committed, conflicts: [...conflicts.values()] }
+      return counters.counts
     },
+    countRetry: () => counters.countRetry(),
     async submit(submission) {
+      const submittedMs = performance.now()
       const state: Underway = { lost: undefined, pending: undefined, ahead: undefined, refused: deferred() }
       state.refused.promise.catch(() => undefined)
       underway.set(submission.participant, state)
       try {
         const outcome = await submitCaptured(submission, state)
         if (outcome.kind !== 'committed') state.ahead?.withdraw()
-        if (outcome.kind === 'committed') committed += submission.transactions ?? 1
+        if (outcome.kind === 'committed')
+          counters.countCommit(submission.transactions ?? 1, performance.now() - submittedMs)
         // Brute-force aborts are counted in `abort`.
         else if (outcome.kind === 'aborted' && outcome.conflict.reason !== 'brute_force')
-          countConflict(outcome.conflict)
+          counters.countConflict(outcome.conflict)
         return outcome
       } catch (thrown) {
         state.ahead?.withdraw()
@@ -299,7 +284,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       const participant = participants.get(backendPid)
       if (participant === undefined) return undefined
       if ((participant.work?.beganMs ?? 0) > askedMs) return Promise.resolve()
-      countConflict(conflict)
+      counters.countConflict(conflict)
       const state = underway.get(participant)
       if (state !== undefined) {
         state.lost ??= conflict

@@ -9,10 +9,11 @@
  *
  * @module
  */
-import { pbkdf2Sync, timingSafeEqual } from 'node:crypto'
+import { pbkdf2, pbkdf2Sync, timingSafeEqual } from 'node:crypto'
+import { promisify } from 'node:util'
 import { AllwriteError } from '../../core/errors.ts'
 import { decodeBase64, hmac, scramKeyBytes, sha256, xor } from './scram.ts'
-import type { ScramKeys } from './scram.ts'
+import type { ScramKeys, ScramVerifier } from './scram.ts'
 
 /** The maximum accepted iteration count. More would stall the event loop for seconds. PostgreSQL's default is 4,096. */
 export const clientIterationsMax = 1_000_000
@@ -88,9 +89,23 @@ export const scramClientVerify = (serverSignature: Buffer, serverFinal: Buffer):
  * Derives ClientKey and ServerKey from a password (RFC 5802, section 3). Takes about a millisecond per 4,096
  * iterations.
  */
-export const keysOfPassword = (password: string, salt: Buffer, iterations: number): ScramKeys => {
-  const salted = pbkdf2Sync(saslPrepare(password), salt, iterations, scramKeyBytes, 'sha256')
-  return { clientKey: hmac(salted, 'Client Key'), serverKey: hmac(salted, 'Server Key') }
+export const keysOfPassword = (password: string, salt: Buffer, iterations: number): ScramKeys =>
+  keysOfSalted(pbkdf2Sync(saslPrepare(password), salt, iterations, scramKeyBytes, 'sha256'))
+
+const keysOfSalted = (salted: Buffer): ScramKeys => ({
+  clientKey: hmac(salted, 'Client Key'),
+  serverKey: hmac(salted, 'Server Key'),
+})
+
+/**
+ * Returns the keys of a password if it matches the verifier, without blocking the event loop. A verifier with more than
+ * {@link clientIterationsMax} iterations matches no password.
+ */
+export const checkPassword = async (password: string, verifier: ScramVerifier): Promise<ScramKeys | undefined> => {
+  const { salt, iterations, storedKey, doomed } = verifier
+  if (iterations > clientIterationsMax) return undefined
+  const keys = keysOfSalted(await promisify(pbkdf2)(saslPrepare(password), salt, iterations, scramKeyBytes, 'sha256'))
+  return timingSafeEqual(sha256(keys.clientKey), storedKey) && !doomed ? keys : undefined
 }
 
 /**

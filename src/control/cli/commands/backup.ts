@@ -5,8 +5,8 @@
  */
 import type { Command } from 'commander'
 import { resolve } from 'node:path'
-import { writeBackupState } from '../../../backup/backup-state.ts'
-import type { Archive, BackupOptions } from '../../../backup/index.ts'
+import { writeBackupRanges, writeBackupState, type BackupPoint } from '../../../backup/backup-state.ts'
+import type { Archive, BackupOptions, Destination } from '../../../backup/index.ts'
 import { AllwriteError } from '../../../core/errors.ts'
 import { pathsOf } from '../../data-dir/cluster-dir.ts'
 import { fieldsOf } from '../../json.ts'
@@ -55,6 +55,14 @@ export function addBackup(program: Command): void {
       const { followJournal, journalIdentity, openDestination, takeBackup } = await loadBackupModule()
       const place = await openDestination(toDestinationOptions(to, keyFile))
       const dir = resolve(String(data))
+      const recordState = stateRecorder(dir)
+      let isListed = false
+      const onState: BackupOptions['onState'] = (field, point) => {
+        recordState(field, point)
+        if (field !== 'archived' || isListed) return
+        isListed = true
+        void recordRanges(dir, place, true)
+      }
       await withCluster(dir, async (cluster) => {
         const options = {
           ...cluster,
@@ -62,10 +70,11 @@ export function addBackup(program: Command): void {
           identity: journalIdentity(pathsOf(dir).journal),
           copyRate: typeof copyRate === 'number' ? copyRate : parseRate(defaults.copyRate),
           keep: typeof keep === 'number' ? keep : undefined,
-          onState: stateRecorder(dir),
+          onState,
         }
-        if (follow === true) await followJournal(options)
-        else process.stdout.write(`${await takeBackup(options)}\n`)
+        if (follow === true) return followJournal(options)
+        process.stdout.write(`${await takeBackup(options)}\n`)
+        await recordRanges(dir, place, false)
       })
     })
   backup
@@ -127,6 +136,22 @@ function stateRecorder(dir: string): BackupOptions['onState'] {
         printProgress(`could not record backup progress for monitoring: ${AllwriteError.from(thrown).message}`)
       isFailing = true
     }
+  }
+}
+
+/** Records the destination's backups for the console's timeline. A failure is only reported. */
+async function recordRanges(dir: string, place: Destination, isFollowing: boolean): Promise<void> {
+  const pointOf = ({ position, ms }: BackupPoint): BackupPoint => ({ position, ms })
+  try {
+    const { latestRestorePoint, readArchive } = await loadBackupModule()
+    const archive = await readArchive(place)
+    const ranges = archive.copies.flatMap((copy) => {
+      const end = latestRestorePoint(archive, copy)
+      return end === undefined ? [] : [{ from: pointOf(copy), to: pointOf(end.ms < copy.ms ? copy : end) }]
+    })
+    writeBackupRanges(dir, place.name, ranges, isFollowing)
+  } catch (thrown) {
+    printProgress(`could not record the list of backups for the console: ${AllwriteError.from(thrown).message}`)
   }
 }
 

@@ -76,6 +76,7 @@ export async function runSupervisor(options: UpOptions, json: boolean, programs:
     : prettyReporter((text) => void terminal.write(text), {
         color: wantsColor(terminal),
         secrets: terminal.isTTY,
+        tls: options.tlsCert !== null,
         startedAt: performance.now(),
       })
   const cancel = new AbortController()

@@ -4,7 +4,7 @@
  * @module
  */
 import { unqualifiedName } from '../../../core/quote.ts'
-import type { Counts } from '../../order/submissions.ts'
+import type { Counts } from '../../order/outcome-counters.ts'
 
 /** The minimum interval between polls of the conflict counters, in ms. */
 const lookMs = 250
@@ -65,6 +65,11 @@ export class HotTables {
     return until !== undefined && until > nowMs
   }
 
+  /** Returns the names of the tables that are hot now. */
+  list(nowMs: number): readonly string[] {
+    return [...this.#until.keys()].filter((table) => this.isHot(table, nowMs))
+  }
+
   /** Marks tables as hot after any node has reported them. */
   markHot(tables: readonly string[], nowMs: number): void {
     for (const table of tables) this.#until.set(table, nowMs + hotMs)
@@ -74,7 +79,7 @@ export class HotTables {
    * Returns the tables on which this node's statements have started to lose conflicts.
    * @param counts called only if a poll is due
    */
-  poll(counts: () => Counts, nowMs: number): readonly string[] {
+  poll(counts: () => Pick<Counts, 'conflicts'>, nowMs: number): readonly string[] {
     if (nowMs - this.#lookedMs < lookMs) return []
     const isFirst = this.#lookedMs === -Infinity
     this.#lookedMs = nowMs

@@ -21,7 +21,7 @@ import { responseLostError } from '../../../login/outcome.ts'
 import { backendRules, FrameScanner } from '../../../wire/pgwire/frames.ts'
 import type { InternalTransactions } from '../../coordination/internal-transaction.ts'
 import type { Order } from '../../order/order.ts'
-import type { Counts } from '../../order/submissions.ts'
+import type { Counts } from '../../order/outcome-counters.ts'
 import { errorFrame } from '../../session/protocol/errors.ts'
 import { hiddenRoundTrip } from '../../session/backend/channel.ts'
 import type { NodeApi } from '../../contract.ts'
@@ -95,7 +95,7 @@ export class WriteForwarder implements WriteForwarding {
   homeOf({ core, statement }: BatchedStatement): NodeAddress | undefined {
     // The pool routes its clients to the affinity node itself, and counts their transactions under its own IDs.
     if (core.pooled !== undefined || core.options.keys === undefined) return undefined
-    const { node, id, database, order, counts, now } = this.#options
+    const { id, order, counts, now } = this.#options
     const nowMs = now()
     const hot = this.#hot.poll(counts, nowMs)
     // Ignore a failure: if the journal is full, this message is unimportant.
@@ -105,14 +105,24 @@ export class WriteForwarder implements WriteForwarding {
       for (const { name } of statement.sharedTargets ?? []) this.#hot.recordLocalRun(name)
       return undefined
     }
+    const home = this.#affinityNodeOf(table, nowMs)
+    if (home === undefined || this.#isAway(String(home))) return undefined
+    return this.#others.find((other) => other.node === home)
+  }
+
+  /** The hot tables, each with its affinity node. */
+  get affinities(): readonly { readonly table: string; readonly node: number }[] {
+    const nowMs = this.#options.now()
+    return this.#hot.list(nowMs).map((table) => ({ table, node: this.#affinityNodeOf(table, nowMs) ?? 0 }))
+  }
+
+  #affinityNodeOf(table: string, nowMs: number): number | undefined {
+    const { node, database, addresses } = this.#options
     if (nowMs - this.#askedMs > othersMs) {
-      this.#others = this.#options.addresses()
+      this.#others = addresses()
       this.#askedMs = nowMs
     }
-    const others = this.#others
-    const home = chooseAffinityNode(`${database}\0${table}`, [node, ...others.map((other) => other.node)])
-    if (home === undefined || this.#isAway(String(home))) return undefined
-    return others.find((other) => other.node === home)
+    return chooseAffinityNode(`${database}\0${table}`, [node, ...this.#others.map((other) => other.node)])
   }
 
   async run(member: BatchedStatement, home: NodeAddress, settings: Settings): ReturnType<WriteForwarding['run']> {

@@ -116,6 +116,7 @@ export class BatchTransaction {
       const result = await this.#attempt(hurried && conflicts === 0)
       if (result === 'answered') return { answered: true, conflicts }
       if (result === 'failed') break
+      this.#core.options.gate.countRetry()
       if (result.position !== undefined) await this.#core.options.gate.whenApplied(result.position)
     }
     return { answered: false, conflicts }

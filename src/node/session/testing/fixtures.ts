@@ -273,6 +273,8 @@ export class FakeNodeApi implements NodeApi {
     return nonce
   }
 
+  countRetry(): void {}
+
   discardNonce(nonce: string): void {
     if (!this.nonces.delete(nonce)) throw new Error(`no such nonce: ${nonce}`)
   }
@@ -369,6 +371,7 @@ export async function connectThroughSession(
         },
         walPassed: () => options.gate.walPassed(),
         captureNonce: () => options.gate.captureNonce(),
+        countRetry: () => undefined,
         discardNonce: (nonce) => options.gate.discardNonce(nonce),
         submit: (submission) => options.gate.submit(submission),
         writes: (one) => options.gate.writes(one),

@@ -125,6 +125,7 @@ async function runAgain(
       core.channel.undefer()
       core.out.drop()
       core.hasLost ||= result.kind === 'conflict'
+      if (result.kind === 'conflict') core.options.gate.countRetry()
       result = await attempt().catch((thrown: unknown) => lostTo(core, thrown))
     }
     return result

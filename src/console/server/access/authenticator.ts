@@ -1,0 +1,211 @@
+/**
+ * Logs browsers in, and decides what each request may do.
+ *
+ * Contract
+ * 1. A role logs in under the same pg_hba.conf rules and login throttle as a database client, by the browser's address.
+ * 2. Each request checks the role and the rules again. The session ends if the role was dropped, lost its rights or
+ *    LOGIN, or if its password changed or expired.
+ * 3. If no node can look up the role, its session keeps only the `status` level. That level shows what `/status` and
+ *    `/metrics` show without a login, and it is needed most when the nodes are down.
+ * 4. A one-time link comes from the control socket, so its session has the rights of the cluster's owner.
+ *
+ * @module
+ */
+import { setTimeout as delay } from 'node:timers/promises'
+import { AllwriteError } from '../../../core/errors.ts'
+import type { RoleRecord } from '../../../login/authenticate.ts'
+import { admittingRule, hasWrongCertificate, identifyByPassword, type Peer } from '../../../login/identify.ts'
+import { proxyKeys } from '../../../login/proxy-token.ts'
+import { createThrottle } from '../../../login/throttle.ts'
+import type { ScramCredentials } from '../../../wire/pgwire/scram-client.ts'
+import type { Access } from '../../api.ts'
+import type { Cluster } from '../cluster.ts'
+import { HttpError, statusOf } from '../http/errors.ts'
+import { SecretStore } from './secret-store.ts'
+
+export interface ConsoleRole extends RoleRecord {
+  /** True if the role has the privileges of `pg_monitor`, or can get them with SET ROLE. */
+  readonly isMonitor: boolean
+}
+
+/** The role under which the console runs SQL for a viewer. */
+export interface SqlIdentity {
+  readonly user: string
+  /** The database that the viewer logged in to. */
+  readonly database: string
+  readonly credentials: ScramCredentials
+  /** @throws AllwriteError 28000 if pg_hba.conf does not admit the viewer to this database */
+  readonly checkDatabase: (database: string) => void
+}
+
+/** The sender of an authorized request. */
+export interface Viewer {
+  /** Null after a login by link. */
+  readonly role: string | null
+  readonly access: Access
+  readonly identity: () => SqlIdentity
+}
+
+/** `status`: the cluster's state. `read`: data from SQL, without row values. `admin`: row values and actions. */
+export type Level = 'status' | 'read' | 'admin'
+
+export interface AuthenticatorOptions extends Pick<Cluster, 'rules' | 'owner' | 'database' | 'agent'> {
+  /**
+   * Returns a role, or undefined if it does not exist.
+   * @param isCurrent true if the result must reflect every commit that was acknowledged before the call
+   */
+  readonly lookupRole: (name: string, isCurrent: boolean) => Promise<ConsoleRole | undefined>
+  /** Logs in to a node once, so that PostgreSQL applies its own checks, such as the CONNECT privilege. */
+  readonly tryLogin: (identity: SqlIdentity) => Promise<void>
+  /** A monotonic clock, in ms. */
+  readonly now: () => number
+}
+
+interface RoleSession extends Omit<SqlIdentity, 'checkDatabase'> {
+  /** As of the last successful check. */
+  role: ConsoleRole
+}
+
+const linkSession = Symbol('a session from a one-time link')
+
+const minuteMs = 60_000
+export const linkLifetimeMs = 10 * minuteMs
+export const sessionLifetimeMs = 12 * 60 * minuteMs
+/** An open console keeps its session in use. */
+export const sessionIdleMs = 60 * minuteMs
+const sessionsMax = 256
+const linksMax = 64
+/** How long a request at the `status` level waits for the role lookup, in ms. A hung node must not delay the overview. */
+const statusLookupMsMax = 500
+
+const accessOf = ({ superuser, isMonitor }: ConsoleRole): Access | undefined =>
+  superuser ? 'admin' : isMonitor ? 'monitor' : undefined
+
+const notLoggedIn = (): HttpError => new HttpError(401, 'you are not logged in')
+
+export class Authenticator {
+  readonly #options: AuthenticatorOptions
+  readonly #throttle = createThrottle()
+  readonly #links: SecretStore<true>
+  readonly #sessions: SecretStore<RoleSession | typeof linkSession>
+
+  constructor(options: AuthenticatorOptions) {
+    const { now } = options
+    this.#options = options
+    this.#links = new SecretStore({ entriesMax: linksMax, lifetimeMs: linkLifetimeMs, idleMs: Infinity, now })
+    this.#sessions = new SecretStore({
+      entriesMax: sessionsMax,
+      lifetimeMs: sessionLifetimeMs,
+      idleMs: sessionIdleMs,
+      now,
+    })
+  }
+
+  createLinkToken(): string {
+    return this.#links.add(true)
+  }
+
+  /** Returns the secret of a new session. @throws HttpError 401 */
+  loginByLink(token: string): string {
+    if (this.#links.get(token) === undefined)
+      throw new HttpError(401, 'the link has expired or was already used', 'Run "allwrite console" for a new link.')
+    this.#links.delete(token)
+    return this.#sessions.add(linkSession)
+  }
+
+  /**
+   * Returns the secret of a new session.
+   * @param gone aborts when the browser disconnects
+   * @throws HttpError 401, 403, 429; AllwriteError if no node is available
+   */
+  async loginByPassword(
+    login: { readonly user: string; readonly password: string; readonly database: string },
+    peer: Peer,
+    gone: AbortSignal,
+  ): Promise<string> {
+    const { lookupRole, tryLogin, rules, now, agent } = this.#options
+    const { user, database } = login
+    // The agents' role has the cluster's secret as its password. It must not be possible to test guesses here.
+    const role = user === agent.user ? undefined : await lookupRole(user, true)
+    const admission = { rules, now, throttle: this.#throttle, mockSecret: proxyKeys(agent.secret).mockSecret }
+    const keys = await identifyByPassword(peer, login, role, admission, gone).catch((thrown: unknown) => {
+      const { sqlState, message, hint } = AllwriteError.from(thrown)
+      throw new HttpError(sqlState === '53300' ? 429 : 401, message, hint)
+    })
+    if (role === undefined || accessOf(role) === undefined)
+      throw new HttpError(
+        403,
+        `role "${user}" is not allowed to use the console`,
+        'Log in as a superuser or as a member of pg_monitor.',
+      )
+    const session: RoleSession = { user, database, credentials: { kind: 'keys', ...keys }, role }
+    await tryLogin(this.#identityOf(session, peer)).catch((thrown: unknown) => {
+      // If all nodes are full or drained, the operator needs the console. Each later query logs in by itself.
+      if (statusOf(thrown) !== 503) throw thrown
+    })
+    return this.#sessions.add(session, user)
+  }
+
+  logout(secret: string | undefined): void {
+    if (secret !== undefined) this.#sessions.delete(secret)
+  }
+
+  /** Frees the keys of expired sessions. */
+  dropExpired(): void {
+    this.#sessions.dropExpired()
+  }
+
+  /** @throws HttpError 401, 403; AllwriteError unavailable if the role's rights cannot be checked */
+  async authorize(secret: string | undefined, peer: Peer, level: Level): Promise<Viewer> {
+    const session = secret === undefined ? undefined : this.#sessions.get(secret)
+    if (secret === undefined || session === undefined) throw notLoggedIn()
+    if (session === linkSession) return { role: null, access: 'admin', identity: () => this.#ownerIdentity() }
+    const checked = this.#recheck(secret, session, level === 'admin')
+    if (level === 'status')
+      await Promise.race([checked.catch(() => undefined), delay(statusLookupMsMax, 0, { ref: false })])
+    else await checked
+    const access = accessOf(session.role)
+    if (access === undefined || this.#sessions.get(secret) === undefined) throw notLoggedIn()
+    const identity = this.#identityOf(session, peer)
+    try {
+      identity.checkDatabase(session.database)
+    } catch (thrown) {
+      throw new HttpError(401, AllwriteError.from(thrown).message)
+    }
+    if (level === 'admin' && access !== 'admin')
+      throw new HttpError(403, 'only superusers may do this', 'Members of pg_monitor cannot act or see row values.')
+    return { role: session.user, access, identity: () => identity }
+  }
+
+  async #recheck(secret: string, session: RoleSession, isCurrent: boolean): Promise<void> {
+    const { lookupRole } = this.#options
+    const isValid = (role: ConsoleRole | undefined): role is ConsoleRole =>
+      role !== undefined &&
+      role.canLogin &&
+      !role.expired &&
+      role.verifier === session.role.verifier &&
+      accessOf(role) !== undefined
+    let role = await lookupRole(session.user, isCurrent)
+    // A lagging node may not have the role's latest state yet, so confirm before the session is ended.
+    if (!isValid(role) && !isCurrent) role = await lookupRole(session.user, true)
+    if (isValid(role)) session.role = role
+    else this.#sessions.delete(secret)
+  }
+
+  #identityOf({ user, database, credentials, role }: RoleSession, peer: Peer): SqlIdentity {
+    const checkDatabase = (name: string): void => {
+      const rule = admittingRule(peer, { user, database: name }, role, this.#options.rules())
+      if (hasWrongCertificate(rule, peer, user))
+        throw new AllwriteError('protocol', `the client certificate does not belong to role "${user}"`, {
+          sqlState: '28000',
+        })
+    }
+    return { user, database, credentials, checkDatabase }
+  }
+
+  #ownerIdentity(): SqlIdentity {
+    const { owner, database } = this.#options
+    const { user, password } = owner()
+    return { user, database, credentials: { kind: 'password', password }, checkDatabase: () => undefined }
+  }
+}

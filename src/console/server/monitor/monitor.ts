@@ -1,0 +1,97 @@
+/**
+ * Follows the cluster: samples its counters once a second, records events, and builds the overview. It reads only the
+ * reports that the supervisor receives anyway, so it puts no load on the nodes, whether or not a console is open.
+ *
+ * @module
+ */
+import type { Conflicts, MetricHistory, Overview } from '../../api.ts'
+import type { Cluster, ClusterSnapshot } from '../cluster.ts'
+import { ConflictRecorder } from './conflict-history.ts'
+import { DeltaTracker } from './deltas.ts'
+import { EventLog, eventOf, eventsBetween, type NewEvent } from './events.ts'
+import { MetricRecorder } from './metric-history.ts'
+import { Operations } from './operations.ts'
+import { warningsOf } from './warnings.ts'
+
+const overviewEventsMax = 20
+
+export class Monitor {
+  readonly events = new EventLog()
+  readonly operations: Operations
+  readonly #cluster: Cluster
+  readonly #onChange: () => void
+  readonly #deltas = new DeltaTracker(Date.now())
+  readonly #metrics = new MetricRecorder()
+  readonly #conflicts = new ConflictRecorder()
+  #commitRates: ReadonlyMap<string, number> = new Map()
+  #snapshot: ClusterSnapshot
+
+  /** @param onChange called when the overview has changed */
+  constructor(cluster: Cluster, onChange: () => void) {
+    this.#cluster = cluster
+    this.#onChange = onChange
+    this.#snapshot = cluster.snapshot()
+    this.operations = new Operations((request, tell) => cluster.act(request, tell), onChange)
+  }
+
+  /** Takes a snapshot, and records its differences from the previous one as events. */
+  refresh(): ClusterSnapshot {
+    const [before, after] = [this.#snapshot, this.#cluster.snapshot()]
+    this.#snapshot = after
+    for (const event of eventsBetween(before, after)) this.record(event)
+    return after
+  }
+
+  record(event: NewEvent): void {
+    this.events.add(event, Date.now())
+    this.#onChange()
+  }
+
+  /** Call this once a second. */
+  sample(): void {
+    const snapshot = this.refresh()
+    const delta = this.#deltas.advance(snapshot, Date.now())
+    this.#commitRates = delta.commitRates
+    this.#metrics.add(delta, Math.max(0, ...snapshot.nodes.map(({ info }) => (info.state === 'down' ? 0 : info.lag))))
+    this.#conflicts.add(delta)
+    if (delta.interrupted > 0) {
+      const sessions = delta.interrupted === 1 ? '1 pooled session' : `${delta.interrupted} pooled sessions`
+      this.record(eventOf('failover', 'warning', `Failover of ${sessions} after a lost connection to a node`))
+    }
+    this.#onChange()
+  }
+
+  overview(databases: readonly string[]): Overview {
+    const snapshot = this.refresh()
+    const { state, paused, endpoints, machines, nodes, journal } = snapshot
+    const time = Date.now()
+    const demo = this.#cluster.demo?.()
+    return {
+      time,
+      state,
+      paused,
+      endpoints,
+      machines: machines.map(({ info }) => info),
+      nodes: nodes.map(({ info }) => {
+        const rate = info.state === 'down' ? 0 : (this.#commitRates.get(info.id) ?? 0)
+        return { ...info, commitsPerSecond: Math.round(rate * 10) / 10 }
+      }),
+      journal,
+      databases,
+      current: this.#metrics.current(time),
+      warnings: warningsOf(snapshot, time),
+      events: this.events.latest(overviewEventsMax),
+      operations: this.operations.latest,
+      ...(demo && { demo }),
+    }
+  }
+
+  history(seconds: number): MetricHistory {
+    return this.#metrics.history(seconds, Date.now())
+  }
+
+  /** The result contains row values. */
+  conflicts(seconds: number): Conflicts {
+    return this.#conflicts.report(seconds, Date.now(), this.#snapshot)
+  }
+}
