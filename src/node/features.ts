@@ -9,6 +9,7 @@ import { advisoryLocks } from './features/advisory-locks/index.ts'
 import { backtrack } from './features/backtrack/index.ts'
 import { concurrentIndexes } from './features/concurrent-indexes/index.ts'
 import { databases } from './features/databases/index.ts'
+import { exportedSnapshots } from './features/exported-snapshots/index.ts'
 import { extensions } from './features/extensions/index.ts'
 import { hotRows } from './features/hot-rows/index.ts'
 import { largeTransactions } from './features/large-transactions/index.ts'
@@ -31,6 +32,7 @@ export const features: readonly Feature[] = [
   advisoryLocks,
   pidRegistry,
   transactionIds,
+  exportedSnapshots,
   tableLocks,
   notify,
   sequences,

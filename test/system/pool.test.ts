@@ -516,33 +516,27 @@ slowTest('a role that is dropped and recreated does not reuse the old role’s c
   await owner.end()
 })
 
-slowTest(
-  'currval() and lastval() return the session’s own value or an error, never another session’s',
-  { skip },
-  async () => {
-    const [one, two, three] = await Promise.all([connect(), connect(), connect()])
-    await one.query('CREATE TABLE drawn (id serial PRIMARY KEY)')
-    await waitForRowOnAllNodes(cluster, `SELECT 1 FROM pg_class WHERE relname = 'drawn_id_seq'`)
-    const mixed = await Promise.all(
-      [one, two, three].map(async (client, index) => {
-        const wrong: string[] = []
-        for (let round = 0; round < 30; round++) {
-          const drawn =
-            index === 2
-              ? await valueOf(client, "SELECT nextval('drawn_id_seq')")
-              : await valueOf(client, 'INSERT INTO drawn DEFAULT VALUES RETURNING id')
-          const last = await valueOf(client, 'SELECT lastval()').catch((thrown: unknown) => fieldsOf(thrown).code)
-          // Until lastval() has been called once, another session may take over the connection in between.
-          if (String(last) !== String(drawn) && (last !== '55000' || round > 0))
-            wrong.push(`${round}: ${String(last)} for ${String(drawn)}`)
-        }
-        return wrong
-      }),
-    )
-    assert.deepEqual(mixed.flat(), [])
-    await Promise.all([one, two, three].map((client) => client.end()))
-  },
-)
+slowTest('currval() and lastval() return the session’s own value, never another session’s', { skip }, async () => {
+  const [one, two, three] = await Promise.all([connect(), connect(), connect()])
+  await one.query('CREATE TABLE drawn (id serial PRIMARY KEY)')
+  await waitForRowOnAllNodes(cluster, `SELECT 1 FROM pg_class WHERE relname = 'drawn_id_seq'`)
+  const mixed = await Promise.all(
+    [one, two, three].map(async (client, index) => {
+      const wrong: string[] = []
+      for (let round = 0; round < 30; round++) {
+        const drawn =
+          index === 2
+            ? await valueOf(client, "SELECT nextval('drawn_id_seq')")
+            : await valueOf(client, 'INSERT INTO drawn DEFAULT VALUES RETURNING id')
+        const last = await valueOf(client, 'SELECT lastval()').catch((thrown: unknown) => fieldsOf(thrown).code)
+        if (String(last) !== String(drawn)) wrong.push(`${round}: ${String(last)} for ${String(drawn)}`)
+      }
+      return wrong
+    }),
+  )
+  assert.deepEqual(mixed.flat(), [])
+  await Promise.all([one, two, three].map((client) => client.end()))
+})
 
 slowTest('the read-only settings report the same values as on one PostgreSQL', { skip }, async () => {
   const client = await connect()
@@ -554,24 +548,6 @@ slowTest('the read-only settings report the same values as on one PostgreSQL', {
   }
   await client.end()
 })
-
-slowTest(
-  'after the session that exported a snapshot disconnects, new sessions are no longer routed to its node',
-  { skip },
-  async () => {
-    const nodesOf = async (clients: readonly Client[]): Promise<Set<unknown>> =>
-      new Set(await Promise.all(clients.map((client) => valueOf(client, 'SELECT node FROM allwrite.node'))))
-    const leader = await connect()
-    await leader.query('BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY')
-    await valueOf(leader, 'SELECT pg_export_snapshot()')
-    const joined = await Promise.all([connect(), connect(), connect()])
-    assert.equal((await nodesOf([leader, ...joined])).size, 1)
-    await Promise.all([leader, ...joined].map((client) => client.end()))
-    const clients = await Promise.all(Array.from({ length: 6 }, connect))
-    assert.ok((await nodesOf(clients)).size > 1)
-    await Promise.all(clients.map((client) => client.end()))
-  },
-)
 
 /** Binaries of the server's version, because an older pg_dump refuses to dump it. */
 const programs = condaForgeBinDir()

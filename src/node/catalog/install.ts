@@ -120,6 +120,8 @@ export const installSchema = async (
     ddlSql,
     sqlFile('catalog/sql/capture/capture.sql', { currentSettings, usualSettings: defaultRowSettings, sharedCatalogs }),
     moveBuiltinSql('setseed', 'double precision') + sqlFile('catalog/sql/session/seed.sql'),
+    moveBuiltinSql('currval', 'regclass') + moveBuiltinSql('lastval', ''),
+    sqlFile('catalog/sql/session/sequence-values.sql'),
     sqlFile('catalog/sql/session/cached-settings.sql'),
     sqlFile('catalog/sql/ddl/reservation-tables.sql'),
     sqlFile('catalog/sql/capture/row-locks.sql'),

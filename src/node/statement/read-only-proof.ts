@@ -159,7 +159,7 @@ function relationPasses(body: Tree, walk: Walk, scope: Names): boolean {
 }
 
 /** The pool calls these after a transaction. They change nothing, and only the agent creates functions in its schema. */
-const poolFunctions: ReadonlySet<string> = new Set(['left_in_session', 'find_settings'])
+const poolFunctions: ReadonlySet<string> = new Set(['left_in_session', 'find_settings', 'sequence_values'])
 
 /** An unqualified name must be free of user functions: search_path may put any schema before pg_catalog. */
 function functionPasses(path: readonly string[], context: CatalogFacts): boolean {

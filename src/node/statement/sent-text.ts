@@ -20,6 +20,7 @@ export function sentText(statement: ClassifiedStatement, whole: string, readOnly
     case 'write':
     case 'harmless':
     case 'journaled':
+    case 'setting':
       return isWhole(statement.text, whole) ? whole : statement.text
     // Never rewritten.
     case 'invalid':
@@ -30,7 +31,6 @@ export function sentText(statement: ClassifiedStatement, whole: string, readOnly
     case 'savepoint':
     case 'release':
     case 'rollback_to':
-    case 'setting':
     case 'local':
     case 'copy_in':
     case 'concurrently':

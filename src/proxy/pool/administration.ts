@@ -19,7 +19,6 @@ import type { EndpointRoutes } from '../contract.ts'
 import type { ConflictBalancing } from './affinity/conflict-balancing.ts'
 import type { Connections, PoolKey } from './connections/connections.ts'
 import type { ServerConnection } from './connections/server-connection.ts'
-import { pinReasonsOf } from './session/state.ts'
 import type { PooledSession } from './session/session.ts'
 import {
   connectionsMax,
@@ -157,7 +156,7 @@ export class Administration implements Controls {
       unread: session.input.bytes,
       waitUs: waitingSince === undefined ? undefined : Math.round((clock.monotonic - waitingSince) * 1000),
       node: server?.target.node,
-      pins: pinReasonsOf(state, kind),
+      pins: [...state.pins],
     }
   }
 

@@ -477,31 +477,24 @@ test('a session stays on its node if the node that it should move to has not cau
   equal(fakes.node(2).texts.includes('INSERT 1'), false)
 })
 
-test('a pg_dump worker runs on the node of the exported snapshot, even while sessions are rebalanced', async () => {
-  await using fakes = await fakeCluster(2)
-  const two = fakes.routes.at(2)
-  ok(two)
-  let relieves = false
-  let moved = false
-  const routes: EndpointRoutes = {
-    ...fakes.routes,
-    relief: () => (relieves ? { from: 1, to: two, sessions: 1 } : undefined),
-    opened(target) {
-      moved ||= relieves && target.node === 2
-      return fakes.routes.opened(target)
-    },
-  }
-  await using pool = await poolOf(fakes, {}, { routes })
-  await using leader = await clientOf(pool, { application_name: 'pg_dump' })
-  await leader.query('BEGIN')
-  await leader.query('SELECT pg_export_snapshot()')
-  relieves = true
-  await until(() => moved)
-  relieves = false
-  await using worker = await clientOf(pool, { application_name: 'pg_dump' })
-  await worker.query('SELECT a')
-  deepEqual(visible(fakes.node(1).texts), ['BEGIN', 'SELECT pg_export_snapshot()', 'SELECT a'])
-})
+for (const replay of [true, false]) {
+  test(`a transaction that imports a snapshot moves to the exporter’s node, with replay ${replay ? 'on' : 'off'}`, async () => {
+    await using fakes = await fakeCluster(2)
+    const id = '00000003-0000001B-2000001'
+    const imports = `SET TRANSACTION SNAPSHOT '${id}'`
+    const rejection = errorResponse({
+      severity: 'ERROR',
+      sqlState: '42704',
+      message: `snapshot "${id}" does not exist`,
+    })
+    fakes.node(1).script = (text) => (text === imports ? rejection : undefined)
+    await using pool = await poolOf(fakes, { replay })
+    await using worker = await clientOf(pool)
+    for (const sql of ['BEGIN', imports, 'SELECT a']) await worker.query(sql)
+    deepEqual(visible(fakes.node(1).texts), ['BEGIN', imports, 'ROLLBACK'])
+    deepEqual(fakes.node(2).texts.slice(-3), ['BEGIN', imports, 'SELECT a'])
+  })
+}
 
 test('a session whose node has died waits for another to catch up, and gets an error if none does', async () => {
   await using fakes = await fakeCluster(2)

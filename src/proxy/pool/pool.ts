@@ -36,7 +36,6 @@ import type { CommitProgress } from './connections/commit-progress.ts'
 import { recordInitialSettings } from './session/read-state.ts'
 import { ConnectionLost, ServerConnection } from './connections/server-connection.ts'
 import type { FailoverCounts, PoolLog, SessionContext } from './session/context.ts'
-import { pinReasonsOf } from './session/state.ts'
 import { serveRequests } from './session/requests.ts'
 import { PooledSession } from './session/session.ts'
 import { validatePoolSettings, type PoolSettings, type RunningSettings } from './settings.ts'
@@ -227,7 +226,7 @@ class PoolListener implements Pool {
       address,
       state: session.unit ? 'active' : session.idle ? 'idle' : 'idle in transaction',
       node: session.server?.target.node,
-      pins: pinReasonsOf(session.state, session.kind),
+      pins: [...session.state.pins],
     }))
   }
 
@@ -253,8 +252,8 @@ class PoolListener implements Pool {
 
   pins(): ReadonlyMap<string, number> {
     const counts = new Map<string, number>()
-    for (const { state, kind } of this.#sessions.keys())
-      for (const reason of pinReasonsOf(state, kind)) counts.set(reason, (counts.get(reason) ?? 0) + 1)
+    for (const { state } of this.#sessions.keys())
+      for (const reason of state.pins) counts.set(reason, (counts.get(reason) ?? 0) + 1)
     return counts
   }
 
@@ -419,9 +418,7 @@ class PoolListener implements Pool {
           user,
           database,
           parameters,
-          asksSequences: false,
           codeChangesSessions: false,
-          exporter: undefined,
           together,
           traffic,
         }),

@@ -43,8 +43,7 @@ export class Rebalancer {
     let left = relief.sessions
     for (const session of sessions()) {
       if (left === 0 || this.#closed) break
-      if (session.currentNode?.node !== relief.from || !session.canSwitchConnection || session.steering.isRouted)
-        continue
+      if (session.currentNode?.node !== relief.from || session.pinned || session.steering.isRouted) continue
       if (!(await connections.prepare(relief.to, session.kind))) break
       session.moveTo(relief.to)
       left--

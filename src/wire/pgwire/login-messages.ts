@@ -40,6 +40,9 @@ export const authenticationSaslFinal = (data: Buffer): Buffer => typed('R', int3
 export const parameterStatus = (name: string, value: string): Buffer => typed('S', cString(name), cString(value))
 /** The ParameterStatus name with which an agent reports to a pool the journal position that a connection has seen. */
 export const positionName = 'allwrite.position'
+
+/** The parameter with which an agent reports a session's sequence values to the pool, and the pool restores them. */
+export const sequenceValuesName = 'allwrite.sequence_values'
 export const backendKeyData = (pid: number, secret: Buffer): Buffer => typed('K', int32(pid), secret)
 export const readyForQueryIdle = (): Buffer => typed('Z', Buffer.from('I', 'latin1'))
 

@@ -5,7 +5,7 @@
  * @module
  */
 import type { Position } from '../../../core/ids.ts'
-import { parameterStatus, positionName } from '../../../wire/pgwire/login-messages.ts'
+import { parameterStatus, positionName, sequenceValuesName } from '../../../wire/pgwire/login-messages.ts'
 import type { Core } from '../core.ts'
 
 /**
@@ -20,6 +20,13 @@ export function reportCommit(core: Core, count: string | undefined): void {
   const applied = gate.applied()
   reportPosition(core, committing > applied ? committing : applied)
 }
+
+/**
+ * Reports the session's values of currval() and lastval() (catalog/sql/session/sequence-values.sql).
+ * @param values an empty string if the next statement may change them
+ */
+export const reportSequenceValues = (core: Core, values: string): void =>
+  core.out.pushFact(parameterStatus(sequenceValuesName, values))
 
 /**
  * Reports the visible position before a notification, because the client may look for the notified change on any node.

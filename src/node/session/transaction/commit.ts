@@ -21,7 +21,7 @@ import { captureFast, captureWithRowLocks } from './capture-call.ts'
 import { BackendLost, hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
 import type { Conflict, Outcome, Submission } from '../../contract.ts'
 import { encodeAgentStatement } from '../backend/agent-statements.ts'
-import { reportCommit } from '../protocol/pool-reports.ts'
+import { reportCommit, reportSequenceValues } from '../protocol/pool-reports.ts'
 import type { Core } from '../core.ts'
 import {
   initialEffects,
@@ -97,6 +97,8 @@ export class TransactionCommitter {
   #state: RoundTripResult['value']
   /** The result of `count_transaction()`. It is reported to the pool after the commit. */
   #count: RoundTripResult['value']
+  /** The call of `sequence_values()` that was sent with the latest capture call. */
+  #sequenceValues: Promise<RoundTripResult> | undefined
   #ended: Promise<boolean> | undefined
   /** The server's response to the COMMIT, if the COMMIT failed. */
   #refusal: RoundTripResult | undefined
@@ -130,6 +132,8 @@ export class TransactionCommitter {
       const captured = await this.#capture(chain ? 'COMMIT AND CHAIN' : 'COMMIT')
       if (captured !== 'submitted') return captured
       if (last) this.#announce(last)
+      // The pool needs the sequence values even if this node fails before it responds.
+      else if (work.allocates) core.out.flush()
     } finally {
       this.active = false
     }
@@ -223,7 +227,10 @@ export class TransactionCommitter {
       const [capture, count, state, unseen] = checks
       this.#state = state?.value
       this.#count = count?.value
-      const failed = checks.findLast((answer) => answer?.error)
+      const values = core.work.allocates ? await this.#sequenceValues : undefined
+      if (core.aborting) throw new TransactionAborted()
+      if (typeof values?.value === 'string') reportSequenceValues(core, values.value)
+      const failed = [capture, count, values, ...checks.slice(2)].findLast((answer) => answer?.error)
       if (failed?.error && failed.errorFrame)
         return await this.#fail({ kind: 'error', frame: failed.errorFrame, fields: failed.error })
       if (typeof unseen?.value === 'string') return await this.#fail(failureOf(undecodableWriteError(unseen.value)))
@@ -264,6 +271,7 @@ export class TransactionCommitter {
     if (core.work.unseen || core.settings.mayBeReplica || this.#mayDefer || gate.committing() > gate.applied()) return
     const nonce = gate.captureNonce()
     const late = gate.applied()
+    this.#readSequenceValues()
     const count = this.#callCount()
     const answer = this.#callCapture(nonce)
     // If the statement fails, these calls fail too and their results are never awaited.
@@ -296,10 +304,19 @@ export class TransactionCommitter {
     const { ddl, sessionState } = core.work
     const state = ddl && !sessionState ? core.call('session_state', []) : undefined
     this.#late = gate.applied()
+    this.#readSequenceValues()
     const count = counted ?? this.#callCount()
     const capture = this.#callCapture(nonce)
     core.channel.uncork()
     return Promise.all([capture, count, state, unseen, constraints])
+  }
+
+  /** Sends the call that reads the transaction's sequence values for the pool. */
+  #readSequenceValues(): void {
+    const core = this.#core
+    if (!core.work.allocates) return
+    this.#sequenceValues = core.call('sequence_values', ['{}'])
+    this.#sequenceValues.catch(() => undefined)
   }
 
   /**

@@ -13,6 +13,7 @@ import type {
 } from '../../statement/contract.ts'
 import type { Changes, Plan } from '../../statement/plan.ts'
 import { reclassify } from '../protocol/decode-sql.ts'
+import { reportSequenceValues } from '../protocol/pool-reports.ts'
 
 export function recordEffects(core: Core, plan: Plan): void {
   const { changes, statement } = plan
@@ -24,6 +25,16 @@ export function recordEffects(core: Core, plan: Plan): void {
   if (statement?.kind === 'setting' && statement.name === 'seed') core.settings.seeded = true
   if (statement?.kind === 'write' || statement?.kind === 'harmless') noteCode(core, statement)
   if (changes !== undefined) noteChanges(core, changes)
+  if (core.pooled !== undefined && mayAllocate(plan)) {
+    core.work.allocates = true
+    reportSequenceValues(core, '')
+  }
+}
+
+/** Returns true if the plan may allocate sequence values. Without opaque code, only a column default can do so. */
+function mayAllocate({ statement }: Plan): boolean {
+  if (statement?.kind !== 'write') return statement === undefined || statement.kind === 'copy_in'
+  return statement.opaque || statement.ddl || /\b(?:insert|default)\b/i.test(statement.text)
 }
 
 /** Parse and Bind can run user code even if no Execute follows: the planner evaluates stable functions, and input functions check domains. */

@@ -126,6 +126,8 @@ export interface TransactionEffects {
    * journal.
    */
   sessionState: boolean
+  /** True if the client is a pool and the transaction may have allocated sequence values. */
+  allocates: boolean
   /** The names of the open savepoints. */
   savepoints: readonly string[]
   /** The statement that began the transaction. It also opens the failed transaction after a conflict. */
@@ -157,6 +159,7 @@ export const initialEffects = (begin: string): TransactionEffects => ({
   unjudged: undefined,
   ddl: false,
   sessionState: false,
+  allocates: false,
   savepoints: [],
   begin,
 })

@@ -28,18 +28,8 @@ export interface PoolKey {
   readonly database: string
   /** The client's start-up parameters. */
   readonly parameters: readonly (readonly [name: string, value: string])[]
-  /**
-   * True if a client has used currval() or lastval(). Sessions then keep the connection on which they allocated
-   * sequence values.
-   */
-  asksSequences: boolean
   /** Opaque code has changed the session of one of its clients before (ADR 28). */
   codeChangesSessions: boolean
-  /**
-   * The session that last exported a snapshot (pg_dump -j). While its transaction is open, sessions with the same pool
-   * key go to its node, because no other node has the snapshot.
-   */
-  exporter: { readonly status: number; readonly server: ServerConnection | undefined } | undefined
   /**
    * For programs that use several connections for one job (pg_restore -j), the node that was used last. On one node,
    * each connection immediately sees the others' changes.

@@ -16,7 +16,7 @@ import { createHash } from 'node:crypto'
 import { BackendStream } from '../../../wire/pgwire/backend-stream.ts'
 import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
 import { backendType as type, Part } from '../../../wire/pgwire/frames.ts'
-import { positionName } from '../../../wire/pgwire/login-messages.ts'
+import { positionName, sequenceValuesName } from '../../../wire/pgwire/login-messages.ts'
 import {
   bindPlain,
   close,
@@ -78,6 +78,8 @@ export interface Borrower {
    * or `incidental`.
    */
   touched(what: string): void
+  /** Receives the agent's report on the session's sequence values (session/sequence-values.ts). */
+  allocated(report: string): void
   /** Receives the tag of a successful command that drops all prepared statements. */
   discarded(tag: string): void
   /** Called when received data has been processed, the socket has drained, or the connection is lost. */
@@ -120,6 +122,8 @@ export class ServerConnection {
   copyIn = false
   /** True if the connection may hold a session's sequence values, which the next session could read with currval(). */
   sequencesUsed = false
+  /** The connection's `allwrite.sequence_values`, or undefined if it is unknown. */
+  sequenceValues: string | undefined = ''
   /** Cancel requests in flight. They must not hit the next borrower's statement. */
   readonly cancels = new Set<Promise<void>>()
   /** The `performance.now()` times at which the connection was opened and last released. */
@@ -392,7 +396,10 @@ export class ServerConnection {
     if (tag !== 'DISCARD ALL' && tag !== 'DEALLOCATE ALL') return
     this.statements.clear()
     this.unnamed = undefined
-    if (tag === 'DISCARD ALL') this.applied.clear()
+    if (tag === 'DISCARD ALL') {
+      this.applied.clear()
+      this.sequenceValues = ''
+    }
     this.borrower?.discarded(tag)
   }
 
@@ -470,6 +477,9 @@ export class ServerConnection {
       if (this.#current?.hidden) return
       this.mayBeSeeded = true
       this.borrower?.touched(value)
+    } else if (name === sequenceValuesName) {
+      this.sequencesUsed = true
+      if (!this.#current?.hidden) this.borrower?.allocated(value)
     } else if (name === 'allwrite.transactions') this.counted = Number(value)
     else if (name === positionName) this.sight?.update(Number(value))
     else if (name === announcementParameter) this.announced = parseAnnouncement(value)

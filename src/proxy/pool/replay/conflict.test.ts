@@ -1,6 +1,7 @@
 import { deepEqual, equal, rejects, throws } from 'node:assert/strict'
 import { test } from 'node:test'
 import { Client } from 'pg'
+import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
 import { fakeCluster, fakePool, password, type Script } from '../testing/fake-node.ts'
 import { openPool, type PoolOptions } from '../pool.ts'
@@ -58,6 +59,17 @@ test('a transaction is replayed transparently after a conflict in a statement, a
   deepEqual(fakes.cluster.ledger, ['a', 'b', 'c'])
   equal(pool.failovers.masked, 5)
   equal(pool.failovers.differed, 0)
+})
+
+test('a request is not replayed if one of its transactions has committed', async () => {
+  const several = 'INSERT a; COMMIT; INSERT b'
+  await using bench = await begin((text, session) => {
+    if (text !== several) return undefined
+    session.send(parameterStatus('allwrite.transactions', '1'))
+    return 'conflict'
+  })
+  await rejects(bench.client.query(several), { code: '40001' })
+  equal(bench.pool.failovers.masked, 0)
 })
 
 test('an autocommit statement is replayed too', async () => {

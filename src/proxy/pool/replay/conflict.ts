@@ -1,7 +1,8 @@
 /**
  * Hides serialization failures (40001) from the client. The transaction is rolled back and replayed, and the error is
  * dropped if the replay reproduces everything that the client has already received. The number of replays is bounded,
- * and the last conflict is reported unchanged.
+ * and the last conflict is reported unchanged. The rejected import of another node's snapshot is hidden in the same way
+ * (snapshot-import.ts).
  *
  * @module
  */
@@ -9,6 +10,7 @@ import { AllwriteError } from '../../../core/errors.ts'
 import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 import { backendType } from '../../../wire/pgwire/frames.ts'
+import { exporterOf } from './snapshot-import.ts'
 
 /**
  * After this many conflicts, the error is reported. The application is then better placed than the pool to decide on a
@@ -21,10 +23,15 @@ const pauseMs = 20
 /** The parts of a session that conflict handling needs. */
 interface Owner {
   readonly kind: { readonly user: string; readonly database: string }
-  readonly context: { readonly settings: { readonly replay: boolean; readonly maskConflicts: readonly string[] } }
+  readonly context: {
+    readonly settings: { readonly replay: boolean; readonly maskConflicts: readonly string[] }
+    readonly routes: { at(node: number): unknown }
+  }
   readonly recording: { readonly lost: boolean }
+  readonly state: { readonly pins: ReadonlySet<string> }
   /** The effects that the agent has reported for the transaction. */
   readonly touches: ReadonlySet<string>
+  readonly mayHaveCommitted: boolean
 }
 
 /**
@@ -45,6 +52,8 @@ const patternForm = /^(.+)@([^@]+)$/
 export class ConflictMasker {
   /** The ReadyForQuery status of a request that ended with a hidden conflict. Otherwise undefined. */
   ended: number | undefined
+  /** The node whose snapshot the transaction imports, once another node has rejected the import. */
+  exporter: number | undefined
   #frame: Buffer | undefined
   #count = 0
 
@@ -52,20 +61,19 @@ export class ConflictMasker {
    * Returns true if the message is a conflict error to hide from the client. An error ends its request, so only a
    * ReadyForQuery follows.
    */
-  intercept(
-    { context, kind, recording, touches }: Owner,
-    type: number,
-    buffer: Buffer,
-    start: number,
-    end: number,
-  ): boolean {
-    const { replay, maskConflicts } = context.settings
-    if (type !== backendType.error || !replay || recording.lost || this.#count >= conflictsMax) return false
-    // A procedure that controls transactions may already have committed some of them.
-    if (touches.has('procedure')) return false
-    if (!masksConflicts(maskConflicts, kind.user, kind.database)) return false
+  intercept(session: Owner, type: number, buffer: Buffer, start: number, end: number): boolean {
+    const { context, kind, recording, touches, state } = session
+    if (type !== backendType.error || recording.lost || this.#count >= conflictsMax) return false
+    if (session.mayHaveCommitted) return false
+    // A rollback does not return a cursor of an earlier transaction to its previous position.
+    if (touches.has('cursor') && state.pins.has('a WITH HOLD cursor')) return false
     const frame = buffer.subarray(start, end)
-    if (parseErrorFields(frame.subarray(5)).sqlState !== '40001') return false
+    const fields = parseErrorFields(frame.subarray(5))
+    const { replay, maskConflicts } = context.settings
+    const exporter = this.exporter === undefined ? exporterOf(fields, state.pins) : undefined
+    if (exporter !== undefined && context.routes.at(exporter) !== undefined) this.exporter = exporter
+    else if (fields.sqlState !== '40001' || !replay || !masksConflicts(maskConflicts, kind.user, kind.database))
+      return false
     this.#frame = Buffer.from(frame)
     this.#count++
     return true
@@ -93,6 +101,7 @@ export class ConflictMasker {
 
   clear(): void {
     this.ended = undefined
+    this.exporter = undefined
     this.#frame = undefined
     this.#count = 0
   }

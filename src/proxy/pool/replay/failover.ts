@@ -26,6 +26,7 @@ import {
   readyForQuery,
   Status,
 } from '../../../wire/pgwire/messages.ts'
+import { sequenceValuesName } from '../../../wire/pgwire/login-messages.ts'
 import { framesOf } from '../connections/responses.ts'
 import { commitPattern, transactionEndPattern } from '../session/transaction-end.ts'
 import { borrowConnection, whileWaiting } from '../session/borrow.ts'
@@ -35,7 +36,8 @@ import type { ClientFrame } from '../../../login/client-input.ts'
 import { conflictReplayMismatchError } from './conflict.ts'
 import { frontend, isCopy, isRollback } from '../session/forward.ts'
 import { ReplayComparison, type RecordedRequest } from './recording.ts'
-import { restoreRows } from './restore-rows.ts'
+import { originalIntegers, restoreRows } from './restore-rows.ts'
+import { restoreSequenceValues, sequenceChanges } from '../session/restore-state.ts'
 import { ConnectionLost, sessionChangeParameter, type ServerConnection } from '../connections/server-connection.ts'
 import { SessionEnd } from '../session/context.ts'
 import type { PooledSession } from '../session/session.ts'
@@ -137,6 +139,7 @@ async function decide(
   if (recording.lost) return tooLargeError()
   if (session.losses > lossesMax || (unit && unit.losses > lossesOfUnitMax)) return suspectError()
   session.touches.clear()
+  session.state.sequences.rewind()
   signal.throwIfAborted()
   await borrowConnection(session)
   return 'open'
@@ -170,9 +173,10 @@ async function outcomeOf(session: PooledSession, server: ServerConnection): Prom
 function showRest(session: PooledSession, answer: Buffer, comparison: ReplayComparison | undefined): boolean {
   session.comparison = comparison?.equal === true ? undefined : comparison
   for (const { type, start, end } of framesOf(answer)) {
-    // The agent held its report back with the rest of the answer. It is for the pool, not for the client.
-    if (type === backendType.parameter && readParameter(answer.subarray(start, end))[0] === sessionChangeParameter)
-      session.touched('incidental')
+    const [name, value = ''] = type === backendType.parameter ? readParameter(answer.subarray(start, end)) : []
+    // The agent held its reports back with the rest of the answer. They are for the pool, not for the client.
+    if (name === sessionChangeParameter) session.touched('incidental')
+    else if (name === sequenceValuesName) session.allocated(value)
     else session.show(type, answer, start, end)
   }
   const isShown = session.comparison === undefined
@@ -189,7 +193,11 @@ function reportCommitted(session: PooledSession, unit: RecordedRequest, isShown:
   if (isShown) session.finishWithResponses([readyForQuery(Status.idle)])
   else if (commit && showRest(session, commit, new ReplayComparison(unit.delivered, true)))
     session.finishWithResponses([])
-  else session.respondWithError(responseLostError(), Status.idle, session.lastTaken)
+  else {
+    // The report of the transaction's sequence values may have been lost with the response.
+    session.state.sequences.forget()
+    session.respondWithError(responseLostError(), Status.idle, session.lastTaken)
+  }
 }
 
 /** Returns the response to a request that consists only of a COMMIT, or undefined for any other request. */
@@ -232,6 +240,10 @@ export async function replayAfterConflict(session: PooledSession): Promise<void>
   const { server, conflicts } = session
   if (server === undefined) throw new ConnectionLost()
   const { open, ms } = conflicts.prepareReplay()
+  if (conflicts.exporter !== undefined && conflicts.exporter !== server.target.node) {
+    session.comparison = undefined
+    return moveTo(session, server, session.context.connections.currentNodeFor({ node: conflicts.exporter }))
+  }
   const cancel = await cancellable(session, async (signal) => {
     if (open) await server.runInternal('ROLLBACK')
     if (!signal.aborted) await delay(ms)
@@ -240,6 +252,11 @@ export async function replayAfterConflict(session: PooledSession): Promise<void>
   if (cancel) return lose(session, cancel)
   session.comparison = undefined
   session.context.counts.masked++
+  const { sequences } = session.state
+  if (sequences.changed) {
+    sequences.rewind()
+    restoreSequenceValues(server, sequences)
+  }
   await replayTransaction(session)
 }
 
@@ -262,10 +279,9 @@ const beginText = /^\s*(?:begin|start\s+transaction|savepoint|set(?!\s+transacti
 export function moveTransactionStart(session: PooledSession, next: ClientFrame): Promise<void> | undefined {
   const { recording, server, context, kind } = session
   const { units } = recording
-  if (units.length > beginningMax || server === undefined || !session.movable || !session.canSwitchConnection)
-    return undefined
+  if (units.length > beginningMax || server === undefined || !session.movable) return undefined
   // Cooperating sessions stay on one node.
-  if (kind.together !== undefined || kind.exporter !== undefined) return undefined
+  if (kind.together !== undefined) return undefined
   // Search from the end, because the last request usually decides.
   if (units.findLast((unit) => !isOnly(beginText, unit, session))) return undefined
   const node = session.steering.routeNextStatement(next, session.state, server.target.node)
@@ -281,7 +297,11 @@ async function moveTo(session: PooledSession, server: ServerConnection, home: Cu
   await server.runInternal('ROLLBACK')
   session.server = undefined
   session.currentNode = home
-  session.context.connections.release(server)
+  session.state.sequences.rewind()
+  if (session.pinned && session.parked === undefined) {
+    session.parked = { server, pins: session.state.pins }
+    session.state.pins = new Set()
+  } else session.context.connections.release(server)
   const failure = await cancellable(session, () => borrowConnection(session) ?? Promise.resolve())
   if (failure) await lose(session, failure)
   else await replayTransaction(session)
@@ -321,14 +341,23 @@ async function replayTransaction(session: PooledSession): Promise<boolean> {
  * Returns true if the request inserted rows and they now have the values that the client saw. @throws ConnectionLost
  */
 async function restored(session: PooledSession, unit: RecordedRequest, was: Buffer | undefined): Promise<boolean> {
-  const { server, comparison, kind, status } = session
+  const { server, comparison, state, status } = session
   const now = comparison?.answer
   const [first] = unit.frames
   session.comparison = undefined
-  // A client that uses currval() or lastval() would get a different value.
-  if (first === undefined || was === undefined || now === undefined || server === undefined || kind.asksSequences)
-    return false
-  return status === Status.open && restoreRows(server, sqlOfFrame(first, session.state), was, now)
+  if (first === undefined || was === undefined || now === undefined || server === undefined) return false
+  if (status !== Status.open || !(await restoreRows(server, sqlOfFrame(first, state), was, now))) return false
+  const originals = originalIntegers(was, now)
+  if (originals.size === 0 || !state.sequences.unreported) return true
+  // currval() and lastval() must return the IDs that the rows have now.
+  const [report] = (await server.runInternal(state.sequences.query)).rows[0] ?? []
+  if (!report) return false
+  state.sequences.recordRestored(report, originals)
+  server.sequencesUsed = true
+  const answers = await Promise.all(sequenceChanges(server, state.sequences).map((sql) => server.runInternal(sql)))
+  // A rollback would undo the setting.
+  server.sequenceValues = undefined
+  return answers.every(({ error }) => !error)
 }
 
 /** Fails the transaction because its replay produced different results. */

@@ -11,6 +11,8 @@ import { maskDescription } from '../connections/responses.ts'
  * The maximum size of the recorded client messages of one transaction, in bytes. A larger transaction is not replayed.
  */
 export const recordedBytesMax = 1024 * 1024
+/** The same limit if replay is turned off. Only a transaction that imports a snapshot is then replayed. */
+export const importBytesMax = 4 * 1024
 /** Responses up to this size, in bytes, are buffered as they are and hashed only if the transaction continues. */
 const keptBytesMax = 16 * 1024
 /**
@@ -121,9 +123,9 @@ export class Recording {
     return unit
   }
 
-  add(unit: RecordedRequest, frame: ClientFrame): void {
+  add(unit: RecordedRequest, frame: ClientFrame, bytesMax = recordedBytesMax): void {
     this.#bytes += frame.bytes.length
-    if (this.#bytes <= recordedBytesMax) {
+    if (this.#bytes <= bytesMax) {
       unit.frames.push(frame)
       return
     }

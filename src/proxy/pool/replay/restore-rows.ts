@@ -55,6 +55,21 @@ export async function restoreRows(server: ServerConnection, text: string, was: B
   return true
 }
 
+/** Maps each integer that a replayed INSERT has returned to the different one that the client has received. */
+export function originalIntegers(was: Buffer, now: Buffer): Map<string, string> {
+  const originals = new Map<string, string>()
+  const { columns = [], pairs = [] } = compare(was, now) ?? {}
+  for (const pair of pairs) {
+    for (const [index, column] of columns.entries()) {
+      const [before, after] = [pair.was[index], pair.now[index]].map(
+        (value) => value && /^'(-?\d+)'$/.exec(literalOf(value, column) ?? '')?.[1],
+      )
+      if (before && after && before !== after) originals.set(after, before)
+    }
+  }
+  return originals
+}
+
 /**
  * Builds a query for the names of the table and its updatable columns. It returns no row if a rule or user trigger
  * would see the update.

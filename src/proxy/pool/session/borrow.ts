@@ -7,10 +7,9 @@ import { setTimeout as delay } from 'node:timers/promises'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import type { CurrentNode, BorrowRequest } from '../connections/connections.ts'
 import { NodeLaggingError, restoreSessionState } from './restore-state.ts'
-import { Status } from '../../../wire/pgwire/messages.ts'
 import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
 import { SessionEnd } from './context.ts'
-import type { PooledSession } from './session.ts'
+import type { ParkedConnection, PooledSession } from './session.ts'
 import { nodeLagTimeoutError, parameterFrame } from '../errors.ts'
 
 /**
@@ -26,6 +25,22 @@ export function borrowConnection(session: PooledSession, first?: ClientFrame): P
   if (furnishing) return whileWaiting(session, (signal) => waitForOne(session, request, signal, server, furnishing))
   adopt(session, server)
   return undefined
+}
+
+/**
+ * Returns a pinned session to its own connection, after a transaction on another one (replay/snapshot-import.ts).
+ * @throws ConnectionLost; AllwriteError if the session's state cannot be restored
+ */
+export async function resumeParkedConnection(
+  session: PooledSession,
+  { server, pins }: ParkedConnection,
+): Promise<void> {
+  session.parked = undefined
+  session.state.pins = pins
+  session.server = session.last = server
+  server.sequenceValues = undefined
+  await furnishFor(session, server)
+  adopt(session, server)
 }
 
 /**
@@ -113,8 +128,8 @@ async function unlessBehind(
   furnishing: Promise<void>,
 ): Promise<void> {
   if (session.node === server.target.node || lastHome(session) === undefined) return furnishing
-  // An exported snapshot exists on one node only, so a pg_dump worker cannot go elsewhere.
-  if (session.kind.exporter !== undefined) return furnishing
+  // An exported snapshot exists on one node only, so its importer cannot go elsewhere.
+  if (session.conflicts.exporter !== undefined) return furnishing
   const late = new AbortController()
   const tooLate = delay(session.steering.isRouted ? behindHomeMsMax : behindMsMax, undefined, {
     signal: late.signal,
@@ -126,25 +141,13 @@ async function unlessBehind(
 
 const requestOf = (session: PooledSession, instead: CurrentNode | undefined): BorrowRequest => {
   const { kind, currentNode: home, last } = session
-  const joined = companyOf(session)
+  const joined = session.conflicts.exporter === undefined ? kind.together?.home : undefined
   return {
     kind,
     home: joined ?? instead ?? home,
     last: joined === undefined ? last : undefined,
     chosen: (target) => session.countLoadOn(target),
   }
-}
-
-/** Returns the node of the sessions with the same pool key that this session cooperates with, if any. */
-function companyOf({ kind, context }: PooledSession): CurrentNode | undefined {
-  const { exporter, together } = kind
-  if (exporter === undefined) return together?.home
-  // Use the node of the exporter's connection. Rebalancing may have chosen another one for its next transaction.
-  if (exporter.server !== undefined && exporter.status !== Status.idle)
-    return context.connections.currentNodeFor(exporter.server.target)
-  // The exporter's transaction has ended, or its client has disconnected.
-  kind.exporter = undefined
-  return together?.home
 }
 
 /** Returns the node on which the transaction should run, if that is not the session's current node. */
@@ -170,7 +173,7 @@ async function timed<T>(session: PooledSession, wait: () => Promise<T>): Promise
 function furnishFor(session: PooledSession, server: ServerConnection): Promise<void> | undefined {
   server.borrower = session
   const moved = session.node !== undefined && session.node !== server.target.node
-  return restoreSessionState(server, session, session.state.settings, moved)
+  return restoreSessionState(server, session, moved)
 }
 
 function adopt(session: PooledSession, server: ServerConnection): void {

@@ -59,6 +59,12 @@ export async function recordInitialSettings(server: ServerConnection, initQuery:
   setApplied(server, server.initial)
 }
 
+/** Reads the session's sequence values after a transaction for which the agent has not reported them. @throws ConnectionLost */
+export async function readSequenceValues(server: ServerConnection, { sequences }: SessionState): Promise<void> {
+  const [report] = (await askPastCancels(server, sequences.query)).rows[0] ?? []
+  if (report) sequences.record(report)
+}
+
 /** Updates the session's state and the connection's. @throws ConnectionLost; AllwriteError if the state cannot be read */
 export async function refreshSessionState(
   server: ServerConnection,

@@ -8,20 +8,18 @@ import type { ClientFrame } from '../../../login/client-input.ts'
 import { changesStatements, frontend } from './forward.ts'
 import { isDatabaseDdl, connectToNamedDatabases } from '../connections/database-presence.ts'
 import type { PooledSession } from './session.ts'
-import { readsSequenceState, exportsSnapshot, mayAffectSession, mentionsDeallocate, maySetCustom } from './state.ts'
+import { mayAffectSession, mentionsDeallocate, maySetCustom } from './state.ts'
 
 /** @returns a promise to await before forwarding the message, if any */
 export function recordFrameEffects(session: PooledSession, { type, bytes }: ClientFrame): Promise<void> | undefined {
   const { state } = session
-  const { replay } = session.context.settings
-  if (replay && changesStatements(type, bytes)) session.statementsBefore ??= new Map(state.statements)
+  const isRecorded = !session.recording.lost
+  if (isRecorded && changesStatements(type, bytes)) session.statementsBefore ??= new Map(state.statements)
   if (type !== frontend.query && type !== frontend.parse) return undefined
   const text = bytes.toString('latin1', type === frontend.parse ? bytes.indexOf(0, 5) + 1 : 5)
   if (!mayAffectSession(text)) return undefined
-  if (replay && mentionsDeallocate(text)) session.statementsBefore ??= new Map(state.statements)
+  if (isRecorded && mentionsDeallocate(text)) session.statementsBefore ??= new Map(state.statements)
   if (maySetCustom(text)) session.texts.add(text)
-  if (readsSequenceState(text)) session.kind.asksSequences = true
-  if (exportsSnapshot(text)) session.kind.exporter = session
   const target = session.server?.target
   if (target === undefined || !isDatabaseDdl(text)) return undefined
   const { connections, clientKinds } = session.context

@@ -18,7 +18,8 @@
 import { AllwriteError, InvariantError } from '../../../core/errors.ts'
 import { waitForClientClose, type ClientFrame } from '../../../login/client-input.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
-import { borrowConnection } from './borrow.ts'
+import { importBytesMax, recordedBytesMax } from '../replay/recording.ts'
+import { borrowConnection, resumeParkedConnection } from './borrow.ts'
 import {
   failMismatchedReplay,
   replayAfterConflict,
@@ -76,6 +77,7 @@ function step(session: PooledSession): Pending | 'end' {
   if (session.comparison?.failed) return failMismatchedReplay(session)
   if (session.ended) return session.endTransaction()
   if (server?.lost) return recoverSession(session)
+  if (server === undefined && session.parked) return resumeParkedConnection(session, session.parked)
   if (server && (server.blocked || (server.readyDue > 0 && !server.copyIn))) return session.sleep()
   const frame = session.input.take()
   if (frame === undefined) {
@@ -134,7 +136,8 @@ async function handleLater(session: PooledSession, frame: ClientFrame, borrowing
 
 function pass(session: PooledSession, frame: ClientFrame): Pending {
   session.lastTaken = frame.type
-  if (session.unit && session.context.settings.replay) session.recording.add(session.unit, frame)
+  const bytesMax = session.context.settings.replay ? recordedBytesMax : importBytesMax
+  if (session.unit) session.recording.add(session.unit, frame, bytesMax)
   const before = recordFrameEffects(session, frame)
   session.steering.sent(frame, session.state)
   return before ? before.then(() => session.send(frame)) : session.send(frame)

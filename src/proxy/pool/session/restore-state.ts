@@ -5,8 +5,10 @@
  */
 import { randomBytes } from 'node:crypto'
 import { quoteString } from '../../../core/quote.ts'
+import { sequenceValuesName } from '../../../wire/pgwire/login-messages.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
-import { settingChanges } from './state.ts'
+import type { SequenceValues } from './sequence-values.ts'
+import { settingChanges, type SessionState } from './state.ts'
 import { restoreStateError } from '../errors.ts'
 
 /** Thrown if the node has not applied all earlier commits, which the session may have seen on another node. */
@@ -25,29 +27,50 @@ export class NodeLaggingError extends Error {
  */
 export function restoreSessionState(
   connection: ServerConnection,
-  session: { readonly last: ServerConnection | undefined },
-  own: ReadonlyMap<string, string>,
+  session: { readonly last: ServerConnection | undefined; readonly state: SessionState },
   moved: boolean,
 ): Promise<void> | undefined {
   const { applied, initial } = connection
+  const { settings: own, sequences } = session.state
   const settings = initial.size === 0 ? own : new Map([...initial, ...own])
   // If the session has used another connection in between, its own state here is stale.
   const continues = connection.lastUser === session && session.last === connection
   connection.lastUser = session
-  if (!continues) resetUnreadable(connection)
-  if (!continues && connection.hasUnknownSettings) {
+  const resets = !continues && connection.hasUnknownSettings
+  if (resets) {
     connection.hasUnknownSettings = false
-    return change(connection, ['RESET ROLE', 'RESET ALL', ...settingChanges(new Map(), settings)], settings, moved)
+    // RESET ALL also clears the sequence values.
+    connection.sequenceValues = ''
   }
-  const changes = applied.size === 0 && settings.size === 0 ? [] : settingChanges(applied, settings)
-  return changes.length === 0 && !moved ? undefined : change(connection, changes, settings, moved)
+  const changes = resets
+    ? ['RESET ROLE', 'RESET ALL', ...settingChanges(new Map(), settings)]
+    : applied.size === 0 && settings.size === 0
+      ? []
+      : settingChanges(applied, settings)
+  const changing = changes.length === 0 && !moved ? undefined : change(connection, changes, settings, moved)
+  if (!continues) reseed(connection)
+  if (!continues || connection.sequenceValues === undefined) restoreSequenceValues(connection, sequences)
+  return changing
 }
 
-/** Resets the state that no query can report: sequence values and the seed. The borrower's statements are pipelined after these. */
-function resetUnreadable(connection: ServerConnection): void {
-  if (connection.sequencesUsed) sendAhead(connection, 'DISCARD SEQUENCES')
+/** Replaces the connection's values of currval() and lastval(). The borrower's statements are pipelined after this. */
+export function restoreSequenceValues(connection: ServerConnection, values: SequenceValues): void {
+  for (const sql of sequenceChanges(connection, values)) sendAhead(connection, sql)
+}
+
+/** Returns the statements that replace the connection's values of currval() and lastval(). The caller must run them. */
+export function sequenceChanges(connection: ServerConnection, { setting }: SequenceValues): string[] {
+  const changes = connection.sequencesUsed ? ['DISCARD SEQUENCES'] : []
+  if (connection.sequenceValues !== setting) changes.push(`SET ${sequenceValuesName} TO ${quoteString(setting)}`)
+  connection.sequencesUsed = false
+  connection.sequenceValues = setting
+  return changes
+}
+
+/** Replaces the seed, which no query can report. The borrower's statements are pipelined after this. */
+function reseed(connection: ServerConnection): void {
   if (connection.mayBeSeeded) sendAhead(connection, `SET seed TO '${randomSeed()}'`)
-  connection.sequencesUsed = connection.mayBeSeeded = false
+  connection.mayBeSeeded = false
 }
 
 /** @param sql a statement that cannot fail outside a transaction */

@@ -14,17 +14,24 @@ import { ClientInput, type ClientFrame } from '../../../login/client-input.ts'
 import { ClientOutput } from '../../../login/client-output.ts'
 import type { CurrentNode, PoolKey } from '../connections/connections.ts'
 import { ConflictMasker } from '../replay/conflict.ts'
-import { AffinityRouter } from '../affinity/conflict-balancing.ts'
-import { errorFrame, readyFrame, stateLostError } from '../errors.ts'
+import { AffinityRouter, sqlOfFrame } from '../affinity/conflict-balancing.ts'
+import { errorFrame, readyFrame, restoreStateError, stateLostError } from '../errors.ts'
 import { endsRequest, forward, frontend, type Forwarded } from './forward.ts'
 import { Recording, type ReplayComparison, type RecordedRequest } from '../replay/recording.ts'
 import { ConnectionLost, type Borrower, type ServerConnection } from '../connections/server-connection.ts'
-import { refreshSessionState } from './read-state.ts'
-import { discardSessionState, freshState, pinReasonsOf, type SessionState } from './state.ts'
+import { readSequenceValues, refreshSessionState } from './read-state.ts'
+import { sequenceChanges } from './restore-state.ts'
+import { discardSessionState, freshState, type SessionState } from './state.ts'
 import { SessionEnd, type SessionContext } from './context.ts'
 
 /** Undefined if the operation has already completed. */
 export type Pending = Promise<void> | undefined
+
+/** A pinned session's connection while the session uses another one, and the reasons for the pin. */
+export interface ParkedConnection {
+  readonly server: ServerConnection
+  readonly pins: SessionState['pins']
+}
 
 export class PooledSession implements Borrower {
   readonly client: Socket
@@ -39,6 +46,7 @@ export class PooledSession implements Borrower {
   /** Resolves when the client's connection is closed. Never rejects. */
   readonly closed: Promise<void>
   server: ServerConnection | undefined
+  parked: ParkedConnection | undefined
   /** The node for the next transaction, and the node that the session used last. */
   currentNode: CurrentNode | undefined
   node: number | undefined
@@ -120,17 +128,20 @@ export class PooledSession implements Borrower {
   }
 
   get pinned(): boolean {
-    return this.state.pins.size > 0
-  }
-
-  /** True if the session can use another connection for its next transaction. */
-  get canSwitchConnection(): boolean {
-    return pinReasonsOf(this.state, this.kind).length === 0
+    return this.state.pins.size > 0 || this.parked !== undefined
   }
 
   get movable(): boolean {
     // Once the transaction has ended, the session state must still be read from this connection.
     return this.context.settings.replay && !this.pinned && !this.recording.lost && !this.ended
+  }
+
+  /** True if the recorded requests may already have committed a transaction, as a procedure or a long SQL string can. */
+  get mayHaveCommitted(): boolean {
+    if (this.touches.has('procedure') || this.server?.counted !== this.countedBefore) return true
+    // If replay is off, commits are not counted.
+    const mayEnd = (frame: ClientFrame): boolean => /\b(?:commit|end)\b/i.test(sqlOfFrame(frame, this.state))
+    return !this.context.settings.replay && this.recording.units.some(({ frames }) => frames.some(mayEnd))
   }
 
   /** True if the session is waiting for a client request outside a transaction. */
@@ -197,6 +208,11 @@ export class PooledSession implements Borrower {
 
   touched(what: string): void {
     this.touches.add(what)
+    if (what === 'discard sequences') this.state.sequences.forget()
+  }
+
+  allocated(report: string): void {
+    this.state.sequences.record(report)
   }
 
   discarded(tag: string): void {
@@ -222,7 +238,7 @@ export class PooledSession implements Borrower {
       this.emit(buffer, start, end)
       this.unit?.delivered.settle()
       this.unit = undefined
-    } else if (this.touches.size > 0 || server === undefined) this.ended = true
+    } else if (this.touches.size > 0 || this.state.sequences.unreported || server === undefined) this.ended = true
     else {
       this.output.append(buffer, start, end)
       this.#over(server, now)
@@ -310,7 +326,7 @@ export class PooledSession implements Borrower {
     const { traffic } = this.kind
     traffic.transactions++
     traffic.transactionUs += (now - this.#transactionBegan) * 1000
-    if (this.canSwitchConnection) {
+    if (this.state.pins.size === 0) {
       this.server = undefined
       this.last = server
       this.context.connections.release(server)
@@ -322,13 +338,8 @@ export class PooledSession implements Borrower {
     const { server, touches, state } = this
     if (server === undefined) throw new ConnectionLost()
     try {
-      await refreshSessionState(server, {
-        state,
-        touches,
-        texts: this.#sentTexts(),
-        kind: this.kind,
-        settings: this.context.settings,
-      })
+      if (state.sequences.unreported) await readSequenceValues(server, state)
+      if (touches.size > 0) await this.#readState(server)
     } catch (thrown) {
       // The client has not been told that the transaction ended, so treat it as still open.
       if (thrown instanceof ConnectionLost) this.ended = false
@@ -337,6 +348,26 @@ export class PooledSession implements Borrower {
     this.ended = false
     this.output.push(readyFrame(Status.idle))
     this.#over(server, performance.now())
+  }
+
+  async #readState(server: ServerConnection): Promise<void> {
+    const { state, touches, kind } = this
+    await refreshSessionState(server, {
+      state,
+      touches,
+      texts: this.#sentTexts(),
+      kind,
+      settings: this.context.settings,
+    })
+    if (this.parked && state.pins.size > 0) {
+      const error = restoreStateError('A transaction that imported a snapshot left state on a second connection.')
+      throw new SessionEnd(errorFrame(error, 'FATAL'))
+    }
+    // RESET ALL clears the stored sequence values, which must survive it. DISCARD SEQUENCES keeps them, but must not.
+    if (server.sequenceValues !== '' && (touches.has('setting all') || touches.has('discard sequences'))) {
+      server.sequenceValues = undefined
+      await Promise.all(sequenceChanges(server, state.sequences).map((sql) => server.runInternal(sql)))
+    }
   }
 
   /** The SQL and the parameters that the transaction may have run, as far as they were kept. Decoded only if they are read. */
@@ -353,9 +384,10 @@ export class PooledSession implements Borrower {
       this.steering.ended(server.target.node)
       const wrote = server.counted !== this.countedBefore || !this.context.settings.replay
       if (wrote || this.#sawError || this.touches.size > 0 || this.recording.lost || this.recording.units.length > 1)
-        server.sequencesUsed = this.state.drew = true
+        server.sequencesUsed = true
       this.countedBefore = server.counted
     }
+    this.state.sequences.endTransaction()
     this.#sawError = false
     this.touches.clear()
     this.texts.clear()
@@ -398,6 +430,7 @@ export class PooledSession implements Borrower {
   /** Releases the session's resources when it ends. */
   leave(): void {
     this.dropServer()
+    this.parked?.server.destroy()
     this.#settled?.leave()
   }
 

@@ -7,6 +7,7 @@
 import { quoteIdentifier, quoteString } from '../../../core/quote.ts'
 import { createHash } from 'node:crypto'
 import { excludeVariableSets } from '../settings.ts'
+import { SequenceValues } from './sequence-values.ts'
 
 /** A prepared statement of the extended protocol. */
 export interface Statement {
@@ -54,8 +55,7 @@ export interface SessionState {
   hasUnknownSettings: boolean
   /** The session has seeded its connection's random number generator. */
   seeded: boolean
-  /** True if the session's connection may hold its sequence values. */
-  drew: boolean
+  readonly sequences: SequenceValues
 }
 
 export const freshState = (): SessionState => ({
@@ -66,17 +66,8 @@ export const freshState = (): SessionState => ({
   customNames: new Set(),
   hasUnknownSettings: false,
   seeded: false,
-  drew: false,
+  sequences: new SequenceValues(),
 })
-
-/**
- * Returns the reasons why a session keeps its connection between transactions. Only the sequence reason still allows a
- * failover: on another connection, currval() and lastval() fail with 55000 and never return a wrong value.
- */
-export const pinReasonsOf = (
-  { pins, drew }: SessionState,
-  kind: { readonly asksSequences: boolean },
-): readonly string[] => (kind.asksSequences && drew ? [...pins, 'currval() or lastval()'] : [...pins])
 
 /** The prefix of every pool-assigned statement name. */
 export const namePrefix = 'allwrite_'
@@ -91,20 +82,13 @@ export function namedStatement(state: SessionState, body: Buffer): Statement {
 }
 
 /** A single prefilter. If it returns false, the checks below can be skipped. */
-export const mayAffectSession = (text: string): boolean =>
-  /deallocate|set_config|^\s*do\b|(?:curr|last)val|database|pg_export_snapshot/i.test(text)
+export const mayAffectSession = (text: string): boolean => /deallocate|set_config|^\s*do\b|database/i.test(text)
 
 /** Returns true if the SQL may drop a prepared statement. */
 export const mentionsDeallocate = (text: string): boolean => /deallocate/i.test(text)
 
 /** Returns true if the SQL may contain the name of a custom setting that it sets. */
 export const maySetCustom = (text: string): boolean => /set_config|^\s*do\b/i.test(text)
-
-/** Returns true if the SQL may call currval() or lastval(). */
-export const readsSequenceState = (text: string): boolean => /\b(?:curr|last)val\b/i.test(text)
-
-/** Returns true if the SQL may export its transaction's snapshot. */
-export const exportsSnapshot = (text: string): boolean => /pg_export_snapshot/i.test(text)
 
 /** Bounds the query that checks the hints. If the right name is cut off, the session is pinned. */
 const hintsMax = 1_000
@@ -198,7 +182,7 @@ export function discardSessionState(state: SessionState, tag: string): void {
   state.customNames.clear()
   state.hasUnknownSettings = false
   state.seeded = false
-  state.drew = false
+  state.sequences.forget()
 }
 
 /**

@@ -1,0 +1,187 @@
+/** Sequence values and exported snapshots work through the pool as on a dedicated connection. */
+import assert from 'node:assert/strict'
+import { after, before, test } from 'node:test'
+import { Client, type ClientConfig } from 'pg'
+import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
+import { waitForAllServing } from '#testing/convergence.ts'
+import { assertAllEqual } from '#testing/equality.ts'
+import { startProxy, type ProxyProcess } from '#testing/proxy.ts'
+
+const skip = needsCluster
+
+let cluster: Cluster
+/** A proxy with one connection on one node, which all of its clients share. */
+let narrow: ProxyProcess
+
+async function connect(base: string, config: ClientConfig = {}, user?: string) {
+  const url = new URL(base)
+  if (user !== undefined) url.username = url.password = user
+  const client = new Client({ connectionString: url.href, ...config })
+  client.on('error', () => undefined)
+  await client.connect()
+  const value = async (text: string, values: unknown[] = []): Promise<string> =>
+    String((await client.query<unknown[]>({ text, values, rowMode: 'array' })).rows[0]?.[0])
+  const node = async (): Promise<number> => Number(await value('SELECT node FROM allwrite.node'))
+  return { client, value, node, [Symbol.asyncDispose]: () => client.end() }
+}
+
+before(async () => {
+  if (skip !== false) return
+  cluster = await startCluster({ nodes: 2 })
+  await using admin = await connect(cluster.urlOf(1))
+  await admin.client.query(`CREATE ROLE app LOGIN PASSWORD 'app'; GRANT SELECT ON allwrite.node TO app;
+    CREATE TABLE parent (id serial PRIMARY KEY, name text UNIQUE);
+    CREATE TABLE child (id int GENERATED ALWAYS AS IDENTITY (START 1000), parent int DEFAULT currval('parent_id_seq'));
+    CREATE TABLE counter (n int); INSERT INTO counter VALUES (0);
+    CREATE TABLE seen (n serial); GRANT SELECT ON seen TO app;
+    CREATE FUNCTION last_id() RETURNS bigint LANGUAGE plpgsql AS 'BEGIN RETURN lastval(); END'`)
+  await assertAllEqual(cluster)
+  const settings = ['nodeConnectionsMax=1', 'MaxIdleConnectionsPercent=100', 'ConnectionBorrowTimeout=20']
+  narrow = await startProxy(
+    cluster,
+    'pinned',
+    settings.flatMap((setting) => ['--pool', setting]),
+  )
+})
+after(async () => {
+  await narrow?.[Symbol.asyncDispose]()
+  await cluster?.[Symbol.asyncDispose]()
+})
+
+const insert = 'INSERT INTO parent DEFAULT VALUES RETURNING id'
+const both = "SELECT concat_ws(' ', lastval(), currval('parent_id_seq'), last_id())"
+const undefinedValue = { code: '55000' }
+
+test('currval() and lastval() follow a session whose connection others use in between', { skip }, async () => {
+  await using one = await connect(narrow.url)
+  await using two = await connect(narrow.url)
+  await using idle = await connect(narrow.url)
+  const first = await one.value(insert)
+  const second = await two.value('INSERT INTO parent (name) VALUES ($1) RETURNING id', ['two'])
+  assert.equal(await one.value(both), `${first} ${first} ${first}`)
+  await assert.rejects(idle.value('SELECT lastval()'), undefinedValue)
+  assert.equal(await two.value(both), `${second} ${second} ${second}`)
+  await assert.rejects(idle.value("SELECT currval('parent_id_seq')"), undefinedValue)
+  const [child, parent] = (await one.value("INSERT INTO child DEFAULT VALUES RETURNING id || ' ' || parent")).split(' ')
+  assert.equal(parent, first)
+  await assert.rejects(two.value("SELECT currval('child_id_seq')"), { ...undefinedValue, where: undefined })
+  assert.equal(await one.value(both), `${child} ${first} ${child}`)
+})
+
+test('sequence values survive a rollback, an error and RESET ALL, but not DISCARD', { skip }, async () => {
+  await using one = await connect(narrow.url)
+  await using other = await connect(narrow.url)
+  await one.value("INSERT INTO parent (name) VALUES ('taken')")
+  await one.client.query('BEGIN')
+  const id = Number(await one.value(insert))
+  await one.client.query('ROLLBACK')
+  await other.value('SELECT 1')
+  assert.equal(await one.value(both), `${id} ${id} ${id}`)
+  await assert.rejects(one.value("INSERT INTO parent (name) VALUES ('taken')"), { code: '23505' })
+  await other.value('SELECT 1')
+  await one.client.query('RESET ALL')
+  const failed = await one.value('SELECT lastval()')
+  assert(Number(failed) > id)
+  assert.equal(await one.value("SELECT currval('parent_id_seq')"), failed)
+  for (const discard of ['DISCARD SEQUENCES', 'DISCARD ALL']) {
+    await one.value(insert)
+    await other.value('SELECT 1')
+    await one.client.query(discard)
+    await assert.rejects(one.value('SELECT lastval()'), undefinedValue)
+    await other.value('SELECT 1')
+    await assert.rejects(one.value('SELECT lastval()'), undefinedValue)
+  }
+})
+
+test('currval() follows a session for a sequence with a cache', { skip }, async () => {
+  await using one = await connect(narrow.url)
+  await using other = await connect(narrow.url)
+  await one.client.query('CREATE SEQUENCE cached CACHE 10')
+  await one.value("SELECT nextval('cached')")
+  const next = await one.value("SELECT nextval('cached')")
+  await other.value('SELECT 1')
+  assert.equal(await one.value("SELECT currval('cached')"), next)
+  await one.client.query('DROP SEQUENCE cached')
+})
+
+test('after a replay, lastval() returns the ID that the client has received', { skip }, async () => {
+  await using one = await connect(cluster.url)
+  await one.client.query('BEGIN')
+  const earlier = await one.value(insert)
+  await one.client.query('COMMIT')
+  await one.client.query('BEGIN')
+  assert.equal(await one.value('SELECT lastval()'), earlier)
+  const id = await one.value(insert)
+  await one.client.query('UPDATE counter SET n = n + 1')
+  await using rival = await connect(cluster.urlOf(3 - (await one.node())))
+  await rival.client.query('UPDATE counter SET n = n + 1')
+  await one.client.query('COMMIT')
+  assert.equal(await one.value(both), `${id} ${id} ${id}`)
+  assert.equal(await one.value('SELECT count(*) FROM parent WHERE id = $1', [id]), '1')
+})
+
+const begin = 'BEGIN ISOLATION LEVEL REPEATABLE READ'
+const count = 'SELECT count(*) FROM seen'
+
+/** Exports a snapshot on the node that `importer` is not on, and commits a row that the snapshot does not contain. */
+async function exportElsewhere(importer: Awaited<ReturnType<typeof connect>>) {
+  const url = cluster.urlOf(3 - (await importer.node()))
+  const exporter = await connect(url)
+  await exporter.client.query(begin)
+  const id = await exporter.value('SELECT pg_export_snapshot()')
+  const rows = await exporter.value(count)
+  await using writer = await connect(url)
+  await writer.client.query('INSERT INTO seen DEFAULT VALUES')
+  return { ...exporter, id, rows, imports: `SET TRANSACTION SNAPSHOT '${id}'` }
+}
+
+test('a session imports another node’s snapshot, whatever its role, parameters and history', { skip }, async () => {
+  await using writer = await connect(cluster.url)
+  await writer.value(insert)
+  await writer.value('SELECT lastval()')
+  await using stranger = await connect(cluster.url, { application_name: 'stranger' }, 'app')
+  await using listener = await connect(cluster.url)
+  await listener.client.query('LISTEN news')
+  const pid = await listener.value('SELECT pg_backend_pid()')
+  for (const importer of [writer, stranger, listener]) {
+    for (const together of [false, true]) {
+      await using exporter = await exportElsewhere(importer)
+      assert.match(exporter.id, /^[\dA-F]{8}-[\dA-F]{8}-\d+$/)
+      if (together) await importer.client.query(`${begin}; ${exporter.imports}`)
+      else {
+        await importer.client.query(begin)
+        await importer.client.query({ name: exporter.id, text: exporter.imports })
+      }
+      assert.equal(await importer.value(count), exporter.rows)
+      await importer.client.query('COMMIT')
+      assert.equal(Number(await importer.value(count)), Number(exporter.rows) + 1)
+    }
+  }
+  assert.equal(await listener.value('SELECT pg_backend_pid()'), pid)
+  assert.equal(await listener.value('SELECT pg_listening_channels()'), 'news')
+})
+
+test('a session that cannot move gets an error that names the exporter’s node', { skip }, async () => {
+  await using direct = await connect(cluster.urlOf(1))
+  await using pinned = await connect(cluster.url)
+  await pinned.client.query('CREATE TEMPORARY TABLE scratch ()')
+  for (const importer of [direct, pinned]) {
+    await using exporter = await exportElsewhere(importer)
+    await importer.client.query(begin)
+    const detail = new RegExp(`exported on node n${await exporter.node()}`)
+    await assert.rejects(importer.client.query(exporter.imports), { code: '42704', detail })
+    await assert.rejects(importer.value(count), { code: '25P02' })
+    await importer.client.query('ROLLBACK')
+  }
+})
+
+test('currval() and lastval() survive the loss of the session’s node', { skip }, async () => {
+  await using one = await connect(cluster.url)
+  const id = await one.value(insert)
+  const node = await one.node()
+  await cluster.command(['kill', `n${node}`])
+  assert.equal(await one.value(both), `${id} ${id} ${id}`)
+  assert.notEqual(await one.node(), node)
+  await cluster.command(['start', `n${node}`])
+  await waitForAllServing(cluster)
+})
