@@ -126,6 +126,7 @@ const replay = async (options: NewNodeOptions, back: Position | undefined): Prom
         {
           node,
           nodes: options.members.at(-1) ?? node,
+          machine: 1,
           nodeDir,
           runtimeDir: join(sockets, nodeName(node)),
           server: {

@@ -18,6 +18,9 @@ import { loginToServer, type ServerLogin } from './server-login.ts'
  */
 const loginMsMax = 5_000
 
+/** The start of the HTTP path with which an agent sends a request to another node's port (node/coordination/peer-requests.ts). */
+export const peerPathPrefix = '/peer/'
+
 export interface NodeAddress {
   readonly node: number
   readonly host: string

@@ -158,6 +158,7 @@ const run = async (): Promise<void> => {
   running = await startNode({
     node: config.node,
     nodes: config.nodes,
+    machine: config.machine,
     nodeDir: config.nodeDir,
     runtimeDir: config.runtimeDir,
     server: {
@@ -236,6 +237,7 @@ const run = async (): Promise<void> => {
       name: nodeName(config.node),
       status: statusNow,
       take,
+      peers: running.peers,
       token: deriveHttpToken(config.agentSecret),
       // The link runs as our user, but forwards connections from any user of the other machines.
       async isRelayed(owner) {

@@ -21,6 +21,7 @@
 import type { Binding } from '../core/preamble.ts'
 import type { AllwriteError } from '../core/errors.ts'
 import type { NodeId, Position } from '../core/ids.ts'
+import type { ClientAddress } from '../wire/pgwire/client-address.ts'
 
 /**
  * Why a transaction lost a conflict. The error's DETAIL line names the key and table. They are absent if a coarse key
@@ -139,6 +140,21 @@ export interface TableReservation {
   release(): void
 }
 
+export interface ReservationOptions {
+  /** The session's backend, which the monitoring views show as the blocker of delayed transactions. */
+  readonly pid?: number
+  /** Replaces the usual time limit. Such a reservation does not queue behind those of this node's other sessions. */
+  readonly msMax?: number
+}
+
+/** What the node knows about a session's client. The session and the monitoring functions (features/activity) share it. */
+export interface SessionClient {
+  /** On a pool's connection, the address of the client that is using it or has used it last. */
+  address: ClientAddress | undefined
+  /** Set when a user terminates the session. A pool must then end its client's session, instead of continuing it on another connection. */
+  terminated: boolean
+}
+
 /** The node as sessions see it. */
 export interface NodeApi {
   /** Returns the contiguous position that this node has applied. */
@@ -188,10 +204,12 @@ export interface NodeApi {
    * Requests a table reservation for DDL that keeps losing conflicts to writers of these tables. Tables are named as in
    * {@link Conflict}, and an empty set means all tables. Resolves when the reservation starts, or to undefined on
    * timeout or when the signal aborts. The caller releases it.
-   * @param msMax replaces the usual time limit. Such a reservation does not queue behind those of this node's other
-   * sessions
    */
-  reserveTables(tables: ReadonlySet<string>, signal: AbortSignal, msMax?: number): Promise<TableReservation | undefined>
+  reserveTables(
+    tables: ReadonlySet<string>,
+    signal: AbortSignal,
+    options?: ReservationOptions,
+  ): Promise<TableReservation | undefined>
   /**
    * Registers the participant under its backend pid for the lifetime of the backend. Returns a function that
    * unregisters it.

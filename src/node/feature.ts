@@ -21,6 +21,8 @@ import type { Capture, CaptureOptions } from './capture/capture.ts'
 import type { FeatureSql } from './catalog/install.ts'
 import type { HelperConnections } from './coordination/helper-connections.ts'
 import type { LeaseServices } from './coordination/lease.ts'
+import type { LockReporter } from './util/lock-reports.ts'
+import type { PeerRequests } from './coordination/peer-requests.ts'
 import type { InternalTransactions } from './coordination/internal-transaction.ts'
 import type { SchemaCache } from './schema/schema-cache.ts'
 import type { KeyChanges } from './order/key-changes.ts'
@@ -28,7 +30,7 @@ import type { Order } from './order/order.ts'
 import type { Submissions, SubmissionsOptions } from './order/submissions.ts'
 import type { Inspector } from './server/inspector.ts'
 import type { LocalServer } from './server/server.ts'
-import type { NodeApi, Participant } from './contract.ts'
+import type { NodeApi, Participant, SessionClient } from './contract.ts'
 import type { Core } from './session/core.ts'
 import type { BuildResult, SessionUpcalls } from './session/session-options.ts'
 import type { SessionHandle } from './session/handle.ts'
@@ -43,6 +45,8 @@ export interface Feature extends FeatureSql {
   readonly statements?: StatementRule
   /** Starts the feature's periodic work for the whole node. */
   readonly monitor?: (node: NodeServices) => NodeMonitor
+  /** For a feature whose state spans databases. Runs once, before any database opens, and returns the hook that shares that state. */
+  readonly start?: (node: NodeServices) => Pick<Feature, 'serve'>
   readonly open?: (host: DatabaseHost) => DatabaseHooks
   /** For a feature that needs no `open`. See {@link DatabaseHooks.serve}. */
   readonly serve?: DatabaseHooks['serve']
@@ -63,6 +67,13 @@ export interface NodeServices {
   readonly others: () => readonly NodeId[]
   /** Returns the current client-facing addresses of the other nodes. */
   readonly addresses: () => readonly NodeAddress[]
+  readonly peers: PeerRequests
+  /** The number that makes the server's process IDs unique in the cluster (util/process-ids.ts). */
+  readonly pidOffset: number
+  /** The client of each session, by the backend's PID. The server itself sees the agent as every session's client. */
+  readonly clients: ReadonlyMap<number, SessionClient>
+  /** The sources of lock reports. A feature adds its own, and removes it when its database closes. */
+  readonly lockReporters: Set<LockReporter>
   /** Returns true if the node has caught up and accepts clients. */
   readonly serving: () => boolean
   /** Returns true if the node is serving and its server responds. */

@@ -5,6 +5,7 @@
  * @module
  */
 import type { Feature } from './feature.ts'
+import { activity } from './features/activity/index.ts'
 import { advisoryLocks } from './features/advisory-locks/index.ts'
 import { backtrack } from './features/backtrack/index.ts'
 import { concurrentIndexes } from './features/concurrent-indexes/index.ts'
@@ -31,6 +32,7 @@ export const features: readonly Feature[] = [
   rowTokens,
   advisoryLocks,
   pidRegistry,
+  activity,
   transactionIds,
   exportedSnapshots,
   tableLocks,

@@ -59,7 +59,10 @@ import { createNumberAllocator } from './coordination/helper-connections.ts'
 import { installTemplateLoginTriggers } from './database/templates.ts'
 import { callLater } from './util/timers.ts'
 import { features } from './features.ts'
+import type { SessionClient } from './contract.ts'
 import type { NodeServices } from './feature.ts'
+import { createPeerRequests, type PeerRequests } from './coordination/peer-requests.ts'
+import { pidOffsetOf } from './util/process-ids.ts'
 
 /** How long an inconsistent node reports that state before it exits to be rebuilt, in ms. */
 const inconsistentMs = 2_000
@@ -72,6 +75,8 @@ export interface NodeOptions {
   readonly node: NodeId
   /** The highest node number. A new sequence reserves a range for each node up to it. */
   readonly nodes: number
+  /** The number of the node's machine. It is 1 in a single-machine cluster. */
+  readonly machine: number
   readonly nodeDir: string
   /**
    * The directory of the server's socket, private and with a short path. The publishers use the same path with `p`
@@ -113,6 +118,10 @@ export interface RunningNode {
   readonly inspector: Inspector
   readonly pinChanges: KeyChanges
   readonly slots: SlotWatch
+  readonly peers: PeerRequests
+  readonly pidOffset: number
+  /** See {@link NodeServices.clients}. The code that accepts clients maintains it. */
+  readonly clients: Map<number, SessionClient>
   readonly status: () => NodeStatus
   /** Starts serving. Call it once everything that sessions need is in place. */
   open(): void
@@ -182,8 +191,10 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     logFile: join(nodeDir, 'postgres.log'),
   }
   await adoptCopy({ node, features, server: serverOptions, subscription, onProgress: options.onProgress })
+  const pidOffset = pidOffsetOf(options.machine)
   const server = await startServer({
     ...serverOptions,
+    settings: { ...options.server.settings, 'allwrite.pid_offset': String(pidOffset) },
     onExit: () => fatal(new AllwriteError('unavailable', 'PostgreSQL exited')),
   })
   begun.server = server
@@ -260,6 +271,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     after: callLater,
     signal: closing.signal,
   })
+  const clients = new Map<number, SessionClient>()
   const services: NodeServices = {
     node,
     incarnation,
@@ -271,6 +283,10 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     journal,
     others: () => options.peers().map((peer) => peer.node),
     addresses: options.addresses,
+    peers: createPeerRequests({ ...options, after: callLater }),
+    pidOffset,
+    clients,
+    lockReporters: new Set([order.lockReports]),
     serving: () => state === 'serving',
     listening: () => state === 'serving' && !gate.paused,
     onBusy,
@@ -282,6 +298,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   const databases = await openDatabases(
     {
       ...services,
+      features: features.map((feature) => ({ ...feature, ...feature.start?.(services) })),
       nodes: options.nodes,
       publisherDir,
       spoolDir,
@@ -360,6 +377,9 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     inspector,
     pinChanges,
     slots,
+    peers: services.peers,
+    pidOffset,
+    clients,
     status: () => ({
       state: state === 'serving' && gate.paused ? 'catching_up' : state,
       position: order.applied,

@@ -18,8 +18,8 @@ const placesOf = async (cluster: Cluster, database: string): Promise<Map<string,
   for (const { id } of cluster.nodes) {
     const client = await cluster.connect(Number(id.slice(1)))
     const { rows } = await client.query<{ name: string }>(
-      'select distinct application_name as name from pg_stat_activity where datname = $1',
-      [database],
+      'select distinct application_name as name from allwrite.activity where datname = $1 and node = $2',
+      [database, id],
     )
     await client.end()
     for (const { name } of rows) places.get(name)?.add(id)

@@ -22,8 +22,7 @@ export const differences: readonly Difference[] = [
     scenario: 'node-postgres',
     at: ['agent', 'pinned', 'endpoint'],
     lines: /^address: /,
-    reason:
-      'An agent reaches its server by a Unix socket: inet_client_addr() is null there. pg_stat_activity shows the agent, too.',
+    reason: 'An agent reaches its server by a Unix socket: inet_client_addr() is null there.',
   },
   {
     scenario: 'node-postgres',

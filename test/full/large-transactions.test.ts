@@ -37,8 +37,11 @@ const countOf = async (client: Client): Promise<number> =>
 
 /** Returns true if a transaction has started to modify the table on this node. */
 const begun = async (client: Client, table = 'log'): Promise<boolean> =>
-  (await client.query(`select from pg_locks where relation = '${table}'::regclass and mode = 'RowExclusiveLock'`))
-    .rowCount! > 0
+  (
+    await client.query(
+      `select from pg_lock_status() where relation = '${table}'::regclass and mode = 'RowExclusiveLock'`,
+    )
+  ).rowCount! > 0
 
 test('other transactions commit on a node while it applies a large remote transaction', { skip }, async () => {
   const [home, other] = [await cluster.connect(1), await cluster.connect(2)]

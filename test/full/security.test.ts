@@ -242,7 +242,7 @@ const attacks: readonly string[] = [
 test('a client role cannot access anything that belongs to the agent', { skip }, async () => {
   const agent = await bench.withClient(1, async (superuser) => {
     const { rows } = await superuser.query<{ pid: number }>(
-      `select pid from pg_stat_activity where usename = 'allwrite' and backend_type = 'client backend' limit 1`,
+      `select pid from pg_stat_activity where usename = 'allwrite' and backend_type = 'allwrite agent' limit 1`,
     )
     return String(rows[0]?.pid)
   })

@@ -257,7 +257,6 @@ test(
       try {
         const { rows } = await onlooker.query<Record<string, unknown>>(seen)
         assert.deepEqual([rows[0]?.['client_addr'], rows[0]?.['client_port'], rows[0]?.['state']], [null, null, null])
-        assert.equal((await errorOf(onlooker.query('select * from allwrite.session_client'))).code, '42501')
       } finally {
         await onlooker.end()
       }

@@ -338,11 +338,12 @@ slowTest(
     ])
     const locks = (number: number, table: string, granted: boolean): Promise<unknown> =>
       until(`node ${number} locks ${table}`, async () => {
-        const sql = `select from pg_locks where relation = $1::regclass and mode = 'AccessExclusiveLock' and granted = $2`
+        const sql = `select from pg_lock_status() where relation = $1::regclass and mode = 'AccessExclusiveLock' and granted = $2`
         return (await on(number).query(sql, [table, granted])).rows.length > 0
       })
     const { rows } = await on(2).query<{ pid: number }>(
-      `select pid from pg_stat_activity where backend_type = 'logical replication apply worker' and datname = current_database()`,
+      `select pid from pg_stat_get_activity(null) join pg_database d on d.oid = datid
+        where backend_type = 'logical replication apply worker' and datname = current_database()`,
     )
     const worker = rows[0]!.pid
     await writer.query('begin; insert into one values (2)')

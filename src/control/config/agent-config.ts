@@ -15,6 +15,8 @@ export interface AgentConfig {
   readonly nodes: number
   /** The number of members on this machine, which share its memory. */
   readonly nodesHere: number
+  /** The number of this machine. It is 1 in a single-machine cluster. */
+  readonly machine: number
   /** The agent's directory, `DIR/n<i>`, which holds its logs, certification results and incarnation. */
   readonly nodeDir: string
   /** The server's data directory. If it is missing, it is copied from `templateDir`, or from a peer if that is null. */
@@ -82,6 +84,7 @@ export function readAgentConfig(path: string): AgentConfig {
     node: nodeId(reader.number('node')),
     nodes: reader.number('nodes'),
     nodesHere: reader.number('nodesHere'),
+    machine: fields['machine'] == null ? 1 : reader.number('machine'),
     nodeDir: reader.text('nodeDir'),
     pgDataDir: reader.text('pgDataDir'),
     templateDir: reader.textOrNull('templateDir'),

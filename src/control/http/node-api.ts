@@ -8,6 +8,7 @@
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
 import type { Socket } from 'node:net'
 import { AllwriteError } from '../../core/errors.ts'
+import { peerPathPrefix } from '../../login/node-login.ts'
 import type { Pin } from '../../proxy/index.ts'
 import { healthCode } from './health.ts'
 import type { HttpAccess } from './http-access.ts'
@@ -21,6 +22,8 @@ export interface NodeApiOptions extends HttpAccess {
   readonly status: () => AgentStatus
   /** Tries to make this node the writer that succeeds `epoch`. Returns the resulting writer. */
   readonly take: (epoch: number) => Promise<Pin>
+  /** Serves the requests of other agents, and authenticates them itself. */
+  readonly peers?: { serve(request: IncomingMessage, response: ServerResponse): void }
 }
 
 /** The limit on concurrent HTTP connections, so that monitoring cannot crowd out database clients. */
@@ -62,6 +65,8 @@ function serve(request: IncomingMessage, response: ServerResponse, options: Node
       throw new AllwriteError('configuration', 'invalid request: the epoch is missing or invalid')
     })
   }
+  if (options.peers && path.startsWith(peerPathPrefix) && request.method === 'POST')
+    return options.peers.serve(request, response)
   if (!isReadRequest(request)) return sendJson(response, 405, { message: 'method not allowed' })
   const status = options.status()
   const lag = Math.max(status.journalPosition - status.position, 0)

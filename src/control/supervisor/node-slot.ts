@@ -306,6 +306,7 @@ function agentConfig(
     node: nodeId(id),
     nodes: Math.max(id, ...members, ...far),
     nodesHere: members.length,
+    machine: cluster.file.machine ?? 1,
     nodeDir,
     pgDataDir: paths.pgData(id),
     templateDir: hasTemplate(cluster.file) ? paths.template : null,

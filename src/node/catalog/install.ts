@@ -99,7 +99,6 @@ export const installSchema = async (
     builtinsSql,
     sqlFile('coordination/upcall.sql', { upcallSqlState }),
     ...features.flatMap(({ builtinSql }) => builtinSql ?? []),
-    sqlFile('catalog/sql/session/sessions-view.sql'),
     sqlFile('catalog/sql/settle.sql'),
     sqlFile('catalog/sql/ddl/ddl-text.sql'),
     deterministicSql,

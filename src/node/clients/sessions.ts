@@ -7,7 +7,8 @@ import type { Socket } from 'node:net'
 import type { NodeId } from '../../core/ids.ts'
 import { xid as toXid } from '../../core/ids.ts'
 import { assert } from '../../core/errors.ts'
-import { createClientList } from './client-list.ts'
+import { clientAddressOf } from '../../wire/pgwire/client-address.ts'
+import type { SessionClient } from '../contract.ts'
 import { createSingleWriter, type SingleWriter } from '../api/single-writer.ts'
 import { createInternalTransactions } from '../coordination/internal-transaction.ts'
 import type { RunningNode } from '../node.ts'
@@ -27,7 +28,6 @@ import { proxyKeys } from '../../login/proxy-token.ts'
 import { runReplication, type Replication, type ReplicationOptions } from '../replication/relay.ts'
 import { userSlotsMax } from '../util/limits.ts'
 import type { Counts } from '../order/outcome-counters.ts'
-import type { Query } from '../util/query.ts'
 import type { SessionHost } from '../feature.ts'
 
 export interface SessionsOptions {
@@ -123,12 +123,13 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
 
   const sessions = new Map<Session, { readonly client: Socket; readonly database: string }>()
   const replications = new Set<Replication>()
-  const clients = createClientList(log)
-  /** Lists a session's client address until the client disconnects. */
-  const list = (start: SessionStart, query: Query): void => {
-    const { client, backendPid: pid } = start
-    if (client.remoteAddress === undefined) return
-    client.once('close', clients.opened(pid, client.remoteAddress, client.remotePort ?? 0, query))
+  /** Lists a session's client until it disconnects. */
+  const list = ({ client, backendPid: pid }: SessionStart): SessionClient => {
+    const listed = { address: clientAddressOf(client), terminated: false }
+    if (client.destroyed) return listed
+    running.clients.set(pid, listed)
+    client.once('close', () => running.clients.get(pid) === listed && running.clients.delete(pid))
+    return listed
   }
   const replicate = (start: SessionStart, classify: ReplicationOptions['classify']): void => {
     const { slots } = running
@@ -175,13 +176,15 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     const { database, sessions: services } = entered
     const restriction = start.reader ? readerRestriction : start.stay?.restriction
     const classify = database.classifier.classify.bind(database.classifier)
-    list(start, database.query)
+    const client = list(start)
     if (start.replication) return replicate(start, classify)
     const session: Session = runSession(
       { ...start, consistencyUnknown: true },
       {
         gate: services.gate,
         user: start.user,
+        client,
+        pidOffset: running.pidOffset,
         keys: start.keys,
         ...(restriction === undefined ? {} : { restriction }),
         classify: start.reader ? (text, facts) => restrictForReader(classify(text, facts), text) : classify,
@@ -305,7 +308,6 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     },
     async close() {
       clearTimeout(refuseLater)
-      clients.close()
       await listener.close()
       for (const session of sessions.keys()) session.end()
       endReplications()

@@ -129,7 +129,7 @@ const gateOf = (
       for (const watch of watches) watch.ended(participant)
     },
     register: (participant) => submissions.register(participant),
-    reserveTables: (tables, signal, msMax) => order.takeTurn(id, tables, signal, msMax),
+    reserveTables: (tables, signal, options) => order.takeTurn(id, tables, signal, options),
   }
 }
 

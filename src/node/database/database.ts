@@ -41,8 +41,8 @@ import { createBatchableTables } from '../session/batching/tables.ts'
 import { createStatementClassifier, emptyCatalogFacts, type StatementClassifier } from '../statement/index.ts'
 import type { Query } from '../util/query.ts'
 import { createHelperConnections, type NumberAllocator } from '../coordination/helper-connections.ts'
-import type { DatabaseHooks, DatabaseHost } from '../feature.ts'
-import { features, statementRules } from '../features.ts'
+import type { DatabaseHooks, DatabaseHost, Feature } from '../feature.ts'
+import { statementRules } from '../features.ts'
 import { firstResult, groupHooks } from '../util/hooks.ts'
 
 /** The interval between queries for the apply worker's pid, in ms. */
@@ -52,6 +52,8 @@ const classifierBytesMax = 16 * 1024 * 1024
 
 /** The node services that all databases share. */
 export interface DatabaseContext extends SessionsContext {
+  /** The features, with the hooks that their `start` has returned. */
+  readonly features: readonly Feature[]
   /** Allocates the numbers of helper connections across all databases. */
   readonly keeperNumbers: NumberAllocator
   readonly nodes: number
@@ -117,7 +119,7 @@ export interface Database extends DatabaseIdentity {
 }
 
 export const openDatabase = async (context: DatabaseContext, identity: DatabaseIdentity): Promise<Database> => {
-  const { node, server, inspector, order, log, onFatal } = context
+  const { node, features, server, inspector, order, log, onFatal } = context
   const { id, oid, name, port } = identity
   const isFirst = id === firstDatabase
   const user = isFirst ? nodeName(node) : `${nodeName(node)}_${oid}`

@@ -56,6 +56,8 @@ export interface GroupBuilder {
   withdraw(pending: Pending): boolean
   /** Returns whether the transaction is waiting for another node's table reservation to end. */
   isHeldBack(pending: Pending): boolean
+  /** Returns all transactions that wait for that. */
+  heldBack(): readonly Pending[]
   /** Removes and returns the transactions of a group that this incarnation appended. */
   take(appendNumber: number): readonly Pending[] | undefined
   readonly waiting: number
@@ -238,6 +240,7 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
       return true
     },
     isHeldBack: (pending) => held.includes(pending),
+    heldBack: () => held,
     take(appendNumber) {
       const group = appended.get(appendNumber)
       appended.delete(appendNumber)

@@ -32,6 +32,7 @@ import { createKeyWatch, type KeyWatch } from './key-changes.ts'
 import { createOrderTracker, type OrderTracker } from './order-tracker.ts'
 import { createLocalRecords, type LocalRecords, type LocalRecordsOptions } from './local-records.ts'
 import { createSubmissions, type Submissions, type SubmissionsOptions } from './submissions.ts'
+import type { LockReporter } from '../util/lock-reports.ts'
 import { createTableReservations, type TableReservations, type TableReservationsOptions } from './table-reservations.ts'
 import { openCertificationLog, type StoredResults } from '../recovery/certification-log.ts'
 
@@ -79,6 +80,8 @@ export interface Order
   /** Acquires a table reservation for a schema change (table-reservations.ts). */
   readonly takeTurn: TableReservations['take']
   readonly tablesLocked: TableReservations['tablesLocked']
+  /** Lists the sessions that have a table reservation or wait because of one. */
+  readonly lockReports: LockReporter
   /** Watches certification keys for changes. */
   readonly keys: Pick<KeyWatch, 'of' | 'forget'>
   /**
@@ -219,7 +222,8 @@ export const createOrder = (options: OrderOptions): Order => {
     fences: verdicts.remembered.fences,
     abortedAt: (position) => verdicts.remembered.aborted.get(position) ?? [],
     keys,
-    takeTurn: (database, tables, until, msMax) => turns.take(database, tables, until, msMax),
+    takeTurn: (database, tables, until, how) => turns.take(database, tables, until, how),
+    lockReports: () => turns.lockReports(groups.heldBack()),
     tablesLocked: (database, locked) => turns.tablesLocked(database, locked),
     note: (bytes) => groups.appendAdvisory(bytes),
     watch(see) {

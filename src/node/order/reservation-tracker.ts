@@ -60,6 +60,10 @@ export interface ReservationTracker {
   see(judged: CertifiedEntry): void
   /** Returns whether this local record must wait. */
   isHeld(record: WritesetRecord): boolean
+  /** Returns the nodes whose reservations cover a table of this record. */
+  ownersFor(record: WritesetRecord): readonly NodeId[]
+  /** Returns the nodes whose reservations keep a reservation for `scope` from beginning. */
+  ownersAgainst(scope: RequestedScope): readonly NodeId[]
   /** Returns whether other nodes' reservations would allow a reservation for `scope` to begin. */
   isFree(scope: RequestedScope): boolean
   /** The nodes that currently have a reservation. */
@@ -94,7 +98,10 @@ export const createReservationTracker = (options: ReservationTrackerOptions): Re
   let queue: Hold[] = []
   let seen = 0 as Position
 
-  const owners = (): NodeId[] => queue.filter(hasBegun).map(({ node }) => node)
+  const owners = (matches: (hold: Hold) => boolean = () => true): NodeId[] =>
+    queue.filter((hold) => hasBegun(hold) && matches(hold)).map(({ node }) => node)
+  const ownersFor = (record: WritesetRecord): NodeId[] =>
+    owners(({ tables }) => tables === undefined || names(record.keys, tables))
 
   const prolong = (hold: Hold): void => {
     hold.stopEnding?.()
@@ -153,11 +160,11 @@ export const createReservationTracker = (options: ReservationTrackerOptions): Re
     },
     isHeld(record) {
       if (queue.length === 0) return false
-      const about = queue.filter(
-        (hold) => hasBegun(hold) && (hold.tables === undefined || names(record.keys, hold.tables)),
-      )
-      return about.length > 0 && about.every(({ node }) => node !== options.node)
+      const about = ownersFor(record)
+      return about.length > 0 && !about.includes(options.node)
     },
+    ownersFor,
+    ownersAgainst: (scope) => owners((hold) => keepsOff(hold, tablesOf(scope))),
     isFree: (scope) => !queue.some((hold) => hold.node !== options.node && keepsOff(hold, tablesOf(scope))),
     get owners() {
       return owners()

@@ -110,7 +110,7 @@ test('a reservation with its own time limit outlasts the default one and does no
   await settleTasks()
   turns.changed([own], position(5))
   await usual
-  const taken = turns.take(new Set(['a', 'b']), new AbortController().signal, 3 * reservationMsMax)
+  const taken = turns.take(new Set(['a', 'b']), new AbortController().signal, { msMax: 3 * reservationMsMax })
   await settleTasks()
   turns.changed([own], position(99))
   const long = await taken

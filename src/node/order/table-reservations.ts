@@ -19,7 +19,9 @@ import {
   type RequestedScope,
 } from './reservation-tracker.ts'
 import type { CertifiedEntry } from './certification-loop.ts'
-import type { TableReservation } from '../contract.ts'
+import type { Pending } from './pending.ts'
+import type { ReservationOptions, TableReservation } from '../contract.ts'
+import type { LockReport } from '../util/lock-reports.ts'
 
 /**
  * The maximum time in ms that a schema change waits for its reservation while other sessions and nodes have theirs. It
@@ -54,7 +56,13 @@ export interface ReservationManager {
    * Resolves when this node has the reservation and has applied all earlier entries. Resolves to undefined if it was
    * not granted in time.
    */
-  take(tables: ReadonlySet<string>, signal: AbortSignal, msMax?: number): Promise<TableReservation | undefined>
+  take(
+    tables: ReadonlySet<string>,
+    signal: AbortSignal,
+    options?: ReservationOptions,
+  ): Promise<TableReservation | undefined>
+  /** Lists the sessions that have a reservation or wait for one. */
+  lockReports(ownersAgainst: ReservationTracker['ownersAgainst']): LockReport[]
   /** Receives the current reservation owners, as derived from the journal (reservation-tracker.ts). */
   changed(owners: readonly NodeId[], at: Position): void
 }
@@ -66,11 +74,13 @@ export interface TableReservations {
     database: DatabaseId,
     tables: ReadonlySet<string>,
     signal: AbortSignal,
-    msMax?: number,
+    options?: ReservationOptions,
   ): Promise<TableReservation | undefined>
   /** Processes a certified entry. Must be called for each one, in order. */
   see(judged: CertifiedEntry): void
   isHeld(record: WritesetRecord): boolean
+  /** Lists the sessions that have a reservation or wait for one, and the sessions of the delayed transactions. */
+  lockReports(delayed: readonly Pending[]): LockReport[]
   /**
    * Reports whether sessions of this database hold cluster-wide table locks (ADR 55). A reservation's owner may be
    * waiting for those locks, so this node delays no transactions while they are held.
@@ -121,6 +131,14 @@ export const createTableReservations = (options: TableReservationsOptions): Tabl
   return {
     see: (judged) => holds.see(judged),
     isHeld: (record) => locking.size === 0 && holds.isHeld(record),
+    lockReports: (delayed) => [
+      ...turns.lockReports((scope) => holds.ownersAgainst(scope)),
+      ...delayed.map(({ participant, record }): LockReport => ({
+        kind: 'reservation wait',
+        pid: participant.backendPid,
+        nodes: holds.ownersFor(record),
+      })),
+    ],
     tablesLocked(database, locked) {
       if (locked === locking.has(database)) return
       if (!locked) locking.delete(database)
@@ -129,10 +147,10 @@ export const createTableReservations = (options: TableReservationsOptions): Tabl
         options.resume()
       }
     },
-    async take(database, tables, signal, msMax) {
+    async take(database, tables, signal, how) {
       const named = (some: ReadonlySet<string>): ReadonlySet<string> =>
         new Set([...some].map((table) => nameIn(database, table)))
-      const turn = await turns.take(named(tables), signal, msMax)
+      const turn = await turns.take(named(tables), signal, how)
       if (turn === undefined) return undefined
       return {
         get over() {
@@ -156,6 +174,7 @@ interface Asked {
   since: number
   /** The reservation's maximum duration, in ms. */
   readonly msMax: number
+  readonly pid: number | undefined
 }
 
 /**
@@ -164,6 +183,8 @@ interface Asked {
  */
 export const createReservationManager = (options: ReservationManagerOptions): ReservationManager => {
   const sessions = new Set<Asked>()
+  /** The requests that have not been granted yet, including those that have not been sent. */
+  const waiting = new Set<Asked>()
   /** The position at which the journal last confirmed this node's reservation, or undefined if it has none. */
   let oursAt: Position | undefined
   let change = deferred<void>()
@@ -239,8 +260,9 @@ export const createReservationManager = (options: ReservationManagerOptions): Re
   }
 
   return {
-    async take(tables, signal, msMax) {
-      const asked: Asked = { tables, since: Infinity, msMax: msMax ?? reservationMsMax }
+    async take(tables, signal, { msMax, pid } = {}) {
+      const asked: Asked = { tables, since: Infinity, msMax: msMax ?? reservationMsMax, pid }
+      waiting.add(asked)
       const limit = new AbortController()
       const giveUp = (): void => limit.abort()
       const stopClock = options.after(waitMsMax, giveUp)
@@ -260,10 +282,18 @@ export const createReservationManager = (options: ReservationManagerOptions): Re
         leave(asked)
         return undefined
       } finally {
+        waiting.delete(asked)
         stopClock()
         signal.removeEventListener('abort', giveUp)
       }
     },
+    lockReports: (ownersAgainst) =>
+      [...new Set([...unspent(), ...waiting])].flatMap((asked): LockReport | [] => {
+        const { pid } = asked
+        if (pid === undefined) return []
+        if (!waiting.has(asked)) return { kind: 'reservation', pid }
+        return { kind: 'reservation wait', pid, nodes: ownersAgainst(scopeOf(asked)) }
+      }),
     changed(owners, at) {
       oursAt = owners.includes(options.node) ? at : undefined
       wake()

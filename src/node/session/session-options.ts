@@ -8,7 +8,7 @@ import type { Socket } from 'node:net'
 import type { AllwriteError } from '../../core/errors.ts'
 import type { ErrorFields } from '../../wire/pgwire/errors.ts'
 import type { ScramKeys } from '../../wire/pgwire/scram.ts'
-import type { Condition, NodeApi, Restriction } from '../contract.ts'
+import type { Condition, NodeApi, Restriction, SessionClient } from '../contract.ts'
 import type { ClassifiedQuery, SessionFacts } from '../statement/contract.ts'
 import type { FunctionOids } from './backend/functions.ts'
 
@@ -73,6 +73,9 @@ export interface SessionOptions {
   readonly gate: NodeApi
   /** The role that has logged in. */
   readonly user?: string
+  readonly client?: SessionClient
+  /** The number that makes the server's process IDs unique in the cluster (util/process-ids.ts). @default 0 */
+  readonly pidOffset?: number
   /** The SCRAM keys from the login. They authenticate forwarding connections to other nodes as the same role. */
   readonly keys?: ScramKeys
   /** The restriction imposed by the endpoint through which the session connected. */

@@ -35,7 +35,8 @@ import { AllwriteError, InvariantError } from '../../core/errors.ts'
 import { position } from '../../core/ids.ts'
 import { poolRules, typeByte } from '../../wire/pgwire/frames.ts'
 import { readMinPosition } from '../../wire/pgwire/messages.ts'
-import { parameterStatus } from '../../wire/pgwire/login-messages.ts'
+import { readClientAddress } from '../../wire/pgwire/client-address.ts'
+import { parameterStatus, terminatedName } from '../../wire/pgwire/login-messages.ts'
 import {
   noQuorumError,
   errorFrame,
@@ -80,6 +81,7 @@ const type = {
   copyDone: typeByte('c'),
   copyFail: typeByte('f'),
   atLeast: typeByte('w'),
+  clientAddress: typeByte('a'),
 } as const
 
 /**
@@ -118,7 +120,11 @@ export function runSession(
         owner.settings.reported.set(name, value)
         return owner.parameter(name, value, frame)
       },
-      notified: () => reportNotifyPosition(owner),
+      notified(frame) {
+        // Clients recognise their own notifications by comparing the sender with pg_backend_pid().
+        if (options.pidOffset) frame.writeInt32BE(frame.readInt32BE(5) + options.pidOffset, 5)
+        reportNotifyPosition(owner)
+      },
       onBackendError: () => owner.onBackendError(),
       idle: () => owner.idle(),
       broken: (error) => note(error, 'a malformed backend response'),
@@ -199,6 +205,10 @@ export function runSession(
         consistency.atLeast(position(readMinPosition(frame.bytes)))
         continue
       }
+      if (frame.type === type.clientAddress) {
+        if (options.client) options.client.address = readClientAddress(frame.bytes)
+        continue
+      }
       if (core.brute.passing) await core.brute.passing
       if (core.aborting) await core.aborted()
       if (consistency.due && !shared.willForward(frame)) await consistency.beforeRequest()
@@ -235,6 +245,8 @@ export function runSession(
       note(undefined, 'loss of the backend connection in the middle of a row; no error can be sent to the client')
     if (core.channel.midFrame) out.drop()
     out.release()
+    if (last && !cut && start.pooled !== undefined && options.client?.terminated)
+      out.push(parameterStatus(terminatedName, 'on'))
     if (last && !cut) out.push(last)
     out.flush()
     core.onAnswered?.()

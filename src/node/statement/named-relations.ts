@@ -56,7 +56,7 @@ export const relationsSql = (running: string, which: RelationFilter): string => 
         AND k.contype = 'f' AND (k.confdeltype IN ('c', 'n', 'd') OR k.confupdtype IN ('c', 'n', 'd'))),
   edges AS (SELECT written, pg_catalog.string_agg(also::text, ' ') AS also FROM edge GROUP BY written)
   SELECT c.oid::text, n.nspname, c.relname,
-    (CASE WHEN c.oid < 16384 OR n.nspname = 'pg_catalog' OR n.nspname = 'allwrite' AND c.relname = 'sessions' THEN c.relkind IN ('r', 'v', 't')
+    (CASE WHEN c.oid < 16384 OR n.nspname = 'pg_catalog' OR n.nspname = 'allwrite' AND c.relname IN ('activity', 'sessions') THEN c.relkind IN ('r', 'v', 't')
          ELSE c.relkind IN ('r', 'p', 'm', 'S', 't') AND NOT c.relrowsecurity
               AND c.oid NOT IN (SELECT l.polrelid FROM pg_catalog.pg_policy l)
               AND c.oid NOT IN (SELECT a.oid FROM above_foreign a) END)::text AS readable,

@@ -76,9 +76,10 @@ function rulesOf(limits: Readonly<Record<string, number>>, streamed: string, oth
 export const frontendRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEHSXcf: frontendSmallMax }, 'd')
 
 /**
- * The rules for messages from a pool to an agent: those of a client, plus Allwrite's `atLeast` message (messages.ts).
+ * The rules for messages from a pool to an agent: those of a client, plus Allwrite's own for a position (messages.ts) and for a
+ * client's address (client-address.ts).
  */
-export const poolRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEHSXcfw: frontendSmallMax }, 'd')
+export const poolRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEHSXacfw: frontendSmallMax }, 'd')
 
 /**
  * The rules for backend messages. Rows, row and parameter descriptions, and copy data are streamed; all others are

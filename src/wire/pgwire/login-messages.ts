@@ -43,6 +43,8 @@ export const positionName = 'allwrite.position'
 
 /** The parameter with which an agent reports a session's sequence values to the pool, and the pool restores them. */
 export const sequenceValuesName = 'allwrite.sequence_values'
+/** The ParameterStatus name with which an agent tells a pool that a user has terminated the session. The FATAL error follows. */
+export const terminatedName = 'allwrite.terminated'
 export const backendKeyData = (pid: number, secret: Buffer): Buffer => typed('K', int32(pid), secret)
 export const readyForQueryIdle = (): Buffer => typed('Z', Buffer.from('I', 'latin1'))
 

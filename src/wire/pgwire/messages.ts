@@ -29,7 +29,8 @@ export const clientOnlyEncodings: ReadonlySet<string> = new Set([
 /** Transaction status bytes of ReadyForQuery. */
 export const Status = { idle: 0x49, open: 0x54, failed: 0x45 } as const
 
-function frame(type: string, body: Buffer): Buffer {
+/** Builds a message from its type letter and body. */
+export function frame(type: string, body: Buffer): Buffer {
   const whole = Buffer.allocUnsafe(5 + body.length)
   whole[0] = type.charCodeAt(0)
   whole.writeUInt32BE(body.length + 4, 1)

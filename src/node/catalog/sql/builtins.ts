@@ -32,13 +32,14 @@ REVOKE ALL ON FUNCTION allwrite.raw_${name}(${args}) FROM PUBLIC;`
 
 /**
  * Runs first. Moves the built-ins that the agent's own functions call by their raw names, and whose replacements do
- * more for users (features/pid-registry, features/transaction-ids). All roles may call them.
+ * more for users (features/activity, features/pid-registry, features/transaction-ids). All roles may call them.
  */
 export const rawBuiltinsSql = String.raw`
 CREATE SCHEMA IF NOT EXISTS allwrite AUTHORIZATION allwrite;
 GRANT USAGE ON SCHEMA allwrite TO PUBLIC;
 ${[
   ['pg_backend_pid', ''],
+  ['pg_blocking_pids', 'integer'],
   ['pg_cancel_backend', 'integer'],
   ['pg_terminate_backend', 'integer, bigint'],
   ...['pg_current_xact_id', 'txid_current', 'pg_current_snapshot', 'txid_current_snapshot'].map((name) => [name, '']),

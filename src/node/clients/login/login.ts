@@ -19,6 +19,7 @@ import type { TLSSocket } from 'node:tls'
 import { AllwriteError, InvariantError } from '../../../core/errors.ts'
 import type { Binding } from '../../../core/preamble.ts'
 import { errorResponse, fieldsOfError } from '../../../wire/pgwire/errors.ts'
+import { acceptsClientAddressName } from '../../../wire/pgwire/client-address.ts'
 import {
   backendKeyData,
   negotiateProtocolVersion,
@@ -234,7 +235,8 @@ const startSession = async (
     accepted.once('close', () => keys.clientKey.fill(0))
 
     const parameters = reported(backend, readOnlyWish)
-    if (pooled !== undefined) parameters.set(positionName, String(context.gate.applied()))
+    if (pooled !== undefined)
+      parameters.set(positionName, String(context.gate.applied())).set(acceptsClientAddressName, 'on')
     channel.socket.write(
       Buffer.concat([
         backend.notices,

@@ -21,6 +21,7 @@
 import { AllwriteError } from '../../../core/errors.ts'
 import { watchLeases, type LeaseServices } from '../../coordination/lease.ts'
 import type { SessionUpcalls } from '../../session/session-options.ts'
+import type { LockReporter } from '../../util/lock-reports.ts'
 import { createLockCache } from './lock-cache.ts'
 import { createLockRows, lockLeases } from './lock-rows.ts'
 import { createLockSession } from './lock-session.ts'
@@ -44,6 +45,8 @@ export interface ClusterLocks {
    * @param end terminates the session if it loses its locks
    */
   enter(pid: number, end: () => void): SessionUpcalls
+  /** Lists the sessions that wait until this node may grant them a lock. */
+  readonly lockReports: LockReporter
   /** Releases the locks that this node held before its agent restarted. */
   releaseStaleLocks(): Promise<void>
   close(): void
@@ -129,6 +132,13 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
   return {
     enter: (pid, end) =>
       createLockSession({ locks, fence, now, after, open, onLost, kick, isUsed: () => isUsed }, holders, pid, end),
+    lockReports: () =>
+      [...locks.all.values()].flatMap(({ asks }) =>
+        [...asks].map(({ id, pid, shared }) => {
+          const [space, key = ''] = id.split(' ')
+          return { kind: 'advisory wait', pid, space: Number(space), key, shared }
+        }),
+      ),
     releaseStaleLocks: async () => (await open()).rows.leave(),
     close() {
       closed = true

@@ -15,7 +15,11 @@ export const advisoryLocks: Feature = {
       now: host.now,
       onTaken: () => log.warn({ database: name }, 'another node expired the advisory locks of this unresponsive node'),
     })
-    host.onClose(() => locks.close())
+    host.lockReporters.add(locks.lockReports)
+    host.onClose(() => {
+      host.lockReporters.delete(locks.lockReports)
+      locks.close()
+    })
     if ((await host.query(hadLocksSql, [node])).length > 0) await locks.releaseStaleLocks()
     return { upcalls: ({ pid, end }) => [locks.enter(pid, end)] }
   },

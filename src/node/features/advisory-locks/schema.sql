@@ -41,15 +41,3 @@ BEGIN
   RAISE NOTICE USING MESSAGE = 'taken', ERRCODE = '@upcallSqlState@';
 END $$;
 REVOKE ALL ON FUNCTION allwrite.ask_for_lock(integer, bigint, boolean, boolean), allwrite.lock_taken() FROM PUBLIC;
-
-SET LOCAL allow_system_table_mods = on;
--- PostgreSQL's own view, followed by the locks held on other nodes, whose sessions are unknown here. The agent's
--- connections see only the local server's locks.
-CREATE OR REPLACE VIEW pg_catalog.pg_locks AS
-SELECT * FROM pg_lock_status()
-UNION ALL
-SELECT 'advisory', d.oid, NULL, NULL, NULL, NULL, NULL, (k.key >> 32 & 4294967295)::oid, (k.key & 4294967295)::oid, k.space, NULL, NULL,
-       CASE WHEN (k.state ->> 'shared')::boolean THEN 'ShareLock' ELSE 'ExclusiveLock' END, true, false, NULL
-  FROM allwrite.advisory_lock k, jsonb_array_elements(k.state -> 'holders') holder, pg_database d
- WHERE d.datname = current_database() AND holder::integer <> (SELECT n.node FROM allwrite.node n) AND session_user <> 'allwrite';
-SET LOCAL allow_system_table_mods = off;

@@ -36,7 +36,7 @@ export const createReservation = (gate: ReservationNodeApi): Reservation => {
         if (turn?.over === false) turn.widen(tables)
         else {
           turn?.release()
-          const taken = await gate.reserveTables(tables, signal, reservationMsMax)
+          const taken = await gate.reserveTables(tables, signal, { msMax: reservationMsMax })
           if (signal.aborted) return taken?.release()
           turn = taken
         }

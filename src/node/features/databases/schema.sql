@@ -25,8 +25,8 @@ DECLARE
 BEGIN
   LOOP
     PERFORM pg_stat_clear_snapshot();
-    SELECT count(*) INTO others FROM pg_stat_activity a
-     WHERE a.datid = database AND a.backend_type = 'client backend' AND a.usename NOT IN ('allwrite', '@proxyRole@') AND a.pid <> allwrite.raw_pg_backend_pid();
+    SELECT count(*) INTO others FROM pg_stat_get_activity(NULL) a
+     WHERE a.datid = database AND a.backend_type = 'client backend' AND pg_get_userbyid(a.usesysid) NOT IN ('allwrite', '@proxyRole@') AND a.pid <> allwrite.raw_pg_backend_pid();
     EXIT WHEN others = 0;
     IF clock_timestamp() > deadline THEN
       RAISE EXCEPTION '%', message USING ERRCODE = '55006', DETAIL = CASE others

@@ -6,15 +6,13 @@ import { createPidRegistry, hadSessionsSql, pidRegistryTable } from './pid-regis
 export const pidRegistry: Feature = {
   builtinSql: sqlFile('features/pid-registry/schema.sql'),
   async serve(host) {
-    const { inspector, name, log } = host
+    const { name, log, pidOffset } = host
     const registry = createPidRegistry({
       ...host.leases('sessions', pidRegistryTable),
-      cancel: (pid) => inspector.cancel(pid),
-      terminate: (pid) => inspector.terminate(pid),
       onTaken: () => log.warn({ database: name }, 'another node expired the sessions of this unresponsive node'),
     })
     host.onClose(() => registry.close())
     if ((await host.query(hadSessionsSql, [host.node])).length > 0) await registry.deleteStaleRows()
-    return { upcalls: ({ pid, end, touched }) => [registry.enter(pid, end, touched)] }
+    return { upcalls: ({ pid, end, touched }) => [registry.enter(pid + pidOffset, end, touched)] }
   },
 }

@@ -25,6 +25,7 @@ import {
   type UpcallRequest,
   type UpcallResponder,
 } from '../../coordination/upcall.ts'
+import { pidsPerMachine } from '../../util/process-ids.ts'
 
 export const pidRegistryTable = 'allwrite.living_session'
 
@@ -41,7 +42,7 @@ const endedMs = 100
  */
 const writeSql = `WITH ended AS (DELETE FROM ${pidRegistryTable} WHERE node = $1 AND pid = ANY ($2::int4[]))
   INSERT INTO ${pidRegistryTable} AS l (pid, node, role, application_name, backend_start)
-  SELECT a.pid, $1, u.rolname, a.application_name, a.backend_start FROM unnest($3::int4[]) p, pg_stat_get_activity(p) a JOIN pg_authid u ON u.oid = a.usesysid
+  SELECT p, $1, u.rolname, a.application_name, a.backend_start FROM unnest($3::int4[]) p, pg_stat_get_activity(p % ${pidsPerMachine}) a JOIN pg_authid u ON u.oid = a.usesysid
   ON CONFLICT (pid) DO UPDATE SET role = excluded.role, application_name = excluded.application_name, backend_start = excluded.backend_start
    WHERE l.node = excluded.node RETURNING pid::text`
 const beatSql = `INSERT INTO allwrite.lock_beat AS b VALUES ($1, 1) ON CONFLICT (node) DO UPDATE SET beats = b.beats + 1`
@@ -52,20 +53,16 @@ const othersSql = `SELECT DISTINCT l.node::text, b.beats::text AS heartbeat FROM
  */
 const silentSql = `INSERT INTO allwrite.lock_beat AS b VALUES ($1, 1) ON CONFLICT (node) DO UPDATE SET beats = b.beats + 1 WHERE b.beats = $2 RETURNING 1`
 export const hadSessionsSql = `SELECT FROM ${pidRegistryTable} WHERE node = $1 LIMIT 1`
-const signalsSql = `SELECT pid::text, signal FROM ${pidRegistryTable} WHERE node = $1 AND signal IS NOT NULL`
-/** Clears the delivered signals, but not those that arrived in the meantime. */
-const doneSql = `UPDATE ${pidRegistryTable} SET signal = NULL WHERE node = $1 AND signal = ANY ($2::text[])`
 const forgetSql = `DELETE FROM ${pidRegistryTable} WHERE node = $1`
 
 export interface PidRegistryOptions extends LeaseServices {
-  readonly cancel: (pid: number) => Promise<void>
-  readonly terminate: (pid: number) => Promise<void>
   readonly onTaken: () => void
 }
 
 export interface PidRegistry {
   /**
    * Creates the upcall handler for a session.
+   * @param pid the cluster-wide process ID
    * @param end terminates the session if other nodes presume it dead
    * @param announced called when the session reads its PID; from then on, no other connection can replace it
    */
@@ -153,25 +150,6 @@ export const createPidRegistry = (options: PidRegistryOptions): PidRegistry => {
     },
     lost,
   )
-
-  /** Delivers the cancel and terminate signals that sessions on other nodes have sent to local sessions. */
-  const obey = async (): Promise<void> => {
-    if (told.size === 0 && asking.size === 0) return
-    await options.whenApplied(options.changes.at)
-    const signals = await options.query(signalsSql, [node])
-    for (const { pid, signal } of signals) {
-      // Other nodes may see a row before this node learns that it has committed.
-      const lives = told.has(Number(pid)) || [...asking.values()].some((holder) => holder.pid === Number(pid))
-      if (lives) await (signal?.startsWith('cancel') ? options.cancel : options.terminate)(Number(pid))
-    }
-    if (signals.length === 0) return
-    const { internal } = await open()
-    await internal.run(doneSql, [node, signals.map(({ signal }) => signal)])
-  }
-  let obeying = Promise.resolve()
-  options.changes.onChange(() => {
-    obeying = obeying.then(obey).catch(lost)
-  })
 
   fence.onChange(() => {
     options.onTaken()

@@ -4,8 +4,7 @@
  * registered in a replicated row, from before it receives the PID until it ends (pid-registry.ts). Other sessions
  * pay nothing for this.
  *
- * The PIDs are the server's own. If sessions on two machines have the same PID, the second one to ask gets an error,
- * because its PID would identify another session.
+ * Monitoring views read the registry only for a node that does not respond (features/activity/last-known.ts).
  */
 
 CREATE TABLE IF NOT EXISTS allwrite.living_session (
@@ -14,11 +13,15 @@ CREATE TABLE IF NOT EXISTS allwrite.living_session (
   role name NOT NULL,
   application_name text,
   backend_start timestamptz NOT NULL,
-  -- The signal that the session's node must deliver, followed by a unique token that distinguishes this request from
-  -- others.
+  -- Unused. Journal entries of earlier releases have a value for it.
   signal text
 );
 REVOKE ALL ON allwrite.living_session FROM PUBLIC;
+
+-- Converts the ID of a local process to the ID that this session sees (util/process-ids.ts). The agent sets the offset when it starts the server.
+CREATE OR REPLACE FUNCTION allwrite.cluster_pid(local_pid integer) RETURNS integer LANGUAGE sql STABLE PARALLEL SAFE
+RETURN local_pid + CASE WHEN session_user = 'allwrite' OR current_setting('allwrite.process_ids', true) = 'node' THEN 0
+                        ELSE coalesce(current_setting('allwrite.pid_offset', true)::integer, 0) END;
 
 -- Registers the session and caches that fact in a setting. The setting is lost when the session ends or the transaction
 -- rolls back. The upcall is then repeated, and the agent remembers an earlier registration.
@@ -27,7 +30,7 @@ LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 BEGIN
   IF session_user = 'allwrite' THEN RETURN; END IF;
   IF current_setting('allwrite.process_ids', true) IS DISTINCT FROM 'node' AND NOT allwrite.ask_agent('process') THEN
-    RAISE EXCEPTION 'process ID % is already in use by a session on another node', own USING ERRCODE = '55006',
+    RAISE EXCEPTION 'process ID % is already in use by a session on another node', allwrite.cluster_pid(own) USING ERRCODE = '55006',
       HINT = 'Reconnect to get a different process ID.';
   END IF;
   PERFORM set_config('allwrite.announced', own::text, false);
@@ -41,50 +44,24 @@ BEGIN
   IF pg_catalog.current_setting('allwrite.announced', true) IS DISTINCT FROM own::pg_catalog.text THEN
     PERFORM allwrite.announce_session(own);
   END IF;
-  RETURN own;
+  RETURN allwrite.cluster_pid(own);
 END $$;
 
--- Signals a session on another node. That node delivers the signal when the caller's transaction commits. Returns false
--- if the session is local or does not exist.
-CREATE OR REPLACE FUNCTION allwrite.signal_elsewhere(target integer, wanted text) RETURNS boolean
-LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-DECLARE caller name := allwrite.session_role(); owner name;
-BEGIN
-  IF session_user = 'allwrite' OR EXISTS (SELECT FROM pg_stat_get_activity(target)) THEN RETURN false; END IF;
-  SELECT l.role INTO owner FROM allwrite.living_session l WHERE l.pid = target AND l.node <> (SELECT n.node FROM allwrite.node n);
-  IF owner IS NULL THEN RETURN false; END IF;
-  IF NOT (SELECT c.rolsuper OR NOT o.rolsuper AND (pg_has_role(c.oid, o.oid, 'USAGE') OR pg_has_role(c.oid, 'pg_signal_backend', 'USAGE'))
-            FROM pg_authid c, pg_authid o WHERE c.rolname = caller AND o.rolname = owner) THEN
-    RAISE EXCEPTION 'permission denied to % %', wanted, CASE wanted WHEN 'cancel' THEN 'query' ELSE 'process' END USING ERRCODE = '42501';
-  END IF;
-  UPDATE allwrite.living_session l
-     SET signal = CASE WHEN l.signal LIKE 'terminate %' THEN l.signal ELSE wanted || ' ' || gen_random_uuid() END
-   WHERE l.pid = target;
-  RETURN FOUND;
-END $$;
-
-CREATE OR REPLACE FUNCTION pg_catalog.pg_cancel_backend(pid integer) RETURNS boolean LANGUAGE plpgsql VOLATILE STRICT AS $$
-BEGIN
-  RETURN allwrite.signal_elsewhere(pid, 'cancel') OR allwrite.raw_pg_cancel_backend(pid);
-END $$;
-
-CREATE OR REPLACE FUNCTION pg_catalog.pg_terminate_backend(pid integer, timeout bigint DEFAULT 0) RETURNS boolean LANGUAGE plpgsql VOLATILE STRICT AS $$
-BEGIN
-  RETURN allwrite.signal_elsewhere(pid, 'terminate') OR allwrite.raw_pg_terminate_backend(pid, timeout);
-END $$;
-
+-- PostgreSQL's per-server views, such as pg_stat_ssl and pg_stat_progress_copy, show the same IDs, so that they can be joined with pg_stat_activity.
 SET LOCAL allow_system_table_mods = on;
--- PostgreSQL's own view, followed by the registered sessions of other nodes. The agent's connections see only the local
--- server.
-CREATE OR REPLACE VIEW pg_catalog.pg_stat_activity AS
-SELECT s.datid, d.datname, s.pid, s.leader_pid, s.usesysid, u.rolname AS usename, s.application_name, s.client_addr, s.client_hostname, s.client_port,
-       s.backend_start, s.xact_start, s.query_start, s.state_change, s.wait_event_type, s.wait_event, s.state, s.backend_xid, s.backend_xmin,
-       s.query_id, s.query, s.backend_type
-  FROM pg_stat_get_activity(NULL) s LEFT JOIN pg_database d ON s.datid = d.oid LEFT JOIN pg_authid u ON s.usesysid = u.oid
-UNION ALL
-SELECT d.oid, d.datname, l.pid, NULL, u.oid, l.role, l.application_name, NULL, NULL, NULL,
-       CASE WHEN pg_has_role(u.oid, 'USAGE') OR pg_has_role('pg_read_all_stats', 'USAGE') THEN l.backend_start END, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL,
-       NULL, CASE WHEN pg_has_role(u.oid, 'USAGE') OR pg_has_role('pg_read_all_stats', 'USAGE') THEN '' ELSE '<insufficient privilege>' END, 'client backend'
-  FROM allwrite.living_session l JOIN pg_database d ON d.datname = current_database() LEFT JOIN pg_authid u ON u.rolname = l.role
- WHERE l.node <> (SELECT n.node FROM allwrite.node n) AND session_user <> 'allwrite';
+DO $$
+DECLARE found record;
+BEGIN
+  FOR found IN
+    SELECT c.oid::regclass AS view, rtrim(pg_get_viewdef(c.oid), ';') AS original,
+           string_agg(CASE WHEN a.attname !~ '(^|_)pid$' THEN quote_ident(a.attname)
+                           ELSE format('CASE WHEN %1$I > 0 THEN allwrite.cluster_pid(%1$I::integer) ELSE %1$I END AS %1$I', a.attname) END, ', ' ORDER BY a.attnum) AS columns
+      FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid
+     WHERE c.relnamespace = 'pg_catalog'::regnamespace AND c.relkind = 'v' AND c.relname NOT IN ('pg_stat_activity', 'pg_locks')
+     GROUP BY c.oid HAVING bool_or(a.attname ~ '(^|_)pid$')
+  LOOP
+    CONTINUE WHEN found.original LIKE '%allwrite.cluster_pid(%';
+    EXECUTE format('CREATE OR REPLACE VIEW %s AS SELECT %s FROM (%s) original', found.view, found.columns, found.original);
+  END LOOP;
+END $$;
 SET LOCAL allow_system_table_mods = off;

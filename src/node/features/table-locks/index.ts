@@ -36,7 +36,9 @@ export const tableLocks: Feature = {
       onError,
     })
     const stopWatching = order.watch((judged) => locks.handleEntry(judged))
+    host.lockReporters.add(locks.guards.lockReports)
     host.onClose(() => {
+      host.lockReporters.delete(locks.guards.lockReports)
       closed = true
       stopWatching()
       locks.close()

@@ -21,6 +21,7 @@ import {
   type TableLockMessage,
 } from './messages.ts'
 import type { LockingConnection } from '../../coordination/helper-connections.ts'
+import type { LockReporter } from '../../util/lock-reports.ts'
 import { cancelUntilSettled, IncomingRequests, type IncomingRequest } from '../../coordination/reservation.ts'
 
 export interface RemoteLocksOptions {
@@ -94,6 +95,8 @@ export interface RemoteLocks {
   readonly count: number
   /** The lockers that are waiting for local users of their tables. */
   readonly waiting: readonly { readonly locker: LockerId; readonly pid: number }[]
+  /** Lists the helper connections and the transactions that they lock tables for. */
+  readonly lockReports: LockReporter
 }
 
 const codeOf = (error: unknown): string => (error instanceof Error && 'code' in error ? String(error.code) : '')
@@ -309,6 +312,10 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
     get count() {
       return guards.size
     },
+    lockReports: () =>
+      [...guards.values()].flatMap(({ locker, keeper, xid }) =>
+        keeper === undefined ? [] : { kind: 'helper', pid: keeper.pid, origin: originNodeOfLocker(locker), xid },
+      ),
     get waiting() {
       return [...guards.values()].flatMap(({ locker, keeper, held }) =>
         keeper === undefined || held ? [] : [{ locker, pid: keeper.pid }],

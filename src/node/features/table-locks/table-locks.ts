@@ -68,7 +68,7 @@ export interface TableLocksOptions
 
 export interface TableLocks {
   /** The locks held here on behalf of other nodes. */
-  readonly guards: Pick<RemoteLocks, 'has' | 'apply' | 'makeWay'>
+  readonly guards: Pick<RemoteLocks, 'has' | 'apply' | 'makeWay' | 'lockReports'>
   /** Must be called for every certified entry, in order. */
   handleEntry(judged: CertifiedEntry): void
   /** Handles a notice from a session's backend. Returns false if it is not a table lock upcall. */

@@ -107,8 +107,8 @@ export interface ChannelHooks {
   handleAgentNotice(notice: ErrorFields): boolean
   /** Handles a ParameterStatus. Returns the frame to forward, or undefined to hide it. */
   parameter(name: string, value: string, frame: Buffer): Buffer | undefined
-  /** Called before a notification is forwarded. */
-  notified(): void
+  /** Called before a notification is forwarded. It may change the message in place. */
+  notified(frame: Buffer): void
   /** Called on an error that does not end the backend. */
   onBackendError(): void
   /**
@@ -295,7 +295,7 @@ export class Channel {
         this.#notice(cycle, buffer, start, end)
         return
       case backendType.notification:
-        this.#hooks.notified()
+        this.#hooks.notified(buffer.subarray(start, end))
         this.#fact(buffer.subarray(start, end))
         return
       case backendType.parameter: {

@@ -38,7 +38,7 @@ const setUp = (gives = true) => {
       return Promise.resolve(gives ? turn : undefined)
     },
   } as unknown as NodeApi
-  const wanted = new StatementReservation(gate)
+  const wanted = new StatementReservation(gate, 1)
   const lose = (table: string, loss: LostAttempt = { schemaChange: true, triedMs: 0 }): Promise<boolean> =>
     wanted.recordConflict(lostBy(table), new AbortController().signal, loss)
   const loseOften = async (table: string): Promise<void> => {

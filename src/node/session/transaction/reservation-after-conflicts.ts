@@ -30,6 +30,7 @@ export interface LostAttempt {
 
 export class StatementReservation {
   readonly #gate: NodeApi
+  readonly #pid: number
   #lost = 0
   /** The tables on which attempts lost. Their writers must wait. */
   readonly #tables = new Set<string>()
@@ -37,8 +38,9 @@ export class StatementReservation {
   /** True if the writers have already waited the maximum time. The statement then gets no further reservation. */
   #spent = false
 
-  constructor(gate: NodeApi) {
+  constructor(gate: NodeApi, backendPid: number) {
     this.#gate = gate
+    this.#pid = backendPid
   }
 
   /**
@@ -64,7 +66,7 @@ export class StatementReservation {
       return true
     }
     this.#turn?.release()
-    this.#turn = await this.#gate.reserveTables(this.#tables, signal)
+    this.#turn = await this.#gate.reserveTables(this.#tables, signal, { pid: this.#pid })
     return this.#turn !== undefined
   }
 

@@ -33,6 +33,7 @@ const carefulLocks = 8
 export interface ReservingSession {
   readonly options: Pick<SessionOptions, 'gate'>
   readonly hooks: HookLists<SessionHooks>
+  readonly backendPid: number
   readonly state: TransactionState
   readonly work: TransactionEffects
   readonly channel: Channel
@@ -150,6 +151,7 @@ export class TransactionReservation {
     this.#turn = undefined
     // The current reservation holder may be waiting for the tables that this session has locked on other nodes.
     if (this.#core.hooks.holdsRemoteLocks.some((holds) => holds())) return
-    if (!this.#spent) this.#turn = await this.#core.options.gate.reserveTables(this.#tables, signal)
+    if (!this.#spent)
+      this.#turn = await this.#core.options.gate.reserveTables(this.#tables, signal, { pid: this.#core.backendPid })
   }
 }

@@ -108,7 +108,7 @@ async function runAgain(
   first: Undone,
   since: number,
 ): Promise<Done> {
-  const turn = new StatementReservation(core.options.gate)
+  const turn = new StatementReservation(core.options.gate, core.backendPid)
   try {
     let result: RequestResult = first
     for (let tries = 1; result.kind !== 'done'; tries++) {

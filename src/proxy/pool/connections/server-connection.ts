@@ -16,7 +16,8 @@ import { createHash } from 'node:crypto'
 import { BackendStream } from '../../../wire/pgwire/backend-stream.ts'
 import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
 import { backendType as type, Part } from '../../../wire/pgwire/frames.ts'
-import { positionName, sequenceValuesName } from '../../../wire/pgwire/login-messages.ts'
+import { acceptsClientAddressName } from '../../../wire/pgwire/client-address.ts'
+import { positionName, sequenceValuesName, terminatedName } from '../../../wire/pgwire/login-messages.ts'
 import {
   bindPlain,
   close,
@@ -67,6 +68,8 @@ interface Expected {
 export interface Borrower {
   /** True if the session can continue on another connection at this point. */
   readonly movable: boolean
+  /** The message that tells the agent the client's address. */
+  readonly addressMessage?: Buffer | undefined
   /** Receives all or part of a message that responds to the borrower's request. */
   visible(type: number, buffer: Buffer, start: number, end: number, part: number): void
   /** Receives a ReadyForQuery, which lies between `start` and `end`. */
@@ -136,6 +139,11 @@ export class ServerConnection {
    * 29).
    */
   announced: CommitAnnouncement | undefined
+  /** True if a user has terminated the connection's backend, as with pg_terminate_backend(). */
+  terminated = false
+  readonly #acceptsAddress: boolean
+  /** The address that the agent has last been sent. */
+  #addressMessage: Buffer | undefined
   readonly #node: BackendStream
   readonly #onClosed: () => void
   readonly #onInTheWay: () => void
@@ -171,6 +179,7 @@ export class ServerConnection {
     this.secret = options.secret
     this.sight = options.sight
     this.reported = new Map(options.parameters)
+    this.#acceptsAddress = this.reported.delete(acceptsClientAddressName)
     this.#onClosed = options.onClosed
     this.#onInTheWay = options.onInTheWay ?? (() => undefined)
     // A borrower that releases the connection on its last message must still be woken to flush its output.
@@ -222,6 +231,15 @@ export class ServerConnection {
   /** Pauses reading while the borrower's client is not reading. */
   setPaused(paused: boolean): void {
     this.#node.setPaused(paused)
+  }
+
+  /** Sets the borrower. If it has changed, its address is sent with the next write. */
+  lendTo(borrower: Borrower): void {
+    this.borrower = borrower
+    const { addressMessage } = borrower
+    if (!this.#acceptsAddress || addressMessage === undefined || addressMessage === this.#addressMessage) return
+    this.#addressMessage = addressMessage
+    this.#node.add(addressMessage)
   }
 
   /** Queues one of the borrower's messages. `kind` is undefined if the message has no response. */
@@ -483,6 +501,7 @@ export class ServerConnection {
     } else if (name === 'allwrite.transactions') this.counted = Number(value)
     else if (name === positionName) this.sight?.update(Number(value))
     else if (name === announcementParameter) this.announced = parseAnnouncement(value)
+    else if (name === terminatedName) this.terminated = true
     else if (name === 'allwrite.in_the_way') this.#onInTheWay()
     else {
       this.reported.set(name, value)

@@ -94,7 +94,7 @@ export async function recoverSession(session: PooledSession): Promise<void> {
   const { comparison } = session
   session.comparison = undefined
   const { counts } = session.context
-  if (isOwnReason(server.fatal)) throw new SessionEnd(server.fatal)
+  if (server.terminated || isOwnReason(server.fatal)) throw new SessionEnd(server.fatal)
   counts.lost++
   if (session.pinned) {
     const error = unit === undefined ? pinnedLostError(session.state.pins) : unknownOutcomeError()

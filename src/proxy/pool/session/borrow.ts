@@ -171,7 +171,7 @@ async function timed<T>(session: PooledSession, wait: () => Promise<T>): Promise
 
 /** Starts to restore the session's state on the connection. Returns undefined if there is nothing to wait for. */
 function furnishFor(session: PooledSession, server: ServerConnection): Promise<void> | undefined {
-  server.borrower = session
+  server.lendTo(session)
   const moved = session.node !== undefined && session.node !== server.target.node
   return restoreSessionState(server, session, moved)
 }

@@ -6,6 +6,7 @@
  */
 import type { Socket } from 'node:net'
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
+import { clientAddressMessage, clientAddressOf } from '../../../wire/pgwire/client-address.ts'
 import { backendType, Part } from '../../../wire/pgwire/frames.ts'
 import { readParameter, Status } from '../../../wire/pgwire/messages.ts'
 import type { Target } from '../../contract.ts'
@@ -35,6 +36,7 @@ export interface ParkedConnection {
 
 export class PooledSession implements Borrower {
   readonly client: Socket
+  readonly addressMessage: Buffer | undefined
   readonly kind: PoolKey
   readonly context: SessionContext
   readonly state: SessionState = freshState()
@@ -111,6 +113,8 @@ export class PooledSession implements Borrower {
     readonly serve: (session: PooledSession) => Promise<void>
   }) {
     this.client = options.client
+    const address = clientAddressOf(this.client)
+    this.addressMessage = address && clientAddressMessage(address)
     this.kind = options.kind
     this.context = options.context
     this.reportedParameters = new Map(options.parameters)

@@ -40,7 +40,7 @@ BEGIN
      WHERE a.usesysid = 'allwrite'::regrole AND s.slot_name ~ '^allwrite(_\d+)?$' AND s.datoid = (SELECT d.oid FROM pg_database d WHERE d.datname = current_database());
     -- If no walsender is decoding, the agent is gone, and this backend will soon end too.
     EXIT WHEN sent IS NULL OR sent >= written;
-    IF round % 32 = 0 AND allwrite.raw_pg_backend_pid() = ANY (pg_blocking_pids(walsender)) THEN
+    IF round % 32 = 0 AND allwrite.raw_pg_backend_pid() = ANY (allwrite.raw_pg_blocking_pids(walsender)) THEN
       -- The walsender reads the catalogs, and this transaction may have locked one (REINDEX of an index on pg_class).
       -- Waiting would then deadlock.
       EXIT WHEN EXISTS (SELECT FROM pg_lock_status() l WHERE l.pid = walsender AND NOT l.granted AND l.relation < 16384);

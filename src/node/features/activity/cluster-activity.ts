@@ -1,0 +1,180 @@
+/**
+ * Collects the sessions and locks of all nodes when a client reads a monitoring view, and delivers signals to sessions on any node (ADR 69).
+ *
+ * Contract
+ * 1. Every snapshot in a result was taken after the client's request.
+ * 2. If another node does not respond in time, the result names it and has only its last known rows (last-known.ts).
+ * 3. Nothing is written, and nothing runs between requests.
+ *
+ * @module
+ */
+import pg from 'pg'
+import type { NodeServices } from '../../feature.ts'
+import { queryOf } from '../../server/server.ts'
+import type { Query } from '../../util/query.ts'
+import { readLastKnown } from './last-known.ts'
+import type { Snapshots } from './merge.ts'
+import { localizeLocks, nameObjects, type ObjectNames } from './object-ids.ts'
+import { createSharedRuns } from './shared-runs.ts'
+import { readSnapshot, type Detail, type Snapshot } from './snapshot.ts'
+
+export interface Database {
+  readonly oid: string
+  readonly query: Query
+}
+
+export interface SignalRequest {
+  readonly pid: number
+  /** `probe` only checks that the session exists. */
+  readonly signal: 'cancel' | 'terminate' | 'probe'
+  /** The role whose privileges apply. */
+  readonly sender: string
+}
+
+export interface SignalResult {
+  /** Null if no node has the session. */
+  readonly sent: boolean | null
+  /** PostgreSQL's error, if it rejected the signal. */
+  readonly error?: Pick<pg.DatabaseError, 'code' | 'message' | 'detail'>
+}
+
+/** A result, and the nodes that did not contribute to it. */
+type Gathered<Result> = Result & { readonly missing: readonly number[] }
+
+export interface ClusterActivity {
+  /** The backends that are waiting for a result. The caller maintains this set. */
+  readonly readers: Set<number>
+  /** Makes a database available for name lookups, until the returned function is called. */
+  addDatabase(database: Database): () => void
+  readLocal(): Promise<Snapshots>
+  read(detail: Detail, database: Database): Promise<Gathered<{ readonly snapshots: Snapshots }>>
+  signal(request: SignalRequest): Promise<Gathered<SignalResult>>
+}
+
+interface SnapshotRequest {
+  readonly detail: Detail
+  /** The database whose locked objects must be named. */
+  readonly datid?: string
+}
+type NamedSnapshot = Snapshot & { readonly names: ObjectNames }
+
+/** Returns a query function that connects on first use, and again after a failure. Losing the connection does not stop the node. */
+const connectOnDemand = ({ server, closing }: NodeServices): Query => {
+  let connection: Promise<{ readonly client: pg.Client; readonly query: Query }> | undefined
+  const disconnect = (): void => {
+    connection?.then(({ client }) => client.end()).catch(() => undefined)
+    connection = undefined
+  }
+  closing.addEventListener('abort', disconnect)
+  return async (sql, values) => {
+    connection ??= server.connectSpare('activity').then((client) => ({ client, query: queryOf(client) }))
+    const used = connection
+    try {
+      return await (await used).query(sql, values)
+    } catch (error) {
+      if (connection === used && !(error instanceof pg.DatabaseError && error.severity === 'ERROR')) disconnect()
+      throw error
+    }
+  }
+}
+
+export const createClusterActivity = (services: NodeServices): ClusterActivity => {
+  const { node, peers, pidOffset, clients } = services
+  const query = connectOnDemand(services)
+  const readers = new Set<number>()
+  const databases = new Set<Database>()
+  const localRuns = createSharedRuns<Snapshot>()
+  const remoteRuns = createSharedRuns<NamedSnapshot>()
+  /** The latest PIDs of each other node. A script that signals many sessions then sends one request for each. */
+  const knownPids = new Map<number, ReadonlySet<number>>()
+
+  const readHere = (detail: Detail): Promise<Snapshot> =>
+    localRuns(detail, () => readSnapshot({ ...services, query, readers }, detail))
+
+  const sendSignal = async ({ pid, signal, sender }: SignalRequest): Promise<SignalResult> => {
+    try {
+      const [row] = await query('SELECT allwrite.signal_session($1, $2, $3) AS sent', [pid - pidOffset, signal, sender])
+      return { sent: row?.['sent'] == null ? null : row['sent'] === 't' }
+    } catch (error) {
+      if (!(error instanceof pg.DatabaseError) || error.severity !== 'ERROR') throw error
+      return { sent: false, error: { code: error.code, message: error.message, detail: error.detail } }
+    }
+  }
+
+  const signalHere = async (request: SignalRequest): Promise<SignalResult> => {
+    const client = clients.get(request.pid - pidOffset)
+    if (request.signal !== 'terminate' || client?.terminated !== false) return sendSignal(request)
+    // The session may end before the server has responded, so it is marked first.
+    client.terminated = true
+    const result = await sendSignal(request)
+    client.terminated = result.sent === true
+    return result
+  }
+
+  peers.handle('signal', (body) => signalHere(body as SignalRequest))
+  peers.handle('snapshot', async (body): Promise<NamedSnapshot> => {
+    const { detail, datid } = body as SnapshotRequest
+    const snapshot = await readHere(detail)
+    // A database that has had no client on this node has no client's locks either.
+    const database = [...databases].find(({ oid }) => oid === datid)
+    return { ...snapshot, names: database ? await nameObjects(database.query, database.oid, snapshot.locks) : {} }
+  })
+
+  const readOther = async (other: number, detail: Detail, database: Database): Promise<Snapshot | undefined> => {
+    const request: SnapshotRequest = detail === 'locks' ? { detail, datid: database.oid } : { detail }
+    const send = () => peers.send(other, 'snapshot', request) as Promise<NamedSnapshot>
+    const snapshot = await remoteRuns(JSON.stringify([other, request]), send).catch(() => undefined)
+    if (snapshot === undefined) return undefined
+    knownPids.set(other, new Set(snapshot.processes.map(({ pid }) => pid)))
+    return { ...snapshot, locks: await localizeLocks(database.query, database.oid, snapshot.locks, snapshot.names) }
+  }
+
+  /** Resolves as soon as one of the nodes has found the session. */
+  const signalOn = (nodes: readonly number[], request: SignalRequest): Promise<Gathered<SignalResult>> =>
+    new Promise((resolve) => {
+      const missing: number[] = []
+      const sending = nodes.map(async (target) => {
+        try {
+          const result = await (target === node
+            ? signalHere(request)
+            : (peers.send(target, 'signal', request) as Promise<SignalResult>))
+          if (result.sent !== null) resolve({ ...result, missing: [] })
+        } catch {
+          missing.push(target)
+        }
+      })
+      void Promise.all(sending).then(() => resolve({ sent: null, missing }))
+    })
+
+  return {
+    readers,
+    addDatabase(database) {
+      databases.add(database)
+      return () => void databases.delete(database)
+    },
+    readLocal: async () => [await readHere('sessions')],
+    async read(detail, database) {
+      const others = services.others()
+      for (const known of knownPids.keys()) if (!others.some((other) => other === known)) knownPids.delete(known)
+      const [local, remote] = await Promise.all([
+        readHere(detail),
+        Promise.all(others.map((other) => readOther(other, detail, database))),
+      ])
+      const complete = others.map(async (other, index) => remote[index] ?? readLastKnown(database.query, other))
+      const missing = others.filter((_other, index) => remote[index] === undefined)
+      return { snapshots: [local, ...(await Promise.all(complete))], missing }
+    },
+    async signal(request) {
+      const all = [node, ...services.others()]
+      const likely = clients.has(request.pid - pidOffset)
+        ? [node]
+        : all.filter((other) => knownPids.get(other)?.has(request.pid))
+      const first = await signalOn(likely, request)
+      if (first.sent !== null || first.missing.length > 0) return first
+      return signalOn(
+        all.filter((other) => !likely.includes(other)),
+        request,
+      )
+    },
+  }
+}

@@ -1,0 +1,43 @@
+/** Extends pg_stat_activity, pg_locks, pg_blocking_pids() and the signalling functions to the sessions of all nodes (cluster-activity.ts). */
+import { proxyRole } from '../../../login/proxy-token.ts'
+import { sqlFile } from '../../catalog/sql-file.ts'
+import { upcallSqlState } from '../../catalog/sql/builtins.ts'
+import type { Feature } from '../../feature.ts'
+import { pidsPerMachine } from '../../util/process-ids.ts'
+import { createClusterActivity } from './cluster-activity.ts'
+import { executeRequest } from './requests.ts'
+import { createActivityUpcalls, createResponseDir, responseDirName } from './upcall.ts'
+
+const oidSql = 'SELECT oid::text FROM pg_database WHERE datname = current_database()'
+
+export const activity: Feature = {
+  builtinSql: [
+    sqlFile('features/activity/upcall.sql', { upcallSqlState, responseDirName }),
+    sqlFile('features/activity/object-ids.sql'),
+    sqlFile('features/activity/views.sql', { pidsPerMachine }),
+    sqlFile('features/activity/signals.sql', { proxyRole }),
+  ].join(''),
+  start(node) {
+    const cluster = createClusterActivity(node)
+    const dir = createResponseDir(node.server.socketPath)
+    return {
+      async serve({ query, onClose, onLost }) {
+        const database = { oid: String((await query(oidSql))[0]?.['oid']), query }
+        onClose(cluster.addDatabase(database))
+        return {
+          upcalls: ({ pid }) => [
+            createActivityUpcalls({
+              dir,
+              execute: (request) => executeRequest(cluster, database, request),
+              onWaiting: (waiting) => void (waiting ? cluster.readers.add(pid) : cluster.readers.delete(pid)),
+              onUnanswered(error) {
+                node.log.warn({ err: error }, 'could not write the rows of a monitoring view; cancelling its reader')
+                node.inspector.cancel(pid).catch(onLost)
+              },
+            }),
+          ],
+        }
+      },
+    }
+  },
+}

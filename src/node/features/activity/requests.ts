@@ -1,0 +1,56 @@
+/**
+ * Executes the requests of the SQL functions in views.sql and signals.sql. Any role can send any request, so the request is validated here, and the
+ * response contains only what the role may see.
+ *
+ * @module
+ */
+import { AllwriteError } from '../../../core/errors.ts'
+import { nodeId, nodeName } from '../../../core/ids.ts'
+import type { ClusterActivity, Database } from './cluster-activity.ts'
+import { mergeLocks, mergeProcesses, restrictTo, type Reader } from './merge.ts'
+
+export interface ActivityRequest {
+  /** Set by `allwrite.ask_nodes`, so the client cannot choose it. */
+  readonly reader: Reader
+  readonly about: unknown
+  readonly pid: unknown
+}
+
+/** @returns the result, and the names of the nodes that did not respond */
+export const executeRequest = async (
+  activity: ClusterActivity,
+  database: Database,
+  { reader, about, pid }: ActivityRequest,
+): Promise<{ readonly result: unknown; readonly missing: string }> => {
+  const respond = (result: unknown, missing: readonly number[] = []) => ({
+    result,
+    missing: missing.map((node) => nodeName(nodeId(node))).join(', '),
+  })
+  switch (about) {
+    case 'local sessions':
+      return respond(restrictTo(reader, mergeProcesses(await activity.readLocal())))
+    case 'sessions':
+    case 'sessions and blockers': {
+      const { snapshots, missing } = await activity.read(about === 'sessions' ? 'sessions' : 'blockers', database)
+      return respond(restrictTo(reader, mergeProcesses(snapshots)), missing)
+    }
+    case 'blockers': {
+      const { snapshots, missing } = await activity.read('blockers', database)
+      const blocked = mergeProcesses(snapshots).filter(({ blocked_by }) => blocked_by.length > 0)
+      return respond(blocked.map((process) => ` ${process.pid}=${process.blocked_by.join()}`).join(''), missing)
+    }
+    case 'locks': {
+      const { snapshots, missing } = await activity.read('locks', database)
+      return respond(mergeLocks(snapshots), missing)
+    }
+    case 'cancel':
+    case 'terminate':
+    case 'probe': {
+      if (typeof pid !== 'number' || pid <= 0) return respond({ sent: null })
+      const { missing, ...result } = await activity.signal({ pid, signal: about, sender: reader.name })
+      return respond({ ...result, ended: result.sent === null && missing.length === 0 }, missing)
+    }
+    default:
+      throw new AllwriteError('configuration', 'unknown request')
+  }
+}

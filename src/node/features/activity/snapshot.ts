@@ -1,0 +1,93 @@
+/**
+ * Reads the processes and locks of this node's server, and adds what only the agent knows about them. All process IDs in a snapshot are cluster-wide.
+ *
+ * @module
+ */
+import { proxyRole } from '../../../login/proxy-token.ts'
+import type { LockReport } from '../../util/lock-reports.ts'
+import type { NodeServices } from '../../feature.ts'
+import { agentRole } from '../../server/server.ts'
+import type { Query } from '../../util/query.ts'
+
+/** A row of pg_stat_activity. Only the columns that the agent interprets are listed. */
+export interface Process {
+  readonly [column: string]: unknown
+  readonly pid: number
+  readonly usename: string | null
+  readonly backend_type: string | null
+  readonly backend_xid: string | null
+  readonly backend_xmin: string | null
+  readonly wait_event: string | null
+  /** `client`: a client's session. `worker`: its parallel worker. `cluster`: a process of Allwrite. `server`: a background process of PostgreSQL. */
+  readonly kind: 'client' | 'worker' | 'cluster' | 'server'
+  /** Empty unless the snapshot includes locks. */
+  readonly blocked_by: readonly number[]
+}
+
+/** A row of pg_locks. Only the columns that the agent interprets are listed. */
+export interface Lock {
+  readonly [column: string]: unknown
+  readonly locktype: string
+  readonly database: string | null
+  readonly relation: string | null
+  readonly classid: string | null
+  readonly objid: string | null
+  readonly objsubid: number | null
+  readonly virtualxid: string | null
+  readonly virtualtransaction: string | null
+  readonly pid: number | null
+  readonly mode: string
+  readonly granted: boolean
+}
+
+export interface Snapshot {
+  readonly node: number
+  /** The server's next transaction ID, as 32 bits. */
+  readonly nextXid: number
+  readonly processes: readonly Process[]
+  readonly locks: readonly Lock[]
+  readonly reports: readonly LockReport[]
+}
+
+/** What a snapshot includes. Reading locks briefly blocks the server's lock manager, so `sessions` omits them, and `blockers` returns only advisory locks. */
+export type Detail = 'sessions' | 'blockers' | 'locks'
+
+/** Takes the PID offset and the detail. `age()` counts back from the next transaction ID. */
+const snapshotSql = `SELECT json_build_object(
+  'nextXid', (age('3'::xid)::int8 + 3) & 4294967295,
+  'processes', ARRAY(SELECT to_json(p) FROM (
+    SELECT datid, datname, pid + $1 AS pid, leader_pid + $1 AS leader_pid, usename, application_name, client_port, backend_start, xact_start,
+           query_start, state_change, wait_event_type, wait_event, state, backend_xid, backend_xmin, query_id::text, query, backend_type,
+           CASE WHEN usename IN ('${agentRole}', '${proxyRole}') THEN 'cluster' WHEN backend_type IN ('client backend', 'walsender') THEN 'client'
+                WHEN backend_type = 'parallel worker' THEN 'worker' ELSE 'server' END AS kind,
+           ARRAY(SELECT b + $1 FROM unnest(CASE WHEN $2 <> 'sessions' AND wait_event_type = 'Lock' THEN allwrite.raw_pg_blocking_pids(pid) END) b) AS blocked_by
+      FROM pg_stat_activity WHERE pid <> allwrite.raw_pg_backend_pid()) p),
+  'locks', ARRAY(SELECT to_json(l) FROM (
+    SELECT locktype, database, relation, page, tuple, virtualxid, transactionid, classid, objid, objsubid, virtualtransaction, pid + $1 AS pid,
+           mode, granted, fastpath, waitstart
+      FROM pg_lock_status()
+     WHERE $2 <> 'sessions' AND ($2 = 'locks' OR locktype = 'advisory') AND pid IS DISTINCT FROM allwrite.raw_pg_backend_pid()) l))::text AS snapshot`
+
+export interface SnapshotSources extends Pick<NodeServices, 'node' | 'pidOffset' | 'clients' | 'lockReporters'> {
+  readonly query: Query
+  /** The backends that are polling for a monitoring view's rows. They are shown as running, not as sleeping. */
+  readonly readers: ReadonlySet<number>
+}
+
+export const readSnapshot = async (sources: SnapshotSources, detail: Detail): Promise<Snapshot> => {
+  const { node, pidOffset, clients, readers } = sources
+  const earlierReaders = new Set(readers)
+  const [row] = await sources.query(snapshotSql, [pidOffset, detail])
+  const read = JSON.parse(row?.['snapshot'] ?? '') as Pick<Snapshot, 'nextXid' | 'processes' | 'locks'>
+  const processes = read.processes.map((process): Process => {
+    const pid = process.pid - pidOffset
+    const client = clients.get(pid)?.address
+    return {
+      ...process,
+      ...(client && { client_addr: client.host, client_port: client.port }),
+      ...((earlierReaders.has(pid) || readers.has(pid)) && { wait_event_type: null, wait_event: null }),
+    }
+  })
+  const reports = [...sources.lockReporters].flatMap((report) => report())
+  return { ...read, node, processes, reports: reports.map((report) => ({ ...report, pid: report.pid + pidOffset })) }
+}
