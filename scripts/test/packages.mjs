@@ -42,6 +42,8 @@ const needs = {
     strace: 'strace',
     sudo: 'sudo',
     'systemd-analyze': 'systemd',
+    ...libraries('python3', 'django psycopg2'),
+    ...libraries('ruby', 'activerecord pg railties'),
   },
   'test/suites/': {
     go: 'golang-go',

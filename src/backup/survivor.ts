@@ -87,7 +87,7 @@ const hasUsableData = (survivor: Survivor): boolean =>
 const limitBacktrack = async (server: LocalServer, since: Position): Promise<void> => {
   const databases = await queryOf(await server.connect('recover'))(
     `SELECT datname::text AS name FROM pg_database
-      WHERE datallowconn AND datconnlimit <> -2 AND datname NOT IN ('template0', 'template1')`,
+      WHERE datallowconn AND datconnlimit <> -2 AND datname <> 'template0'`,
   )
   for (const { name } of databases) {
     const query = queryOf(await server.connect('recover', name ?? undefined))

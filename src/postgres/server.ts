@@ -79,11 +79,11 @@ const stopStepMsMax = { smart: 30_000, fast: 30_000, immediate: 6_000 } as const
 const stopSignal = { smart: 'SIGTERM', fast: 'SIGINT', immediate: 'SIGQUIT' } as const
 
 /**
- * Only the agent may use replication or connect to the template databases, where sessions are not monitored (ADR 32).
+ * Only the agent may use replication or connect to template0, where sessions are not monitored (ADR 32).
  */
 const defaultHba = [
   `local all,replication ${superuser} scram-sha-256`,
-  'local template0,template1 all reject',
+  'local template0 all reject',
   'local all all scram-sha-256',
 ]
 

@@ -120,7 +120,7 @@ const catalogQueries: Readonly<Record<string, string>> = {
   settings: `select concat_ws(' ', d.datname, r.rolname, setconfig::text) as line from pg_db_role_setting s
     left join pg_database d on d.oid = s.setdatabase left join pg_roles r on r.oid = s.setrole where s.setrole = 0 or r.rolname !~ '^allwrite'`,
   members: `select concat_ws(' ', m.member::regrole, 'of', m.roleid::regrole, m.admin_option, m.inherit_option, m.set_option) as line from pg_auth_members m`,
-  databases: `select format('%I %s %s %s %s %s %s %s %s', datname, case when oid >= 2147483648 then oid end, pg_get_userbyid(datdba), encoding,
+  databases: `select format('%I %s %s %s %s %s %s %s %s %s', datname, datallowconn, case when oid >= 2147483648 then oid end, pg_get_userbyid(datdba), encoding,
       datcollate, datctype, datconnlimit, datistemplate, array(select unnest(datacl)::text order by 1)) as line from pg_database`,
 }
 

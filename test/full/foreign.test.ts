@@ -128,10 +128,10 @@ test(
     await bench.serving()
     await assertAllEqual(bench.cluster())
     for (const statement of [
-      `alter database postgres set role = 'postgres'`,
-      `alter database postgres set synchronous_commit = off`,
+      `alter database postgres set role = 'allwrite'`,
+      `alter database postgres set track_counts = off`,
       `alter database postgres set session_replication_role = 'replica'`,
-      `alter database postgres set work_mem from current`,
+      `alter database postgres set default_transaction_read_only from current`,
     ])
       assert.equal(await outcomeOf((await bench.on(3)).query(statement)), '0A000', statement)
     await bench.setUp('alter database postgres reset all')

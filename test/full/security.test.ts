@@ -61,7 +61,8 @@ test('dblink and postgres_fdw connections to the private socket of the node are 
     [`${own} dbname=postgres options='-c allwrite.ticket='`, /direct connections to the PostgreSQL server/],
     [`${own} dbname=postgres options='-c event_triggers=off'`, /permission denied to set parameter/],
     [`${own} dbname=postgres options='-c session_replication_role=replica'`, /permission denied to set parameter/],
-    [`${own} dbname=template1`, /pg_hba.conf rejects/],
+    [`${own} dbname=template0`, /pg_hba.conf rejects/],
+    [`${own} dbname=template1`, /direct connections to the PostgreSQL server/],
     [
       `${own} dbname=postgres replication=database`,
       /direct connections to the PostgreSQL server|permission denied to start WAL sender/,

@@ -310,7 +310,9 @@ class Translator implements FrameReader {
     if (change.kind !== 'insert') return
     const value = (name: string): string =>
       Buffer.from(change.new[relation.columns.findIndex((column) => column.name === name)] ?? []).toString('utf8')
-    this.#options.keys.databases(value('kind') === 'drop' ? databaseId(Number(value('target'))) : undefined)
+    this.#options.keys.databases(
+      ['drop', 'close'].includes(value('kind')) ? databaseId(Number(value('target'))) : undefined,
+    )
   }
 
   #journaled({ statement, tables, kind, objects }: CapturedStatement): void {

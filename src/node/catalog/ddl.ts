@@ -10,6 +10,7 @@
 import { AllwriteError } from '../../core/errors.ts'
 import type { Statement } from '../../core/writeset.ts'
 import { quoteLiteral } from '../../core/quote.ts'
+import { parse } from '../parser/parser.ts'
 import { resolveStatement } from './resolve.ts'
 
 /** One row of `allwrite.ddl`. */
@@ -43,9 +44,19 @@ export const applyPreamble: readonly string[] = [
  */
 export const applyEpilogue = `SELECT allwrite.end_statements() AS relations`
 
+/**
+ * Returns true if the statement may set or reset the default `role` of a role or database. A backslash rules that out,
+ * because its meaning depends on the session.
+ */
+const mayChangeDefaultRole = (text: string): boolean => {
+  if (!/^\s*(?:alter\s+(?:role|user|database)\b|--|\/\*)/i.test(text) || text.includes('\\')) return false
+  const parsed = parse(text)
+  return parsed.kind === 'statements' && parsed.pieces.every(({ type }) => /^Alter(?:Role|Database)SetStmt$/.test(type))
+}
+
 /** The SQL that runs one statement of another node, between {@link applyPreamble} and {@link applyEpilogue}. */
 export const statementsFor = (item: Statement): string[] => [
-  `SELECT allwrite.apply_statement(${quoteLiteral(item.text)}, ${quoteLiteral(item.role)}, ${quoteLiteral(JSON.stringify(item.settings))}::pg_catalog.jsonb)`,
+  `SELECT allwrite.${mayChangeDefaultRole(item.text) ? 'apply_default' : 'apply_statement'}(${quoteLiteral(item.text)}, ${quoteLiteral(item.role)}, ${quoteLiteral(JSON.stringify(item.settings))}::pg_catalog.jsonb)`,
 ]
 
 const identifier = String.raw`(?:"(?:[^"]|"")*"|[^\s".(]+)`

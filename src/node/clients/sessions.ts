@@ -158,6 +158,9 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     const timer = setInterval(ask, clearEveryMs)
     return () => clearInterval(timer)
   }
+  running.databases.defaults.onChange(() => {
+    for (const session of sessions.keys()) session.reportOldDefaults()
+  })
   const host: SessionHost = { clearPools, databaseResult: (id) => running.databases.result(id) }
   let draining = false
   /** True once the endpoints have had time to learn of the drain. */
@@ -244,6 +247,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     lookupRole,
     socketPath: running.server.socketPath,
     enterDatabase: async (name) => (await running.databases.enter(name)) !== undefined,
+    isReadOnly: (user, database) => running.databases.defaults.isReadOnly(user, database),
     reservedRoles: new Set([agentRole]),
     mockSecret,
     vouchKey,

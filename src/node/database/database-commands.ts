@@ -1,5 +1,6 @@
 /**
- * Executes CREATE DATABASE, DROP DATABASE and ALTER DATABASE … RENAME on a node (ADR 30).
+ * Executes CREATE DATABASE, DROP DATABASE and ALTER DATABASE … RENAME on a node (ADR 30), and opens or closes a database
+ * after a change of ALLOW_CONNECTIONS (ADR 66).
  *
  * A row of `allwrite.database_command` reaches every node at the same journal position, in the database where the
  * command was issued. Before it executes any later position, each node runs the command as the issuing role and then
@@ -68,7 +69,7 @@ export interface DatabaseCommands {
 
 interface Row {
   readonly id: string
-  readonly kind: string
+  readonly kind: 'create' | 'drop' | 'rename' | 'open' | 'close'
   readonly target: number
   readonly name: string
   readonly newName: string | undefined
@@ -78,6 +79,11 @@ interface Row {
 }
 
 const rowsSql = `SELECT id::text, kind, target::text, name, new_name, template::text, role, statement FROM allwrite.database_command ORDER BY id`
+
+/** `subscribed` is false after an interrupted DROP, because such a database accepts no connection. */
+const databaseSql = `SELECT datname::text AS name, datallowconn::text AS allows,
+    (datconnlimit <> -2 AND EXISTS (SELECT FROM pg_subscription s WHERE s.subdbid = d.oid AND s.subname = 'allwrite'))::text AS subscribed
+  FROM pg_database d WHERE oid = $1`
 
 /** Whether the database is in use, by a server background process or by a backend that is still exiting. */
 const isBusy = (error: unknown): boolean => error instanceof pg.DatabaseError && error.code === '55006'
@@ -134,12 +140,37 @@ export const createDatabaseCommands = (options: DatabaseCommandsOptions): Databa
     }
   }
 
-  const exists = async (first: Database['query'], oid: number): Promise<boolean> =>
-    (await first('SELECT 1 AS found FROM pg_database WHERE oid = $1', [oid])).length > 0
+  /** Returns the database's catalog row, or undefined if it does not exist. */
+  const lookUp = async (query: Database['query'], oid: number) => {
+    const [row] = await query(databaseSql, [oid])
+    if (row === undefined) return undefined
+    return { name: row['name'] ?? '', allows: row['allows'] === 'true', subscribed: row['subscribed'] === 'true' }
+  }
 
-  const create = async (row: Row, query: Database['query']): Promise<pg.DatabaseError | undefined> => {
-    const identity = { id: databaseId(row.target), oid: row.target, name: row.name }
-    if (!(await exists(query, row.target))) {
+  /** Opens or closes a database, according to whether it allows connections. */
+  const followCatalog = async (row: Row, issuer: Database): Promise<undefined> => {
+    const found = await lookUp(issuer.query, row.target)
+    const database = options.find(row.target)
+    if (found === undefined) return undefined
+    if (found.allows) {
+      if (database === undefined) await options.open({ id: databaseId(row.target), oid: row.target, name: found.name })
+      return undefined
+    }
+    await keepPosition(issuer)
+    if (database !== undefined) await vacate(database)
+    // After a crash, the subscription may still be enabled, and ALTER SUBSCRIPTION would need a connection.
+    await issuer.query(`UPDATE pg_subscription SET subenabled = false WHERE subdbid = $1 AND subenabled`, [row.target])
+    options.forget({ id: databaseId(row.target) })
+    return undefined
+  }
+
+  /** Stores the applied position in the issuing database, so that a restart reads no record of one that is gone. */
+  const keepPosition = async (issuer: Database): Promise<void> => {
+    if (options.applied() > 0) await issuer.applier.advance(options.applied())
+  }
+
+  const create = async (row: Row, issuer: Database): Promise<pg.DatabaseError | undefined> => {
+    if ((await lookUp(issuer.query, row.target)) === undefined) {
       rmSync(join(options.dataDir, 'base', String(row.target)), { recursive: true, force: true })
       const template = options.find(row.template)
       if (template !== undefined) await vacate(template)
@@ -148,37 +179,30 @@ export const createDatabaseCommands = (options: DatabaseCommandsOptions): Databa
       if (template !== undefined) await options.open(template)
       if (error !== undefined) return error
     }
-    if (options.find(row.target) === undefined) await options.open(identity)
-    return undefined
+    return followCatalog(row, issuer)
   }
 
-  /** Drops the subscription that the agent uses to apply changes in this database. */
-  const dropSubscription = (name: string): Promise<unknown> =>
-    inDatabase(name, async (client) => {
-      const { rowCount } = await client.query(
-        `SELECT FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid WHERE s.subname = 'allwrite' AND d.datname = $1`,
-        [name],
-      )
-      if (rowCount === 0) return
+  /** Drops the subscription that the agent uses to apply changes in this database. That needs a connection to it. */
+  const dropSubscription = async (name: string, allows: boolean, query: Database['query']): Promise<void> => {
+    const allow = `ALTER DATABASE ${pg.escapeIdentifier(name)} ALLOW_CONNECTIONS`
+    if (!allows) await query(`${allow} true`)
+    await inDatabase(name, async (client) => {
+      if (!allows) await query(`${allow} false`)
       await client.query('ALTER SUBSCRIPTION allwrite DISABLE')
       await client.query('ALTER SUBSCRIPTION allwrite SET (slot_name = NONE)')
       await client.query('DROP SUBSCRIPTION allwrite')
     })
+  }
 
   const drop = async (row: Row, issuer: Database): Promise<pg.DatabaseError | undefined> => {
     const { query } = issuer
     const database = options.find(row.target)
-    const [found] = await query(
-      'SELECT datname::text AS name, (datconnlimit = -2)::text AS invalid FROM pg_database WHERE oid = $1',
-      [row.target],
-    )
-    const name = found?.['name']
-    if (name != null) {
+    const found = await lookUp(query, row.target)
+    if (found !== undefined) {
+      const { name } = found
       if (database !== undefined) await vacate(database)
-      // This database's replication origins may be the only record of the node's applied position, and they are dropped
-      // with it.
-      if (options.applied() > 0) await issuer.applier.advance(options.applied())
-      if (found?.['invalid'] !== 'true') await dropSubscription(name)
+      await keepPosition(issuer)
+      if (found.subscribed) await dropSubscription(name, found.allows, query)
       const error = await run(row, `DROP DATABASE ${pg.escapeIdentifier(name)}`)
       if (error !== undefined) {
         if (database !== undefined) await options.open(database)
@@ -192,23 +216,24 @@ export const createDatabaseCommands = (options: DatabaseCommandsOptions): Databa
     return undefined
   }
 
-  const rename = async (row: Row): Promise<pg.DatabaseError | undefined> => {
+  const rename = async (row: Row, issuer: Database): Promise<pg.DatabaseError | undefined> => {
+    const found = await lookUp(issuer.query, row.target)
+    if (found === undefined || found.name === row.newName) return undefined
     const database = options.find(row.target)
-    if (database === undefined || database.name === row.newName || row.newName === undefined) return undefined
-    await vacate(database)
+    if (database !== undefined) await vacate(database)
     const error = await run(row, row.statement)
-    await options.open(error === undefined ? { ...identityOf(database), name: row.newName } : database)
+    await followCatalog(row, issuer)
     return error
   }
 
-  const identityOf = ({ id, oid }: Database): Pick<DatabaseIdentity, 'id' | 'oid'> => ({ id, oid })
+  const executors = { create, drop, rename, open: followCatalog, close: followCatalog }
 
   return {
     async executePending(issuer) {
       for (const found of await issuer.query(rowsSql)) {
         const row: Row = {
           id: found['id'] ?? '',
-          kind: found['kind'] ?? '',
+          kind: found['kind'] as Row['kind'],
           target: Number(found['target']),
           name: found['name'] ?? '',
           newName: found['new_name'] ?? undefined,
@@ -217,11 +242,7 @@ export const createDatabaseCommands = (options: DatabaseCommandsOptions): Databa
           statement: found['statement'] ?? '',
         }
         const begun = performance.now()
-        const error = await (row.kind === 'create'
-          ? create(row, issuer.query)
-          : row.kind === 'drop'
-            ? drop(row, issuer)
-            : rename(row))
+        const error = await executors[row.kind](row, issuer)
         await issuer.applier.local(async (client) => {
           await client.query('DELETE FROM allwrite.database_command WHERE id = $1', [row.id])
         })

@@ -17,7 +17,7 @@ import { nameHash } from '../capture/key-plan.ts'
 import { statementsOf } from '../capture/statement-row.ts'
 import type { SharedNodeApi } from '../api/node-api.ts'
 import { createConnectionRows, type ConnectionRows } from './connection-rows.ts'
-import { createInternalTransactions } from '../coordination/internal-transaction.ts'
+import { createInternalTransactions, type InternalTransactions } from '../coordination/internal-transaction.ts'
 import { createKeyChanges, type KeyChanges } from '../order/key-changes.ts'
 import type { Submissions } from '../order/submissions.ts'
 import type { SchemaCache } from '../schema/schema-cache.ts'
@@ -75,6 +75,7 @@ export interface SessionServices {
   readonly procedures: NonNullable<ServingHooks['procedures']>
   readonly forwarding: ServingHooks['forwarding']
   readonly connectionRows: ConnectionRows
+  readonly internal: InternalTransactions
 }
 
 interface Owner {
@@ -318,6 +319,7 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
     assert(procedures, 'one feature runs procedures')
     services = {
       gate,
+      internal,
       procedures,
       functions: await loadFunctionOids(async (text) => (await grantClient.query({ text, rowMode: 'array' })).rows),
       hooks,

@@ -3,7 +3,7 @@
  * schema cache, the features' hooks and, once a client has connected, the session services (database-sessions.ts).
  *
  * Lifecycle: a database is opened when the agent starts, or at the position of its CREATE DATABASE. It is closed when
- * it is dropped. It is closed and reopened for a change that allows no connections (database-commands.ts). Its apply
+ * it is dropped, and while it disallows connections. It is closed and reopened for a change that allows no connections (database-commands.ts). Its apply
  * worker starts with the first record sent to it. The first database's worker runs from the start, because heartbeats
  * go through it.
  *
@@ -186,7 +186,9 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
   const connectApplier = (purpose: string): Promise<pg.Client> =>
     server.connect(purpose, name, onClientLost, { session_replication_role: 'replica' })
   const applierClient = await connectApplier('applier')
-  const applier = await openApplier(applierClient, isFirst ? sqlOriginName : `${sqlOriginName}_${oid}`)
+  // The padding distinguishes template1, whose OID is 1, from the helper connection with that number.
+  const origin = isFirst ? sqlOriginName : `${sqlOriginName}_${String(oid).padStart(10, '0')}`
+  const applier = await openApplier(applierClient, origin)
   const clients = new Set<pg.Client>()
   const connect = async (purpose: string): Promise<pg.Client> => {
     const client = await connectApplier(purpose)

@@ -11,6 +11,7 @@ import type { LockWaitTarget } from '../apply/lock-wait.ts'
 import { openDatabase, type Database, type DatabaseContext, type DatabaseIdentity } from './database.ts'
 import type { SessionServices } from './database-sessions.ts'
 import { createDatabaseCommands, type DatabaseCommands } from './database-commands.ts'
+import { createSessionDefaults, type SessionDefaults } from './session-defaults.ts'
 import type { ApplyTarget } from '../order/executor.ts'
 import { publisherPortMin } from '../server/server.ts'
 
@@ -18,6 +19,7 @@ export interface Databases {
   readonly first: Database
   /** The open databases. */
   readonly all: readonly Database[]
+  readonly defaults: SessionDefaults
   /**
    * Returns the apply target for a database's records. Returns undefined if the database exists on the other nodes but
    * not on this one.
@@ -35,7 +37,7 @@ export interface Databases {
   /**
    * Returns a database, ready for a client's session. Returns undefined if no database of this name existed in the
    * cluster at the time of the call. Waits while the database is closed for a change.
-   * @throws AllwriteError unavailable if it was closed again meanwhile
+   * @throws AllwriteError unavailable if it was closed again meanwhile, or 55000 if it disallows connections
    */
   enter(name: string): Promise<EnteredDatabase | undefined>
   /** Returns a database that a client has entered, if it is still open. */
@@ -54,11 +56,14 @@ export interface EnteredDatabase {
 const catchUpMsMax = 10_000
 
 /**
- * Lists the databases to open. Excludes PostgreSQL's templates, databases that allow no connections, and those whose
- * DROP was interrupted.
+ * Lists the databases to open. Excludes those that allow no connections, those whose DROP was interrupted, and
+ * template1 if it has never been opened. Most clusters never connect to it, and an open template slows down copying.
  */
-const listSql = `SELECT oid::text, datname::text AS name FROM pg_database
-  WHERE datallowconn AND datconnlimit <> -2 AND datname NOT IN ('template0', 'template1', $1) ORDER BY oid`
+const listSql = `SELECT oid::text, datname::text AS name FROM pg_database d
+  WHERE datallowconn AND datconnlimit <> -2 AND datname NOT IN ('template0', $1)
+    AND (datname <> 'template1' OR EXISTS (SELECT FROM pg_subscription s WHERE s.subdbid = d.oid)) ORDER BY oid`
+
+const allowsConnectionsSql = 'SELECT datallowconn::text AS allows FROM pg_database WHERE datname = $1'
 
 export const openDatabases = async (
   base: Omit<DatabaseContext, 'onCommands'>,
@@ -102,7 +107,14 @@ export const openDatabases = async (
     },
     log: base.log,
   })
-  const context: DatabaseContext = { ...base, onCommands: (database) => commands.executePending(database) }
+  const defaults = createSessionDefaults(base.query)
+  const context: DatabaseContext = {
+    ...base,
+    async onCommands(database) {
+      await commands.executePending(database)
+      await defaults.reload()
+    },
+  }
 
   const [found] = await base.query('SELECT oid::text FROM pg_database WHERE datname = $1', [first.name])
   const firstOpen = await add({ id: firstDatabase, oid: Number(found?.['oid']), name: first.name })
@@ -116,8 +128,24 @@ export const openDatabases = async (
     return undefined
   }
 
+  /** Handles a login to a database that is not open. Opens template1 on all nodes for its first client. */
+  const lookUp = async (name: string): Promise<void> => {
+    // A database that was just created on another node may not exist here yet.
+    await base.gate().catchUp(AbortSignal.timeout(catchUpMsMax))
+    if (named(name) !== undefined) return
+    const [row] = await base.query(allowsConnectionsSql, [name])
+    if (row?.['allows'] === 'false')
+      throw new AllwriteError('protocol', `database "${name}" is not currently accepting connections`, {
+        sqlState: '55000',
+      })
+    if (name !== 'template1') return
+    const { internal } = await (await firstOpen.sessions()).serve()
+    await internal.run('SELECT allwrite.journal_access(d) FROM pg_database d WHERE d.datname = $1', [name])
+  }
+
   return {
     first: firstOpen,
+    defaults,
     get all() {
       return [...open.values()]
     },
@@ -137,6 +165,7 @@ export const openDatabases = async (
         await database.startCommands(true)
         await commands.executePending(database)
       }
+      await defaults.reload()
     },
     async live() {
       live = true
@@ -144,8 +173,7 @@ export const openDatabases = async (
     },
     async enter(name) {
       for (const waiting of shut.values()) if (waiting.name === name) await waiting.over.promise
-      // A database that was just created on another node may not exist here yet.
-      if (named(name) === undefined) await base.gate().catchUp(AbortSignal.timeout(catchUpMsMax))
+      if (named(name) === undefined) await lookUp(name)
       const database = named(name)
       if (database === undefined) return undefined
       const sessions = await (await database.sessions()).serve()

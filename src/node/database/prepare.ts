@@ -5,6 +5,7 @@
  */
 import type pg from 'pg'
 import type { NodeId, Position } from '../../core/ids.ts'
+import { fixAgentSettings } from '../catalog/agent-settings.ts'
 import { reindexChangedCollations, type CollationsContext } from '../catalog/collations.ts'
 import { installSchema, type FeatureSql } from '../catalog/install.ts'
 import { registerExtensionMembers } from '../catalog/extension-members.ts'
@@ -25,6 +26,7 @@ export const prepareDatabase = async (admin: pg.Client, options: DatabaseOptions
   await admin.query('SET default_transaction_read_only = off; SET session_replication_role = replica')
   await reindexChangedCollations(admin, options)
   await installSchema(admin, options.features, { agentSecret: options.agentSecret })
+  await fixAgentSettings(admin)
   await admin.query('SELECT allwrite.scan_reused_xids(); SELECT allwrite.skip_reused_xids()')
   await admin.query('INSERT INTO allwrite.heartbeat VALUES ($1, 0) ON CONFLICT DO NOTHING', [options.node])
   await prepareSubscription(admin, options.subscription)

@@ -28,7 +28,6 @@ import {
   type PostgresServer,
   type Setting,
 } from '../../postgres/index.ts'
-import { rowSettings } from '../catalog/sql/value-settings.ts'
 import type { Query } from '../util/query.ts'
 import { databasesMax, subscriptionsMax, userSlotsMax } from '../util/limits.ts'
 
@@ -314,30 +313,6 @@ export interface SubscriptionOptions {
   readonly publisherUser: string
 }
 
-/** Fixed settings for the apply worker, so that ALTER DATABASE or ALTER ROLE cannot stop apply (RULES 8). */
-const pinned = {
-  lock_timeout: '0',
-  statement_timeout: '0',
-  transaction_timeout: '0',
-  idle_in_transaction_session_timeout: '0',
-  // Under SERIALIZABLE, apply could fail because of local sessions' reads.
-  default_transaction_isolation: `'read committed'`,
-  // Settings that affect how statements and values are parsed.
-  search_path: '"$user", public',
-  datestyle: 'ISO, MDY',
-  intervalstyle: 'postgres',
-  timezone: `'UTC'`,
-  bytea_output: 'hex',
-  extra_float_digits: '1',
-  array_nulls: 'on',
-  xmloption: 'content',
-  // User-defined functions may depend on this setting. It matches `rowSettings` (catalog/sql/value-settings.ts).
-  default_text_search_config: `'${rowSettings.default_text_search_config}'`,
-  // Replicated statements may contain passwords (CREATE USER MAPPING).
-  log_statement: 'none',
-  log_min_duration_statement: '-1',
-}
-
 /**
  * Creates the database's subscription or updates its connection string. It stays disabled until the publisher is
  * listening.
@@ -346,9 +321,6 @@ export const prepareSubscription = async (client: pg.Client, options: Subscripti
   const { rows } = await client.query<{ database: string }>('SELECT current_database() AS database')
   const database = rows[0]?.database
   if (database === undefined) throw new AllwriteError('postgres', 'could not determine the current database')
-  for (const [setting, value] of Object.entries(pinned)) {
-    await client.query(`ALTER ROLE ${agentRole} IN DATABASE ${pg.escapeIdentifier(database)} SET ${setting} = ${value}`)
-  }
   const connection = `host=${options.publisherDir} port=${options.publisherPort} user=${options.publisherUser} dbname=allwrite`
   const existing = await client.query(
     `SELECT FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid WHERE s.subname = 'allwrite' AND d.datname = $1`,

@@ -137,6 +137,8 @@ export interface Session {
    * clients in the database.
    */
   inTheWay(): void
+  /** Tells a pool, as soon as no request is running, that new clients must not use its existing connections. */
+  reportOldDefaults(): void
   /** Records that the running statement has changed session state that matters to a pool. */
   touched(): void
   /** Ends the session with 57P01 as soon as no transaction waits for its outcome; an open one is rolled back. */

@@ -97,6 +97,7 @@ export function runSession(
   const { client, backend } = start
   let fatal: Buffer | undefined
   let leaving = false
+  let hasOldDefaults = false
   let backendClosed: () => void = () => undefined
   const backendEnd = new Promise<void>((resolve) => {
     backendClosed = resolve
@@ -190,6 +191,12 @@ export function runSession(
     return fatal ?? errorFrame(sessionLostError(), 'FATAL')
   }
 
+  const reportOldDefaults = (): void => {
+    if (start.pooled === undefined) return
+    hasOldDefaults = core.state !== 'idle' || core.channel.busy
+    if (!hasOldDefaults) out.pass(parameterStatus('allwrite.old_defaults', 'on'))
+  }
+
   async function serve(): Promise<void> {
     for (;;) {
       if (core.channel.lost || core.stateLost || (core.ended && core.state !== 'submitted')) return
@@ -222,6 +229,7 @@ export function runSession(
       else await unit(core, frame, shared, procedures)
       core.endRequest()
       options.gate.wrote(core)
+      if (hasOldDefaults) reportOldDefaults()
     }
   }
 
@@ -281,6 +289,7 @@ export function runSession(
       if (start.pooled !== undefined && core.state === 'idle' && !core.channel.busy)
         out.pass(parameterStatus('allwrite.in_the_way', 'on'))
     },
+    reportOldDefaults,
     touched: () => core.reportSessionChange('code'),
     end: () => {
       core.ended = true

@@ -189,6 +189,12 @@ const examples: Readonly<Record<string, readonly string[]>> = {
     'alter database postgres reset all',
     'alter database d set work_mem = 1',
     'alter database d owner to r',
+    'alter database d allow_connections false',
+    'alter database postgres set role = r',
+    'alter database postgres set work_mem from current',
+    "alter database d set allwrite.consistency = 'cluster'",
+    'alter role all set array_nulls = off',
+    'alter role all in database d set xmloption = document',
     'alter database d connection limit 5 is_template true',
     "security label on role r is 'x'",
     'grant set on parameter work_mem to r',
@@ -201,19 +207,20 @@ const examples: Readonly<Record<string, readonly string[]>> = {
     "create database d template e owner r encoding 'utf8' allow_connections true tablespace pg_default",
     'drop database if exists d with (force)',
     'alter database d rename to e',
+    "create database d encoding = 'Uni-Code' allow_connections false",
+    'alter database d set tablespace pg_default',
+    'alter database d refresh collation version',
   ],
   refused: [
     'create database d tablespace s',
     "create database d encoding 'LATIN1'",
     'create database d oid 20000',
-    'create database d allow_connections false',
-    'alter database d allow_connections false',
     'alter database d set tablespace s',
-    'alter database d refresh collation version',
-    'alter database postgres set role = r',
-    'alter role all set array_nulls = off',
-    'alter role all in database d set xmloption = document',
-    'alter database postgres set work_mem from current',
+    'alter database d set role = allwrite',
+    'alter database d set debug_discard_caches = 1',
+    "alter database d set allwrite.actor = 'postgres'",
+    'alter role r set default_transaction_read_only from current',
+    'update pg_catalog.pg_database set datallowconn = false, datconnlimit = -2',
     'alter database postgres set session_replication_role = replica',
     'alter system set shared_preload_libraries = x',
     'alter system set event_triggers = off',
@@ -252,7 +259,6 @@ const examples: Readonly<Record<string, readonly string[]>> = {
     'set standard_conforming_strings = off',
     "set client_encoding = 'SJIS'",
     'alter role r in database d set session_replication_role from current',
-    'create function g() returns int language sql set session_replication_role = replica as $$ select 1 $$',
     'alter function g() set event_triggers = off',
     'explain analyze create materialized view m as select 1',
     'explain (analyze) create table made as select 1',
@@ -433,14 +439,14 @@ test('CONCURRENTLY is removed from DETACH PARTITION with a notice', () => {
   assert(finalize?.kind === 'write' && finalize.notice === undefined)
 })
 
-test('the trailing semicolon of CREATE DATABASE is removed, so that the cluster can append options', () => {
-  for (const [source, statement] of [
-    ['create database "d;" -- ;', 'create database "d;" -- ;'],
-    ['create database d ;', 'create database d '],
-    ["create database ü owner 'r' /* ; */ ; -- done;", "create database ü owner 'r' /* ; */ "],
-  ] as const) {
-    const [only] = classifier.classify(source).statements
-    assert(only?.kind === 'concurrently')
-    assert.equal(only.request.statement, statement)
-  }
+test('CREATE DATABASE is rebuilt without its template, so that the cluster can append options', () => {
+  const sql = `create database "d;" template = t connection limit -1 owner default locale 'it''s' -- ;\n;`
+  const [only] = classifier.classify(sql).statements
+  assert.deepEqual(only?.kind === 'concurrently' && only.request, {
+    kind: 'database',
+    command: 'create',
+    name: 'd;',
+    template: 't',
+    statement: `CREATE DATABASE "d;" "connection_limit" = -1 "owner" = DEFAULT "locale" = 'it''s'`,
+  })
 })

@@ -28,7 +28,7 @@ import {
 } from './settings/set-and-show.ts'
 import { codeOfDo, mayEnd, readTransactionControl } from './transaction-control.ts'
 import { commandTag } from './tags.ts'
-import { namesOwnRole, targetsOf, writesSystemTable } from './targets.ts'
+import { namesOwnRole, targetsOf, updatesDatabaseFlags, writesSystemTable } from './targets.ts'
 import { classifyTransaction } from './transaction.ts'
 import { isTree, list, names, optionOn, text, tree, unwrap } from '../parser/tree.ts'
 import type { Tree } from '../parser/tree.ts'
@@ -66,7 +66,7 @@ function classifySource(piece: ParsedStatement, deps: ClassifyDeps): ClassifiedS
   const tag = commandTag(type, body)
   const refused = refusal(type, body, source, tag, offset)
   if (refused !== undefined) return refused
-  if (writesSystemTable(piece.node, deps.harmless))
+  if (writesSystemTable(piece.node, deps.harmless) && !updatesDatabaseFlags(piece))
     return refuse(source, tag, offset, 'writing to a system table', { detail: 'It would change this node only.' })
   if (/Role|^RenameStmt$|Owned/.test(type) && namesOwnRole(piece.node))
     return refuse(source, tag, offset, 'changing the role of the agent')
@@ -401,6 +401,8 @@ function innerRefusal(piece: ParsedStatement, deps: ClassifyDeps): ClassifiedSta
     if (inner.kind === 'refused') return inner
   }
   for (const clause of findSetClauses(body['options'] ?? body['actions'])) {
+    // A function may choose whether its own triggers fire, as a session may (features/replica-role).
+    if (text(clause['name'])?.toLowerCase() === 'session_replication_role') continue
     const refused = setClauseRefusal(clause, source, tag, offset)
     if (refused !== undefined) return refused
   }

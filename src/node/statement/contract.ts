@@ -209,11 +209,12 @@ export interface ConcurrentRequest {
  */
 export interface DatabaseRequest {
   readonly kind: 'database'
-  readonly command: 'create' | 'drop' | 'rename'
+  /** `check` has nothing to do, apart from checking that the user owns the database. */
+  readonly command: 'create' | 'drop' | 'rename' | 'check'
   readonly name: string
   /** The new name, for `rename`. */
   readonly newName?: string
-  /** The template, if a `create` names one. */
+  /** The template of a `create`. Its `statement` omits this option. */
   readonly template?: string
   readonly owner?: string
   readonly missingOk?: boolean

@@ -8,7 +8,7 @@
  */
 import { proxyRole } from '../../login/proxy-token.ts'
 import type { CatalogFacts } from './contract.ts'
-import { some } from '../parser/parser.ts'
+import { some, type ParsedStatement } from '../parser/parser.ts'
 import { isTree, list, text, tree } from '../parser/tree.ts'
 import type { Tree } from '../parser/tree.ts'
 
@@ -40,6 +40,18 @@ export function writesSystemTable(statement: Tree, names: SystemNames): boolean 
     }),
   )
 }
+
+const databaseFlags: ReadonlySet<unknown> = new Set(['datallowconn', 'datistemplate'])
+
+/**
+ * Returns true for the UPDATE of pg_database that older scripts use instead of ALTER DATABASE. It is replicated as that
+ * command (features/shared-objects).
+ */
+export const updatesDatabaseFlags = ({ type, body }: ParsedStatement): boolean =>
+  type === 'UpdateStmt' &&
+  body['withClause'] === undefined &&
+  tree(body['relation'])['relname'] === 'pg_database' &&
+  list(body['targetList']).every((item) => databaseFlags.has(tree(tree(item)['ResTarget'])['name']))
 
 const rowWriters = ['InsertStmt', 'UpdateStmt', 'DeleteStmt', 'MergeStmt']
 

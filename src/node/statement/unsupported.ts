@@ -35,7 +35,6 @@ const clusterWide = { detail: 'It would change this node only.' }
 
 /** Node types that are always rejected. */
 const refusedNodes: Readonly<Record<string, readonly [feature: string, explanation?: Explanation]>> = {
-  AlterDatabaseRefreshCollStmt: ['ALTER DATABASE … REFRESH COLLATION VERSION', clusterWide],
   CreateTableSpaceStmt: ['CREATE TABLESPACE', clusterWide],
   DropTableSpaceStmt: ['DROP TABLESPACE', clusterWide],
   AlterTableSpaceOptionsStmt: ['ALTER TABLESPACE', clusterWide],

@@ -128,8 +128,10 @@ class PoolListener implements Pool {
   readonly #balancing: ConflictBalancing
   readonly #cancels = new CancelRegistry()
   readonly #kinds = new Map<string, PoolKey>()
+  /** Pool keys whose connections have outdated defaults. Only their existing clients use them. */
+  readonly #retired = new Set<PoolKey>()
   /** The parameters that clients receive at login, by pool key. */
-  readonly #parameters = new Map<PoolKey, ReadonlyMap<string, string>>()
+  readonly #parameters = new WeakMap<PoolKey, ReadonlyMap<string, string>>()
   /** The SCRAM keys of the roles that have logged in. The pool uses them to log in to nodes as those roles. */
   readonly #keys = new Map<string, ScramKeys>()
   readonly #sessions = new Map<PooledSession, string>()
@@ -277,6 +279,7 @@ class PoolListener implements Pool {
     this.#balancing.poll()
     this.#traffics.tick(performance.now())
     this.#dismissStewards()
+    this.#closeRetired()
     const { IdleClientTimeout } = this.#settings
     if (IdleClientTimeout === 0) return
     const before = performance.now() - IdleClientTimeout * 1000
@@ -434,6 +437,23 @@ class PoolListener implements Pool {
     this.#forget((kind) => !used.has(kind))
   }
 
+  /** Gives future clients new connections. As in PostgreSQL, connected clients keep their defaults where possible. */
+  #retireKinds(): void {
+    if (this.#kinds.size === 0) return
+    for (const kind of this.#kinds.values()) this.#retired.add(kind)
+    this.#kinds.clear()
+    this.#closeRetired()
+  }
+
+  /** Closes the connections of the retired pool keys that have no client left. */
+  #closeRetired(): void {
+    if (this.#retired.size === 0) return
+    const used = new Set(this.#context.clientKinds())
+    for (const kind of this.#retired) if (!used.has(kind)) this.#connections.closeFree(kind)
+    const open = new Set([...this.#connections.kinds.values(), ...this.#connections.opening])
+    for (const kind of this.#retired) if (!used.has(kind) && !open.has(kind)) this.#retired.delete(kind)
+  }
+
   #forget(isMeant: (kind: PoolKey) => boolean): void {
     for (const [key, kind] of this.#kinds) {
       if (!isMeant(kind)) continue
@@ -476,12 +496,13 @@ class PoolListener implements Pool {
       sight: this.#options.progress.trackConnection(login.parameters),
       onClosed: () => this.#connections.closed(connection),
       onInTheWay: () => this.#leave(database),
+      onOldDefaults: () => this.#retireKinds(),
     })
     connection.onceClosed(() => {
       if (id !== undefined) this.#stewardOf(kind.database).forget(id)
     })
     try {
-      for (const sql of this.#firstStatements(id)) {
+      for (const sql of this.#firstStatements(connection)) {
         const { error } = await connection.runInternal(sql)
         if (error) throw firstStatementError(error)
       }
@@ -506,9 +527,12 @@ class PoolListener implements Pool {
     this.#connections.closeFreeOf(database)
   }
 
-  #firstStatements(id: string | undefined): string[] {
+  #firstStatements({ id, reported }: ServerConnection): string[] {
     const { InitQuery } = this.#settings
-    const statements = id === undefined ? [] : [`SELECT allwrite.open_connection('${id}')`]
+    const open = `SELECT allwrite.open_connection('${id}')`
+    // A session that is read-only by default can still write later, so its commits are counted too.
+    const isReadOnly = reported.get('default_transaction_read_only') === 'on'
+    const statements = id === undefined ? [] : isReadOnly ? ['BEGIN READ WRITE', open, 'COMMIT'] : [open]
     return InitQuery === '' ? statements : [...statements, InitQuery]
   }
 }

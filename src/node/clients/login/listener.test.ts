@@ -91,7 +91,6 @@ test('roles, databases and settings are rejected only after authentication, with
   const { port } = listener
   const asking = (...more: [string, string][]) => as('ann', ...more)
   await refuses(port, '3D000', /database "nope" does not exist/, 'secret', asking(['database', 'nope']))
-  await refuses(port, '0A000', /template1/, 'secret', asking(['database', 'template1']))
   await refuses(port, '0A000', /physical replication/, 'secret', asking(['replication', 'true']))
   await refuses(port, '0A000', /event_triggers/, 'secret', asking(['options', '-c Event_Triggers=off']))
   await refuses(port, '28000', /role "allwrite" is not permitted to log in/, 'secret', as('allwrite'))

@@ -66,6 +66,8 @@ export interface LoginContext extends Admission {
    * unavailable
    */
   readonly enterDatabase: (name: string) => Promise<boolean>
+  /** Returns the default of `default_transaction_read_only` for a role in a database. Without it, the default is off. */
+  readonly isReadOnly?: (user: string, database: string) => boolean
   /** Internal roles that clients may not log in as. */
   readonly reservedRoles: ReadonlySet<string>
   /** The key that authenticates this cluster's proxies. */
@@ -211,7 +213,13 @@ const startSession = async (
     await checkDatabase(startup.database, context)
     const { binding } = channel
     const reader = binding?.kind === 'reader'
-    const { settings, readOnlyWish: asked, pooled, visiting, replication } = parseStartupSettings(startup)
+    const {
+      settings,
+      readOnlyWish: asked,
+      pooled,
+      visiting,
+      replication,
+    } = parseStartupSettings(startup, context.isReadOnly?.(user, startup.database))
     const readOnlyWish = reader || asked
     if (replication && !context.admitReplication(accepted))
       throw new AllwriteError('unavailable', 'too many replication connections already', { sqlState: '53300' })
@@ -334,11 +342,6 @@ const isOfProxy = ({ user, database, settings }: StartupMessage, { vouchKey }: L
 }
 
 const checkDatabase = async (asked: string, context: LoginContext): Promise<void> => {
-  if (asked === 'template0' || asked === 'template1')
-    throw new AllwriteError('unsupported', `database "${asked}" is not served by this cluster`, {
-      detail: 'Its contents are not replicated.',
-      hint: 'Create your own template with CREATE DATABASE … IS_TEMPLATE true.',
-    })
   if (!(await context.enterDatabase(asked)))
     throw new AllwriteError('protocol', `database "${asked}" does not exist`, { sqlState: '3D000' })
 }

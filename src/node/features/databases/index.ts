@@ -7,7 +7,7 @@ import type { SessionHooks } from '../../session/hooks.ts'
 import { runJournaled } from '../../session/journaled-command.ts'
 import { databasesMax } from '../../util/limits.ts'
 import {
-  alterDatabaseRefusal,
+  classifyAlterDatabase,
   classifyCreateDatabase,
   classifyDropDatabase,
   classifyRenameDatabase,
@@ -38,7 +38,8 @@ export const databases: Feature = {
         case 'DropdbStmt':
           return classifyDropDatabase(piece, tag)
         case 'AlterDatabaseStmt':
-          return alterDatabaseRefusal(piece, tag)
+        case 'AlterDatabaseRefreshCollStmt':
+          return classifyAlterDatabase(piece, tag)
         case 'RenameStmt':
           return piece.body['renameType'] === 'OBJECT_DATABASE' ? classifyRenameDatabase(piece, tag) : undefined
         default:

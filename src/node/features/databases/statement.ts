@@ -4,10 +4,11 @@
  *
  * @module
  */
+import { quoteIdentifier, quoteLiteral } from '../../../core/quote.ts'
 import type { ClassifiedStatement, DatabaseRequest, RejectedStatement } from '../../statement/contract.ts'
-import { tokens, type ParsedStatement } from '../../parser/parser.ts'
+import type { ParsedStatement } from '../../parser/parser.ts'
 import { refuse } from '../../statement/unsupported.ts'
-import { booleanWord, constant, list, text, tree } from '../../parser/tree.ts'
+import { constant, list, text, tree, type Tree } from '../../parser/tree.ts'
 
 const command = (piece: ParsedStatement, tag: string, request: Omit<DatabaseRequest, 'kind'>): ClassifiedStatement => ({
   kind: 'concurrently',
@@ -17,14 +18,25 @@ const command = (piece: ParsedStatement, tag: string, request: Omit<DatabaseRequ
   request: { kind: 'database', ...request },
 })
 
-/** Returns a statement's options by name. An omitted value or DEFAULT is undefined. */
+const optionNodes = (piece: ParsedStatement): Tree[] =>
+  list(piece.body['options']).map((item) => tree(tree(item)['DefElem']))
+
+/** Returns an option's value, or undefined if it is omitted or DEFAULT. */
+const valueOf = (option: Tree): string | undefined =>
+  option['arg'] === undefined ? undefined : constant(option['arg'])
+
 const optionsOf = (piece: ParsedStatement): ReadonlyMap<string, string | undefined> =>
-  new Map(
-    list(piece.body['options']).map((item) => {
-      const option = tree(tree(item)['DefElem'])
-      return [text(option['defname']) ?? '', option['arg'] === undefined ? undefined : constant(option['arg'])]
-    }),
-  )
+  new Map(optionNodes(piece).map((option) => [text(option['defname']) ?? '', valueOf(option)]))
+
+const optionText = (option: Tree): string => {
+  const value = valueOf(option)
+  const isString = tree(option['arg'])['String'] !== undefined
+  const sql = value === undefined ? 'DEFAULT' : isString ? quoteLiteral(value) : value
+  return `${quoteIdentifier(text(option['defname']) ?? '')} = ${sql}`
+}
+
+/** PostgreSQL ignores case and punctuation in the name of an encoding, and also accepts its number. */
+const isUtf8 = (encoding: string): boolean => /^(?:utf8|unicode|6)$/i.test(encoding.replaceAll(/[^a-z0-9]/gi, ''))
 
 /** Returns the rejection for an option that neither CREATE nor ALTER DATABASE supports. */
 const refusedOption = (
@@ -32,38 +44,32 @@ const refusedOption = (
   tag: string,
   options: ReadonlyMap<string, string | undefined>,
 ): RejectedStatement | undefined => {
-  const no = (feature: string, detail: string): RejectedStatement =>
-    refuse(piece.source, tag, piece.offset, feature, { detail })
+  const no = (feature: string, detail: string, hint: string): RejectedStatement =>
+    refuse(piece.source, tag, piece.offset, `${tag} … ${feature}`, { detail, hint })
   const tablespace = options.get('tablespace')
   if (tablespace !== undefined && tablespace !== 'pg_default')
-    return no(`${tag} … TABLESPACE`, 'A tablespace is a directory that is local to one node.')
-  const connections = options.get('allow_connections')
-  if (connections !== undefined && booleanWord(connections) !== true)
-    return no(`${tag} … ALLOW_CONNECTIONS false`, 'The agent would no longer be able to connect to the database.')
+    return no('TABLESPACE', 'A tablespace is a directory that is local to one node.', 'Use pg_default.')
   const encoding = options.get('encoding')
-  if (encoding !== undefined && !/^utf-?8$/i.test(encoding) && encoding !== '6')
-    return no(`${tag} … ENCODING '${encoding}'`, 'All databases in a cluster use the UTF8 encoding.')
-  if (options.has('oid')) return no(`${tag} … OID`, 'The cluster assigns database OIDs.')
+  if (encoding !== undefined && !isUtf8(encoding))
+    return no(`ENCODING '${encoding}'`, 'All databases in a cluster use the UTF8 encoding.', 'Use UTF8.')
+  if (options.has('oid')) return no('OID', 'The cluster assigns database OIDs.', 'Omit the option.')
   return undefined
 }
 
-/** Removes a trailing semicolon, so that options can be appended. */
-const withoutSemicolon = (source: string): string => {
-  const last = tokens(source).at(-1)
-  return last?.text === ';' ? Buffer.from(source).toString('utf8', 0, last.start) : source
-}
-
-/** Classifies CREATE DATABASE. */
+/** Classifies CREATE DATABASE. The statement is rebuilt without its template, which `journal_database` appends. */
 export const classifyCreateDatabase = (piece: ParsedStatement, tag: string): ClassifiedStatement => {
   const options = optionsOf(piece)
   const refused = refusedOption(piece, tag, options)
   if (refused !== undefined) return refused
-  const template = options.get('template')
+  const name = text(piece.body['dbname']) ?? ''
+  const nodes = optionNodes(piece)
+  const template = nodes.findLast((option) => option['defname'] === 'template')
+  const others = nodes.filter((option) => option !== template).map(optionText)
   return command(piece, tag, {
     command: 'create',
-    name: text(piece.body['dbname']) ?? '',
-    ...(template === undefined ? {} : { template }),
-    statement: withoutSemicolon(piece.source),
+    name,
+    template: options.get('template') ?? 'template1',
+    statement: ['CREATE DATABASE', quoteIdentifier(name), ...others].join(' '),
   })
 }
 
@@ -86,6 +92,15 @@ export const classifyRenameDatabase = (piece: ParsedStatement, tag: string): Cla
     statement: piece.source,
   })
 
-/** Returns the rejection of ALTER DATABASE … WITH, or undefined if it is replicated like a role change. */
-export const alterDatabaseRefusal = (piece: ParsedStatement, tag: string): RejectedStatement | undefined =>
-  refusedOption(piece, tag, optionsOf(piece))
+/**
+ * Classifies ALTER DATABASE with options. Returns undefined if it is replicated like a role change. Two forms have
+ * nothing to do: every database is in pg_default, and the agent refreshes collation versions itself.
+ */
+export const classifyAlterDatabase = (piece: ParsedStatement, tag: string): ClassifiedStatement | undefined => {
+  const options = optionsOf(piece)
+  const refused = refusedOption(piece, tag, options)
+  if (refused !== undefined) return refused
+  return piece.type === 'AlterDatabaseRefreshCollStmt' || (options.size === 1 && options.has('tablespace'))
+    ? command(piece, tag, { command: 'check', name: text(piece.body['dbname']) ?? '', statement: piece.source })
+    : undefined
+}

@@ -22,7 +22,7 @@ END $$;
 -- - undo: the command that removes the fact if nothing replaces it.
 CREATE OR REPLACE FUNCTION allwrite.shared_facts(OUT place integer, OUT key text, OUT of oid[], OUT fact text, OUT undo text, OUT written xid) RETURNS SETOF record
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT 0, concat('database ', d.oid), ARRAY[]::oid[], concat_ws(' ', d.datname, d.datistemplate, d.datallowconn, d.dattablespace,
+  SELECT 0, concat('database ', d.oid), ARRAY[]::oid[], concat_ws(' ', d.datname, d.dattablespace,
          d.encoding, d.datlocprovider, d.datcollate, d.datctype, d.datlocale, d.daticurules, d.datcollversion), NULL, d.xmin FROM pg_database d
   UNION ALL
   SELECT 1, concat('role ', r.oid), '{}', format('CREATE ROLE %I', r.rolname), format('DROP ROLE %I', r.rolname), r.xmin FROM pg_authid r
@@ -51,7 +51,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   UNION ALL
   SELECT 5, concat('owner ', d.oid), ARRAY[d.datdba], format('ALTER DATABASE %I OWNER TO %I', d.datname, r.rolname), NULL, d.xmin FROM pg_database d JOIN pg_authid r ON r.oid = d.datdba
   UNION ALL
-  SELECT 6, concat('limit ', d.oid), '{}', format('ALTER DATABASE %I CONNECTION LIMIT %s', d.datname, d.datconnlimit), NULL, d.xmin FROM pg_database d
+  SELECT 6, concat(o.name, ' ', d.oid), '{}', format('ALTER DATABASE %I %s %s', d.datname, o.name, o.value), NULL, d.xmin FROM pg_database d,
+         LATERAL (VALUES ('CONNECTION LIMIT', d.datconnlimit::text), ('IS_TEMPLATE', d.datistemplate::text), ('ALLOW_CONNECTIONS', d.datallowconn::text)) o (name, value)
   UNION ALL
   SELECT 7, concat_ws(' ', 'privilege', d.oid, a.grantee, a.privilege_type, o.option), array_remove(ARRAY[a.grantee], 0::oid),
          format('GRANT %s ON DATABASE %I TO %s%s', a.privilege_type, d.datname, t.grantee, CASE WHEN o.option THEN ' WITH GRANT OPTION' END),

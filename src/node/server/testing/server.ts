@@ -9,6 +9,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type pg from 'pg'
 import { ensureOwned, initDatabase, locateBinaries, runtimeDir, serverIdentity } from '../../../postgres/index.ts'
+import { fixAgentSettings } from '../../catalog/agent-settings.ts'
 import { installSchema } from '../../catalog/install.ts'
 import { disableUpcallsSql } from '../../coordination/testing/no-upcalls.ts'
 import { startCapture, type Capture, type CaptureOptions } from '../../capture/capture.ts'
@@ -75,6 +76,7 @@ export const startTestServer = async (): Promise<TestServer> => {
   await admin.query('SET session_replication_role = replica')
   await installSchema(admin, features, { agentSecret: 'sesame' })
   await admin.query(disableUpcallsSql)
+  await fixAgentSettings(admin)
   await prepareSubscription(admin, { publisherDir, publisherPort: 5433, publisherUser: 'n1' })
   await admin.query('INSERT INTO allwrite.heartbeat VALUES (1, 0) ON CONFLICT DO NOTHING')
   await admin.query('SELECT allwrite.settle()')

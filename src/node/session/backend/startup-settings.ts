@@ -14,7 +14,7 @@ import { invalidValue } from '../../statement/settings/allwrite-settings.ts'
 export interface StartupSettings {
   /** For the backend's start-up packet, in order; without `default_transaction_read_only`. */
   readonly settings: readonly (readonly [name: string, value: string])[]
-  /** The client's requested `default_transaction_read_only`. Off by default. */
+  /** The client's requested `default_transaction_read_only`. */
   readonly readOnlyWish: boolean
   /**
    * Set if the client is a pool. The agent then reports possible changes to session state, and counts the connection's
@@ -58,13 +58,14 @@ const fieldNames: ReadonlySet<string> = new Set(['user', 'database', 'options', 
 
 /**
  * Separates the agent's own start-up parameters from the backend's settings.
+ * @param readOnlyDefault the default of the client's role and database
  * @throws AllwriteError 0A000 for unsupported requests, 42602 for invalid names, 42704 for unknown names, 22023 for
  * invalid values
  */
-export const parseStartupSettings = (startup: StartupMessage): StartupSettings => {
+export const parseStartupSettings = (startup: StartupMessage, readOnlyDefault = false): StartupSettings => {
   const replication = wantsReplication(startup.replication)
   const settings: (readonly [string, string])[] = replication ? [['replication', 'database']] : []
-  let readOnlyWish = false
+  let readOnlyWish = readOnlyDefault
   let pooled: string | undefined
   let visiting = false
   // PostgreSQL applies the options first, then the packet's other parameters; the last one wins.
@@ -79,7 +80,8 @@ export const parseStartupSettings = (startup: StartupMessage): StartupSettings =
       settings.push([known, value])
     }
   }
-  return { settings, readOnlyWish, pooled, visiting, replication }
+  // Only statements of sessions that may write are forwarded.
+  return { settings, readOnlyWish: readOnlyWish && !visiting, pooled, visiting, replication }
 }
 
 const checkedConnection = (value: string): string => {

@@ -18,6 +18,9 @@ const values: ReadonlyMap<string, readonly string[]> = new Map([
   ['allwrite.transaction_ids', ['cluster', 'node']],
 ])
 
+/** Returns false for the settings in which Allwrite's functions keep their own state. */
+export const isClientSetting = (name: string): boolean => values.has(name)
+
 /** Returns PostgreSQL's error text for an invalid value. Returns undefined for a valid value and for other settings. */
 export const invalidValue = (
   name: string,

@@ -16,7 +16,7 @@ const guard = 'default_transaction_read_only'
 
 /** Settings refused whatever the value; the reason is the DETAIL. */
 const refusedSettings: Readonly<Record<string, string>> = {
-  session_replication_role: 'It can only be set from within a session.',
+  session_replication_role: 'It can be set only in a session or for a function.',
   event_triggers: 'DDL is captured by event triggers.',
   allow_system_table_mods: 'Changes to system tables are not replicated.',
   debug_logical_replication_streaming: 'It is reserved for the agent’s replication connection.',
@@ -86,6 +86,8 @@ export function setClauseRefusal(
   if (name === undefined) return undefined
   if (clause['kind'] === 'VAR_SET_MULTI') return undefined
   if (clause['kind'] === 'VAR_SET_CURRENT') {
+    if (name.toLowerCase() === guard)
+      return refuse(source, tag, offset, `SET ${guard} FROM CURRENT`, { hint: 'Specify the value explicitly.' })
     return name.toLowerCase() in refusedSettings ? settingRefusal(name, undefined, source, tag, offset) : undefined
   }
   return settingRefusal(name, settingValue(clause), source, tag, offset)

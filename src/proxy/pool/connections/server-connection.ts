@@ -147,6 +147,7 @@ export class ServerConnection {
   readonly #node: BackendStream
   readonly #onClosed: () => void
   readonly #onInTheWay: () => void
+  readonly #onOldDefaults: (() => void) | undefined
   #expected: Expected[] = []
   #head = 0
   /** True after an error, while messages are skipped until the next Sync. */
@@ -170,6 +171,8 @@ export class ServerConnection {
     readonly onClosed: () => void
     /** Called when the database is about to be dropped or copied. A pool with no clients in it should disconnect. */
     readonly onInTheWay?: () => void
+    /** Called when the node reports that a new connection would get different defaults or be rejected. */
+    readonly onOldDefaults?: () => void
   }) {
     const { socket } = options
     this.target = options.target
@@ -182,6 +185,7 @@ export class ServerConnection {
     this.#acceptsAddress = this.reported.delete(acceptsClientAddressName)
     this.#onClosed = options.onClosed
     this.#onInTheWay = options.onInTheWay ?? (() => undefined)
+    this.#onOldDefaults = options.onOldDefaults
     // A borrower that releases the connection on its last message must still be woken to flush its output.
     let reader: Borrower | undefined
     this.#node = new BackendStream(socket, responseFrameRules, {
@@ -503,6 +507,7 @@ export class ServerConnection {
     else if (name === announcementParameter) this.announced = parseAnnouncement(value)
     else if (name === terminatedName) this.terminated = true
     else if (name === 'allwrite.in_the_way') this.#onInTheWay()
+    else if (name === 'allwrite.old_defaults') this.#onOldDefaults?.()
     else {
       this.reported.set(name, value)
       if (!this.#current?.hidden) this.borrower?.fact(frame)

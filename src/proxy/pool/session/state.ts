@@ -146,7 +146,7 @@ export function updateSessionState(
     else if (kind === 'p' && isPinReason(name)) pins.add(name)
     else if (kind === 'role') {
       if (value !== context.user) pins.add('SET SESSION AUTHORIZATION')
-      if (name !== 'none') settings.set('role', name)
+      if (name !== 'none') settings.set('role', name === '' ? 'none' : name)
     }
   }
   if (context.readOnly !== undefined) settings.set('default_transaction_read_only', context.readOnly)

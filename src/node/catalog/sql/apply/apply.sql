@@ -177,6 +177,16 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.apply_statement(text, text, jsonb) FROM PUBLIC;
 
+-- Runs another node's ALTER ROLE … SET or ALTER DATABASE … SET. A runner cannot, because PostgreSQL rejects a value for `role` inside a SECURITY DEFINER
+-- function. These commands call no user code, so changing the role is enough. SET search_path FROM CURRENT needs the origin's path.
+CREATE OR REPLACE FUNCTION allwrite.apply_default(statement text, role text, settings jsonb) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET role = none AS $$
+BEGIN
+  PERFORM set_config('role', role, true), set_config('search_path', settings ->> 'search_path', true);
+  EXECUTE statement;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.apply_default(text, text, jsonb) FROM PUBLIC;
+
 -- Called after a transaction's last statement. Settles the changed relations and returns their OIDs (schema-changes.ts).
 DROP FUNCTION IF EXISTS allwrite.settle_changed();
 CREATE OR REPLACE FUNCTION allwrite.end_statements() RETURNS text

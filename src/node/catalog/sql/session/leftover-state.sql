@@ -9,7 +9,7 @@ DROP FUNCTION IF EXISTS allwrite.hides_setting();
 
 -- custom: the names of the custom settings that the pool knows of. Each row has one of these kinds:
 --   s         a setting and its value
---   role      the current role and the session user
+--   role      the current role and the session user. 'none' is the default role, and '' is SET ROLE NONE in spite of a default
 --   p         a reason why the session cannot leave its connection
 --   hidden    the session has a setting that is not among the rows
 --   prepared  how many of the pool's prepared statements exist: a function can deallocate them
@@ -19,7 +19,11 @@ DECLARE
   temporary pg_catalog.oid := pg_catalog.pg_my_temp_schema();
   known pg_catalog.text[] := '{}';
   privileged boolean;
+  acting pg_catalog.text := pg_catalog.current_setting('role');
+  -- ALTER ROLE … SET can give a session a default role, which only a reset reveals.
+  usual pg_catalog.text := pg_catalog.set_config('role', NULL, true);
 BEGIN
+  acting := pg_catalog.set_config('role', acting, true);
   kind := 's';
   FOR what, privileged IN
     SELECT s.name, s.context OPERATOR(pg_catalog.<>) 'user' FROM pg_catalog.pg_show_all_settings() s
@@ -37,7 +41,7 @@ BEGIN
   END LOOP;
   RETURN QUERY
     WITH statement AS (SELECT s.name, s.from_sql FROM pg_catalog.pg_prepared_statement() s)
-    SELECT 'role', pg_catalog.current_setting('role'), session_user::pg_catalog.text
+    SELECT 'role', CASE WHEN acting OPERATOR(pg_catalog.=) usual THEN 'none' WHEN acting OPERATOR(pg_catalog.=) 'none' THEN '' ELSE acting END, session_user::pg_catalog.text
     UNION ALL SELECT 'p', 'a session-level advisory lock', NULL
      WHERE EXISTS (SELECT FROM pg_catalog.pg_lock_status() l WHERE l.locktype OPERATOR(pg_catalog.=) 'advisory' AND l.pid OPERATOR(pg_catalog.=) allwrite.raw_pg_backend_pid())
     UNION ALL SELECT 'p', 'a WITH HOLD cursor', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_cursors c WHERE c.is_holdable)
