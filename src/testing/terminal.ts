@@ -19,6 +19,8 @@ export interface TerminalOptions {
 }
 
 export interface Running {
+  /** Returns what the command has printed so far. */
+  output(): string
   /** Sends Ctrl-C, and resolves when the command has exited cleanly. */
   end(): Promise<void>
 }
@@ -69,6 +71,7 @@ export const openTerminal = ({ folder, env, own, enter = [] }: TerminalOptions):
         throw error
       }
       return {
+        output: () => printed,
         async end() {
           interrupt()
           await until(`${command} has ended`, hasEnded)

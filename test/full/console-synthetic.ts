@@ -157,7 +157,9 @@ function timeline(now: number): Timeline {
   }
 }
 
-export type Responses = { [Route in keyof Queries]: (parameters: URLSearchParams) => Queries[Route]['response'] }
+export type Responses = {
+  -readonly [Route in keyof Queries]: (parameters: URLSearchParams) => Queries[Route]['response']
+}
 
 function largeResponses(): Responses {
   const search = <Row>(rows: readonly Row[], parameters: URLSearchParams): { page: Row[]; total: number } => {

@@ -31,7 +31,7 @@ export const plural = (count: number, noun: string): string => `${formatCount(co
 export function formatDuration(ms: number): string {
   if (ms < 10) return `${significant.format(Math.max(ms, 0))} ms`
   if (ms < 999.5) return `${whole.format(ms)} ms`
-  if (ms < 9_950) return `${(ms / 1000).toFixed(1)} s`
+  if (ms < 9_950) return `${significant.format(ms / 1000)} s`
   const seconds = Math.round(ms / 1000)
   const pair = (large: number, largeUnit: string, small: number, smallUnit: string): string =>
     `${Math.floor(large)} ${largeUnit}${small >= 1 ? ` ${Math.floor(small)} ${smallUnit}` : ''}`

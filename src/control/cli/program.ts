@@ -12,6 +12,7 @@ import { addBacktrack, addHistory } from './commands/backtrack.ts'
 import { addBackup } from './commands/backup.ts'
 import { addClone } from './commands/clone.ts'
 import { addConsole } from './commands/console.ts'
+import { addDemo } from './commands/demo.ts'
 import { addDrain } from './commands/drain.ts'
 import { addJoin } from './commands/join.ts'
 import { addKill } from './commands/kill.ts'
@@ -45,10 +46,18 @@ export async function runCli(argv: readonly string[], programs: Programs, versio
     .showHelpAfterError('(see "allwrite --help")')
     .addHelpText(
       'after',
-      examples('allwrite up', 'allwrite psql n2', 'allwrite status', 'allwrite kill n1', 'allwrite stop'),
+      examples(
+        'allwrite demo',
+        'allwrite up',
+        'allwrite psql n2',
+        'allwrite status',
+        'allwrite kill n1',
+        'allwrite stop',
+      ),
     )
   const done = (code: number) => (exitCode = code)
   addUp(program, programs, done)
+  addDemo(program, programs, done)
   addNodeCommand(program, programs, done)
   addToken(program)
   addJoin(program, programs, done)

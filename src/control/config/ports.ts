@@ -8,6 +8,7 @@ import { createServer } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import { systemCode } from '../../postgres/index.ts'
+import { listenHost, nodePort, nodesMax, portMax } from './options.ts'
 
 /** The retry interval for a port that an exiting process still holds, in ms. */
 const againMs = 50
@@ -30,6 +31,26 @@ export async function requireFreePorts(host: string, ports: readonly number[], p
       hint: 'Choose different ports with --base-port, or stop the program that uses the port.',
     })
   }
+}
+
+/** The distance between the base ports of clusters on one machine. It leaves ports free for additional nodes. */
+export const portsApart = 100
+
+/**
+ * Returns a base port for a new cluster, `lowest` or higher. All ports that the cluster may need are free.
+ * @throws AllwriteError configuration if there is none
+ */
+export async function findFreeBasePort(lowest: number): Promise<number> {
+  const count = nodePort(0, nodesMax) + 1
+  for (let port = lowest; port + count <= portMax; port += portsApart) {
+    const wanted = Array.from({ length: count }, (_, i) => port + i)
+    const isFree = await requireFreePorts(listenHost, wanted).then(
+      () => true,
+      () => false,
+    )
+    if (isFree) return port
+  }
+  throw new AllwriteError('configuration', `could not find free ports above ${lowest}`)
 }
 
 function tryPort(host: string, port: number): Promise<string | undefined> {

@@ -1,5 +1,5 @@
 /**
- * A time-series chart. Its legend shows the values under the pointer, or otherwise a summary. Series differ in line style as
+ * A time-series chart. Its legend shows the values under the pointer, or otherwise a summary. Lines differ in style as
  * well as in colour.
  *
  * @module
@@ -32,12 +32,15 @@ interface Props {
   readonly toMs: number
   readonly format: (value: number) => string
   readonly markers?: readonly Marker[]
-  /** The value that the legend shows while the pointer is elsewhere. Default: `latest`. */
-  readonly summary?: 'latest' | 'sum'
+  /** Draws counts as stacked bars. The legend then summarizes a series by its sum instead of its latest value. */
+  readonly isBars?: boolean
 }
 
 const dashes = [[], [5, 3], [1.5, 3], [9, 3], [7, 3, 1.5, 3]]
+const tickStepsMs = [5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600].map((seconds) => seconds * 1000)
 const font = '11px Inter, system-ui, sans-serif'
+
+const sumOf = (values: Series['values']): number => values.reduce<number>((sum, value) => sum + (value ?? 0), 0)
 
 function drawMarkers(plot: uPlot, markers: readonly Marker[], color: string): void {
   const { ctx, bbox } = plot
@@ -73,16 +76,35 @@ function isolatedPoints(plot: uPlot, series: number): number[] {
   return [...values.keys()].filter((index) => !isGap(index) && isGap(index - 1) && isGap(index + 1))
 }
 
+function lineOf(index: number): uPlot.Series {
+  const stroke = resolveColor(`series-${index + 1}`)
+  return {
+    stroke,
+    width: 1.5,
+    dash: (dashes[index] ?? []).map((px) => px * devicePixelRatio),
+    points: { show: true, size: 3, fill: stroke, filter: isolatedPoints },
+    ...(index === 0 && { fill: stroke.replace('rgb(', 'rgba(').replace(')', ', 0.1)') }),
+  }
+}
+
+const barOf = (index: number): uPlot.Series => ({
+  fill: resolveColor(`series-${index + 1}`),
+  width: 0,
+  points: { show: false },
+  paths: uPlot.paths.bars!({ size: [0.75, 24], align: 1 }),
+})
+
 function optionsOf(host: HTMLElement, current: () => Props, onCursor: (index: number | null) => void): uPlot.Options {
   const axis = { stroke: resolveColor('text-faint'), font, ticks: { show: false } }
   const markerColor = resolveColor('bad')
+  const isBars = current().isBars === true
   return {
     width: host.clientWidth,
     height: host.clientHeight,
     ms: 1,
     padding: [14, 6, 0, 0],
     legend: { show: false },
-    cursor: { y: false, drag: { x: false, y: false }, points: { size: 6 } },
+    cursor: { y: false, drag: { x: false, y: false }, points: isBars ? { show: false } : { size: 6 } },
     scales: {
       x: { range: () => [current().fromMs, current().toMs] },
       y: { range: (_plot, _min, max) => [0, max > 0 ? max * 1.1 : 1] },
@@ -91,7 +113,8 @@ function optionsOf(host: HTMLElement, current: () => Props, onCursor: (index: nu
       {
         ...axis,
         size: 24,
-        space: 76,
+        space: 60,
+        incrs: tickStepsMs,
         grid: { show: false },
         values: (_plot, ticks, _axis, _space, stepMs) =>
           ticks.map((ms) => formatClock(ms).slice(0, stepMs < 60_000 ? 8 : 5)),
@@ -99,24 +122,18 @@ function optionsOf(host: HTMLElement, current: () => Props, onCursor: (index: nu
       {
         ...axis,
         size: 54,
-        space: 32,
+        space: 26,
         grid: { stroke: resolveColor('line-soft'), width: 1 },
         values: (_plot, ticks) => ticks.map((value) => (value === 0 ? '0' : current().format(value))),
       },
     ],
     series: [
       {},
-      ...current().series.map((_, index) => {
-        const stroke = resolveColor(`series-${index + 1}`)
-        const fill = index === 0 ? { fill: stroke.replace('rgb(', 'rgba(').replace(')', ', 0.1)') } : {}
-        return {
-          stroke,
-          width: 1.5,
-          dash: (dashes[index] ?? []).map((px) => px * devicePixelRatio),
-          points: { show: true, size: 3, fill: stroke, filter: isolatedPoints },
-          ...fill,
-        }
-      }),
+      ...(isBars
+        ? current()
+            .series.map((_, index) => barOf(index))
+            .toReversed()
+        : current().series.map((_, index) => lineOf(index))),
     ],
     hooks: {
       setCursor: [(plot) => onCursor(plot.cursor.idx ?? null)],
@@ -125,10 +142,17 @@ function optionsOf(host: HTMLElement, current: () => Props, onCursor: (index: nu
   }
 }
 
-const dataOf = ({ times, series }: Props): uPlot.AlignedData => [[...times], ...series.map(({ values }) => [...values])]
+function dataOf({ times, series, isBars }: Props): uPlot.AlignedData {
+  if (isBars !== true) return [[...times], ...series.map(({ values }) => [...values])]
+  // Each bar reaches from zero to the top of its series. The tallest is drawn first, and the others cover it.
+  const tops = series.map((_, last) =>
+    times.map((_, step) => sumOf(series.slice(0, last + 1).map(({ values }) => values[step] ?? 0))),
+  )
+  return [[...times], ...tops.toReversed()]
+}
 
 export function Chart(props: Props): VNode {
-  const { title, times, series, format } = props
+  const { title, times, series, format, isBars = false } = props
   const host = useRef<HTMLDivElement>(null)
   const plot = useRef<uPlot | undefined>(undefined)
   const current = useRef(props)
@@ -156,9 +180,7 @@ export function Chart(props: Props): VNode {
   useEffect(() => plot.current?.setData(dataOf(current.current)), [times, series, props.fromMs, props.toMs])
 
   const legendValue = (values: Series['values']): number | null =>
-    cursor === null && props.summary === 'sum'
-      ? values.reduce<number>((sum, value) => sum + (value ?? 0), 0)
-      : (values[cursor ?? times.length - 1] ?? null)
+    cursor === null && isBars ? sumOf(values) : (values[cursor ?? times.length - 1] ?? null)
   const cursorMs = cursor === null ? undefined : times[cursor]
   return (
     <figure class="card chart" aria-label={title}>
@@ -172,12 +194,13 @@ export function Chart(props: Props): VNode {
             const value = legendValue(values)
             return (
               <div key={number}>
-                <dt
-                  class={series.length === 1 && props.summary !== 'sum' ? 'visually-hidden' : undefined}
-                  title={label}
-                >
+                <dt class={series.length === 1 && !isBars ? 'visually-hidden' : undefined} title={label}>
                   <svg viewBox="0 0 16 4" class={`swatch series-${number + 1}`} aria-hidden="true">
-                    <path d="M0 2h16" stroke-dasharray={dashes[number]?.join(' ')} />
+                    {isBars ? (
+                      <path d="M6 2h10" stroke-width="10" />
+                    ) : (
+                      <path d="M0 2h16" stroke-dasharray={dashes[number]?.join(' ')} />
+                    )}
                   </svg>
                   <span>{label}</span>
                 </dt>

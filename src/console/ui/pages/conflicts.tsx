@@ -17,11 +17,18 @@ import { formatCount, formatDuration, formatPercent, formatRate, formatTime, plu
 
 /** A chart shows this many series, and one more for the sum of the rest. */
 const seriesMax = 4
+/** A shorter history is drawn at the right of a chart with this many bars. */
+const stepsMin = 20
 
 const tableName = ({ table }: { readonly table: string }): string => (table === '' ? 'No single table' : table)
 const pairName = ({ loser, winner }: Pick<NodePairConflicts, 'loser' | 'winner'>): string =>
-  `${loser} lost to ${winner ?? 'unknown'}`
-const reasonName = (reason: string): string => reason.replaceAll('_', ' ')
+  `${loser} lost to ${winner ?? 'another node'}`
+const reasonNames: Readonly<Record<string, string>> = {
+  certification: 'Certification',
+  brute_force: 'Brute-force abort',
+  too_old: 'Too old to certify',
+}
+const reasonName = (reason: string): string => reasonNames[reason] ?? reason
 
 function topSeries(all: readonly Series[], totals: readonly number[]): Series[] {
   const top = all.slice(0, seriesMax)
@@ -32,14 +39,14 @@ function topSeries(all: readonly Series[], totals: readonly number[]): Series[] 
 function ConflictCharts({ conflicts }: { readonly conflicts: Conflicts }): VNode {
   return useMemo(() => {
     const { time, stepMs, tables, pairs, series } = conflicts
-    const toMs = time.at(-1) ?? 0
+    const toMs = (time.at(-1) ?? 0) + stepMs
     const shared = {
       times: time,
-      fromMs: Math.min(time[0] ?? 0, toMs - stepMs),
+      fromMs: Math.min(time[0] ?? 0, toMs - stepsMin * stepMs),
       toMs,
       format: formatRate,
-      summary: 'sum',
-    } as const
+      isBars: true,
+    }
     const byTable = tables.map((table) => ({ label: tableName(table), values: table.series }))
     const byPair = pairs.map((pair) => ({ label: pairName(pair), values: pair.series }))
     return (
@@ -178,7 +185,7 @@ export function ConflictsPage({ cluster }: { readonly cluster: Overview }): VNod
       </PageHeader>
       <Loaded from={polled}>
         {(conflicts) => {
-          const { total, retried, commits, tableCount } = conflicts
+          const { total, retried, commits, tables, tableCount } = conflicts
           const share = (count: number): string =>
             total === 0 ? 'No conflicts' : `${formatPercent(count, total)} of conflicts`
           return (
@@ -187,14 +194,14 @@ export function ConflictsPage({ cluster }: { readonly cluster: Overview }): VNod
                 <Stat label="Conflicts" value={formatCount(total)} note={`In ${plural(tableCount, 'table')}`} />
                 <Stat label="Retried transparently" value={formatCount(retried)} note={share(retried)} />
                 <Stat
-                  label="Returned to clients"
-                  value={formatCount(Math.max(total - retried, 0))}
-                  note="As a serialization failure"
-                />
-                <Stat
                   label="Conflict rate"
                   value={formatPercent(total, total + commits)}
                   note={plural(commits, 'commit')}
+                />
+                <Stat
+                  label="Tables with an affinity node"
+                  value={formatCount(tables.filter(({ affinityNode }) => affinityNode !== null).length)}
+                  note="Their writers use one node"
                 />
               </dl>
               {total > 0 ? (

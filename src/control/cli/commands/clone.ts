@@ -12,17 +12,8 @@ import { position as toPosition, type Position } from '../../../core/ids.ts'
 import { readClusterFile } from '../../data-dir/cluster-dir.ts'
 import { fieldsOf } from '../../json.ts'
 import { makeCluster, type NewClusterOptions } from '../../data-dir/new-cluster.ts'
-import {
-  database,
-  defaults,
-  listenHost,
-  nodePort,
-  nodesMax,
-  parseNodes,
-  parseRate,
-  portMax,
-} from '../../config/options.ts'
-import { requireFreePorts } from '../../config/ports.ts'
+import { database, defaults, nodesMax, parseNodes, parseRate } from '../../config/options.ts'
+import { findFreeBasePort, portsApart } from '../../config/ports.ts'
 import { restoreClusterDir } from '../../data-dir/restore-cluster.ts'
 import { createInterruptSignal } from '../interrupt.ts'
 import { recoveryTargetOptions, readRecoveryTarget } from '../recovery-target.ts'
@@ -87,7 +78,7 @@ export function addClone(program: Command): void {
         const { chooseBackup } = await loadBackupModule()
         const archive = await openArchiveAt(toDestinationOptions(from, keyFile))
         const choice = await chooseBackup(archive, wanted)
-        const basePort = await otherPorts(readClusterFile(dir)?.basePort ?? defaults.basePort)
+        const basePort = await findFreeBasePort((readClusterFile(dir)?.basePort ?? defaults.basePort) + portsApart)
         await restoreClusterDir({ ...wishes, basePort, signal: createInterruptSignal() }, archive, choice)
       } else {
         const past = wanted.kind === 'end' ? undefined : await backtrackPosition(dir, wanted)
@@ -137,7 +128,7 @@ async function cloneRunning(
   const { journal, signal, file } = cluster
   const { cloneNode } = await loadBackupModule()
   const { nodes } = await journal.tail(signal)
-  const basePort = await otherPorts(file.basePort)
+  const basePort = await findFreeBasePort(file.basePort + portsApart)
   await makeCluster(
     { ...wishes, basePort, signal },
     {
@@ -150,23 +141,4 @@ async function cloneRunning(
       begin: (node) => cloneNode(node, { ...cluster, copyRate }),
     },
   )
-}
-
-/** The distance between the base ports of a cluster and its clones. It leaves ports free for additional nodes. */
-const portsApart = 100
-
-/**
- * Returns a base port for a new cluster. All ports that it may need are free, and none belongs to the source cluster.
- */
-async function otherPorts(basePort: number): Promise<number> {
-  const count = nodePort(0, nodesMax) + 1
-  for (let port = basePort + portsApart; port + count <= portMax; port += portsApart) {
-    const wanted = Array.from({ length: count }, (_, i) => port + i)
-    const isFree = await requireFreePorts(listenHost, wanted).then(
-      () => true,
-      () => false,
-    )
-    if (isFree) return port
-  }
-  throw new AllwriteError('configuration', `could not find free ports above ${basePort}`)
 }

@@ -9,10 +9,10 @@ import type { Command } from 'commander'
 import { deferred } from '../../../core/deferred.ts'
 import { AllwriteError } from '../../../core/errors.ts'
 import { formatEtcdAddress, parseEtcdAddress } from '../../../journal/etcd/address.ts'
-import { jsonReporter, prettyReporter, wantsColor } from '../../events.ts'
+import { jsonReporter, prettyReporter, wantsColor, type Reporter } from '../../events.ts'
 import { fieldsOf } from '../../json.ts'
 import { defaults, nodesMax, parseNodes, parseSwitch, type UpOptions } from '../../config/options.ts'
-import type { Programs } from '../../supervisor/supervisor.ts'
+import type { Programs, Supervisor } from '../../supervisor/supervisor.ts'
 import { reloadConfiguration } from '../../config/reload.ts'
 import { claimNotifySocket } from '../../supervisor/systemd.ts'
 import { formatCliError, exitCodes } from '../errors.ts'
@@ -68,10 +68,23 @@ export function addUp(program: Command, programs: Programs, done: (exitCode: num
 /** Makes the file paths in the address absolute, because it is stored and later read from another working directory. */
 const parseJournal = (text: string): string => formatEtcdAddress(parseEtcdAddress(text), (path) => resolve(path))
 
+/** Clients that run in the supervisor's process while the cluster is up. */
+export interface Workload {
+  /** Announces the cluster, in place of the `ready` event. If it rejects, the cluster stops and the command fails. */
+  start(supervisor: Supervisor): Promise<void>
+  /** Called before the cluster stops. */
+  stop(): void
+}
+
 /** Runs this machine's part of a cluster until it is stopped; returns the exit code. */
-export async function runSupervisor(options: UpOptions, json: boolean, programs: Programs): Promise<number> {
+export async function runSupervisor(
+  options: UpOptions,
+  json: boolean,
+  programs: Programs,
+  workload?: Workload,
+): Promise<number> {
   const terminal = process.stderr
-  const report = json
+  const print = json
     ? jsonReporter((text) => void process.stdout.write(text))
     : prettyReporter((text) => void terminal.write(text), {
         color: wantsColor(terminal),
@@ -79,6 +92,7 @@ export async function runSupervisor(options: UpOptions, json: boolean, programs:
         tls: options.tlsCert !== null,
         startedAt: performance.now(),
       })
+  const report: Reporter = (event) => (event.event === 'ready' && workload !== undefined ? undefined : print(event))
   const cancel = new AbortController()
   let signals = 0
   let onSignal = () => cancel.abort()
@@ -109,11 +123,21 @@ export async function runSupervisor(options: UpOptions, json: boolean, programs:
     const { startSupervisor } = await import('../../supervisor/supervisor.ts')
     const supervisor = await startSupervisor(options, programs, report, cancel.signal)
     let failure: unknown
-    const stop = () =>
+    const stop = () => {
+      workload?.stop()
       void (signals > 1 ? supervisor.kill() : supervisor.stop()).catch((thrown: unknown) => (failure = thrown))
+    }
+    const onWorkloadFailure = (thrown: unknown) => {
+      if (signals > 0) return
+      failure = thrown
+      stop()
+    }
     onSignal = stop
     if (signals > 0) stop()
-    else notifyReady()
+    else {
+      notifyReady()
+      workload?.start(supervisor).catch(onWorkloadFailure)
+    }
     running.resolve(supervisor.status().dir)
     await supervisor.stopped
     await new Promise((resolve) => setImmediate(resolve))

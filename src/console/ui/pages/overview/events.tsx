@@ -15,7 +15,7 @@ import { formatTime } from '../../format.ts'
 
 export const severityTones: Readonly<Record<Severity, Tone>> = { info: 'neutral', warning: 'warn', critical: 'bad' }
 
-const shownMax = 8
+const shownMax = 9
 
 interface Props {
   readonly events: readonly ClusterEvent[]

@@ -77,7 +77,7 @@ export function DemoPanel({ demo, cluster }: { readonly demo: DemoFigures; reado
           value={formatCount(demo.acknowledgedTransfers)}
           {...verdict(
             audit?.missingTransfers === 0,
-            'Audit found none missing',
+            'None is missing',
             `${formatCount(audit?.missingTransfers ?? 0)} missing or backtracked`,
           )}
         />
@@ -85,7 +85,7 @@ export function DemoPanel({ demo, cluster }: { readonly demo: DemoFigures; reado
           label="Client errors"
           value={formatCount(demo.clientErrors)}
           tone={demo.lastError === null ? 'good' : 'warn'}
-          note={demo.lastError === null ? 'No client has seen an error' : `Latest: ${demo.lastError}`}
+          note={demo.lastError === null ? 'No error so far' : `Latest: ${demo.lastError}`}
         />
         <Stat
           label="Longest pause"
@@ -97,7 +97,7 @@ export function DemoPanel({ demo, cluster }: { readonly demo: DemoFigures; reado
           value={audit === null ? unknown : `$${formatCount(audit.total)}`}
           {...verdict(
             audit?.total === expectedTotal,
-            'Equals the opening total',
+            'Same as at the start',
             `Should be $${formatCount(expectedTotal)}`,
           )}
         />

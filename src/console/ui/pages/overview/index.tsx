@@ -53,8 +53,8 @@ const Warnings = ({ warnings }: { readonly warnings: readonly Warning[] }): VNod
           <div>
             <h3>{title}</h3>
             <p class="muted">{detail}</p>
-            <Command text={command} />
           </div>
+          <Command text={command} />
         </li>
       ))}
     </ul>
@@ -82,7 +82,11 @@ export function OverviewPage({ cluster }: { readonly cluster: Overview }): VNode
         title="Overview"
         summary={`${plural(nodes.length, 'node')} on ${plural(machines.length, 'machine')}, with ${plural(databases.length, 'database')}`}
       >
-        {warnings.length > 0 && <Badge icon="warning">{plural(warnings.length, 'warning')}</Badge>}
+        {warnings.length > 0 && (
+          <button type="button" onClick={() => document.querySelector<HTMLElement>('.warnings button')?.focus()}>
+            <Badge icon="warning">{plural(warnings.length, 'warning')}</Badge>
+          </button>
+        )}
         <span role="status" aria-label="Cluster health">
           <Badge tone={tone} icon={toneIcons[tone]}>
             {health}
@@ -109,11 +113,9 @@ export function OverviewPage({ cluster }: { readonly cluster: Overview }): VNode
             {(data) => <Charts history={data} events={cluster.events} nowMs={cluster.time} />}
           </Loaded>
         </section>
-        <div class="stack">
-          {warnings.length > 0 && <Warnings warnings={warnings} />}
-          <Events events={cluster.events} />
-        </div>
+        <Events events={cluster.events} />
       </div>
+      {warnings.length > 0 && <Warnings warnings={warnings} />}
     </>
   )
 }
