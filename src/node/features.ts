@@ -20,6 +20,7 @@ import { notify } from './features/notify/index.ts'
 import { procedures } from './features/procedures/index.ts'
 import { replicaRole } from './features/replica-role/index.ts'
 import { rowTokens } from './features/row-tokens/index.ts'
+import { rowTypes } from './features/row-types/index.ts'
 import { sequences } from './features/sequences/index.ts'
 import { sharedObjects } from './features/shared-objects/index.ts'
 import { subscriptions } from './features/subscriptions/index.ts'
@@ -39,6 +40,7 @@ export const features: readonly Feature[] = [
   notify,
   sequences,
   materializedViews,
+  rowTypes,
   backtrack,
   subscriptions,
   extensions,

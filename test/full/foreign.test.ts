@@ -73,10 +73,9 @@ test('foreign tables reach one foreign server from every node; their rows are no
   assert.equal(await bench.everywhere('select count(*) from there'), '2')
   await (await bench.on(4)).query('insert into here select id + 10, v from there')
   assert.equal(await bench.everywhere('select count(*) from here'), '3')
-  assert.equal(
-    await outcomeOf((await bench.on(1)).query('create materialized view no as select * from there')),
-    '0A000',
-  )
+  await bench.setUp('create materialized view near as select * from there')
+  assert.equal(await bench.everywhere('select count(*) from near'), '2')
+  await bench.setUp('drop materialized view near')
   await (await bench.on(1)).query('begin; insert into there values (3); rollback')
   assert.deepEqual((await direct.query('select count(*)::int as n from there')).rows, [{ n: 2 }])
   await direct.end()

@@ -1,16 +1,13 @@
-/**
- * Each node populates a materialized view itself, at the command's position in the commit order, and must get the same
- * rows. Views for which that is not guaranteed are rejected.
- */
+/** The origin node runs the query of a materialized view, and all nodes must then have its rows (ADR 64). */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { needsCluster } from '#testing/cluster.ts'
 import { fieldsOf, outcomeOf } from '#testing/errors.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
-import { overlap, useCluster } from '../system/rules-cluster.ts'
+import { assertOneWon, commitOutcome, overlap, useCluster } from '../system/rules-cluster.ts'
 
 const skip = needsCluster
-const bench = useCluster()
+const bench = useCluster({ nodes: 3 })
 
 const equalEverywhere = async (): Promise<void> => {
   await assertAllEqual(bench.cluster())
@@ -46,7 +43,7 @@ test('materialized views can be created, refreshed, altered and dropped on any n
     'drop materialized view by_shop cascade',
   ]
   for (const [index, statement] of statements.entries()) {
-    const client = await bench.on(1 + (index % 4))
+    const client = await bench.on(1 + (index % 3))
     await client.query(statement).catch((error: unknown) => {
       throw new Error(`${statement}: ${fieldsOf(error).message}`, { cause: error })
     })
@@ -87,79 +84,139 @@ test(
   },
 )
 
-test(
-  'a query that could give different results on another node is rejected, and the error names the cause (RULES 7)',
-  { skip },
-  async () => {
-    await bench.setUp(
-      'create table source (id int primary key, n numeric, f float8, s text, at timestamptz)',
-      `insert into source select n, n, 1.0 / n, 'x' || n % 3, now() from generate_series(1, 50) n`,
-      'create view clock as select id, now() as now from source',
-      `create view stale as select id, timestamptz '2026-01-01' as made from source`,
-      'create view plain as select id, s from source',
-      `create function claims(int) returns int immutable language sql as 'select (random() * 100)::int'`,
-      `create function shown(int) returns int immutable language sql return $1 + 1`,
-      'create table guarded (id int primary key)',
-      'alter table guarded enable row level security',
-    )
-    const refused: readonly (readonly [query: string, named: RegExp])[] = [
-      ['select now()', /now\(\)/],
-      ['select current_timestamp', /CURRENT_TIMESTAMP/],
-      ['select current_user', /CURRENT_USER/],
-      ['select random()', /random\(\)/],
-      ['select gen_random_uuid()', /gen_random_uuid\(\)/],
-      [`select current_setting('work_mem')`, /current_setting/],
-      ['select * from clock', /now\(\)/],
-      ['select * from stale', /timestamptz/],
-      ['select claims(id) from source', /claims/],
-      ['select id from source limit 3', /LIMIT/],
-      ['select id from source offset 3', /OFFSET/],
-      ['select distinct on (s) s, id from source', /DISTINCT ON/],
-      ['select array_agg(id) from source', /array_agg/],
-      [`select string_agg(s, ',' order by s) from source`, /string_agg/],
-      ['select array(select id from source)', /ARRAY/],
-      ['select sum(f) from source', /sum/],
-      ['select max(n) from source', /max/],
-      ['select n from source group by n', /numeric/],
-      ['select row_number() over (order by s) from source', /row_number/],
-      ['select sum(id) over (order by s rows 1 preceding) from source', /ROWS/],
-      ['select id from source tablesample system (10)', /tablesample/],
-      ['select at::text::timestamptz from source', /timestamptz/],
-      ['select relname from pg_class', /pg_class/],
-      ['select ctid as place from source', /system column/],
-      [`select 'source'::regclass`, /regclass/],
-      ['select id from guarded', /row security/],
-    ]
-    const client = await bench.on(2)
-    for (const statement of [
-      `create view frozen as select timestamptz 'now' as made`,
-      `create table frozen (made date, age int generated always as (date 'today' - made) stored)`,
-      `create table frozen (id int primary key, made date check (made > 'yesterday'))`,
-      `create function frozen() returns date language sql return date 'today'`,
-    ])
-      assert.equal(await outcomeOf(client.query(statement)), '0A000', statement)
-    for (const [query, named] of refused) {
-      const error = fieldsOf(await client.query(`create materialized view no as ${query}`).catch((e: unknown) => e))
-      assert.equal(error.code, '0A000', `${query}: ${error.code} ${error.message}`)
-      assert.match(error.message, named)
-    }
-    await bench.setUp('create materialized view over as select id, s from plain')
-    await bench.setUp('create or replace view plain as select id, s || random()::text as s from source')
-    assert.equal(await outcomeOf(client.query('refresh materialized view over')), '0A000')
-    await bench.setUp('create materialized view held as select id, shown(id) from source')
-    await client.query('begin isolation level repeatable read')
-    assert.equal(await outcomeOf(client.query('refresh materialized view held')), '0A000')
-    await client.query('rollback')
-    assert.equal(
-      await outcomeOf(client.query('explain analyze create materialized view no as select 1')),
-      '0A000',
-      'EXPLAIN ANALYZE fires no event trigger',
-    )
-    await equalEverywhere()
-  },
-)
+test('a view has the same rows on all nodes whatever its query depends on (RULES 7)', { skip }, async () => {
+  await bench.setUp(
+    'create table source (id int primary key, n numeric, f float8, s text, at timestamptz)',
+    `insert into source select n, n, 1.0 / n, 'x' || n % 3, now() from generate_series(1, 50) n`,
+    'create view clock as select id, now() as now from source',
+    `create function claims(int) returns int immutable language sql as 'select (random() * 100)::int'`,
+    `create function scratched() returns setof float8 language plpgsql as 'begin return query select r from pg_temp.scratch; end'`,
+    'create sequence drawn',
+    `create domain positive as int not null check (value > 0 and current_setting('app.tenant') <> '')`,
+    `create type tint as enum ('red', 'blue')`,
+    'create type spot as (x positive, tints tint[])',
+    'create materialized view lottery as select random() as r',
+  )
+  const queries = [
+    `select now(), current_user, random(), gen_random_uuid(), current_setting('app.tenant'), nextval('drawn')`,
+    'select clock.*, claims(id), r from clock, lottery',
+    'select * from scratched()',
+    'select distinct on (s) s, id, row_number() over () from source tablesample bernoulli (80) limit 2',
+    'select array_agg(id), sum(f), max(n), array(select s from source) as t from source',
+    'select id from source where id < 3 for share',
+    `select ctid as place, xmin as made, 'source'::regclass as named, 'pg_temp.scratch'::text::regclass::text from source`,
+    `select aggfnoid, 'claims'::regproc as mine from pg_aggregate`,
+    `select p.x, (7, '{red}')::spot as spot, source as whole from source left join (select 1::positive as x) p on id = 1`,
+    `select 'a'::char(3) as padded, b'101' as bits, 1.50::numeric(4, 2), e'it''s \\\\ \\n' as text, '\\x00ff'::bytea, '{NULL}'::text[] as nulls, 'NaN'::float8, null::xml`,
+    `select string_agg(md5(random()::text), '') as toasted from generate_series(1, 5000)`,
+    'select from source',
+    'select * from source where false',
+  ]
+  const sessions = [await bench.on(2), await bench.on(3)]
+  for (const [index, session] of sessions.entries())
+    await session.query(`set app.tenant = 't${index}'; create temp table scratch as select random() as r`)
+  for (const [index, query] of queries.entries()) {
+    await sessions[0]!.query(`create materialized view any_${index} as ${query}`)
+    await assertAllEqual(bench.cluster())
+    await sessions[1]!.query(`refresh materialized view any_${index}`)
+    await assertAllEqual(bench.cluster())
+  }
+  assert.equal(await bench.everywhere('select current_setting from any_0'), 't1')
+  assert.equal(await bench.everywhere('select count(*) from any_11'), '50')
+  // These names resolve on the origin node only.
+  await sessions[0]!.query(`create materialized view local_names as
+    select oid::regclass as named, relnamespace::regnamespace from pg_class where relname = 'scratch' or relkind = 't'`)
+  await bench.withClient(1, async (client) => {
+    await client.query(`set allwrite.consistency = 'cluster'`)
+    const sql = 'select sum(named::oid::int8) from local_names'
+    assert.deepEqual((await client.query(sql)).rows, (await sessions[0]!.query(sql)).rows)
+    await client.query('drop materialized view local_names')
+  })
+  for (const session of sessions) await session.query('discard all')
+  await bench.setUp('create table after_views ()')
+  await bench.everywhere(`'after_views'::regclass::oid`)
+  await equalEverywhere()
+})
 
-test('every node populates a materialized view with the settings of the originating session', { skip }, async () => {
+test('stored clock constants, unreadable columns and EXPLAIN ANALYZE are rejected (RULES 7)', { skip }, async () => {
+  const client = await bench.on(2)
+  for (const statement of [
+    `create view frozen as select timestamptz 'now' as made`,
+    `create table frozen (made date, age int generated always as (date 'today' - made) stored)`,
+    `create table frozen (id int primary key, made date check (made > 'yesterday'))`,
+    `create function frozen() returns date language sql return date 'today'`,
+    'create materialized view no as select ev_action from pg_rewrite',
+    'explain analyze create materialized view no as select 1',
+  ])
+    assert.equal(await outcomeOf(client.query(statement)), '0A000', statement)
+  await equalEverywhere()
+})
+
+test('the view of an ordinary role has the rows that row security lets that role see', { skip }, async () => {
+  await bench.setUp(
+    'create role analyst; create schema reports authorization analyst',
+    'create table guarded (id int primary key); insert into guarded select generate_series(1, 10)',
+    'alter table guarded enable row level security; create policy few on guarded using (id <= 3)',
+    'grant select on guarded to analyst',
+    `set role analyst; create materialized view reports.visible with (fillfactor = 50, toast.autovacuum_enabled = off)
+       as select id, random()::text from guarded; create unique index on reports.visible (id)`,
+  )
+  await bench.withClient(2, (client) =>
+    client.query('set role analyst; refresh materialized view concurrently reports.visible'),
+  )
+  await equalEverywhere()
+  await bench.setUp(
+    'revoke all on reports.visible from analyst; revoke all on schema reports from analyst',
+    'refresh materialized view reports.visible',
+  )
+  assert.equal(await bench.everywhere('select count(*) from reports.visible'), '3')
+  await equalEverywhere()
+})
+
+test('functions in the indexes and statistics of a view never run as the agent', { skip }, async () => {
+  await bench.setUp(
+    'create role indexer; create schema indexed authorization indexer',
+    `set role indexer; set search_path = indexed;
+     create function one() returns int immutable language plpgsql as $$ begin
+       if current_user = 'allwrite' then raise 'called by the agent'; end if; return 1; end $$;
+     create materialized view numbers as select generate_series(1, 3) as n;
+     create unique index on numbers (n); create index on numbers ((n + one())) where n > one();
+     create statistics on (n - one()) from numbers;
+     create table rewritten as select * from numbers; create index on rewritten ((n + one()))`,
+    'refresh materialized view indexed.numbers',
+    'refresh materialized view concurrently indexed.numbers',
+    'alter table indexed.rewritten add column r float8 default random()',
+  )
+  await equalEverywhere()
+})
+
+test('an index whose function fails on another node becomes invalid there, and the rows arrive', { skip }, async () => {
+  await bench.setUp(
+    `create function local_only(n int) returns int immutable language plpgsql as $$ begin
+       if session_user = 'allwrite' then raise 'not the client'; end if; return n; end $$`,
+    'create materialized view fragile as select generate_series(1, 3) as n, random() with no data',
+    'create unique index on fragile (n); create index fragile_local on fragile (local_only(n))',
+    'refresh materialized view fragile',
+    'refresh materialized view concurrently fragile',
+  )
+  const { rows } = await (
+    await bench.on(2)
+  ).query(`select indisvalid from pg_index where indexrelid = 'fragile_local'::regclass`)
+  assert.deepEqual(rows, [{ indisvalid: false }])
+  await bench.setUp('drop materialized view fragile')
+})
+
+test('an older snapshot on another node never finds a refreshed view empty', { skip }, async () => {
+  await bench.setUp('create materialized view snapshotted as select generate_series(1, 5) as n, random()')
+  await bench.withClient(2, async (reader) => {
+    await reader.query('begin isolation level repeatable read; select 1')
+    await bench.setUp('begin isolation level repeatable read; refresh materialized view snapshotted; commit')
+    assert.equal((await reader.query('select * from snapshotted')).rowCount, 5)
+    assert.equal(await commitOutcome(reader), 'commit')
+  })
+})
+
+test('a materialized view is populated with the settings of the originating session', { skip }, async () => {
   await bench.setUp(
     'create table measured (id int primary key, f float8, at timestamptz)',
     `insert into measured values (1, 0.1::float8 + 0.2, '2026-07-01 12:00:00+00')`,
@@ -183,17 +240,82 @@ test('the literal "now" in a materialized view is the time at which the origin n
   await equalEverywhere()
 })
 
-test('a refresh that overlaps a write on another node either includes that write or fails', { skip }, async () => {
+test('REFRESH CONCURRENTLY neither blocks nor loses to writers and readers on any node', { skip }, async () => {
   await bench.setUp(
     'create table stock (id int primary key, n int)',
     'insert into stock select n, n from generate_series(1, 20) n',
     'create materialized view total as select count(*), sum(n) from stock',
+    'create unique index on total (count)',
+    'delete from stock where id > 10',
   )
-  const [left, right] = [await bench.on(1), await bench.on(2)]
-  for (let round = 0; round < 5; round++) {
-    await overlap(left, `insert into stock values (${100 + round}, 1)`, right, 'refresh materialized view total')
-    await equalEverywhere()
+  const readers = await Promise.all([1, 2].map((number) => bench.cluster().connect(number)))
+  const counts = (): Promise<unknown[]> =>
+    Promise.all(readers.map(async (reader) => (await reader.query('select count from total')).rows[0]))
+  for (const reader of readers) await reader.query('begin; select * from total')
+  await bench.withClient(1, async (refresher) => {
+    await refresher.query('begin; refresh materialized view concurrently total')
+    for (const number of [1, 2, 3])
+      await (await bench.on(number)).query(`insert into stock values (${100 + number}, 1)`)
+    const open = await bench.on(2)
+    await open.query('begin; update stock set n = 0')
+    assert.deepEqual(await counts(), [{ count: '20' }, { count: '20' }])
+    assert.equal(await commitOutcome(refresher), 'commit')
+    await assertAllEqual(bench.cluster())
+    assert.equal(await commitOutcome(open), 'commit')
+  })
+  assert.deepEqual(await counts(), [{ count: '10' }, { count: '10' }])
+  for (const reader of readers) {
+    assert.equal(await commitOutcome(reader), 'commit')
+    await reader.end()
   }
+  await equalEverywhere()
+})
+
+test('overlapping refreshes on two nodes conflict only if they concern the same view', { skip }, async () => {
+  for (const name of ['dice', 'coins'])
+    await bench.setUp(
+      `create materialized view ${name} as select n, random() from generate_series(1, 20) n where random() < 0.5`,
+      `create unique index on ${name} (n)`,
+    )
+  const [left, right] = [await bench.on(1), await bench.on(2)]
+  const refresh = 'refresh materialized view concurrently'
+  assertOneWon(await overlap(left, `${refresh} dice`, right, `${refresh} dice`), 'one view')
+  await equalEverywhere()
+  assert.deepEqual(await overlap(left, `${refresh} dice`, right, `${refresh} coins`), ['commit', 'commit'])
+  await Promise.all([left, right].map((client) => client.query(`${refresh} dice`)))
+  await Promise.all([left, right].map((client) => client.query('refresh materialized view dice')))
+  await equalEverywhere()
+})
+
+test('a refresh conflicts with a concurrent change to a type in its rows', { skip }, async () => {
+  await bench.setUp(
+    `create domain small as int; create type "Shade" as enum ('dark'); create table sized (n int)`,
+    `create materialized view typed as select n::small, array['dark']::"Shade"[] from sized; create unique index on typed (n)`,
+    'insert into sized values (100)',
+  )
+  for (const change of ['alter domain small add check (value < 10)', `alter type "Shade" rename value 'dark' to 'dim'`])
+    await bench.withClient(1, async (refresher) => {
+      await refresher.query('begin; refresh materialized view concurrently typed')
+      await (await bench.on(2)).query(change)
+      assert.equal(await commitOutcome(refresher), '40001', change)
+      await bench.setUp('alter domain small drop constraint if exists small_check')
+    })
+  await equalEverywhere()
+})
+
+test('a view that takes many journal entries arrives completely, and OIDs stay equal', { skip }, async () => {
+  await bench.setUp(
+    `create materialized view large as select n, random(), case when n % 25 = 0 then
+       (select string_agg(md5(n || '.' || i), '') from generate_series(1, 80) i) end as toasted from generate_series(1, 40000) n`,
+    'create unique index on large (n)',
+  )
+  await (await bench.on(2)).query('refresh materialized view concurrently large')
+  await assertAllEqual(bench.cluster())
+  await (await bench.on(3)).query('create table after_large ()')
+  await equalEverywhere()
+  assert.equal(await bench.everywhere('select count(*) from large'), '40000')
+  await bench.everywhere(`'after_large'::regclass::oid`)
+  await bench.setUp('drop materialized view large')
 })
 
 test(
@@ -208,10 +330,10 @@ test(
     const until = Date.now() + 4_000
     let refreshed = 0
     await Promise.all(
-      [1, 2, 3, 4].map((number) =>
+      [1, 2, 3].map((number) =>
         bench.withClient(number, async (client) => {
           for (let i = 0; Date.now() < until; i++) {
-            const refreshes = number === 4 ? i % 4 === 0 : number === 1 && i % 10 === 5
+            const refreshes = number === 3 ? i % 4 === 0 : number === 1 && i % 10 === 5
             const sql = refreshes
               ? `refresh materialized view ${i % 8 === 0 ? 'concurrently' : ''} busy_sum`
               : 'insert into busy (n) values (1)'

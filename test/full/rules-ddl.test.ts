@@ -49,7 +49,7 @@ test('values that DDL computes are the same on every node (RULES 7)', { skip }, 
     'insert into c_like (id, v) values (1, 2)',
     `prepare ctas as select random() as r; create table c_exec as execute ctas`,
   ]
-  const refused = /materialized view|^explain/
+  const refused = /^explain/
   await bench.setUp(
     'create function volatile_default() returns int language sql volatile as $$ select (random() * 1000000)::int $$',
     'create domain amount_now as float8 default random()',
@@ -333,35 +333,6 @@ test(
         return rows[0]?.left === '0'
       })
     })
-  },
-)
-
-// The walsender opens the type's relation to print a value, so it would deadlock with the transaction that is waiting
-// for it.
-test(
-  'a transaction that creates a composite type and writes values of it is rejected immediately, and the node keeps serving (RULES 7)',
-  { skip },
-  async () => {
-    const make = ['create type pair as (a int, b text)', 'create table paired (id int primary key, p pair, ps pair[])']
-    const write = `insert into paired values (1, (1, 'x'), array[(2, 'y')::pair])`
-    const before = bench.cluster().changes.length
-    await bench.withClient(3, async (client) => {
-      await client.query('begin')
-      for (const statement of [...make, write]) await client.query(statement)
-      assert.equal(await commitOutcome(client), '0A000')
-      await client.query('begin')
-      for (const statement of [...make, write]) await client.query(statement)
-      assert.equal(await outcomeOf(client.query('create index on paired (p)')), '0A000')
-      await client.query('rollback')
-      for (const statement of [...make, write, 'alter type pair add attribute c int']) await client.query(statement)
-      await client.query('begin')
-      for (const statement of ['alter type pair rename attribute b to d', 'create table beside (id int primary key)'])
-        await client.query(statement)
-      await client.query('insert into beside values (1)')
-      assert.equal(await commitOutcome(client), 'commit')
-    })
-    await equalEverywhere()
-    assert.deepEqual(bench.cluster().changes.slice(before), [], 'no node has left service')
   },
 )
 

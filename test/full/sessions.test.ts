@@ -212,7 +212,6 @@ test('ALTER SYSTEM changes only the server of its own node', { skip: needsCluste
 test('a command that cannot be replicated yet is rejected explicitly (RULES 5)', { skip: needsCluster }, async () => {
   const refused = [
     'select lo_create(0)',
-    'create materialized view mv as select random() as r',
     'create database other tablespace elsewhere',
     'alter system set shared_buffers = 1000',
     `create subscription s connection '' publication p`,

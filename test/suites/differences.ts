@@ -12,9 +12,6 @@ const literals =
 const processId =
   'The process id that a client is given at login is the agent’s: it says which node and session a CancelRequest is for. The server’s ' +
   'own, which pg_terminate_backend() takes, is what SELECT pg_backend_pid() answers.'
-const rowTypes =
-  'A transaction can’t make a row type and write rows that hold its values (0A000): the walsender, which opens the type to print a value, ' +
-  'would wait for the transaction, and the transaction for the walsender. Dumps with composite types are loaded without -1.'
 const replication = 'A node’s server replicates: it has replication slots and connections, a bare server has none.'
 const plpgsql =
   'PL/pgSQL is loaded in every session of a node, whose login trigger is in it; pg_settings shows its settings.'
@@ -32,8 +29,6 @@ export const differences: readonly KnownDifference[] = [
   { suite: 'pgx', test: 'TestTxCommitSerializationFailure', reason: runsAgain, at: pooled },
   { suite: 'pq', test: 'TestPing', reason: goesOn, at: pooled },
   { suite: 'pq', test: 'TestCopyRespLoopConnectionError', reason: goesOn, at: ['pinned'] },
-  { suite: 'dumps', test: 'psql loads it in one transaction*', reason: rowTypes },
-  { suite: 'dumps', test: 'pg_restore in one transaction*', reason: rowTypes },
   { suite: 'programs', test: 'exporter: pg_replication_slots_*', reason: replication },
   { suite: 'programs', test: 'exporter: pg_stat_replication_*', reason: replication },
   { suite: 'programs', test: 'exporter: pg_settings_plpgsql_*', reason: plpgsql },

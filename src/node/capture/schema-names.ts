@@ -41,7 +41,7 @@ export interface JournaledChange {
 }
 
 const told =
-  /^(?:(?:create|alter|drop) (?:table|index|view|sequence|type|domain|function|procedure|trigger|rule|policy|schema)|create table as|select into|comment|grant|revoke)$/
+  /^(?:(?:create|alter|drop) (?:table|index|view|sequence|type|domain|function|procedure|trigger|rule|policy|schema)|(?:create|refresh) materialized view|create table as|select into|comment|grant|revoke)$/
 /** The agent's own statement kinds, which concern rows of tables that other commands in the transaction change. */
 const ofRows = /^(?:value|rows|restart)$/
 const code = /^(?:create|alter|drop) (?:view|function|procedure|trigger|rule|policy|domain|type)$/

@@ -321,7 +321,7 @@ describe('replica identity', () => {
 describe('rejected with 0A000 and a HINT', () => {
   const cases: Record<string, string[]> = {
     'the schema allwrite': ['DROP SCHEMA allwrite CASCADE'],
-    'materialized view that differs': ['CREATE MATERIALIZED VIEW mv AS SELECT random() AS r'],
+    'materialized view that cannot be read back': ['CREATE MATERIALIZED VIEW mv AS SELECT ev_action FROM pg_rewrite'],
     'a publication of the agent’s tables': ['CREATE PUBLICATION p FOR TABLE allwrite.sequence'],
     'a publication of the agent’s schema': ['CREATE PUBLICATION p FOR TABLES IN SCHEMA allwrite'],
     subscription: [`CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p WITH (connect = false)`],

@@ -40,26 +40,32 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = for
 DECLARE
   before_truncate CONSTANT smallint := 34;
   before_insert_of_row CONSTANT smallint := 7;
+  before_write CONSTANT smallint := 22;
   drawn record := allwrite.drawn_by(relation);
+  row_types oid[] := allwrite.stored_row_types(relation);
+  of_table boolean := EXISTS (SELECT FROM pg_class c WHERE c.oid = ANY (row_types) AND c.relkind <> 'c');
+  has_rows boolean := (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = relation);
   wanted record; made oid; changed boolean := false;
 BEGIN
   FOR wanted IN
     SELECT w.*, g.oid AS present
       -- Triggers fire in name order, and a user's trigger may skip the row.
-      FROM (VALUES ('allwrite_truncate'::name, 'allwrite.before_truncate()'::regprocedure, before_truncate, 0, ''::bytea, true),
-                   ('!allwrite_draws', 'allwrite.row_draws()', before_insert_of_row, drawn.count, drawn.arguments, drawn.count > 0)) AS w (name, code, type, count, arguments, needed)
+      FROM (VALUES ('allwrite_truncate'::name, 'allwrite.before_truncate()'::regprocedure, before_truncate, 'O'::"char", 0, ''::bytea, has_rows),
+                   ('!allwrite_draws', 'allwrite.row_draws()', before_insert_of_row, 'O', drawn.count, drawn.arguments, has_rows AND drawn.count > 0),
+                   ('~allwrite_row_types', 'allwrite.before_row_values()', before_write, 'A', of_table::integer,
+                    CASE WHEN of_table THEN 'table\000'::bytea ELSE '' END, row_types <> '{}')) AS w (name, code, type, enabled, count, arguments, needed)
       LEFT JOIN pg_trigger g ON g.tgrelid = relation AND g.tgname = w.name
-     WHERE CASE WHEN g.oid IS NULL THEN w.needed ELSE (g.tgenabled, g.tgisinternal, g.tgargs) <> ('O', true, w.arguments) END LOOP
+     WHERE CASE WHEN g.oid IS NULL THEN w.needed ELSE (g.tgenabled, g.tgisinternal, g.tgargs, true) <> (w.enabled, true, w.arguments, w.needed) END LOOP
     changed := true;
     IF wanted.present IS NULL THEN
       made := pg_nextoid('pg_trigger', 'oid', 'pg_trigger_oid_index');
       INSERT INTO pg_trigger (oid, tgrelid, tgparentid, tgname, tgfoid, tgtype, tgenabled, tgisinternal, tgconstrrelid, tgconstrindid, tgconstraint, tgdeferrable,
                               tginitdeferred, tgnargs, tgattr, tgargs)
-      VALUES (made, relation, 0, wanted.name, wanted.code, wanted.type, 'O', true, 0, 0, 0, false, false, wanted.count, '', wanted.arguments);
+      VALUES (made, relation, 0, wanted.name, wanted.code, wanted.type, wanted.enabled, true, 0, 0, 0, false, false, wanted.count, '', wanted.arguments);
       INSERT INTO pg_depend (classid, objid, objsubid, refclassid, refobjid, refobjsubid, deptype)
       VALUES ('pg_trigger'::regclass, made, 0, 'pg_proc'::regclass, wanted.code, 0, 'n'), ('pg_trigger'::regclass, made, 0, 'pg_class'::regclass, relation, 0, 'a');
     ELSIF wanted.needed THEN
-      UPDATE pg_trigger SET tgisinternal = true, tgenabled = 'O', tgnargs = wanted.count, tgargs = wanted.arguments WHERE oid = wanted.present;
+      UPDATE pg_trigger SET tgisinternal = true, tgenabled = wanted.enabled, tgnargs = wanted.count, tgargs = wanted.arguments WHERE oid = wanted.present;
     ELSE
       DELETE FROM pg_trigger WHERE oid = wanted.present;
       DELETE FROM pg_depend WHERE classid = 'pg_trigger'::regclass AND objid = wanted.present;
@@ -114,7 +120,7 @@ BEGIN
 
   FOR target IN
     SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-     WHERE c.oid = ANY (relations) AND c.relkind = 'r' AND c.relpersistence = 'p'
+     WHERE c.oid = ANY (relations) AND c.relkind IN ('r', 'p') AND c.relpersistence = 'p'
        AND n.nspname NOT IN ('pg_catalog', 'pg_toast', 'information_schema', 'allwrite') LOOP
     PERFORM allwrite.settle_triggers(target.oid);
   END LOOP;

@@ -41,7 +41,9 @@ const wantedOf = (tables: readonly TableId[] | undefined): ((relation: Relation)
 
 /** Matches DDL that changes neither the rows nor the storage of an existing table. */
 const harmless =
-  /^\s*(?:(?:create|drop|alter)\s+(?:or\s+replace\s+)?(?:unique\s+)?(?:index|view|function|procedure|aggregate|role|user|group|policy|publication|statistics)|reindex|comment|grant|revoke|refresh|create\s+schema)\b/i
+  /^\s*(?:(?:create|drop|alter)\s+(?:or\s+replace\s+)?(?:unique\s+|materialized\s+)?(?:index|view|function|procedure|aggregate|role|user|group|policy|publication|statistics)|reindex|comment|grant|revoke|refresh|create\s+schema)\b/i
+/** Matches the statements that carry the rows of a materialized view (features/materialized-views). */
+const refreshing = /^(?:SELECT allwrite\.(?:begin|end)_refresh|INSERT INTO allwrite\.refreshed_rows )\(/
 
 const cut = (text: string): string => {
   const line = text.replaceAll(/\s+/g, ' ').trim()
@@ -76,7 +78,8 @@ const barriers = (
       throw refused(`TRUNCATE of table "${relation.schema}.${relation.name}"`, transaction)
     },
     statement(transaction, { text }, record) {
-      if (!harmless.test(text) && concerns(record)) throw refused(`schema change "${cut(text)}"`, transaction)
+      if (!harmless.test(text) && !refreshing.test(text) && concerns(record))
+        throw refused(`schema change "${cut(text)}"`, transaction)
     },
   }
 }

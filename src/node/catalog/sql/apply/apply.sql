@@ -15,6 +15,19 @@ BEGIN
   RETURN base;
 END $$;
 
+-- Returns true if equal values of the type are indistinguishable, which B-tree deduplication also requires. For
+-- example, numeric's 1.0 and 1.00 are equal but not identical. bpchar is excluded because of trailing spaces.
+-- Collations are checked by the caller (apply/equal-rows.ts).
+CREATE OR REPLACE FUNCTION allwrite.equal_is_same(type oid) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT type <> 'bpchar'::regtype AND EXISTS (
+    SELECT FROM pg_opclass o JOIN pg_am m ON m.oid = o.opcmethod
+      JOIN pg_amproc a ON a.amprocfamily = o.opcfamily AND a.amproclefttype = o.opcintype AND a.amprocrighttype = o.opcintype AND a.amprocnum = 4
+     WHERE m.amname = 'btree' AND o.opcdefault
+       AND o.opcintype = CASE WHEN (SELECT t.typtype FROM pg_type t WHERE t.oid = type) = 'e' THEN 'anyenum'::regtype
+                              WHEN type = 'varchar'::regtype THEN 'text'::regtype ELSE type END)
+$$;
+
 -- After ALTER TABLE ... ADD COLUMN ... DEFAULT now(), gives existing rows the origin node's value (RULES 7). The value
 -- is stored once in pg_attribute and not in each row, so this is exact and cheap. value: the text of attmissingval. A
 -- domain's value is stored as its base type, so no CHECK of an ordinary user runs with the agent's privileges.
@@ -39,9 +52,10 @@ $$;
 
 CREATE OR REPLACE FUNCTION allwrite.column_digest(target regclass, attribute text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp @setExact@ AS $$
-DECLARE digest text;
+DECLARE scan refcursor := allwrite.open_scan(target, allwrite.digest_query(target, attribute)); digest text;
 BEGIN
-  EXECUTE allwrite.digest_query(target, attribute) INTO digest;
+  FETCH scan INTO digest;
+  CLOSE scan;
   RETURN digest;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.column_digest(regclass, text) FROM PUBLIC;
@@ -161,7 +175,9 @@ BEGIN
     EXCEPTION WHEN OTHERS THEN
       RAISE EXCEPTION 'could not apply a user mapping or subscription command from the origin node: %', SQLSTATE USING ERRCODE = SQLSTATE;
     END;
-  ELSIF allwrite.indexed_table(statement) IS NOT NULL OR statement OPERATOR(pg_catalog.~*) '\m(always|partition|exclude|statistics|index)\M' THEN
+  -- apply_indexing() starts a subtransaction. The values added to a new enum are usable at once only outside of one.
+  ELSIF allwrite.indexed_table(statement) IS NOT NULL OR statement OPERATOR(pg_catalog.~*) '\m(always|partition|exclude|statistics|index)\M'
+        AND statement OPERATOR(pg_catalog.!~*) '\mtype\M.*\m(as\s+enum|add\s+value)\M' THEN
     PERFORM allwrite.apply_indexing(allwrite.indexed_table(statement), statement);
   ELSE
     EXECUTE 'SELECT allwrite.as_role($1)' USING statement;

@@ -171,7 +171,7 @@ BEGIN
     FROM (SELECT * FROM pg_class WHERE oid = ANY (written) OFFSET 0) c JOIN pg_namespace n ON n.oid = c.relnamespace
    WHERE n.nspname IN ('pg_catalog', 'information_schema', 'allwrite') AND c.relkind = 'r'
      AND c.relname NOT IN ('pg_statistic', 'pg_statistic_ext_data') AND NOT (c.oid = ANY (allwrite.watched_catalogs()) AND c.oid <> ALL (coalesce(closed, '{}')))
-     AND CASE n.nspname WHEN 'allwrite' THEN c.relname NOT IN ('ddl', 'statements', 'quiet_until', 'catalog_checkpoint', 'command_count', 'sequence', 'range', 'rewritten', 'past_row', 'notification', 'concurrent', 'database_command', 'connection', 'procedure',
+     AND CASE n.nspname WHEN 'allwrite' THEN c.relname NOT IN ('ddl', 'statements', 'quiet_until', 'catalog_checkpoint', 'command_count', 'sequence', 'range', 'rewritten', 'shadowed_type', 'past_row', 'notification', 'concurrent', 'database_command', 'connection', 'procedure',
                                                                  'subscription', 'subscription_progress', 'subscription_table', 'living_session')
               WHEN 'information_schema' THEN true
               ELSE c.relname LIKE 'pg_largeobject%' OR c.relname IN ('pg_shdepend', 'pg_tablespace') OR NOT statements AND c.relisshared OR NOT ddl END
@@ -185,6 +185,7 @@ BEGIN
   END IF;
   -- This also rejects changes that could never be decoded.
   IF ddl THEN PERFORM allwrite.await_decoding(); END IF;
+  PERFORM allwrite.restore_row_types();
   IF allwrite.last_checkpoint() < 0 THEN found_name := allwrite.untracked_objects(closed); END IF;
   IF found_name IS NOT NULL THEN RETURN found_name; END IF;
   -- A function ran TRUNCATE ... RESTART IDENTITY. The restart is journaled late, but completely.

@@ -29,6 +29,8 @@ END $do$;
 CREATE OR REPLACE FUNCTION allwrite.catalogs_locked_by_ddl() RETURNS regclass[]
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT '{pg_class, pg_depend, pg_description, pg_index, pg_namespace, pg_proc, pg_trigger, pg_type}'::regclass[]
+    -- features/row-types keeps this lock too.
+    || CASE WHEN current_setting('allwrite.shadowed', true) = 'on' THEN '{pg_attribute}'::regclass[] END
 $$;
 
 CREATE OR REPLACE FUNCTION allwrite.take_catalog_checkpoint() RETURNS void

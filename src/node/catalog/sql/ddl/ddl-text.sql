@@ -40,7 +40,7 @@ BEGIN
   SELECT format('%I.%I of type %s', c.relname, a.attname, format_type(a.atttypid, a.atttypmod))
     FROM fresh a JOIN pg_class c ON c.oid = a.attrelid JOIN pg_type t ON t.oid = a.atttypid
    WHERE (t.oid IN (SELECT oid FROM holding) OR t.typelem IN (SELECT oid FROM holding) OR t.typbasetype IN (SELECT oid FROM holding))
-     AND c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND allwrite.own_write(a.written)
+     AND c.relkind IN ('r', 'p', 'm') AND c.relpersistence <> 't' AND allwrite.own_write(a.written)
    LIMIT 1);
 END $$;
 

@@ -23,9 +23,8 @@
 -- but decoded later hit the wrong entry. The result is "could not map filenumber", "unexpected duplicate", or another
 -- table's columns [found by experiment on 18.4]. Rows must therefore be decoded before the catalogs change again.
 --
--- To print a value of a row type, the walsender opens the type's relation, which waits for the transaction that created
--- or altered it. If this transaction did so and also wrote rows with such values, the walsender waits for this
--- transaction.
+-- To print a value of a row type, the walsender opens the type's relation, which waits for a transaction that has
+-- created or altered it. features/row-types prevents this for the transaction's own rows, with rare exceptions.
 CREATE OR REPLACE FUNCTION allwrite.await_decoding() RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -44,7 +43,13 @@ BEGIN
       -- The walsender reads the catalogs, and this transaction may have locked one (REINDEX of an index on pg_class).
       -- Waiting would then deadlock.
       EXIT WHEN EXISTS (SELECT FROM pg_lock_status() l WHERE l.pid = walsender AND NOT l.granted AND l.relation < 16384);
-      RAISE EXCEPTION 'cannot create or alter a row type and write rows that contain its values in the same transaction' USING ERRCODE = '0A000',
+      -- If the type is older than this transaction, the rows may be another's.
+      IF EXISTS (SELECT FROM pg_lock_status() l JOIN pg_attribute a ON a.attrelid = l.relation AND a.attnum IN (-1, 1)
+                  WHERE l.pid = walsender AND NOT l.granted AND NOT allwrite.own_write(a.xmin)) THEN
+        RAISE EXCEPTION 'could not serialize access due to a concurrent write of a row type that this transaction has changed' USING ERRCODE = '40001',
+          HINT = 'Retry the transaction.';
+      END IF;
+      RAISE EXCEPTION 'cannot replicate these values of a row type in the transaction that created or altered it' USING ERRCODE = '0A000',
         HINT = 'Commit the type change before writing the rows.';
     END IF;
     IF clock_timestamp() > deadline THEN
@@ -119,6 +124,7 @@ DECLARE statement text := allwrite.statement_text(context); counted bytea := all
 BEGIN
   -- Raises 39P03 unless an event trigger is the caller.
   PERFORM count(*) FROM pg_event_trigger_ddl_commands();
+  PERFORM allwrite.prepare_row_types(tag, statement);
   PERFORM allwrite.enter_command(statement);
   IF counted IS NOT NULL AND NOT current_setting('transaction_read_only')::boolean THEN
     INSERT INTO allwrite.command_count AS c VALUES (allwrite.raw_pg_current_xact_id(), counted, 1) ON CONFLICT (xid, source) DO UPDATE SET started = c.started + 1;
@@ -154,6 +160,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = for
 DECLARE
   command record; relation record; statement text; permanent boolean := false; created oid[] := '{}'; made oid[] := '{}'; tables text[]; objects text[] := '{}'; relations oid[]; nonempty boolean; temporary text; origin_only jsonb;
 BEGIN
+  PERFORM allwrite.restore_row_types();
   -- Their queries may call any function, also if the table is temporary.
   IF tag ~ '(TABLE AS|SELECT INTO|^(CREATE|REFRESH) MATERIALIZED VIEW)$' THEN PERFORM allwrite.reject_catalog_dml(); END IF;
   FOR command IN SELECT * FROM pg_event_trigger_ddl_commands() c
@@ -196,8 +203,13 @@ BEGIN
       END IF;
     END IF;
     statement := allwrite.table_text(relation.oid);
-  ELSIF tag IN ('CREATE MATERIALIZED VIEW', 'REFRESH MATERIALIZED VIEW') THEN
-    statement := allwrite.materialized_view_text(tag, (SELECT c.objid FROM pg_event_trigger_ddl_commands() c WHERE c.object_type = 'materialized view'));
+  ELSIF tag = 'CREATE MATERIALIZED VIEW' THEN
+    statement := allwrite.materialized_view_text(made[1]);
+    settings := settings || '{"search_path": "pg_catalog", "array_nulls": "on", "xmloption": "content"}';
+  ELSIF tag = 'REFRESH MATERIALIZED VIEW' THEN
+    PERFORM allwrite.journal_refresh(made[1], settings);
+    PERFORM allwrite.lock_elsewhere(NULL, false);
+    RETURN;
   ELSE
     statement := allwrite.statement_text(context);
     facts := facts || allwrite.command_ordinal(context);
@@ -240,7 +252,7 @@ BEGIN
     RAISE EXCEPTION 'a table access method other than heap is not supported in a cluster' USING ERRCODE = '0A000',
       HINT = 'Replication requires rows that are visible to logical decoding.';
   END IF;
-  IF tag IN ('CREATE TABLE', 'ALTER TABLE', 'CREATE TABLE AS', 'SELECT INTO') AND allwrite.unreadable_column(relations) IS NOT NULL THEN
+  IF tag IN ('CREATE TABLE', 'ALTER TABLE', 'CREATE TABLE AS', 'SELECT INTO', 'CREATE MATERIALIZED VIEW') AND allwrite.unreadable_column(relations) IS NOT NULL THEN
     RAISE EXCEPTION 'column % is not supported in a cluster', allwrite.unreadable_column(relations) USING ERRCODE = '0A000',
       HINT = 'PostgreSQL does not accept input values of this type. Store them as text.';
   END IF;
@@ -287,6 +299,7 @@ BEGIN
   IF origin_only @> '{"suspended": true}' THEN PERFORM allwrite.journal('SELECT allwrite.resume_evaluation()', 'allwrite', settings, '{}', 'value'); END IF;
   PERFORM allwrite.journal_rewritten(settings ->> 'search_path');
   IF tag IN ('CREATE EXTENSION', 'ALTER EXTENSION') THEN PERFORM allwrite.journal_extension_rows(settings ->> 'search_path'); END IF;
+  IF tag IN ('CREATE MATERIALIZED VIEW', 'CREATE EXTENSION', 'ALTER EXTENSION') THEN PERFORM allwrite.journal_populated_views(relations, settings); END IF;
   -- Only a unique index changes its table's replication requirements, and no index affects sequences.
   IF tag <> 'CREATE INDEX' OR statement ~* '\munique\M' THEN PERFORM allwrite.settle_tables(relations); END IF;
   PERFORM allwrite.check_publications(tag);

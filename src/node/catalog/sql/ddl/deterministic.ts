@@ -6,7 +6,7 @@ export const clockTypes =
   '1082, 1083, 1114, 1184, 1266, 1182, 1183, 1115, 1185, 1270, 3908, 3909, 3910, 3911, 3912, 3913, 4533, 4534, 4535, 6152, 6153, 6155'
 
 /** The reg… types, except regconfig and regdictionary. An object can have a different OID on each node. */
-export const objectIdTypes = '24, 2202, 2203, 2204, 2205, 2206, 4096, 4089, 4191'
+const objectIdTypes = '24, 2202, 2203, 2204, 2205, 2206, 4096, 4089, 4191'
 
 /** Expression nodes (src/include/nodes/primnodes.h) whose result depends only on their arguments, functions and types. */
 const pureNodes = `VAR CONST FUNCEXPR NAMEDARGEXPR OPEXPR DISTINCTEXPR NULLIFEXPR SCALARARRAYOPEXPR BOOLEXPR CASEEXPR CASEWHEN CASETESTEXPR

@@ -60,6 +60,8 @@ BEGIN
   EXCEPTION WHEN OTHERS THEN
     RETURN false;
   END;
+  -- Decoding a value of a table's row type would wait for these locks (features/row-types).
+  IF pg_catalog.current_setting('allwrite.row_values', true) OPERATOR(pg_catalog.<>) '' THEN PERFORM allwrite.await_decoding(); END IF;
   FOREACH command IN ARRAY commands LOOP
     EXECUTE command;
   END LOOP;
