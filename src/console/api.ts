@@ -16,6 +16,7 @@
  * | 401    | The login failed, or the session is missing, expired or revoked.   |
  * | 403    | The role, the origin or the transport is not allowed to do this.   |
  * | 404    | There is no such route.                                            |
+ * | 429    | There were too many failed logins of this role from this address.  |
  * | 503    | No node can respond now. The request can be repeated.              |
  *
  * Live updates. `GET /console/api/stream` is a stream of server-sent events. Each unnamed event is an {@link Overview}. One
@@ -286,7 +287,7 @@ export interface Conflicts {
   readonly series: readonly number[]
   /** Conflicts in the period. */
   readonly total: number
-  /** How many of them a node or a pool resolved by a transparent retry. */
+  /** After how many of them a node or a pool ran the transaction again, without the client's involvement. */
   readonly retried: number
   readonly commits: number
   /** The 50 tables with the most conflicts, most first. */

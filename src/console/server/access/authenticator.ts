@@ -5,8 +5,8 @@
  * 1. A role logs in under the same pg_hba.conf rules and login throttle as a database client, by the browser's address.
  * 2. Each request checks the role and the rules again. The session ends if the role was dropped, lost its rights or
  *    LOGIN, or if its password changed or expired.
- * 3. If no node can look up the role, its session keeps only the `status` level. That level shows what `/status` and
- *    `/metrics` show without a login, and it is needed most when the nodes are down.
+ * 3. If no node can look up the role, its session keeps only the `status` level. That level shows little more than
+ *    `/status` and `/metrics` show without a login, and it is needed most when the nodes are down.
  * 4. A one-time link comes from the control socket, so its session has the rights of the cluster's owner.
  *
  * @module
@@ -24,7 +24,7 @@ import { HttpError, statusOf } from '../http/errors.ts'
 import { SecretStore } from './secret-store.ts'
 
 export interface ConsoleRole extends RoleRecord {
-  /** True if the role has the privileges of `pg_monitor`, or can get them with SET ROLE. */
+  /** True if the role has the privileges of `pg_monitor`. */
   readonly isMonitor: boolean
 }
 

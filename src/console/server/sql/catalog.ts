@@ -22,8 +22,7 @@ const databasesReuseMs = 5_000
 const waitingMax = 256
 
 const roleSql = `
-  SELECT to_json(r)::text AS record,
-         pg_has_role(a.oid, 'pg_monitor'::name, 'USAGE') OR pg_has_role(a.oid, 'pg_monitor'::name, 'SET') AS monitor
+  SELECT to_json(r)::text AS record, pg_has_role(a.oid, 'pg_monitor'::name, 'USAGE') AS monitor
     FROM allwrite.role_record($1::text) r, pg_roles a WHERE a.rolname::text = $1::text`
 const databasesSql = `SELECT datname FROM pg_database WHERE datallowconn AND datname NOT IN ('template0', 'template1') ORDER BY 1`
 

@@ -17,6 +17,7 @@ import type { Journal } from '../../../journal/contract.ts'
 import type { SessionUpcalls } from '../../session/session-options.ts'
 import { createUpcallTracker, parseUpcallNotice, type UpcallRequest } from '../../coordination/upcall.ts'
 import { copyIn } from '../subscriptions/copy-in.ts'
+import { listDifferences } from './differences.ts'
 import { candidateKeys, readRowHistory, type KeyColumn, type KeyTexts } from './history.ts'
 import { createReservation, type ReservationNodeApi } from './reservation.ts'
 import { changedTables, previewBacktrack, computeCompensatingChanges, type Scanner, type TableId } from './scans.ts'
@@ -46,12 +47,14 @@ export interface BacktracksOptions extends Omit<Scanner, 'journal'> {
 /** A request, as the SQL functions send it. */
 interface Question {
   readonly request: string
-  readonly do: 'reach' | 'plan' | 'reserve' | 'undo' | 'preview' | 'keys' | 'history'
+  readonly do: 'reach' | 'plan' | 'reserve' | 'undo' | 'preview' | 'rows' | 'keys' | 'history'
   readonly target?: Target
   readonly tables?: readonly TableId[] | null
   readonly locked?: readonly TableId[]
   /** The transaction had written and locked nothing before the backtrack. */
   readonly fresh?: boolean
+  /** For `rows`: the number of rows to list. */
+  readonly rowsMax?: number
   readonly key?: readonly KeyColumn[]
   readonly spellings?: readonly KeyTexts[]
 }
@@ -117,6 +120,10 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
     const after = await resolveBacktrackTarget(options, question.target ?? { position: known.latest }, known)
     const range = { after, to: options.applied(), tables }
     if (question.do === 'preview') return { rows: await previewBacktrack(options, range) }
+    if (question.do === 'rows') {
+      const changes = await computeCompensatingChanges(options, range)
+      return { position: after, ...(await listDifferences(changes, question.rowsMax ?? 0)) }
+    }
     if (question.do === 'undo') return undo(client, question, after, tables)
     // A table that the caller named is locked even if it has no changes.
     return { target: { position: after }, tables: tables ?? (await changedTables(options, range)) }

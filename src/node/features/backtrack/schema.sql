@@ -250,6 +250,32 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.past_columns(regclass) FROM PUBLIC;
 
+-- For the console: the position of a target, the number of rows that a backtrack to it would change, and the first of those rows
+-- (differences.ts) with their current values.
+CREATE OR REPLACE FUNCTION allwrite.backtrack_rows(target text, only_table regclass, rows_max integer, OUT "position" bigint, OUT total bigint, OUT differences jsonb)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp @setExact@ AS $$
+DECLARE
+  answer jsonb := allwrite.ask_past(jsonb_build_object('do', 'rows', 'target', allwrite.past_target(target), 'tables', allwrite.past_tables(only_table), 'rowsMax', rows_max));
+  difference jsonb; qualified text; names jsonb; texts text[]; present jsonb;
+BEGIN
+  "position" := answer->'position';
+  total := answer->'total';
+  differences := '[]';
+  FOR difference IN SELECT jsonb_array_elements(answer->'rows') LOOP
+    qualified := format('%I.%I', difference->>'schema', difference->>'table');
+    present := difference->'current';
+    IF present IS NULL AND difference->>'action' <> 'insert' THEN
+      SELECT jsonb_agg(k.key), array_agg(k.value) INTO names, texts FROM jsonb_each_text(difference->'key') k;
+      EXECUTE (SELECT format('SELECT jsonb_object(%L::text[], ARRAY[%s]::text[]) FROM ONLY %s o, (SELECT $1 AS "row") p WHERE %s',
+                             coalesce(array_agg(c.name), '{}'), string_agg(c.text, ', '), qualified::regclass, allwrite.past_condition(qualified::regclass, names))
+                 FROM allwrite.past_columns(qualified::regclass) c)
+        INTO present USING texts;
+    END IF;
+    differences := differences || jsonb_build_array(difference - 'schema' || jsonb_build_object('table', qualified, 'current', present));
+  END LOOP;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.backtrack_rows(text, regclass, integer) FROM PUBLIC;
+
 -- Executes one shape (staging.ts) and returns the number of affected rows. Part 1 deletes rows, part 2 updates them and
 -- part 3 inserts them.
 CREATE OR REPLACE FUNCTION allwrite.put_back(request uuid, shape jsonb, part integer) RETURNS bigint

@@ -1,0 +1,104 @@
+import { deepEqual, equal, match, ok } from 'node:assert/strict'
+import { test } from 'node:test'
+import { bucketOf, emptyBuckets } from '../../../core/latency.ts'
+import type { DatabaseCounters } from '../cluster.ts'
+import { machineOf, nodeOf, snapshotOf } from '../testing/fixtures.ts'
+import { ConflictRecorder } from './conflict-history.ts'
+import { DeltaTracker } from './deltas.ts'
+import { eventsBetween } from './events.ts'
+import { MetricRecorder } from './metric-history.ts'
+import { warningsOf } from './warnings.ts'
+
+const start = 1_000_000_000_000
+const dayMs = 86_400_000
+
+const reporting = (pid: number, uptimeMs: number, counters: Partial<DatabaseCounters>, node = 1) =>
+  nodeOf(node, {}, { pid, uptimeMs, databases: [{ database: 'db', committed: 0, conflicts: [], ...counters }] })
+
+test('rates use the agent’s clock, and neither an adopted nor a restarted agent causes a spike or a negative rate', () => {
+  const tracker = new DeltaTracker(start)
+  const reports = [
+    reporting(1, 500_000, { committed: 9_000 }),
+    reporting(1, 501_250, { committed: 9_125 }),
+    reporting(1, 501_250, { committed: 9_125 }),
+    nodeOf(1, { state: 'down' }),
+    reporting(2, 4_000, { committed: 30 }),
+  ]
+  const rates = reports.map((node, index) => tracker.advance(snapshotOf({ nodes: [node] }), start + (index + 1) * 1000).commitRates.get('n1'))
+  deepEqual(rates, [undefined, 100, 0, undefined, 30])
+})
+
+test('the history is bounded, and its quantiles cover all commits of a step', () => {
+  const [tracker, metrics] = [new DeltaTracker(start), new MetricRecorder()]
+  const buckets = emptyBuckets()
+  for (let second = 1; second <= 4_000; second++) {
+    buckets[bucketOf(second % 10 === 0 ? 400 : 1.2)]! += 10
+    const node = reporting(1, second * 1000, { committed: second * 10, latency: { buckets: [...buckets], sumMs: 0 } })
+    metrics.add(tracker.advance(snapshotOf({ nodes: [node] }), start + second * 1000), second % 10)
+  }
+  const now = start + 4_000_000
+  const hour = metrics.history(3_600, now)
+  deepEqual([hour.time.length, hour.commitsPerSecond[9], hour.latencyP50Ms[9], hour.latencyP99Ms[9], hour.lag[9]], [360, 10, 1.28, 475, 9])
+  equal(metrics.history(300, now).time.length, 300)
+})
+
+test('the conflicts of 16 nodes and 1,000 tables are summed into a bounded response', () => {
+  const [tracker, recorder] = [new DeltaTracker(start), new ConflictRecorder()]
+  const snapshotAt = (second: number) =>
+    snapshotOf({
+      nodes: Array.from({ length: 16 }, (_, index) => {
+        const tables = Array.from({ length: 500 }, (_, table) => ({ table: `public.t${table + (index % 2) * 500}`, reason: 'certification', count: second }))
+        const recent = [{ number: second, table: 'public.hot', reason: 'brute_force', winner: 1, key: 'Key (id)=(42)' }]
+        const conflicts = [...tables, { table: 'public.hot', reason: 'brute_force', count: 100 * second }]
+        const more = { recent, retried: second, winners: [{ node: 1, count: 600 * second }], affinities: [{ table: 'hot', node: 3 }] }
+        return reporting(1, second * 1000, { conflicts, ...more }, index + 1)
+      }),
+    })
+  for (let second = 1; second <= 10; second++) recorder.add(tracker.advance(snapshotAt(second), start + second * 1000))
+  const report = recorder.report(3_600, start + 10_000, snapshotAt(10))
+  const { total, retried, tables, pairs, recent, series } = report
+  deepEqual([total, retried, tables.length, pairs.length, recent.length, series.length], [96_000, 160, 50, 16, 100, 60])
+  const hot = tables.find(({ table }) => table === 'public.hot')
+  deepEqual([hot?.count, hot?.affinityNode, recent[0]?.key], [16_000, 'n3', '(id)=(42)'])
+  match(hot?.advice ?? '', /a few rows/)
+  ok(JSON.stringify(report).length < 64 * 1024)
+  equal(recorder.report(60, start + 100_000, snapshotAt(10)).total, 0)
+})
+
+test('state changes, failovers, rebuilds and backups become events', () => {
+  const before = snapshotOf({ nodes: [nodeOf(1, { isWriter: true }), nodeOf(2), nodeOf(3, { state: 'stopping' }), nodeOf(4), nodeOf(5)] })
+  const after = snapshotOf({
+    machines: [machineOf({ backups: [{ time: start, position: 7 }] })],
+    nodes: [nodeOf(1, { state: 'down', note: 'SIGKILL' }), nodeOf(2, { isWriter: true }), nodeOf(3, { state: 'down' }), nodeOf(4, { state: 'joining' })],
+  })
+  deepEqual(
+    eventsBetween(before, after).map(({ kind, severity, text }) => `${kind} ${severity}: ${text}`),
+    [
+      'backup info: A base backup at position 7 was taken on m1',
+      'node critical: n1 is down: SIGKILL',
+      'node info: n3 has stopped',
+      'rebuild info: n4 is rebuilding its data',
+      'node info: n5 was removed',
+      'failover warning: The pinned endpoint failed over from n1 to n2',
+    ],
+  )
+  deepEqual(eventsBetween(after, after), [])
+})
+
+test('each warning has a command, critical ones come first, and a healthy cluster has none', () => {
+  const healthy = { backups: [{ time: start, position: 1 }], certificates: [{ name: 'server', path: '/c', expiry: start + 15 * dayMs }] }
+  deepEqual(warningsOf(snapshotOf({ machines: [machineOf(healthy)], nodes: [nodeOf(1)] }), start), [])
+  const files = { disk: { path: '/d', freeBytes: 1_000, totalBytes: 2 ** 40 }, certificates: [{ name: 'server', path: '/c', expiry: start + dayMs }] }
+  const { journal } = snapshotOf()
+  const snapshot = snapshotOf({ dir: "/it's", journal: { ...journal, kind: 'file' }, machines: [machineOf(files)], nodes: [nodeOf(2, { state: 'down', stopped: true })] })
+  deepEqual(
+    warningsOf(snapshot, start).map(({ title, command }) => [title, command.replace(String.raw` --data '/it'\''s'`, ' DIR')]),
+    [
+      ['A disk on m1 is filling', 'du -h --max-depth 1 /d'],
+      ['n2 is down', 'allwrite start n2 DIR'],
+      ['The cluster has one vote', 'allwrite token DIR'],
+      ['There is no backup', 'allwrite backup --to /mnt/backups DIR'],
+      ['The server certificate on m1 expires in 1 day', 'openssl x509 -noout -enddate -in /c'],
+    ],
+  )
+})
