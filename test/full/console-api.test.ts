@@ -258,7 +258,7 @@ void describe('the console of one machine', { skip: needsCluster }, () => {
 })
 
 test('the console of every machine shows and controls the whole cluster', { skip: needsCluster }, async () => {
-  await using first = await startCluster({ nodes: 1, room: 2 })
+  await using first = await startCluster({ nodes: 1, room: 2, fsync: true })
   await using second = await startCluster({ nodes: 0, room: 3, joins: first })
   const [one, witness] = [await ConsoleClient.byLink(first), await ConsoleClient.byLink(second)]
   await withClient(first.urlOf(1), async (client) => {

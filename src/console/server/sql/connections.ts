@@ -77,13 +77,15 @@ export class Connections {
       const key = JSON.stringify([identity.user, database, nodes[0]?.info.id])
       const connection = this.#takeIdle(key) ?? (await this.#open(identity, database, nodes))
       this.#busy.add(connection)
+      let isReusable = false
       try {
-        return await connection.query<Result>(sql, values, AbortSignal.timeout(pollMsMax))
+        const result = await connection.query<Result>(sql, values, AbortSignal.timeout(pollMsMax))
+        // An idle connection to any other database would make DROP DATABASE fail.
+        isReusable = database === this.#cluster.database && !this.#isClosed
+        return result
       } finally {
         this.#busy.delete(connection)
-        // An idle connection to any other database would make DROP DATABASE fail.
-        if (connection.isUsable && database === this.#cluster.database && !this.#isClosed)
-          this.#idle.set(key, connection)
+        if (isReusable) this.#idle.set(key, connection)
         else connection.close()
       }
     })
