@@ -126,6 +126,7 @@ void describe('the console of one machine', { skip: needsCluster }, () => {
   test('a blocker on another node is shown and can be terminated, but not by pg_monitor', async () => {
     await withClient(cluster.urlOf(2), async (blocker) => {
       blocker.on('error', () => undefined)
+      await blocker.query('begin')
       await blocker.query(`select pg_advisory_lock(1), '${secret}'`)
       const waiting = sql('select pg_advisory_lock(1)', 1)
       const { sessions } = await until('the blocked session', async () => {

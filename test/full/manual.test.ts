@@ -102,6 +102,7 @@ test(
 test('operate, monitor: each command behaves as documented', options, async () => {
   assert.match(await type('allwrite status'), /cluster up/)
   assert.match(await type('curl http://127.0.0.1:15435/metrics'), /allwrite_node_up\{node="n4"\} 1/)
+  assert.match(await type('allwrite console'), /http:\/\/127\.0\.0\.1:15435\/console\/#\/login\?token=[\w-]{43}/)
   assert.match(await type("allwrite psql n2 -c 'select 1'"), /1 row/)
   await type('allwrite drain n2')
   assert.match(await type('allwrite status'), /n2 +serving, draining/)

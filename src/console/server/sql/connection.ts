@@ -24,6 +24,7 @@ const settings = Object.entries({
   default_transaction_isolation: 'read committed',
   client_min_messages: 'notice',
   quote_all_identifiers: 'off',
+  'allwrite.process_ids': 'cluster',
 })
 
 const messageBytesMax = 64 * 1024 * 1024
