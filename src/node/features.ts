@@ -15,6 +15,7 @@ import { extensions } from './features/extensions/index.ts'
 import { hotRows } from './features/hot-rows/index.ts'
 import { largeTransactions } from './features/large-transactions/index.ts'
 import { pidRegistry } from './features/pid-registry/index.ts'
+import { maintenance } from './features/maintenance/index.ts'
 import { materializedViews } from './features/materialized-views/index.ts'
 import { notify } from './features/notify/index.ts'
 import { procedures } from './features/procedures/index.ts'
@@ -50,6 +51,7 @@ export const features: readonly Feature[] = [
   concurrentIndexes,
   largeTransactions,
   databases,
+  maintenance,
   uniqueViolations,
   procedures,
   hotRows,

@@ -146,7 +146,7 @@ $$;
 --
 -- catalog-writes.sql covers the catalogs of this database. Writes to the others are found by their locks or, in a small
 -- catalog, by the transaction's own rows (age() <= 0 rules out nearly all rows without a function call). Planner
--- statistics are exempt, and so are the tables in schema allwrite that Allwrite's functions write.
+-- statistics are exempt (features/maintenance), and so are the tables in schema allwrite that Allwrite's functions write.
 --
 -- This runs for every transaction that fires a trigger. Reading the server's locks takes 0.3 ms, so they are read once,
 -- and they determine all tables and sequences to examine.
@@ -154,16 +154,17 @@ CREATE OR REPLACE FUNCTION allwrite.unseen_writes() RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   own_xid xid8 := allwrite.raw_pg_current_xact_id_if_assigned();
-  ddl boolean; statements boolean; found_name text; written oid[]; modified oid[]; closed oid[]; event_triggers oid[];
+  ddl boolean; statements boolean; found_name text; written oid[]; modified oid[]; closed oid[]; analyzed oid[]; event_triggers oid[];
 BEGIN
   IF own_xid IS NULL THEN RETURN NULL; END IF;
   SELECT count(*) > 0, coalesce(bool_or(kind = 'statement'), false) INTO ddl, statements FROM allwrite.ddl d WHERE d.xid = own_xid;
-  SELECT array_agg(l.relation) FILTER (WHERE l.locktype = 'relation'),
+  SELECT array_agg(l.relation) FILTER (WHERE l.locktype = 'relation' AND l.mode <> 'ShareUpdateExclusiveLock'),
+         array_agg(l.relation) FILTER (WHERE l.locktype = 'relation' AND l.mode = 'ShareUpdateExclusiveLock'),
          coalesce(array_agg(l.relation) FILTER (WHERE l.locktype = 'relation' AND l.mode = 'RowExclusiveLock'), '{}'),
          array_agg(l.relation) FILTER (WHERE l.locktype = 'relation' AND l.mode = 'AccessExclusiveLock'),
          array_agg(l.objid) FILTER (WHERE l.locktype = 'object' AND l.classid = 'pg_event_trigger'::regclass AND l.mode = 'AccessExclusiveLock')
-    INTO written, modified, closed, event_triggers FROM pg_lock_status() l
-   WHERE l.mode IN ('RowExclusiveLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') AND l.pid = allwrite.raw_pg_backend_pid();
+    INTO written, analyzed, modified, closed, event_triggers FROM pg_lock_status() l
+   WHERE l.mode IN ('RowExclusiveLock', 'ShareUpdateExclusiveLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') AND l.pid = allwrite.raw_pg_backend_pid();
   found_name := 'catalog ' || (allwrite.directly_written_catalogs(modified))[1];
   IF found_name IS NOT NULL THEN RETURN found_name; END IF;
   SELECT CASE WHEN n.nspname <> 'pg_catalog' THEN concat('table ', n.nspname, '.', c.relname)
@@ -192,6 +193,7 @@ BEGIN
   IF EXISTS (SELECT FROM allwrite.range g WHERE g.sequence = ANY (written) AND g.filenode <> (SELECT c.relfilenode FROM pg_class c WHERE c.oid = g.sequence)) THEN
     PERFORM allwrite.truncate_restarted();
   END IF;
+  IF analyzed IS NOT NULL THEN PERFORM allwrite.report_statistics(analyzed, ddl); END IF;
   PERFORM allwrite.finish_sequences();
   PERFORM allwrite.write_statements();
   RETURN NULL;

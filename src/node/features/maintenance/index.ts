@@ -1,0 +1,92 @@
+/**
+ * Makes VACUUM, ANALYZE and restored planner statistics take effect on every node (ADR 66).
+ *
+ * The origin node runs the command as usual, finds out which tables it processed (session.ts), and announces them in an
+ * advisory message (outbox.ts). Each other node repeats the work in the background (queue.ts, worker.ts). Nothing waits
+ * for that work, and it changes no data. A node that restarts loses its pending work, and autovacuum makes up for it.
+ *
+ * @module
+ */
+import pg from 'pg'
+import { AllwriteError } from '../../../core/errors.ts'
+import type { DatabaseId } from '../../../core/ids.ts'
+import { isDataError } from '../../apply/sql-applier/waivers.ts'
+import { sqlFile } from '../../catalog/sql-file.ts'
+import type { Feature, NodeServices, ServingHooks, ServingHost } from '../../feature.ts'
+import { callLater } from '../../util/timers.ts'
+import { maintenanceCodec } from './jobs.ts'
+import { createOutbox } from './outbox.ts'
+import { createMaintenanceQueue } from './queue.ts'
+import { maintenanceHooks, statisticsUpcall, statisticsUpcalls } from './session.ts'
+import { createWorker, type OpenDatabase } from './worker.ts'
+
+/**
+ * Starts the receiving side, which all databases of a node share. A message can arrive before this node has created
+ * its database, or while the database is closed for a copy.
+ */
+const startReceiver = ({ node, order, log, closing }: NodeServices) => {
+  const databases = new Map<DatabaseId, OpenDatabase>()
+  const workers = { statistics: createWorker(), vacuum: createWorker() }
+  const enqueue = createMaintenanceQueue({
+    async run(lane, job) {
+      await order.whenApplied(job.position, closing)
+      const database = databases.get(job.database)
+      if (database === undefined) throw new AllwriteError('unavailable', 'the database is not open')
+      await workers[lane].run(database, job)
+    },
+    isOwnFault: (error) => error instanceof AllwriteError || (error instanceof pg.DatabaseError && isDataError(error)),
+    onIdle: (lane) => workers[lane].disconnect(),
+    onDropped({ database, table, action }, error) {
+      if (error instanceof AllwriteError) return
+      // The message of an error may quote the table's values.
+      const reason = error === undefined ? 'too much pending work' : (error as { code?: string }).code
+      log.warn({ database, table, action: action.kind, reason }, 'skipped maintenance that another node has run')
+    },
+    after: callLater,
+  })
+  order.watch(({ entry, position }) => {
+    const message = entry.kind === 'note' && entry.node !== node ? maintenanceCodec.decode(entry) : undefined
+    if (message !== undefined) for (const job of message.jobs) enqueue({ ...job, database: message.database, position })
+  })
+  return { databases, workers: Object.values(workers) }
+}
+
+const receivers = new WeakMap<NodeServices['order'], ReturnType<typeof startReceiver>>()
+
+const serve = (host: ServingHost): ServingHooks => {
+  const { database, query, order, log, signal } = host
+  const onError = (error: unknown): void => {
+    if (!signal.aborted) log.warn({ err: error, database }, 'could not announce maintenance to the other nodes')
+  }
+  const outbox = createOutbox({
+    query,
+    announce: (jobs) => order.note(maintenanceCodec.encode({ database, jobs })),
+    after: callLater,
+    onError,
+  })
+  host.onClose(() => outbox.close())
+  const reporting = { outbox, query, openAnswers: host.openAnswers, onLost: host.onLost, onError }
+  return { upcalls: () => [statisticsUpcalls(reporting)], session: (session) => maintenanceHooks(session, reporting) }
+}
+
+export const maintenance: Feature = {
+  sql: sqlFile('features/maintenance/schema.sql', { statisticsUpcall }),
+  open(host) {
+    const receiver = receivers.get(host.order) ?? startReceiver(host)
+    receivers.set(host.order, receiver)
+    const database: OpenDatabase = { host, appliesDdl: false, closed: false }
+    receiver.databases.set(host.database, database)
+    host.onClose(() => {
+      database.closed = true
+      receiver.databases.delete(host.database)
+    })
+    return {
+      async beforeSqlApply(records) {
+        database.appliesDdl = records.some(({ schemaChange }) => schemaChange)
+        if (database.appliesDdl) for (const worker of receiver.workers) await worker.giveWayToDdl(database)
+      },
+      afterSqlApply: () => void (database.appliesDdl = false),
+      serve,
+    }
+  },
+}
