@@ -14,6 +14,7 @@ import { exportedSnapshots } from './features/exported-snapshots/index.ts'
 import { extensions } from './features/extensions/index.ts'
 import { hotRows } from './features/hot-rows/index.ts'
 import { largeTransactions } from './features/large-transactions/index.ts'
+import { logicalMessages } from './features/logical-messages/index.ts'
 import { pidRegistry } from './features/pid-registry/index.ts'
 import { maintenance } from './features/maintenance/index.ts'
 import { materializedViews } from './features/materialized-views/index.ts'
@@ -39,6 +40,7 @@ export const features: readonly Feature[] = [
   exportedSnapshots,
   tableLocks,
   notify,
+  logicalMessages,
   sequences,
   materializedViews,
   rowTypes,

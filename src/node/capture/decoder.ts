@@ -98,6 +98,10 @@ export const isStatementTable = (relation: Relation): boolean =>
 export const isNotificationTable = (relation: Relation): boolean =>
   relation.schema === 'allwrite' && relation.name === 'notification'
 
+/** Whether this is the table that carries transactional logical messages (features/logical-messages/schema.sql). */
+export const isMessageTable = (relation: Relation): boolean =>
+  relation.schema === 'allwrite' && relation.name === 'message'
+
 /**
  * Whether this is the table that starts concurrent index builds. A row in it makes its record a barrier that is applied
  * through SQL, like DDL. The record has no DDL keys, because starting the build neither reads nor changes rows, so no

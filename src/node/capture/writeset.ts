@@ -4,8 +4,8 @@
  * as chunks while its keys are collected.
  *
  * Rows of `allwrite.statements` become statement messages, each at its position among the changes. The statement is
- * replicated, but the table stays local. Rows of `allwrite.notification` are replicated as they are and have no keys,
- * because a notification conflicts with nothing (ADR 20).
+ * replicated, but the table stays local. Rows that carry a notification or a logical message are replicated as they are
+ * and have no keys, because they conflict with nothing (ADR 20, ADR 70).
  *
  * @module
  */
@@ -25,6 +25,7 @@ import { addDependencyKeys, holdsLocks, type Dependencies } from './dependencies
 import {
   isConcurrentTable,
   isDatabaseTable,
+  isMessageTable,
   isNotificationTable,
   isStatementTable,
   type StreamedTransaction,
@@ -237,7 +238,7 @@ class Translator implements FrameReader {
     const { keys, dependencies } = this.#options
     if (this.#written.size > 0 && this.#commands.some((command) => mayRename(command, this.#written))) keys.everyTable()
     if (this.#placed > 0 && !this.#beyondStatements) keys.reach(this.#reach)
-    if (this.notifies && !this.#keyed && !holdsLocks(dependencies) && dependencies.reads.length === 0)
+    if (!this.empty && !this.#keyed && !holdsLocks(dependencies) && dependencies.reads.length === 0)
       return new Uint8Array(0)
     addDependencyKeys(dependencies, keys)
     return keys.pack()
@@ -260,7 +261,7 @@ class Translator implements FrameReader {
   #row(message: Buffer, at: number): void {
     const local = message.readUInt32BE(1)
     const relation = this.#relationAt(local)
-    if (isNotificationTable(relation)) return this.#notification(message)
+    if (isNotificationTable(relation) || isMessageTable(relation)) return this.#event(relation, message)
     if (isStatementTable(relation)) return
     const { replaced } = this.#statements.hoists
     if (replaced.size > 0 && at < (replaced.get(local) ?? 0)) return
@@ -296,11 +297,11 @@ class Translator implements FrameReader {
     this.#lastKind = change.kind
   }
 
-  /** A notification's row is deleted immediately. Only the insert is replicated. */
-  #notification(message: Buffer): void {
+  /** The row of a notification or logical message is deleted immediately. Only the insert is replicated. */
+  #event(relation: Relation, message: Buffer): void {
     if (message[0] !== MessageType.insert) return
     this.empty = false
-    this.notifies = true
+    this.notifies ||= isNotificationTable(relation)
     this.#out.add(message)
   }
 

@@ -103,6 +103,7 @@ export const installSchema = async (
     sqlFile('catalog/sql/ddl/ddl-text.sql'),
     deterministicSql,
     moveBuiltinSql('pg_get_publication_tables', 'text[]') + sqlFile('catalog/sql/cdc/publications.sql'),
+    sqlFile('catalog/sql/cdc/replica-identity.sql'),
     slotChangesSql,
     sqlFile('catalog/sql/apply/runners.sql'),
     sqlFile('catalog/sql/apply/owners.sql'),

@@ -71,8 +71,8 @@ export interface Relation extends QualifiedName {
   /** Columns of the index that REPLICA IDENTITY USING INDEX names. */
   readonly identityColumns: readonly string[] | undefined
   /**
-   * The primary key's columns, if it is the table's only unique constraint. The replica identity is then FULL only for
-   * a backtrack window.
+   * The primary key's columns, if it is the table's only unique constraint. The replica identity is then FULL only if
+   * it was declared so, or for a backtrack window.
    */
   readonly onlyKey: ReadonlySet<string> | undefined
   readonly columns: readonly CatalogColumn[]
@@ -308,7 +308,7 @@ const relationOf = (
   keyColumns: new Set(indexes.filter(isHeapKey).flatMap(({ columns }) => columns.flatMap(({ name }) => name ?? []))),
 })
 
-/** Mirrors how allwrite.settle_tables() decides whether FULL is needed without a backtrack window. */
+/** Mirrors how allwrite.settle_identities() decides whether the primary key suffices. */
 const onlyKey = ({ inherits }: RawRelation, [index, another]: readonly RawIndex[]): ReadonlySet<string> | undefined =>
   index?.primary === true && index.immediate && !index.exclusion && another === undefined && !inherits
     ? new Set(index.columns.flatMap(({ name }) => name ?? []))

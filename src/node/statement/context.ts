@@ -94,7 +94,7 @@ const builtinsSql = `
  */
 const functionsSql = `
   SELECT p.proname,
-    bool_or(NOT (p.proname ~ '^(pg_(notify|get_publication_tables|blocking_pids|(try_)?advisory_.*|.*_backend(_pid)?|.*xact_.*|current_snapshot)|txid_.*|currval|lastval)$'
+    bool_or(NOT (p.proname ~ '^(pg_(notify|get_publication_tables|blocking_pids|logical_emit_message|(try_)?advisory_.*|.*_backend(_pid)?|.*xact_.*|current_snapshot)|txid_.*|currval|lastval)$'
       AND p.pronamespace = 'pg_catalog'::pg_catalog.regnamespace AND p.proowner = 10))::text AS added,
     bool_or(p.provolatile = 'v' OR p.prokind = 'p')::text AS volatile
   FROM pg_catalog.pg_proc p WHERE p.oid >= 16384 GROUP BY p.proname`

@@ -89,8 +89,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     switch (step.kind) {
       case 'session':
         return session.follow(step.session)
-      case 'notification':
-        return void (await client.query('SELECT allwrite.deliver($1, $2)', [...step.values]))
+      case 'event':
       case 'truncate':
         return void (await client.query(step.sql.text, [...step.sql.values]))
       case 'statement':

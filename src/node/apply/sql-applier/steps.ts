@@ -17,7 +17,7 @@ import {
   type RowChange,
   type Value,
 } from '../../../wire/pgoutput/messages.ts'
-import { isNotificationTable } from '../../capture/decoder.ts'
+import { isMessageTable, isNotificationTable } from '../../capture/decoder.ts'
 import type { QualifiedName } from '../../catalog/relations.ts'
 import { buildRowSearchKey, type RowSearchKey } from './row-search.ts'
 import { tableOf, truncateSql, type SqlStatement } from './row-sql.ts'
@@ -61,7 +61,8 @@ export type Step =
   | InsertStep
   | ChangeStep
   | { readonly kind: 'truncate'; readonly sql: SqlStatement }
-  | { readonly kind: 'notification'; readonly values: readonly unknown[] }
+  /** A notification or a logical message. */
+  | { readonly kind: 'event'; readonly sql: SqlStatement }
   | { readonly kind: 'statement'; readonly statement: Statement }
   /**
    * The following changes come from another session, or could be affected by settings that another table's functions
@@ -76,11 +77,18 @@ export type Step =
 const valuesMax = 16_384
 const insertBytesMax = 1 << 20
 
-/** Channel and payload of a row of `allwrite.notification`. */
-const notificationOf = (message: Buffer): readonly unknown[] => {
-  const change = parseRowChange(message)
-  assert(change.kind === 'insert', 'a notification is an inserted row')
-  return change.new.map((value) => (value == null ? value : Buffer.from(value).toString('utf8')))
+/**
+ * Returns the statement that delivers a row of `allwrite.notification` (channel and payload) or `allwrite.message` (prefix
+ * and content).
+ */
+const eventSql = (relation: Relation, change: RowChange): SqlStatement => {
+  assert(change.kind === 'insert', 'a notification or logical message is an inserted row')
+  return {
+    text: isMessageTable(relation)
+      ? 'SELECT allwrite.raw_pg_logical_emit_message(true, $1, $2::pg_catalog.bytea)'
+      : 'SELECT allwrite.deliver($1, $2)',
+    values: change.new.slice(0, 2).map((value) => (value == null ? null : Buffer.from(value).toString('utf8'))),
+  }
 }
 
 /** Yields the changes to the table's rows after the step at `from`, up to the first step that could move rows. */
@@ -92,7 +100,7 @@ export function* followingRows(
 ): Generator<readonly [ChangeStep, RowSearchKey]> {
   for (let i = from + 1; i < steps.length; i++) {
     const step = steps[i]
-    if (step === undefined || !['insert', 'change', 'notification'].includes(step.kind)) return
+    if (step === undefined || !['insert', 'change', 'event'].includes(step.kind)) return
     if (step.kind !== 'change' || step.table !== table) continue
     const sought = buildRowSearchKey(step.relation, step.change, step.keys, generated)
     if (sought !== undefined) yield [step, sought]
@@ -243,11 +251,9 @@ export const createStepReader = ({ keyNamesOf, rootOf }: TableMetadata): StepRea
           return
         default: {
           const relation = relationAt(message.readUInt32BE(1))
-          if (isNotificationTable(relation)) {
-            push({ kind: 'notification', values: notificationOf(message) })
-            return
-          }
           const change = parseRowChange(message)
+          if (isNotificationTable(relation) || isMessageTable(relation))
+            return push({ kind: 'event', sql: eventSql(relation, change) })
           if (change.kind === 'insert') return insert(relation, change.new, message.length)
           const { table, keys } = tableAndKeys(relation)
           enter(table)

@@ -32,7 +32,7 @@ REVOKE ALL ON FUNCTION allwrite.raw_${name}(${args}) FROM PUBLIC;`
 
 /**
  * Runs first. Moves the built-ins that the agent's own functions call by their raw names, and whose replacements do
- * more for users (features/activity, features/pid-registry, features/transaction-ids). All roles may call them.
+ * more for users (features/activity, features/logical-messages, features/pid-registry, features/transaction-ids). All roles may call them.
  */
 export const rawBuiltinsSql = String.raw`
 CREATE SCHEMA IF NOT EXISTS allwrite AUTHORIZATION allwrite;
@@ -40,6 +40,7 @@ GRANT USAGE ON SCHEMA allwrite TO PUBLIC;
 ${[
   ['pg_backend_pid', ''],
   ['pg_blocking_pids', 'integer'],
+  ...['text', 'bytea'].map((content) => ['pg_logical_emit_message', `boolean, text, ${content}, boolean`]),
   ['pg_cancel_backend', 'integer'],
   ['pg_terminate_backend', 'integer, bigint'],
   ...['pg_current_xact_id', 'txid_current', 'pg_current_snapshot', 'txid_current_snapshot'].map((name) => [name, '']),

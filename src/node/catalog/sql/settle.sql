@@ -99,24 +99,7 @@ BEGIN
     RAISE NOTICE '"%" is LOGGED: unlogged data is not replicated', target.name;
   END LOOP;
 
-  -- Use FULL if old values beyond the primary key are needed (RULES 6), or if there is no usable key. PostgreSQL
-  -- rejects an UPDATE under FULL if the table has a virtual column. The primary key must then suffice, and unknown old
-  -- values cause a table-level key.
-  FOR target IN
-    SELECT c.oid, c.relreplident,
-           NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisprimary AND i.indimmediate AND NOT i.indisexclusion)
-           OR NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attgenerated = 'v' AND NOT a.attisdropped)
-           AND (EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND (i.indisunique AND NOT i.indisprimary OR i.indisexclusion))
-             OR NOT c.relispartition AND EXISTS (SELECT FROM pg_inherits h WHERE h.inhrelid = c.oid)
-             OR allwrite.keeps_past(c.oid)) AS needs_full
-      FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-     WHERE c.oid = ANY (relations) AND c.relkind IN ('r', 'p') AND c.relpersistence = 'p'
-       AND n.nspname NOT IN ('pg_catalog', 'pg_toast', 'information_schema', 'allwrite') LOOP
-    IF target.needs_full AND target.relreplident <> 'f' OR NOT target.needs_full AND target.relreplident IN ('f', 'n') THEN
-      UPDATE pg_class SET relreplident = CASE WHEN target.needs_full THEN 'f' ELSE 'd' END::"char" WHERE oid = target.oid;
-      UPDATE pg_index SET indisreplident = false WHERE indrelid = target.oid AND indisreplident;
-    END IF;
-  END LOOP;
+  PERFORM allwrite.settle_identities(relations);
 
   FOR target IN
     SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
@@ -134,7 +117,7 @@ BEGIN
       FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
      WHERE c.oid = ANY (relations) AND c.relkind IN ('r', 'p') AND c.relpersistence = 'p'
        AND n.nspname NOT IN ('pg_catalog', 'pg_toast', 'information_schema')
-       AND (n.nspname <> 'allwrite' OR c.relname IN ('sequence', 'heartbeat', 'notification', 'pinned', 'connection',
+       AND (n.nspname <> 'allwrite' OR c.relname IN ('sequence', 'heartbeat', 'notification', 'message', 'pinned', 'connection',
                                                       'subscription', 'subscription_progress', 'subscription_table',
                                                       'advisory_lock', 'lock_beat', 'numbering', 'living_session', 'transaction_term', 'transaction_floor'))
        AND c.oid NOT IN (SELECT r.srrelid FROM pg_subscription_rel r WHERE r.srsubid = subscription AND r.srrelid = ANY (relations));

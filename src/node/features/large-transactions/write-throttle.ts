@@ -106,7 +106,11 @@ export const openWalMarkers = async (
   make() {
     const nonce = capture.nonce()
     const read = capture.captured(nonce)
-    const written = query(`SELECT pg_logical_emit_message(false, 'allwrite', $1, true)`, [`${nonce} 0`], 'mark')
+    const written = query(
+      `SELECT allwrite.raw_pg_logical_emit_message(false, 'allwrite', $1, true)`,
+      [`${nonce} 0`],
+      'mark',
+    )
     // The caller may have stopped waiting for these promises.
     for (const promise of [read, written]) promise.catch(() => undefined)
     return { written, read }

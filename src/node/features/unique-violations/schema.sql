@@ -16,7 +16,7 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   -- Reading more WAL than this is not worth the cost, so only the most recent part is read.
   range_max CONSTANT numeric := 4 * 1024 * 1024;
-  upto pg_lsn := pg_logical_emit_message(false, 'allwrite_flush', '', true);
+  upto pg_lsn := allwrite.raw_pg_logical_emit_message(false, 'allwrite_flush', '', true);
   relation oid;
   file oid;
   columns text;

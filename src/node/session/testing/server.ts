@@ -96,6 +96,7 @@ export async function sessionServer(): Promise<SessionServer> {
 
 const setup = `
 CREATE SCHEMA allwrite;
+CREATE FUNCTION allwrite.raw_pg_logical_emit_message(bool, text, text, bool) RETURNS pg_lsn STRICT LANGUAGE sql AS 'SELECT pg_logical_emit_message($1, $2, $3, $4)';
 CREATE FUNCTION allwrite.raw_pg_backend_pid() RETURNS int LANGUAGE sql AS 'SELECT pg_backend_pid()';
 CREATE FUNCTION allwrite.raw_pg_current_xact_id_if_assigned() RETURNS xid8 LANGUAGE sql AS 'SELECT pg_current_xact_id_if_assigned()';
 CREATE FUNCTION allwrite.capture(nonce text) RETURNS text LANGUAGE plpgsql AS $$ BEGIN RETURN pg_current_xact_id_if_assigned()::text; END $$;

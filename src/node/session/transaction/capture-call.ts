@@ -17,7 +17,7 @@ import { PreparedBatch, type AgentPreparedStatements } from '../backend/prepared
  * `allwrite.capture_plain()`.
  */
 const sql = Buffer.from(
-  `SELECT allwrite.raw_pg_current_xact_id_if_assigned()::pg_catalog.text, pg_catalog.pg_logical_emit_message(false, 'allwrite', ` +
+  `SELECT allwrite.raw_pg_current_xact_id_if_assigned()::pg_catalog.text, allwrite.raw_pg_logical_emit_message(false, 'allwrite', ` +
     `$1 OPERATOR(pg_catalog.||) allwrite.raw_pg_current_xact_id_if_assigned()::pg_catalog.text OPERATOR(pg_catalog.||) $2, true)`,
 )
 /** Two parameters of type text. */

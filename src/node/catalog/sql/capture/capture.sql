@@ -61,7 +61,7 @@ BEGIN
     PERFORM allwrite.finish_sequences();
     PERFORM allwrite.write_statements();
   END IF;
-  flushed := pg_catalog.pg_logical_emit_message(false, 'allwrite', pg_catalog.concat(nonce, ' ', xid, allwrite.session_context(), reads), true);
+  flushed := allwrite.raw_pg_logical_emit_message(false, 'allwrite', pg_catalog.concat(nonce, ' ', xid, allwrite.session_context(), reads), true);
   RETURN xid;
 END $$;
 
@@ -172,7 +172,7 @@ BEGIN
     FROM (SELECT * FROM pg_class WHERE oid = ANY (written) OFFSET 0) c JOIN pg_namespace n ON n.oid = c.relnamespace
    WHERE n.nspname IN ('pg_catalog', 'information_schema', 'allwrite') AND c.relkind = 'r'
      AND c.relname NOT IN ('pg_statistic', 'pg_statistic_ext_data') AND NOT (c.oid = ANY (allwrite.watched_catalogs()) AND c.oid <> ALL (coalesce(closed, '{}')))
-     AND CASE n.nspname WHEN 'allwrite' THEN c.relname NOT IN ('ddl', 'statements', 'quiet_until', 'catalog_checkpoint', 'command_count', 'sequence', 'range', 'rewritten', 'shadowed_type', 'past_row', 'notification', 'concurrent', 'database_command', 'connection', 'procedure',
+     AND CASE n.nspname WHEN 'allwrite' THEN c.relname NOT IN ('ddl', 'statements', 'quiet_until', 'catalog_checkpoint', 'command_count', 'sequence', 'range', 'rewritten', 'shadowed_type', 'past_row', 'notification', 'message', 'concurrent', 'database_command', 'connection', 'procedure',
                                                                  'subscription', 'subscription_progress', 'subscription_table', 'living_session')
               WHEN 'information_schema' THEN true
               ELSE c.relname LIKE 'pg_largeobject%' OR c.relname IN ('pg_shdepend', 'pg_tablespace') OR NOT statements AND c.relisshared OR NOT ddl END

@@ -32,7 +32,7 @@ DECLARE
 BEGIN
   -- No WAL has been written since the last command that was excluded from decoding (decoding-exclusion.sql).
   IF EXISTS (SELECT FROM allwrite.quiet_until q WHERE q.xid = allwrite.raw_pg_current_xact_id_if_assigned() AND q.at = pg_current_wal_insert_lsn()) THEN RETURN; END IF;
-  written := pg_logical_emit_message(false, 'allwrite_flush', '', true);
+  written := allwrite.raw_pg_logical_emit_message(false, 'allwrite_flush', '', true);
   FOR round IN 1 .. 2147483647 LOOP
     SELECT w.sent_lsn, w.pid INTO sent, walsender FROM pg_get_replication_slots() s JOIN pg_stat_get_wal_senders() w ON w.pid = s.active_pid,
            LATERAL pg_stat_get_activity(w.pid) a
@@ -300,6 +300,7 @@ BEGIN
   PERFORM allwrite.journal_rewritten(settings ->> 'search_path');
   IF tag IN ('CREATE EXTENSION', 'ALTER EXTENSION') THEN PERFORM allwrite.journal_extension_rows(settings ->> 'search_path'); END IF;
   IF tag IN ('CREATE MATERIALIZED VIEW', 'CREATE EXTENSION', 'ALTER EXTENSION') THEN PERFORM allwrite.journal_populated_views(relations, settings); END IF;
+  IF tag = 'ALTER TABLE' THEN PERFORM allwrite.declare_identity(statement, made); END IF;
   -- Only a unique index changes its table's replication requirements, and no index affects sequences.
   IF tag <> 'CREATE INDEX' OR statement ~* '\munique\M' THEN PERFORM allwrite.settle_tables(relations); END IF;
   PERFORM allwrite.check_publications(tag);
