@@ -13,9 +13,15 @@ const tablesSql = `SELECT format('%I.%I', n.nspname, c.relname) AS name FROM pg_
   WHERE (c.relkind = 'r' OR c.relkind = 'm' AND c.relispopulated) AND n.nspname !~ '^(pg_|allwrite)' AND n.nspname <> 'information_schema'
   ORDER BY 1`
 
+/** Summarizes large objects with their owners, privileges and pages. Returns no row if there are none. */
+const largeObjectsSql = `SELECT format('%s rows, %s', count(*), sum(hashtextextended(part, 0))) AS sum
+  FROM (SELECT concat_ws(' ', oid, lomowner::regrole, lomacl) FROM pg_largeobject_metadata
+        UNION ALL SELECT concat_ws(' ', loid, pageno, md5(data)) FROM pg_largeobject) AS parts (part)
+  HAVING count(*) > 0`
+
 const databasesSql = 'SELECT datname AS name FROM pg_database WHERE datallowconn AND NOT datistemplate ORDER BY 1'
 
-/** Reads every row of every user table in all databases. */
+/** Reads every row of every user table, and every large object, in all databases. */
 export const readTableChecksums = async (server: LocalServer): Promise<TableChecksums> => {
   const contents = new Map<string, string>()
   for (const database of await ask(server, undefined, (query) => namesOf(query, databasesSql))) {
@@ -26,6 +32,8 @@ export const readTableChecksums = async (server: LocalServer): Promise<TableChec
         )
         contents.set(`${database}.${table}`, row?.['sum'] ?? '')
       }
+      const [objects] = await query(largeObjectsSql)
+      if (objects?.['sum'] != null) contents.set(`${database}.pg_catalog.pg_largeobject`, objects['sum'])
     })
   }
   return contents

@@ -13,6 +13,7 @@ import { databases } from './features/databases/index.ts'
 import { exportedSnapshots } from './features/exported-snapshots/index.ts'
 import { extensions } from './features/extensions/index.ts'
 import { hotRows } from './features/hot-rows/index.ts'
+import { largeObjects } from './features/large-objects/index.ts'
 import { largeTransactions } from './features/large-transactions/index.ts'
 import { logicalMessages } from './features/logical-messages/index.ts'
 import { pidRegistry } from './features/pid-registry/index.ts'
@@ -40,6 +41,7 @@ export const features: readonly Feature[] = [
   exportedSnapshots,
   tableLocks,
   notify,
+  largeObjects,
   logicalMessages,
   sequences,
   materializedViews,

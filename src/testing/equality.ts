@@ -26,7 +26,15 @@ const userSchemas = `n.nspname not in ('pg_catalog', 'information_schema', 'pg_t
 /** The number of tables per query. With one query per table, round trips would dominate the time of a comparison. */
 const tablesMax = 50
 
-/** Count and checksum of every user table's and materialized view's rows, independent of their physical order. */
+/** Includes pages without an object. Returns no row if there are neither objects nor pages. */
+const largeObjectsSql = `select count(*) filter (where page is null) as objects, md5(string_agg(concat_ws(' ', oid, page, md5), ',' order by oid, page)) as md5
+  from (select oid, null as page, null as md5 from pg_largeobject_metadata union all select loid, pageno, md5(data) from pg_largeobject) as parts
+  having count(*) > 0`
+
+/**
+ * Count and checksum of every user table's and materialized view's rows, independent of their physical order, and of
+ * the large objects.
+ */
 export const checksums = async (client: pg.Client): Promise<Checksums> => {
   const tables = await client.query<{ name: string; literal: string }>(
     `select name, quote_literal(name) as literal
@@ -44,6 +52,8 @@ export const checksums = async (client: pg.Client): Promise<Checksums> => {
     const found = await client.query<{ name: string; rows: string; md5: string }>(questions.join('\nunion all\n'))
     for (const { name, rows, md5 } of found.rows) sums[name] = `${rows} rows, md5 ${md5}`
   }
+  const [objects] = (await client.query<{ objects: string; md5: string }>(largeObjectsSql)).rows
+  if (objects !== undefined) sums['large objects'] = `${objects.objects} objects, md5 ${objects.md5}`
   return sums
 }
 
@@ -116,6 +126,8 @@ const catalogQueries: Readonly<Record<string, string>> = {
     where pg_get_userbyid(p.pubowner) <> 'allwrite'`,
   event_triggers: `select concat_ws(' ', format('%I', evtname), evtevent, pg_get_userbyid(evtowner), evtfoid::regproc, evtenabled, evttags::text) as line from pg_event_trigger
     where pg_get_userbyid(evtowner) <> 'allwrite'`,
+  large_objects: `select concat_ws(' ', oid, lomowner::regrole, array(select unnest(lomacl)::text order by 1), obj_description(oid, 'pg_largeobject')) as line
+    from pg_largeobject_metadata`,
   languages: `select format('%I %s', lanname, lanacl) as line from pg_language`,
   settings: `select concat_ws(' ', d.datname, r.rolname, setconfig::text) as line from pg_db_role_setting s
     left join pg_database d on d.oid = s.setdatabase left join pg_roles r on r.oid = s.setrole where s.setrole = 0 or r.rolname !~ '^allwrite'`,

@@ -158,11 +158,11 @@ test('a backtrack blocks unthrottled writers on every node and commits', { skip 
 })
 
 test('a backtrack whose commit fails prints only the error', { skip }, async () => {
-  // The constraint writes a large object during the backtrack, which the cluster rejects at commit.
+  // The constraint writes an untracked large object during the backtrack, which the cluster rejects at commit.
   await client.query(`
     create function spoil() returns boolean language plpgsql immutable as $$
     begin
-      if current_setting('application_name') = 'allwrite backtrack' then perform lo_create(0); end if;
+      if current_setting('application_name') = 'allwrite backtrack' then perform allwrite.raw_lo_create(0); end if;
       return true;
     end $$`)
   await client.query(

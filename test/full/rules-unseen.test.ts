@@ -185,7 +185,7 @@ test(
  * applied on every node.
  */
 const hiddenWrites: readonly (readonly [name: string, body: string, refused: RegExp | undefined])[] = [
-  ['a large object', `perform lo_from_bytea(0, 'x')`, /large objects/],
+  ['a large object', `perform lo_from_bytea(0, 'x')`, undefined],
   ['a large object by another name', 'perform make_lo(0)', /a large object/],
   [
     'a role',

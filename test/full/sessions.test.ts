@@ -211,13 +211,13 @@ test('ALTER SYSTEM changes only the server of its own node', { skip: needsCluste
 
 test('a command that cannot be replicated yet is rejected explicitly (RULES 5)', { skip: needsCluster }, async () => {
   const refused = [
-    'select lo_create(0)',
+    'select allwrite.raw_lo_create(0)',
     'create database other tablespace elsewhere',
     'alter system set shared_buffers = 1000',
     `create subscription s connection '' publication p`,
     `prepare transaction 'x'`,
     `do $$ begin execute 'notify channel'; end $$`,
-    `do $$ begin perform lo_create(0); end $$`,
+    `do $$ begin perform allwrite.raw_lo_create(0); end $$`,
   ]
   for (const statement of refused) {
     const error = await withClient(2, (client) => errorOf(client.query(statement)))

@@ -6,7 +6,6 @@
  */
 import type { EndpointKind, KnownDifference } from './suite.ts'
 
-const largeObjects = 'Large objects are refused (0A000, docs/sql.md): logical decoding does not show them.'
 const literals =
   'SET standard_conforming_strings = off is refused (0A000): the agent reads statements with the standard’s literals.'
 const processId =
@@ -22,7 +21,6 @@ const runsAgain =
 const pooled: readonly EndpointKind[] = ['cluster', 'pinned']
 
 export const differences: readonly KnownDifference[] = [
-  { suite: 'pgx', test: 'TestLargeObjects*', reason: largeObjects },
   { suite: 'pgx', test: 'TestConnSimpleProtocolRefusesNonStandardConformingStrings', reason: literals },
   { suite: 'pgx', test: 'TestFatalRxError', reason: processId },
   { suite: 'pgx', test: 'TestFatalTxError', reason: processId },
@@ -32,5 +30,4 @@ export const differences: readonly KnownDifference[] = [
   { suite: 'programs', test: 'exporter: pg_replication_slots_*', reason: replication },
   { suite: 'programs', test: 'exporter: pg_stat_replication_*', reason: replication },
   { suite: 'programs', test: 'exporter: pg_settings_plpgsql_*', reason: plpgsql },
-  { suite: 'jdbc', test: 'large objects', reason: largeObjects },
 ]

@@ -102,6 +102,10 @@ export const isNotificationTable = (relation: Relation): boolean =>
 export const isMessageTable = (relation: Relation): boolean =>
   relation.schema === 'allwrite' && relation.name === 'message'
 
+/** Whether this is the table with one row for each large object (features/large-objects/schema.sql). */
+export const isLargeObjectTable = (relation: Relation): boolean =>
+  relation.schema === 'allwrite' && relation.name === 'large_object'
+
 /**
  * Whether this is the table that starts concurrent index builds. A row in it makes its record a barrier that is applied
  * through SQL, like DDL. The record has no DDL keys, because starting the build neither reads nor changes rows, so no
@@ -139,6 +143,8 @@ export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) =>
   const relations = new Map<number, CachedRelation>()
   let current: StreamedTransaction | undefined
   let place = 0
+  /** The ID of the table whose rows only resume streaming (catalog/sql/capture/streaming.sql). */
+  let streamingTable: number | undefined
   // Tracks a transaction that arrived whole at its commit. It was not streamed, so it was never captured.
   let plainXid: number | undefined
   let plainRows = 0
@@ -174,7 +180,9 @@ export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) =>
     const known = relations.get(relationId)
     if (known !== undefined && known.body.equals(body)) return
     const own = Buffer.from(body)
-    relations.set(relationId, { body: own, relation: parseRelation(own) })
+    const relation = parseRelation(own)
+    relations.set(relationId, { body: own, relation })
+    if (relation.schema === 'allwrite' && relation.name === 'streaming') streamingTable = relationId
   }
 
   /** Returns a relation's number in the record. Writes its definition to the log if it is new or has changed. */
@@ -198,7 +206,9 @@ export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) =>
   const rowChange = (transaction: StreamedTransaction, bytes: Buffer, start: number, end: number): void => {
     if (transaction.sealed) return events.onTripwire('a row was written after the capture message', transaction.xid)
     const subxid = bytes.readUInt32BE(start + 1)
-    const local = localRelation(transaction, bytes.readUInt32BE(start + 5))
+    const relationId = bytes.readUInt32BE(start + 5)
+    if (relationId === streamingTable) return
+    const local = localRelation(transaction, relationId)
     const frame = transaction.log.reserve(subxid, end - start - 4, place)
     frame[0] = bytes[start] as number
     frame.writeUInt32BE(local, 1)

@@ -41,7 +41,7 @@ export interface JournaledChange {
 }
 
 const told =
-  /^(?:(?:create|alter|drop) (?:table|index|view|sequence|type|domain|function|procedure|trigger|rule|policy|schema)|(?:create|refresh) materialized view|create table as|select into|comment|grant|revoke)$/
+  /^(?:(?:create|alter|drop) (?:table|index|view|sequence|type|domain|function|procedure|trigger|rule|policy|schema)|(?:create|refresh) materialized view|create table as|select into|alter large object|comment|grant|revoke)$/
 /** The agent's own statement kinds, which concern rows of tables that other commands in the transaction change. */
 const ofRows = /^(?:value|rows|restart)$/
 const code = /^(?:create|alter|drop) (?:view|function|procedure|trigger|rule|policy|domain|type)$/
@@ -49,8 +49,11 @@ const newRole = /^\s*create\s+(?:role|user|group)\s+("(?:[^"]|"")*"|[^\s";]+)/i
 const rights = /\b(?:in\s+role|in\s+group|admin|role|user)\s/i
 const untold =
   /\ball\s+(?:tables|sequences|functions|procedures|routines|in)\b|\bon\s+(?:database|language|foreign|parameter|type|domain)\b|\bu&"/i
-/** Matches commands that affect a role's objects beyond those named, or that concern a database. */
-const shared = /\bowned\b|\bon\s+(?:database|parameter)\b/i
+/**
+ * Matches commands that affect a role's objects beyond those named, or that concern a database. Default privileges on
+ * large objects are included, because creating one depends on them ({@link roleNames}).
+ */
+const shared = /\bowned\b|\bon\s+(?:database|parameter|large\s+objects)\b/i
 /** Matches a statement that may mention a role. */
 const mentionsRoles = /\b(?:to|from|owner|owned|authorization|role|user|group)\b/i
 /** Captures the object list between ON and TO or FROM, without the object type. */
@@ -126,3 +129,14 @@ export const schemaNames = ({ statement, kind, objects, tables }: JournaledChang
     ofCode: code.test(kind),
   }
 }
+
+/** Returns the names of a record that has no DDL, but that other nodes apply as this role. */
+export const roleNames = (role: string): SchemaNames => ({
+  changes: [],
+  former: [],
+  names: [],
+  roles: [role],
+  beyond: 'nothing',
+  ofRole: false,
+  ofCode: false,
+})

@@ -18,6 +18,7 @@ import {
   parseTruncate,
   type Relation,
   type RowChange,
+  type Value,
 } from '../../wire/pgoutput/messages.ts'
 import { authorMessage, narrowChange, narrowDefinition, type Author, type NarrowedRelation } from './old-values.ts'
 import type { Frame, FrameReader } from './change-log.ts'
@@ -25,6 +26,7 @@ import { addDependencyKeys, holdsLocks, type Dependencies } from './dependencies
 import {
   isConcurrentTable,
   isDatabaseTable,
+  isLargeObjectTable,
   isMessageTable,
   isNotificationTable,
   isStatementTable,
@@ -33,7 +35,7 @@ import {
 import { createHoistFinder, type Hoists } from './hoist.ts'
 import { widestScope, conflictScopeOf, type ConflictScope } from '../catalog/lock-protected-ddl.ts'
 import type { RecordKeys } from './keys.ts'
-import { schemaNames } from './schema-names.ts'
+import { roleNames, schemaNames } from './schema-names.ts'
 import type { CapturedStatement } from './statement-row.ts'
 
 /** Writesets up to this size are stored inline in their group. Larger ones are appended as chunks. */
@@ -155,6 +157,9 @@ class Payload {
   }
 }
 
+const columnText = (relation: Relation, values: readonly Value[], name: string): string =>
+  Buffer.from(values[relation.columns.findIndex((column) => column.name === name)] ?? []).toString('utf8')
+
 const statementMessage = (statement: Statement): Buffer =>
   Buffer.concat([Buffer.from([MessageType.statement]), Buffer.from(JSON.stringify(statement))])
 
@@ -270,6 +275,8 @@ class Translator implements FrameReader {
     this.empty = false
     if (isConcurrentTable(relation)) this.schemaChange = this.#beyondStatements = true
     if (isDatabaseTable(relation)) this.#databaseCommand(relation, change)
+    if (change.kind === 'insert' && isLargeObjectTable(relation))
+      this.#options.keys.schema(roleNames(columnText(relation, change.new, 'creator')))
     // Allwrite's own tables are never renamed.
     if (relation.schema !== 'allwrite') this.#written.add(relation.name)
     this.#options.keys.row(relation, change)
@@ -309,8 +316,7 @@ class Translator implements FrameReader {
     this.schemaChange = true
     this.#beyondStatements = true
     if (change.kind !== 'insert') return
-    const value = (name: string): string =>
-      Buffer.from(change.new[relation.columns.findIndex((column) => column.name === name)] ?? []).toString('utf8')
+    const value = (name: string): string => columnText(relation, change.new, name)
     this.#options.keys.databases(
       ['drop', 'close'].includes(value('kind')) ? databaseId(Number(value('target'))) : undefined,
     )

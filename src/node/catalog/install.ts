@@ -18,7 +18,7 @@
 import { createHash } from 'node:crypto'
 import { releaseMembersSql } from './extension-members.ts'
 import { sqlFile } from './sql-file.ts'
-import { builtinsSql, rawBuiltinsSql, moveBuiltinSql } from './sql/builtins.ts'
+import { rawBuiltinsSql, moveBuiltinSql } from './sql/builtins.ts'
 import { ddlSql, sharedCatalogs } from './sql/ddl/ddl.ts'
 import { clockTypes, deterministicSql } from './sql/ddl/deterministic.ts'
 import { currentSettings, losslessSettings, losslessSetClauses, defaultRowSettings } from './sql/value-settings.ts'
@@ -96,7 +96,6 @@ export const installSchema = async (
     rawBuiltinsSql,
     sqlFile('catalog/sql/tables.sql'),
     sqlFile('catalog/sql/ddl/session-settings.sql'),
-    builtinsSql,
     sqlFile('coordination/upcall.sql', { upcallSqlState }),
     ...features.flatMap(({ builtinSql }) => builtinSql ?? []),
     sqlFile('catalog/sql/settle.sql'),
@@ -111,6 +110,7 @@ export const installSchema = async (
     decodingExclusionSql,
     sqlFile('catalog/sql/apply/apply.sql', { setExact: losslessSetClauses }),
     sqlFile('catalog/sql/capture/catalog-writes.sql'),
+    sqlFile('catalog/sql/capture/streaming.sql'),
     sqlFile('catalog/sql/ddl/copied-defaults.sql', {
       setExact: losslessSetClauses,
       exact: JSON.stringify(losslessSettings),

@@ -34,7 +34,7 @@ export type ConflictScope = 'none' | 'statements' | 'all'
  * does.
  */
 const unread =
-  /^(?:grant|revoke|comment|create schema|refresh materialized view|alter default privileges|(?:create|alter|drop) (?:publication|statistics))$/
+  /^(?:grant|revoke|comment|create schema|refresh materialized view|alter default privileges|alter large object|(?:create|alter|drop) (?:publication|statistics))$/
 const ofRoles = /^\s*(?:(?:create|alter|drop)\s+(?:role|user|group)|grant|revoke)\s/i
 /**
  * As in PostgreSQL, the code that produced rows may change after they were written. Commands on triggers, rules and

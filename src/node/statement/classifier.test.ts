@@ -265,7 +265,7 @@ const examples: Readonly<Record<string, readonly string[]>> = {
     'create schema s create unlogged table x (a int)',
     'declare c cursor with hold for select f()',
     'declare c cursor with hold for select * from t for update',
-    'grant select on large object 1 to r',
+    'grant create on tablespace s to r',
   ],
 }
 

@@ -51,7 +51,6 @@ const refusedNodes: Readonly<Record<string, readonly [feature: string, explanati
 /** Object types whose DROP, RENAME, OWNER TO and ALTER are refused, with their SQL name. */
 const refusedObjects: Readonly<Record<string, string>> = {
   OBJECT_TABLESPACE: 'TABLESPACE',
-  OBJECT_LARGEOBJECT: 'LARGE OBJECT',
 }
 
 /** Returns the rejection for a parse node, or undefined if it may run. Does not check queries nested in the node. */
@@ -80,14 +79,13 @@ export function refusal(
     }
     case 'GrantStmt': {
       const object = text(body['objtype'])
-      if (object === 'OBJECT_LARGEOBJECT' || object === 'OBJECT_TABLESPACE')
-        return no(`GRANT or REVOKE on ${refusedObjects[object] ?? object}`)
+      if (object === 'OBJECT_TABLESPACE') return no(`GRANT or REVOKE on ${refusedObjects[object] ?? object}`)
       return undefined
     }
     case 'SecLabelStmt':
     case 'CommentStmt': {
       const object = text(body['objtype'])
-      if (object === 'OBJECT_LARGEOBJECT' || object === 'OBJECT_TABLESPACE' || object === 'OBJECT_SUBSCRIPTION')
+      if (object === 'OBJECT_TABLESPACE' || object === 'OBJECT_SUBSCRIPTION')
         return no(
           `${type === 'CommentStmt' ? 'COMMENT' : 'SECURITY LABEL'} ON ${refusedObjects[object] ?? 'SUBSCRIPTION'}`,
         )

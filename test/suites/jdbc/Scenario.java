@@ -231,6 +231,36 @@ public class Scenario {
       }
     });
 
+    tests.put("Blob and Clob, as Hibernate's @Lob uses them", () -> {
+      try (Connection c = connect()) {
+        c.createStatement().execute("create table lobs (id int primary key, picture oid, notes oid)");
+        c.setAutoCommit(false);
+        byte[] bytes = new byte[1_000_001];
+        new java.util.Random(1).nextBytes(bytes);
+        try (PreparedStatement s = c.prepareStatement("insert into lobs values (1, ?, ?)")) {
+          s.setBlob(1, new java.io.ByteArrayInputStream(bytes));
+          s.setClob(2, new javax.sql.rowset.serial.SerialClob("some notes".toCharArray()));
+          s.executeUpdate();
+        }
+        c.commit();
+        try (ResultSet r = c.createStatement().executeQuery("select picture from lobs")) {
+          r.next();
+          java.sql.Blob blob = r.getBlob(1);
+          blob.setBytes(2048, new byte[] {1, 2, 3});
+          blob.truncate(500_000);
+        }
+        c.commit();
+        System.arraycopy(new byte[] {1, 2, 3}, 0, bytes, 2047, 3);
+        c.setReadOnly(true);
+        try (ResultSet r = c.createStatement().executeQuery("select picture, convert_from(lo_get(notes), 'UTF8') from lobs")) {
+          r.next();
+          same(true, java.util.Arrays.equals(java.util.Arrays.copyOf(bytes, 500_000), r.getBlob(1).getBinaryStream().readAllBytes()));
+          same("some notes", r.getString(2));
+        }
+        c.commit();
+      }
+    });
+
     tests.put("types there and back, as text and binary", () -> {
       try (Connection c = connect("prepareThreshold", "-1"); Connection t = connect("binaryTransfer", "false")) {
         for (Connection each : List.of(c, t)) for (int i = 0; i < 3; i++) {

@@ -7,19 +7,6 @@
  * allwrite.unseen_writes() still detects their writes.
  */
 
-const ofLargeObjects: readonly (readonly [name: string, args: string, returns: string])[] = [
-  ['lo_creat', 'integer', 'oid'],
-  ['lo_create', 'oid', 'oid'],
-  ['lo_from_bytea', 'oid, bytea', 'oid'],
-  ['lo_import', 'text', 'oid'],
-  ['lo_import', 'text, oid', 'oid'],
-  ['lo_put', 'oid, bigint, bytea', 'void'],
-  ['lo_truncate', 'integer, integer', 'integer'],
-  ['lo_truncate64', 'integer, bigint', 'integer'],
-  ['lo_unlink', 'oid', 'integer'],
-  ['lowrite', 'integer, bytea', 'integer'],
-]
-
 /** Moves a built-in to schema allwrite and restricts it to the agent, which frees its name in pg_catalog. */
 export const moveBuiltinSql = (name: string, args: string): string => String.raw`
 DO $move$
@@ -54,18 +41,6 @@ ${[
   )
   .join('\n')}
 `
-
-const refuse = ([
-  name,
-  args,
-  returns,
-]: (typeof ofLargeObjects)[number]): string => String.raw`${moveBuiltinSql(name, args)}
-CREATE OR REPLACE FUNCTION pg_catalog.${name}(${args}) RETURNS ${returns} LANGUAGE plpgsql VOLATILE AS $$
-BEGIN
-  RAISE EXCEPTION 'large objects are not replicated yet' USING ERRCODE = '0A000', HINT = 'Store the data in a bytea column.';
-END $$;`
-
-export const builtinsSql = ofLargeObjects.map(refuse).join('\n')
 
 /** The SQLSTATE of upcall notices. */
 export const upcallSqlState = 'AW002'

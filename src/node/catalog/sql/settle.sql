@@ -108,6 +108,8 @@ BEGIN
     PERFORM allwrite.settle_triggers(target.oid);
   END LOOP;
 
+  PERFORM allwrite.replace_lo_manage();
+
   -- The apply worker silently skips a table that has no such row.
   SELECT s.oid INTO subscription FROM pg_subscription s
    WHERE s.subname = 'allwrite' AND s.subdbid = (SELECT oid FROM pg_database WHERE datname = current_database());
@@ -119,7 +121,8 @@ BEGIN
        AND n.nspname NOT IN ('pg_catalog', 'pg_toast', 'information_schema')
        AND (n.nspname <> 'allwrite' OR c.relname IN ('sequence', 'heartbeat', 'notification', 'message', 'pinned', 'connection',
                                                       'subscription', 'subscription_progress', 'subscription_table',
-                                                      'advisory_lock', 'lock_beat', 'numbering', 'living_session', 'transaction_term', 'transaction_floor'))
+                                                      'advisory_lock', 'lock_beat', 'numbering', 'living_session', 'transaction_term', 'transaction_floor',
+                                                      'large_object', 'large_object_pages'))
        AND c.oid NOT IN (SELECT r.srrelid FROM pg_subscription_rel r WHERE r.srsubid = subscription AND r.srrelid = ANY (relations));
   END IF;
 END $$;

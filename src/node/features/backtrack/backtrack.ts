@@ -50,6 +50,7 @@ interface Question {
   readonly do: 'reach' | 'plan' | 'reserve' | 'undo' | 'preview' | 'rows' | 'keys' | 'history'
   readonly target?: Target
   readonly tables?: readonly TableId[] | null
+  readonly hasOidColumn?: boolean
   readonly locked?: readonly TableId[]
   /** The transaction had written and locked nothing before the backtrack. */
   readonly fresh?: boolean
@@ -90,7 +91,8 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
     // The locked tables get no new writes, so all of their changes are applied after this wait.
     await options.catchUp()
     const at = options.applied()
-    const found = await computeCompensatingChanges(options, { after, to: at, tables })
+    const { hasOidColumn } = question
+    const found = await computeCompensatingChanges(options, { after, to: at, tables, hasOidColumn })
     const isLocked = ([schema, name]: TableId): boolean =>
       question.locked?.some((one) => one[0] === schema && one[1] === name) === true
     const more = found
@@ -118,7 +120,7 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
       return {}
     }
     const after = await resolveBacktrackTarget(options, question.target ?? { position: known.latest }, known)
-    const range = { after, to: options.applied(), tables }
+    const range = { after, to: options.applied(), tables, hasOidColumn: question.hasOidColumn }
     if (question.do === 'preview') return { rows: await previewBacktrack(options, range) }
     if (question.do === 'rows') {
       const changes = await computeCompensatingChanges(options, range)

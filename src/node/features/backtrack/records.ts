@@ -21,6 +21,7 @@ import {
 } from '../../../wire/pgoutput/messages.ts'
 import { createMessageJoiner, forEachMessage, slicesOf } from '../../catalog/frames.ts'
 import type { Order } from '../../order/order.ts'
+import { isLargeObjectTable } from '../../capture/decoder.ts'
 import { parseAuthor, type Author } from '../../capture/old-values.ts'
 
 /** One transaction. */
@@ -49,6 +50,8 @@ export interface ChangeVisitor {
   readonly truncate: (transaction: Transaction, relation: Relation) => void
   /** Called for each DDL statement. */
   readonly statement: (transaction: Transaction, statement: Statement, record: WritesetRecord) => void
+  /** Called for each large object that a transaction created (`insert`), changed or unlinked. */
+  readonly largeObject?: (transaction: Transaction, kind: JournaledChange['kind']) => void
 }
 
 export interface HistoryReader {
@@ -69,10 +72,13 @@ const recordReader = (
   const relations: (Relation | undefined)[] = []
   let transaction: Transaction = { ...head, node: nodeName(head.node), author: undefined }
   let past: readonly Value[] | undefined
+  /** The record's number for the table of large objects. */
+  let largeObjects: number | undefined
   return (message) => {
     switch (message[0]) {
       case MessageType.relation: {
         const relation = parseRelation(message.subarray(5))
+        if (isLargeObjectTable(relation)) largeObjects = message.readUInt32BE(1)
         const isWanted = relation.schema !== ownSchema && visitor.wants(relation)
         relations[message.readUInt32BE(1)] = isWanted ? relation : undefined
         return
@@ -95,6 +101,7 @@ const recordReader = (
       case MessageType.insert:
       case MessageType.update:
       case MessageType.delete: {
+        if (message.readUInt32BE(1) === largeObjects) visitor.largeObject?.(transaction, parseRowChange(message).kind)
         const relation = relations[message.readUInt32BE(1)]
         if (relation === undefined) return
         const change = parseRowChange(message)

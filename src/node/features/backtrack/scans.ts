@@ -22,6 +22,8 @@ export interface Range {
   readonly to: Position
   /** Undefined means all tables. */
   readonly tables: readonly TableId[] | undefined
+  /** True if one of the named tables has a column that can refer to a large object. */
+  readonly hasOidColumn?: boolean | undefined
 }
 
 export interface Scanner extends HistoryReader {
@@ -56,11 +58,11 @@ const refused = (what: string, { position }: Transaction): AllwriteError =>
     hint: `Backtrack to position ${position} or later. To recover an earlier state, restore a backup into a separate cluster with --before ${position} and copy the table from there.`,
   })
 
-/** Returns visitor callbacks that throw on TRUNCATE, and on DDL that a backtrack cannot cross. */
+/** Returns visitor callbacks that throw on TRUNCATE, and on DDL and large objects that a backtrack cannot cross. */
 const barriers = (
   { schema }: Scanner,
-  tables: readonly TableId[] | undefined,
-): Pick<ChangeVisitor, 'truncate' | 'statement'> => {
+  { tables, hasOidColumn }: Range,
+): Pick<ChangeVisitor, 'truncate' | 'statement' | 'largeObject'> => {
   const hashes = new Set(
     tables?.flatMap(([namespace, name]) => {
       const hash = schema.tableHash(`${namespace}.${name}`)
@@ -81,15 +83,20 @@ const barriers = (
       if (!harmless.test(text) && !refreshing.test(text) && concerns(record))
         throw refused(`schema change "${cut(text)}"`, transaction)
     },
+    // A table's earlier rows cannot refer to an object that was created later.
+    largeObject(transaction, kind) {
+      if (tables === undefined || (hasOidColumn === true && kind !== 'insert'))
+        throw refused('a change to a large object', transaction)
+    },
   }
 }
 
 /** Returns the tables whose rows changed in the range. */
-export const changedTables = async (scanner: Scanner, { after, to, tables }: Range): Promise<readonly TableId[]> => {
+export const changedTables = async (scanner: Scanner, range: Range): Promise<readonly TableId[]> => {
   const found = new Map<string, TableId>()
-  await readCommittedChanges(scanner, after, to, {
-    ...barriers(scanner, tables),
-    wants: wantedOf(tables),
+  await readCommittedChanges(scanner, range.after, range.to, {
+    ...barriers(scanner, range),
+    wants: wantedOf(range.tables),
     change: (_, { schema, name }) => void found.set(tableName(schema, name), [schema, name]),
   })
   return [...found.values()]
@@ -100,10 +107,7 @@ export const changedTables = async (scanner: Scanner, { after, to, tables }: Ran
  *
  * @throws AllwriteError too_large
  */
-export const computeCompensatingChanges = async (
-  scanner: Scanner,
-  { after, to, tables }: Range,
-): Promise<readonly TableUndo[]> => {
+export const computeCompensatingChanges = async (scanner: Scanner, range: Range): Promise<readonly TableUndo[]> => {
   const { schema } = scanner
   const found = new Map<string, TableUndo>()
   /** Caches the last lookup, keyed by the identity of the record's relation object. */
@@ -121,9 +125,9 @@ export const computeCompensatingChanges = async (
     last = { relation, table }
     return table
   }
-  await readCommittedChanges(scanner, after, to, {
-    ...barriers(scanner, tables),
-    wants: wantedOf(tables),
+  await readCommittedChanges(scanner, range.after, range.to, {
+    ...barriers(scanner, range),
+    wants: wantedOf(range.tables),
     change(_, relation, change) {
       const { net } = tableOf(relation)
       const before = net.rows
@@ -154,16 +158,13 @@ export interface PreviewLine {
 const counts = { insert: 'inserted', update: 'updated', delete: 'deleted' } as const
 
 /** Returns at most {@link linesMax} lines, newest first. */
-export const previewBacktrack = async (
-  scanner: Scanner,
-  { after, to, tables }: Range,
-): Promise<readonly PreviewLine[]> => {
+export const previewBacktrack = async (scanner: Scanner, range: Range): Promise<readonly PreviewLine[]> => {
   const lines: PreviewLine[] = []
   let current = new Map<string, PreviewLine>()
   let at = ''
-  await readCommittedChanges(scanner, after, to, {
-    ...barriers(scanner, tables),
-    wants: wantedOf(tables),
+  await readCommittedChanges(scanner, range.after, range.to, {
+    ...barriers(scanner, range),
+    wants: wantedOf(range.tables),
     change({ position, index, node, author }, { schema, name }, { kind }) {
       const transaction = `${position} ${index}`
       if (transaction !== at) current = new Map()

@@ -25,6 +25,16 @@ CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.past_answer (request uuid PRIMARY K
 CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.past_row (request uuid NOT NULL, shape integer NOT NULL, "row" text[] NOT NULL);
 REVOKE ALL ON allwrite.past_answer, allwrite.past_row FROM PUBLIC;
 
+-- Returns whether one of these [schema, name] pairs has a column of type oid, or of a domain or array over it.
+CREATE OR REPLACE FUNCTION allwrite.has_oid_column(tables jsonb) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  WITH RECURSIVE used (type) AS (
+    SELECT a.atttypid FROM jsonb_array_elements(nullif(tables, 'null')) t JOIN pg_attribute a ON a.attrelid = to_regclass(format('%I.%I', t->>0, t->>1)) AND a.attnum > 0
+    UNION SELECT unnest(ARRAY[t.typbasetype, t.typelem]) FROM used JOIN pg_type t ON t.oid = used.type)
+  SELECT 'oid'::regtype IN (SELECT type FROM used)
+$$;
+REVOKE ALL ON FUNCTION allwrite.has_oid_column(jsonb) FROM PUBLIC;
+
 CREATE OR REPLACE FUNCTION allwrite.ask_past(question jsonb) RETURNS jsonb
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE mine uuid := gen_random_uuid(); found jsonb; said text; detail text; hint text;
@@ -33,7 +43,7 @@ BEGIN
     RAISE EXCEPTION 'backtrack and row history are not supported at isolation level %', upper(current_setting('transaction_isolation')) USING ERRCODE = '0A000',
       HINT = 'Use READ COMMITTED: BEGIN ISOLATION LEVEL READ COMMITTED.';
   END IF;
-  PERFORM allwrite.ask_agent(concat('@aboutPast@ ', question || jsonb_build_object('request', mine)));
+  PERFORM allwrite.ask_agent(concat('@aboutPast@ ', question || jsonb_build_object('request', mine, 'hasOidColumn', allwrite.has_oid_column(question->'tables'))));
   SELECT a.answer INTO found FROM allwrite.past_answer a WHERE a.request = mine;
   IF found IS NULL THEN RAISE EXCEPTION 'the agent did not respond' USING ERRCODE = '57P03', HINT = 'Try again.'; END IF;
   IF found ? 'error' THEN

@@ -77,7 +77,9 @@ CREATE OR REPLACE FUNCTION allwrite.journal_shared(secret text, committed text) 
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   own CONSTANT xid8 := allwrite.raw_pg_current_xact_id_if_assigned();
-  alone CONSTANT boolean := NOT EXISTS (SELECT FROM allwrite.ddl d WHERE d.xid = own);
+  alone CONSTANT boolean := NOT EXISTS (SELECT FROM allwrite.ddl d WHERE d.xid = own)
+    -- Creating a large object needs its owner.
+    AND NOT EXISTS (SELECT FROM allwrite.claimed_large_object c WHERE c.xid = own AND c.created IS NOT NULL);
   made text[]; undone text[]; renamed boolean; remade boolean; told text[]; command text; number integer := 0;
 BEGIN
   PERFORM set_config('allwrite.untold', '', true);

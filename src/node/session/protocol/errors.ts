@@ -132,7 +132,7 @@ export const needsTransactionBlockError = (tag: string): AllwriteError =>
   new AllwriteError('protocol', `${tag} can only be used in transaction blocks`, { sqlState: '25P01' })
 
 /** Rewrites one field of an ErrorResponse and keeps all other bytes. If `change` returns '', the field is removed. */
-function changeField(frame: Buffer, code: string, change: (value: string) => string): Buffer {
+export function changeField(frame: Buffer, code: string, change: (value: string) => string): Buffer {
   let offset = 5
   while (offset < frame.length && frame[offset] !== 0) {
     const end = frame.indexOf(0, offset + 1)

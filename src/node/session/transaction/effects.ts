@@ -19,6 +19,8 @@ export function recordEffects(core: Core, plan: Plan): void {
   const { changes, statement } = plan
   if (plan.kind === 'run' && plan.followUp === 'journal') core.work.journaled = true
   if (plan.kind === 'savepoint') core.work.savepoints = savepointsBehind(core.work.savepoints, plan.statement)
+  // A failed statement may have paused the transaction's streaming, which `unseen_writes()` resumes.
+  if (statement?.kind === 'rollback_to') core.work.unseen = true
   if (changes?.outlasts !== undefined) core.reportSessionChange(changes.outlasts)
   // This includes settings that last only for the transaction.
   if (statement?.kind === 'setting') core.settings.invalidate()

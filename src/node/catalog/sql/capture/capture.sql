@@ -147,6 +147,7 @@ $$;
 -- catalog-writes.sql covers the catalogs of this database. Writes to the others are found by their locks or, in a small
 -- catalog, by the transaction's own rows (age() <= 0 rules out nearly all rows without a function call). Planner
 -- statistics are exempt (features/maintenance), and so are the tables in schema allwrite that Allwrite's functions write.
+-- features/large-objects covers pg_largeobject.
 --
 -- This runs for every transaction that fires a trigger. Reading the server's locks takes 0.3 ms, so they are read once,
 -- and they determine all tables and sequences to examine.
@@ -168,18 +169,18 @@ BEGIN
   found_name := 'catalog ' || (allwrite.directly_written_catalogs(modified))[1];
   IF found_name IS NOT NULL THEN RETURN found_name; END IF;
   SELECT CASE WHEN n.nspname <> 'pg_catalog' THEN concat('table ', n.nspname, '.', c.relname)
-              WHEN c.relname LIKE 'pg_largeobject%' THEN 'a large object' ELSE 'catalog ' || c.relname END INTO found_name
+              WHEN c.relname = 'pg_largeobject_metadata' THEN 'a large object' ELSE 'catalog ' || c.relname END INTO found_name
     FROM (SELECT * FROM pg_class WHERE oid = ANY (written) OFFSET 0) c JOIN pg_namespace n ON n.oid = c.relnamespace
    WHERE n.nspname IN ('pg_catalog', 'information_schema', 'allwrite') AND c.relkind = 'r'
-     AND c.relname NOT IN ('pg_statistic', 'pg_statistic_ext_data') AND NOT (c.oid = ANY (allwrite.watched_catalogs()) AND c.oid <> ALL (coalesce(closed, '{}')))
+     AND c.relname NOT IN ('pg_statistic', 'pg_statistic_ext_data', 'pg_largeobject') AND NOT (c.oid = ANY (allwrite.watched_catalogs()) AND c.oid <> ALL (coalesce(closed, '{}')))
      AND CASE n.nspname WHEN 'allwrite' THEN c.relname NOT IN ('ddl', 'statements', 'quiet_until', 'catalog_checkpoint', 'command_count', 'sequence', 'range', 'rewritten', 'shadowed_type', 'past_row', 'notification', 'message', 'concurrent', 'database_command', 'connection', 'procedure',
-                                                                 'subscription', 'subscription_progress', 'subscription_table', 'living_session')
+                                                                 'subscription', 'subscription_progress', 'subscription_table', 'living_session',
+                                                                 'large_object', 'large_object_pages', 'claimed_large_object', 'dirty_page', 'streaming')
               WHEN 'information_schema' THEN true
-              ELSE c.relname LIKE 'pg_largeobject%' OR c.relname IN ('pg_shdepend', 'pg_tablespace') OR NOT statements AND c.relisshared OR NOT ddl END
+              ELSE c.relname IN ('pg_largeobject_metadata', 'pg_shdepend', 'pg_tablespace') OR NOT statements AND c.relisshared OR NOT ddl END
    ORDER BY c.relname IN (@sharedCatalogs@), c.relname LIMIT 1;
   IF found_name IS NOT NULL THEN RETURN allwrite.untold(found_name); END IF;
   IF allwrite.unseen_event_trigger(own_xid, event_triggers) THEN RETURN 'an event trigger'; END IF;
-  IF EXISTS (SELECT FROM pg_largeobject_metadata m WHERE age(m.xmin) <= 0 AND allwrite.own_write(m.xmin)) THEN RETURN 'a large object'; END IF;
   IF NOT statements THEN
     IF EXISTS (SELECT FROM pg_tablespace t WHERE age(t.xmin) <= 0 AND allwrite.own_write(t.xmin)) THEN RETURN 'privileges on a tablespace'; END IF;
     IF EXISTS (SELECT FROM pg_database d WHERE age(d.xmin) <= 0 AND allwrite.own_write(d.xmin)) THEN RETURN allwrite.untold('catalog pg_database'); END IF;
@@ -188,6 +189,7 @@ BEGIN
   IF ddl THEN PERFORM allwrite.await_decoding(); END IF;
   PERFORM allwrite.restore_row_types();
   IF allwrite.last_checkpoint() < 0 THEN found_name := allwrite.untracked_objects(closed); END IF;
+  found_name := coalesce(found_name, allwrite.capture_large_objects(ddl));
   IF found_name IS NOT NULL THEN RETURN found_name; END IF;
   -- A function ran TRUNCATE ... RESTART IDENTITY. The restart is journaled late, but completely.
   IF EXISTS (SELECT FROM allwrite.range g WHERE g.sequence = ANY (written) AND g.filenode <> (SELECT c.relfilenode FROM pg_class c WHERE c.oid = g.sequence)) THEN
@@ -196,5 +198,8 @@ BEGIN
   IF analyzed IS NOT NULL THEN PERFORM allwrite.report_statistics(analyzed, ddl); END IF;
   PERFORM allwrite.finish_sequences();
   PERFORM allwrite.write_statements();
+  -- Only deletes and truncations can be waiting to be streamed. With DDL, the row of statements has followed them.
+  PERFORM allwrite.resume_streaming(NOT ddl AND (closed IS NOT NULL OR NOT current_setting('track_counts')::boolean
+    OR EXISTS (SELECT FROM unnest(modified) AS m (relation) WHERE pg_stat_get_xact_tuples_deleted(m.relation) > 0)));
   RETURN NULL;
 END $$;

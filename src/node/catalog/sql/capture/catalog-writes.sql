@@ -125,8 +125,8 @@ REVOKE ALL ON FUNCTION allwrite.directly_written_catalogs(oid[]) FROM PUBLIC;
 -- Before the first checkpoint: names what commands without an event trigger have changed, which keep no lock on a catalog. NULL: nothing.
 -- exclusive: the relations with an AccessExclusiveLock.
 CREATE OR REPLACE FUNCTION allwrite.untracked_objects(exclusive oid[]) RETURNS text
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
-DECLARE found_name text;
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
+DECLARE found_name text; database oid := (SELECT oid FROM pg_database WHERE datname = current_database());
 BEGIN
   -- CREATE TABLE AS under EXPLAIN ANALYZE. A new relation's file is named after its OID.
   SELECT 'table ' || c.oid::regclass INTO found_name
@@ -135,9 +135,10 @@ BEGIN
      AND c.relnamespace <> 'pg_toast'::regnamespace
    LIMIT 1;
   IF found_name IS NOT NULL THEN RETURN found_name; END IF;
-  IF EXISTS (SELECT FROM pg_shdepend d
-              WHERE d.deptype = 'o' AND d.dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
-                AND age(d.xmin) <= 0 AND allwrite.own_write(d.xmin)
+  -- The two index scans skip the rows of large objects. There may be millions, and features/large-objects checks them.
+  IF EXISTS (SELECT FROM (SELECT *, xmin FROM pg_shdepend WHERE dbid = database AND classid < 'pg_largeobject'::regclass
+                          UNION ALL SELECT *, xmin FROM pg_shdepend WHERE dbid = database AND classid > 'pg_largeobject'::regclass) d
+              WHERE d.deptype = 'o' AND age(d.xmin) <= 0 AND allwrite.own_write(d.xmin)
                 AND NOT EXISTS (SELECT FROM pg_class c WHERE d.classid = 'pg_class'::regclass AND c.oid = d.objid AND c.relpersistence = 't')
                 AND NOT EXISTS (SELECT FROM pg_type t WHERE d.classid = 'pg_type'::regclass AND t.oid = d.objid AND t.typnamespace = pg_my_temp_schema())
                 AND NOT EXISTS (SELECT FROM pg_proc p WHERE d.classid = 'pg_proc'::regclass AND p.oid = d.objid AND p.pronamespace = pg_my_temp_schema())) THEN
@@ -197,6 +198,7 @@ BEGIN
   -- The counters include earlier transactions until the backend flushes them.
   PERFORM pg_stat_force_next_flush();
   IF depth > 0 OR allwrite.raw_pg_current_xact_id_if_assigned() IS NULL THEN RETURN; END IF;
+  PERFORM allwrite.check_large_objects();
   written := allwrite.directly_written_catalogs();
   IF written <> '{pg_constraint}' OR NOT allwrite.replicate_invalidation(statement) THEN PERFORM allwrite.reject_catalog_write('catalog ' || written[1]); END IF;
   IF allwrite.last_checkpoint() < 0 THEN PERFORM allwrite.reject_catalog_write(allwrite.untracked_objects(allwrite.locked_relations('AccessExclusiveLock'))); END IF;

@@ -32,6 +32,7 @@ DECLARE
 BEGIN
   -- No WAL has been written since the last command that was excluded from decoding (decoding-exclusion.sql).
   IF EXISTS (SELECT FROM allwrite.quiet_until q WHERE q.xid = allwrite.raw_pg_current_xact_id_if_assigned() AND q.at = pg_current_wal_insert_lsn()) THEN RETURN; END IF;
+  PERFORM allwrite.resume_streaming(false);
   written := allwrite.raw_pg_logical_emit_message(false, 'allwrite_flush', '', true);
   FOR round IN 1 .. 2147483647 LOOP
     SELECT w.sent_lsn, w.pid INTO sent, walsender FROM pg_get_replication_slots() s JOIN pg_stat_get_wal_senders() w ON w.pid = s.active_pid,
@@ -130,6 +131,7 @@ BEGIN
     INSERT INTO allwrite.command_count AS c VALUES (allwrite.raw_pg_current_xact_id(), counted, 1) ON CONFLICT (xid, source) DO UPDATE SET started = c.started + 1;
   END IF;
   IF tag = 'ALTER TABLE' THEN PERFORM allwrite.note_string_source(statement); END IF;
+  IF tag = 'DROP OWNED' THEN PERFORM allwrite.empty_owned_large_objects(statement); END IF;
 END $$;
 
 -- Returns whether a command may check or change a sequence's bounds. The declared bounds are then restored for its
@@ -308,7 +310,7 @@ BEGIN
     PERFORM allwrite.settle_sequences(true, statement, CASE WHEN tag = 'ALTER SCHEMA' THEN allwrite.every_sequence() ELSE relations END);
   END IF;
   -- The remaining commands take no lock that blocks readers of existing objects.
-  IF tag !~ '^(CREATE|COMMENT|GRANT|REVOKE|SECURITY)\M' OR tag IN ('CREATE VIEW', 'CREATE RULE', 'CREATE POLICY')
+  IF tag !~ '^(CREATE|COMMENT|GRANT|REVOKE|SECURITY|ALTER LARGE OBJECT)\M' OR tag IN ('CREATE VIEW', 'CREATE RULE', 'CREATE POLICY')
      OR tag = 'CREATE TABLE' AND statement ~* '\mpartition\s+of\M' THEN
     PERFORM allwrite.lock_elsewhere(NULL, tag IN ('DROP OWNED', 'ALTER EXTENSION'));
   END IF;

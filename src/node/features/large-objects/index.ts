@@ -1,0 +1,45 @@
+/**
+ * Replicated large objects (ADR 65). The objects stay in PostgreSQL's catalogs and are read by the built-in functions.
+ * The functions that write are replaced (functions.sql), and their changes are replicated as ordinary rows (schema.sql).
+ *
+ * @module
+ */
+import { sqlFile } from '../../catalog/sql-file.ts'
+import { moveBuiltinSql } from '../../catalog/sql/builtins.ts'
+import type { Feature } from '../../feature.ts'
+import { changeField } from '../../session/protocol/errors.ts'
+
+const replacedBuiltins = [
+  ['lo_creat', 'integer'],
+  ['lo_create', 'oid'],
+  ['lo_from_bytea', 'oid, bytea'],
+  ['lo_import', 'text'],
+  ['lo_import', 'text, oid'],
+  ['lo_open', 'oid, integer'],
+  ['lo_put', 'oid, bigint, bytea'],
+  ['lo_truncate', 'integer, integer'],
+  ['lo_truncate64', 'integer, bigint'],
+  ['lo_unlink', 'oid'],
+  ['lowrite', 'integer, bytea'],
+] as const
+
+/** Constants of PostgreSQL: LOBLKSIZE, and the mode bit INV_WRITE. */
+const constants = { pageBytes: '2048', writeMode: '131072' }
+
+const replacements = [...replacedBuiltins.map(([name]) => name), String.raw`allwrite"?\."?open_for_writing`].join('|')
+/** Matches a CONTEXT up to the outermost replacement. The replacements call no user code. */
+const ownContext = new RegExp(String.raw`^(?:[^]*\n)?(?:PL/pgSQL|SQL) function "?(?:${replacements})"?[( ].*\n?`)
+
+/** Removes the replacements from an error's CONTEXT, because built-in functions do not appear there. */
+const editError = (frame: Buffer): Buffer => changeField(frame, 'W', (context) => context.replace(ownContext, ''))
+
+export const largeObjects: Feature = {
+  builtinSql: replacedBuiltins.map(([name, args]) => moveBuiltinSql(name, args)).join(''),
+  sql: [
+    sqlFile('features/large-objects/schema.sql'),
+    sqlFile('features/large-objects/streaming.sql'),
+    sqlFile('features/large-objects/capture.sql'),
+    sqlFile('features/large-objects/functions.sql', constants),
+  ].join(''),
+  serve: () => ({ session: () => ({ editError }) }),
+}
