@@ -142,10 +142,17 @@ test('a database that disallows connections can be copied, renamed, reopened and
   const remote = await connect(2, 'app')
   await remote.query('begin; insert into t values (5)')
   await run(endpoint, 'app', 'select 1')
-  await run(endpoint, 'postgres', 'begin; alter database app with allow_connections false; commit')
+  const first = await agents()
+  await run(
+    endpoint,
+    'postgres',
+    `alter database app with allow_connections false;
+     select pg_terminate_backend(pid) from pg_stat_activity where datname = 'app' and state = 'idle'`,
+  )
   for (const node of [endpoint, 1, 2]) assert.equal(await outcomeOf(connect(node, 'app')), '55000')
   assert.notEqual(await outcomeOf(remote.query('commit')), 'ok')
   assert.equal(await bench.everywhere(`select datallowconn from pg_database where datname = 'app'`), 'false')
+  assert.deepEqual(await agents(), first)
   await restart('n1')
   const before = await agents()
   await bench.setUp('create database copy template app allow_connections false', 'alter database app rename to old')

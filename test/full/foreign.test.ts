@@ -78,31 +78,41 @@ test('foreign tables reach one foreign server from every node; their rows are no
   await bench.setUp('drop materialized view near')
   await (await bench.on(1)).query('begin; insert into there values (3); rollback')
   assert.deepEqual((await direct.query('select count(*)::int as n from there')).rows, [{ n: 2 }])
+  await direct.query(
+    `create schema remote; create table remote.empty (); create table remote."Current" (
+       id int not null default 7, name text collate "C", twice int generated always as (2 * id) stored, at date[]);
+     insert into remote."Current" default values`,
+  )
+  await roundRobin([
+    'create schema imported',
+    `import foreign schema remote from server far into imported options (import_default 'true')`,
+    'do $$ begin import foreign schema remote limit to (empty) from server far into public; end $$',
+  ])
+  assert.equal(await bench.everywhere('select twice from imported."Current"'), '14')
+  await bench.everywhere(
+    `select array_agg((attrelid, attname, attnotnull, attcollation, attgenerated, attfdwoptions, pg_get_expr(adbin, adrelid)) order by attnum)
+       from pg_attribute left join pg_attrdef on (adrelid, adnum) = (attrelid, attnum) where attrelid = 'imported."Current"'::regclass`,
+  )
+  await roundRobin(['drop schema imported cascade', 'drop foreign table empty'])
   await direct.end()
   assert.equal(isLogged('caught up'), true, 'the logs were found')
   assert.equal(isLogged('secret-word'), false, 'passwords of user mappings are in no log')
   await roundRobin(['drop foreign table there', 'drop user mapping for postgres server far', 'drop server far'])
 })
 
-test(
-  'commands that could bypass the agent, or that would query a foreign server from each node, are rejected',
-  { skip },
-  async () => {
-    const client = await bench.on(2)
-    await bench.setUp('create foreign data wrapper dummy')
-    for (const statement of [
-      `create server own foreign data wrapper dummy options (host '/tmp')`,
-      `create server own foreign data wrapper dummy options (host 'a,/tmp')`,
-      `create server own foreign data wrapper dummy options (service 'x')`,
-      `do $$ begin create server own foreign data wrapper dummy options (host '@x'); end $$`,
-      'import foreign schema public from server own into public',
-      `do $$ begin import foreign schema public from server own into public; end $$`,
-    ])
-      assert.equal(await outcomeOf(client.query(statement)), '0A000', statement)
-    await bench.setUp('drop foreign data wrapper dummy')
-    await bench.everywhere(definitions)
-  },
-)
+test('commands that could bypass the agent are rejected', { skip }, async () => {
+  const client = await bench.on(2)
+  await bench.setUp('create foreign data wrapper dummy')
+  for (const statement of [
+    `create server own foreign data wrapper dummy options (host '/tmp')`,
+    `create server own foreign data wrapper dummy options (host 'a,/tmp')`,
+    `create server own foreign data wrapper dummy options (service 'x')`,
+    `do $$ begin create server own foreign data wrapper dummy options (host '@x'); end $$`,
+  ])
+    assert.equal(await outcomeOf(client.query(statement)), '0A000', statement)
+  await bench.setUp('drop foreign data wrapper dummy')
+  await bench.everywhere(definitions)
+})
 
 test(
   'database settings apply to new sessions on every node, but not to the sessions of the agent',

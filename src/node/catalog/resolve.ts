@@ -39,7 +39,7 @@ interface Word extends Token {
 }
 
 /** Kinds of statement that the agent writes itself. They hold the user's data and need no resolution. */
-const generatedKinds = new Set(['rows', 'value', 'restart'])
+const generatedKinds = new Set(['import foreign schema', 'rows', 'value', 'restart'])
 
 /**
  * Returns the text that the other nodes replay.

@@ -242,7 +242,6 @@ const examples: Readonly<Record<string, readonly string[]>> = {
     'alter event trigger "!allwrite_ddl_end" disable',
     'drop event trigger e, allwrite_login',
     'alter event trigger "~allwrite_ddl_start" owner to r',
-    'import foreign schema a from server s into b',
     'create index concurrently on t (xmlserialize(content a as text))',
     'create index concurrently t_ccnew on t (a)',
     'drop index concurrently i, j',

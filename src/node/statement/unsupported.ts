@@ -39,13 +39,6 @@ const refusedNodes: Readonly<Record<string, readonly [feature: string, explanati
   DropTableSpaceStmt: ['DROP TABLESPACE', clusterWide],
   AlterTableSpaceOptionsStmt: ['ALTER TABLESPACE', clusterWide],
   AlterTableMoveAllStmt: ['ALTER … ALL IN TABLESPACE', clusterWide],
-  ImportForeignSchemaStmt: [
-    'IMPORT FOREIGN SCHEMA',
-    {
-      detail: 'Each node would query the foreign server separately and could get a different result.',
-      hint: 'Write CREATE FOREIGN TABLE for each table.',
-    },
-  ],
 }
 
 /** Object types whose DROP, RENAME, OWNER TO and ALTER are refused, with their SQL name. */

@@ -211,3 +211,22 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     LEFT JOIN pg_am am ON am.oid = c.relam LEFT JOIN pg_tablespace ts ON ts.oid = c.reltablespace
    WHERE c.oid = relation
 $$;
+
+CREATE OR REPLACE FUNCTION allwrite.options_text(options text[]) RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT ' OPTIONS (' || string_agg(format('%I %L', o.option_name, o.option_value), ', ') || ')' FROM pg_options_to_table(options) o
+$$;
+
+-- Builds the commands that replicate an IMPORT FOREIGN SCHEMA, so that only the origin node queries the foreign server.
+CREATE OR REPLACE FUNCTION allwrite.foreign_tables_text(relations oid[]) RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT string_agg(format('CREATE FOREIGN TABLE %s (%s) SERVER %I%s', t.ftrelid::regclass,
+           (SELECT string_agg(concat(quote_ident(a.attname), ' ', format_type(a.atttypid, a.atttypmod), allwrite.options_text(a.attfdwoptions),
+                     ' COLLATE ' || nullif(a.attcollation, y.typcollation)::regcollation, CASE WHEN a.attnotnull THEN ' NOT NULL' END,
+                     CASE a.attgenerated WHEN '' THEN ' DEFAULT (' ELSE ' GENERATED ALWAYS AS (' END || pg_get_expr(d.adbin, d.adrelid) || ')',
+                     CASE a.attgenerated WHEN 's' THEN ' STORED' END), ', ' ORDER BY a.attnum)
+              FROM pg_attribute a JOIN pg_type y ON y.oid = a.atttypid LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
+             WHERE a.attrelid = t.ftrelid AND a.attnum > 0),
+           s.srvname, allwrite.options_text(t.ftoptions)), '; ' ORDER BY array_position(relations, t.ftrelid))
+    FROM pg_foreign_table t JOIN pg_foreign_server s ON s.oid = t.ftserver WHERE t.ftrelid = ANY (relations)
+$$;

@@ -108,7 +108,7 @@ BEGIN
   IF allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL THEN PERFORM allwrite.await_decoding(); END IF;
   PERFORM allwrite.before_command(tg_tag, context);
   IF tg_tag IN ('ALTER SEQUENCE', 'ALTER TABLE') THEN PERFORM allwrite.before_alter(tg_tag, context || current_query()); END IF;
-  IF (tg_tag ~ '^CREATE ' AND current_query() !~* '\mtemp(orary)?\M') OR tg_tag IN ('ALTER TABLE', 'SELECT INTO') THEN PERFORM allwrite.lead_oids(); END IF;
+  IF (tg_tag ~ '^CREATE ' AND current_query() !~* '\mtemp(orary)?\M') OR tg_tag IN ('ALTER TABLE', 'SELECT INTO', 'IMPORT FOREIGN SCHEMA') THEN PERFORM allwrite.lead_oids(); END IF;
   -- Any other command may call user code, which may change the session's state (session-state.sql).
   IF strpos(context, E'\n') = 0 AND allwrite.is_quiet(tg_tag, current_query()) THEN
     PERFORM allwrite.begin_quiet();
@@ -212,6 +212,8 @@ BEGIN
     PERFORM allwrite.journal_refresh(made[1], settings);
     PERFORM allwrite.lock_elsewhere(NULL, false);
     RETURN;
+  ELSIF tag = 'IMPORT FOREIGN SCHEMA' THEN
+    statement := allwrite.foreign_tables_text(made);
   ELSE
     statement := allwrite.statement_text(context);
     facts := facts || allwrite.command_ordinal(context);
