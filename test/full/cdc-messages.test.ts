@@ -20,9 +20,8 @@ const exec = async (number: number, ...statements: string[]): Promise<void> => {
 const onEachNode = async <Row>(text: string): Promise<Row[][]> => {
   await waitForQuiescence(bench.cluster())
   const rowsOn = (number: number) =>
-    bench.withClient(
-      number,
-      async (client) => (await client.query<[Row]>({ text, rowMode: 'array' })).rows.flat() as Row[],
+    bench.withClient(number, async (client) =>
+      (await client.query<[Row]>({ text, rowMode: 'array' })).rows.map(([value]) => value),
     )
   return [await rowsOn(1), await rowsOn(2)]
 }
@@ -185,11 +184,12 @@ test(
       )
     })
     const row = (id: number): string => `orders: INSERT: id[integer]:${id}`
-    assert.deepEqual(lines, [
-      ...['BEGIN', message('one'), row(1), message('twö'), 'COMMIT'],
-      ...['BEGIN', message('alone', 'allwrite'), 'COMMIT'],
-      ...['BEGIN', row(2), message('by SQL'), row(3), 'COMMIT'],
-    ])
+    const transactions = [
+      ['BEGIN', message('one'), row(1), message('twö'), 'COMMIT'],
+      ['BEGIN', message('alone', 'allwrite'), 'COMMIT'],
+      ['BEGIN', row(2), message('by SQL'), row(3), 'COMMIT'],
+    ]
+    assert.deepEqual(lines, transactions.flat())
     assert.equal(await bench.everywhere('select count(*) from allwrite.message'), '0')
   },
 )
