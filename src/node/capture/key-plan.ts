@@ -18,6 +18,7 @@ import {
 import { equalityOf } from '../catalog/canonical.ts'
 import type { Equality } from '../catalog/canonical.ts'
 import type { TableKey } from './key-set.ts'
+import type { TablePattern } from './schema-names.ts'
 
 /** A root table. All its partitions share this object. */
 export interface TablePlan extends TableKey {
@@ -69,8 +70,7 @@ export interface Plans {
   /** Returns a relation's layout, or undefined if the catalog lacks the relation or a column that its keys need. */
   layout(relation: StreamRelation): Layout | undefined
   table(relation: QualifiedName): TablePlan | undefined
-  /** Returns the tables with this name in any schema. */
-  called(name: string): readonly TablePlan[]
+  matching(pattern: TablePattern): readonly TablePlan[]
   /** Returns the plan for a table that is not in the catalog because the same transaction created it. */
   unknownTable(relation: QualifiedName): TablePlan
 }
@@ -130,7 +130,10 @@ export const createPlans = (catalog: RelationCatalog, database: DatabaseId): Pla
       const relation = catalog.find(name.schema, name.name)
       return relation === undefined ? undefined : tablePlan(relation.root)
     },
-    called: (wanted) => catalog.relations.flatMap(({ name, root }) => (name === wanted ? tablePlan(root) : [])),
+    matching: (wanted) =>
+      catalog.relations.flatMap(({ schema, name, root }) =>
+        (wanted.schema ?? schema) === schema && (wanted.name ?? name) === name ? tablePlan(root) : [],
+      ),
     unknownTable: (relation) => tablePlan(relation),
   }
 }

@@ -50,7 +50,7 @@ import type { QualifiedName, RelationCatalog } from '../catalog/relations.ts'
 import type { ConflictScope } from '../catalog/lock-protected-ddl.ts'
 import { KeySet } from './key-set.ts'
 import { createPlans, nameHash } from './key-plan.ts'
-import type { SchemaNames } from './schema-names.ts'
+import { dependenciesOf, type SchemaNames } from './schema-names.ts'
 import type { IndexPlan, Layout, Plans, TablePlan } from './key-plan.ts'
 import { hashIndex, hashRow } from './key-hash.ts'
 
@@ -78,7 +78,7 @@ export interface RecordKeys {
    */
   lockTable(relation: QualifiedName): void
   /**
-   * Makes the record conflict with all row writers, because it may rename tables that it writes. Other transactions
+   * Makes the record conflict with all row writers, because it may rename tables that it writes without naming them. Other transactions
    * know those rows by the old names.
    */
   everyTable(): void
@@ -214,6 +214,8 @@ class CollectedKeys implements RecordKeys {
   #reach: ConflictScope = 'all'
   /** Whether the record also writes or locks rows, in addition to its DDL. */
   #usesRows = false
+  /** The last table whose name was added for its rows. */
+  #named: StreamRelation | undefined
   readonly #truncated = new Set<string>()
   /** The partition from which the previous change deleted a row. */
   #left: Layout | undefined
@@ -236,7 +238,9 @@ class CollectedKeys implements RecordKeys {
     // Concurrent DDL on the table could invalidate the classification of the statement that wrote to it.
     if (!this.#schemaChange || relation.schema === 'allwrite') return
     this.#usesRows = true
-    nameKey(this.#sink, this.#own.names, relation.name, LockMode.share)
+    if (this.#named === relation) return
+    this.#named = relation
+    for (const name of dependenciesOf(relation)) nameKey(this.#sink, this.#own.names, name, LockMode.share)
   }
 
   #moved(layout: Layout, { kind }: RowChange): void {
@@ -338,7 +342,7 @@ const schemaKeys = (sink: Sink, own: Own, told: SchemaNames): void => {
   }
   if (told.ofCode) sink.table(own.code, LockMode.share | KeyFlag.early)
   const changed = told.ofRole ? everySchema : own.names
-  for (const name of told.former) for (const table of own.plans.called(name)) sink.table(table, LockMode.update)
+  for (const name of told.former) for (const table of own.plans.matching(name)) sink.table(table, LockMode.update)
   for (const name of told.names) nameKey(sink, own.names, name, LockMode.share)
   for (const name of told.roles) nameKey(sink, everySchema, name, LockMode.share)
   for (const name of told.changes) nameKey(sink, changed, name, LockMode.update)

@@ -12,14 +12,16 @@ import { createRandom, testSeed } from '../../core/testing/random.ts'
 import { replicateTransaction, startPair, type TestPair } from '../catalog/testing/server-pair.ts'
 import { parseEntries, type JournaledStatement } from '../catalog/ddl.ts'
 import { buildCatalog } from '../catalog/relations.ts'
+import { loadParser } from '../parser/parser.ts'
 import { createKeyExtractor } from './keys.ts'
 import { schemaNames } from './schema-names.ts'
 
-const pairsMin = 60
+const pairsMin = Number(process.env['ALLWRITE_TEST_SEEDS'] ?? 60)
 
 let pair: TestPair
 
 before(async () => {
+  await loadParser()
   pair = await startPair()
   for (const { agent } of pair.nodes) {
     await agent.query(
@@ -40,7 +42,7 @@ const keysOf = (changes: readonly JournaledStatement[]): Uint8Array => {
       return { schema, name }
     })
     for (const table of tables) keys.truncate(table)
-    keys.schema(schemaNames({ ...change, tables: tables.map(({ name }) => name) }))
+    keys.schema(schemaNames({ ...change, tables }))
   }
   return keys.pack()
 }
@@ -127,6 +129,18 @@ const randomChange = (random: Random): string => {
     `GRANT ALL ON SCHEMA ${pick(['s1', 's2'])} TO bob`,
     `ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO ${role}`,
     `COMMENT ON TABLE ${table} IS '${random(3)}'`,
+    `CREATE TABLE ${table} (a serial UNIQUE, b int)`,
+    `ALTER TABLE ${table} ALTER COLUMN ${column} SET DEFAULT nextval('${schema}${another}_a_seq')`,
+    `ALTER TABLE ${table} ADD UNIQUE (${column})`,
+    `ALTER TABLE ${table} ADD CONSTRAINT ${name} UNIQUE (${column})`,
+    `ALTER TABLE ${table} RENAME CONSTRAINT ${another}_a_key TO ${name}`,
+    `ALTER INDEX ${schema}${pick([`${another}_a_key`, name])} RENAME TO ${pick([`${another}_a_key`, 'y0', 'v0'])}`,
+    `ALTER SEQUENCE ${schema}${another}_a_seq RENAME TO ${name}`,
+    `ALTER TYPE ${schema}${pick(['y0', 'y1'])} RENAME TO ${name}`,
+    `ALTER TYPE ${pick(['y0', 'y1'])} SET SCHEMA ${pick(['s1', 's2'])}`,
+    `ALTER TYPE ${pick(['y0', 'y1'])} RENAME VALUE '${column}' TO '${pick(['a', 'b', 'c'])}'`,
+    `ALTER FUNCTION ${schema}${pick(['f0', 'f1'])}(int) RENAME TO ${pick(['f0', 'f1'])}`,
+    `ALTER SCHEMA ${pick(['s2 RENAME TO s3', 's3 RENAME TO s2'])}`,
     `CREATE SCHEMA s3`,
     `DROP SCHEMA s3`,
     `CREATE TABLE s3.${another} (a int)`,

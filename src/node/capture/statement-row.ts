@@ -7,11 +7,9 @@
 import { assert } from '../../core/errors.ts'
 import type { Relation, RowChange } from '../../wire/pgoutput/messages.ts'
 import { parseEntries } from '../catalog/ddl.ts'
-import type { QualifiedName } from '../catalog/relations.ts'
 import type { JournaledChange } from './schema-names.ts'
 
-export interface CapturedStatement extends Omit<JournaledChange, 'tables'> {
-  readonly tables: readonly QualifiedName[]
+export interface CapturedStatement extends JournaledChange {
   /** The statement's LSN. Changes at or after it follow the statement. */
   readonly at: number
 }

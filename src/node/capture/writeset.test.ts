@@ -20,7 +20,8 @@ import { createMessageJoiner, forEachMessage } from '../catalog/frames.ts'
 import { noDependencies } from './dependencies.ts'
 import { createDecoder, type StreamedTransaction } from './decoder.ts'
 import type { RecordKeys } from './keys.ts'
-import { buildWriteset, mayRename, writesetBytesMax } from './writeset.ts'
+import { loadParser } from '../parser/parser.ts'
+import { buildWriteset, writesetBytesMax } from './writeset.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'writeset-'))
 after(() => rmSync(folder, { recursive: true, force: true }))
@@ -57,6 +58,8 @@ const transactionOf = (changes: readonly Buffer[], rolledBack: readonly number[]
   return captured
 }
 
+await loadParser()
+
 /** @param onChunk receives the number of statement rows that have been parsed so far */
 const build = async (transaction: StreamedTransaction, onChunk?: (parsed: number) => void) => {
   let parsed = 0
@@ -90,7 +93,7 @@ const build = async (transaction: StreamedTransaction, onChunk?: (parsed: number
           statement: { text, role: 'r', settings: {} },
           tables: [{ schema: 'public', name: 'altered' }],
           kind: text.startsWith('CREATE') ? 'create table as' : 'alter table',
-          objects: ['altered'],
+          objects: ['public.altered'],
         }))
       },
       appendChunk: (number, index, bytes) => {
@@ -187,7 +190,7 @@ test('statements captured at the end of a transaction are placed at their positi
       insertMessage(9, [said.join('\n')], 10),
     ]),
   )
-  equal(seen.filter((key) => key === 'changes altered,altered').length, said.length)
+  equal(seen.filter((key) => key === 'changes public.altered').length, said.length)
   equal(writeset.schemaChange, true)
   ok(writeset.changes.kind === 'inline')
   const shown = messagesOf(writeset.changes.bytes).map((message) => {
@@ -257,28 +260,4 @@ test('a transaction over the size limit is rejected before anything is appended'
   const huge = { ...transaction, log: { byteLength: writesetBytesMax + 1, spooled: true, dispose: () => undefined } }
   await rejects(build(huge as unknown as StreamedTransaction), { code: 'too_large', sqlState: '54000' })
   transaction.log.dispose()
-})
-
-test('a rename is flagged only if it may affect a table that the record writes', () => {
-  const written = ['schema_migrations', 'Book']
-  const may = (command: string): boolean => mayRename(command, written)
-  for (const command of [
-    'alter table "Book" rename to "Buch"',
-    'ALTER TABLE schema_migrations RENAME COLUMN version TO v',
-    'alter table x rename to book',
-    'alter table x set schema other',
-    'alter schema a rename to b',
-    'alter extension e set schema other',
-    'alter table "odd ""name" rename to x',
-    String.raw`alter table U&"B\006fok" rename to x`,
-  ])
-    ok(may(command), command)
-  for (const command of [
-    'ALTER TABLE "entries" RENAME TO "postings"',
-    'alter table shop rename column seen to seen_at',
-    'ALTER INDEX i RENAME TO j',
-    'alter table "Book" add column v int',
-    'create table schema_migrations (version text)',
-  ])
-    ok(!may(command), command)
 })

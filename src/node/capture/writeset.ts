@@ -34,6 +34,7 @@ import {
 } from './decoder.ts'
 import { createHoistFinder, type Hoists } from './hoist.ts'
 import { widestScope, conflictScopeOf, type ConflictScope } from '../catalog/lock-protected-ddl.ts'
+import { mayRename } from '../catalog/renames.ts'
 import type { RecordKeys } from './keys.ts'
 import { roleNames, schemaNames } from './schema-names.ts'
 import type { CapturedStatement } from './statement-row.ts'
@@ -95,19 +96,6 @@ export interface WritesetOptions {
     /** Returns the narrowed form of a table whose primary key identifies its rows. */
     readonly narrowed: (relation: Relation) => NarrowedRelation | undefined
   }
-}
-
-/**
- * Whether a command may have renamed one of `tables`, which the same record writes. Other transactions know those rows
- * under the table's other name. A table rename mentions both the old and the new name, but a command that renames or
- * moves a schema need not mention the table.
- */
-export const mayRename = (command: string, tables: Iterable<string>): boolean => {
-  const text = command.toLowerCase()
-  if (!/\brename\b|\bset\s+schema\b/.test(text)) return false
-  if (/\bschema\b|""|\bu&"/.test(text)) return true
-  for (const table of tables) if (text.includes(table.toLowerCase())) return true
-  return false
 }
 
 /** A growing buffer of messages, each prefixed with a u32 length, that is consumed from the front. */
@@ -179,12 +167,12 @@ class Translator implements FrameReader {
   #next: CapturedStatement | undefined
   /** The number of statements that have been placed. */
   #placed = 0
-  readonly #commands: string[] = []
+  /** Whether a command may have renamed tables that its keys do not cover. */
+  #renamesUnknown = false
   #reach: ConflictScope = 'none'
   /** Whether the record has schema changes other than journaled statements. */
   #beyondStatements = false
-  /** The names of the tables whose rows the record writes. */
-  readonly #written = new Set<string>()
+  #writesUserTables = false
   #rows = 0
   /** The number of SQL statements needed to apply the rows, ignoring the size limit of a statement. */
   #runs = 0
@@ -241,7 +229,7 @@ class Translator implements FrameReader {
   /** Returns the packed keys. Call it once, after all messages and statements. */
   pack(): Uint8Array {
     const { keys, dependencies } = this.#options
-    if (this.#written.size > 0 && this.#commands.some((command) => mayRename(command, this.#written))) keys.everyTable()
+    if (this.#writesUserTables && this.#renamesUnknown) keys.everyTable()
     if (this.#placed > 0 && !this.#beyondStatements) keys.reach(this.#reach)
     if (!this.empty && !this.#keyed && !holdsLocks(dependencies) && dependencies.reads.length === 0)
       return new Uint8Array(0)
@@ -278,7 +266,7 @@ class Translator implements FrameReader {
     if (change.kind === 'insert' && isLargeObjectTable(relation))
       this.#options.keys.schema(roleNames(columnText(relation, change.new, 'creator')))
     // Allwrite's own tables are never renamed.
-    if (relation.schema !== 'allwrite') this.#written.add(relation.name)
+    if (relation.schema !== 'allwrite') this.#writesUserTables = true
     this.#options.keys.row(relation, change)
     const narrowed = this.#narrowed[local]
     if (narrowed === undefined) {
@@ -328,13 +316,14 @@ class Translator implements FrameReader {
     this.empty = false
     // The rows of a rewritten table refer to no schema objects, and their text may be large.
     if (kind !== 'rows') {
-      this.#commands.push(statement.text)
-      this.#reach = widestScope(this.#reach, conflictScopeOf(kind, statement.text, tables.length > 0))
+      const scope = conflictScopeOf(kind, statement.text)
+      this.#renamesUnknown ||= scope === 'all' && mayRename(statement.text)
+      this.#reach = widestScope(this.#reach, scope)
     }
     const { keys } = this.#options
     // A concurrent write to these tables could make the statement fail or change its result.
     for (const table of tables) keys.truncate(table)
-    keys.schema(schemaNames({ statement, kind, objects, tables: tables.map(({ name }) => name) }))
+    keys.schema(schemaNames({ statement, kind, objects, tables }))
     if (!this.#statements.hoists.moved.has(this.#placed)) this.#out.add(statementMessage(statement))
     this.#placed += 1
   }

@@ -22,7 +22,7 @@ export interface JournaledStatement {
   readonly tables: readonly string[]
   /** The lower-case command tag, or `statement`, `value`, `restart`, `rows`. */
   readonly kind: string
-  /** The names of the objects that the command changed, as the server reports them. */
+  /** The objects that the command changed, as SQL names with their schemas. */
   readonly objects: readonly string[]
 }
 

@@ -111,6 +111,7 @@ export const installSchema = async (
     sqlFile('catalog/sql/apply/apply.sql', { setExact: losslessSetClauses }),
     sqlFile('catalog/sql/capture/catalog-writes.sql'),
     sqlFile('catalog/sql/capture/streaming.sql'),
+    sqlFile('catalog/sql/ddl/changed-objects.sql'),
     sqlFile('catalog/sql/ddl/copied-defaults.sql', {
       setExact: losslessSetClauses,
       exact: JSON.stringify(losslessSettings),

@@ -1,6 +1,9 @@
 import assert from 'node:assert/strict'
 import test from 'node:test'
 import { isLockProtected, conflictScopeOf } from './lock-protected-ddl.ts'
+import { loadParser } from '../parser/parser.ts'
+
+await loadParser()
 
 test('DDL that affects only the tables that it locks is lock-protected', () => {
   for (const text of [
@@ -47,12 +50,24 @@ test('DDL on names, partitions, code or privileges, CASCADE, and ambiguous state
 })
 
 test('only DDL that changes the meaning of other transactions’ rows conflicts with all writers', () => {
-  const reach = (text: string, locksTables: boolean): string =>
-    conflictScopeOf(/^alter (?:table|index|type|view)/.exec(text)?.[0] ?? text, text, locksTables)
-  assert.equal(reach('alter table a rename to b', true), 'statements')
-  assert.equal(reach('alter table a attach partition b default', true), 'statements')
-  assert.equal(reach('alter view a rename to b', false), 'statements')
-  assert.equal(reach('refresh materialized view', false), 'none')
-  for (const text of ['alter table an_index rename to b', 'alter index a rename to b', 'alter type a rename to b'])
-    assert.equal(reach(text, false), 'all')
+  const scope = (text: string): string => conflictScopeOf(/^alter \w+/.exec(text)?.[0] ?? text, text)
+  for (const text of [
+    'alter table a rename to b',
+    'alter table a attach partition b default',
+    'alter view a rename to b',
+    'alter index a rename to b',
+    'alter sequence a set schema b',
+    'alter type a rename to b',
+    "alter type a rename value 'a' to 'b'",
+    'alter schema a rename to b',
+  ])
+    assert.equal(scope(text), 'statements', text)
+  assert.equal(scope('refresh materialized view'), 'none')
+  for (const text of [
+    'alter extension a set schema b',
+    'alter type a add attribute b int /* rename to */',
+    'alter table a rename to b; alter table b rename to c',
+    'alter table a rename to',
+  ])
+    assert.equal(scope(text), 'all', text)
 })

@@ -9,11 +9,13 @@
  *
  * @module
  */
+import { isRename, mayRename, parseCommand } from './renames.ts'
+
 const commands =
   /^\s*(?:create\s+(?:table|view|sequence|(?:unique\s+)?index)|drop\s+(?:table|index)|alter\s+(?:table|sequence)|comment\s+on\s+(?:table|column|index))\s/i
 /** Statements that the agent journals with a DDL command to determine the contents of existing rows after it. */
 const agents =
-  /^SELECT allwrite\.(?:set_missing|empty_table|compare_digest|suspend_evaluation|resume_evaluation|invalidate_constraint)\(/
+  /^SELECT allwrite\.(?:set_missing|empty_table|compare_digest|suspend_evaluation|resume_evaluation|invalidate_constraint|block_writers)\(/
 
 const beyondLocks =
   /\b(?:attach|cascade|cluster|concurrently|detach|identity|inherits?|logged|of|owner|partition|rename|rule|schema|security|tablespace|trigger|type|unlogged)\b|\b(?:re)?set\s*\(|;\s*\S/i
@@ -42,25 +44,24 @@ const ofRoles = /^\s*(?:(?:create|alter|drop)\s+(?:role|user|group)|grant|revoke
  * object that is altered here.
  */
 const calling =
-  /^(?:(?:create|drop) (?:(?:foreign )?table|(?:materialized )?view|function|procedure|aggregate|(?:event )?trigger|policy|rule|type|domain|schema|sequence|extension|operator|cast|server|user mapping)|alter (?:view|function|procedure|trigger|policy))$/
+  /^(?:(?:create|drop) (?:(?:foreign )?table|(?:materialized )?view|function|procedure|aggregate|(?:event )?trigger|policy|rule|type|domain|schema|sequence|extension|operator|cast|server|user mapping)|alter (?:(?:materialized )?view|function|procedure|trigger|policy))$/
 const altering = /^alter (?:domain|sequence)$/
-const renaming = /\brename\b|\bset\s+schema\b/i
 /** Matches a command that runs partly outside its transaction, or several commands. */
 const several = /\bconcurrently\b|;\s*\S/i
 
-/**
- * @param kind the lower-case command tag, or another kind that catalog/ddl.ts assigns
- * @param locksTables true if the command blocks writers of the tables that it changes. Its record then also has the
- * keys of their former names (schema-names.ts).
- */
-export const conflictScopeOf = (kind: string, text: string, locksTables: boolean): ConflictScope => {
+/** @param kind the lower-case command tag, or another kind that catalog/ddl.ts assigns */
+export const conflictScopeOf = (kind: string, text: string): ConflictScope => {
   if (kind === 'statement') return ofRoles.test(text) ? 'none' : 'all'
   if (unread.test(kind)) return 'none'
   if (isLockProtected(text)) return 'statements'
   if (calling.test(kind)) return 'statements'
-  if (kind === 'alter table') return (renaming.test(text) && !locksTables) || several.test(text) ? 'all' : 'statements'
+  // A rename locks the tables whose rows or keys contain the name (sql/ddl/changed-objects.sql), and its record also
+  // has the keys of their former names (capture/schema-names.ts).
+  if (isRename(text)) return 'statements'
+  if (mayRename(text) && parseCommand(text) === undefined) return 'all'
+  if (kind === 'alter table') return several.test(text) ? 'all' : 'statements'
   if (kind === 'alter type') return /\badd\s+value\b/i.test(text) ? 'statements' : 'all'
-  return altering.test(kind) && !renaming.test(text) ? 'statements' : 'all'
+  return altering.test(kind) ? 'statements' : 'all'
 }
 
 const reaches = ['none', 'statements', 'all'] as const

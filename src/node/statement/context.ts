@@ -7,6 +7,7 @@
  *
  * @module
  */
+import { isDeepStrictEqual } from 'node:util'
 import { allChanged, type SchemaChanges } from '../catalog/schema-changes.ts'
 import { createTableQueryCache } from '../catalog/table-query-cache.ts'
 import type { CatalogFacts } from './contract.ts'
@@ -173,7 +174,20 @@ interface Surroundings {
   readonly isPlainType: CatalogFacts['isPlainType']
   readonly flags: Pick<CatalogFacts, 'hasUserOperators' | 'hasUserCasts' | 'hasExternalEffects'>
   readonly hasCodedDomains: boolean
+  /** The data behind `functions`, `flags` and `hasCodedDomains`, for comparison. */
+  readonly source: unknown
+  readonly types: readonly (readonly (string | null)[])[]
 }
+
+/** Returns true if the functions and flags are unchanged, and no type name that was plain has stopped being so. */
+const isAlike = (before: Surroundings, after: Surroundings): boolean =>
+  before === after ||
+  (isDeepStrictEqual(before.source, after.source) &&
+    after.types.every(
+      ([schema, name, plain]) =>
+        plain === 'true' ||
+        !(before.isPlainType(schema ?? '', name ?? '') || before.isPlainType(undefined, name ?? '')),
+    ))
 
 async function loadSurroundings(query: ContextQuery, builtins: Builtins): Promise<Surroundings> {
   const userFunctions = new Set<string>()
@@ -187,7 +201,7 @@ async function loadSurroundings(query: ContextQuery, builtins: Builtins): Promis
   for (const [name, isVolatile] of volatile) {
     if ((!isVolatile && !writingThough.test(name)) || volatileButHarmless.has(name)) nonVolatile.add(name)
   }
-  const isPlainType = namedLookup(await query(typesSql))
+  const types = await query(typesSql)
   const ending = endingProcedures(await query(proceduresSql))
   const [flags] = await query(flagsSql(builtins.running))
   return {
@@ -196,7 +210,9 @@ async function loadSurroundings(query: ContextQuery, builtins: Builtins): Promis
       isNonVolatileBuiltin: (name) => nonVolatile.has(name),
       endsTransactions: (name) => ending.has(name),
     },
-    isPlainType,
+    isPlainType: namedLookup(types),
+    source: [userFunctions, nonVolatile, ending, flags],
+    types,
     flags: {
       hasUserOperators: flags?.[1] !== 'false',
       hasUserCasts: flags?.[2] !== 'false',
@@ -236,17 +252,18 @@ export function createContextReader(
     const around = before !== undefined && !changes.surroundings ? before : await loadSurroundings(query, builtins)
     const toRead = before === undefined ? 'all' : changes.relations
     const rows = await readRelations(toRead)
-    const alike = relations.update(rows, toRead)
+    const changed = toRead === 'all' ? relations.differing(rows) : toRead
+    const alike = relations.update(rows, changed)
     // A table's row type or array type may shadow another type.
     const hides = (oid: number): boolean =>
       (rows.get(oid) ?? []).some(([, , name, , , , array]) =>
-        [name, array].some((type) => around.isPlainType(undefined, type ?? '')),
+        [name, array].some((type) => before?.isPlainType(undefined, type ?? '')),
       )
     known = around
     return {
       ...around.functions,
       ...around.flags,
-      alike: alike && around === before && toRead !== 'all' && ![...toRead].some(hides),
+      alike: alike && before !== undefined && isAlike(before, around) && ![...changed].some(hides),
       isPlainRelation: (schema, name) => relations.isReadable(schema, name),
       isPlainTarget: (schema, name) => !around.hasCodedDomains && relations.isWritable(schema, name),
       isSystemRelation: (name) => relations.isSystem(name),

@@ -263,7 +263,7 @@ export interface ConcurrentStatement extends Common {
 
 /** The tables that a schema change, TRUNCATE or LOCK TABLE locks against writers, as far as its SQL shows. */
 export interface SchemaTables {
-  /** The tables or their indexes, quoted in the form that `to_regclass` accepts. */
+  /** The tables, or objects that lead to them, in the form that `allwrite.tables_named` accepts. */
   readonly relations: readonly string[]
   /** The statement drops the relations, or cascades to tables that reference them. */
   readonly drops: boolean

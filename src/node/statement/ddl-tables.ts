@@ -33,10 +33,19 @@ const quoted = (...parts: readonly string[]): string => parts.map(quoteIdentifie
 export function schemaTables(type: string, body: Tree): SchemaTables | undefined {
   const onlyLocks = type === 'LockStmt'
   if (onlyLocks && Number(body['mode'] ?? 0) < shareLock) return undefined
+  const renamed = renamedObject(type, body)
+  if (renamed !== undefined) return { relations: [renamed], drops: false, onlyLocks, first: [[renamed, 'EXCLUSIVE']] }
   const relations = type === 'DropStmt' ? dropped(body) : lockTheirs.has(type) ? named(body) : []
   if (relations.length === 0) return undefined
   const drops = type === 'DropStmt' || (type === 'TruncateStmt' && body['behavior'] === 'DROP_CASCADE')
   return { relations: [...new Set(relations)], drops, onlyLocks, first: firstLocks(type, body, relations) }
+}
+
+/** Names an object whose rename locks other tables, in the form that `allwrite.tables_named` accepts. */
+function renamedObject(type: string, body: Tree): string | undefined {
+  if (type === 'AlterEnumStmt' && body['oldVal'] !== undefined) return `ENUM ${quoted(...names(body['typeName']))}`
+  if (body['renameType'] === 'OBJECT_INDEX') return `INDEX ${relationName(tree(body['relation']))}`
+  return body['renameType'] === 'OBJECT_SCHEMA' ? `SCHEMA ${quoted(text(body['subname']) ?? '')}` : undefined
 }
 
 /**
@@ -49,7 +58,7 @@ const besideReaders = /^AT_(?:En|Dis)able\w*Trig\w*$/
 
 function firstLocks(type: string, body: Tree, relations: readonly string[]): AdvanceLock[] {
   // Altering the index itself hardly affects its table.
-  if (body['objtype'] === 'OBJECT_INDEX' || body['renameType'] === 'OBJECT_INDEX') return []
+  if (body['objtype'] === 'OBJECT_INDEX') return []
   const target = relationName(tree(body['relation']))
   const own = (mode: AdvanceLock[1]): AdvanceLock[] => (target === undefined ? [] : [[target, mode]])
   switch (type) {

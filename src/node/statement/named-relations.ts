@@ -3,8 +3,8 @@
  *
  * @module
  */
+import { isDeepStrictEqual } from 'node:util'
 import { dependencies, dependents, rowOf } from '../catalog/lookups.ts'
-import type { CatalogChanges } from '../catalog/relations.ts'
 import type { TableRows, RelationFilter } from '../catalog/table-query-cache.ts'
 
 /**
@@ -127,31 +127,37 @@ export function createNamedRelations() {
     })
   }
 
-  /** Returns whether the relation's name is plain to read and to write, first qualified and then unqualified. */
-  const allowed = ({ schema, name }: NamedRelation): readonly boolean[] =>
+  /**
+   * Returns whether the relation's name is plain to read and to write, first qualified and then unqualified.
+   * @param unused the result if no relation has the name
+   */
+  const allowed = ({ schema, name }: NamedRelation, unused: boolean): readonly boolean[] =>
     [schema, undefined].flatMap((where) => {
       const bearers = bearersOf(where, name)
-      // If no relation has the name any more, the server rejects the statement.
-      if (bearers.length === 0) return [true, true]
+      if (bearers.length === 0) return [unused, unused]
       const written = bearers.filter(({ writable }) => writable !== undefined)
       return [bearers.every(({ readable }) => readable), written.every((relation) => isWritten(relation, new Set()))]
     })
 
   return {
+    /** Returns the relations whose rows differ from those of the last update. */
+    differing: (rows: TableRows<readonly (string | null)[]>): ReadonlySet<number> =>
+      new Set(
+        [...byOid.keys(), ...rows.keys()].filter(
+          (oid) => !isDeepStrictEqual(byOid.get(oid), rows.get(oid)?.map(relationOf)[0]),
+        ),
+      ),
     /**
      * @returns true if every existing name that was plain still is. Earlier classifications are then the same as new
      * ones, or more conservative.
      */
-    update(rows: TableRows<readonly (string | null)[]>, changes: CatalogChanges): boolean {
-      const concerned =
-        changes === 'all'
-          ? []
-          : [...changes].flatMap((oid) => [...(rows.get(oid) ?? []).map(relationOf), byOid.get(oid) ?? []].flat())
-      const known = concerned
+    update(rows: TableRows<readonly (string | null)[]>, changes: ReadonlySet<number>): boolean {
+      const known = [...changes]
+        .flatMap((oid) => [...(rows.get(oid) ?? []).map(relationOf), byOid.get(oid) ?? []].flat())
         .filter(({ name }) => byName.has(name))
-        .map((relation) => ({ relation, before: allowed(relation) }))
-      for (const oid of changes === 'all' ? [...byOid.keys()] : changes) forget(oid)
-      for (const oid of changes === 'all' ? rows.keys() : changes) {
+        .map((relation) => ({ relation, before: allowed(relation, false) }))
+      for (const oid of changes) forget(oid)
+      for (const oid of changes) {
         const row = rows.get(oid)?.[0]
         if (row === undefined) continue
         const relation = relationOf(row)
@@ -159,8 +165,8 @@ export function createNamedRelations() {
         enter(byName, relation.name, relation)
         if (relation.arrayType !== undefined) enter(arrayTypes, relation.arrayType, relation)
       }
-      if (changes === 'all') return false
-      return known.every(({ relation, before }) => allowed(relation).every((is, i) => is || before[i] === false))
+      // If no relation has a name any more, the server rejects the statement.
+      return known.every(({ relation, before }) => allowed(relation, true).every((is, i) => is || before[i] === false))
     },
     isReadable(schema: string | undefined, name: string): boolean {
       const bearers = bearersOf(schema, name)

@@ -13,7 +13,9 @@ const first: Record<string, string> = {
   'alter table a validate constraint b': '',
   'alter table a attach partition b default': '',
   'alter table a rename b to c': '"a" ACCESS EXCLUSIVE',
-  'alter index a rename to b': '',
+  // allwrite.tables_named resolves this to the table of a unique index, and otherwise to nothing.
+  'alter index a rename to b': 'INDEX "a" EXCLUSIVE',
+  'alter index a set (fillfactor = 70)': '',
   'create index on a (b)': '"a" EXCLUSIVE',
   'create table a (b int references c, like d)': '"c" EXCLUSIVE',
   'drop table a, b': '"a" ACCESS EXCLUSIVE, "b" ACCESS EXCLUSIVE',

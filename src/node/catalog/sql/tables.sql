@@ -260,10 +260,3 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
    WHERE NOT EXISTS (SELECT FROM allwrite.statements w WHERE w.xid = allwrite.raw_pg_current_xact_id_if_assigned())
    GROUP BY s.xid, s.part ORDER BY s.part
 $$;
-
--- Returns the name in an object's address. For a column, constraint or trigger, this is the name of its table.
-CREATE OR REPLACE FUNCTION allwrite.object_name(address text[]) RETURNS text
-LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-  -- A type's address is a single schema-qualified string.
-  SELECT coalesce(address[2], btrim(substring(address[1] FROM '("[^"]*"|[^."\[]+)(?:\[\])*$'), '"'), address[1])
-$$;

@@ -170,7 +170,7 @@ BEGIN
                                                     ELSE NOT allwrite.is_temporary(c.classid, c.objid, c.schema_name) END LOOP
     permanent := true;
     IF command.objid IS NOT NULL THEN
-      objects := objects || (SELECT allwrite.object_name(a.object_names) FROM pg_identify_object_as_address(command.classid, command.objid, command.objsubid) a);
+      objects := objects || (SELECT allwrite.object_name(command.classid, a.object_names) FROM pg_identify_object_as_address(command.classid, command.objid, command.objsubid) a);
     END IF;
     IF command.classid = 'pg_class'::regclass THEN made := made || command.objid; END IF;
     IF command.classid = 'pg_class'::regclass AND command.object_type = 'table' AND command.command_tag LIKE '%TABLE AS' OR command.command_tag = 'SELECT INTO' THEN
@@ -294,10 +294,14 @@ BEGIN
 
   IF tag IN ('ALTER TABLE', 'CREATE INDEX', 'CREATE EXTENSION', 'ALTER EXTENSION') THEN settings := settings || allwrite.asked_settings(statement); END IF;
   IF tag ~ '^(CREATE|ALTER) (TABLE|FOREIGN TABLE|SCHEMA)$' AND statement ~* '\mvalues\M' THEN facts := facts || allwrite.partition_bounds(relations); END IF;
+  IF tag ~ '^ALTER (TABLE|INDEX|SEQUENCE|MATERIALIZED VIEW)$' OR tag IN ('CREATE TABLE', 'CREATE INDEX') AND EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = ANY (relations)) THEN
+    objects := objects || allwrite.unreported_names(tag, statement, relations, made);
+  END IF;
   origin_only := allwrite.plan_origin_only(tag, statement, made, relations);
   PERFORM allwrite.journal(statement, actor, settings || allwrite.first_oid(), tables, lower(tag), objects, facts || coalesce(origin_only, '{}'));
   -- The recorded OID applies only to this command.
   IF current_setting('allwrite.led_oid', true) <> '' THEN PERFORM set_config('allwrite.led_oid', '0', true); END IF;
+  IF allwrite.may_rename(tag, statement) THEN PERFORM allwrite.lock_for_rename(statement); END IF;
   PERFORM allwrite.journal_defaults(statement, actor, relations, ARRAY(SELECT jsonb_array_elements_text(origin_only -> 'nullDefaults')), settings);
   IF tag = 'ALTER TABLE' THEN PERFORM allwrite.journal_missing(relations); END IF;
   IF origin_only @> '{"suspended": true}' THEN PERFORM allwrite.journal('SELECT allwrite.resume_evaluation()', 'allwrite', settings, '{}', 'value'); END IF;
@@ -344,7 +348,7 @@ BEGIN
   IF tag NOT LIKE 'DROP %' OR tag = 'DROP OWNED' OR allwrite.in_extension_script(context) THEN RETURN; END IF;
   SELECT count(*) FILTER (WHERE o.original AND NOT t), count(*) FILTER (WHERE o.original AND t),
          coalesce(array_agg(o.schema_name || '.' || o.object_name) FILTER (WHERE o.object_type = 'table' AND NOT t), '{}'),
-         coalesce(array_agg(DISTINCT allwrite.object_name(o.address_names)) FILTER (WHERE NOT t AND cardinality(o.address_names) > 0), '{}')
+         coalesce(array_agg(DISTINCT allwrite.object_name(o.classid, o.address_names)) FILTER (WHERE NOT t AND cardinality(o.address_names) > 0), '{}')
     INTO permanent, temporary, tables, objects
     FROM pg_event_trigger_dropped_objects() o,
          -- For a rule, only its identity string shows that its table is temporary.

@@ -9,7 +9,7 @@
 CREATE OR REPLACE FUNCTION allwrite.turn_reach(relations oid[], drops boolean) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
   WITH RECURSIVE tables AS (
-    SELECT coalesce((SELECT x.indrelid FROM pg_index x WHERE x.indexrelid = r.relation), r.relation) AS relation FROM unnest(relations) AS r (relation)
+    SELECT r.relation FROM unnest(relations) AS r (relation)
     UNION SELECT i.inhrelid FROM tables t, LATERAL (SELECT * FROM pg_inherits WHERE inhparent = t.relation OFFSET 0) i
   ), reached AS (
     SELECT relation FROM tables
@@ -23,6 +23,24 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = 
                       WHERE a.attrelid = c.oid AND a.attname = 'tableoid' AND allwrite.own_write(a.xmin) OFFSET 0)
 $$;
 
+-- Resolves a name of statement/ddl-tables.ts with the caller's search_path. A quoted name yields that relation, or the
+-- table of that index. After a keyword, it yields the tables that a rename of the object locks (changed-objects.sql).
+CREATE OR REPLACE FUNCTION allwrite.tables_named(name text) RETURNS SETOF oid
+LANGUAGE plpgsql STABLE ROWS 1 AS $$
+DECLARE
+  object text := pg_catalog.regexp_replace(name, '^[A-Z]+ ', '');
+  relation oid;
+BEGIN
+  CASE pg_catalog.split_part(name, ' ', 1)
+    WHEN 'INDEX' THEN RETURN QUERY SELECT pg_catalog.unnest(allwrite.tables_keyed_by('pg_catalog.pg_class', pg_catalog.to_regclass(object)));
+    WHEN 'SCHEMA' THEN RETURN QUERY SELECT pg_catalog.unnest(allwrite.tables_keyed_by('pg_catalog.pg_namespace', pg_catalog.to_regnamespace(object)));
+    WHEN 'ENUM' THEN RETURN QUERY SELECT pg_catalog.unnest(allwrite.tables_keyed_by('pg_catalog.pg_enum', pg_catalog.to_regtype(object)));
+    ELSE
+      relation := pg_catalog.to_regclass(name);
+      RETURN NEXT coalesce((SELECT x.indrelid FROM pg_catalog.pg_index x WHERE x.indexrelid = relation), relation);
+  END CASE;
+END $$;
+
 -- Returns the isolation level, followed by one line per table. names: a JSON array of the names in the statement,
 -- resolved with the caller's search_path. If a name cannot be looked up, no tables are returned, and the statement
 -- itself reports the error.
@@ -32,7 +50,7 @@ DECLARE
   level text := pg_catalog.current_setting('transaction_isolation');
 BEGIN
   RETURN pg_catalog.concat_ws(E'\n', level, allwrite.turn_reach(ARRAY(
-    SELECT pg_catalog.to_regclass(one)::pg_catalog.oid FROM pg_catalog.json_array_elements_text(names::pg_catalog.json) AS one), drops));
+    SELECT allwrite.tables_named(one) FROM pg_catalog.json_array_elements_text(names::pg_catalog.json) AS one), drops));
 EXCEPTION WHEN OTHERS THEN
   RETURN level;
 END $$;
@@ -52,11 +70,13 @@ BEGIN
     commands := ARRAY(
       SELECT pg_catalog.format('LOCK TABLE ONLY %s IN %s MODE', c.oid::pg_catalog.regclass, l.one->>1)
         FROM pg_catalog.json_array_elements(locks::pg_catalog.json) WITH ORDINALITY AS l (one, place)
-        LEFT JOIN pg_catalog.pg_index x ON x.indexrelid = pg_catalog.to_regclass(l.one->>0)
-        JOIN pg_catalog.pg_class c ON c.oid = coalesce(x.indrelid, pg_catalog.to_regclass(l.one->>0))
+        CROSS JOIN LATERAL allwrite.tables_named(l.one->>0) AS t (relation)
+        CROSS JOIN LATERAL (SELECT * FROM pg_catalog.pg_class WHERE oid = t.relation OFFSET 0) c
        WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't'
          AND pg_catalog.has_table_privilege(c.oid, 'UPDATE, DELETE, TRUNCATE, MAINTAIN')
-       ORDER BY l.place);
+       ORDER BY l.place, c.oid
+       -- A rename that affects more tables locks none of them (changed-objects.sql).
+       LIMIT 1000);
   EXCEPTION WHEN OTHERS THEN
     RETURN false;
   END;
