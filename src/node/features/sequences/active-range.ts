@@ -8,26 +8,22 @@
  *    depends on a response that is late or never arrives.
  * 2. A node hands over a range once, in response to one request, and only after it has closed the range locally
  *    (active-range.sql). The requester takes the range only if it still waits for that response. A range that is not taken
- *    becomes a gap.
+ *    becomes a spare range (spare-ranges.sql).
  * 3. A node that takes over a range has applied everything that was committed before the range was handed over.
  * 4. If sessions on two nodes allocate concurrently, or the range moves too often, each node uses its own ranges from
  *    then on and stops requesting. So does a node that could not take a range that it was given. Otherwise, slow nodes
- *    would lose one range after another until the sequence was exhausted.
+ *    would abandon one range after another.
  * 5. A request waits at most {@link answerMsMax} for an unresponsive node.
  *
  * @module
  */
-import { randomUUID } from 'node:crypto'
 import { setTimeout as delay } from 'node:timers/promises'
 import type { Position } from '../../../core/ids.ts'
-import type { InternalTransactions } from '../../coordination/internal-transaction.ts'
 import type { KeyChanges } from '../../order/key-changes.ts'
 import type { SessionSequences } from './session.ts'
 import { findAllocatingNames } from './allocation-scan.ts'
-import type { Query } from '../../util/query.ts'
+import { Channel, openMailbox, type MailboxOptions } from './mailbox.ts'
 
-/** The table through which nodes exchange requests and responses (active-range.sql). */
-export const activeRangeTable = 'allwrite.numbering'
 export const sequenceTable = 'allwrite.sequence'
 
 /**
@@ -61,23 +57,20 @@ export interface ActiveRanges extends Pick<SessionSequences, 'wants' | 'bring'> 
    * @param name the sequence's name in allwrite.range
    */
   take(name: string): Promise<void>
+  /** Resolves when no request is in flight, so that every range handed to this node has been stored. */
+  settled(): Promise<void>
   close(): void
 }
 
-export interface ActiveRangesOptions {
-  readonly node: number
-  /** Runs on a connection that is never blocked for long. */
-  readonly query: Query
-  readonly internal: Pick<InternalTransactions, 'run'>
-  /** Reports changes to {@link activeRangeTable}. */
-  readonly changes: KeyChanges
+export interface ActiveRangesOptions extends MailboxOptions {
   /** Reports changes to {@link sequenceTable}, each of which invalidates the cached names. */
   readonly sequences: Pick<KeyChanges, 'at'>
   readonly applied: () => Position
-  readonly whenApplied: (position: Position) => Promise<void>
   /** Returns monotonic time in ms. */
   readonly now: () => number
-  readonly onError: (error: unknown) => void
+  /** Replaces the range of a sequence that has few values left, if that range is exhausted. */
+  readonly replenish: (name: string) => Promise<void>
+  readonly onHandover: (name: string) => void
 }
 
 /** A range as returned by allwrite.give_range(). */
@@ -93,12 +86,10 @@ interface Given {
 }
 
 interface Question {
-  readonly id: string
   readonly sequences: readonly string[]
 }
 
 interface Answer {
-  readonly id: string
   readonly given: Readonly<Record<string, Given>>
 }
 
@@ -108,19 +99,18 @@ interface Asked {
   readonly answered: () => void
 }
 
-const writeQuestion = `INSERT INTO ${activeRangeTable} AS n (node, question) VALUES ($1, $2) ON CONFLICT (node) DO UPDATE SET question = excluded.question`
-const writeAnswer = `INSERT INTO ${activeRangeTable} AS n (node, answers) VALUES ($1, jsonb_build_object($2::text, $3::jsonb))
-  ON CONFLICT (node) DO UPDATE SET answers = n.answers || excluded.answers`
 const giveRange =
   'SELECT runs, epoch::text, stands::text, called::text, last::text, leads::text FROM allwrite.give_range($1)'
 /** Makes this node use its own ranges, unless the sequence has since been restarted or is about to be. */
 const keepApart = `UPDATE allwrite.range SET runs = 'everywhere' WHERE sequence = (
   SELECT g.sequence FROM allwrite.range g JOIN ${sequenceTable} q USING (name) WHERE name = $1 AND q.epoch = $2 FOR UPDATE OF g SKIP LOCKED)`
-const readOthers = `SELECT node::text, question::text, (answers -> $1::text)::text AS answer FROM ${activeRangeTable} WHERE node <> $1::int`
+const keepRange = `SELECT allwrite.keep_range(name, $2, $3::numeric + CASE WHEN $4 THEN increment ELSE 0 END, $5) FROM ${sequenceTable} WHERE name = $1`
+const readUnprepared =
+  'SELECT name, elsewhere::text, scarce::text, exhausted::text FROM allwrite.sequences_to_prepare($1)'
 
 export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges => {
-  const { node, query, internal, changes, sequences } = options
-  /** Names that lead to no sequence whose active range is on another node. Valid until a sequence changes. */
+  const { query, sequences } = options
+  /** Names that lead to no sequence that needs preparation. Valid until a sequence changes. */
   const clear = new Set<string>()
   let clearAt = sequences.at
   /** Sequences whose active range has been requested but has not arrived. */
@@ -130,15 +120,9 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
   let waiting: Set<string> | undefined
   let asking: Promise<void> = Promise.resolve()
   let asked: Asked | undefined
-  /** The ID of the latest request seen from each node. */
-  const seen = new Map<string, string>()
-  /** The ID of the latest response seen from each node. */
-  const heard = new Map<string, string>()
   const handovers = new Map<string, number[]>()
   /** The number of ranges that this node has handed over. */
   let gifts = 0
-  let looking = false
-  let again = false
   let closed = false
 
   const onError = (error: unknown): void => {
@@ -155,7 +139,10 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
 
   // --- requesting ---
 
-  const notTaken = (name: string, [epoch]: Range): Promise<unknown> => query(keepApart, [name, epoch])
+  const notTaken = async (name: string, range: Range): Promise<void> => {
+    await query(keepRange, [name, ...range])
+    await query(keepApart, [name, range[0]])
+  }
 
   const takeOver = async (name: string, given: Given | undefined): Promise<void> => {
     if (given?.range !== undefined) {
@@ -172,14 +159,14 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
   }
 
   const ask = async (names: readonly string[]): Promise<void> => {
-    const question: Question = { id: randomUUID(), sequences: names }
+    const question: Question = { sequences: names }
     const given = new Map<string, Given>()
     const complete = new Promise<void>((answered) => {
       asked = { question, given, answered }
     })
     try {
       const start = options.now()
-      await internal.run(writeQuestion, [node, JSON.stringify(question)])
+      await mailbox.send(question)
       const least = names.some((name) => needed.has(name)) ? answerMsMax : answerMsMin
       const patience = Math.min(answerMsMax, Math.max(least, answerPatience * (options.now() - start)))
       const late = new AbortController()
@@ -216,8 +203,15 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     const { at } = sequences
     const before = gifts
     const isNew = options.applied() >= at
-    const rows = await query('SELECT name FROM allwrite.numbered_elsewhere($1) AS name', [names], 'numbered_elsewhere')
-    await Promise.all(rows.map((row) => comes(row['name'] ?? '')))
+    const rows = await query(readUnprepared, [names], 'sequences_to_prepare')
+    await Promise.all(
+      rows.map(async ({ name, elsewhere, exhausted }) => {
+        if (elsewhere === 'true') await comes(name ?? '')
+        if (exhausted === 'true') await options.replenish(name ?? '')
+      }),
+    )
+    // The range of a scarce sequence is checked before every statement.
+    if (rows.some(({ scarce }) => scarce === 'true')) return
     if (isNew && at === sequences.at && before === gifts) for (const name of names) if (!isClear(name)) clear.add(name)
   }
 
@@ -242,6 +236,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       if (runs === 'everywhere') return { runs }
       if (runs !== 'here') continue
       gifts += 1
+      options.onHandover(name)
       clear.clear()
       if (epoch == null || stands == null || called == null || last == null) return { runs }
       return { runs, range: [epoch, stands, called, last], ...(leads === 'true' ? { leads: true } : {}) }
@@ -250,76 +245,34 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     return { runs: 'everywhere' }
   }
 
-  const answer = async (asker: string, { id, sequences: names }: Question): Promise<void> => {
-    const given: Record<string, Given> = {}
-    for (const name of names) {
-      const one = await give(name)
-      if (one !== undefined) given[name] = one
-    }
-    if (Object.keys(given).length === 0) return
-    await internal.run(writeAnswer, [node, asker, JSON.stringify({ id, given } satisfies Answer)])
-  }
-
-  const hear = async (other: string, { id, given }: Answer): Promise<void> => {
-    if (heard.get(other) === id) return
-    heard.set(other, id)
-    if (id !== asked?.question.id) {
-      for (const [name, { range }] of Object.entries(given)) if (range !== undefined) await notTaken(name, range)
-      return
-    }
-    for (const [name, one] of Object.entries(given)) if (!asked.given.has(name)) asked.given.set(name, one)
-    if (asked.given.size === asked.question.sequences.length) asked.answered()
-  }
-
-  /** Skips requests from before this agent started, which have been answered or have timed out. */
-  const before = query(readOthers, [node]).then((rows) => {
-    for (const row of rows) {
-      if (row['question'] != null) seen.set(row['node'] ?? '', (JSON.parse(row['question']) as Question).id)
-      if (row['answer'] != null) heard.set(row['node'] ?? '', (JSON.parse(row['answer']) as Answer).id)
-    }
+  const mailbox = openMailbox<Question, Answer>(options, {
+    channel: Channel.activeRange,
+    // Requests from before this agent started have been answered or have timed out.
+    servesEarlier: false,
+    async respond({ sequences: names }) {
+      const given: Record<string, Given> = {}
+      for (const name of names) {
+        const one = await give(name)
+        if (one !== undefined) given[name] = one
+      }
+      return Object.keys(given).length === 0 ? undefined : { given }
+    },
+    async receive(_from, { given }, current) {
+      const request = current ? asked : undefined
+      const unwanted = Object.entries(given).filter(([name]) => request?.given.has(name) !== false)
+      for (const [name, one] of Object.entries(given))
+        if (request?.given.has(name) === false) request.given.set(name, one)
+      if (request !== undefined && request.given.size === request.question.sequences.length) request.answered()
+      for (const [name, { range }] of unwanted) if (range !== undefined) await notTaken(name, range)
+    },
   })
-
-  const look = async (): Promise<void> => {
-    await before
-    await options.whenApplied(changes.at)
-    for (const row of await query(readOthers, [node])) {
-      const [other, text] = [row['node'] ?? '', row['question']]
-      if (row['answer'] != null) hear(other, JSON.parse(row['answer']) as Answer).catch(onError)
-      if (text == null) continue
-      const question = JSON.parse(text) as Question
-      if (seen.get(other) === question.id) continue
-      seen.set(other, question.id)
-      // Not awaited, so that responses to this node's own request are still processed.
-      answer(other, question).catch(onError)
-    }
-  }
-
-  const lookAll = async (): Promise<void> => {
-    while (again && !closed) {
-      again = false
-      await look()
-    }
-  }
-
-  const kick = (): void => {
-    again = true
-    if (looking) return
-    looking = true
-    void lookAll()
-      .catch(onError)
-      .finally(() => {
-        looking = false
-        if (again && !closed) kick()
-      })
-  }
-  changes.onChange(kick)
-  before.catch(options.onError)
 
   return {
     take(name) {
       needed.add(name)
       return comes(name).finally(() => needed.delete(name))
     },
+    settled: () => asking,
     wants: (statement) => findAllocatingNames(statement).some((name) => !isClear(name)),
     async bring(statements) {
       const names = statements.flatMap(findAllocatingNames).filter((name) => !isClear(name))
@@ -332,6 +285,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     },
     close() {
       closed = true
+      mailbox.close()
     },
   }
 }

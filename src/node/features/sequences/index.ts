@@ -1,19 +1,22 @@
 /**
  * Assembles sequence handling for one database on this node: leases (leases.ts), range switches (range-switches.ts), the active
- * range (active-range.ts) and upcalls from backends (headroom.ts, setval-upcall.ts).
+ * range (active-range.ts), other nodes' unused values (unused-values.ts) and upcalls from backends (headroom.ts, setval-upcall.ts).
  *
  * @module
  */
-import { AllwriteError } from '../../../core/errors.ts'
+import { AllwriteError, assert } from '../../../core/errors.ts'
+import type { Position } from '../../../core/ids.ts'
 import { allocationPattern, findAllocatingNames } from './allocation-scan.ts'
 import { RangeSwitches } from './range-switches.ts'
 import { createSequenceLeaser, exhaustedSequence, pollIntervalMs } from './leases.ts'
-import { createActiveRanges, activeRangeTable, sequenceTable } from './active-range.ts'
+import { createActiveRanges, sequenceTable } from './active-range.ts'
+import { mailboxTable, waitsForValuesSql } from './mailbox.ts'
+import { createUnusedValues, type UnusedValues } from './unused-values.ts'
 import { headroomUpcall, createHeadroomHandler } from './headroom.ts'
 import { setvalUpcall, createSetvalHandler } from './setval-upcall.ts'
 import { sqlFile } from '../../catalog/sql-file.ts'
 import { moveBuiltinSql } from '../../catalog/sql/builtins.ts'
-import type { Feature, ServingHooks, ServingHost } from '../../feature.ts'
+import type { DatabaseHooks, DatabaseHost, Feature, ServingHooks, ServingHost } from '../../feature.ts'
 import { sequenceHooks, type SessionSequences } from './session.ts'
 
 const serve = async (options: ServingHost): Promise<ServingHooks> => {
@@ -22,7 +25,13 @@ const serve = async (options: ServingHost): Promise<ServingHooks> => {
     if (!signal.aborted) options.log.warn({ err: error, database: options.name }, message)
   }
   const jumps = new RangeSwitches(query)
-  const leaser = createSequenceLeaser({ leaseTransaction: (sql) => internal.run(sql), query, jumps, now })
+  const leaser = createSequenceLeaser({
+    leaseTransaction: (sql) => internal.run(sql),
+    query,
+    jumps,
+    now,
+    reclaim: (name) => unused.reclaim(name),
+  })
   const onError = (error: unknown): void => warn(error, 'could not lease sequence values in advance')
   let polling: Promise<void> | undefined
   const poll = (): Promise<void> =>
@@ -30,24 +39,35 @@ const serve = async (options: ServingHost): Promise<ServingHooks> => {
       .poll()
       .catch(onError)
       .finally(() => (polling = undefined)))
+  const mail = {
+    ...options,
+    changes: options.watchTable(mailboxTable),
+    whenApplied: (position: Position) => gate.whenApplied(position),
+  }
+  const numbering = createActiveRanges({
+    ...mail,
+    sequences: options.watchTable(sequenceTable),
+    applied: () => gate.applied(),
+    replenish: (name) => leaser.replenish(name),
+    onHandover: (name) => unused.countHandover(name),
+    onError: (error) => warn(error, 'could not request the active range of a sequence'),
+  })
+  const unused: UnusedValues = createUnusedValues({
+    ...mail,
+    settled: async () => void (await Promise.all([leaser.settled(), numbering.settled()])),
+    onError: (error) => warn(error, 'could not exchange unused values of a sequence'),
+  })
+  options.onClose(() => {
+    numbering.close()
+    unused.close()
+  })
   // Replace ranges that a crash has voided before the first client needs them.
   await poll()
   signal.throwIfAborted()
   const timer = setInterval(() => {
     if (gate.serving) void poll()
   }, pollIntervalMs)
-  const numbering = createActiveRanges({
-    ...options,
-    changes: options.watchTable(activeRangeTable),
-    sequences: options.watchTable(sequenceTable),
-    applied: () => gate.applied(),
-    whenApplied: (position) => gate.whenApplied(position),
-    onError: (error) => warn(error, 'could not request the active range of a sequence'),
-  })
-  signal.addEventListener('abort', () => {
-    clearInterval(timer)
-    numbering.close()
-  })
+  options.onClose(() => clearInterval(timer))
   const open = async () => ({ answers: await options.openAnswers() })
 
   const ranges: SessionSequences = {
@@ -74,17 +94,42 @@ const serve = async (options: ServingHost): Promise<ServingHooks> => {
   }
 }
 
+/** A node that has had no client still holds shares. It starts its services when another node needs those values. */
+const openDatabase = (host: DatabaseHost): DatabaseHooks => {
+  const { order, log } = host
+  let started = false
+  const hash = host.schema.tableHash(mailboxTable)
+  assert(hash !== undefined, 'the mailbox table is in the schema cache')
+  const changes = order.keys.of(hash)
+  const startIfAsked = async (): Promise<void> => {
+    await order.whenApplied(changes.at)
+    if (!started && (await host.query(waitsForValuesSql)).length > 0) await host.openGate()
+  }
+  changes.onChange(() => {
+    if (started || !host.serving()) return
+    startIfAsked().catch((error: unknown) => log.info({ err: error }, 'could not check for sequence requests'))
+  })
+  host.onClose(() => order.keys.forget(changes))
+  return {
+    serve(serving) {
+      started = true
+      return serve(serving)
+    },
+  }
+}
+
 export const sequences: Feature = {
   catalogSteps: ['catalog', 'view-oid'].map((name) => sqlFile(`features/sequences/${name}.sql`)),
   builtinSql: [
     moveBuiltinSql('setval', 'regclass, bigint'),
     moveBuiltinSql('setval', 'regclass, bigint, boolean'),
     sqlFile('features/sequences/setval.sql'),
+    sqlFile('features/sequences/spare-ranges.sql'),
     sqlFile('features/sequences/ranges.sql'),
     sqlFile('features/sequences/active-range.sql', { drawing: allocationPattern('postgresql') }),
     sqlFile('features/sequences/setval-upcall.sql', { aboutSetval: setvalUpcall }),
     sqlFile('features/sequences/headroom.sql', { aboutRoom: headroomUpcall }),
     sqlFile('features/sequences/views.sql'),
   ].join('\n'),
-  serve,
+  open: openDatabase,
 }

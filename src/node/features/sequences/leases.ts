@@ -7,11 +7,15 @@
  * local server. {@link SequenceLeaser.poll} is called every {@link pollIntervalMs}. If it rejects, the next poll
  * retries the failed work.
  *
+ * A lease first becomes a spare range (spare-ranges.sql). If nothing is left to lease, the node uses the values that it
+ * has skipped, and then those of other nodes. Only after that does a CYCLE sequence wrap around (ADR 67).
+ *
  * Failures: a lost response, a lease voided by ALTER SEQUENCE or RESTART, or a crash between lease and grant leaves a
  * gap in the values. It never causes a duplicate.
  *
  * @module
  */
+import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../../core/errors.ts'
 import { quoteLiteral } from '../../../core/quote.ts'
 import type { RangeSwitches } from './range-switches.ts'
@@ -23,18 +27,27 @@ export interface SequenceLeaserOptions {
   readonly leaseTransaction: (sql: string) => Promise<readonly Row[]>
   readonly query: Query
   readonly jumps: RangeSwitches
+  /** Adds other nodes' unused values to the spare ranges, and resolves to false if there are none. */
+  readonly reclaim?: (name: string) => Promise<boolean>
   /** Returns monotonic time in ms. Used to measure how quickly a lease is consumed. */
   readonly now: () => number
 }
 
 export interface SequenceLeaser {
   /**
-   * Handles a nextval failure with 2200H. Resolves when this node can allocate values again.
+   * Handles a nextval failure with 2200H. Resolves when it is worth calling nextval again.
    * @param sequence the sequence's name as the error message quotes it, without schema
    * @throws AllwriteError with SQLSTATE 2200H if the cluster has reached the declared bound, or another error if no
    * lease could be obtained
    */
   exhausted(sequence: string): Promise<void>
+  /**
+   * Replaces the range if it is exhausted, so that the next statement does not have to fail first.
+   * @param name the sequence's name in allwrite.range
+   */
+  replenish(name: string): Promise<void>
+  /** Resolves when the values that are being leased or switched to are in this node's ranges. */
+  settled(): Promise<void>
   /**
    * Obtains the next range before the one that ends at `bound` runs out. Resolves with false if none is available.
    * @param sequence the sequence's OID
@@ -74,7 +87,7 @@ const growthAfterError = 8
 /** The minimum size of a lease after an error. PostgreSQL can lose this many values in a crash. */
 const blockAfterError = 32
 const growthAhead = 2
-/** The fraction of a range that must be used before switching to a non-adjacent one. The switch discards the rest. */
+/** The fraction of a range that must be used before switching to a non-adjacent one. The switch skips the rest. */
 const jumpAt = 0.9
 /**
  * How long a session that needs a range switch waits for other statements that use the sequence, in ms. After that,
@@ -95,9 +108,19 @@ const batchMax = 500
  * How many times a lease may turn out to be void, because the sequence was restarted, before the caller gets an error.
  */
 const attemptsMax = 5
+/**
+ * After an error, a switch to an earlier range waits this many ms for the open transactions that have used the sequence.
+ * Each retry of the statement waits again.
+ */
+const busyMsMax = 2_000
+const busyPollMs = 20
+/** After a sequence has turned out to be used up, the other nodes are not asked again for this many ms. */
+const usedUpMs = 1_000
 
 interface Range {
   readonly name: string
+  readonly epoch: number
+  readonly cycle: boolean
   readonly increment: bigint
   readonly high: bigint
   /** The last allocated value, or undefined if there is none. */
@@ -108,6 +131,10 @@ interface Range {
   readonly exhausted: boolean
   /** Whether the cluster has enough values left to lease in advance. */
   readonly available: boolean
+  /** Whether any value is left to lease. */
+  readonly leasable: boolean
+  /** The first value of the next spare range after this range, if there is one. */
+  readonly spare: bigint | undefined
   /** Whether a column uses the sequence. Inserting statements then request the next range in time (headroom.sql). */
   readonly watched: boolean
   /** The value of performance.now() just before the range was read. */
@@ -123,6 +150,12 @@ interface Lease {
   readonly block: number
 }
 
+interface LeaseSize {
+  /** The server reduces this for a small sequence. */
+  readonly wanted: number
+  readonly needed: number
+}
+
 /** The leaser's in-memory state for a sequence. There is at most one per sequence, and each poll prunes idle ones. */
 interface Memory {
   block: number
@@ -130,8 +163,12 @@ interface Memory {
   /** The value of performance.now() when the last range was granted. */
   grantedAtMs: number
   position: bigint | undefined
-  ahead: Lease | undefined
+  /** When the sequence last turned out to be used up, and its epoch at that time. */
+  usedUp?: { readonly epoch: number; readonly atMs: number }
 }
+
+/** The result of allwrite.use_spare(). */
+type Switch = 'switched' | 'none' | 'busy'
 
 /** Awaits a task and records its failure instead of throwing. */
 type Tried = (work: Promise<unknown>) => Promise<void>
@@ -144,11 +181,14 @@ export const createSequenceLeaser = ({
   leaseTransaction,
   query,
   jumps,
+  reclaim = () => Promise.resolve(false),
   now,
 }: SequenceLeaserOptions): SequenceLeaser => {
   const memories = new Map<string, Memory>()
   /** The lease in progress for each sequence. Later callers wait for it instead of starting another. */
   const running = new Map<string, Promise<void>>()
+  /** Work during which some of this node's values are in none of its ranges. */
+  const moving = new Set<Promise<unknown>>()
   /** The server's WAL position at the last successful poll. */
   let lookedAt: string | undefined
 
@@ -162,43 +202,64 @@ export const createSequenceLeaser = ({
           leasedAtMs: -Infinity,
           grantedAtMs: -Infinity,
           position: undefined,
-          ahead: undefined,
         }),
       )
     return memory
   }
 
-  const lease = async (name: string, growth: number, max: number, usedUp = blockMin): Promise<Lease> => {
+  const inTransit = <T>(move: () => Promise<T>): Promise<T> => {
+    const work = move().finally(() => moving.delete(work))
+    moving.add(work)
+    return work
+  }
+
+  /** Runs a lease statement, and stores the leases as spare ranges. */
+  const take = (sql: string): Promise<readonly Lease[]> =>
+    inTransit(async () => {
+      const leases = (await leaseTransaction(sql)).map(leaseOf)
+      for (const { name, epoch, first, last, block } of leases) {
+        // The server may have adjusted the requested size.
+        Object.assign(memoryOf(name), { leasedAtMs: now(), block })
+        await query(`SELECT allwrite.keep_range(${quoteLiteral(name)}, ${epoch}, ${first}, ${last})`)
+      }
+      return leases
+    })
+
+  /** Adapts the size of the next lease to how quickly the last one was consumed. */
+  const nextSize = (name: string, growth: number, max: number): number => {
     const memory = memoryOf(name)
     const ageMs = now() - memory.leasedAtMs
-    // A statement may need more values than a node should normally hold of a small sequence.
-    const after = growth === growthAfterError
-    const needed = after ? Math.max(blockAfterError, ageMs < quickMs ? memory.block * growth : 0) : 1
     if (ageMs < quickMs) memory.block = Math.max(memory.block, Math.min(max, memory.block * growth))
     else if (ageMs > quickMs * 10) memory.block = Math.max(blockMin, memory.block >> 1)
-    // After an error, the previous range was too small, however long ago it was leased.
-    if (after) memory.block = Math.max(memory.block, Math.min(max, usedUp * growth))
-    const [row] = await leaseTransaction(leaseSql([name], memory.block, Math.min(max, needed)))
-    if (row === undefined) throw await reachedBound(query, name)
-    return remember(leaseOf(row))
+    return memory.block
   }
 
-  const remember = (taken: Lease): Lease => {
-    const memory = memoryOf(taken.name)
-    memory.leasedAtMs = now()
-    // The server may have adjusted the requested size.
-    memory.block = taken.block
-    return taken
+  const sizeInAdvance = (name: string): LeaseSize => ({
+    wanted: nextSize(name, growthAhead, aheadMax),
+    needed: blockAfterError,
+  })
+
+  const sizeAfterError = ({ name, size }: Range): LeaseSize => {
+    const { block, leasedAtMs } = memoryOf(name)
+    // A statement may need more values than a node should normally hold of a small sequence.
+    const needed = Math.max(blockAfterError, now() - leasedAtMs < quickMs ? block * growthAfterError : 0)
+    // The previous range was too small, however long ago it was leased.
+    const wanted = Math.max(nextSize(name, growthAfterError, blockMax), Math.max(blockMin, size) * growthAfterError)
+    return { wanted: Math.min(blockMax, wanted), needed: Math.min(blockMax, needed) }
   }
 
-  const grant = async ({ name, epoch, first, last }: Lease): Promise<boolean> => {
-    const [row] = await query(
-      `SELECT allwrite.grant_range(${quoteLiteral(name)}, ${epoch}, ${first}, ${last})::text AS granted`,
-    )
-    const granted = row?.['granted'] === 'true'
-    if (granted) memoryOf(name).grantedAtMs = performance.now()
-    return granted
-  }
+  const useSpare = (name: string, earlier = false): Promise<Switch> =>
+    inTransit(async () => {
+      const literal = quoteLiteral(name)
+      const [spare] = await query(
+        `SELECT concat_ws(', ', epoch, first, last) AS range FROM allwrite.remove_spare(${literal}, ${earlier})`,
+      )
+      if (spare === undefined) return 'none'
+      const [row] = await query(`SELECT allwrite.use_spare(${literal}, ${field(spare, 'range')}) AS result`)
+      const result = field(row ?? {}, 'result') as Switch
+      if (result === 'switched') memoryOf(name).grantedAtMs = performance.now()
+      return result
+    })
 
   const once = async (name: string, work: () => Promise<void>): Promise<void> => {
     const other = running.get(name)
@@ -208,37 +269,63 @@ export const createSequenceLeaser = ({
     return mine
   }
 
-  const refill = async ({ name, size }: Range): Promise<void> => {
-    for (let attempt = 0; attempt < attemptsMax; attempt++) {
-      const memory = memoryOf(name)
-      const held = memory.ahead
-      memory.ahead = undefined
-      const next = held ?? (await lease(name, growthAfterError, blockMax, Math.max(blockMin, size)))
-      if (await jumps.switchWithin(0, name, () => grant(next))) return
+  /** Switches to any spare range. Returns false if there is none. If the switch is not possible in time, gives up. */
+  const useAnySpare = async (name: string, patienceMs: number): Promise<boolean> => {
+    for (const end = performance.now() + patienceMs; ; await delay(busyPollMs)) {
+      const result = await jumps.switchWithin(0, name, () => useSpare(name, true))
+      if (result !== 'busy' || performance.now() >= end) return result !== 'none'
     }
-    throw new AllwriteError('unavailable', `could not lease a range of sequence ${name}`, {
-      hint: 'The sequence is being altered. Retry.',
-    })
+  }
+
+  /** Looks for values that other nodes have not used, or else starts a new cycle. Returns false if neither is possible. */
+  const findMore = async ({ name, epoch, cycle }: Range, size: LeaseSize): Promise<boolean> => {
+    const memory = memoryOf(name)
+    if (memory.usedUp?.epoch === epoch && now() - memory.usedUp.atMs < usedUpMs) return false
+    if (await reclaim(name)) return true
+    if (cycle) await take(leaseSql([name], size, epoch))
+    else memory.usedUp = { epoch, atMs: now() }
+    return cycle
+  }
+
+  /** Replaces an exhausted range. @throws AllwriteError 2200H if the sequence is used up */
+  const refill = async (name: string, failed: boolean): Promise<void> => {
+    let size: LeaseSize | undefined
+    for (let attempt = 0; attempt < attemptsMax; attempt++) {
+      const [range] = await readRanges(query, `WHERE name = ${quoteLiteral(name)}`)
+      if (range === undefined) break
+      if (!range.exhausted) return
+      size ??= failed ? sizeAfterError(range) : sizeInAdvance(name)
+      if (range.spare !== undefined || (range.leasable && (await take(leaseSql([name], size))).length > 0)) {
+        if ((await jumps.switchWithin(0, name, () => useSpare(name))) === 'switched') return
+      }
+      const patienceMs = failed ? busyMsMax : 0
+      if (await useAnySpare(name, patienceMs)) return
+      const found = await findMore(range, size)
+      // A late response may have arrived, and another node may have taken the values that were found.
+      if (await useAnySpare(name, patienceMs)) return
+      if (found) continue
+      const [row] = await query(`SELECT allwrite.show_bound(${quoteLiteral(name)}, ${range.epoch})::text AS moved`)
+      if (row?.['moved'] === 'true' || !failed) return
+      throw await reachedBound(query, name)
+    }
   }
 
   /**
    * Leases the next range in advance, and switches to it when that is due.
    * @param awaited whether a session is waiting for the range
    */
-  const ahead = async ({ name, high, increment, used, watched, readAtMs }: Range, awaited: boolean): Promise<void> => {
-    const memory = memoryOf(name)
+  const ahead = async (range: Range, awaited: boolean): Promise<void> => {
+    const { name, high, increment, used, watched, readAtMs } = range
     // Another caller has granted a range since this one was read.
-    if (memory.grantedAtMs > readAtMs) return
-    const next = (memory.ahead ??= await lease(name, growthAhead, aheadMax))
+    if (memoryOf(name).grantedAtMs > readAtMs) return
+    const next = range.spare ?? (await take(leaseSql([name], sizeInAdvance(name))))[0]?.first
+    if (next === undefined) return
     // A void lease becomes a gap. The next check shows whether another lease is needed.
-    const take = (): Promise<boolean> => {
-      memory.ahead = undefined
-      return grant(next)
-    }
-    if (awaited) await jumps.switchWithin(jumpPatienceMs, name, take)
+    const use = (): Promise<Switch> => useSpare(name)
+    if (awaited) await jumps.switchWithin(jumpPatienceMs, name, use)
     // If a running statement prevents the switch, it will request the range itself.
-    else if (watched && used >= jumpAt) await jumps.switchIfIdle(name, take)
-    else if (!watched && (used >= jumpAt || next.first === high + increment)) await jumps.switchWithin(0, name, take)
+    else if (watched && used >= jumpAt) await jumps.switchIfIdle(name, use)
+    else if (!watched && (used >= jumpAt || next === high + increment)) await jumps.switchWithin(0, name, use)
   }
 
   /**
@@ -246,20 +333,17 @@ export const createSequenceLeaser = ({
    * needed after startup.
    */
   const fill = async (names: readonly string[]): Promise<void> => {
-    const leases = (await leaseTransaction(leaseSql(names, blockMin))).map(leaseOf)
-    for (const taken of leases) await grant(remember(taken))
+    for (const { name } of await take(leaseSql(names, { wanted: blockMin, needed: 1 }))) await useSpare(name, true)
   }
 
   /** Whether the sequence was leased recently or has a lease in reserve, and so does not need an initial lease. */
-  const inUse = (name: string): boolean => {
-    const memory = memories.get(name)
-    return memory !== undefined && (memory.ahead !== undefined || now() - memory.leasedAtMs < quickMs)
-  }
+  const inUse = ({ name, spare }: Range): boolean =>
+    spare !== undefined || now() - (memories.get(name)?.leasedAtMs ?? -Infinity) < quickMs
 
   const fillEmpty = async (ranges: readonly Range[], tried: Tried): Promise<void> => {
     const empty = ranges.filter(({ name, exhausted, available }) => exhausted && available && !running.has(name))
-    for (const range of empty.filter(({ name }) => inUse(name))) await tried(once(range.name, () => refill(range)))
-    const names = empty.map(({ name }) => name).filter((name) => !inUse(name) && !running.has(name))
+    for (const range of empty.filter(inUse)) await tried(once(range.name, () => refill(range.name, true)))
+    const names = empty.filter((range) => !inUse(range) && !running.has(range.name)).map(({ name }) => name)
     for (let i = 0; i < names.length; i += batchMax) {
       const batch = names.slice(i, i + batchMax)
       const work = fill(batch)
@@ -282,8 +366,10 @@ export const createSequenceLeaser = ({
       const ranges = await readRanges(query, `WHERE relname = ${quoteLiteral(sequence)}`)
       if (ranges.length === 0)
         throw new AllwriteError('unavailable', `sequence "${sequence}" is not known or is being altered`)
-      for (const range of ranges) if (range.exhausted) await once(range.name, () => refill(range))
+      for (const range of ranges) if (range.exhausted) await once(range.name, () => refill(range.name, true))
     },
+    replenish: (name) => once(name, () => refill(name, false)),
+    settled: async () => void (await Promise.allSettled(moving)),
     makeRoom: async (sequence, bound) => {
       for (let attempt = 0; attempt < attemptsMax; attempt++) {
         const [range] = await readRanges(
@@ -291,8 +377,7 @@ export const createSequenceLeaser = ({
           `WHERE name = (SELECT g.name FROM allwrite.range g WHERE g.sequence = ${sequence})`,
         )
         if (range !== undefined && range.high !== bound) return true
-        // Too few values remain in the sequence to leave a gap.
-        if (range?.available !== true) return false
+        if (range === undefined || (range.spare === undefined && !range.leasable)) return false
         await once(range.name, () => ahead(range, true))
       }
       return false
@@ -305,7 +390,7 @@ export const createSequenceLeaser = ({
       const ranges = await readRanges(query, `WHERE used >= ${leaseAt} OR exhausted`, 'used_ranges')
       const names = new Set(ranges.map((range) => range.name))
       for (const [name, memory] of memories) {
-        const idle = memory.ahead === undefined && now() - memory.leasedAtMs > quickMs
+        const idle = now() - memory.leasedAtMs > quickMs
         if (idle && !names.has(name) && !running.has(name)) memories.delete(name)
       }
       // A failure on one sequence must not affect the others. It is thrown at the end, and the next poll retries.
@@ -322,13 +407,21 @@ export const createSequenceLeaser = ({
 /**
  * Returns the statement that takes the leases. Each row is computed only from itself. After waiting for a concurrent
  * lease, PostgreSQL re-evaluates the latest row version (EvalPlanQual), and a join would break that.
+ * @param usedUpEpoch starts a new cycle, unless another node has done so since this epoch
  */
-const leaseSql = (names: readonly string[], wanted: number, needed = 1): string => {
+const leaseSql = (names: readonly string[], { wanted, needed }: LeaseSize, usedUpEpoch?: number): string => {
   const amount = `greatest(${needed}, allwrite.bounded_block(${wanted}, increment, user_min, user_max))`
-  const first = `CASE WHEN next BETWEEN user_min AND user_max OR NOT cycle THEN next WHEN increment > 0 THEN user_min ELSE user_max END`
+  const [first, epoch, allowed] =
+    usedUpEpoch === undefined
+      ? ['next', 'epoch', 'next BETWEEN user_min AND user_max']
+      : [
+          'CASE WHEN increment > 0 THEN user_min ELSE user_max END',
+          '(epoch + 1) % 1073741824',
+          `cycle AND epoch = ${usedUpEpoch} AND next NOT BETWEEN user_min AND user_max`,
+        ]
   return (
-    `UPDATE allwrite.sequence SET next = ${first} + increment::numeric * ${amount}, block = ${amount}, shares = 0` +
-    ` WHERE name IN (${names.map(quoteLiteral).join(', ')}) AND ${first} BETWEEN user_min AND user_max` +
+    `UPDATE allwrite.sequence SET next = ${first} + increment::numeric * ${amount}, block = ${amount}, shares = 0, epoch = ${epoch}` +
+    ` WHERE name IN (${names.map(quoteLiteral).join(', ')}) AND ${allowed}` +
     ` RETURNING name, block::text, epoch::text, (next - increment::numeric * block)::text AS first,` +
     ` least(user_max, greatest(user_min, next - increment))::text AS last`
   )
@@ -364,12 +457,16 @@ const leaseOf = (row: Row): Lease => ({
 const readRanges = async (query: Query, where: string, name?: string): Promise<Range[]> => {
   const readAtMs = performance.now()
   const rows = await query(
-    `SELECT name, increment::text, high::text, position::text, used::text, size::text, exhausted::text, available::text, watched::text FROM allwrite.range_use ${where}`,
+    `SELECT name, epoch::text, cycle::text, leasable::text, spare::text, increment::text, high::text, position::text, used::text, size::text, exhausted::text, available::text, watched::text FROM allwrite.range_use ${where}`,
     [],
     name,
   )
   return rows.map((row) => ({
     name: field(row, 'name'),
+    epoch: Number(field(row, 'epoch')),
+    cycle: field(row, 'cycle') === 'true',
+    leasable: field(row, 'leasable') === 'true',
+    spare: row['spare'] === null ? undefined : BigInt(field(row, 'spare')),
     increment: BigInt(field(row, 'increment')),
     high: BigInt(field(row, 'high')),
     position: row['position'] === null ? undefined : BigInt(field(row, 'position')),

@@ -7,8 +7,8 @@
  *
  * nextval reads the bound from the syscache, and a backend processes invalidations when it acquires a lock. A
  * transaction that has already used the sequence may therefore miss a new bound. Bounds only move away from the
- * allocated values, so a stale bound is always too tight, which at worst causes error 2200H. When a sequence restarts,
- * DDL locks keep other sessions out.
+ * allocated values, so a stale bound is always too tight, which at worst causes error 2200H. When a sequence restarts or
+ * returns to an earlier range, a lock keeps other sessions out.
  *
  * Shares: a transaction that creates or restarts a sequence leases a range, called a share, for *every* node in the
  * same record. Each node takes its share when it applies the DDL, so no node starts with an empty range. A share must
@@ -330,7 +330,9 @@ BEGIN
              FROM allwrite.range g JOIN pg_sequence_here p ON p.seqrelid = g.sequence WHERE g.pending AND allwrite.own_write(g.xmin) LOOP
     SELECT * INTO declared FROM allwrite.sequence q WHERE q.name = s.name;
     IF NOT FOUND THEN
-      declared.name := s.name; declared.epoch := 0; declared.increment := s.seqincrement;
+      -- The first epoch is arbitrary, so that a lease is not mistaken for one of another sequence that had this name.
+      declared.epoch := hashtext(concat(s.name, clock_timestamp())) & 1073741823;
+      declared.name := s.name; declared.increment := s.seqincrement;
       declared.user_min := s.seqmin; declared.user_max := s.seqmax; declared.cycle := s.seqcycle;
     END IF;
     EXECUTE format('SELECT last_value, is_called FROM %s', s.sequence::regclass) INTO position, called;
@@ -371,21 +373,32 @@ END $$;
 
 -- Activates a leased range on this node. Returns false if the lease is void, because the sequence has since been
 -- restarted or dropped, or is being altered. If the new range is not adjacent to the old one, the sequence switches to
--- it and the rest of the old range is lost.
+-- it. The rest of the old range then becomes a spare range if the sequence may run out soon, and otherwise a gap.
+-- Fails with 55P03 if the new range lies before the old one and an open transaction has used the sequence.
 CREATE OR REPLACE FUNCTION allwrite.grant_range(sequence_name text, lease_epoch integer, first bigint, last bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '2s' AS $$
-DECLARE held allwrite.range; declared allwrite.sequence; node oid;
+DECLARE
+  -- Limits the number of spare ranges to about a thousand per sequence.
+  scarce CONSTANT integer := 1048576;
+  held allwrite.range := allwrite.lock_range(sequence_name); declared allwrite.sequence; backwards boolean;
 BEGIN
-  -- Waits for any uncommitted local DDL on the sequence, so that the following statements see its result.
-  SELECT * INTO held FROM allwrite.range g WHERE g.name = sequence_name FOR UPDATE;
-  IF held.sequence IS NULL OR held.opened OR held.pending THEN RETURN false; END IF;
-  SELECT * INTO declared FROM allwrite.sequence q WHERE q.name = sequence_name;
-  SELECT c.relfilenode INTO node FROM pg_class c WHERE c.oid = held.sequence;
-  IF declared.name IS NULL OR declared.epoch <> lease_epoch OR node IS DISTINCT FROM held.filenode THEN RETURN false; END IF;
+  SELECT * INTO declared FROM allwrite.sequence q WHERE q.name = held.name;
+  IF declared.epoch IS DISTINCT FROM lease_epoch THEN RETURN false; END IF;
   IF held.high::numeric + declared.increment = first THEN
     PERFORM allwrite.enforce_range(held.sequence, held.low, last, declared);
   ELSE
-    PERFORM allwrite.enforce_range(held.sequence, first, last, declared);
+    -- A backend that has cached the old bound would allocate beyond the end of an earlier range.
+    backwards := (held.high::numeric - last) * sign(declared.increment) > 0;
+    IF backwards THEN
+      SET LOCAL lock_timeout = '50ms';
+      PERFORM allwrite.lock_sequence(held.sequence);
+    END IF;
+    IF (CASE WHEN declared.increment > 0 THEN declared.user_max ELSE declared.user_min END - declared.next) / declared.increment < scarce THEN
+      PERFORM allwrite.set_aside(held, declared, 1);
+    END IF;
+    IF backwards THEN PERFORM allwrite.move_range(held.sequence, first, false, last, declared);
+    ELSE PERFORM allwrite.enforce_range(held.sequence, first, last, declared);
+    END IF;
     -- If a statement needed so many values that the lease covers the whole sequence, it may need even more. Let the
     -- sequence cycle locally.
     UPDATE pg_sequence_here SET seqcycle = true
@@ -394,7 +407,7 @@ BEGIN
     UPDATE allwrite.range SET leads = false WHERE sequence = held.sequence;
     -- This takes effect immediately, before the bounds do. Other sessions can allocate "first", which belongs to this
     -- node, but nothing after it.
-    PERFORM allwrite.raw_setval(held.sequence, first, false);
+    IF NOT backwards THEN PERFORM allwrite.raw_setval(held.sequence, first, false); END IF;
   END IF;
   RETURN true;
 END $$;
@@ -404,13 +417,15 @@ REVOKE ALL ON FUNCTION allwrite.grant_range(text, integer, bigint, bigint) FROM 
 -- - used: the consumed fraction of the range, from 0 to 1.
 -- - exhausted: nextval fails.
 -- - available: the cluster has enough values left that a node may hold a range without using it.
+-- - leasable: the cluster has any values left to lease.
+-- - spare: the first value of the next spare range (spare-ranges.sql), or NULL.
 -- - watched: a column gets its values from the sequence.
 --
 -- Sequences that an open transaction is altering are omitted. Reading their position would wait for that transaction,
 -- and would then pair the new position with the old range.
 DROP VIEW IF EXISTS allwrite.range_use;
 CREATE VIEW allwrite.range_use AS
-SELECT u.name, u.relname, u.increment, u.high, u.position, trunc((u.high::numeric - u.low) / u.increment) + 1 AS size,
+SELECT u.name, u.relname, u.epoch, u.cycle, u.next BETWEEN u.user_min AND u.user_max AS leasable, u.increment, u.high, u.position, trunc((u.high::numeric - u.low) / u.increment) + 1 AS size,
        CASE WHEN u.position IS NULL THEN 0 WHEN u.high = u.low THEN 1
             ELSE least(1, greatest(0, (u.position::numeric - u.low) / (u.high::numeric - u.low))) END::float8 AS used,
        coalesce(CASE WHEN u.increment > 0 THEN u.position::numeric + u.increment > u.high ELSE u.position::numeric + u.increment < u.high END, false) AS exhausted,
@@ -418,10 +433,12 @@ SELECT u.name, u.relname, u.increment, u.high, u.position, trunc((u.high::numeri
        -- four times a second.
        CASE WHEN u.increment > 0 THEN allwrite.first_block(u.increment, u.next, u.user_max)
             ELSE allwrite.first_block(u.increment, u.user_min, u.next) END > 0 AS available,
+       (SELECT s.first FROM allwrite.spare_range s WHERE s.sequence = u.sequence AND s.epoch = u.epoch AND (s.first::numeric - u.high) * sign(u.increment) > 0
+         ORDER BY abs(s.first::numeric - u.high) LIMIT 1) AS spare,
        EXISTS (SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = u.sequence AND d.deptype = 'i'
                UNION ALL SELECT FROM pg_depend d WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = u.sequence AND d.classid = 'pg_attrdef'::regclass) AS watched
   FROM (SELECT g.sequence, g.name, c.relname::text, q.increment, g.low, g.high, pg_sequence_last_value(g.sequence) AS position,
-               q.next, q.user_min, q.user_max
+               q.next, q.user_min, q.user_max, q.epoch, q.cycle
           FROM allwrite.range g JOIN allwrite.sequence q ON q.name = g.name JOIN pg_class c ON c.oid = g.sequence
          WHERE NOT g.opened AND NOT g.pending
            AND NOT EXISTS (SELECT FROM pg_lock_status() l WHERE l.relation = g.sequence AND l.locktype = 'relation' AND l.granted
