@@ -137,6 +137,8 @@ export interface DatabaseHooks {
   readonly releaseLocks?: (pid: number) => Promise<void> | undefined
   /** Runs before a local writeset is appended, and may delay it. */
   readonly sendAhead?: SubmissionsOptions['sendAhead']
+  /** Delays a local record while its tables are reserved. */
+  readonly delayAppend?: SubmissionsOptions['delayAppend']
   /** Observes the capture stream. @param connect opens a dedicated connection */
   readonly watchCapture?: (capture: Capture, connect: (purpose: string) => Promise<Query>) => CaptureWatch
   /** Runs periodically while the node is serving. */

@@ -8,6 +8,7 @@ import type { Feature } from './feature.ts'
 import { activity } from './features/activity/index.ts'
 import { advisoryLocks } from './features/advisory-locks/index.ts'
 import { backtrack } from './features/backtrack/index.ts'
+import { bulkStatements } from './features/bulk-statements/index.ts'
 import { concurrentIndexes } from './features/concurrent-indexes/index.ts'
 import { databases } from './features/databases/index.ts'
 import { exportedSnapshots } from './features/exported-snapshots/index.ts'
@@ -54,6 +55,7 @@ export const features: readonly Feature[] = [
   sharedObjects,
   concurrentIndexes,
   largeTransactions,
+  bulkStatements,
   databases,
   maintenance,
   uniqueViolations,

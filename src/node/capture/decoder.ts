@@ -22,6 +22,9 @@ export interface StreamedTransaction {
   readonly log: ChangeLog
   /** The number of row and TRUNCATE messages, including those of rolled-back savepoints. */
   rows: number
+  /** The number of row messages of each relation in `announced`, and how many of them are updates or deletes. */
+  readonly writtenRows: number[]
+  readonly changedRows: number[]
   sealed: boolean
   /** Whether the transaction was rolled back on this server. */
   aborted: boolean
@@ -156,6 +159,8 @@ export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) =>
         xid,
         log: new ChangeLog(spoolPath(xid)),
         rows: 0,
+        writtenRows: [],
+        changedRows: [],
         sealed: false,
         aborted: false,
         onAborted: undefined,
@@ -214,6 +219,8 @@ export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) =>
     frame.writeUInt32BE(local, 1)
     bytes.copy(frame, 5, start + 9, end)
     transaction.rows += 1
+    transaction.writtenRows[local] = (transaction.writtenRows[local] ?? 0) + 1
+    if (frame[0] !== MessageType.insert) transaction.changedRows[local] = (transaction.changedRows[local] ?? 0) + 1
     if (transaction.rows % grownRows === 0) events.onGrown(transaction)
   }
 

@@ -36,7 +36,8 @@ export const nameOfNode = (node: unknown): ObjectName => {
   return objectName(type === 'String' ? names([node]) : names(body['objname'] ?? body['items']))
 }
 
-const relationName = (node: Tree): ObjectName => ({
+/** Returns the name in the body of a RangeVar. */
+export const relationName = (node: Tree): ObjectName => ({
   schema: text(node['schemaname']),
   name: text(node['relname']) ?? '',
 })

@@ -140,6 +140,7 @@ const openSubmissions = (
   capture: Capture,
 ): Submissions => {
   const sendAhead = hooks.find((feature) => feature.sendAhead)?.sendAhead
+  const delayAppend = hooks.find((feature) => feature.delayAppend)?.delayAppend
   return order.openSubmissions({
     ...(id === firstDatabase ? {} : { database: id }),
     capture,
@@ -158,6 +159,7 @@ const openSubmissions = (
       buildLockOnlyWriteset(schema.keys.begin({ ...kind, schemaChange: false }), dependencies),
     describeKey: (record, dependencies, keyIndex) => schema.describe(record, dependencies, keyIndex),
     ...(sendAhead && { sendAhead }),
+    ...(delayAppend && { delayAppend }),
     stillOpen: (pid, xid) => inspector.stillOpen(pid, xid),
   })
 }

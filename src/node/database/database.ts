@@ -235,6 +235,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     applyingPid: [],
     releaseLocks: [],
     sendAhead: [],
+    delayAppend: [],
     watchCapture: [],
     poll: [],
     serve: [],

@@ -19,7 +19,7 @@
  */
 import type { NodeId, Position } from '../../core/ids.ts'
 import type { ReservationScope, WritesetRecord } from '../../core/writeset.ts'
-import { hashBytes, keyBytes, KeyFlag } from '../../core/writeset.ts'
+import { hashBytes, keyBytes, KeyFlag, LockMode } from '../../core/writeset.ts'
 import type { CertifiedEntry } from './certification-loop.ts'
 
 /**
@@ -202,5 +202,17 @@ const names = (keys: Uint8Array, tables: ReadonlySet<string>): boolean => {
     const entered = ((keys[at + hashBytes] ?? 0) & KeyFlag.checkOnly) === 0
     if (entered && tables.has(hashAt(keys, at))) return true
   }
+  return false
+}
+
+/** Returns whether a record writes or locks rows of one of the tables with these hashes. */
+export const writesAnyTable = (keys: Uint8Array, hashes: readonly Uint8Array[]): boolean =>
+  names(keys, new Set(hashes.map((hash) => hashAt(hash, 0))))
+
+/** Returns whether a record has the key of a whole table instead of the keys of its rows (capture/key-set.ts). */
+export const locksWholeTable = (keys: Uint8Array, hash: Uint8Array): boolean => {
+  const table = hashAt(hash, 0)
+  for (let at = 0; at < keys.length; at += keyBytes)
+    if (keys[at + hashBytes] === LockMode.update && hashAt(keys, at) === table) return true
   return false
 }

@@ -34,6 +34,14 @@ export interface SpeculativeApplyRequest {
   withdraw(): void
 }
 
+/** A reason for a record not to be appended yet. */
+export interface AppendDelay {
+  /** Resolves when the reason is gone. */
+  readonly done: Promise<void>
+  /** Whether it waits for another transaction, which may in turn need its locks. */
+  readonly forOthers: boolean
+}
+
 export interface SubmissionsOptions {
   /** The database of these transactions; absent for the first database. */
   readonly database?: DatabaseId
@@ -60,9 +68,15 @@ export interface SubmissionsOptions {
   readonly schemaSettled: () => Promise<void>
   /** Asks the other nodes to apply a large transaction speculatively. Returns undefined if that is not worthwhile. */
   readonly sendAhead?: (writeset: Writeset, early: Position) => SpeculativeApplyRequest | undefined
+  /** Called before a record is built, and again after each delay that it returns. */
+  readonly delayAppend?: (
+    backendPid: number,
+    writeset: Writeset,
+    changes: StreamedTransaction | undefined,
+  ) => AppendDelay | undefined
   /**
    * Returns whether the transaction is still open in this backend, and so still holds its locks. Called after a large
-   * writeset's chunks were sent.
+   * writeset's chunks were sent, and after a delay.
    */
   readonly stillOpen: (backendPid: number, xid: bigint) => Promise<boolean>
 }
@@ -78,8 +92,12 @@ export interface Submissions {
    * later is not the blocker and is left running.
    */
   abort(backendPid: number, conflict: Conflict, askedMs?: number): Promise<void> | undefined
-  /** Returns whether the session's commit is waiting for another node's table reservation to end. */
+  /** Returns whether the session is waiting for another transaction's table reservation to end. */
   isHeldBack(backendPid: number): boolean
+  /** Runs a wait for a reservation, during which the session counts as held back. */
+  readonly holdBack: <T>(backendPid: number, wait: () => Promise<T>) => Promise<T>
+  /** Resolves when the submissions that `delayAppend` has already admitted have an outcome. */
+  whenAdmittedEnd(): Promise<unknown>
   /** Ends a registered client's transaction or session with this error. Does nothing for other pids. */
   endFor(backendPid: number, error: AllwriteError): Promise<void>
 }
@@ -102,6 +120,8 @@ interface Underway {
   lost: Conflict | undefined
   pending: Pending | undefined
   ahead: SpeculativeApplyRequest | undefined
+  /** Ends a delay after a brute-force abort. */
+  interrupt?: () => void
   /** Rejected to fail a submission whose changes may never arrive. */
   readonly refused: Deferred<never>
 }
@@ -118,6 +138,12 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
   const counters = new OutcomeCounters()
   const participants = new Map<number, Participant>()
   const underway = new Map<Participant, Underway>()
+  const heldBack = new Set<number>()
+
+  const holdBack: Submissions['holdBack'] = (backendPid, wait) => {
+    heldBack.add(backendPid)
+    return wait().finally(() => heldBack.delete(backendPid))
+  }
 
   /**
    * Commits a transaction that has nothing to replicate, such as one that got its xid from nextval or from writing a
@@ -126,10 +152,11 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
   const commitAlone = async (participant: Participant): Promise<Outcome> =>
     (await participant.commit()) ? { kind: 'committed', position: options.applied(), local: true } : vanished
 
-  const lateOf = async (submission: Submission, captured: CapturedTransaction, writeset: Writeset) => {
-    if (writeset.changes.kind === 'inline') return submission.late
-    // Sending the chunks took time. A later position is equally valid, provided that the transaction is then confirmed
-    // to still hold its locks.
+  /**
+   * Samples the late position again after sending chunks or a delay took time. A later position is equally valid, provided
+   * that the transaction is then confirmed to still hold its locks.
+   */
+  const renewLate = async (submission: Submission, captured: CapturedTransaction): Promise<Position | undefined> => {
     const late = options.applied()
     return (await options.stillOpen(submission.participant.backendPid, captured.xid)) ? late : undefined
   }
@@ -174,6 +201,15 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     return true
   }
 
+  const waitOut = async (backendPid: number, state: Underway, { done, forOthers }: AppendDelay): Promise<void> => {
+    const interrupted = new Promise<void>((resolve) => (state.interrupt = resolve))
+    const wait = (): Promise<void> => Promise.race([done, interrupted, state.refused.promise])
+    if (!forOthers) return wait()
+    // The other transaction may need the locks that this one's speculative apply holds.
+    state.ahead?.withdraw()
+    return holdBack(backendPid, wait)
+  }
+
   const submitCaptured = async (submission: Submission, state: Underway): Promise<Outcome> => {
     const captured = await Promise.race([options.capture.captured(submission.nonce), state.refused.promise])
     const { changes } = captured
@@ -188,7 +224,15 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const writeset = written?.empty === false ? written : unwritten(dependencies, kind)
     if (writeset === undefined) return commitAlone(submission.participant)
     const ahead = await sendAhead(submission, state, writeset, changes)
-    const late = await lateOf(submission, captured, writeset)
+    const { backendPid } = submission.participant
+    let late = writeset.changes.kind === 'inline' ? submission.late : await renewLate(submission, captured)
+    // Nothing is awaited between the last check and the group, so `whenAdmittedEnd` misses no record.
+    while (state.lost === undefined && late !== undefined) {
+      const delay = options.delayAppend?.(backendPid, writeset, changes)
+      if (delay === undefined) break
+      await waitOut(backendPid, state, delay)
+      late = await renewLate(submission, captured)
+    }
     const { conditions = [] } = submission
     for (const condition of conditions) {
       const refusal = condition.refusal()
@@ -288,6 +332,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       const state = underway.get(participant)
       if (state !== undefined) {
         state.lost ??= conflict
+        state.interrupt?.()
         state.ahead?.withdraw()
         const { pending } = state
         if (pending !== undefined && options.groups.withdraw(pending)) {
@@ -299,8 +344,11 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     isHeldBack(backendPid) {
       const participant = participants.get(backendPid)
       const pending = participant && underway.get(participant)?.pending
-      return pending !== undefined && options.groups.isHeldBack(pending)
+      return heldBack.has(backendPid) || (pending !== undefined && options.groups.isHeldBack(pending))
     },
+    holdBack,
+    whenAdmittedEnd: () =>
+      Promise.allSettled([...underway.values()].flatMap(({ pending }) => (pending ? [pending.outcome.promise] : []))),
     async endFor(backendPid, error) {
       const participant = participants.get(backendPid)
       const answered = participant?.answered?.()

@@ -30,7 +30,7 @@ import { createKeyExtractor, keyAt, type KeyDescription, type KeyExtractor, type
 import { nameHash } from '../capture/key-plan.ts'
 import { affectedTables, allChanged, type SchemaChanges } from '../catalog/schema-changes.ts'
 import { createQueryBatcher } from '../catalog/query-batcher.ts'
-import { createRelationReader, isPartition, type QualifiedName } from '../catalog/relations.ts'
+import { createRelationReader, isPartition, type QualifiedName, type Relation } from '../catalog/relations.ts'
 import { createTableQueryCache, type RelationFilter } from '../catalog/table-query-cache.ts'
 import { createContextReader, loadBuiltins, type StatementClassifier } from '../statement/index.ts'
 import type { Query } from '../util/query.ts'
@@ -74,6 +74,10 @@ export interface SchemaCache {
    * no such table exists.
    */
   readonly tableHash: (name: string) => Uint8Array | undefined
+  /** Returns the tables with this name in any schema. */
+  tablesNamed(name: string): readonly Relation[]
+  /** Returns the hash of a table's certification key, and all tables that share it as parts of one partitioned table. */
+  familyOf(table: QualifiedName): { readonly hash: Uint8Array; readonly members: readonly QualifiedName[] } | undefined
   describe(record: WrittenTables, dependencies: Dependencies, keyIndex: number): KeyDescription | undefined
 }
 
@@ -93,6 +97,16 @@ const feedRecord = (bytes: Uint8Array, keys: RecordKeys): void => {
       if (relation !== undefined) keys.row(relation, parseRowChange(message))
     }
   })
+}
+
+const indexByName = (relations: readonly Relation[]): ReadonlyMap<string, readonly Relation[]> => {
+  const byName = new Map<string, Relation[]>()
+  for (const relation of relations) {
+    const namesakes = byName.get(relation.name)
+    if (namesakes === undefined) byName.set(relation.name, [relation])
+    else namesakes.push(relation)
+  }
+  return byName
 }
 
 const noColumns: ReadonlySet<string> = new Set()
@@ -165,6 +179,8 @@ export const createSchemaCache = async (
   }
   let state = await load(allChanged)
   let epoch = 0
+  /** Built on first use, because a migration reloads the catalog many times in a row. */
+  let byName: ReadonlyMap<string, readonly Relation[]> | undefined
   /** Caches the result for the most recent table, which may have many changed rows. */
   let asked: { readonly relation: StreamRelation; readonly state: unknown; readonly isStored: boolean } | undefined
 
@@ -179,6 +195,7 @@ export const createSchemaCache = async (
       epoch |= 1
       const before = state
       state = await load(changes)
+      byName = undefined
       epoch += state.alike && state.deferrable === before.deferrable ? -1 : 1
     },
     get keys() {
@@ -229,6 +246,15 @@ export const createSchemaCache = async (
     tableHash(name) {
       const relation = state.relations.relations.find((one) => `${one.schema}.${one.name}` === name)
       return relation === undefined ? undefined : packedHash(nameHash(database, 'table', relation.root))
+    },
+    tablesNamed: (name) => (byName ??= indexByName(state.relations.relations)).get(name) ?? [],
+    familyOf({ schema, name }) {
+      const root = state.relations.find(schema, name)?.root
+      if (root === undefined) return undefined
+      const members = state.relations.relations.filter(
+        (one) => one.root.schema === root.schema && one.root.name === root.name,
+      )
+      return { hash: packedHash(nameHash(database, 'table', root)), members }
     },
     describe(record, dependencies, keyIndex) {
       const { changes } = record

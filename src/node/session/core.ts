@@ -37,6 +37,7 @@ import type { Condition, Conflict, Participant } from '../contract.ts'
 import { encodeAgentStatement, failTransaction } from './backend/agent-statements.ts'
 import type { ClientInput } from '../../login/client-input.ts'
 import type { BufferedOutput } from './protocol/output-buffer.ts'
+import { showSetting } from './backend/show-setting.ts'
 import { SettingsCache } from './backend/settings-cache.ts'
 import { StatementNames } from './protocol/names.ts'
 import { AgentPreparedStatements } from './backend/prepared.ts'
@@ -255,6 +256,11 @@ export class Core implements Participant, SessionHandle {
    */
   runHidden(sql: string, keep = this.names.unnamedLive): Promise<RoundTripResult> {
     return this.exchange(encodeAgentStatement(sql, keep), hiddenRoundTrip)
+  }
+
+  /** Reads a setting into the answer's `value`. Unlike a function call, this takes no snapshot. @throws as exchange */
+  show(name: string): Promise<RoundTripResult> {
+    return showSetting(this, name)
   }
 
   /** Calls an Allwrite SQL function in the client's transaction. @throws as exchange */

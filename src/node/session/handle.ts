@@ -25,6 +25,7 @@ export interface SessionHandle {
   schemaChange: boolean
   onCancel: (() => void) | undefined
   call(name: string, args: readonly string[]): Promise<RoundTripResult>
+  show(name: string): Promise<RoundTripResult>
   runHidden(sql: string): Promise<RoundTripResult>
   openImplicit(): Promise<void>
   recordEarlyPosition(): void

@@ -12,6 +12,7 @@ import { rejectRemainingNotify, replaceNotifyWithCalls } from './notify-in-code.
 import { parse, replaceBytes, some, tokens } from '../parser/parser.ts'
 import type { ParsedStatement } from '../parser/parser.ts'
 import { schemaTables } from './ddl-tables.ts'
+import { rowAccessOf } from './parse/row-access.ts'
 import { classifyEventTrigger } from './event-triggers.ts'
 import { systemSettingRefusal } from './settings/alter-system.ts'
 import { refusal, refuse } from './unsupported.ts'
@@ -255,6 +256,7 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
     })
   const notice = logged === source ? undefined : unloggedNotice[type === 'AlterTableStmt' ? 'alter' : 'create']
   const tables = schemaTables(type, body)
+  const rowAccess = rowAccessOf(type, body, piece.node)
   const retryable = !neverRetried.has(type) && !actsOutside(piece, opaque, deps)
   const locks = mayLock(piece, opaque)
   const shared = retryable && !opaque && logged === source ? batchTargets(type, piece.node) : undefined
@@ -279,6 +281,7 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
     createsTemp: createsNames.has(type) || some(piece.node, (node) => node['relpersistence'] === 't'),
     holdCursor: hold,
     ...(tables === undefined ? {} : { schemaTables: tables }),
+    ...(rowAccess === undefined ? {} : { rowAccess }),
     ...(endsTransactions(type, body, deps) ? { endsTransactions: true as const } : {}),
     ...sqlLevelPrepare(piece, deps),
     ...(shared === undefined ? {} : { sharedTargets: shared }),

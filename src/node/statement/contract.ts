@@ -3,6 +3,7 @@
  *
  * @module
  */
+import type { ObjectName } from '../catalog/renames.ts'
 
 /**
  * Catalog facts, loaded by `loadCatalogFacts`. If in doubt, every answer must be the conservative one: not plain,
@@ -281,6 +282,29 @@ export interface SchemaTables {
  */
 export type AdvanceLock = readonly [relation: string, mode: 'EXCLUSIVE' | 'ACCESS EXCLUSIVE']
 
+/** A table whose existing rows a statement updates or deletes. */
+export interface ChangedTable extends ObjectName {
+  /** The columns that its condition compares with one value or a list of values. */
+  readonly equal: readonly string[]
+  /** The statement is DELETE without a condition. */
+  readonly empties: boolean
+}
+
+/** The tables whose rows or definition a statement copies into another table. */
+export interface CopiedTables {
+  /** Undefined if the statement creates the table. */
+  readonly into: ObjectName | undefined
+  readonly from: readonly ObjectName[]
+  /** See {@link ChangedTable.equal}. */
+  readonly equal: readonly string[]
+}
+
+/** How a statement selects existing rows (parse/row-access.ts). */
+export interface RowAccess {
+  readonly changed: readonly ChangedTable[]
+  readonly copy: CopiedTables | undefined
+}
+
 /** A table that a batchable statement writes to. */
 export interface BatchTarget {
   readonly schema?: string
@@ -327,6 +351,8 @@ export interface WriteStatement extends Common {
   readonly createsTemp: boolean
   /** Absent if the statement locks none of the tables that it names. */
   readonly schemaTables?: SchemaTables
+  /** Absent if the statement neither changes existing rows nor copies a table. */
+  readonly rowAccess?: RowAccess
   /** See {@link ReadOnlyStatement.asksSettings}. */
   readonly asksSettings?: true
   /** The statement is DECLARE … WITH HOLD for a provably read-only query. */

@@ -1,0 +1,226 @@
+/**
+ * The receiving side of bulk reservations: the tables that transactions on any node have reserved, and the local writers
+ * that must wait for them.
+ *
+ * Contract
+ * 1. A reservation first *drains*: new statements on its tables wait, while transactions that were already open go on.
+ *    Once those have ended, or after {@link drainMsMax}, it is *closed*: commits on its tables wait too. The node then
+ *    acknowledges it.
+ * 2. A transaction that has a reservation waits only for reservations that precede its first one in the journal, so
+ *    reservations never wait for each other in a cycle.
+ * 3. A reservation ends when this node has applied its release, when its origin node restarts, or when it expires.
+ *
+ * @module
+ */
+import { deferred, type Deferred } from '../../../core/deferred.ts'
+import type { NodeId, Position } from '../../../core/ids.ts'
+import type { ObjectName } from '../../catalog/renames.ts'
+import type { QualifiedName } from '../../catalog/relations.ts'
+import { renewMs, requestExpiryMs } from '../../coordination/reservation.ts'
+import { writesAnyTable } from '../../order/reservation-tracker.ts'
+import type { Request, RequestId } from './messages.ts'
+
+/** The longest time for which open transactions may delay a reservation, in ms. */
+export const drainMsMax = 5_000
+const drainPollMs = 10
+/** A statement that was sent just before the reservation may get its lock, or begin its transaction, this many ms later. */
+const inFlightMs = 30
+/** Capturing a large transaction can stall its agent, so an old reservation expires later, up to this many ms. */
+const expiryMsMax = 15_000
+const expiryShareOfAge = 1 / 4
+
+/** A local transaction that writes or locks rows of a table. */
+export interface Writer {
+  readonly pid: number
+  /** The age of its transaction, in ms. */
+  readonly ageMs: number
+}
+
+export interface ReservedTablesOptions {
+  readonly node: NodeId
+  /** Returns the table's hash, and the names of all tables that share it through partitioning. */
+  readonly familyOf: (table: QualifiedName) => { hash: Uint8Array; members: readonly QualifiedName[] } | undefined
+  readonly writersOf: (tables: readonly QualifiedName[]) => Promise<readonly Writer[]>
+  /** Returns the backend of one of this node's own requests. */
+  readonly ownerOf: (number: number) => number | undefined
+  readonly isHeldBack: (pid: number) => boolean
+  /** Resolves when the commits that have passed {@link ReservedTables.delayingCommit} are in the journal. */
+  readonly whenAppended: () => Promise<unknown>
+  readonly whenApplied: (position: Position) => Promise<void>
+  readonly respond: (of: RequestId, say: 'have' | 'wait') => void
+  /** Returns monotonic time in ms. */
+  readonly now: () => number
+  readonly after: (ms: number, run: () => void) => () => void
+  readonly onError: (error: unknown) => void
+}
+
+export interface Reservation {
+  readonly id: RequestId
+  /** The position of the transaction's first request. */
+  readonly priority: Position
+  /** The owner's backend, if it is on this node. */
+  readonly owner: number | undefined
+  readonly tables: readonly QualifiedName[]
+  readonly hashes: readonly Uint8Array[]
+  readonly sinceMs: number
+  state: 'draining' | 'closed' | 'acknowledged'
+  stopExpiring: () => void
+}
+
+/** A local session that may have to wait. */
+export interface Waiter {
+  readonly pid: number
+  /** When its transaction began, on the clock of {@link ReservedTablesOptions.now}. Undefined if it has none. */
+  readonly beganMs?: number | undefined
+}
+
+const keyOf = ({ node, incarnation, number }: RequestId): string => `${node} ${incarnation} ${number}`
+
+const hasAny = ({ tables }: Reservation, names: readonly ObjectName[]): boolean =>
+  tables.some((table) =>
+    names.some(({ schema = table.schema, name }) => schema === table.schema && name === table.name),
+  )
+
+export class ReservedTables {
+  readonly #options: ReservedTablesOptions
+  readonly #all = new Map<string, Reservation>()
+  /** The local backends that each local owner is waiting for. They must not wait for it in turn. */
+  readonly #blockers = new Map<number, readonly number[]>()
+  /** The backends whose running statement was let through to a draining table. It may have no lock yet. */
+  readonly #admitted = new Set<number>()
+  #admissions = 0
+  #change: Deferred<void> = deferred()
+
+  constructor(options: ReservedTablesOptions) {
+    this.#options = options
+  }
+
+  get isEmpty(): boolean {
+    return this.#all.size === 0
+  }
+
+  /** Handles a new or renewed request. */
+  request(id: RequestId, { first, tables, drain }: Request, position: Position): void {
+    const { now, after, respond } = this.#options
+    let reservation = this.#all.get(keyOf(id))
+    if (reservation === undefined) {
+      const families = tables.flatMap((table) => this.#options.familyOf(table) ?? [])
+      reservation = {
+        id,
+        priority: this.#all.get(keyOf({ ...id, number: first }))?.priority ?? position,
+        owner: id.node === this.#options.node ? this.#options.ownerOf(id.number) : undefined,
+        tables: families.flatMap(({ members }) => members),
+        hashes: families.map(({ hash }) => hash),
+        sinceMs: now(),
+        state: drain ? 'draining' : 'closed',
+        stopExpiring: () => undefined,
+      }
+      this.#all.set(keyOf(id), reservation)
+      this.#close(reservation).catch(this.#options.onError)
+    } else if (reservation.state !== 'acknowledged') respond(id, 'wait')
+    reservation.stopExpiring()
+    const expiryMs = Math.min(expiryMsMax, Math.max(requestExpiryMs, (now() - reservation.sinceMs) * expiryShareOfAge))
+    reservation.stopExpiring = after(expiryMs, () => this.#end(id))
+  }
+
+  /** Ends a reservation once the node has applied the transaction that precedes its release. */
+  release(id: RequestId, position: Position): void {
+    this.#all.get(keyOf(id))?.stopExpiring()
+    this.#options.whenApplied(position).then(() => this.#end(id), this.#options.onError)
+  }
+
+  /** Ends the reservations of a node that has restarted, or all of them. */
+  forget(node?: NodeId): void {
+    for (const { id } of this.#all.values()) if (node === undefined || id.node === node) this.#end(id)
+  }
+
+  /** Records which local backends block a local owner. */
+  setBlockers(owner: number, pids: readonly number[]): void {
+    if (pids.length === 0) return void this.#blockers.delete(owner)
+    this.#blockers.set(owner, pids)
+    this.#wake()
+  }
+
+  /** Returns whether the SQL string may name a reserved table. */
+  mayName(sql: string): boolean {
+    const lower = sql.toLowerCase()
+    return [...this.#all.values()].some(({ tables }) => tables.some(({ name }) => lower.includes(name.toLowerCase())))
+  }
+
+  /** Returns the reservations for which a statement on these tables must wait. */
+  delayingStatement({ pid, beganMs = Infinity }: Waiter, names: readonly ObjectName[]): Reservation[] {
+    return this.#applyingTo(pid).filter(
+      (one) => (one.state !== 'draining' || beganMs > one.sinceMs) && hasAny(one, names),
+    )
+  }
+
+  /** Records that a statement on these tables starts. A reservation that is draining waits for {@link finished}. */
+  started(pid: number, names: readonly ObjectName[]): void {
+    if (!this.#applyingTo(pid).some((one) => hasAny(one, names))) return
+    this.#admitted.add(pid)
+    this.#admissions += 1
+  }
+
+  finished(pid: number): void {
+    this.#admitted.delete(pid)
+  }
+
+  /** Returns the reservations for which a record with these keys must wait. */
+  delayingCommit(pid: number, keys: Uint8Array): Reservation[] {
+    return this.#applyingTo(pid).filter(({ state, hashes }) => state !== 'draining' && writesAnyTable(keys, hashes))
+  }
+
+  /** Resolves when none of the reservations delays the backend any more. */
+  async waitFor(pid: number, reservations: readonly Reservation[]): Promise<void> {
+    while (this.#applyingTo(pid).some((reservation) => reservations.includes(reservation))) await this.#change.promise
+  }
+
+  #applyingTo(pid: number): Reservation[] {
+    const all = [...this.#all.values()]
+    const own = Math.min(...all.filter(({ owner }) => owner === pid).map(({ priority }) => priority))
+    return all.filter(
+      ({ priority, owner }) =>
+        priority < own && (owner === undefined || this.#blockers.get(owner)?.includes(pid) !== true),
+    )
+  }
+
+  async #close(reservation: Reservation): Promise<void> {
+    if (reservation.state === 'draining') await this.#drain(reservation).catch(this.#options.onError)
+    reservation.state = 'closed'
+    await Promise.race([this.#options.whenAppended(), this.#pause(renewMs)])
+    reservation.state = 'acknowledged'
+    if (this.#all.has(keyOf(reservation.id))) this.#options.respond(reservation.id, 'have')
+  }
+
+  async #drain({ id, priority, tables, owner }: Reservation): Promise<void> {
+    const { now, writersOf, isHeldBack } = this.#options
+    // The writers that wait for an earlier reservation go first, so that a series of bulk statements cannot starve them.
+    while ([...this.#all.values()].some((one) => one.priority < priority && hasAny(one, tables)))
+      await this.#change.promise
+    const sinceMs = now()
+    await this.#pause(inFlightMs)
+    while (this.#all.has(keyOf(id)) && now() - sinceMs < drainMsMax) {
+      const passedMs = now() - sinceMs - inFlightMs
+      const admissions = this.#admissions
+      const writers = this.#admitted.size > 0 ? undefined : await writersOf(tables)
+      // Later writers are those whose statements do not name the table. They would never stop coming.
+      const isDone = ({ pid, ageMs }: Writer): boolean => pid === owner || ageMs < passedMs || isHeldBack(pid)
+      if (writers?.every(isDone) === true && admissions === this.#admissions) return
+      await this.#pause(drainPollMs)
+    }
+  }
+
+  #pause(ms: number): Promise<void> {
+    return new Promise((resolve) => void this.#options.after(ms, resolve))
+  }
+
+  #end(id: RequestId): void {
+    this.#all.get(keyOf(id))?.stopExpiring()
+    if (this.#all.delete(keyOf(id))) this.#wake()
+  }
+
+  #wake(): void {
+    this.#change.resolve()
+    this.#change = deferred()
+  }
+}
