@@ -61,7 +61,7 @@ BEGIN
     command := format('REFRESH MATERIALIZED VIEW %s WITH NO DATA', target.name);
   END IF;
   PERFORM allwrite.journal(command, 'allwrite', settings || allwrite.asked_settings('') || '{"search_path": "pg_catalog"}', target.keys,
-                           'refresh materialized view', ARRAY[target.relname::text]);
+                           'refresh materialized view', ARRAY[target.name]);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.journal_refresh(oid, jsonb) FROM PUBLIC;
 
