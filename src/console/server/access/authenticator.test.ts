@@ -12,22 +12,37 @@ import { acceptsPasswords } from './browser-checks.ts'
 
 const local: Peer = { address: '127.0.0.1', secure: false, clientCertificate: { state: 'unchecked' } }
 const verifierOf = (password: string): string => verifierOfPassword(password, Buffer.from('salt'), 1)
-const plain: ConsoleRole = { verifier: verifierOf('right'), canLogin: true, expired: false, connectionLimit: -1, superuser: false, isMonitor: false, memberOf: [] }
+const plain: ConsoleRole = {
+  verifier: verifierOf('right'),
+  canLogin: true,
+  expired: false,
+  connectionLimit: -1,
+  superuser: false,
+  isMonitor: false,
+  memberOf: [],
+}
 const superuser = { ...plain, superuser: true }
 
 function setUp(hba = 'host all all all scram-sha-256') {
-  const roles = new Map(Object.entries({ boss: superuser, allwrite: superuser, watcher: { ...plain, isMonitor: true }, plain }))
+  const roles = new Map(
+    Object.entries({ boss: superuser, allwrite: superuser, watcher: { ...plain, isMonitor: true }, plain }),
+  )
   const world = { roles, nowMs: 0, hba, isAvailable: true }
   const authenticator = new Authenticator({
     ...clusterOf({ rules: () => parseHba(world.hba, 'test') }),
-    lookupRole: (name) => (world.isAvailable ? Promise.resolve(roles.get(name)) : Promise.reject(new AllwriteError('unavailable', 'no node'))),
+    lookupRole: (name) =>
+      world.isAvailable
+        ? Promise.resolve(roles.get(name))
+        : Promise.reject(new AllwriteError('unavailable', 'no node')),
     tryLogin: () => Promise.resolve(),
     now: () => world.nowMs,
   })
   const login = (user: string, password = 'right', peer = local, gone = new AbortController().signal) =>
     authenticator.loginByPassword({ user, password, database: 'postgres' }, peer, gone)
   const statusesOf = (secret: string, peer = local) =>
-    Promise.all((['status', 'read', 'admin'] as const).map((level) => outcomeOf(authenticator.authorize(secret, peer, level))))
+    Promise.all(
+      (['status', 'read', 'admin'] as const).map((level) => outcomeOf(authenticator.authorize(secret, peer, level))),
+    )
   return { world, authenticator, login, statusesOf }
 }
 
@@ -44,7 +59,14 @@ test('superusers may act, members of pg_monitor may only look, and other roles g
 test('a failed login does not reveal whether the role exists, has expired or has rights', async () => {
   const { world, login } = setUp()
   world.roles.set('expired', { ...superuser, expired: true }).set('passwordless', { ...superuser, verifier: null })
-  const attempts = [['boss', 'wrong'], ['plain', 'wrong'], ['missing', 'right'], ['expired', 'right'], ['passwordless', ''], ['allwrite', 'right']] as const
+  const attempts = [
+    ['boss', 'wrong'],
+    ['plain', 'wrong'],
+    ['missing', 'right'],
+    ['expired', 'right'],
+    ['passwordless', ''],
+    ['allwrite', 'right'],
+  ] as const
   for (const [user, password] of attempts)
     await rejects(login(user, password), { status: 401, message: `password authentication failed for user "${user}"` })
 })
@@ -53,8 +75,17 @@ test('pg_hba.conf applies to the browser’s address, encryption and certificate
   const { world, authenticator, login, statusesOf } = setUp(
     'host postgres all 127.0.0.1/32 scram-sha-256\nhostssl all all 192.0.2.0/24 scram-sha-256 clientcert=verify-full',
   )
-  const remote = (secure: boolean, commonName: string): Peer => ({ address: '192.0.2.1', secure, clientCertificate: { state: 'verified', commonName } })
-  const peers = [remote(false, 'boss'), remote(true, 'other'), { ...remote(true, ''), clientCertificate: { state: 'none' } } as const, remote(true, 'boss')]
+  const remote = (secure: boolean, commonName: string): Peer => ({
+    address: '192.0.2.1',
+    secure,
+    clientCertificate: { state: 'verified', commonName },
+  })
+  const peers = [
+    remote(false, 'boss'),
+    remote(true, 'other'),
+    { ...remote(true, ''), clientCertificate: { state: 'none' } } as const,
+    remote(true, 'boss'),
+  ]
   deepEqual(await Promise.all(peers.map((peer) => outcomeOf(login('boss', 'right', peer)))), [401, 401, 401, 200])
 
   const secret = await login('boss')
@@ -78,8 +109,14 @@ test('concurrent password guesses are throttled, and other addresses and roles a
   await Promise.all(guesses)
 })
 
-test('a session ends for good if its role is dropped, demoted, locked, expired or gets a new password', async () => {
-  const changes = [undefined, plain, { ...superuser, canLogin: false }, { ...superuser, expired: true }, { ...superuser, verifier: verifierOf('new') }]
+test('a session ends permanently if its role is dropped, demoted, locked, expired or gets a new password', async () => {
+  const changes = [
+    undefined,
+    plain,
+    { ...superuser, canLogin: false },
+    { ...superuser, expired: true },
+    { ...superuser, verifier: verifierOf('new') },
+  ]
   for (const changed of changes) {
     const { world, login, statusesOf } = setUp()
     const secret = await login('boss')
@@ -122,7 +159,8 @@ test('a session ends when it is idle or old, and many logins of one role end onl
 })
 
 test('without TLS, passwords are accepted only from loopback, and not through a reverse proxy', () => {
-  const accepts = (secure: boolean, isLoopback: boolean, headers = {}) => acceptsPasswords(headers, { ...local, secure, isLoopback, isOwnHost: true })
+  const accepts = (secure: boolean, isLoopback: boolean, headers = {}) =>
+    acceptsPasswords(headers, { ...local, secure, isLoopback, isOwnHost: true })
   deepEqual([accepts(true, false), accepts(false, true)], [true, true])
   deepEqual([accepts(false, false), accepts(false, true, { 'x-forwarded-for': '192.0.2.1' })], [false, false])
 })
