@@ -86,7 +86,9 @@ try {
   for (const page of pages) {
     const costs = rounds.map((rates) => 100 * (1 - rates[page] / rates.closed))
     const cost = `cost ${median(costs).toFixed(1)} % (${Math.min(...costs).toFixed(1)} to ${Math.max(...costs).toFixed(1)})`
-    console.log(`${page.padEnd(11)} ${median(rounds.map((rates) => rates[page])).toFixed(0)} tps  ${page === 'closed' ? '' : cost}`)
+    console.log(
+      `${page.padEnd(11)} ${median(rounds.map((rates) => rates[page])).toFixed(0)} tps  ${page === 'closed' ? '' : cost}`,
+    )
   }
 } finally {
   await cluster[Symbol.asyncDispose]()

@@ -42,7 +42,9 @@ async function serve(hasCertificate = false) {
     host: '127.0.0.1',
     port,
     token: 'token',
-    tls: hasCertificate ? await openTlsSource({ certFile: join(dir, 'cert'), keyFile: join(dir, 'key') }, () => undefined) : undefined,
+    tls: hasCertificate
+      ? await openTlsSource({ certFile: join(dir, 'cert'), keyFile: join(dir, 'key') }, () => undefined)
+      : undefined,
     console: webConsole,
     status: () => downStatus({ dir, file, secrets: { appPassword: 'p', agentSecret: 's' } }),
     view: () => emptyView,
@@ -108,7 +110,10 @@ test('static files are compressed and cached, have a strict policy, and no other
 test('only a browser is redirected from / to the console; the health check stays', async () => {
   await using server = await serve()
   equal(await server.status('/', { headers: { accept: 'text/html' } }), 503)
-  for (const [path, headers] of [['/', { 'sec-fetch-dest': 'document' }], ['/console', {}]] as const)
+  for (const [path, headers] of [
+    ['/', { 'sec-fetch-dest': 'document' }],
+    ['/console', {}],
+  ] as const)
     equal((await server.send(path, { headers })).headers.location, '/console/')
 })
 
@@ -119,7 +124,17 @@ test('every console route needs a session, and a logout ends it', async () => {
   equal(await server.status('/console/api/overview', { headers: { cookie } }), 200)
   await server.send('/console/api/logout', { headers: { cookie }, body: {} })
   const headers = { cookie, authorization: 'Bearer token' }
-  for (const route of ['overview', 'stream', 'history', 'events', 'conflicts', 'sessions', 'statements', 'timeline', 'tables'])
+  for (const route of [
+    'overview',
+    'stream',
+    'history',
+    'events',
+    'conflicts',
+    'sessions',
+    'statements',
+    'timeline',
+    'tables',
+  ])
     equal(await server.status(`/console/api/${route}`, { headers }), 401, route)
   for (const route of ['sessions/signal', 'backtrack/preview', 'backtrack/run', 'row-history', 'nodes/action'])
     equal(await server.status(`/console/api/${route}`, { headers, body: drain }), 401, route)
@@ -128,22 +143,44 @@ test('every console route needs a session, and a logout ends it', async () => {
 test('another web page cannot use a browser’s console session', async () => {
   await using server = await serve()
   const { cookie } = await server.login()
-  const foreign = [{ origin: 'http://127.0.0.1:1' }, { origin: 'null' }, { 'sec-fetch-site': 'same-site' }, { host: `rebound.example:${server.port}` }]
+  const foreign = [
+    { origin: 'http://127.0.0.1:1' },
+    { origin: 'null' },
+    { 'sec-fetch-site': 'same-site' },
+    { host: `rebound.example:${server.port}` },
+  ]
   for (const more of foreign) {
     const headers = { cookie, ...more }
-    deepEqual([await server.status(action, { headers, body: drain }), await server.status('/console/api/overview', { headers })], [403, 403])
+    deepEqual(
+      [
+        await server.status(action, { headers, body: drain }),
+        await server.status('/console/api/overview', { headers }),
+      ],
+      [403, 403],
+    )
   }
   equal(await server.status(action, { headers: { cookie, 'content-type': 'text/plain' }, body: drain }), 400)
   equal(server.state.actions, 0)
-  equal(await server.status(action, { headers: { cookie, origin: `http://127.0.0.1:${server.port}` }, body: drain }), 200)
+  equal(
+    await server.status(action, { headers: { cookie, origin: `http://127.0.0.1:${server.port}` }, body: drain }),
+    200,
+  )
   equal(server.state.actions, 1)
 })
 
 test('invalid input is rejected before anything runs, and kill exists only in demo mode', async () => {
   await using server = await serve()
   const { cookie } = await server.login()
-  const post = (route: string, body: unknown, more = {}) => server.status(`/console/api/${route}`, { headers: { cookie, ...more }, body })
-  for (const body of [null, [], { action: 'remove', node: 'n1' }, { ...drain, node: 'n9' }, { action: 'add', machine: 'm9' }, { ...drain, pad: 'x'.repeat(20_000) }])
+  const post = (route: string, body: unknown, more = {}) =>
+    server.status(`/console/api/${route}`, { headers: { cookie, ...more }, body })
+  for (const body of [
+    null,
+    [],
+    { action: 'remove', node: 'n1' },
+    { ...drain, node: 'n9' },
+    { action: 'add', machine: 'm9' },
+    { ...drain, pad: 'x'.repeat(20_000) },
+  ])
     equal(await post('nodes/action', body), 400)
   for (const more of [{ table: '' }, { position: -1 }, { position: 1.5 }, { database: 'a\0user\0b' }])
     equal(await post('backtrack/run', { database: 'postgres', position: 1, ...more }), 400)
@@ -172,9 +209,16 @@ test('with a certificate, the console needs HTTPS, and the other routes work wit
     equal(String((await server.send('/metrics', { secure })).body), 'metrics')
     equal(await server.status('/pause', { secure, body: {} }), 200)
   }
-  equal((await server.send('/console/', { secure: false })).headers.location, `https://127.0.0.1:${server.port}/console/`)
+  equal(
+    (await server.send('/console/', { secure: false })).headers.location,
+    `https://127.0.0.1:${server.port}/console/`,
+  )
   const { header, cookie } = await server.login()
   match(header, /; Secure$/)
-  const overview = (host: string, secure: boolean) => server.status('/console/api/overview', { secure, headers: { cookie, host: `${host}:${server.port}` } })
-  deepEqual([await overview('db.example', true), await overview('other.example', true), await overview('127.0.0.1', false)], [200, 403, 403])
+  const overview = (host: string, secure: boolean) =>
+    server.status('/console/api/overview', { secure, headers: { cookie, host: `${host}:${server.port}` } })
+  deepEqual(
+    [await overview('db.example', true), await overview('other.example', true), await overview('127.0.0.1', false)],
+    [200, 403, 403],
+  )
 })

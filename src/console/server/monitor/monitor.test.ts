@@ -24,7 +24,9 @@ test('rates use the agent’s clock, and neither an adopted nor a restarted agen
     nodeOf(1, { state: 'down' }),
     reporting(2, 4_000, { committed: 30 }),
   ]
-  const rates = reports.map((node, index) => tracker.advance(snapshotOf({ nodes: [node] }), start + (index + 1) * 1000).commitRates.get('n1'))
+  const rates = reports.map((node, index) =>
+    tracker.advance(snapshotOf({ nodes: [node] }), start + (index + 1) * 1000).commitRates.get('n1'),
+  )
   deepEqual(rates, [undefined, 100, 0, undefined, 30])
 })
 
@@ -38,7 +40,10 @@ test('the history is bounded, and its quantiles cover all commits of a step', ()
   }
   const now = start + 4_000_000
   const hour = metrics.history(3_600, now)
-  deepEqual([hour.time.length, hour.commitsPerSecond[9], hour.latencyP50Ms[9], hour.latencyP99Ms[9], hour.lag[9]], [360, 10, 1.28, 475, 9])
+  deepEqual(
+    [hour.time.length, hour.commitsPerSecond[9], hour.latencyP50Ms[9], hour.latencyP99Ms[9], hour.lag[9]],
+    [360, 10, 1.28, 475, 9],
+  )
   equal(metrics.history(300, now).time.length, 300)
 })
 
@@ -47,10 +52,19 @@ test('the conflicts of 16 nodes and 1,000 tables are summed into a bounded respo
   const snapshotAt = (second: number) =>
     snapshotOf({
       nodes: Array.from({ length: 16 }, (_, index) => {
-        const tables = Array.from({ length: 500 }, (_, table) => ({ table: `public.t${table + (index % 2) * 500}`, reason: 'certification', count: second }))
+        const tables = Array.from({ length: 500 }, (_, table) => ({
+          table: `public.t${table + (index % 2) * 500}`,
+          reason: 'certification',
+          count: second,
+        }))
         const recent = [{ number: second, table: 'public.hot', reason: 'brute_force', winner: 1, key: 'Key (id)=(42)' }]
         const conflicts = [...tables, { table: 'public.hot', reason: 'brute_force', count: 100 * second }]
-        const more = { recent, retried: second, winners: [{ node: 1, count: 600 * second }], affinities: [{ table: 'hot', node: 3 }] }
+        const more = {
+          recent,
+          retried: second,
+          winners: [{ node: 1, count: 600 * second }],
+          affinities: [{ table: 'hot', node: 3 }],
+        }
         return reporting(1, second * 1000, { conflicts, ...more }, index + 1)
       }),
     })
@@ -66,10 +80,17 @@ test('the conflicts of 16 nodes and 1,000 tables are summed into a bounded respo
 })
 
 test('state changes, failovers, rebuilds and backups become events', () => {
-  const before = snapshotOf({ nodes: [nodeOf(1, { isWriter: true }), nodeOf(2), nodeOf(3, { state: 'stopping' }), nodeOf(4), nodeOf(5)] })
+  const before = snapshotOf({
+    nodes: [nodeOf(1, { isWriter: true }), nodeOf(2), nodeOf(3, { state: 'stopping' }), nodeOf(4), nodeOf(5)],
+  })
   const after = snapshotOf({
     machines: [machineOf({ backups: [{ time: start, position: 7 }] })],
-    nodes: [nodeOf(1, { state: 'down', note: 'SIGKILL' }), nodeOf(2, { isWriter: true }), nodeOf(3, { state: 'down' }), nodeOf(4, { state: 'joining' })],
+    nodes: [
+      nodeOf(1, { state: 'down', note: 'SIGKILL' }),
+      nodeOf(2, { isWriter: true }),
+      nodeOf(3, { state: 'down' }),
+      nodeOf(4, { state: 'joining' }),
+    ],
   })
   deepEqual(
     eventsBetween(before, after).map(({ kind, severity, text }) => `${kind} ${severity}: ${text}`),
@@ -86,13 +107,27 @@ test('state changes, failovers, rebuilds and backups become events', () => {
 })
 
 test('each warning has a command, critical ones come first, and a healthy cluster has none', () => {
-  const healthy = { backups: [{ time: start, position: 1 }], certificates: [{ name: 'server', path: '/c', expiry: start + 15 * dayMs }] }
+  const healthy = {
+    backups: [{ time: start, position: 1 }],
+    certificates: [{ name: 'server', path: '/c', expiry: start + 15 * dayMs }],
+  }
   deepEqual(warningsOf(snapshotOf({ machines: [machineOf(healthy)], nodes: [nodeOf(1)] }), start), [])
-  const files = { disk: { path: '/d', freeBytes: 1_000, totalBytes: 2 ** 40 }, certificates: [{ name: 'server', path: '/c', expiry: start + dayMs }] }
+  const files = {
+    disk: { path: '/d', freeBytes: 1_000, totalBytes: 2 ** 40 },
+    certificates: [{ name: 'server', path: '/c', expiry: start + dayMs }],
+  }
   const { journal } = snapshotOf()
-  const snapshot = snapshotOf({ dir: "/it's", journal: { ...journal, kind: 'file' }, machines: [machineOf(files)], nodes: [nodeOf(2, { state: 'down', stopped: true })] })
+  const snapshot = snapshotOf({
+    dir: "/it's",
+    journal: { ...journal, kind: 'file' },
+    machines: [machineOf(files)],
+    nodes: [nodeOf(2, { state: 'down', stopped: true })],
+  })
   deepEqual(
-    warningsOf(snapshot, start).map(({ title, command }) => [title, command.replace(String.raw` --data '/it'\''s'`, ' DIR')]),
+    warningsOf(snapshot, start).map(({ title, command }) => [
+      title,
+      command.replace(String.raw` --data '/it'\''s'`, ' DIR'),
+    ]),
     [
       ['A disk on m1 is filling', 'du -h --max-depth 1 /d'],
       ['n2 is down', 'allwrite start n2 DIR'],

@@ -4,9 +4,20 @@
  * @module
  */
 import { defaultRules } from '../../../wire/hba/rules.ts'
-import type { AgentCounters, Cluster, ClusterSnapshot, MachineFiles, MachineSnapshot, NodeSnapshot } from '../cluster.ts'
+import type {
+  AgentCounters,
+  Cluster,
+  ClusterSnapshot,
+  MachineFiles,
+  MachineSnapshot,
+  NodeSnapshot,
+} from '../cluster.ts'
 
-export const nodeOf = (number: number, info: Partial<NodeSnapshot['info']> = {}, counters?: AgentCounters): NodeSnapshot => ({
+export const nodeOf = (
+  number: number,
+  info: Partial<NodeSnapshot['info']> = {},
+  counters?: AgentCounters,
+): NodeSnapshot => ({
   info: {
     id: `n${number}`,
     machine: 'm1',
@@ -29,7 +40,17 @@ export const nodeOf = (number: number, info: Partial<NodeSnapshot['info']> = {},
 
 export const machineOf = (files: Partial<MachineFiles> = {}): MachineSnapshot => ({
   info: { id: 'm1', address: '', zone: null, state: 'up', isLocal: true, etcd: null },
-  files: { dir: '/d', backups: [], restorable: [], archivedTime: null, disk: null, journalBytes: 0, journalCapBytes: 100, certificates: [], ...files },
+  files: {
+    dir: '/d',
+    backups: [],
+    restorable: [],
+    archivedTime: null,
+    disk: null,
+    journalBytes: 0,
+    journalCapBytes: 100,
+    certificates: [],
+    ...files,
+  },
   pools: undefined,
 })
 
