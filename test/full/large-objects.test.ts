@@ -307,6 +307,38 @@ replicates('the pool replays a transaction that lost a conflict on a large objec
   assert.equal(await bench.everywhere(`select ${textOf(121)}`), 'bcc')
 })
 
+replicates('a replay never stores the OID of an object that was rolled back', async () => {
+  await bench.setUp('create table scan (id int primary key, image oid default lo_create(0))', 'select lo_create(122)')
+  await withClient(bench.cluster().url, async (client) => {
+    await client.query(`begin; select lo_put(122, 0, 'a')`)
+    await client.query('insert into scan values (1) returning *')
+    await Promise.all([1, 2].map((node) => bench.withClient(node, (c) => c.query(`select lo_put(122, 0, 'b')`))))
+    assert.equal(await commitOutcome(client), '40001')
+  })
+  await bench.setUp('drop table scan')
+})
+
+replicates('uploads of several megabytes do not conflict through the foreign keys of their rows', async () => {
+  const file = join(root, 'upload')
+  writeFileSync(file, randomBytes(3 * 1024 * 1024))
+  await bench.setUp(
+    'create table folder (id int primary key, visits int); insert into folder values (1, 0), (2, 0)',
+    'create table upload (folder int references folder, body oid)',
+  )
+  const [one, two] = [bench.cluster().urlOf(1), bench.cluster().urlOf(2)]
+  const script = [
+    `begin; insert into upload values (1, lo_from_bytea(0, 'by SQL'));`,
+    `\\lo_import ${file}`,
+    'insert into upload values (1, :LASTOID);',
+    `\\! ${join(condaForgeBinDir() ?? '', 'psql')} -X -p ${new URL(two).port} -c 'update folder set visits = 1 where id = 2'`,
+    'commit;',
+  ]
+  await program('psql', ['-X', '-v', 'ON_ERROR_STOP=1'], one, script.join('\n'))
+  await assertAllEqual(bench.cluster())
+  assert.equal(await bench.everywhere('select count(*) + (select sum(visits) from folder) from upload'), '3')
+  await bench.setUp('drop table upload')
+})
+
 replicates('a write that bypasses the replaced functions is rejected (RULES 5)', async () => {
   await bench.setUp(
     `select lo_from_bytea(130, 'kept'), lo_create(133); create role fay; create role gus; alter large object 130 owner to fay`,

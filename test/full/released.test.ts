@@ -117,8 +117,10 @@ for (const { release, hasBackups, hasMachines } of releases)
       await withClient(asClerk, (client) => client.query('select from unpaid'))
       await ask(opened, 2, 'alter table invoice add column total int default 0')
       await work(opened, [1, 2, 3])
+      await ask(opened, 1, `select lo_from_bytea(1, 'new')`, 'second')
       await assertAllEqual(opened)
       assert.deepEqual(await ask(opened, 3, 'select count(*)::int from invoice'), [[7 * 200]])
+      assert.deepEqual(await ask(opened, 3, `select convert_from(lo_get(1), 'UTF8')`, 'second'), [['new']])
     })
 
     test('a data directory of the release can be backed up, verified and restored', { skip }, async () => {

@@ -29,6 +29,8 @@ export interface SessionHooks {
   readonly withStatements?: (plans: readonly Plan[]) => Promise<unknown> | undefined
   /** Runs a command that is not allowed in a transaction block, and sends its response unless it fails. */
   readonly runCommand?: (statement: ConcurrentStatement) => Promise<AllwriteError | undefined> | undefined
+  /** Returns the plan for a FunctionCall message, if the feature knows the function with this OID. */
+  readonly planOfCall?: (oid: number) => Plan | undefined
   /** Runs before the transaction is captured. An error rolls the transaction back. */
   readonly beforeCommit?: () => Promise<AllwriteError | undefined> | undefined
   /** Replicates a write that logical decoding does not show. @param write the result of `allwrite.unseen_writes()` */
@@ -55,6 +57,7 @@ export const groupSessionHooks = (features: readonly SessionHooks[]): HookLists<
     beforeStatements: [],
     withStatements: [],
     runCommand: [],
+    planOfCall: [],
     beforeCommit: [],
     onUndecodedWrite: [],
     withholdsError: [],

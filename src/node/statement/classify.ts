@@ -258,7 +258,7 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
   const tables = schemaTables(type, body)
   const rowAccess = rowAccessOf(type, body, piece.node)
   const retryable = !neverRetried.has(type) && !actsOutside(piece, opaque, deps)
-  const locks = mayLock(piece, opaque)
+  const locks = mayLock(piece, opaque && isOpaque(piece, withLargeObjectsKnown(deps)))
   const shared = retryable && !opaque && logged === source ? batchTargets(type, piece.node) : undefined
   return {
     kind: 'write',
@@ -311,6 +311,23 @@ function isOpaque(piece: ParsedStatement, deps: ClassifyDeps): boolean {
     )
   const query = body['query']
   return isTree(query) && type !== 'PrepareStmt' && !transparent(query)
+}
+
+/**
+ * Treats the functions for large objects as built-ins, for the question whether a statement locks rows. They lock none.
+ * They write much WAL, so a search for locks would often fall back to locking whole tables (row-locks.sql).
+ */
+function withLargeObjectsKnown(deps: ClassifyDeps): ClassifyDeps {
+  const { harmless } = deps
+  const isKnown = (name: string): boolean => harmless.isLargeObjectFunction?.(name) === true
+  return {
+    ...deps,
+    harmless: {
+      ...harmless,
+      isUserFunctionName: (name) => !isKnown(name) && harmless.isUserFunctionName(name),
+      isNonVolatileBuiltin: (name) => isKnown(name) || harmless.isNonVolatileBuiltin(name),
+    },
+  }
 }
 
 /**

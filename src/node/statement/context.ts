@@ -97,7 +97,8 @@ const functionsSql = `
   SELECT p.proname,
     bool_or(NOT (p.proname ~ '^(pg_(notify|get_publication_tables|blocking_pids|logical_emit_message|(try_)?advisory_.*|.*_backend(_pid)?|.*xact_.*|current_snapshot)|txid_.*|currval|lastval)$'
       AND p.pronamespace = 'pg_catalog'::pg_catalog.regnamespace AND p.proowner = 10))::text AS added,
-    bool_or(p.provolatile = 'v' OR p.prokind = 'p')::text AS volatile
+    bool_or(p.provolatile = 'v' OR p.prokind = 'p')::text AS volatile,
+    bool_and(p.pronamespace = 'pg_catalog'::pg_catalog.regnamespace AND p.proowner = 10)::text AS own
   FROM pg_catalog.pg_proc p WHERE p.oid >= 16384 GROUP BY p.proname`
 
 /** Lists all types except the row types of user relations and their array types. */
@@ -170,7 +171,10 @@ export async function loadBuiltins(query: ContextQuery): Promise<Builtins> {
 
 /** The facts that do not depend on tables. If any domain uses a user function, that counts against every table. */
 interface Surroundings {
-  readonly functions: Pick<CatalogFacts, 'isUserFunctionName' | 'isNonVolatileBuiltin' | 'endsTransactions'>
+  readonly functions: Pick<
+    CatalogFacts,
+    'isUserFunctionName' | 'isLargeObjectFunction' | 'isNonVolatileBuiltin' | 'endsTransactions'
+  >
   readonly isPlainType: CatalogFacts['isPlainType']
   readonly flags: Pick<CatalogFacts, 'hasUserOperators' | 'hasUserCasts' | 'hasExternalEffects'>
   readonly hasCodedDomains: boolean
@@ -192,9 +196,11 @@ const isAlike = (before: Surroundings, after: Surroundings): boolean =>
 async function loadSurroundings(query: ContextQuery, builtins: Builtins): Promise<Surroundings> {
   const userFunctions = new Set<string>()
   const volatile = new Map(builtins.volatile)
-  for (const [name, user, isVolatile] of await query(functionsSql)) {
+  const overloaded = new Set<string>()
+  for (const [name, user, isVolatile, own] of await query(functionsSql)) {
     if (typeof name !== 'string') continue
     if (user !== 'false') userFunctions.add(name)
+    if (own !== 'true') overloaded.add(name)
     volatile.set(name, isVolatile !== 'false' || volatile.get(name) === true)
   }
   const nonVolatile = new Set<string>()
@@ -207,6 +213,8 @@ async function loadSurroundings(query: ContextQuery, builtins: Builtins): Promis
   return {
     functions: {
       isUserFunctionName: (name) => userFunctions.has(name),
+      isLargeObjectFunction: (name) =>
+        /^lo(?:_|read$|write$)/.test(name) && volatile.has(name) && !overloaded.has(name),
       isNonVolatileBuiltin: (name) => nonVolatile.has(name),
       endsTransactions: (name) => ending.has(name),
     },

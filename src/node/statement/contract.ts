@@ -31,6 +31,8 @@ export interface CatalogFacts {
   isPlainType(schema: string | undefined, name: string): boolean
   /** Returns true if a user-defined function, procedure or aggregate has this name. */
   isUserFunctionName(name: string): boolean
+  /** Returns true if every function of this name is one of PostgreSQL's functions for large objects, or replaces one. */
+  isLargeObjectFunction?(name: string): boolean
   /** Returns true if no system function of this name writes or runs SQL passed to it. */
   isNonVolatileBuiltin(name: string): boolean
   /** Returns true if a procedure of this name ends transactions (COMMIT, ROLLBACK), directly or through a call. */

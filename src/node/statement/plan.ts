@@ -194,6 +194,9 @@ export const opaquePlan: Plan = run(undefined, wrappedOnce, {
   outlasts: 'code',
 })
 
+/** The plan for a function that may write catalogs, but locks no rows and leaves no session state. */
+export const catalogWritePlan: Plan = run(undefined, wrappedOnce, { unseen: true })
+
 /** Returns the plan for a statement, or for unknown code if `statement` is undefined. */
 export function planOf(statement: ClassifiedStatement | undefined): Plan {
   switch (statement?.kind) {

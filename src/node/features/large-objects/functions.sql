@@ -239,7 +239,7 @@ DO $$
 DECLARE replacement record;
 BEGIN
   FOR replacement IN
-    SELECT p.oid, p.proname, p.proacl, (2147470000 + b.oid::bigint)::oid AS fixed
+    SELECT p.oid, p.proname, p.proacl, (@fixedOidBase@ + b.oid::bigint)::oid AS fixed
       FROM pg_proc b JOIN pg_proc p ON p.proname = substr(b.proname, 5) AND p.proargtypes = b.proargtypes AND p.pronamespace = 'pg_catalog'::regnamespace
      WHERE b.pronamespace = 'allwrite'::regnamespace AND b.proname ~ '^raw_lo(_|write)' LOOP
     -- Like the built-in, lo_import() must be granted. pg_dump omits initial privileges.

@@ -8,6 +8,7 @@ import { sqlFile } from '../../catalog/sql-file.ts'
 import { moveBuiltinSql } from '../../catalog/sql/builtins.ts'
 import type { Feature } from '../../feature.ts'
 import { changeField } from '../../session/protocol/errors.ts'
+import { catalogWritePlan, type Plan } from '../../statement/plan.ts'
 
 const replacedBuiltins = [
   ['lo_creat', 'integer'],
@@ -26,6 +27,25 @@ const replacedBuiltins = [
 /** Constants of PostgreSQL: LOBLKSIZE, and the mode bit INV_WRITE. */
 const constants = { pageBytes: '2048', writeMode: '131072' }
 
+/** A replacement has the OID of its built-in plus this. The sum fits in a signed integer, as drivers require. */
+const fixedOidBase = 2_147_470_000
+
+/** The OIDs of the functions that drivers call through the fast-path protocol. */
+const fastPathOids: ReadonlySet<number> = new Set([
+  ...Object.values({ lo_close: 953, loread: 954, lo_lseek: 956, lo_tell: 958, lo_lseek64: 3170, lo_tell64: 3171 }),
+  ...Object.values({
+    lo_create: 715,
+    lo_open: 952,
+    lowrite: 955,
+    lo_creat: 957,
+    lo_unlink: 964,
+    lo_truncate: 1004,
+    lo_truncate64: 3172,
+  }).map((builtin) => fixedOidBase + builtin),
+])
+
+const planOfCall = (oid: number): Plan | undefined => (fastPathOids.has(oid) ? catalogWritePlan : undefined)
+
 const replacements = [...replacedBuiltins.map(([name]) => name), String.raw`allwrite"?\."?open_for_writing`].join('|')
 /** Matches a CONTEXT up to the outermost replacement. The replacements call no user code. */
 const ownContext = new RegExp(String.raw`^(?:[^]*\n)?(?:PL/pgSQL|SQL) function "?(?:${replacements})"?[( ].*\n?`)
@@ -39,7 +59,7 @@ export const largeObjects: Feature = {
     sqlFile('features/large-objects/schema.sql'),
     sqlFile('features/large-objects/streaming.sql'),
     sqlFile('features/large-objects/capture.sql'),
-    sqlFile('features/large-objects/functions.sql', constants),
+    sqlFile('features/large-objects/functions.sql', { ...constants, fixedOidBase }),
   ].join(''),
-  serve: () => ({ session: () => ({ editError }) }),
+  serve: () => ({ session: () => ({ editError, planOfCall }) }),
 }

@@ -1,6 +1,6 @@
 /**
- * Handles a client's FunctionCall message (the legacy fast path). The function is opaque code, so it runs in a
- * transaction and is never retried.
+ * Handles a client's FunctionCall message (the legacy fast path). The function runs in a transaction and is
+ * never retried. Unless a feature knows it, it is opaque code.
  *
  * @module
  */
@@ -9,11 +9,15 @@ import { sendPlans, reportPendingError } from '../transaction/executor.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { runRequest, type RequestResult } from '../transaction/retry.ts'
 import { opaquePlan } from '../../statement/plan.ts'
+import { firstResult } from '../../util/hooks.ts'
 
 /** Runs one FunctionCall, up to its ReadyForQuery. */
 export async function runFunctionCall(core: Core, frame: ClientFrame): Promise<void> {
   await runRequest(core, () => call(core, frame))
 }
+
+/** The offset of the function's OID, after the message's type and length. */
+const oidAt = 5
 
 const done: RequestResult = { kind: 'done', answered: false }
 
@@ -23,7 +27,9 @@ async function call(core: Core, frame: ClientFrame): Promise<RequestResult> {
   const wraps = core.state === 'idle'
   const sending = { wraps, holds: false, goesOn: false }
   const options = { show: true, ready: false, keepComplete: wraps }
-  const answer = await sendPlans(core, [opaquePlan], sending, () => core.exchange(frame.bytes, options))
+  const oid = frame.bytes.length >= oidAt + 4 ? frame.bytes.readUInt32BE(oidAt) : 0
+  const plan = firstResult(core.hooks.planOfCall, oid) ?? opaquePlan
+  const answer = await sendPlans(core, [plan], sending, () => core.exchange(frame.bytes, options))
   if (!answer) return done
   if (answer.error) {
     if (wraps) await core.rollbackImplicit()

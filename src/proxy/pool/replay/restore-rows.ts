@@ -24,12 +24,24 @@ interface Pair {
   readonly now: readonly (Buffer | null)[]
 }
 
-const type = { int8: 20, int2: 21, int4: 23, text: 25, varchar: 1043, timestamp: 1114, timestamptz: 1184, uuid: 2950 }
+const type = {
+  int8: 20,
+  int2: 21,
+  int4: 23,
+  text: 25,
+  oid: 26,
+  varchar: 1043,
+  timestamp: 1114,
+  timestamptz: 1184,
+  uuid: 2950,
+}
 /** The column types whose values are used to identify a row. */
 const telling: ReadonlySet<number> = new Set([type.int8, type.int2, type.int4, type.text, type.varchar, type.uuid])
 
 /** Matches an INSERT … RETURNING without ON CONFLICT that is the only statement in its SQL string. */
 const plainInsert = /^\s*insert\s+into\b(?!.*\bon\s+conflict\b)(?!.*;\s*\S).*\breturning\b/is
+/** A replay gives a new large object another OID. The original OID would refer to no object, so it is never restored. */
+const createsLargeObject = /\blo_(?:creat|from_bytea|import)/i
 
 /**
  * @param text the statement's SQL
@@ -39,7 +51,7 @@ const plainInsert = /^\s*insert\s+into\b(?!.*\bon\s+conflict\b)(?!.*;\s*\S).*\br
  * @throws ConnectionLost
  */
 export async function restoreRows(server: ServerConnection, text: string, was: Buffer, now: Buffer): Promise<boolean> {
-  const found = plainInsert.test(text) ? compare(was, now) : undefined
+  const found = plainInsert.test(text) && !createsLargeObject.test(text) ? compare(was, now) : undefined
   const [first] = found?.columns ?? []
   if (found === undefined || first === undefined) return false
   const { error, rows } = await server.runInternal(tableQuery(first.table))
@@ -100,7 +112,7 @@ function restoring(
     const name = nameOf[column.number]
     if (differs) {
       const value = before === null ? 'NULL' : literalOf(before, column)
-      if (name === undefined || value === undefined) return undefined
+      if (name === undefined || value === undefined || column.type === type.oid) return undefined
       changes.push(`${name} = ${value}`)
     }
     const value = after !== null && telling.has(column.type) ? literalOf(after, column) : undefined
