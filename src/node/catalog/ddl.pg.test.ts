@@ -310,7 +310,7 @@ describe('replica identity', () => {
       )
       assert.equal(
         rows[0]?.names,
-        'allwrite.advisory_lockr allwrite.connectionr allwrite.heartbeatr allwrite.large_objectr allwrite.large_object_pagesr allwrite.living_sessionr allwrite.lock_beatr allwrite.messager allwrite.notificationr allwrite.numberingr allwrite.pinnedr allwrite.sequencer allwrite.subscriptionr allwrite.subscription_progressr allwrite.subscription_tabler allwrite.transaction_floorr allwrite.transaction_termr app.mr app.m1r app.tr',
+        'allwrite.advisory_lockr allwrite.connectionr allwrite.heartbeatr allwrite.large_objectr allwrite.large_object_pagesr allwrite.living_sessionr allwrite.lock_beatr allwrite.messager allwrite.notificationr allwrite.numberingr allwrite.pinnedr allwrite.sequencer allwrite.subscriptionr allwrite.subscription_progressr allwrite.subscription_tabler allwrite.transaction_commitr allwrite.transaction_floorr allwrite.transaction_openr allwrite.transaction_termr app.mr app.m1r app.tr',
       )
     } finally {
       await home.agent.query('ALTER SUBSCRIPTION allwrite SET (slot_name = NONE); DROP SUBSCRIPTION allwrite')
@@ -356,7 +356,6 @@ describe('rejected with 0A000 and a HINT', () => {
     ],
     'DML on pg_largeobject': ['DELETE FROM pg_largeobject'],
     'NOTIFY in a rule': ['CREATE RULE r AS ON INSERT TO full_table DO ALSO NOTIFY a'],
-    'a cursor WITH HOLD': ['DECLARE c CURSOR WITH HOLD FOR SELECT 1', 'INSERT INTO full_table VALUES (2)'],
     'replica role': ['SET LOCAL session_replication_role = replica', 'INSERT INTO full_table VALUES (2)'],
     'event triggers off': ['SET LOCAL event_triggers = off', 'INSERT INTO full_table VALUES (2)'],
   }

@@ -122,7 +122,7 @@ BEGIN
        AND (n.nspname <> 'allwrite' OR c.relname IN ('sequence', 'heartbeat', 'notification', 'message', 'pinned', 'connection',
                                                       'subscription', 'subscription_progress', 'subscription_table',
                                                       'advisory_lock', 'lock_beat', 'numbering', 'living_session', 'transaction_term', 'transaction_floor',
-                                                      'large_object', 'large_object_pages'))
+                                                      'transaction_open', 'transaction_commit', 'large_object', 'large_object_pages'))
        AND c.oid NOT IN (SELECT r.srrelid FROM pg_subscription_rel r WHERE r.srsubid = subscription AND r.srrelid = ANY (relations));
   END IF;
 END $$;

@@ -6,10 +6,13 @@
  *     upper 32 bits   a *term*: a number that belongs to one node and is larger than all earlier terms
  *     lower 32 bits   the server's own transaction ID, so that it still matches a row's xmin
  *
- * A node that allocates IDs publishes its low-water mark (*floor*): none of its open or future transactions has an ID
- * from an older term (terms.ts). Every transaction below the lowest floor is decided. Floors are ordinary replicated
- * rows, so those transactions are also visible wherever the floors are. A node that allocates no IDs has no floor and
- * delays no reader. Before it allocates again, it takes a new term, which is above every bound that a reader has seen.
+ * A node publishes its *open IDs* before it allocates them: all IDs that may still commit (open-ids.ts). A transaction
+ * that takes an ID inserts it into transaction_commit. Both are ordinary replicated rows, so a snapshot sees the row of
+ * an ID exactly if it sees that transaction's other rows. The open IDs without such a row are the transactions in
+ * progress. All other IDs up to the newest term are decided, and IDs that are published later are in later terms.
+ *
+ * A node's low-water mark (*floor*) is its oldest term with an open ID. A node that allocates no IDs has no floor and
+ * delays no reader.
  *
  * Until the first ID is requested in a database, snapshots there are the server's own.
  *
@@ -21,21 +24,29 @@
 CREATE TABLE IF NOT EXISTS allwrite.transaction_term (term bigint PRIMARY KEY, node integer NOT NULL);
 -- words: a heartbeat counter. It is incremented with each change, and periodically while the floor must be kept.
 CREATE TABLE IF NOT EXISTS allwrite.transaction_floor (node integer PRIMARY KEY, floor bigint, words bigint NOT NULL);
-REVOKE ALL ON allwrite.transaction_term, allwrite.transaction_floor FROM PUBLIC;
+-- A node's row counts only while the node has a floor.
+CREATE TABLE IF NOT EXISTS allwrite.transaction_open (node integer PRIMARY KEY, ids int8multirange NOT NULL);
+-- The open IDs whose transactions have committed.
+CREATE TABLE IF NOT EXISTS allwrite.transaction_commit (id bigint PRIMARY KEY);
+-- With a hash index and many buckets, a SERIALIZABLE reader of one term rarely locks the page that another term writes.
+CREATE INDEX IF NOT EXISTS transaction_commit_term ON allwrite.transaction_commit USING hash ((id >> 32)) WITH (fillfactor = 10);
+REVOKE ALL ON allwrite.transaction_term, allwrite.transaction_floor, allwrite.transaction_open, allwrite.transaction_commit FROM PUBLIC;
 
--- State local to this server: the term in which IDs are being allocated (0 for none), and the newest term in which one
--- was allocated. They are sequences because those are independent of transactions and snapshots. A crash or a base
--- backup resets them.
+-- State local to this server: the first and last ID of the range that is being allocated (0 for none), and the newest
+-- term in which an ID was allocated. They are sequences because those are independent of transactions and snapshots. A
+-- crash or a base backup resets them.
 CREATE UNLOGGED SEQUENCE IF NOT EXISTS allwrite.drawing MINVALUE 0 START 0;
+CREATE UNLOGGED SEQUENCE IF NOT EXISTS allwrite.drawing_last MINVALUE 0 START 0;
 CREATE UNLOGGED SEQUENCE IF NOT EXISTS allwrite.drawn MINVALUE 0 START 0;
 
--- Takes and returns a new term. If `drawing`, sets the floor to `given`, or to the new term if that is NULL. Otherwise
--- clears the floor. Returns NULL if other nodes have expired the floor, which invalidates all IDs allocated under it.
-CREATE OR REPLACE FUNCTION allwrite.take_term(own integer, drawing boolean, given bigint) RETURNS bigint
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE taken bigint;
+-- Takes and returns a new term. The node's open IDs become `kept`, and the local IDs in `planned` combined with the new
+-- term. If has_floor, returns NULL if other nodes have expired the floor, which invalidates all IDs allocated under it.
+DROP FUNCTION IF EXISTS allwrite.take_term(integer, boolean, bigint);
+CREATE OR REPLACE FUNCTION allwrite.publish_term(own integer, has_floor boolean, kept int8multirange, planned int8multirange) RETURNS bigint
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+DECLARE taken bigint; open_ids int8multirange; decided int8range;
 BEGIN
-  IF given IS NOT NULL AND NOT EXISTS (SELECT FROM allwrite.transaction_floor f WHERE f.node = own AND f.floor IS NOT NULL) THEN RETURN NULL; END IF;
+  IF has_floor AND NOT EXISTS (SELECT FROM allwrite.transaction_floor f WHERE f.node = own AND f.floor IS NOT NULL) THEN RETURN NULL; END IF;
   LOOP
     taken := 1 + coalesce((SELECT max(t.term) FROM allwrite.transaction_term t), 232831);
     INSERT INTO allwrite.transaction_term VALUES (taken, own) ON CONFLICT DO NOTHING;
@@ -43,49 +54,99 @@ BEGIN
     EXIT WHEN FOUND;
   END LOOP;
   DELETE FROM allwrite.transaction_term t WHERE t.term < taken - 10000;
-  INSERT INTO allwrite.transaction_floor AS f VALUES (own, CASE WHEN drawing THEN coalesce(given, taken) END, 1)
+  SELECT kept + coalesce(range_agg(int8range((taken << 32) + lower(r), (taken << 32) + upper(r))), '{}') INTO open_ids FROM unnest(planned) r;
+  FOR decided IN SELECT unnest(o.ids - open_ids) FROM allwrite.transaction_open o WHERE o.node = own LOOP
+    DELETE FROM allwrite.transaction_commit c WHERE c.id >= lower(decided) AND c.id < upper(decided);
+  END LOOP;
+  INSERT INTO allwrite.transaction_open VALUES (own, open_ids) ON CONFLICT (node) DO UPDATE SET ids = excluded.ids;
+  INSERT INTO allwrite.transaction_floor AS f VALUES (own, lower(open_ids) >> 32, 1)
   ON CONFLICT (node) DO UPDATE SET floor = excluded.floor, words = f.words + 1;
   RETURN taken;
 END $$;
-REVOKE ALL ON FUNCTION allwrite.take_term(integer, boolean, bigint) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.publish_term(integer, boolean, int8multirange, int8multirange) FROM PUBLIC;
 
 -- Allocates the open transaction's ID and stores it in a transaction-local setting. A rollback to a savepoint that
 -- discards the setting also undoes every write that contains the ID.
 CREATE OR REPLACE FUNCTION allwrite.draw_transaction_id() RETURNS bigint
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  -- Get the local ID first: ending a term waits only for the transactions that had one at that time.
+  -- Get the local ID first: an ID of a closed term stays open only if its local transaction was running by then.
   here bigint := allwrite.raw_pg_current_xact_id()::text::bigint & 4294967295;
-  asked boolean := false;
-  term bigint; id bigint;
+  has_asked boolean := coalesce(current_setting('allwrite.draws', true), '') = 'on';
+  first_id bigint; last_id bigint; id bigint;
 BEGIN
   LOOP
-    SELECT d.last_value INTO term FROM allwrite.drawing d;
-    -- Other nodes may have declared this node dead and expired its floor. A transaction with an older snapshot does not
-    -- see that, but its record fails certification.
-    EXIT WHEN term > 0 AND (asked OR coalesce(current_setting('allwrite.draws', true), '') = 'on'
-      AND EXISTS (SELECT FROM allwrite.transaction_floor f WHERE f.node = (SELECT n.node FROM allwrite.node n) AND f.floor IS NOT NULL));
-    PERFORM allwrite.ask_agent('transaction');
-    asked := true;
+    SELECT f.last_value, l.last_value INTO first_id, last_id FROM allwrite.drawing f, allwrite.drawing_last l;
+    id := first_id >> 32 << 32 | here;
+    -- The two bounds may be from different terms. Also, other nodes may have declared this node dead and expired its
+    -- floor. A transaction with an older snapshot does not see that, but its record fails certification.
+    EXIT WHEN has_asked AND id BETWEEN first_id AND last_id AND id >> 32 = last_id >> 32
+      AND EXISTS (SELECT FROM allwrite.transaction_floor f WHERE f.node = (SELECT n.node FROM allwrite.node n) AND f.floor IS NOT NULL);
+    EXIT WHEN allwrite.ask_agent('transaction ' || id);
   END LOOP;
-  id := term << 32 | here;
-  IF current_setting('transaction_read_only') = 'off' AND term > (SELECT d.last_value FROM allwrite.drawn d) THEN
-    PERFORM allwrite.raw_setval('allwrite.drawn', term, true);
+  -- A read-only transaction has no effects that a snapshot could see.
+  IF current_setting('transaction_read_only') = 'off' THEN
+    INSERT INTO allwrite.transaction_commit VALUES (id);
+    IF id >> 32 > (SELECT d.last_value FROM allwrite.drawn d) THEN PERFORM allwrite.raw_setval('allwrite.drawn', id >> 32, true); END IF;
   END IF;
-  IF asked THEN PERFORM set_config('allwrite.draws', 'on', false); END IF;
+  IF NOT has_asked THEN PERFORM set_config('allwrite.draws', 'on', false); END IF;
   PERFORM set_config('allwrite.transaction_id', id::text, true);
   RETURN id;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.draw_transaction_id() FROM PUBLIC;
 
--- Returns the newest term whose transactions are all final in this snapshot, or NULL if no ID has been allocated yet.
-CREATE OR REPLACE FUNCTION allwrite.decided_term() RETURNS bigint LANGUAGE plpgsql STABLE AS $$
+-- Returns the server's 64-bit ID that has these lower 32 bits and is nearest to its snapshot. Open transactions may be
+-- ahead of the snapshot.
+CREATE OR REPLACE FUNCTION allwrite.local_transaction_id(id bigint) RETURNS bigint
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT xmax + ((id - xmax + 2147483648) & 4294967295) - 2147483648
+    FROM (SELECT pg_snapshot_xmax(allwrite.raw_pg_current_snapshot())::text::bigint) s (xmax)
+$$;
+REVOKE ALL ON FUNCTION allwrite.local_transaction_id(bigint) FROM PUBLIC;
+
+-- Returns the cluster-wide form of the calling statement's snapshot, or NULL if no ID has been allocated yet.
+DROP FUNCTION IF EXISTS allwrite.decided_term();
+CREATE OR REPLACE FUNCTION allwrite.cluster_snapshot() RETURNS pg_snapshot
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET plan_cache_mode = force_generic_plan SET jit = off AS $$
+DECLARE
+  raw pg_snapshot := allwrite.raw_pg_current_snapshot();
+  newest bigint := (SELECT max(t.term) FROM allwrite.transaction_term t);
+  own_id bigint := nullif(current_setting('allwrite.transaction_id', true), '');
+  open_ids int8multirange; local_ids int8multirange; committed int8multirange; running int8multirange;
+  -- The IDs whose outcome must be read from transaction_commit.
+  to_read int8multirange;
+  next_term bigint; bound bigint;
 BEGIN
-  -- A node that stops allocating takes a last term, which has no transactions.
-  RETURN coalesce((SELECT pg_catalog.min(f.floor) OPERATOR(pg_catalog.-) 1 FROM allwrite.transaction_floor f),
-                  (SELECT pg_catalog.max(t.term) FROM allwrite.transaction_term t));
+  IF newest IS NULL THEN RETURN NULL; END IF;
+  SELECT coalesce(range_agg(o.ids), '{}'), range_agg(o.ids) FILTER (WHERE o.node = (SELECT n.node FROM allwrite.node n)) INTO open_ids, local_ids
+    FROM allwrite.transaction_open o JOIN allwrite.transaction_floor f ON f.node = o.node WHERE f.floor IS NOT NULL;
+  to_read := open_ids;
+  -- Two SERIALIZABLE transactions that each read the row that the other inserts would conflict. The server knows the
+  -- outcome of its own transactions, unless it rolled one back that may then have been applied from the journal.
+  IF current_setting('transaction_isolation') = 'serializable' AND local_ids IS NOT NULL THEN
+    SELECT range_agg(int8range(e.id, e.id + 1)) FILTER (WHERE e.status = 'committed'),
+           open_ids - local_ids + coalesce(range_agg(int8range(e.id, e.id + 1)) FILTER (WHERE e.status = 'aborted'), '{}')
+      INTO committed, to_read
+      FROM (SELECT id, CASE WHEN pg_visible_in_snapshot(xid, raw) THEN allwrite.raw_pg_xact_status(xid) END
+              FROM (SELECT lower(r), upper(r), allwrite.local_transaction_id(lower(r)) FROM unnest(local_ids) r OFFSET 0) r (low, high, base),
+                   generate_series(r.low, r.high - 1) id, CAST((r.base + id - r.low)::text AS xid8) xid) e (id, status);
+  END IF;
+  committed := coalesce(committed, '{}');
+  WHILE NOT isempty(to_read) LOOP
+    next_term := lower(to_read) >> 32;
+    SELECT committed + coalesce(range_agg(int8range(c.id, c.id + 1)), '{}') INTO committed
+      FROM allwrite.transaction_commit c WHERE c.id >> 32 = next_term AND c.id IS DISTINCT FROM own_id;
+    to_read := to_read - int8multirange(int8range(NULL, (next_term + 1) << 32));
+  END LOOP;
+  -- The IDs of the newest term need not be listed beyond its last commit. If it has none that are open, it has no
+  -- transactions, and the lower bits match the server's own snapshot.
+  bound := greatest(upper(committed), coalesce(lower(open_ids * int8multirange(int8range(newest << 32, NULL))),
+                                               newest << 32 | (pg_snapshot_xmin(raw)::text::bigint & 4294967295)));
+  running := (open_ids - committed) * int8multirange(int8range(NULL, bound));
+  RETURN concat(coalesce(lower(running), bound), ':', bound, ':',
+    array_to_string(ARRAY(SELECT generate_series(lower(r), upper(r) - 1) FROM unnest(running) r), ','));
 END $$;
-REVOKE ALL ON FUNCTION allwrite.decided_term() FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.cluster_snapshot() FROM PUBLIC;
 
 -- Returns the server's status for a transaction of this node. The outcome of another node's finished transaction is
 -- unknown here.
@@ -94,8 +155,7 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   owner integer := (SELECT t.node FROM allwrite.transaction_term t WHERE t.term = id >> 32);
   next bigint := pg_snapshot_xmax(allwrite.raw_pg_current_snapshot())::text::bigint;
-  -- The server ID nearest to the snapshot. Open transactions may be ahead of the snapshot.
-  here bigint := next + ((id - next + 2147483648) & 4294967295) - 2147483648;
+  here bigint := allwrite.local_transaction_id(id);
 BEGIN
   IF owner = (SELECT n.node FROM allwrite.node n) THEN
     BEGIN
@@ -107,7 +167,7 @@ BEGIN
   END IF;
   -- The ID either predates cluster-wide IDs or is too old.
   IF owner IS NULL THEN RETURN CASE WHEN id >> 32 <= next >> 32 THEN allwrite.raw_pg_xact_status(id::text::xid8) END; END IF;
-  IF id >> 32 > allwrite.decided_term() THEN RETURN 'in progress'; END IF;
+  IF NOT pg_visible_in_snapshot(id::text::xid8, allwrite.cluster_snapshot()) THEN RETURN 'in progress'; END IF;
   RAISE EXCEPTION 'status of transaction % is known only to its origin node n%', id, owner USING ERRCODE = '0A000',
     HINT = 'Run the query on that node, or check for the rows that the transaction wrote.';
 END $$;
@@ -132,27 +192,22 @@ END $$;
 
 CREATE OR REPLACE FUNCTION pg_catalog.pg_current_snapshot() RETURNS pg_snapshot
 LANGUAGE plpgsql STABLE STRICT SECURITY DEFINER AS $$
-DECLARE
-  decided pg_catalog.int8 := allwrite.decided_term();
-  bound pg_catalog.int8;
 BEGIN
-  IF decided IS NULL OR @here@ THEN RETURN allwrite.raw_pg_current_snapshot(); END IF;
-  bound := decided OPERATOR(pg_catalog.<<) 32 OPERATOR(pg_catalog.|)
-    (pg_catalog.pg_snapshot_xmin(allwrite.raw_pg_current_snapshot())::pg_catalog.text::pg_catalog.int8 OPERATOR(pg_catalog.&) 4294967295);
-  RETURN pg_catalog.concat(bound, ':', bound, ':')::pg_catalog.pg_snapshot;
+  IF @here@ THEN RETURN allwrite.raw_pg_current_snapshot(); END IF;
+  RETURN coalesce(allwrite.cluster_snapshot(), allwrite.raw_pg_current_snapshot());
 END $$;
 
 CREATE OR REPLACE FUNCTION pg_catalog.pg_xact_status(xid8) RETURNS text
 LANGUAGE plpgsql STABLE STRICT SECURITY DEFINER AS $$
 BEGIN
-  IF @here@ OR allwrite.decided_term() IS NULL THEN RETURN allwrite.raw_pg_xact_status($1); END IF;
+  IF @here@ OR NOT EXISTS (SELECT FROM allwrite.transaction_term) THEN RETURN allwrite.raw_pg_xact_status($1); END IF;
   RETURN allwrite.transaction_status($1::pg_catalog.text::pg_catalog.int8);
 END $$;
 
 CREATE OR REPLACE FUNCTION pg_catalog.txid_status(bigint) RETURNS text
 LANGUAGE plpgsql STABLE STRICT SECURITY DEFINER AS $$
 BEGIN
-  IF @here@ OR allwrite.decided_term() IS NULL THEN RETURN allwrite.raw_txid_status($1); END IF;
+  IF @here@ OR NOT EXISTS (SELECT FROM allwrite.transaction_term) THEN RETURN allwrite.raw_txid_status($1); END IF;
   RETURN allwrite.transaction_status($1);
 END $$;
 

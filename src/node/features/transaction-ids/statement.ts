@@ -1,6 +1,6 @@
 /**
  * Rewrites conditions such as `tx < pg_snapshot_xmin(pg_current_snapshot())`. The built-in function is cheap enough to
- * call for each row, but Allwrite's replacement reads the nodes' low-water marks (schema.sql). If a statement passes
+ * call for each row, but Allwrite's replacement reads the nodes' open IDs (schema.sql). If a statement passes
  * its result to another function, the call is therefore wrapped in a subquery, which runs once.
  *
  * @module

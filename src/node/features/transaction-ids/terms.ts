@@ -2,12 +2,12 @@
  * Manages the terms in which this node allocates transaction IDs for one database (schema.sql).
  *
  * Contract
- * 1. A node allocates IDs only in a term that it took after all other terms, and only while its low-water mark
- *    (*floor*), which is at most that term, is visible.
- * 2. A new term ends the previous one. The floor rises to the new term when every transaction that was open at its
- *    start has ended, by a local rollback or by the journal's decision.
- * 3. While IDs are being allocated, a new term starts every few tens of milliseconds, and readers lag by that much. An
- *    idle node has no floor.
+ * 1. A node allocates only IDs that it has published as open (open-ids.ts), in a term that it took after all other
+ *    terms. Its low-water mark (*floor*) is the oldest term with an open ID.
+ * 2. A new term closes the previous one. An ID stays open until its transaction has ended, by a local rollback or by
+ *    the journal's decision.
+ * 3. While IDs are being allocated, a new term starts every few tens of milliseconds. The `xmin` of snapshots lags by
+ *    one or two terms. An idle node has no floor.
  * 4. A node with a floor writes a heartbeat at least once a second. If it becomes unresponsive, the other nodes expire
  *    its floor. Transactions with IDs that it allocates anyway do not commit, because their records depend on a key
  *    that the expiry changes.
@@ -26,6 +26,8 @@ import {
   type UpcallRequest,
   type UpcallResponder,
 } from '../../coordination/upcall.ts'
+import { formatRanges, OpenIds, parseSnapshot, planTerm, rangesOfPlan } from './open-ids.ts'
+import type { ServerSnapshot, TermPlan } from './open-ids.ts'
 
 export const lowWaterMarkTable = 'allwrite.transaction_floor'
 
@@ -36,7 +38,7 @@ const termMs = 25
  * must last for decades.
  */
 const termsYoung = 2 ** 26
-/** The bounds of the interval for polling whether a term's transactions have ended, in ms. */
+/** The bounds of the interval for polling whether the open IDs' transactions have ended, in ms. */
 const lookMsMin = 2
 const lookMsMax = 50
 /**
@@ -45,11 +47,12 @@ const lookMsMax = 50
  */
 const silentLooksMax = 2
 
-const takeSql = 'SELECT allwrite.take_term($1, $2, $3)::text AS term'
-const drawInSql = `SELECT allwrite.raw_setval('allwrite.drawing', $1, true)::text`
+const takeSql = 'SELECT allwrite.publish_term($1, $2, $3, $4)::text AS term'
+const drawInSql = `SELECT allwrite.raw_setval('allwrite.drawing', $1, true)::text, allwrite.raw_setval('allwrite.drawing_last', $2, true)::text`
 const drawnSql = 'SELECT last_value::text AS term FROM allwrite.drawn'
-const markSql = 'SELECT allwrite.raw_pg_current_xact_id()::text AS mark'
-const overSql = 'SELECT (pg_snapshot_xmin(allwrite.raw_pg_current_snapshot()) > $1::xid8)::text AS over'
+/** When this transaction has ended, the `xmax` of a snapshot is above all IDs that were assigned before it. */
+const markSql = 'SELECT allwrite.raw_pg_current_xact_id()::text'
+const snapshotSql = 'SELECT allwrite.raw_pg_current_snapshot()::text AS snapshot'
 const wordSql = `UPDATE ${lowWaterMarkTable} SET words = words + 1 WHERE node = $1`
 const othersSql = `SELECT node::text, words::text AS heartbeat FROM ${lowWaterMarkTable} WHERE node <> $1 AND floor IS NOT NULL`
 /** Expires a node's floor. A heartbeat in flight wins against it. The new term has no transactions. */
@@ -75,8 +78,11 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
   const { node, query, now } = options
   const fence = options.fenceOf(node)
   const asking = new Set<UpcallResponder>()
+  let ids = new OpenIds()
   /** The term in which IDs are being allocated, or 0 for none. */
-  let term = 0
+  let term = 0n
+  /** Ends the current pause early. */
+  let wake: (() => void) | undefined
   /** The position of the fence key's last change when the node began to allocate. */
   let since = fence.at
   let serving = false
@@ -86,72 +92,92 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
   const lost = (error: unknown): void => {
     if (!closed) options.onLost(AllwriteError.from(error, 'postgres'))
   }
-  const pause = (ms: number): Promise<void> => new Promise((resolve) => options.after(ms, resolve))
+  /** Waits for `ms`, or until a session needs a new term. */
+  const pause = (ms: number): Promise<void> =>
+    new Promise((resolve) => {
+      if (asking.size > 0) return resolve()
+      wake = resolve
+      options.after(ms, resolve)
+    })
 
   /**
-   * Takes a new term.
-   * @param floor the floor to publish; undefined for the new term itself
+   * Takes a new term, and publishes the node's open IDs.
+   * @param hasFloor true if this node has published open IDs, and relies on them
+   * @param plan the IDs of the new term; undefined if none are allocated in it
    * @returns the term, or 0 if the floor has been expired
    */
-  const take = async (drawing: boolean, floor?: number): Promise<number> => {
+  const publish = async (hasFloor: boolean, plan?: TermPlan): Promise<bigint> => {
     const { internal } = await open()
-    const [row] = await internal.run(takeSql, [node, drawing, floor ?? null])
-    return Number(row?.['term'] ?? 0)
+    const planned = formatRanges(plan ? rangesOfPlan(plan) : [])
+    const [row] = await internal.run(takeSql, [node, hasFloor, formatRanges(ids.ranges), planned])
+    return BigInt(Number(row?.['term'] ?? 0))
   }
 
-  const answer = (): void => {
-    for (const question of asking) question.answer(true)
+  const stopAllocating = async (): Promise<void> => {
+    await query(drawInSql, [0, 0])
+    term = 0n
+    ids.close()
+  }
+
+  const allocateIn = async (next: bigint, plan: TermPlan): Promise<void> => {
+    // A backend may claim an ID as soon as it can read the range. The previous term is not pruned before this returns.
+    term = next
+    ids.start(next, plan)
+    await query(
+      drawInSql,
+      plan.range.map((xid) => String((next << 32n) | xid)),
+    )
+    for (const question of asking) question.answer(false)
     asking.clear()
   }
 
-  const drawIn = async (next: number): Promise<void> => {
-    term = next
-    await query(drawInSql, [next])
-    if (next > 0) answer()
+  const isNeeded = async (): Promise<boolean> =>
+    asking.size > 0 || (term > 0n && BigInt((await query(drawnSql))[0]?.['term'] ?? '0') >= term)
+
+  /** Removes the IDs of closed terms that can no longer commit. Returns the server's snapshot. */
+  const prune = async (): Promise<ServerSnapshot> => {
+    await query(markSql)
+    const snapshot = parseSnapshot((await query(snapshotSql))[0]?.['snapshot'] ?? '')
+    // The record of a transaction that was rolled back locally may still be in flight. If a large record delays the
+    // decision, a later term publishes the result.
+    const decided = options.settled().then(ids.prune(snapshot))
+    await Promise.race([decided, pause(termMs)])
+    return snapshot
   }
 
-  const isDrawn = async (): Promise<boolean> => Number((await query(drawnSql))[0]?.['term']) >= term
-
-  /**
-   * Waits for all transactions that may have an ID from a term before the current one. Returns false if a session
-   * requests an ID meanwhile, because its transaction cannot end until it gets one.
-   */
-  const earlierOver = async (): Promise<boolean> => {
-    const { internal } = await open()
-    const mark = (await query(markSql))[0]?.['mark']
-    let said = now()
-    for (let ms = lookMsMin; !closed; ms = Math.min(ms * 1.5, lookMsMax)) {
-      if ((await query(overSql, [mark]))[0]?.['over'] === 'true') break
-      if (asking.size > 0) return false
-      if (now() - said > heartbeatMs) {
-        await internal.run(wordSql, [node])
-        said = now()
-      }
-      await pause(ms)
-    }
-    // The record of a backend that has exited may still be in flight.
-    await options.settled()
-    return true
-  }
-
-  /** Keeps starting new terms until a whole term passes without an allocation. */
+  /** Publishes terms until no ID is open, or until the floor has been expired. */
   const draw = async (): Promise<void> => {
     since = fence.at
-    let floor = await take(true)
-    await drawIn(floor)
-    while (!closed && fence.at === since) {
-      await pause(termMs * (1 + term / termsYoung))
-      if (asking.size === 0 && !(await isDrawn())) {
-        await drawIn(0)
-        if (await earlierOver()) return void (await take(false))
+    let hasFloor = false
+    let planned: bigint | undefined
+    let published = ''
+    let publishedAt = now()
+    for (let lookMs = lookMsMin; !closed && fence.at === since;) {
+      const allocates = await isNeeded()
+      if (!allocates && term > 0n) await stopAllocating()
+      const snapshot = await prune()
+      const plan = allocates ? planTerm(snapshot, term > 0n ? planned : undefined) : undefined
+      planned = snapshot.xmax
+      if (plan || formatRanges(ids.ranges) !== published) {
+        published = formatRanges(ids.ranges)
+        const next = await publish(hasFloor, plan)
+        if (next === 0n || (!plan && published === formatRanges([]))) break
+        hasFloor = true
+        publishedAt = now()
+        if (plan) {
+          published = ''
+          await allocateIn(next, plan)
+        }
+      } else if (now() - publishedAt > heartbeatMs) {
+        await (await open()).internal.run(wordSql, [node])
+        publishedAt = now()
       }
-      const next = await take(true, floor)
-      if (next === 0) break
-      await drawIn(next)
-      if (await earlierOver()) floor = next
+      lookMs = plan ? lookMsMin : Math.min(lookMs * 1.5, lookMsMax)
+      await pause(plan ? termMs * (1 + Number(term) / termsYoung) : lookMs)
     }
-    // The IDs allocated so far are invalid.
-    await drawIn(0)
+    // If the floor has been expired, the IDs allocated so far are invalid.
+    ids = new OpenIds()
+    if (term > 0n) await stopAllocating()
   }
 
   const serve = async (): Promise<void> => {
@@ -181,9 +207,13 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
       const ask = async (asked: UpcallRequest): Promise<void> => {
         const question = await asker.begin(asked)
         if (question === undefined) return
-        if (term > 0 && fence.at === since) return question.answer(true)
+        const id = BigInt(asked.words[0] ?? 0)
+        if (fence.at === since && ids.claim(id)) return question.answer(true)
+        // The backend has read an earlier term, and tries again with the current one.
+        if (fence.at === since && term > id >> 32n) return question.answer(false)
         question.deferResponse()
         asking.add(question)
+        wake?.()
         if (!serving) serve().catch(lost)
       }
       return {
@@ -202,8 +232,8 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
       }
     },
     async begin() {
-      await drawIn(0)
-      if ((await query(hadFloorSql, [node])).length > 0) await take(false)
+      await stopAllocating()
+      if ((await query(hadFloorSql, [node])).length > 0) await publish(false)
     },
     close() {
       closed = true
