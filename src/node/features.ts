@@ -13,6 +13,7 @@ import { concurrentIndexes } from './features/concurrent-indexes/index.ts'
 import { databases } from './features/databases/index.ts'
 import { exportedSnapshots } from './features/exported-snapshots/index.ts'
 import { extensions } from './features/extensions/index.ts'
+import { heldCursors } from './features/held-cursors/index.ts'
 import { hotRows } from './features/hot-rows/index.ts'
 import { largeObjects } from './features/large-objects/index.ts'
 import { largeTransactions } from './features/large-transactions/index.ts'
@@ -60,6 +61,7 @@ export const features: readonly Feature[] = [
   maintenance,
   uniqueViolations,
   procedures,
+  heldCursors,
   hotRows,
 ]
 

@@ -37,13 +37,6 @@ export const differences: readonly Difference[] = [
     lines: /^no such database: /,
     reason: 'The same error with a HINT besides.',
   },
-  {
-    scenario: 'node-postgres',
-    at: ['agent', 'pinned', 'endpoint'],
-    lines: /^held, beside temporary tables: /,
-    reason:
-      'A temporary table or view may hide a table of the same name, and a WITH HOLD cursor whose query might write is refused (0A000): its query runs inside COMMIT.',
-  },
 ]
 
 /** Returns the transcript without the known differences. These lines must be equal on both sides. */

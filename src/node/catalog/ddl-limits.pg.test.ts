@@ -3,7 +3,6 @@
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import {
-  agentSecret,
   replicateTransaction,
   journaledRows,
   startPair,
@@ -174,29 +173,6 @@ test('a schema name may contain the word allwrite, and a comment may mention tha
   ])
   assert.equal((await journaledRows(home, xid)).length, 2)
   await replicateTransaction(home, xid, other)
-})
-
-test('a WITH HOLD cursor is allowed with temporary tables, but not with temporary objects that run code', async () => {
-  const hold = async (...before: string[]): Promise<unknown> => {
-    await home.bob.query('DISCARD ALL')
-    for (const sql of [...before, 'BEGIN', 'DECLARE held CURSOR WITH HOLD FOR SELECT 1']) await home.bob.query(sql)
-    try {
-      const { rows } = await home.bob.query<{ xid: string | null }>(
-        `SELECT allwrite.capture_locking('${agentSecret}', 'nonce', '0/0') AS xid`,
-      )
-      await home.bob.query('COMMIT')
-      return rows[0]?.xid
-    } catch (thrown) {
-      await home.bob.query('ROLLBACK')
-      return (thrown as Error).message
-    }
-  }
-  assert.equal(await hold(), null)
-  assert.equal(await hold('CREATE TEMP TABLE t (a serial PRIMARY KEY, b text)', 'CREATE INDEX ON t (b)'), null)
-  const refusal = 'WITH HOLD cursors are not supported in a session with temporary views, domains or functions'
-  assert.equal(await hold('CREATE TEMP VIEW v AS SELECT 1'), refusal)
-  assert.equal(await hold('CREATE TEMP TABLE t ()', 'CREATE DOMAIN pg_temp.d AS int'), refusal)
-  assert.equal(await hold('CREATE FUNCTION pg_temp.f() RETURNS int LANGUAGE sql AS $$SELECT 1$$'), refusal)
 })
 
 test('temporary tables can be changed freely, and nothing is journaled', async () => {

@@ -248,17 +248,12 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
   const selectInto = type === 'SelectStmt' && isTree(body['intoClause'])
   const opaque = isOpaque(piece, deps)
   const hold = type === 'DeclareCursorStmt' && (Number(body['options'] ?? 0) & holdOption) !== 0
-  // Temporary objects are checked when the transaction ends (allwrite.capture).
-  if (hold && !isProvablyReadOnly(body['query'], deps.harmless, false))
-    return refuse(source, tag, offset, 'DECLARE … WITH HOLD of a query that may write or lock', {
-      detail: 'It would run inside COMMIT, after the transaction’s writes were captured.',
-      hint: 'Use a cursor without WITH HOLD inside a transaction.',
-    })
   const notice = logged === source ? undefined : unloggedNotice[type === 'AlterTableStmt' ? 'alter' : 'create']
   const tables = schemaTables(type, body)
   const rowAccess = rowAccessOf(type, body, piece.node)
-  const retryable = !neverRetried.has(type) && !actsOutside(piece, opaque, deps)
-  const locks = mayLock(piece, opaque && isOpaque(piece, withLargeObjectsKnown(deps)))
+  const retryable = (hold || !neverRetried.has(type)) && !actsOutside(piece, opaque, deps)
+  // The capture call for statements that may lock rows also looks for cursors that COMMIT is going to run.
+  const locks = hold || mayLock(piece, opaque && isOpaque(piece, withLargeObjectsKnown(deps)))
   const shared = retryable && !opaque && logged === source ? batchTargets(type, piece.node) : undefined
   return {
     kind: 'write',

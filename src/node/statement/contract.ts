@@ -318,8 +318,8 @@ export interface BatchTarget {
 export interface WriteStatement extends Common {
   readonly kind: 'write'
   /**
-   * After its whole transaction is rolled back, the statement can be retried transparently. It involves no COPY, cursor
-   * or session state, and calls nothing that is known or suspected to have effects outside the transaction.
+   * After its whole transaction is rolled back, the statement can be retried transparently. It involves no COPY, open
+   * cursor or session state, and calls nothing that is known or suspected to have effects outside the transaction.
    */
   readonly retryable: boolean
   /** A utility statement that changes the catalog. */
@@ -357,7 +357,7 @@ export interface WriteStatement extends Common {
   readonly rowAccess?: RowAccess
   /** See {@link ReadOnlyStatement.asksSettings}. */
   readonly asksSettings?: true
-  /** The statement is DECLARE … WITH HOLD for a provably read-only query. */
+  /** The statement is DECLARE … WITH HOLD. Its query runs when the transaction commits. */
   readonly holdCursor: boolean
   readonly prepare?: { readonly name: string; readonly inner: ClassifiedStatement }
   readonly execute?: { readonly name: string }

@@ -276,11 +276,11 @@ function wishOfQuery({ asksSettings, text }: ReadOnlyStatement | WriteStatement)
 }
 
 function planOfWrite(statement: WriteStatement): Plan {
-  const { tag, retryable, endsTransactions, truncateRestart, text } = statement
+  const { tag, retryable, endsTransactions, truncateRestart } = statement
   const needs = retryable ? wrapped : wrappedOnce
   const changes = changesOfWrite(statement)
   if (endsTransactions) return { kind: 'procedure', statement, ...needs, changes, wish: undefined }
-  const needsBlock = tag === 'LOCK TABLE' || (tag === 'DECLARE CURSOR' && !/with\s+hold/i.test(text))
+  const needsBlock = tag === 'LOCK TABLE' || (tag === 'DECLARE CURSOR' && !statement.holdCursor)
   return run(statement, needs, changes, wishOfQuery(statement), truncateRestart ? 'restarts' : undefined, needsBlock)
 }
 
@@ -297,7 +297,7 @@ function changesOfWrite(statement: WriteStatement): Changes | undefined {
     unseen: ddl,
     ddl,
     schema: ddl,
-    sessionState: opaque || holdCursor || forgets !== undefined,
+    sessionState: opaque || forgets !== undefined,
     temporary: createsTemp,
     // Matches set_config, or function source that contains it. A change hidden inside a function is detected when the
     // session is next initialised.

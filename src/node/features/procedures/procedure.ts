@@ -28,6 +28,7 @@ import type { Conflict, Outcome } from '../../contract.ts'
 import type { Core } from '../../session/core.ts'
 import { terminateMsMax } from '../../session/transaction/abort.ts'
 import { askCommitted, submit } from '../../session/transaction/commit.ts'
+import { closeCursors } from '../../session/transaction/paused-commit.ts'
 import type { CommitBarriers } from './commit-barriers.ts'
 import { unanswered, type RequestResult } from '../../session/transaction/retry.ts'
 import { initialEffects, TransactionAborted, type ProcedureEnd } from '../../session/transaction/state.ts'
@@ -139,6 +140,8 @@ class Procedure implements ProcedureEnd {
   /** True if the command's last transaction has committed in the journal, whatever happened to it on this backend. */
   #isComplete = false
   #afterCommit: (() => void)[] = []
+  /** Identifies the WITH HOLD cursors of a transaction whose COMMIT has run them but has not succeeded. */
+  #cursorsSince: string | undefined
 
   constructor({ core, shownSchemas }: ProcedureSession, gates: CommitBarriers, tag: string, wantsUnbegun: boolean) {
     this.#core = core
@@ -170,7 +173,7 @@ class Procedure implements ProcedureEnd {
       if (!(thrown instanceof TransactionAborted)) throw this.#broken ?? thrown
       const conflict = await core.aborted()
       if (!conflict) throw thrown
-      await core.restoreGuard()
+      await this.#cleanUp()
       return this.#lostTo(conflict)
     }
     await this.#finish(answer)
@@ -199,8 +202,13 @@ class Procedure implements ProcedureEnd {
     // An abort may have arrived just as the command ended.
     if (core.aborting) await core.aborted()
     else core.follow('ended')
-    await core.restoreGuard()
+    await this.#cleanUp()
     return result
+  }
+
+  async #cleanUp(): Promise<void> {
+    await this.#core.restoreGuard()
+    if (this.#cursorsSince !== undefined) await closeCursors(this.#core, this.#cursorsSince)
   }
 
   #notice({ sqlState, message }: ErrorFields, frame: Buffer): Buffer | undefined {
@@ -219,7 +227,8 @@ class Procedure implements ProcedureEnd {
     if (what === 'begun') {
       this.#hasBegun = true
       if (this.#commit?.number === number - 1) this.#commit.done.resolve(true)
-    } else if (what === 'ending') this.#step(() => this.#letCapture(number))
+    } else if (what === 'cursors') this.#step(async () => void (this.#cursorsSince = rest[0]))
+    else if (what === 'ending') this.#step(() => this.#letCapture(number))
     else if (what === 'captured') this.#step(() => this.#submit(number, rest))
     return true
   }
@@ -272,6 +281,7 @@ class Procedure implements ProcedureEnd {
     core.follow('ended')
     if (outcome.kind === 'committed') {
       this.#committed++
+      this.#cursorsSince = undefined
       this.#isComplete = place === 'last'
       core.out.release()
       reportCommit(core, count === '-' ? undefined : count)

@@ -100,13 +100,31 @@ BEGIN
   PERFORM allwrite.tell_agent(concat_ws(' ', opened.token, 'begun', opened.number));
 END $$;
 
+-- Captures the transaction, and waits until it may commit. No user code may run afterwards.
+-- caller: the context line of the COMMIT, or an empty string if the end of the command commits.
+CREATE OR REPLACE FUNCTION allwrite.commit_procedure_transaction(caller text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+  own allwrite.procedure := (SELECT p FROM allwrite.procedure p WHERE p.pid OPERATOR(pg_catalog.=) allwrite.raw_pg_backend_pid());
+  counted pg_catalog.text;
+  captured pg_catalog.text;
+BEGIN
+  PERFORM allwrite.reject_catalog_write(allwrite.unseen_writes());
+  IF own.pool OPERATOR(pg_catalog.<>) '' THEN counted := allwrite.count_transaction(own.pool); END IF;
+  PERFORM allwrite.tell_agent(pg_catalog.concat_ws(' ', own.token, 'ending', own.number));
+  PERFORM allwrite.await_gate(own.token, pg_catalog.concat('capture ', own.number));
+  captured := allwrite.capture_held(pg_catalog.concat(own.token, own.number), own.since);
+  PERFORM allwrite.tell_agent(pg_catalog.concat_ws(' ', own.token, 'captured', own.number,
+    CASE caller WHEN '' THEN 'last' ELSE 'inner' END, coalesce(counted, '-'), captured));
+  PERFORM allwrite.await_permit(own.token, own.number);
+END $$;
+REVOKE ALL ON FUNCTION allwrite.commit_procedure_transaction(text) FROM PUBLIC;
+
 -- The commit trigger, which runs as the agent's role. It sets no search_path, because capture() records the session's.
 CREATE OR REPLACE FUNCTION allwrite.allwrite_at_commit() RETURNS trigger
 LANGUAGE plpgsql AS $$
 DECLARE
   context pg_catalog.text;
-  counted pg_catalog.text;
-  captured pg_catalog.text;
 BEGIN
   -- The context line after this function's own must be the COMMIT, or absent if the end of the command commits.
   GET DIAGNOSTICS context = PG_CONTEXT;
@@ -122,14 +140,12 @@ BEGIN
     UPDATE allwrite.procedure AS p SET checked = true WHERE p.pid OPERATOR(pg_catalog.=) NEW.pid;
     RETURN NULL;
   END IF;
-  PERFORM allwrite.reject_catalog_write(allwrite.unseen_writes());
-  IF NEW.pool OPERATOR(pg_catalog.<>) '' THEN counted := allwrite.count_transaction(NEW.pool); END IF;
-  PERFORM allwrite.tell_agent(pg_catalog.concat_ws(' ', NEW.token, 'ending', NEW.number));
-  PERFORM allwrite.await_gate(NEW.token, pg_catalog.concat('capture ', NEW.number));
-  captured := allwrite.capture_held(pg_catalog.concat(NEW.token, NEW.number), NEW.since);
-  PERFORM allwrite.tell_agent(pg_catalog.concat_ws(' ', NEW.token, 'captured', NEW.number,
-    CASE pg_catalog.split_part(context, E'\n', 2) WHEN '' THEN 'last' ELSE 'inner' END, coalesce(counted, '-'), captured));
-  PERFORM allwrite.await_permit(NEW.token, NEW.number);
+  IF allwrite.must_defer_capture() THEN
+    -- Another trigger continues after the cursors have run (features/held-cursors).
+    PERFORM allwrite.tell_agent(pg_catalog.concat_ws(' ', NEW.token, 'cursors', NEW.number, allwrite.queue_capture(NULL, NULL, NULL)));
+  ELSE
+    PERFORM allwrite.commit_procedure_transaction(pg_catalog.split_part(context, E'\n', 2));
+  END IF;
   RETURN NULL;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.allwrite_at_commit() FROM PUBLIC;

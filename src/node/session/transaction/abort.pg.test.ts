@@ -358,10 +358,6 @@ test('unsupported features are rejected with an error that names them', async ()
   const [, database] = await cluster.createDatabasePair('refusals')
   await using through = await cluster.connectSession(database, new FakeNodeApi())
   for (const [sql, words] of [
-    [
-      'declare h cursor with hold for select id from t for update',
-      /0A000.*WITH HOLD of a query that may write or lock/,
-    ],
     ["prepare transaction 'x'", /0A000.*two-phase commit is not supported/],
     ["commit prepared 'x'", /0A000.*two-phase commit is not supported/],
     [

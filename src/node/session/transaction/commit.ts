@@ -7,6 +7,7 @@
  *    backend until then.
  * 3. `commit` returns false only if the backend did not commit: it never received a COMMIT, or the server reported the
  *    failure.
+ * 4. If COMMIT runs the queries of cursors, it is sent first and pauses at the capture (paused-commit.ts).
  *
  * @module
  */
@@ -18,6 +19,7 @@ import { Status } from '../../../wire/pgwire/messages.ts'
 import { terminateMsMax } from './abort.ts'
 import { errorFrame, outcomeUnknownError, undecodableWriteError } from '../protocol/errors.ts'
 import { captureFast, captureWithRowLocks } from './capture-call.ts'
+import { captureDeferred, closeCursors, PausedCommit } from './paused-commit.ts'
 import { BackendLost, hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
 import type { Conflict, Outcome, Submission } from '../../contract.ts'
 import { encodeAgentStatement } from '../backend/agent-statements.ts'
@@ -100,6 +102,8 @@ export class TransactionCommitter {
   /** The call of `sequence_values()` that was sent with the latest capture call. */
   #sequenceValues: Promise<RoundTripResult> | undefined
   #ended: Promise<boolean> | undefined
+  /** Set while a transaction ends whose COMMIT is sent before the capture. */
+  #paused: PausedCommit | undefined
   /** The server's response to the COMMIT, if the COMMIT failed. */
   #refusal: RoundTripResult | undefined
   /** The capture call that was pipelined with the only statement of its transaction. */
@@ -130,14 +134,23 @@ export class TransactionCommitter {
     core.channel.defer()
     try {
       const captured = await this.#capture(chain ? 'COMMIT AND CHAIN' : 'COMMIT')
-      if (captured !== 'submitted') return captured
+      if (captured !== 'submitted') return this.#paused ? await this.#endPaused(captured) : captured
       if (last) this.#announce(last)
       // The pool needs the sequence values even if this node fails before it responds.
       else if (work.allocates) core.out.flush()
     } finally {
       this.active = false
     }
-    return this.#settle(await this.#submit(work), chain && nested, work)
+    const settling = this.#settle(await this.#submit(work), chain && nested, work)
+    return this.#paused ? this.#endPaused(await settling) : settling
+  }
+
+  /** Closes the cursors of a transaction with a paused COMMIT, unless it has committed. */
+  async #endPaused(result: EndResult): Promise<EndResult> {
+    const since = this.#paused?.cursorsSince
+    this.#paused = undefined
+    if (result !== undefined && since !== undefined && !this.#core.channel.lost) await closeCursors(this.#core, since)
+    return result
   }
 
   /**
@@ -234,9 +247,13 @@ export class TransactionCommitter {
       if (failed?.error && failed.errorFrame)
         return await this.#fail({ kind: 'error', frame: failed.errorFrame, fields: failed.error })
       if (typeof unseen?.value === 'string') return await this.#fail(failureOf(undecodableWriteError(unseen.value)))
-      if (typeof capture.value === 'string') {
+      const captured =
+        capture.value === captureDeferred ? await this.#captureInCommit(commitText, nonce) : capture.value
+      if (typeof captured === 'object' && captured !== null) return await this.#endedUnwritten(captured)
+      if (typeof captured === 'string') {
+        if (core.aborting) throw new TransactionAborted()
         // The value is the xid and, if the transaction may have locked rows, its locks and isolation level.
-        const [xid = '', locks, level] = capture.value.split(' ')
+        const [xid = '', locks, level] = captured.split(' ')
         this.#locks = locks
         this.#readCommitted = level === 'rc'
         this.#submitted(nonce, xid, commitText)
@@ -246,6 +263,7 @@ export class TransactionCommitter {
       return await this.#commitUnwritten(commitText)
     } catch (thrown) {
       if (!(thrown instanceof TransactionAborted)) throw thrown
+      this.#paused?.refuse()
       const conflict = await core.aborted()
       assert(conflict, 'an aborted transaction has a conflict')
       // The abort came before the COMMIT and left a failed transaction block. The client's COMMIT must end that too.
@@ -254,6 +272,20 @@ export class TransactionCommitter {
     } finally {
       if (nonce !== undefined) gate.discardNonce(nonce)
     }
+  }
+
+  /** Sends a COMMIT that pauses. Returns the result of its capture, or its response if it has ended without one. */
+  async #captureInCommit(commitText: string, nonce: string): Promise<string | RoundTripResult> {
+    const core = this.#core
+    // The cursors' queries may allocate more values.
+    if (core.work.allocates) reportSequenceValues(core, '')
+    this.#paused = new PausedCommit(core)
+    const result = await this.#paused.start(commitText, nonce, typeof this.#count === 'string' ? '' : core.pooled)
+    if (result.kind === 'ended') return result.answer
+    this.#late = result.late
+    this.#count ??= result.count
+    await core.waitForCancels()
+    return result.value
   }
 
   /**
@@ -355,9 +387,16 @@ export class TransactionCommitter {
 
   async #commitUnwritten(commitText: string): Promise<EndResult> {
     const core = this.#core
-    const { begin } = core.work
     if (core.aborting) throw new TransactionAborted()
-    const answer = await core.raw(encodeAgentStatement(commitText, core.names.unnamedLive), hiddenRoundTrip)
+    return this.#endedUnwritten(
+      await core.raw(encodeAgentStatement(commitText, core.names.unnamedLive), hiddenRoundTrip),
+    )
+  }
+
+  /** Handles the response to the COMMIT of a transaction that was not submitted. */
+  async #endedUnwritten(answer: RoundTripResult): Promise<EndResult> {
+    const core = this.#core
+    const { begin } = core.work
     if (answer.error || answer.tag !== 'COMMIT') {
       if (core.aborting) throw new TransactionAborted()
       // A COMMIT that is cancelled before it starts leaves its transaction open.
@@ -405,7 +444,8 @@ export class TransactionCommitter {
     // The COMMIT was never sent: the backend has exited, which rolled back its transaction.
     if (core.channel.lost) return false
     try {
-      const answer = await core.raw(encodeAgentStatement(this.#commitText, core.names.unnamedLive), hiddenRoundTrip)
+      const answer = await (this.#paused?.resume(true) ??
+        core.raw(encodeAgentStatement(this.#commitText, core.names.unnamedLive), hiddenRoundTrip))
       // The COMMIT tag proves the commit, even if a cancel causes an error after it.
       if (answer.tag === 'COMMIT') return true
       this.#refusal = answer
@@ -423,14 +463,15 @@ export class TransactionCommitter {
     const committing = this.#ended !== undefined
     this.#ended ??= this.#rollBack()
     const done = this.#ended.then(() => undefined)
-    // A COMMIT in progress either finishes by itself or must be cancelled. It can wait for a WITH HOLD cursor's query,
-    // or for an earlier transaction that sent a NOTIFY.
+    // A COMMIT in progress either finishes by itself or must be cancelled. It can wait for an earlier
+    // transaction that sent a NOTIFY.
     if (committing) brute.cancelUntilDone(done, conflict, () => channel.busy, terminateMsMax)
     return done
   }
 
   async #rollBack(): Promise<boolean> {
     try {
+      if (this.#paused) await this.#paused.resume(false)
       await this.#core.rollback()
     } catch (thrown) {
       if (!(thrown instanceof BackendLost)) throw thrown
@@ -471,6 +512,8 @@ export class TransactionCommitter {
     const core = this.#core
     if (work.sessionState || core.channel.lost) return work.sessionState
     if (!work.ddl) return false
+    // The rows of its cursors may refer to types that were rolled back.
+    if (this.#paused) return true
     // Its functions may have changed settings or created temporary tables. All other session state is unaffected.
     if (typeof this.#state !== 'string') return true
     if (this.#state === 'same') return false

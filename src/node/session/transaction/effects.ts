@@ -15,6 +15,8 @@ import type { Changes, Plan } from '../../statement/plan.ts'
 import { reclassify } from '../protocol/decode-sql.ts'
 import { reportSequenceValues } from '../protocol/pool-reports.ts'
 
+const cursorCommands: ReadonlySet<string> = new Set(['FETCH', 'MOVE', 'CLOSE CURSOR', 'CLOSE CURSOR ALL'])
+
 export function recordEffects(core: Core, plan: Plan): void {
   const { changes, statement } = plan
   if (plan.kind === 'run' && plan.followUp === 'journal') core.work.journaled = true
@@ -27,6 +29,8 @@ export function recordEffects(core: Core, plan: Plan): void {
   if (statement?.kind === 'setting' && statement.name === 'seed') core.settings.seeded = true
   if (statement?.kind === 'write' || statement?.kind === 'harmless') noteCode(core, statement)
   if (changes !== undefined) noteChanges(core, changes)
+  // A rollback does not undo these for a cursor of an earlier transaction, so the pool must not replay them.
+  if (statement?.kind === 'write' && cursorCommands.has(statement.tag)) core.reportSessionChange('cursor')
   if (core.pooled !== undefined && mayAllocate(plan)) {
     core.work.allocates = true
     reportSequenceValues(core, '')

@@ -38,7 +38,7 @@ BEGIN
   RETURN said;
 END $$;
 
--- Captures a transaction that the session knows to have no WITH HOLD cursor. Uses assignments instead of PERFORM,
+-- Writes the capture message, and returns the transaction's ID. Uses assignments instead of PERFORM,
 -- because PL/pgSQL evaluates them without SPI.
 CREATE OR REPLACE FUNCTION allwrite.capture_plain(nonce text) RETURNS text
 LANGUAGE plpgsql VOLATILE AS $$
@@ -65,36 +65,17 @@ BEGIN
   RETURN xid;
 END $$;
 
--- Returns whether the session has a temporary object that runs code when it is read. The agent's classifier does not
--- know about such objects.
-CREATE OR REPLACE FUNCTION allwrite.temporary_code() RETURNS boolean
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT EXISTS (SELECT FROM pg_class c WHERE c.relnamespace = pg_my_temp_schema()
-                    AND (c.relkind NOT IN ('r', 'p', 'i', 'I', 'S', 'c') OR c.relrowsecurity))
-      OR EXISTS (SELECT FROM pg_type t WHERE t.typnamespace = pg_my_temp_schema() AND t.typtype NOT IN ('c', 'e') AND t.typelem = 0)
-      OR EXISTS (SELECT FROM pg_proc p WHERE p.pronamespace = pg_my_temp_schema())
-$$;
+DROP FUNCTION IF EXISTS allwrite.temporary_code();
 
--- The query of a WITH HOLD cursor runs inside COMMIT, where its writes would not be captured. Cursors that an earlier
--- transaction materialised are harmless. The check costs 25 us, twice as much as the rest of the capture.
+-- Captures a transaction that may have run opaque code.
 CREATE OR REPLACE FUNCTION allwrite.capture(nonce text) RETURNS text
 LANGUAGE plpgsql VOLATILE AS $$
 BEGIN
-  IF allwrite.raw_pg_current_xact_id_if_assigned() IS NULL AND pg_catalog.pg_my_temp_schema() OPERATOR(pg_catalog.=) 0 THEN RETURN NULL; END IF;
+  IF allwrite.raw_pg_current_xact_id_if_assigned() IS NULL THEN RETURN NULL; END IF;
   -- The agent must journal the transaction's changes to roles and databases before it captures. Any role can change
   -- this setting, so it is only a hint to check.
   IF pg_catalog.current_setting('allwrite.untold', true) OPERATOR(pg_catalog.=) 'on' THEN
     IF allwrite.unseen_writes() IS NOT NULL THEN RETURN NULL; END IF;
-  END IF;
-  IF EXISTS (SELECT FROM pg_catalog.pg_cursor() AS c
-              WHERE c.is_holdable AND c.creation_time OPERATOR(pg_catalog.>=) pg_catalog.now()) THEN
-    IF allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL THEN
-      RAISE EXCEPTION 'cannot commit a writing transaction with an open WITH HOLD cursor' USING ERRCODE = '0A000',
-        HINT = 'Close the cursor before COMMIT, or declare it in a separate read-only transaction.';
-    ELSIF allwrite.temporary_code() THEN
-      RAISE EXCEPTION 'WITH HOLD cursors are not supported in a session with temporary views, domains or functions' USING ERRCODE = '0A000',
-        DETAIL = 'The query of the cursor runs during COMMIT, and these objects might call code that writes.', HINT = 'Drop the temporary objects, or use a cursor without WITH HOLD.';
-    END IF;
   END IF;
   RETURN allwrite.capture_plain(nonce);
 END $$;
@@ -174,7 +155,7 @@ BEGIN
    WHERE n.nspname IN ('pg_catalog', 'information_schema', 'allwrite') AND c.relkind = 'r'
      AND c.relname NOT IN ('pg_statistic', 'pg_statistic_ext_data', 'pg_largeobject') AND NOT (c.oid = ANY (allwrite.watched_catalogs()) AND c.oid <> ALL (coalesce(closed, '{}')))
      AND CASE n.nspname WHEN 'allwrite' THEN c.relname NOT IN ('ddl', 'statements', 'quiet_until', 'catalog_checkpoint', 'command_count', 'sequence', 'range', 'rewritten', 'shadowed_type', 'past_row', 'notification', 'message', 'concurrent', 'database_command', 'connection', 'procedure',
-                                                                 'subscription', 'subscription_progress', 'subscription_table', 'living_session', 'transaction_commit',
+                                                                 'subscription', 'subscription_progress', 'subscription_table', 'living_session', 'transaction_commit', 'deferred_capture',
                                                                  'large_object', 'large_object_pages', 'claimed_large_object', 'dirty_page', 'streaming')
               WHEN 'information_schema' THEN true
               ELSE c.relname IN ('pg_largeobject_metadata', 'pg_shdepend', 'pg_tablespace') OR NOT statements AND c.relisshared OR NOT ddl END
@@ -185,6 +166,8 @@ BEGIN
     IF EXISTS (SELECT FROM pg_tablespace t WHERE age(t.xmin) <= 0 AND allwrite.own_write(t.xmin)) THEN RETURN 'privileges on a tablespace'; END IF;
     IF EXISTS (SELECT FROM pg_database d WHERE age(d.xmin) <= 0 AND allwrite.own_write(d.xmin)) THEN RETURN allwrite.untold('catalog pg_database'); END IF;
   END IF;
+  -- The rest runs once, after the transaction's last write. If COMMIT runs cursors, a trigger calls this function again.
+  IF pg_trigger_depth() = 0 AND allwrite.must_defer_capture() THEN RETURN NULL; END IF;
   -- This also rejects changes that could never be decoded.
   IF ddl THEN PERFORM allwrite.await_decoding(); END IF;
   PERFORM allwrite.restore_row_types();
@@ -200,6 +183,6 @@ BEGIN
   PERFORM allwrite.write_statements();
   -- Only deletes and truncations can be waiting to be streamed. With DDL, the row of statements has followed them.
   PERFORM allwrite.resume_streaming(NOT ddl AND (closed IS NOT NULL OR NOT current_setting('track_counts')::boolean
-    OR EXISTS (SELECT FROM unnest(modified) AS m (relation) WHERE pg_stat_get_xact_tuples_deleted(m.relation) > 0)));
+    OR EXISTS (SELECT FROM unnest(modified) AS m (relation) WHERE pg_stat_get_xact_tuples_deleted(m.relation) > 0 AND m.relation <> 'allwrite.deferred_capture'::regclass)));
   RETURN NULL;
 END $$;

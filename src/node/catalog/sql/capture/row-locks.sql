@@ -209,12 +209,14 @@ BEGIN
 END $$;
 
 -- Like capture(), for a transaction that may have locked rows without writing them. Returns the ID, a space and the
--- result of locks_held(), followed at READ COMMITTED by a space and 'rc'.
+-- result of locks_held(), followed at READ COMMITTED by a space and 'rc'. Returns 'deferred' instead if the capture must
+-- wait until COMMIT has run the transaction's cursors (features/held-cursors).
 CREATE OR REPLACE FUNCTION allwrite.capture_locking(secret text, nonce text, since pg_lsn) RETURNS text
 LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   xid text;
 BEGIN
+  IF allwrite.must_defer_capture() THEN RETURN 'deferred'; END IF;
   IF allwrite.raw_pg_current_xact_id_if_assigned() IS NULL THEN
     IF (SELECT l.closed IS NULL FROM allwrite.tables_locked() l) THEN RETURN allwrite.capture(nonce); END IF;
     -- LOCK TABLE assigns no transaction ID, but the record needs one.
@@ -225,7 +227,7 @@ BEGIN
     CASE WHEN pg_catalog.current_setting('transaction_isolation') IN ('read committed', 'read uncommitted') THEN ' rc' END);
 END $$;
 
--- Like capture_locking(), for code that runs as the agent's role (features/procedures).
+-- Like capture_locking(), for code that runs as the agent's role, inside COMMIT.
 CREATE OR REPLACE FUNCTION allwrite.capture_held(nonce text, since pg_lsn) RETURNS text
 LANGUAGE plpgsql VOLATILE AS $$
 BEGIN

@@ -1,0 +1,175 @@
+/**
+ * Commits a transaction that has declared a WITH HOLD cursor (ADR 68).
+ *
+ * PostgreSQL runs such a cursor's query during COMMIT. It alternates between firing the deferred triggers and running
+ * the cursors until neither has work left (xact.c, CommitTransaction). The capture must come after all of that, so a
+ * deferred trigger makes it, and the COMMIT waits in that trigger until the journal has decided:
+ *
+ *     defer_capture()     inserts a row, which queues the trigger
+ *     trigger             runs all other deferred triggers, and queues itself again so that it fires alone
+ *     trigger, alone      if there are new cursors, declares one more, whose query queues the trigger from the start
+ *     PostgreSQL          runs all cursors
+ *     trigger, twice      as above. If there are no new cursors, it continues with the upcalls:
+ *       commit ending     the agent samples the late position
+ *       commit captured   the agent submits the transaction, and responds when it is next in the commit order
+ *
+ * If the agent responds with no, the transaction is rolled back. Its cursors are complete by then and survive.
+ */
+
+-- A row exists only inside its transaction. It is accessed by ctid, because a scan would make SERIALIZABLE transactions
+-- conflict.
+CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.deferred_capture (
+  -- NULL in a procedure that ends its own transactions, which has its own way to commit (features/procedures).
+  nonce text,
+  -- An LSN before the transaction's first WAL record.
+  since pg_lsn,
+  -- The name under which the transaction must still be counted (outcome.sql), or an empty string.
+  pool text,
+  -- True if the transaction had an ID before it inserted this row.
+  had_xid boolean NOT NULL,
+  -- True if the trigger fires alone.
+  alone boolean NOT NULL DEFAULT false,
+  -- The names of the cursors that PostgreSQL has run.
+  complete text[] NOT NULL DEFAULT '{}'
+);
+REVOKE ALL ON allwrite.deferred_capture FROM PUBLIC;
+
+-- Returns true if the transaction holds a lock that a write to a permanent relation takes.
+CREATE OR REPLACE FUNCTION allwrite.holds_write_locks() RETURNS boolean
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT EXISTS (SELECT FROM pg_lock_status() l
+                  WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.locktype = 'relation' AND l.mode NOT IN ('AccessShareLock', 'SIReadLock')
+                    AND l.relation <> 'allwrite.deferred_capture'::regclass
+                    AND NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = l.relation AND c.relpersistence = 't' OFFSET 0))
+$$;
+
+-- Returns true if COMMIT is going to run cursors, so that the transaction cannot be captured before it.
+CREATE OR REPLACE FUNCTION allwrite.must_defer_capture() RETURNS boolean
+LANGUAGE plpgsql VOLATILE AS $$
+BEGIN
+  IF NOT EXISTS (SELECT FROM pg_catalog.pg_cursor() c WHERE c.is_holdable AND c.creation_time OPERATOR(pg_catalog.>=) allwrite.cursors_new_since()) THEN
+    RETURN false;
+  END IF;
+  IF pg_catalog.current_setting('transaction_read_only') OPERATOR(pg_catalog.=) 'off' THEN RETURN true; END IF;
+  -- A read-only transaction cannot queue the trigger. If it has not written either, it commits outside the commit order.
+  IF allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL AND allwrite.holds_write_locks() THEN
+    RAISE EXCEPTION 'cannot commit a WITH HOLD cursor in a transaction that became read-only after it wrote' USING ERRCODE = '0A000',
+      HINT = 'Leave the transaction in READ WRITE mode.';
+  END IF;
+  RETURN false;
+END $$;
+
+-- A cursor's creation time is the start of the client's statement. In a procedure, that can precede the transaction.
+CREATE OR REPLACE FUNCTION allwrite.cursors_new_since() RETURNS timestamptz
+LANGUAGE sql STABLE AS $$ SELECT least(pg_catalog.now(), pg_catalog.statement_timestamp()) $$;
+
+-- Queues the trigger. Returns the argument for close_cursors().
+CREATE OR REPLACE FUNCTION allwrite.queue_capture(nonce text, since pg_lsn, pool text) RETURNS text
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  had_xid boolean := allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL;
+BEGIN
+  SET CONSTRAINTS allwrite.after_cursors DEFERRED;
+  INSERT INTO allwrite.deferred_capture VALUES (nonce, since, pool, had_xid);
+  RETURN extract(epoch FROM allwrite.cursors_new_since());
+END $$;
+
+-- The agent calls this in the client's backend, directly before COMMIT.
+CREATE OR REPLACE FUNCTION allwrite.defer_capture(secret text, nonce text, since pg_lsn, pool text) RETURNS text
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF NOT EXISTS (SELECT FROM allwrite.secret s WHERE s.sha256 = sha256(convert_to(secret, 'UTF8'))) THEN
+    RAISE EXCEPTION 'permission denied for function defer_capture' USING ERRCODE = '42501';
+  END IF;
+  RETURN allwrite.queue_capture(nonce, since, pool);
+END $$;
+
+CREATE OR REPLACE FUNCTION allwrite.requeue_capture(place tid, alone boolean, complete text[]) RETURNS void
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+BEGIN
+  SET CONSTRAINTS allwrite.after_cursors DEFERRED;
+  UPDATE allwrite.deferred_capture d SET alone = $2, complete = $3 WHERE d.ctid = place;
+END $$;
+
+-- Continues after the trigger has fired alone. Returns true if PostgreSQL has yet to run cursors, and will then fire the
+-- trigger again.
+CREATE OR REPLACE FUNCTION allwrite.await_cursors(place tid, complete text[]) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+DECLARE
+  declared text[];
+BEGIN
+  IF EXISTS (SELECT FROM pg_cursor() c WHERE c.name = 'allwrite.commit') THEN EXECUTE 'CLOSE "allwrite.commit"'; END IF;
+  declared := ARRAY(SELECT c.name FROM pg_cursor() c WHERE c.is_holdable AND c.creation_time >= allwrite.cursors_new_since());
+  IF declared <@ complete THEN
+    DELETE FROM allwrite.deferred_capture d WHERE d.ctid = place;
+    RETURN false;
+  END IF;
+  -- The constraints were made immediate for the checks. A cursor's writes may rely on their being deferred.
+  SET CONSTRAINTS ALL DEFERRED;
+  EXECUTE format('DECLARE "allwrite.commit" NO SCROLL CURSOR WITH HOLD FOR SELECT allwrite.requeue_capture(%L, false, %L)', place, declared);
+  RETURN true;
+END $$;
+
+-- The user's lock_timeout is meant for other sessions' locks, so it is disabled here.
+CREATE OR REPLACE FUNCTION allwrite.await_agent(step text) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 AS $$
+BEGIN
+  IF NOT allwrite.ask_agent('commit ' || step) THEN
+    RAISE EXCEPTION 'the agent has rolled back the transaction' USING ERRCODE = '40000';
+  END IF;
+END $$;
+
+-- The trigger, which runs as the agent's role. It sets no search_path, because capture() records the session's.
+CREATE OR REPLACE FUNCTION allwrite.capture_after_cursors() RETURNS trigger
+LANGUAGE plpgsql AS $$
+DECLARE
+  context pg_catalog.text;
+  counted pg_catalog.text;
+BEGIN
+  GET DIAGNOSTICS context = PG_CONTEXT;
+  context := pg_catalog.split_part(context, E'\n', 2);
+  -- If a user's SET CONSTRAINTS has fired the trigger instead of the COMMIT, it starts over.
+  IF context OPERATOR(pg_catalog.!~) '(^|COMMIT)$' THEN
+    PERFORM allwrite.requeue_capture(NEW.ctid, false, NEW.complete);
+  ELSIF NOT NEW.alone THEN
+    SET CONSTRAINTS ALL IMMEDIATE;
+    PERFORM allwrite.requeue_capture(NEW.ctid, true, NEW.complete);
+  ELSIF allwrite.await_cursors(NEW.ctid, NEW.complete) THEN
+    NULL;
+  ELSIF NEW.nonce IS NULL THEN
+    PERFORM allwrite.commit_procedure_transaction(context);
+  ELSE
+    PERFORM allwrite.reject_catalog_write(allwrite.unseen_writes());
+    IF NEW.had_xid OR allwrite.holds_write_locks() THEN
+      IF NEW.pool OPERATOR(pg_catalog.<>) '' THEN counted := allwrite.count_transaction(NEW.pool); END IF;
+      PERFORM allwrite.await_agent('ending');
+      PERFORM allwrite.await_agent(pg_catalog.concat_ws(' ', 'captured', coalesce(counted, '-'), allwrite.capture_held(NEW.nonce, NEW.since)));
+    ELSE
+      PERFORM allwrite.await_agent('unwritten');
+    END IF;
+  END IF;
+  RETURN NULL;
+END $$;
+
+REVOKE ALL ON FUNCTION allwrite.queue_capture(text, pg_lsn, text), allwrite.requeue_capture(tid, boolean, text[]), allwrite.await_cursors(tid, text[]),
+  allwrite.await_agent(text), allwrite.capture_after_cursors() FROM PUBLIC;
+
+DO $$ BEGIN
+  IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'allwrite.deferred_capture'::regclass AND tgname = 'after_cursors') THEN
+    CREATE CONSTRAINT TRIGGER after_cursors AFTER INSERT OR UPDATE ON allwrite.deferred_capture DEFERRABLE INITIALLY DEFERRED
+      FOR EACH ROW EXECUTE FUNCTION allwrite.capture_after_cursors();
+    -- It must also fire if a cursor's query changes session_replication_role.
+    ALTER TABLE allwrite.deferred_capture ENABLE ALWAYS TRIGGER after_cursors;
+  END IF;
+END $$;
+
+-- Closes the cursors of a transaction that did not commit. since: the result of queue_capture().
+CREATE OR REPLACE FUNCTION allwrite.close_cursors(since numeric) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  leftover text;
+BEGIN
+  FOREACH leftover IN ARRAY ARRAY(SELECT c.name FROM pg_cursor() c WHERE c.is_holdable AND extract(epoch FROM c.creation_time) >= since) LOOP
+    EXECUTE format('CLOSE %I', leftover);
+  END LOOP;
+END $$;

@@ -1,0 +1,124 @@
+/**
+ * A COMMIT that is sent before its transaction is captured, because it runs the queries of WITH HOLD cursors (ADR 68).
+ * The backend runs them, captures the transaction, and pauses inside the COMMIT (features/held-cursors/schema.sql).
+ *
+ * Contract
+ * 1. Until the capture, the COMMIT is an ordinary running statement. It is outside the commit order, and it can fail,
+ *    be cancelled or be aborted.
+ * 2. The backend commits a captured transaction only after `resume(true)`.
+ * 3. The cursors survive a rollback after the capture. If the transaction does not commit, call {@link closeCursors}.
+ *
+ * @module
+ */
+import { deferred } from '../../../core/deferred.ts'
+import { AllwriteError, assert } from '../../../core/errors.ts'
+import { formatLsn, type Position } from '../../../core/ids.ts'
+import { firstResult } from '../../util/hooks.ts'
+import { encodeAgentStatement } from '../backend/agent-statements.ts'
+import { hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
+import type { Core } from '../core.ts'
+
+/** The capture call's result if the transaction must be captured inside its COMMIT. */
+export const captureDeferred = 'deferred'
+
+export interface PausedCapture {
+  readonly kind: 'captured'
+  readonly late: Position
+  /** The result of `count_transaction()`, if the COMMIT has called it. */
+  readonly count: string | undefined
+  /** In the form that the capture call returns. */
+  readonly value: string
+}
+
+/** The COMMIT has failed, or has committed a transaction that wrote nothing. */
+interface Ended {
+  readonly kind: 'ended'
+  readonly answer: RoundTripResult
+}
+
+export class PausedCommit {
+  readonly #core: Core
+  readonly #captured = deferred<PausedCapture>()
+  readonly #permission = deferred<boolean>()
+  #answer: Promise<RoundTripResult> | undefined
+  #late: Position | undefined
+  #isUnwritten = false
+  /** Identifies the transaction's cursors. Undefined until the COMMIT is sent. */
+  cursorsSince: string | undefined
+
+  constructor(core: Core) {
+    this.#core = core
+  }
+
+  /**
+   * Sends the COMMIT, and waits until it has paused or ended.
+   * @param pool the name under which the transaction must still be counted, if any
+   * @throws as Core.exchange; AllwriteError internal if the backend has committed without the agent
+   */
+  async start(commitText: string, nonce: string, pool = ''): Promise<PausedCapture | Ended> {
+    const core = this.#core
+    const queued = await core.call('defer_capture', [
+      core.options.journalSecret,
+      nonce,
+      formatLsn(core.work.since),
+      pool,
+    ])
+    if (queued.error) return { kind: 'ended', answer: queued }
+    this.cursorsSince = queued.value ?? undefined
+    await core.waitForCancels()
+    const stopHandling = firstResult(core.hooks.handleCommitSteps, (words) => this.#step(words))
+    assert(stopHandling, 'a feature passes on the upcalls of a COMMIT')
+    this.#answer = core.raw(encodeAgentStatement(commitText, core.names.unnamedLive), hiddenRoundTrip)
+    // A backend that has lost its connection would wait for a response forever, and keep its locks.
+    this.#answer
+      .catch(() => core.options.terminateBackend())
+      .catch(() => undefined)
+      .finally(stopHandling)
+    const ended = this.#answer.then((answer): Ended => ({ kind: 'ended', answer }))
+    const result = await Promise.race([this.#captured.promise, ended])
+    if (result.kind === 'ended' && result.answer.tag === 'COMMIT' && !this.#isUnwritten)
+      throw new AllwriteError('internal', 'the server committed a transaction that was not captured')
+    return result
+  }
+
+  /** Handles an upcall. Resolves to true if the backend may continue. */
+  async #step([step, count, ...value]: readonly string[]): Promise<boolean> {
+    const { gate } = this.#core.options
+    if (step === 'unwritten') this.#isUnwritten = true
+    else if (step === 'ending') {
+      // A local transaction may have just released a lock. Its position must count as applied (RULES 11).
+      const committing = gate.committing()
+      if (committing > gate.applied()) await gate.whenApplied(committing)
+      this.#late = gate.applied()
+    } else {
+      assert(this.#late !== undefined, 'the late position is sampled before the capture')
+      const counted = count === '-' ? undefined : count
+      this.#captured.resolve({ kind: 'captured', late: this.#late, count: counted, value: value.join(' ') })
+      return this.#permission.promise
+    }
+    return true
+  }
+
+  /** Makes the COMMIT fail if it has paused or does so later. */
+  refuse(): void {
+    this.#permission.resolve(false)
+  }
+
+  /** Lets the paused COMMIT commit or fail, and returns its response. @throws BackendLost */
+  resume(commits: boolean): Promise<RoundTripResult> {
+    assert(this.#answer, 'only a COMMIT that was sent is resumed')
+    this.#permission.resolve(commits)
+    return this.#answer
+  }
+}
+
+/**
+ * Closes the cursors of a transaction that did not commit. Call it outside a transaction. If they cannot be closed, the
+ * session ends, because they may contain rows that were rolled back.
+ * @param since the result of `allwrite.queue_capture()`
+ * @throws BackendLost
+ */
+export async function closeCursors(core: Core, since: string): Promise<void> {
+  const { error } = await core.raw(core.callMessage('close_cursors', [since]), hiddenRoundTrip)
+  if (error) core.endFor(new AllwriteError('internal', 'could not close the cursors of a failed transaction'))
+}
