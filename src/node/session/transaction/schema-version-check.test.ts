@@ -31,3 +31,15 @@ test('a statement that overlaps a schema change passes the check only if the cha
   // The schema may change between statements, because each is classified under the current one.
   assert.equal(steadyAt(4, 4, 6), true)
 })
+
+test('a request that begins during a reload can commit only if the change does not affect classification', () => {
+  const commitsAt = (behind: number): boolean | Promise<boolean> => {
+    let epoch = 5
+    const steadiness = new SchemaVersionCheck({ schemaEpoch: () => epoch } as NodeApi)
+    const work = initialEffects('BEGIN')
+    steadiness.begin(work)
+    epoch = behind
+    return steadiness.isStable(work)
+  }
+  assert.deepEqual([commitsAt(4), commitsAt(6)], [true, false])
+})

@@ -63,7 +63,8 @@ export class SchemaVersionCheck {
   #of(work: TransactionEffects): boolean {
     this.#judge(work)
     if (work.unsteady || work.unjudged !== undefined) return false
-    return (this.#epoch & 1) === 0 && this.#gate.schemaEpoch() === this.#epoch
+    // A request that began during a reload is stable if the epoch has returned to its previous value.
+    return this.#gate.schemaEpoch() === (this.#epoch & ~1)
   }
 
   #judge(work: TransactionEffects): void {
