@@ -15,6 +15,7 @@ await build({
     // The Content-Security-Policy allows neither data URLs nor inline scripts.
     assetsInlineLimit: 0,
     modulePreload: false,
+    rolldownOptions: { checks: { bundlerTimings: false } },
     reportCompressedSize: false,
     license: { fileName: 'THIRD-PARTY-LICENSES.md' },
   },

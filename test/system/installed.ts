@@ -40,6 +40,9 @@ export const smokeTestPackage = async (folder: string, what: string): Promise<vo
     folder,
   )
   await using cluster = await startCluster({ nodes: 2, bin: join(folder, 'node_modules', '.bin', 'allwrite') })
+  const { hostname, port } = new URL(cluster.url)
+  const consolePage = await fetch(`http://${hostname}:${Number(port) + 3}/console/`)
+  assert.match(await consolePage.text(), /\/console\/assets\/.*\.js/, 'the web console is prebuilt')
   const [writer, reader] = [await cluster.connect(1), await cluster.connect(2)]
   try {
     await writer.query('create table greeting as select 1 as id')

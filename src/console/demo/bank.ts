@@ -37,11 +37,13 @@ WHERE number <= last`
 
 export class Bank {
   readonly #tally = new Tally(() => performance.now())
-  readonly #stopping = new AbortController()
-  readonly #open = new Set<pg.Client>()
-  #url = ''
+  readonly #url: string
   #lastConnection = 0
   #audit: DemoFigures['audit'] = null
+
+  constructor(url: string) {
+    this.#url = url
+  }
 
   figures(): DemoFigures {
     return {
@@ -53,11 +55,10 @@ export class Bank {
   }
 
   /**
-   * Creates the tables and starts the clients. Times are measured once every client has made its first transfer, so
-   * they do not include the first login to each node.
+   * Creates the tables and starts the clients, which run until their thread ends. Times are measured once every client
+   * has made its first transfer, so they do not include the first login to each node.
    */
-  async start(url: string): Promise<void> {
-    this.#url = url
+  async start(): Promise<void> {
     await this.#withClient('bank setup', async (client) => {
       await client.query(schema)
       await client.query('INSERT INTO accounts SELECT id, $2 FROM generate_series(1, $1) AS id', [
@@ -74,72 +75,54 @@ export class Bank {
     void this.#runAuditor()
   }
 
-  /** Disconnects the clients. The errors that this causes are not counted. */
-  stop(): void {
-    this.#stopping.abort()
-    this.#tally.stopTiming()
-    for (const client of this.#open) client.end().catch(() => undefined)
-  }
-
-  get #isRunning(): boolean {
-    return !this.#stopping.signal.aborted
-  }
-
-  #pause(ms: number): Promise<void> {
-    return delay(ms, undefined, { signal: this.#stopping.signal }).catch(() => undefined)
-  }
-
   async #withClient(name: string, work: (client: pg.Client) => Promise<void>): Promise<void> {
     // An explicit `ssl` keeps the user's PGSSLMODE from affecting the demo.
     const client = new pg.Client({ connectionString: this.#url, application_name: name, ssl: false })
     client.on('error', () => undefined) // the next query fails, and is counted
-    this.#open.add(client)
     try {
       await client.connect()
       await work(client)
     } finally {
-      this.#open.delete(client)
       client.end().catch(() => undefined)
     }
   }
 
   /** @param onAttempt is called after each transfer, whether or not it succeeded */
   async #runClient(onAttempt: () => void): Promise<void> {
-    while (this.#isRunning) {
+    for (;;) {
       const connection = ++this.#lastConnection
       try {
         await this.#withClient('bank', async (client) => {
-          for (let number = 1; this.#isRunning; number++) {
+          for (let number = 1; ; number++) {
             const startedAt = performance.now()
             await transfer(client, connection, number)
             this.#tally.acknowledge(connection, startedAt)
             onAttempt()
-            await this.#pause(randomInt(thinkMsMax))
+            await delay(randomInt(thinkMsMax))
           }
         })
       } catch (thrown) {
-        if (this.#isRunning) this.#tally.fail(thrown instanceof Error ? thrown.message : String(thrown))
+        this.#tally.fail(thrown instanceof Error ? thrown.message : String(thrown))
         onAttempt()
-        await this.#pause(reconnectMs)
+        await delay(reconnectMs)
       }
     }
-    onAttempt()
   }
 
   async #runAuditor(): Promise<void> {
-    while (this.#isRunning) {
+    for (;;) {
       await this.#withClient('bank auditor', async (client) => {
         // A node must have applied every commit that was acknowledged before the audit began.
         await client.query("SET allwrite.consistency = 'cluster'")
-        while (this.#isRunning) {
+        for (;;) {
           const time = Date.now()
           const { connections, counts, total: acknowledged } = this.#tally.acknowledged()
           const { rows } = await client.query<{ total: string; found: string }>(auditSql, [connections, counts])
           this.#audit = { time, total: Number(rows[0]?.total), missingTransfers: acknowledged - Number(rows[0]?.found) }
-          await this.#pause(auditEveryMs + acknowledged / auditedTransfersPerMs)
+          await delay(auditEveryMs + acknowledged / auditedTransfersPerMs)
         }
         // The console shows the age of the latest audit, so a failed one needs no report.
-      }).catch(() => this.#pause(auditEveryMs))
+      }).catch(() => delay(auditEveryMs))
     }
   }
 }

@@ -18,8 +18,8 @@ test('the longest pause is the longest gap between acknowledgements, including o
   now = 1500
   tally.fail('no node is available')
   assert.equal(tally.figures().longestPauseMs, 500, 'an error does not end a pause')
-  tally.stopTiming()
-  now = 9000
+  tally.acknowledge(1, 1490)
+  now = 1600
   assert.equal(tally.figures().longestPauseMs, 500)
 })
 

@@ -12,7 +12,7 @@ export class Tally {
   #total = 0
   #errors = 0
   #lastError: string | null = null
-  /** The start of the current pause. Undefined while times are not measured. */
+  /** The start of the current pause. Undefined until times are measured. */
   #pauseStartedAt: number | undefined
   #longestPauseMs = 0
   #slowestTransferMs = 0
@@ -24,11 +24,6 @@ export class Tally {
 
   startTiming(): void {
     this.#pauseStartedAt = this.#now()
-  }
-
-  stopTiming(): void {
-    this.#longestPauseMs = this.#longestPause()
-    this.#pauseStartedAt = undefined
   }
 
   /** Records the acknowledgement of a connection's next transfer. */

@@ -68,7 +68,9 @@ export const formatTime = (ms: number): string =>
 
 /** Formats a period. The end has a date if it differs from that of the start. */
 export const formatPeriod = (fromMs: number, toMs: number): string =>
-  `${formatTime(fromMs)} to ${formatDate(fromMs) === formatDate(toMs) ? '' : `${formatDate(toMs)} `}${formatClock(toMs)}`
+  fromMs === toMs
+    ? formatTime(fromMs)
+    : `${formatTime(fromMs)} to ${formatDate(fromMs) === formatDate(toMs) ? '' : `${formatDate(toMs)} `}${formatClock(toMs)}`
 
 /** Orders names as people expect: `n2` precedes `n10`. */
 export const compareNames: (a: string, b: string) => number = new Intl.Collator('en', { numeric: true }).compare

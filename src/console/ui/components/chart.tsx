@@ -38,6 +38,9 @@ interface Props {
 
 const dashes = [[], [5, 3], [1.5, 3], [9, 3], [7, 3, 1.5, 3]]
 const tickStepsMs = [5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600].map((seconds) => seconds * 1000)
+const valueSteps = Array.from({ length: 12 }, (_, index) =>
+  [1, 2, 5].map((digit) => Number(`${digit}e${index - 2}`)),
+).flat()
 const font = '11px Inter, system-ui, sans-serif'
 
 const sumOf = (values: Series['values']): number => values.reduce<number>((sum, value) => sum + (value ?? 0), 0)
@@ -102,7 +105,7 @@ function optionsOf(host: HTMLElement, current: () => Props, onCursor: (index: nu
     width: host.clientWidth,
     height: host.clientHeight,
     ms: 1,
-    padding: [14, 6, 0, 0],
+    padding: [14, 12, 0, 0],
     legend: { show: false },
     cursor: { y: false, drag: { x: false, y: false }, points: isBars ? { show: false } : { size: 6 } },
     scales: {
@@ -123,6 +126,7 @@ function optionsOf(host: HTMLElement, current: () => Props, onCursor: (index: nu
         ...axis,
         size: 54,
         space: 26,
+        incrs: valueSteps,
         grid: { stroke: resolveColor('line-soft'), width: 1 },
         values: (_plot, ticks) => ticks.map((value) => (value === 0 ? '0' : current().format(value))),
       },

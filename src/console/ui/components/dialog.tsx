@@ -5,9 +5,10 @@
  */
 import type { ComponentChildren, VNode } from 'preact'
 import { useId, useLayoutEffect, useRef } from 'preact/hooks'
+import { toApiError } from '../data/client.ts'
 import { useTask } from '../data/hooks.ts'
 import { focusHeading } from '../router.ts'
-import { ErrorNotice } from './feedback.tsx'
+import { ErrorNotice, showToast } from './feedback.tsx'
 import { Icon } from './icon.tsx'
 
 interface DialogProps {
@@ -75,12 +76,23 @@ interface ConfirmProps extends Pick<DialogProps, 'title' | 'onClose' | 'children
 /** Asks before an action, and stays open until the server has responded. */
 export function Confirm({ title, onClose, children, confirmLabel, isDestructive, onConfirm }: ConfirmProps): VNode {
   const { isBusy, error, run } = useTask<void>()
+  const isOpen = useRef(true)
+  useLayoutEffect(() => () => void (isOpen.current = false), [])
+  // A second Escape or a navigation closes even a busy dialog. A failure must still reach the user.
+  const act = (): Promise<void> =>
+    onConfirm().then(
+      () => (isOpen.current ? onClose() : undefined),
+      (thrown: unknown) => {
+        if (isOpen.current) throw thrown
+        showToast('bad', `${confirmLabel} failed: ${toApiError(thrown).message}`)
+      },
+    )
   const confirm = (
     <button
       type="button"
       class={isDestructive === true ? 'button danger' : 'button primary'}
       aria-disabled={isBusy}
-      onClick={() => isBusy || run(() => onConfirm().then(onClose))}
+      onClick={() => isBusy || run(act)}
     >
       {isBusy && <Icon name="busy" />}
       {confirmLabel}

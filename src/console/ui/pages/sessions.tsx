@@ -7,7 +7,7 @@
 import type { VNode } from 'preact'
 import { useState } from 'preact/hooks'
 import type { Overview, SessionRow, Sessions, SessionsRequest, SignalRequest } from '../../api.ts'
-import { Badge, Empty, PageHeader, Stat } from '../components/basics.tsx'
+import { Badge, Empty, Notice, PageHeader, Stat } from '../components/basics.tsx'
 import { Confirm, Dialog } from '../components/dialog.tsx'
 import { Loaded, showToast } from '../components/feedback.tsx'
 import { Icon } from '../components/icon.tsx'
@@ -232,6 +232,7 @@ export function SessionsPage({ cluster }: { readonly cluster: Overview }): VNode
     if (selection?.signal !== undefined) polled.reload()
     select(undefined)
   }
+  const unreachable = cluster.nodes.filter(({ state }) => ['silent', 'hung', 'isolated'].includes(state))
   const nodeOptions = [['', 'All nodes'] as const, ...cluster.nodes.map(({ id }) => [id, id] as const)]
   return (
     <>
@@ -241,17 +242,18 @@ export function SessionsPage({ cluster }: { readonly cluster: Overview }): VNode
           {isPaused ? 'Resume updates' : 'Pause updates'}
         </button>
       </PageHeader>
+      {unreachable.length > 0 && (
+        <Notice tone="warn" title="The list may be incomplete">
+          <p>These nodes are not responding: {unreachable.map(({ id }) => id).join(', ')}.</p>
+        </Notice>
+      )}
       <Loaded from={polled}>
         {({ time, sessions, total, counts }) => (
           <>
             <Counts counts={counts} />
             <div class="card">
               <div class="card-header toolbar">
-                <Search
-                  label="Search by PID, role, application or query"
-                  value={filter.search}
-                  onChange={(search) => change({ search })}
-                />
+                <Search label="Search sessions" value={filter.search} onChange={(search) => change({ search })} />
                 <Select label="Node" options={nodeOptions} value={filter.node} onChange={(node) => change({ node })} />
                 <Segmented
                   label="Show"

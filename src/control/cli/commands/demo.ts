@@ -50,8 +50,8 @@ export function addDemo(program: Command, programs: Programs, done: (exitCode: n
 }
 
 async function runDemo(fields: Readonly<Record<string, unknown>>, programs: Programs): Promise<number> {
-  const { Bank } = await import('../../../console/demo/bank.ts')
-  const bank = new Bank()
+  const { BankThread } = await import('../../../console/demo/bank-thread.ts')
+  const bank = new BankThread()
   const basePort = await findFreeBasePort(Number(fields['basePort']))
   // runSupervisor handles these signals while the cluster runs. One that arrives later must not prevent the clean-up.
   for (const name of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.on(name, () => undefined)
@@ -61,11 +61,12 @@ async function runDemo(fields: Readonly<Record<string, unknown>>, programs: Prog
     chmodSync(dir, 0o711)
     writeFileSync(pathsOf(dir).settings, "shared_preload_libraries = 'pg_stat_statements'\n")
     const options = readRunOptions({ ...fields, ...clusterOptions, basePort, data: dir })
-    return await runSupervisor({ ...options, demo: () => bank.figures() }, false, programs, {
-      async start(supervisor) {
+    return await runSupervisor({ ...options, demo: () => bank.figures }, false, programs, {
+      run(supervisor) {
         printProgress('starting the bank workload')
-        await bank.start(supervisor.status().cluster)
-        if (supervisor.status().state === 'up') process.stdout.write(describeDemo(supervisor, bank.figures()))
+        return bank.run(supervisor.status().cluster, () => {
+          if (supervisor.status().state === 'up') process.stdout.write(describeDemo(supervisor, bank.figures))
+        })
       },
       stop: () => bank.stop(),
     })
@@ -73,7 +74,7 @@ async function runDemo(fields: Readonly<Record<string, unknown>>, programs: Prog
     bank.stop()
     rmSync(dir, { recursive: true, force: true })
     printProgress(`removed ${dir}`)
-    process.stdout.write(describeResult(bank.figures()))
+    process.stdout.write(describeResult(bank.figures))
   }
 }
 

@@ -71,7 +71,7 @@ const parseJournal = (text: string): string => formatEtcdAddress(parseEtcdAddres
 /** Clients that run in the supervisor's process while the cluster is up. */
 export interface Workload {
   /** Announces the cluster, in place of the `ready` event. If it rejects, the cluster stops and the command fails. */
-  start(supervisor: Supervisor): Promise<void>
+  run(supervisor: Supervisor): Promise<void>
   /** Called before the cluster stops. */
   stop(): void
 }
@@ -136,7 +136,7 @@ export async function runSupervisor(
     if (signals > 0) stop()
     else {
       notifyReady()
-      workload?.start(supervisor).catch(onWorkloadFailure)
+      workload?.run(supervisor).catch(onWorkloadFailure)
     }
     running.resolve(supervisor.status().dir)
     await supervisor.stopped

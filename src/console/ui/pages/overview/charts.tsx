@@ -27,7 +27,7 @@ export function Charts({ history, events, nowMs }: Props): VNode {
       fromMs: Math.min(history.time[0] ?? toMs, toMs - spanMsMin),
       toMs,
       markers: events
-        .filter(({ kind, severity }) => kind === 'node' && severity !== 'info')
+        .filter(({ kind, severity }) => kind === 'node' && severity === 'critical')
         .map(({ time, node }) => ({ ms: time, label: node ?? '' })),
     }
     const latencies = [

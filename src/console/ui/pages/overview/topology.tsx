@@ -15,6 +15,9 @@ import { isAdmin, toApiError } from '../../data/client.ts'
 import { compareNames, formatBytes, formatCount, formatRate, plural, unknown } from '../../format.ts'
 import { Wires, type Wire } from './wires.tsx'
 
+/** A cluster with more nodes than this is drawn more compactly, and with fewer idle wires. */
+const denseAbove = 6
+
 interface Props {
   readonly cluster: Overview
 }
@@ -137,7 +140,7 @@ function EtcdRole({ etcd }: { readonly etcd: NonNullable<MachineInfo['etcd']> })
 
 const journalKinds = { file: 'Local files', etcd: 'etcd', 'external-etcd': 'External etcd' } as const
 
-function Journal({ cluster: { journal, machines } }: Props): VNode {
+function Journal({ cluster: { journal, machines, nodes } }: Props): VNode {
   return (
     <section
       class={journal.problem === null ? 'box journal' : 'box journal tone-bad'}
@@ -151,7 +154,7 @@ function Journal({ cluster: { journal, machines } }: Props): VNode {
       </header>
       <dl>
         <dt>Position</dt>
-        <dd>{formatCount(journal.position)}</dd>
+        <dd>{nodes.some(isReporting) ? formatCount(journal.position) : unknown}</dd>
         {journal.bytes !== null && (
           <>
             <dt>Size</dt>
@@ -179,13 +182,15 @@ function Journal({ cluster: { journal, machines } }: Props): VNode {
   )
 }
 
-/** Each node is wired to the journal and the cluster endpoint, and to each other endpoint that uses it. */
+/** Each node is wired to the journal and the cluster endpoint, and to each other endpoint that uses it or would use it. */
 function wiresOf({ endpoints, nodes, journal }: Overview): Wire[] {
   return nodes.flatMap((node) => {
     const box = `node ${node.id}`
     const inbound = endpoints.flatMap(({ name, kind, connections }): Wire[] => {
       const isUsed = connections.some((connection) => connection.node === node.id && connection.count > 0)
-      if (!isUsed && kind !== 'cluster' && !(kind === 'pinned' && node.isWriter)) return []
+      const isCandidate =
+        kind === 'pinned' ? node.isWriter : name === 'reader' && node.state === 'serving' && nodes.length <= denseAbove
+      if (!isUsed && kind !== 'cluster' && !isCandidate) return []
       const state = node.state !== 'serving' ? 'broken' : isUsed ? 'active' : 'idle'
       return [{ from: `endpoint ${name}`, to: box, state }]
     })
@@ -198,7 +203,7 @@ function wiresOf({ endpoints, nodes, journal }: Overview): Wire[] {
 export function Topology({ cluster }: Props): VNode {
   const zones = [...new Set(cluster.machines.map(({ zone }) => zone))].sort((a, b) => compareNames(a ?? '', b ?? ''))
   return (
-    <div class={cluster.nodes.length > 6 ? 'topology dense' : 'topology'}>
+    <div class={cluster.nodes.length > denseAbove ? 'topology dense' : 'topology'}>
       <ul class="endpoints" aria-label="Endpoints">
         {cluster.endpoints.map((endpoint) => (
           <Endpoint key={endpoint.name} endpoint={endpoint} />

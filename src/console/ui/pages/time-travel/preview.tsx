@@ -24,13 +24,12 @@ export const describeScope = ({ database, table }: BacktrackRequest): string =>
   `${table ?? 'all tables'} in ${database}`
 
 const differenceColumns: readonly Column<RowDifference>[] = [
-  { title: 'Action', cell: ({ action }) => <ChangeBadge change={action} /> },
   {
-    title: 'Row',
+    title: 'Change that the backtrack makes',
     kind: 'main',
-    cell: ({ table, key, current, restored }) => (
+    cell: ({ action, table, key, current, restored }) => (
       <>
-        {table}{' '}
+        <ChangeBadge change={action} /> {table}{' '}
         {Object.keys(key).length > 0 && (
           <code class="muted">
             ({Object.keys(key).join(', ')})=({Object.values(key).join(', ')})

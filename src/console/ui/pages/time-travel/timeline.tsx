@@ -88,7 +88,7 @@ export function TimelineCard({ timeline, chosenMs, onChoose }: Props): VNode {
       name: 'Base backups',
       tone: 'neutral',
       summary: lastBackup
-        ? `${plural(backups.length, 'backup')}, the latest ${formatDuration(now.time - lastBackup.time)} ago`
+        ? `${plural(backups.length, 'backup')}, ${backups.length > 1 ? 'the latest ' : ''}${formatDuration(now.time - lastBackup.time)} ago`
         : 'None',
       shapes: backups.map(({ time, machine }) => mark(time, `Backup on ${machine}`)),
     },

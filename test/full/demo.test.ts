@@ -1,0 +1,91 @@
+/** `allwrite demo` shows a failover with figures that it really measures, and leaves nothing behind. */
+import assert from 'node:assert/strict'
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { goTo, needsBrowser, startBrowser } from '#testing/browser.ts'
+import { needsCluster } from '#testing/cluster.ts'
+import { freePorts } from '#testing/ports.ts'
+import { processesOf } from '#testing/processes.ts'
+import { openTerminal } from '#testing/terminal.ts'
+import { until } from '#testing/wait.ts'
+import { root } from '../system/installed.ts'
+
+test(
+  'the demo survives a killed node, audits what it reports, and removes everything on Ctrl-C',
+  { skip: needsCluster || needsBrowser },
+  async (t) => {
+    const own = new Map([
+      ['allwrite ', `${join(root, 'bin/allwrite')} `],
+      [' demo', ` demo --nodes 2 --base-port ${await freePorts(27)}`],
+    ])
+    const { begin, type } = openTerminal({ folder: root, env: {}, own })
+    const demo = await begin('allwrite demo', /Ctrl-C, which deletes/)
+    const dir = /--data (\S+)/.exec(demo.output())?.[1] ?? ''
+    const sql = (text: string): Promise<string> => type(`allwrite psql --data ${dir} -c "${text}"`)
+    try {
+      await using browser = await startBrowser()
+      await using tab = await browser.open(/http\S+token=\S+/.exec(demo.output())?.[0] ?? '')
+      const { page } = tab
+      const figure = (name: string) => page.getByRole('group', { name })
+      const numberOf = async (name: string): Promise<number> =>
+        Number((await figure(name).getByRole('definition').first().innerText()).replaceAll(',', ''))
+      const moreTransfers = async (): Promise<void> => {
+        const before = await numberOf('Acknowledged transfers')
+        await until('transfers continue', async () => (await numberOf('Acknowledged transfers')) > before + 50)
+      }
+      const press = async (action: string, node: string, state: string): Promise<void> => {
+        await page.getByRole('button', { name: `${action} ${node}` }).click()
+        await page.getByLabel(`Node ${node}`).getByText(state, { exact: true }).waitFor()
+      }
+
+      await t.test(
+        'each node is killed and started in turn, and no client sees an error or loses a transfer',
+        async () => {
+          for (const node of ['n1', 'n2']) {
+            await press('Kill', node, 'Down')
+            await moreTransfers()
+            await press('Start', node, 'Serving')
+          }
+          await moreTransfers()
+          assert.equal(await numberOf('Client errors'), 0, await figure('Client errors').innerText())
+          await figure('Acknowledged transfers').getByText('None is missing').waitFor()
+          await figure('Audited total').getByText('$1,000,000').waitFor()
+        },
+      )
+
+      await t.test('the audit notices deleted transfers and a changed total', async () => {
+        await sql(
+          'delete from transfers where (connection, number) in (select connection, number from transfers order by number limit 3)',
+        )
+        await sql('insert into accounts values (0, 7)')
+        await figure('Acknowledged transfers').getByText('3 missing').waitFor()
+        await figure('Audited total').getByText('$1,000,007').waitFor()
+      })
+
+      await t.test('the statements page shows the workload', async () => {
+        await goTo(page, 'Statements')
+        await page.getByText('UPDATE accounts SET balance').waitFor()
+      })
+
+      await t.test('if no transfer can commit, the errors are counted and the pause grows', async () => {
+        await goTo(page, 'Overview')
+        await sql('alter table transfers add constraint closed check (false) not valid')
+        await figure('Client errors').getByText('check constraint "closed"').waitFor()
+        assert((await numberOf('Client errors')) > 0)
+        const pause = figure('Longest pause').getByRole('definition').first()
+        await pause.getByText(/^\d\d s$/).waitFor()
+        const before = await pause.innerText()
+        await until('the pause grows', async () => (await pause.innerText()) !== before)
+      })
+
+      // Ctrl-C must also work while the clients are waiting for a node.
+      for (const node of ['n1', 'n2']) await press('Kill', node, 'Down')
+    } finally {
+      await demo.end()
+    }
+    assert.match(demo.output(), /Audited total +1000007 \(expected 1000000\)/)
+    assert.equal(existsSync(dir), false)
+    assert.deepEqual(processesOf(dir), [])
+  },
+)
