@@ -411,6 +411,18 @@ replicates('pg_dump and pg_restore keep objects, owners, privileges and comments
     assert.deepEqual(await withClient(inDatabase(name), contents), expected)
 })
 
+replicates('vacuumlo removes the objects that no row refers to', async () => {
+  const { url } = bench.cluster()
+  await bench.setUp(
+    `create table kept as select lo_from_bytea(150, 'kept') as body`,
+    `select lo_from_bytea(n, 'orphan') from generate_series(151, 155) n`,
+  )
+  await program('vacuumlo', ['--limit', '3', 'postgres'], url)
+  await assertAllEqual(bench.cluster())
+  const left = `select string_agg(oid::text, ' ') from pg_largeobject_metadata where oid between 150 and 155`
+  assert.equal(await bench.everywhere(left), '150')
+})
+
 replicates('a backtrack is rejected if it would leave a large object in a later state', async () => {
   await bench.setUp('create table memo (id int primary key); insert into memo values (1)')
   const client = await bench.on(1)

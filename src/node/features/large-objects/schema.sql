@@ -5,10 +5,13 @@
  * (ENABLE REPLICA), in the transaction that applies the rest of the record.
  */
 
+-- vacuumlo keeps every object that a column of type oid refers to, in any table. It does not look through domains.
+DO $$ BEGIN CREATE DOMAIN allwrite.large_object_id AS oid; EXCEPTION WHEN duplicate_object THEN NULL; END $$;
+
 -- Has one row for each large object. A transaction inserts, updates or deletes the row when it creates, changes or
 -- unlinks the object. The row is therefore the object's lock on this node and its certification key in the cluster.
 -- creator: the role that created the object. Other nodes create it as that role, so its default privileges apply.
-CREATE TABLE IF NOT EXISTS allwrite.large_object (oid oid PRIMARY KEY, creator name NOT NULL, version bigint NOT NULL DEFAULT 0);
+CREATE TABLE IF NOT EXISTS allwrite.large_object (oid allwrite.large_object_id PRIMARY KEY, creator name NOT NULL, version bigint NOT NULL DEFAULT 0);
 
 -- Carries pages. The arrays are parallel, and a NULL page removes all of the object's pages from that number on. Such
 -- entries come before the pages. A row exists only briefly within its transaction.
