@@ -138,6 +138,29 @@ test('a view has the same rows on all nodes whatever its query depends on (RULES
   await equalEverywhere()
 })
 
+test('rows that the query of a view writes are replicated, or the command is rejected', { skip }, async () => {
+  await bench.setUp(
+    'create table audit (id serial primary key)',
+    `create function audited() returns int language sql as 'insert into public.audit default values returning id'`,
+    `create function indirect() returns int stable language plpgsql as 'begin return public.audited(); end'`,
+    `create function concealed() returns int stable language plpgsql as $$ declare id int;
+       begin execute 'select public.audi' || 'ted()' into id; perform allwrite.end_quiet(); return id; end $$`,
+    'create view auditing as select indirect(); create materialized view writer as select * from auditing',
+    'create unique index on writer (indirect)',
+    'create materialized view hiding as select concealed() with no data',
+  )
+  const client = await bench.on(2)
+  await client.query('refresh materialized view concurrently writer')
+  assert.equal(await outcomeOf(client.query('refresh materialized view hiding')), '0A000')
+  await client.query('do $$ begin refresh materialized view hiding; end $$')
+  await client.query(`begin; insert into audit default values; create materialized view reader as select * from audit;
+    create unique index on reader (id); insert into audit default values; refresh materialized view concurrently reader;
+    insert into audit default values; commit`)
+  await equalEverywhere()
+  assert.equal(await bench.everywhere('select count(*) from audit'), '6')
+  assert.equal(await bench.everywhere('select count(*) from reader'), '5')
+})
+
 test('stored clock constants, unreadable columns and EXPLAIN ANALYZE are rejected (RULES 7)', { skip }, async () => {
   const client = await bench.on(2)
   for (const statement of [

@@ -15,6 +15,30 @@ DROP FUNCTION IF EXISTS allwrite.tree_hazard(text, boolean), allwrite.materializ
 
 -- ### On the origin
 
+-- Estimates whether the command calls a function that writes rows, and must therefore be decoded
+-- (catalog/sql/ddl/decoding-exclusion.sql). It follows the names in the command and in function bodies, and the
+-- dependencies of views and policies.
+CREATE OR REPLACE FUNCTION allwrite.may_call_writer(statement text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+BEGIN
+  RETURN EXISTS (
+    WITH RECURSIVE used (class, object) AS (
+      SELECT 0::oid, 0::oid
+      UNION SELECT found.* FROM used u,
+        LATERAL (SELECT coalesce((SELECT p.prosrc FROM pg_proc p WHERE u.class = 'pg_proc'::regclass AND p.oid = u.object), CASE WHEN u.class = 0 THEN statement END) AS text OFFSET 0) source,
+        LATERAL (SELECT allwrite.names_in(source.text) AS list OFFSET 0) names,
+        LATERAL (
+          SELECT 'pg_class'::regclass::oid, c.oid FROM pg_class c WHERE c.relname = ANY (names.list) AND c.oid >= 16384
+          UNION ALL SELECT 'pg_proc'::regclass, p.oid FROM pg_proc p WHERE p.proname = ANY (names.list) AND p.oid >= 16384
+          UNION ALL SELECT 'pg_proc'::regclass, o.oprcode FROM pg_operator o WHERE o.oid >= 16384 AND strpos(source.text, o.oprname) > 0
+          UNION ALL SELECT 'pg_rewrite'::regclass, r.oid FROM pg_rewrite r WHERE u.class = 'pg_class'::regclass AND r.ev_class = u.object AND r.ev_type = '1'
+          UNION ALL SELECT 'pg_policy'::regclass, y.oid FROM pg_policy y WHERE u.class = 'pg_class'::regclass AND y.polrelid = u.object
+          UNION ALL SELECT d.refclassid, d.refobjid FROM pg_depend d
+                     WHERE d.classid = u.class AND d.objid = u.object AND d.refclassid IN ('pg_class'::regclass, 'pg_proc'::regclass, 'pg_operator'::regclass)) found)
+    SELECT FROM used u JOIN pg_proc p ON p.oid = u.object JOIN pg_language l ON l.oid = p.prolang
+     WHERE u.class = 'pg_proc'::regclass AND p.provolatile = 'v' AND l.lanname NOT IN ('c', 'internal'));
+END $$;
+
 -- Builds the command that creates the view without running its query. Its constants mean the same under any date or
 -- interval style, but its names require search_path = pg_catalog.
 CREATE OR REPLACE FUNCTION allwrite.materialized_view_text(view oid) RETURNS text

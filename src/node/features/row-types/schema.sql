@@ -133,7 +133,7 @@ REVOKE ALL ON FUNCTION allwrite.prepare_row_types(text, text) FROM PUBLIC;
 -- The backends whose lock on a row type blocks this database's capture stream, and the type's name (index.ts).
 CREATE OR REPLACE FUNCTION allwrite.row_type_blockers() RETURNS TABLE (pid integer, name text)
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-  SELECT unnest(pg_blocking_pids(l.pid)), l.relation::regclass::text
+  SELECT unnest(allwrite.raw_pg_blocking_pids(l.pid)), l.relation::regclass::text
     FROM pg_get_replication_slots() s JOIN pg_lock_status() l ON l.pid = s.active_pid
    WHERE s.slot_name ~ '^allwrite(_\d+)?$' AND s.datoid = (SELECT d.oid FROM pg_database d WHERE d.datname = current_database())
      AND l.locktype = 'relation' AND NOT l.granted AND l.relation >= 16384

@@ -28,7 +28,7 @@
 CREATE OR REPLACE FUNCTION allwrite.await_decoding() RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  written pg_lsn; sent pg_lsn; walsender integer; deadline timestamptz := clock_timestamp() + interval '60 s';
+  written pg_lsn; sent pg_lsn; sent_before pg_lsn; walsender integer; deadline timestamptz;
 BEGIN
   -- No WAL has been written since the last command that was excluded from decoding (decoding-exclusion.sql).
   IF EXISTS (SELECT FROM allwrite.quiet_until q WHERE q.xid = allwrite.raw_pg_current_xact_id_if_assigned() AND q.at = pg_current_wal_insert_lsn()) THEN RETURN; END IF;
@@ -53,8 +53,11 @@ BEGIN
       RAISE EXCEPTION 'cannot replicate these values of a row type in the transaction that created or altered it' USING ERRCODE = '0A000',
         HINT = 'Commit the type change before writing the rows.';
     END IF;
-    IF clock_timestamp() > deadline THEN
-      RAISE EXCEPTION 'cannot change the schema because logical decoding on this node lags too far' USING ERRCODE = '57014', HINT = 'Try again later.';
+    IF sent IS DISTINCT FROM sent_before THEN
+      sent_before := sent;
+      deadline := clock_timestamp() + interval '60 s';
+    ELSIF clock_timestamp() > deadline THEN
+      RAISE EXCEPTION 'cannot change the schema because logical decoding on this node has stalled' USING ERRCODE = '57014', HINT = 'Try again later.';
     END IF;
     PERFORM pg_sleep(0.001);
   END LOOP;
@@ -115,6 +118,9 @@ BEGIN
     IF coalesce(current_setting('allwrite.code', true), '') = '' THEN PERFORM set_config('allwrite.code', 'none', true); END IF;
   ELSE
     PERFORM set_config('allwrite.code', 'some', true);
+    IF strpos(context, E'\n') = 0 AND tg_tag IN ('CREATE MATERIALIZED VIEW', 'REFRESH MATERIALIZED VIEW') AND NOT allwrite.may_call_writer(current_query()) THEN
+      PERFORM allwrite.begin_quiet(true);
+    END IF;
   END IF;
 END $$;
 
@@ -162,6 +168,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = for
 DECLARE
   command record; relation record; statement text; permanent boolean := false; created oid[] := '{}'; made oid[] := '{}'; tables text[]; objects text[] := '{}'; relations oid[]; nonempty boolean; temporary text; origin_only jsonb;
 BEGIN
+  IF strpos(context, E'\n') = 0 THEN PERFORM allwrite.check_quiet_command(tag); END IF;
   PERFORM allwrite.restore_row_types();
   -- Their queries may call any function, also if the table is temporary.
   IF tag ~ '(TABLE AS|SELECT INTO|^(CREATE|REFRESH) MATERIALIZED VIEW)$' THEN PERFORM allwrite.reject_catalog_dml(); END IF;

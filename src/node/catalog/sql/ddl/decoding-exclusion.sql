@@ -9,7 +9,9 @@
  * Such a command therefore runs under a dedicated origin, from its first event trigger to its last. Any row written in
  * between would silently fail to replicate, so:
  *
- * - Only top-level commands that call no user code qualify (`is_quiet`).
+ * - Only top-level commands qualify, and most only if they call no user code (`is_quiet`).
+ * - A command that populates a materialized view qualifies if it is unlikely to write a table, because each of its rows
+ *   would cost as much to decode as a catalog change. It fails at its end if it did write one (`check_quiet_command`).
  * - PostgreSQL fires no trigger at the end of a failed command. The session then resets the origin before anything else
  *   runs (session/core.ts, restoreGuard), and the capture rejects the transaction if it has not.
  */
@@ -37,6 +39,39 @@ $$;
 CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.quiet_until (xid xid8 PRIMARY KEY, at pg_lsn NOT NULL);
 REVOKE ALL ON allwrite.quiet_until FROM PUBLIC;
 
+-- Has a row while a command that may call user code is excluded from decoding. writes: table_writes() before it.
+CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.quiet_command (xid xid8 PRIMARY KEY, writes text NOT NULL);
+REVOKE ALL ON allwrite.quiet_command FROM PUBLIC;
+
+CREATE OR REPLACE FUNCTION allwrite.in_quiet_command() RETURNS boolean
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+  SELECT EXISTS (SELECT FROM allwrite.quiet_command q WHERE q.xid = allwrite.raw_pg_current_xact_id_if_assigned())
+$$;
+
+-- Returns a value that changes whenever this transaction writes or truncates a replicated table.
+CREATE OR REPLACE FUNCTION allwrite.table_writes() RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE locked oid[] := allwrite.locked_relations('RowExclusiveLock') || allwrite.locked_relations('AccessExclusiveLock');
+BEGIN
+  RETURN ARRAY(SELECT concat_ws(' ', c.oid, c.relfilenode, allwrite.changes_of(c.oid)) FROM pg_class c
+                WHERE c.oid = ANY (locked) AND c.oid >= 16384 AND c.relkind = 'r' AND c.relpersistence = 'p' ORDER BY c.oid);
+END $$;
+REVOKE ALL ON FUNCTION allwrite.table_writes() FROM PUBLIC;
+
+-- Called at the end of each top-level command.
+CREATE OR REPLACE FUNCTION allwrite.check_quiet_command(tag text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE before text;
+BEGIN
+  IF NOT allwrite.in_quiet_command() THEN RETURN; END IF;
+  DELETE FROM allwrite.quiet_command q WHERE q.xid = allwrite.raw_pg_current_xact_id_if_assigned() RETURNING q.writes INTO before;
+  IF before <> allwrite.table_writes() THEN
+    RAISE EXCEPTION '% that writes to a table through a function that is not VOLATILE is not supported in a cluster', tag USING ERRCODE = '0A000',
+      HINT = 'Call a VOLATILE function from the query of the view, or run the command in a DO block.';
+  END IF;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.check_quiet_command(text) FROM PUBLIC;
+
 -- Returns false if another session is using the origin. The command is then decoded as usual.
 CREATE OR REPLACE FUNCTION allwrite.try_quiet() RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -50,15 +85,19 @@ REVOKE ALL ON FUNCTION allwrite.try_quiet() FROM PUBLIC;
 -- Only ddl_start() of a top-level command may call this, although it runs as the user. The caller is verified by the
 -- whole context, because part of a context can be forged. It must call with PERFORM, whose context lines never vary. An
 -- assignment gains an extra line for the rest of the session if a cancel arrives while it is being planned.
-CREATE OR REPLACE FUNCTION allwrite.begin_quiet() RETURNS boolean
+-- checked: the command may call user code.
+DROP FUNCTION IF EXISTS allwrite.begin_quiet();
+CREATE OR REPLACE FUNCTION allwrite.begin_quiet(checked boolean DEFAULT false) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE context text;
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
-  IF context !~ '^[^\n]*\nSQL statement "SELECT allwrite\.begin_quiet\(\)"\nPL/pgSQL function allwrite\.ddl_start\(\) line \d+ at PERFORM$' THEN
+  IF context !~ '^[^\n]*\nSQL statement "SELECT allwrite\.begin_quiet\((true)?\)"\nPL/pgSQL function allwrite\.ddl_start\(\) line \d+ at PERFORM$' THEN
     RAISE EXCEPTION 'permission denied for function begin_quiet' USING ERRCODE = '42501';
   END IF;
-  RETURN allwrite.try_quiet();
+  IF NOT allwrite.try_quiet() THEN RETURN false; END IF;
+  IF checked THEN INSERT INTO allwrite.quiet_command VALUES (allwrite.raw_pg_current_xact_id(), allwrite.table_writes()); END IF;
+  RETURN true;
 END $$;
 
 -- Called at the end of a command. A command that stayed excluded from decoding to its end has written no rows.
@@ -66,6 +105,8 @@ CREATE OR REPLACE FUNCTION allwrite.end_quiet_command() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   IF NOT pg_replication_origin_session_is_setup() THEN RETURN; END IF;
+  -- REFRESH MATERIALIZED VIEW CONCURRENTLY runs nested commands on temporary tables.
+  IF allwrite.in_quiet_command() THEN RETURN; END IF;
   PERFORM pg_replication_origin_session_reset();
   INSERT INTO allwrite.quiet_until SELECT x, pg_current_wal_insert_lsn() FROM allwrite.raw_pg_current_xact_id_if_assigned() x WHERE num_nulls(x) = 0
   ON CONFLICT (xid) DO UPDATE SET at = excluded.at;
@@ -94,6 +135,7 @@ CREATE OR REPLACE FUNCTION allwrite.assert_heard() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   IF NOT pg_replication_origin_session_is_setup() THEN RETURN; END IF;
+  IF allwrite.in_quiet_command() THEN RETURN; END IF;
   PERFORM allwrite.end_quiet();
   IF allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL THEN
     RAISE EXCEPTION 'could not capture writes made after a failed schema change' USING ERRCODE = '40001', HINT = 'Retry the transaction.';
