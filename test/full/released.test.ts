@@ -51,6 +51,8 @@ const schema = [
   `create trigger noted after insert on invoice for each row execute function note_reading()`,
   `create view unpaid as select * from invoice where state = 'open'`,
   `grant select on unpaid to clerk`,
+  `create materialized view by_state as select state, count(*) from invoice group by state`,
+  `create unique index on by_state (state)`,
   `create database second`,
 ]
 
@@ -67,7 +69,13 @@ const work = async (cluster: Cluster, nodes: readonly number[]): Promise<void> =
 const contents = async (cluster: Cluster, node: number): Promise<unknown> => {
   const all = (table: string, database?: string) =>
     ask(cluster, node, `select t::text from ${table} t order by 1`, database)
-  return [await all('customer'), await all('unpaid'), await all('reading'), await all('note', 'second')]
+  return [
+    await all('customer'),
+    await all('unpaid'),
+    await all('reading'),
+    await all('by_state'),
+    await all('note', 'second'),
+  ]
 }
 
 const assertHolds = async (cluster: Cluster, expected: unknown): Promise<void> => {
@@ -104,6 +112,7 @@ for (const { release, hasBackups, hasMachines } of releases)
       await ask(released, 1, 'create index on invoice (customer)')
       await ask(released, 1, `update invoice set state = 'paid' where id % 3 = 0`)
       await work(released, [1])
+      await ask(released, 1, 'refresh materialized view concurrently by_state')
       acknowledged = await contents(released, 1)
       if (hasBackups) await released.command(['backup', '--to', oldArchive])
       await released.killEverything()
@@ -118,6 +127,7 @@ for (const { release, hasBackups, hasMachines } of releases)
       await ask(opened, 2, 'alter table invoice add column total int default 0')
       await work(opened, [1, 2, 3])
       await ask(opened, 1, `select lo_from_bytea(1, 'new')`, 'second')
+      await ask(opened, 3, 'refresh materialized view by_state')
       await assertAllEqual(opened)
       assert.deepEqual(await ask(opened, 3, 'select count(*)::int from invoice'), [[7 * 200]])
       assert.deepEqual(await ask(opened, 3, `select convert_from(lo_get(1), 'UTF8')`, 'second'), [['new']])

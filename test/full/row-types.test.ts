@@ -7,6 +7,7 @@ import { beforeEach, test } from 'node:test'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
 import { fieldsOf, outcomeOf } from '#testing/errors.ts'
+import { until } from '#testing/wait.ts'
 import { commitOutcome, useCluster } from '../system/rules-cluster.ts'
 
 const skip = needsCluster
@@ -166,28 +167,34 @@ test('a table can be locked, truncated or altered while values of its row type a
   assert.equal(await bench.everywhere('select count(*) from job_log'), '4')
 })
 
-test(
-  'a lock that blocks the decoding of earlier or other writes aborts its holder, not the node',
-  { skip },
-  async () => {
-    await forgetType()
-    await bench.withClient(2, async (holder) => {
-      await holder.query('begin; insert into job_log values (row(3, null)); lock table job')
-      assert.match(await commitOutcome(holder), /^(?:commit|40001)$/)
-      // The writer has the type cached, so it needs no lock.
-      const writer = await bench.on(2)
-      await writer.query(
-        `prepare write as insert into person values (10, ('e', 'v', null)) on conflict (id) do update set lives = excluded.lives`,
-      )
-      await writer.query('execute write')
-      await holder.query('begin; alter type place add attribute floor int; insert into job values (1)')
-      await holder.query('select allwrite.await_decoding()')
-      await writer.query('execute write')
-      assert.equal(await commitOutcome(holder), '40001')
+test('a lock that blocks the decoding of earlier writes aborts its holder, not the node', { skip }, async () => {
+  await forgetType()
+  await bench.withClient(2, async (holder) => {
+    await holder.query('begin; insert into job_log values (row(3, null)); lock table job')
+    assert.match(await commitOutcome(holder), /^(?:commit|40001)$/)
+  })
+  await assertSound()
+})
+
+test('a concurrent writer on the same node waits for ALTER TYPE, which then commits', { skip }, async () => {
+  const [writer, observer] = [await bench.on(2), await bench.cluster().connect(2)]
+  // The writer has the type cached afterwards, so PostgreSQL itself would not make it wait.
+  const write = `update person set lives.city = 'waiting' where id = 1`
+  await writer.query(write)
+  await bench.withClient(2, async (holder) => {
+    await holder.query('begin; alter type place add attribute floor int')
+    const written = outcomeOf(writer.query(write))
+    await until('the writer waits', async () => {
+      const { rows } = await observer.query(`select from pg_locks where not granted and relation = 'place'::regclass`)
+      return rows.length > 0
     })
-    await assertSound()
-  },
-)
+    await holder.query('update person set lives.floor = 2 where id = 2')
+    assert.equal(await commitOutcome(holder), 'commit')
+    assert.equal(await written, 'ok')
+  })
+  await observer.end()
+  await assertSound()
+})
 
 test('direct catalog writes are still rejected after a row type was shadowed', { skip }, async () => {
   await bench.withClient(1, async (client) => {

@@ -42,8 +42,7 @@ DECLARE
   before_insert_of_row CONSTANT smallint := 7;
   before_write CONSTANT smallint := 22;
   drawn record := allwrite.drawn_by(relation);
-  row_types oid[] := allwrite.stored_row_types(relation);
-  of_table boolean := EXISTS (SELECT FROM pg_class c WHERE c.oid = ANY (row_types) AND c.relkind <> 'c');
+  row_types record := allwrite.row_type_arguments(relation);
   has_rows boolean := (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = relation);
   wanted record; made oid; changed boolean := false;
 BEGIN
@@ -52,8 +51,7 @@ BEGIN
       -- Triggers fire in name order, and a user's trigger may skip the row.
       FROM (VALUES ('allwrite_truncate'::name, 'allwrite.before_truncate()'::regprocedure, before_truncate, 'O'::"char", 0, ''::bytea, has_rows),
                    ('!allwrite_draws', 'allwrite.row_draws()', before_insert_of_row, 'O', drawn.count, drawn.arguments, has_rows AND drawn.count > 0),
-                   ('~allwrite_row_types', 'allwrite.before_row_values()', before_write, 'A', of_table::integer,
-                    CASE WHEN of_table THEN 'table\000'::bytea ELSE '' END, row_types <> '{}')) AS w (name, code, type, enabled, count, arguments, needed)
+                   ('~allwrite_row_types', 'allwrite.before_row_values()', before_write, 'A', row_types.count, row_types.arguments, row_types.count > 0)) AS w (name, code, type, enabled, count, arguments, needed)
       LEFT JOIN pg_trigger g ON g.tgrelid = relation AND g.tgname = w.name
      WHERE CASE WHEN g.oid IS NULL THEN w.needed ELSE (g.tgenabled, g.tgisinternal, g.tgargs, true) <> (w.enabled, true, w.arguments, w.needed) END LOOP
     changed := true;

@@ -1,8 +1,8 @@
 /**
  * Keeps locks on row types from blocking the capture stream (ADR 2). schema.sql handles a transaction that writes
- * values of a type after locking it.
+ * values of a type after locking it, and makes other writers wait for the lock.
  *
- * If the values were written by another transaction or before the lock, the walsender waits for the lock. Its holder
+ * If values that were written before the lock have not been decoded yet, the walsender waits for the lock. Its holder
  * cannot commit without the walsender, and neither can any other transaction on the node. The holder is therefore
  * aborted with a serialization failure.
  *

@@ -92,15 +92,31 @@ DO $$ BEGIN
   END IF;
 END $$;
 
--- Runs before each statement that writes a table with a row type in a column (settle_triggers). The trigger has an
--- argument if one of these is the row type of a table, which can be locked without DDL.
+-- Returns the arguments for a table's trigger in the format of pg_trigger, or none if it stores no row type. The first
+-- is 'table' if one of the types is that of a table, which can be locked without DDL. The types' relations follow.
+CREATE OR REPLACE FUNCTION allwrite.row_type_arguments(target oid, OUT count smallint, OUT arguments bytea)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
+DECLARE relations oid[] := allwrite.stored_row_types(target);
+BEGIN
+  SELECT count(*) + sign(count(*)), coalesce(textsend(CASE WHEN bool_or(c.relkind <> 'c') THEN 'table' ELSE 'type' END) || '\x00'
+                                             || string_agg(textsend(c.oid::text) || '\x00', '' ORDER BY c.oid), '')
+    INTO count, arguments FROM pg_class c WHERE c.oid = ANY (relations);
+END $$;
+REVOKE ALL ON FUNCTION allwrite.row_type_arguments(oid) FROM PUBLIC;
+
+-- Runs before each statement that writes a table with a row type in a column (settle_triggers).
 CREATE OR REPLACE FUNCTION allwrite.before_row_values() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE size bigint;
 BEGIN
+  -- Changes under a replication origin are not decoded.
+  IF pg_replication_origin_session_is_setup() THEN RETURN NULL; END IF;
+  -- Wait for another transaction's lock on a type, as PostgreSQL does if this backend has not cached the type. The
+  -- walsender would otherwise wait for it, and the lock's holder would be aborted (index.ts).
+  FOR argument IN 1 .. tg_nargs - 1 LOOP size := pg_relation_size(tg_argv[argument]::oid); END LOOP;
   PERFORM set_config('allwrite.row_values', 'written', true);
-  -- An exclusive lock assigns a transaction ID. Changes under a replication origin are not decoded.
-  IF allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL AND (tg_nargs > 0 OR current_setting('allwrite.ddl_depth', true) <> '')
-     AND NOT pg_replication_origin_session_is_setup() THEN
+  -- An exclusive lock assigns a transaction ID.
+  IF allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL AND (tg_argv[0] = 'table' OR current_setting('allwrite.ddl_depth', true) <> '') THEN
     PERFORM allwrite.shadow_row_types(allwrite.stored_row_types(tg_relid));
   END IF;
   RETURN NULL;
