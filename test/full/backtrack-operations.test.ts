@@ -47,6 +47,17 @@ const versions = async (table: string, ...key: readonly string[]): Promise<unkno
   return (await client.query<{ v: string | null }>(sql, [table, key])).rows.map(({ v }) => v)
 }
 
+test('a backtrack crosses refreshes of materialized views, and leaves their rows alone', { skip }, async () => {
+  await client.query('create table viewed (id int primary key); insert into viewed values (1), (2)')
+  const target = await latest()
+  await client.query('create materialized view ids as select id, random() from viewed; create unique index on ids (id)')
+  await client.query('delete from viewed where id = 2')
+  await client.query('refresh materialized view concurrently ids')
+  await client.query('select * from allwrite.backtrack($1)', [target])
+  assert.deepEqual([await value('select count(*) from viewed'), await value('select count(*) from ids')], ['2', '1'])
+  await assertAllEqual(cluster)
+})
+
 test('history compares keys by their type', { skip }, async () => {
   await client.query(
     `create extension citext; create collation nocase (provider = icu, locale = 'und-u-ks-level2', deterministic = false)`,

@@ -190,9 +190,18 @@ test('a concurrent writer on the same node waits for ALTER TYPE, which then comm
     })
     await holder.query('update person set lives.floor = 2 where id = 2')
     assert.equal(await commitOutcome(holder), 'commit')
-    assert.equal(await written, 'ok')
+    assert.match(await written, /^(?:ok|40001)$/)
   })
+  await writer.query(write)
   await observer.end()
+  await assertSound()
+})
+
+test('a new column conflicts with values of the table’s row type that another node has written', { skip }, async () => {
+  const writer = await bench.on(1)
+  await writer.query('begin; insert into job_log values (row(4, null))')
+  await (await bench.on(2)).query('alter table job add column owner text')
+  assert.equal(await commitOutcome(writer), '40001')
   await assertSound()
 })
 

@@ -6,7 +6,8 @@
  */
 import { assert } from '../../core/errors.ts'
 import type { Relation, RowChange } from '../../wire/pgoutput/messages.ts'
-import { parseEntries } from '../catalog/ddl.ts'
+import { readEntries } from '../catalog/ddl.ts'
+import type { QualifiedName } from '../catalog/relations.ts'
 import type { JournaledChange } from './schema-names.ts'
 
 export interface CapturedStatement extends JournaledChange {
@@ -14,16 +15,16 @@ export interface CapturedStatement extends JournaledChange {
   readonly at: number
 }
 
-/** Returns the statements in a captured row of allwrite.statements. */
-export const statementsOf = (relation: Relation, change: RowChange): readonly CapturedStatement[] => {
+const qualified = (table: string): QualifiedName => {
+  const dot = table.indexOf('.')
+  return { schema: table.slice(0, dot), name: table.slice(dot + 1) }
+}
+
+/** Yields the statements in a captured row of allwrite.statements. */
+export function* statementsOf(relation: Relation, change: RowChange): Generator<CapturedStatement, void> {
   assert(change.kind === 'insert', 'a statement row is inserted')
   const entries = change.new[relation.columns.findIndex(({ name }) => name === 'entries')]
   assert(entries != null, 'a statement row has entries')
-  return parseEntries(Buffer.from(entries).toString('utf8')).map(({ tables, ...entry }) => ({
-    ...entry,
-    tables: tables.map((table) => {
-      const dot = table.indexOf('.')
-      return { schema: table.slice(0, dot), name: table.slice(dot + 1) }
-    }),
-  }))
+  for (const { tables, ...entry } of readEntries(Buffer.from(entries).toString('utf8')))
+    yield { ...entry, tables: tables.map(qualified) }
 }

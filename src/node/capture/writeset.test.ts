@@ -63,6 +63,7 @@ await loadParser()
 /** @param onChunk receives the number of statement rows that have been parsed so far */
 const build = async (transaction: StreamedTransaction, onChunk?: (parsed: number) => void) => {
   let parsed = 0
+  let pauses = 0
   const seen: string[] = []
   const chunks: { transaction: number; index: number; bytes: Uint8Array }[] = []
   const keys: RecordKeys = {
@@ -103,9 +104,9 @@ const build = async (transaction: StreamedTransaction, onChunk?: (parsed: number
         return Promise.resolve(position(100 + 3 * chunks.length))
       },
       transactionNumber: () => 7,
-      pause: () => Promise.resolve(),
+      pause: () => Promise.resolve(void (pauses += 1)),
     })
-    return { writeset, seen, chunks }
+    return { writeset, seen, chunks, pauses }
   } finally {
     transaction.log.dispose()
   }
@@ -253,6 +254,17 @@ test('statements that hold the rows of a table are appended as they are read, so
     (message) => /"text":"(\d+) /.exec(message.toString('latin1', 0, 20))?.[1] ?? [],
   )
   deepEqual(placed.map(Number), [...rows.keys()])
+})
+
+test('a large transaction yields to other work after each of its statements', async () => {
+  const lines = Array.from(
+    { length: 50 },
+    (_, index) => `0 ALTER TABLE t${index} ADD c text DEFAULT '${'x'.repeat(6000)}'`,
+  )
+  const { pauses } = await build(
+    transactionOf([relationMessage(600, statements, 10), insertMessage(600, [lines.join('\n')], 10)]),
+  )
+  ok(pauses >= 2 * lines.length, `${pauses} pauses in two passes`)
 })
 
 test('a transaction over the size limit is rejected before anything is appended', async () => {

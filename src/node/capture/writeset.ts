@@ -21,7 +21,7 @@ import {
   type Value,
 } from '../../wire/pgoutput/messages.ts'
 import { authorMessage, narrowChange, narrowDefinition, type Author, type NarrowedRelation } from './old-values.ts'
-import type { Frame, FrameReader } from './change-log.ts'
+import type { FrameReader } from './change-log.ts'
 import { addDependencyKeys, holdsLocks, type Dependencies } from './dependencies.ts'
 import {
   isConcurrentTable,
@@ -82,7 +82,7 @@ export interface WritesetOptions {
   readonly keys: RecordKeys
   readonly dependencies: Dependencies
   /** Returns the statements in a captured row of `allwrite.statements`. */
-  readonly statementsOf: (relation: Relation, change: RowChange) => readonly CapturedStatement[]
+  readonly statementsOf: (relation: Relation, change: RowChange) => Iterable<CapturedStatement>
   /** Whether a row can be applied in one statement with other rows of its table. If absent, no row can. */
   readonly isAnyOrder?: (relation: Relation, change: RowChange) => boolean
   /** Appends one chunk. It is awaited, so a slow journal slows only this transaction. */
@@ -354,16 +354,28 @@ class StatementFinder {
     this.#options = options
   }
 
-  frame({ message, at, offset }: Frame): void {
-    if (message[0] === MessageType.relation) this.#announced.push({ local: message.readUInt32BE(1), at })
-    for (const captured of this.#statementsIn(message)) {
-      this.#first ??= offset
-      for (; (this.#announced[this.#reported]?.at ?? Infinity) < captured.at; this.#reported += 1) {
-        const { local } = this.#announced[this.#reported]!
-        this.#hoists.relation(local, this.#transaction.announced[local]!)
+  /** Reads the whole log. Yields after each statement and after each megabyte, so that the caller can pause. */
+  *scan(): Generator<void, void> {
+    let yielded = 0
+    for (const { message, at, offset } of this.#transaction.log.read()) {
+      if (message[0] === MessageType.relation) this.#announced.push({ local: message.readUInt32BE(1), at })
+      for (const captured of this.#statementsIn(message)) {
+        this.#first ??= offset
+        this.#add(captured)
+        yield
       }
-      this.#hoists.statement(captured)
+      if (offset - yielded < chunkBytes) continue
+      yielded = offset
+      yield
     }
+  }
+
+  #add(captured: CapturedStatement): void {
+    for (; (this.#announced[this.#reported]?.at ?? Infinity) < captured.at; this.#reported += 1) {
+      const { local } = this.#announced[this.#reported]!
+      this.#hoists.relation(local, this.#transaction.announced[local]!)
+    }
+    this.#hoists.statement(captured)
   }
 
   found(): Statements {
@@ -376,7 +388,7 @@ class StatementFinder {
     for (const { message } of this.#transaction.log.read(offset)) yield* this.#statementsIn(message)
   }
 
-  #statementsIn(message: Buffer): readonly CapturedStatement[] {
+  #statementsIn(message: Buffer): Iterable<CapturedStatement> {
     const relation = message[0] === MessageType.insert && this.#transaction.announced[message.readUInt32BE(1)]
     return relation && isStatementTable(relation) ? this.#options.statementsOf(relation, parseRowChange(message)) : []
   }
@@ -384,7 +396,7 @@ class StatementFinder {
 
 const findInlineStatements = (transaction: StreamedTransaction, options: WritesetOptions): Statements => {
   const finder = new StatementFinder(transaction, options)
-  for (const frame of transaction.log.read()) finder.frame(frame)
+  for (const _ of finder.scan());
   return finder.found()
 }
 
@@ -408,13 +420,7 @@ const findChunkedStatements = async (
   options: WritesetOptions,
 ): Promise<Statements> => {
   const finder = new StatementFinder(transaction, options)
-  let paused = 0
-  for (const frame of transaction.log.read()) {
-    finder.frame(frame)
-    if (frame.offset - paused < chunkBytes) continue
-    paused = frame.offset
-    await options.pause()
-  }
+  for (const _ of finder.scan()) await options.pause()
   return finder.found()
 }
 
@@ -436,16 +442,20 @@ const buildChunked = async (transaction: StreamedTransaction, options: WritesetO
   const appendWhole = async (): Promise<void> => {
     while (out.byteLength >= chunkBytes) await append(chunkBytes)
   }
-  let paused = 0
-  for (const { message, at, offset } of transaction.log.read()) {
-    while (translator.placeStatement(at)) await appendWhole()
-    translator.message(message, at)
-    if (offset - paused < chunkBytes) continue
-    paused = offset
+  const pause = async (): Promise<void> => {
     await appendWhole()
     await options.pause()
   }
-  while (translator.placeStatement(Infinity)) await appendWhole()
+  let paused = 0
+  for (const { message, at, offset } of transaction.log.read()) {
+    // Deriving a statement's keys parses it, and a restored dump has thousands of statements.
+    while (translator.placeStatement(at)) await pause()
+    translator.message(message, at)
+    if (offset - paused < chunkBytes) continue
+    paused = offset
+    await pause()
+  }
+  while (translator.placeStatement(Infinity)) await pause()
   await appendWhole()
   if (out.byteLength > 0) await append(out.byteLength)
   return {

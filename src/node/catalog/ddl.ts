@@ -73,7 +73,10 @@ export const tableOfRows = ({ text }: Statement): string | undefined => rowsPatt
  * @param entries its column of that name
  * @throws AllwriteError `protocol` if something is missing or malformed, `unsupported` if a statement cannot be replayed
  */
-export const parseEntries = (entries: string): JournaledStatement[] => {
+export const parseEntries = (entries: string): JournaledStatement[] => [...readEntries(entries)]
+
+/** Like {@link parseEntries}, but resolves each statement only when it is requested, because that may parse its SQL. */
+export function* readEntries(entries: string): Generator<JournaledStatement, void> {
   let list: unknown
   try {
     list = JSON.parse(entries)
@@ -81,7 +84,7 @@ export const parseEntries = (entries: string): JournaledStatement[] => {
     throw new AllwriteError('protocol', 'captured statements are malformed', { cause })
   }
   if (!Array.isArray(list)) throw new AllwriteError('protocol', 'captured statements are not a list')
-  return list.map(entryOf)
+  for (const entry of list) yield entryOf(entry as Readonly<Record<string, unknown>>)
 }
 
 const entryOf = (entry: Readonly<Record<string, unknown>>): JournaledStatement => {

@@ -106,14 +106,18 @@ REVOKE ALL ON FUNCTION allwrite.row_type_arguments(oid) FROM PUBLIC;
 
 -- Runs before each statement that writes a table with a row type in a column (settle_triggers).
 CREATE OR REPLACE FUNCTION allwrite.before_row_values() RETURNS trigger
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-DECLARE size bigint;
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
   -- Changes under a replication origin are not decoded.
   IF pg_replication_origin_session_is_setup() THEN RETURN NULL; END IF;
-  -- Wait for another transaction's lock on a type, as PostgreSQL does if this backend has not cached the type. The
-  -- walsender would otherwise wait for it, and the lock's holder would be aborted (index.ts).
-  FOR argument IN 1 .. tg_nargs - 1 LOOP size := pg_relation_size(tg_argv[argument]::oid); END LOOP;
+  -- pg_relation_size() waits for another transaction's lock on a type, as PostgreSQL does if this backend has not cached
+  -- the type. The walsender would otherwise wait for it, and the lock's holder would be aborted (index.ts).
+  -- has_column_privilege() then finds an attribute that was added meanwhile, which the statement's plan does not expect.
+  IF EXISTS (SELECT FROM pg_class c WHERE c.oid = ANY (tg_argv[1:]::oid[])
+                AND CASE WHEN pg_relation_size(c.oid) >= 0 THEN has_column_privilege(c.oid, (c.relnatts + 1)::smallint, 'SELECT') IS NOT NULL END) THEN
+    RAISE EXCEPTION 'could not serialize access due to a concurrent change to a row type of table %', tg_relid::regclass USING ERRCODE = '40001',
+      HINT = 'Retry the transaction.';
+  END IF;
   PERFORM set_config('allwrite.row_values', 'written', true);
   -- An exclusive lock assigns a transaction ID.
   IF allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL AND (tg_argv[0] = 'table' OR current_setting('allwrite.ddl_depth', true) <> '') THEN
@@ -145,6 +149,26 @@ BEGIN
             OR EXISTS (SELECT FROM pg_depend d WHERE d.refclassid = 'pg_type'::regclass AND d.refobjid IN (t.oid, t.typarray) AND d.deptype = 'n'))));
 END $$;
 REVOKE ALL ON FUNCTION allwrite.prepare_row_types(text, text) FROM PUBLIC;
+
+-- Called after a command that may have added or dropped columns. If another table stores the row type of such a
+-- relation, the values that concurrent transactions have written no longer parse. The agent does not recognize the
+-- journaled statement, so the record conflicts with all writers, like that of ALTER TYPE (catalog/lock-protected-ddl.ts).
+CREATE OR REPLACE FUNCTION allwrite.journal_row_type_change(relations oid[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
+DECLARE used oid[]; since bigint;
+BEGIN
+  used := ARRAY(SELECT c.oid FROM pg_class c, LATERAL (SELECT * FROM pg_type WHERE oid = c.reltype OFFSET 0) t
+                 WHERE c.oid = ANY (relations) AND EXISTS (
+                   SELECT FROM pg_depend d WHERE d.refclassid = 'pg_type'::regclass AND d.refobjid IN (t.oid, t.typarray) AND d.deptype = 'n'
+                      AND d.classid IN ('pg_class'::regclass, 'pg_type'::regclass) OFFSET 0));
+  IF used = '{}' THEN RETURN; END IF;
+  since := allwrite.last_checkpoint();
+  IF EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = ANY (used) AND a.attnum > 0 AND allwrite.written_after(a.xmin, a.cmin, since)
+                AND NOT EXISTS (SELECT FROM pg_attribute s WHERE s.attrelid = a.attrelid AND s.attname = 'tableoid' AND allwrite.own_write(s.xmin))) THEN
+    PERFORM allwrite.journal('SELECT ''change of a stored row type''', 'allwrite', '{"search_path": "pg_catalog"}', '{}', 'value');
+  END IF;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.journal_row_type_change(oid[]) FROM PUBLIC;
 
 -- The backends whose lock on a row type blocks this database's capture stream, and the type's name (index.ts).
 CREATE OR REPLACE FUNCTION allwrite.row_type_blockers() RETURNS TABLE (pid integer, name text)

@@ -316,6 +316,7 @@ BEGIN
   IF tag IN ('CREATE EXTENSION', 'ALTER EXTENSION') THEN PERFORM allwrite.journal_extension_rows(settings ->> 'search_path'); END IF;
   IF tag IN ('CREATE MATERIALIZED VIEW', 'CREATE EXTENSION', 'ALTER EXTENSION') THEN PERFORM allwrite.journal_populated_views(relations, settings); END IF;
   IF tag = 'ALTER TABLE' THEN PERFORM allwrite.declare_identity(statement, made); END IF;
+  IF tag IN ('ALTER TABLE', 'ALTER FOREIGN TABLE', 'CREATE VIEW') AND statement ~* '\m(add|drop|replace)\M' THEN PERFORM allwrite.journal_row_type_change(relations); END IF;
   -- Only a unique index changes its table's replication requirements, and no index affects sequences.
   IF tag <> 'CREATE INDEX' OR statement ~* '\munique\M' THEN PERFORM allwrite.settle_tables(relations); END IF;
   PERFORM allwrite.check_publications(tag);
