@@ -86,7 +86,7 @@ test('attributes can be added, renamed and dropped between writes', { skip }, as
   await bench.setUp(
     'create type address as (street text, zip int); create type unused as (n int)',
     'create table person (id int primary key, lives address); create table keyless (lives address)',
-    `insert into person values (1, ('a', 1)); insert into keyless values (('a', 1))`,
+    `insert into person values (1, ('a', 1)); insert into keyless values (('a', 1)), (('gone', 0))`,
   )
   await inOneTransaction(
     `insert into person values (2, ('b', 2))`,
@@ -99,7 +99,8 @@ test('attributes can be added, renamed and dropped between writes', { skip }, as
     'alter type unused alter attribute n type text; alter type address add attribute more unused',
     `update person set lives.more = row('m') where id = 2`,
     'alter type address rename to place',
-    'delete from person where id = 3',
+    // Only a table without a key has the deleted values decoded.
+    `delete from keyless where (lives).street = 'gone'; delete from person where id = 3`,
   )
   assert.equal(await rowsOf('person'), '(1,"(a,z,)") (2,"(b,,""(m)"")") (4,"(d,w,)")')
   assert.equal(await rowsOf('keyless'), '("(a,y,)")')

@@ -40,7 +40,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = for
 DECLARE
   before_truncate CONSTANT smallint := 34;
   before_insert_of_row CONSTANT smallint := 7;
-  before_write CONSTANT smallint := 22;
+  before_write CONSTANT smallint := 30;
   drawn record := allwrite.drawn_by(relation);
   row_types record := allwrite.row_type_arguments(relation);
   has_rows boolean := (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = relation);
