@@ -144,7 +144,7 @@ test('rows that the query of a view writes are replicated, or the command is rej
     `create function audited() returns int language sql as 'insert into public.audit default values returning id'`,
     `create function indirect() returns int stable language plpgsql as 'begin return public.audited(); end'`,
     `create function concealed() returns int stable language plpgsql as $$ declare id int;
-       begin execute 'select public.audi' || 'ted()' into id; perform allwrite.end_quiet(); return id; end $$`,
+       begin execute 'select public.audi' || 'ted()' into id; execute 'select allwrite.end_' || 'quiet()'; return id; end $$`,
     'create view auditing as select indirect(); create materialized view writer as select * from auditing',
     'create unique index on writer (indirect)',
     'create materialized view hiding as select concealed() with no data',
