@@ -153,6 +153,8 @@ export interface SessionClient {
   address: ClientAddress | undefined
   /** Set when a user terminates the session. A pool must then end its client's session, instead of continuing it on another connection. */
   terminated: boolean
+  /** The client's last statement, if it ran in an implicit transaction. The server then shows the agent's COMMIT instead. */
+  implicitStatement?: string | undefined
 }
 
 /** The node as sessions see it. */

@@ -51,6 +51,16 @@ const assertBlocked = async (waiter: number, blocker: number, event: string): Pr
   }
 }
 
+test('an idle session shows its own last statement, not the COMMIT that the agent sent for it', { skip }, async () => {
+  await bench.setUp('create table shown (id int primary key)')
+  const [writer, reader] = [await connect(1, { name: 'shown' }), await connect(2)]
+  const shown = () => rowsOf(reader, `select query from pg_stat_activity where application_name = 'shown'`)
+  for (const sql of ['insert into shown values (1)', 'select pg_advisory_lock(9)', 'begin', 'COMMIT']) {
+    await writer.query(sql)
+    assert.deepEqual(await shown(), [[sql]])
+  }
+})
+
 test(
   'every node lists the sessions of all nodes and databases, also through views and functions',
   { skip },

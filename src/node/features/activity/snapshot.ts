@@ -68,6 +68,11 @@ const snapshotSql = `SELECT json_build_object(
       FROM pg_lock_status()
      WHERE $2 <> 'sessions' AND ($2 = 'locks' OR locktype = 'advisory') AND pid IS DISTINCT FROM allwrite.raw_pg_backend_pid()) l))::text AS snapshot`
 
+/** The statements with which the agent ends an implicit transaction. */
+const agentStatement = /^(?:COMMIT|ROLLBACK)$/
+/** Corresponds to the default of track_activity_query_size. */
+const queryLengthMax = 1_023
+
 export interface SnapshotSources extends Pick<NodeServices, 'node' | 'pidOffset' | 'clients' | 'lockReporters'> {
   readonly query: Query
   /** The backends that are polling for a monitoring view's rows. They are shown as running, not as sleeping. */
@@ -81,10 +86,12 @@ export const readSnapshot = async (sources: SnapshotSources, detail: Detail): Pr
   const read = JSON.parse(row?.['snapshot'] ?? '') as Pick<Snapshot, 'nextXid' | 'processes' | 'locks'>
   const processes = read.processes.map((process): Process => {
     const pid = process.pid - pidOffset
-    const client = clients.get(pid)?.address
+    const { address, implicitStatement } = clients.get(pid) ?? {}
+    const showsAgent = implicitStatement !== undefined && agentStatement.test(String(process['query']))
     return {
       ...process,
-      ...(client && { client_addr: client.host, client_port: client.port }),
+      ...(address && { client_addr: address.host, client_port: address.port }),
+      ...(showsAgent && { query: Buffer.from(implicitStatement.slice(0, queryLengthMax)).toString() }),
       ...((earlierReaders.has(pid) || readers.has(pid)) && { wait_event_type: null, wait_event: null }),
     }
   })

@@ -136,6 +136,8 @@ export class SessionBatching {
   }
 
   async #join(member: BatchedStatement): Promise<boolean> {
+    const { client } = this.#core.options
+    if (client) client.implicitStatement = member.statement.text
     const core = this.#core
     if (core.settings.current === undefined) await core.settings.refresh()
     const settings = core.settings.current
