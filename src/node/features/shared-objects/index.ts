@@ -8,7 +8,7 @@ import type { AllwriteError } from '../../../core/errors.ts'
 import { undecodableWriteError } from '../../session/protocol/errors.ts'
 import type { SessionHandle } from '../../session/handle.ts'
 import { errorOf } from '../../session/transaction/non-transactional-steps.ts'
-import { planOf } from '../../statement/plan.ts'
+import { planOf, type Plan } from '../../statement/plan.ts'
 import type { Query } from '../../util/query.ts'
 import { sharedCatalogs, sharedCatalogNames } from '../../catalog/sql/ddl/ddl.ts'
 import type { SessionHooks } from '../../session/hooks.ts'
@@ -30,8 +30,8 @@ const isReplicable = (unseen: string): boolean => sharedCatalogNames.some((name)
 /**
  * Journals the changes. Returns undefined on success, or an error. A command that the client may not run directly is
  * also rejected inside a function.
- * @param unseen omitted if the transaction has journaled commands of its own. They remain in effect if the facts cannot
- * describe the changes
+ * @param unseen omitted if the transaction has journaled commands of its own. If the facts cannot describe the
+ * changes, those commands remain in effect, provided that no function has made other changes
  */
 const journalChanges = async (
   session: SessionHandle,
@@ -41,7 +41,12 @@ const journalChanges = async (
   const { journalSecret, classify } = session.options
   const { value, error } = await session.call('journal_shared', [journalSecret, await sharedFacts()])
   if (error) return errorOf(error)
-  if (typeof value !== 'string') return unseen === undefined ? undefined : undecodableWriteError(unseen)
+  if (typeof value !== 'string') {
+    if (unseen !== undefined) return undecodableWriteError(unseen)
+    const wrote = await session.call('code_wrote_shared', ['f'])
+    if (wrote.error) return errorOf(wrote.error)
+    return wrote.value === 'f' ? undefined : undecodableWriteError('catalog pg_authid')
+  }
   for (const command of JSON.parse(value) as readonly string[]) {
     const [statement] = classify(command, facts).statements
     const plan = statement && planOf(statement)
@@ -50,7 +55,17 @@ const journalChanges = async (
   return undefined
 }
 
+/** Before a journaled statement, records whether user code has changed roles or databases. */
+function checkEarlierCode(session: SessionHandle, plans: readonly Plan[]): Promise<unknown> | undefined {
+  const last = plans.at(-1)
+  if (last?.kind !== 'run' || last.followUp !== 'journal') return undefined
+  if (session.state !== 'wrap' && session.state !== 'client') return undefined
+  const sentWithCode = plans.some(({ statement }) => statement?.kind === 'write' && statement.opaque)
+  return sentWithCode || session.work.code ? session.call('code_wrote_shared', [sentWithCode ? 't' : 'f']) : undefined
+}
+
 export const sharedObjectHooks = (session: SessionHandle, sharedFacts: () => Promise<string>): SessionHooks => ({
+  withStatements: (plans) => checkEarlierCode(session, plans),
   beforeCommit: () => (session.work.journaled && session.work.code ? journalChanges(session, sharedFacts) : undefined),
   onUndecodedWrite: (write) => (isReplicable(write) ? journalChanges(session, sharedFacts, write) : undefined),
 })

@@ -69,6 +69,33 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.shared_facts() FROM PUBLIC;
 
+-- Returns the number of rows that this backend has recently written in the shared catalogs. Within a transaction, it
+-- only grows.
+CREATE OR REPLACE FUNCTION allwrite.shared_write_count() RETURNS text
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT sum(pg_stat_get_xact_tuples_inserted(c) + pg_stat_get_xact_tuples_updated(c) + pg_stat_get_xact_tuples_deleted(c))::text
+    FROM unnest(ARRAY[@sharedCatalogs@]::regclass[]) c
+$$;
+
+-- Returns true if something other than the journaled statements may have written the shared catalogs. The agent calls it
+-- before each such statement that follows user code, and journal_statement() stores the count afterwards.
+-- unknown: true if user code runs between this call and the statement.
+CREATE OR REPLACE FUNCTION allwrite.code_wrote_shared(unknown boolean) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE counted CONSTANT text := coalesce(current_setting('allwrite.shared_write_count', true), ''); wrote boolean;
+BEGIN
+  IF unknown OR counted = 'code' THEN wrote := true;
+  ELSIF counted <> '' THEN wrote := counted <> allwrite.shared_write_count() OR NOT current_setting('track_counts')::boolean;
+  ELSE
+    -- GRANT releases its lock on pg_database early.
+    wrote := EXISTS (SELECT FROM pg_lock_status() l WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.mode = 'RowExclusiveLock'
+                        AND l.relation = ANY (ARRAY[@sharedCatalogs@]::regclass[]))
+          OR EXISTS (SELECT FROM pg_database d WHERE age(d.xmin) <= 0 AND allwrite.own_write(d.xmin));
+  END IF;
+  IF wrote THEN PERFORM set_config('allwrite.shared_write_count', 'code', true); END IF;
+  RETURN wrote;
+END $$;
+
 -- Journals the transaction's changes to roles and databases, and returns them as a JSON array of commands. Returns NULL
 -- if they cannot be determined. `committed` holds the facts that other sessions see, as JSON. New facts are ordered
 -- before the transaction's other changes, which may need them. Removals are ordered after those changes, and a role is

@@ -92,6 +92,9 @@ BEGIN
     RAISE EXCEPTION 'permission denied for function journal_statement' USING ERRCODE = '42501';
   END IF;
   PERFORM allwrite.account_for_statement(statement);
+  IF current_setting('allwrite.shared_write_count', true) IS DISTINCT FROM 'code' THEN
+    PERFORM set_config('allwrite.shared_write_count', allwrite.shared_write_count(), true);
+  END IF;
   PERFORM allwrite.journal(statement, allwrite.session_role(), settings,
                            ARRAY(SELECT unnest(tables) UNION SELECT unnest(allwrite.locked_tables())), 'statement', '{}', allwrite.from_current(statement));
   PERFORM pg_catalog.set_config('search_path', path, true);
