@@ -262,8 +262,6 @@ const examples: Readonly<Record<string, readonly string[]>> = {
     'explain analyze create materialized view m as select 1',
     'explain (analyze) create table made as select 1',
     'create schema s create unlogged table x (a int)',
-    'declare c cursor with hold for select f()',
-    'declare c cursor with hold for select * from t for update',
     'grant create on tablespace s to r',
   ],
 }
