@@ -199,9 +199,9 @@ export function ConflictsPage({ cluster }: { readonly cluster: Overview }): VNod
                   note={plural(commits, 'commit')}
                 />
                 <Stat
-                  label="Tables with an affinity node"
+                  label="Routed tables"
                   value={formatCount(tables.filter(({ affinityNode }) => affinityNode !== null).length)}
-                  note="Their writers use one node"
+                  note="With an affinity node"
                 />
               </dl>
               {total > 0 ? (
