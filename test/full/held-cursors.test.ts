@@ -210,3 +210,23 @@ test('the pool does not replay a transaction that has fetched from an earlier cu
   await assert.rejects(session.run('COMMIT'), { code: '40001' })
   assert.equal(await session.column('FETCH 1 c'), '3')
 })
+
+test('a cursor whose query closes all cursors cannot make its transaction commit uncaptured', { skip }, async () => {
+  await using session = await onNode(1)
+  // PostgreSQL runs cursors in the order of their names' hashes. The lower bits of these hashes are zero.
+  const nameWith = (zeroBits: number): Promise<string> =>
+    session.column(
+      `SELECT n FROM (SELECT 'c' || generate_series(1, 9e6::int) AS n) names WHERE hashtext(n) & $1 = 0 LIMIT 1`,
+      [2 ** zeroBits - 1],
+    )
+  const commit = async (name: string, n: number): Promise<string> => {
+    await session.run('BEGIN', `INSERT INTO log VALUES (${n})`, hold(`SELECT run('CLOSE ALL')`, name))
+    const outcome = await outcomeOf(session.client.query('COMMIT'))
+    await session.run('CLOSE ALL')
+    return outcome
+  }
+  assert.equal(await commit('c', 1), 'ok')
+  assert.equal(await commit(await nameWith(8), 2), 'ok')
+  assert.equal(await commit(await nameWith(17), 3), '0A000')
+  assert.equal(await takeLog(), '1,2')
+})

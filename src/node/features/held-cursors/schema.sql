@@ -91,14 +91,44 @@ BEGIN
   UPDATE allwrite.deferred_capture d SET alone = $2, complete = $3 WHERE d.ctid = place;
 END $$;
 
+-- Makes PostgreSQL run the agent's cursor before the transaction's other cursors, whose queries could otherwise close it.
+--
+-- COMMIT runs cursors in the order of their hash table, in which pg_cursor() also lists them. The agent's cursor has a name
+-- that hashes to the first bucket. If an older cursor shares that bucket, opening spare cursors makes the table split.
+CREATE OR REPLACE FUNCTION allwrite.run_first(own text) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  spares_max CONSTANT integer := 65536;
+  spares refcursor[] := '{}';
+  spare refcursor;
+  first text;
+BEGIN
+  LOOP
+    SELECT c.name INTO first FROM pg_cursor() WITH ORDINALITY c
+     WHERE c.is_holdable AND c.creation_time >= allwrite.cursors_new_since() ORDER BY c.ordinality LIMIT 1;
+    EXIT WHEN first = own;
+    IF cardinality(spares) >= spares_max THEN
+      RAISE EXCEPTION 'cannot commit a WITH HOLD cursor that is named "%"', first USING ERRCODE = '0A000', HINT = 'Use another name.';
+    END IF;
+    FOR i IN 1 .. greatest(cardinality(spares), 32) LOOP
+      spare := NULL;
+      OPEN spare FOR SHOW port;
+      spares := array_append(spares, spare);
+    END LOOP;
+  END LOOP;
+  FOREACH spare IN ARRAY spares LOOP CLOSE spare; END LOOP;
+END $$;
+
 -- Continues after the trigger has fired alone. Returns true if PostgreSQL has yet to run cursors, and will then fire the
 -- trigger again.
 CREATE OR REPLACE FUNCTION allwrite.await_cursors(place tid, complete text[]) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 DECLARE
+  -- The lower 20 bits of this name's hash are zero.
+  own CONSTANT text := 'allwrite.commit.2461700';
   declared text[];
 BEGIN
-  IF EXISTS (SELECT FROM pg_cursor() c WHERE c.name = 'allwrite.commit') THEN EXECUTE 'CLOSE "allwrite.commit"'; END IF;
+  IF EXISTS (SELECT FROM pg_cursor() c WHERE c.name = own) THEN EXECUTE format('CLOSE %I', own); END IF;
   declared := ARRAY(SELECT c.name FROM pg_cursor() c WHERE c.is_holdable AND c.creation_time >= allwrite.cursors_new_since());
   IF declared <@ complete THEN
     DELETE FROM allwrite.deferred_capture d WHERE d.ctid = place;
@@ -106,7 +136,8 @@ BEGIN
   END IF;
   -- The constraints were made immediate for the checks. A cursor's writes may rely on their being deferred.
   SET CONSTRAINTS ALL DEFERRED;
-  EXECUTE format('DECLARE "allwrite.commit" NO SCROLL CURSOR WITH HOLD FOR SELECT allwrite.requeue_capture(%L, false, %L)', place, declared);
+  EXECUTE format('DECLARE %I NO SCROLL CURSOR WITH HOLD FOR SELECT allwrite.requeue_capture(%L, false, %L)', own, place, declared);
+  PERFORM allwrite.run_first(own);
   RETURN true;
 END $$;
 
@@ -119,6 +150,10 @@ BEGIN
   END IF;
 END $$;
 
+-- If a query has declared a cursor under the name of a complete one, that cursor runs after the capture and must not write.
+CREATE OR REPLACE FUNCTION allwrite.forbid_writes() RETURNS text
+LANGUAGE sql VOLATILE AS $$ SELECT pg_catalog.set_config('transaction_read_only', 'on', true) $$;
+
 -- The trigger, which runs as the agent's role. It sets no search_path, because capture() records the session's.
 CREATE OR REPLACE FUNCTION allwrite.capture_after_cursors() RETURNS trigger
 LANGUAGE plpgsql AS $$
@@ -129,7 +164,7 @@ BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
   context := pg_catalog.split_part(context, E'\n', 2);
   -- If a user's SET CONSTRAINTS has fired the trigger instead of the COMMIT, it starts over.
-  IF context OPERATOR(pg_catalog.!~) '(^|COMMIT)$' THEN
+  IF context OPERATOR(pg_catalog.!~) '^(PL/pgSQL function .* at COMMIT)?$' THEN
     PERFORM allwrite.requeue_capture(NEW.ctid, false, NEW.complete);
   ELSIF NOT NEW.alone THEN
     SET CONSTRAINTS ALL IMMEDIATE;
@@ -138,6 +173,7 @@ BEGIN
     NULL;
   ELSIF NEW.nonce IS NULL THEN
     PERFORM allwrite.commit_procedure_transaction(context);
+    PERFORM allwrite.forbid_writes();
   ELSE
     PERFORM allwrite.reject_catalog_write(allwrite.unseen_writes());
     IF NEW.had_xid OR allwrite.holds_write_locks() THEN
@@ -147,12 +183,13 @@ BEGIN
     ELSE
       PERFORM allwrite.await_agent('unwritten');
     END IF;
+    PERFORM allwrite.forbid_writes();
   END IF;
   RETURN NULL;
 END $$;
 
 REVOKE ALL ON FUNCTION allwrite.queue_capture(text, pg_lsn, text), allwrite.requeue_capture(tid, boolean, text[]), allwrite.await_cursors(tid, text[]),
-  allwrite.await_agent(text), allwrite.capture_after_cursors() FROM PUBLIC;
+  allwrite.run_first(text), allwrite.await_agent(text), allwrite.capture_after_cursors() FROM PUBLIC;
 
 DO $$ BEGIN
   IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'allwrite.deferred_capture'::regclass AND tgname = 'after_cursors') THEN

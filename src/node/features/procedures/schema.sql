@@ -128,7 +128,7 @@ DECLARE
 BEGIN
   -- The context line after this function's own must be the COMMIT, or absent if the end of the command commits.
   GET DIAGNOSTICS context = PG_CONTEXT;
-  IF pg_catalog.split_part(context, E'\n', 2) OPERATOR(pg_catalog.!~) '(^|COMMIT)$' THEN
+  IF pg_catalog.split_part(context, E'\n', 2) OPERATOR(pg_catalog.!~) '^(PL/pgSQL function .* at COMMIT)?$' THEN
     RAISE EXCEPTION 'SET CONSTRAINTS ALL IMMEDIATE is not supported in a procedure that ends transactions' USING ERRCODE = '0A000',
       HINT = 'Specify the constraints by name.';
   END IF;
