@@ -21,7 +21,9 @@ BEGIN
    WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.locktype = 'relation' AND l.granted AND l.mode = 'AccessExclusiveLock' AND l.relation >= 16384
      AND l.database = (SELECT d.oid FROM pg_database d WHERE d.datname = current_database())
      AND (c.oid IS NULL AND (dropped OR strpos(asked, concat(E'\n', l.relation, ' ')) > 0) OR c.relkind IN ('r', 'p', 'm', 'v', 'f') AND c.relpersistence <> 't' AND n.nspname <> 'allwrite'
-          AND NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attname = 'tableoid' AND age(a.xmin) <= 0 AND allwrite.own_write(a.xmin)));
+          -- The dependency of the row type keeps the xmin of the relation's creation. A view has no system columns that would show it.
+          AND NOT EXISTS (SELECT FROM pg_depend d WHERE d.classid = 'pg_type'::regclass AND d.objid = c.reltype AND d.refclassid = 'pg_class'::regclass
+                             AND d.deptype = 'i' AND age(d.xmin) <= 0 AND allwrite.own_write(d.xmin)));
   IF locked IS NULL OR locked = asked THEN RETURN; END IF;
   IF NOT allwrite.ask_agent(concat('@aboutTables@ ', allwrite.raw_pg_current_xact_id(), locked)) THEN
     RAISE EXCEPTION 'deadlock detected' USING ERRCODE = '40P01', DETAIL = 'Sessions on different nodes are waiting for each other''s table locks.';
