@@ -18,7 +18,8 @@ test('the dashboard and the alert rules name only metrics that exist', () => {
     nodeMetrics([]),
     proxyMetrics({ endpoints: [], pinnedMoves: 0, pin: { epoch: 0, node: 0 } }),
   ].join('')
-  const known = new Set([...told.matchAll(/^# TYPE (\w+)/gm)].map(([, name]) => name))
+  const types = [...told.matchAll(/^# TYPE (\w+) (\w+)/gm)]
+  const known = new Set(types.map(([, name, type]) => (type === 'histogram' ? `${name}_bucket` : name)))
   for (const file of ['grafana-dashboard.json', 'prometheus-rules.yml']) {
     const text = readFileSync(new URL(`../../../monitoring/${file}`, import.meta.url), 'utf8')
     const named = [...text.matchAll(/\ballwrite_\w+/g)].map(([name]) => name)
