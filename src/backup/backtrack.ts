@@ -28,16 +28,16 @@ const goBackIn = async (database: Database, server: RunningNode['server'], to: P
     if (window?.['since'] == null || Number(window['since']) > to)
       throw new AllwriteError('position_trimmed', `old row versions of database "${database.name}" were not retained`)
     const pid = Number(window['pid'])
-    const { gate, upcalls } = await (await database.sessions()).serve()
+    const { nodeApi, upcalls } = await (await database.sessions()).serve()
     const nothing = (): void => undefined
     const answers = upcalls({ pid, end: nothing, touched: nothing })
     client.on('notice', ({ code = '', message = '', where }) => {
       answers.told({ severity: 'NOTICE', sqlState: code, message, ...(where === undefined ? {} : { where }) })
     })
-    const transactions = createInternalTransactions(client, pid, gate)
-    const [reach] = await transactions.run('SELECT earliest_position AS earliest FROM allwrite.backtrack_reach()')
+    const transactions = createInternalTransactions(client, pid, nodeApi)
+    const [range] = await transactions.run('SELECT earliest_position AS earliest FROM allwrite.backtrack_reach()')
     // If the earliest backtrack point is after `to`, the entries in between changed no rows.
-    const target = Math.max(Number(reach?.['earliest']), to)
+    const target = Math.max(Number(range?.['earliest']), to)
     await transactions.run('SELECT FROM allwrite.backtrack($1)', [String(target)])
     answers.closed()
     transactions.forget()

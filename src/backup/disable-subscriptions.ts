@@ -29,9 +29,9 @@ const disableIn = async (database: Database, server: RunningNode['server']): Pro
   try {
     const found = (await queryOf(client)(enabledSql)).flatMap(({ name }) => name ?? [])
     if (found.length === 0) return []
-    const { gate } = await (await database.sessions()).serve()
+    const { nodeApi } = await (await database.sessions()).serve()
     const [row] = await queryOf(client)('SELECT pg_backend_pid()::text AS pid')
-    const transactions = createInternalTransactions(client, Number(row?.['pid']), gate)
+    const transactions = createInternalTransactions(client, Number(row?.['pid']), nodeApi)
     await transactions.run('UPDATE allwrite.subscription SET enabled = false WHERE enabled')
     transactions.forget()
     return found

@@ -61,10 +61,10 @@ export const followJournal = async (options: BackupOptions): Promise<void> => {
     })
     recording.catch(failure.reject)
   })
-  const tell = createTeller(options, writer)
+  const report = createTeller(options, writer)
   const timer = setInterval(() => {
     writer.flush().catch(failure.reject)
-    tell().catch(failure.reject)
+    report().catch(failure.reject)
   }, flushMs)
   options.onProgress(`following the journal from position ${next}`)
   try {

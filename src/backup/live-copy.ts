@@ -95,7 +95,7 @@ const copyFrom = async <Data>(
   // (node/join/provision.ts).
   const from = toPosition(Math.max(2, first, Math.min(begun - windowDefault, (past ?? Infinity) + 1)))
   const { data, end } = await copyData(donor)
-  const verdicts = await donor.readCertificationLog()
+  const certificationLog = await donor.readCertificationLog()
   // Read the tail after the certification results, so that they cover nothing beyond it.
   const { last, nodes } = await journal.tail(signal)
   const ms = wallClock()
@@ -114,7 +114,7 @@ const copyFrom = async <Data>(
     position: last,
     ms,
     nodes: [...nodes].map(([node, { incarnation, number }]) => [node, incarnation, number]),
-    verdicts,
+    verdicts: certificationLog,
     data,
   }
 }

@@ -65,7 +65,7 @@ export const reflinkDataDirectory = async (options: ReflinkOptions): Promise<voi
   const label = join(target, 'backup_label')
   await writeFile(label, stop?.['label'] ?? '', { mode: 0o600, flush: options.fsync })
   await own(label)
-  if (options.fsync) for (const folder of ['pg_wal', 'global', '']) await fsyncDirectory(join(target, folder))
+  if (options.fsync) for (const directory of ['pg_wal', 'global', '']) await fsyncDirectory(join(target, directory))
 }
 
 const own = async (path: string): Promise<void> => {
@@ -73,19 +73,19 @@ const own = async (path: string): Promise<void> => {
   if (identity !== undefined) await chown(path, identity.uid, identity.gid)
 }
 
-const copyFolder = async (options: ReflinkOptions, folder: string): Promise<void> => {
+const copyFolder = async (options: ReflinkOptions, directory: string): Promise<void> => {
   const { source, target, fsync, signal } = options
-  await mkdir(join(target, folder), { mode: 0o700 })
-  await own(join(target, folder))
-  if (emptyFolders.has(folder)) return
-  for (const entry of await readdir(join(source, folder), { withFileTypes: true })) {
+  await mkdir(join(target, directory), { mode: 0o700 })
+  await own(join(target, directory))
+  if (emptyFolders.has(directory)) return
+  for (const entry of await readdir(join(source, directory), { withFileTypes: true })) {
     if (signal.aborted) throw new AllwriteError('cancelled', 'cancelled')
-    const path = join(folder, entry.name)
+    const path = join(directory, entry.name)
     if (entry.isDirectory()) await copyFolder(options, path)
     else if (entry.isSymbolicLink()) throw new AllwriteError('unsupported', 'cannot copy a server that has tablespaces')
     else if (!leftOut.test(entry.name) && path !== 'global/pg_control') await copyOne(options, path)
   }
-  if (fsync) await fsyncDirectory(join(target, folder))
+  if (fsync) await fsyncDirectory(join(target, directory))
 }
 
 const copyOne = async ({ source, target, fsync }: ReflinkOptions, name: string): Promise<void> => {

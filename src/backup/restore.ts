@@ -26,12 +26,13 @@ export interface RestoreSource {
 export const restoreNode = async (options: NewNodeOptions, { place, copy, to }: RestoreSource): Promise<void> => {
   options.onProgress(`restoring the base backup at position ${copy.position}`)
   await unpackData(options, place, copy)
-  const verdicts = copy.files.find(({ name }) => name === certificationResultsFile)
-  if (verdicts === undefined) throw damagedBackupError(copy, `The file "${certificationResultsFile}" is missing.`)
+  const certificationLog = copy.files.find(({ name }) => name === certificationResultsFile)
+  if (certificationLog === undefined)
+    throw damagedBackupError(copy, `The file "${certificationResultsFile}" is missing.`)
   await initializeNode(options, {
     copy,
     to,
-    verdicts: await readBackupFile(place, copy, verdicts),
+    verdicts: await readBackupFile(place, copy, certificationLog),
     entries: (from, last) => readEntries(place, from, last),
   })
 }

@@ -58,9 +58,9 @@ export const reconcileSurvivors = async (options: SurvivorOptions): Promise<Surv
     })
   }
   const { survivor, held } = reference
-  const verdicts = openCertificationLog(join(survivor.nodeDir, certificationLogFile), () => position(0), true)
-  verdicts.close()
-  const { aborted, fences } = verdicts.remembered
+  const certificationLog = openCertificationLog(join(survivor.nodeDir, certificationLogFile), () => position(0), true)
+  certificationLog.close()
+  const { aborted, fences } = certificationLog.remembered
   const newestFences = [...fences].flatMap(([node, known]) => known.slice(-1).map((fence) => ({ node, ...fence })))
   const seen = [...aborted.keys(), ...newestFences.map((fence) => fence.position), held, last]
   const end = position(seen.reduce((max, at) => Math.max(max, at), 0))

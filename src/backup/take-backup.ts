@@ -80,10 +80,10 @@ const archiveCopy = async (options: BackupOptions, copy: LiveCopy<ArchivedData>,
   const { place } = options
   const { data, verdicts, ...facts } = copy
   await archiveEntries(options, copy)
-  const folder = dataPrefixOf(data)
-  const files: BackupFile[] = [await writeBackupFile(place, folder, certificationResultsFile, verdicts)]
+  const directory = dataPrefixOf(data)
+  const files: BackupFile[] = [await writeBackupFile(place, directory, certificationResultsFile, verdicts)]
   for (const path of options.clusterFiles.filter((path) => existsSync(path))) {
-    files.push(await writeBackupFile(place, folder, basename(path), readFileSync(path)))
+    files.push(await writeBackupFile(place, directory, basename(path), readFileSync(path)))
   }
   const whole: BackupManifest = { version: 1, ...facts, ...data, codec: bestCodec, files }
   await requireAllFiles(place, whole)

@@ -150,7 +150,7 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
   for (const fence of options.fences ?? []) fences.set(fence.node, fence)
   // The node that appended each entry in the window, so that the index does not have to store it with every key.
   const nodes = new Uint16Array(window)
-  const reach = new HistoryHorizon({
+  const horizon = new HistoryHorizon({
     window,
     after,
     open: options.open ?? (() => []),
@@ -164,7 +164,7 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
   const begin = (at: Position, entry: Entry): void => {
     assert(at === current + 1, 'entries are certified in journal order, without a gap')
     current = at
-    reach.advance(at)
+    horizon.advance(at)
     nodes[at % window] = entry.node
     if (entry.kind !== 'fence') return
     const newest = fences.get(entry.node)
@@ -180,18 +180,18 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
   }
 
   const enter = (record: WritesetRecord): void => {
-    enterKeys(index, record, current, reach.from)
-    reach.countKeys(record.keys.length / keyBytes)
+    enterKeys(index, record, current, horizon.from)
+    horizon.countKeys(record.keys.length / keyBytes)
   }
 
-  const judgeGroup = (group: GroupEntry): CertificationResult[] => {
+  const certifyGroup = (group: GroupEntry): CertificationResult[] => {
     const floor = floorAt(current)
     const fence = fences.get(group.node)
     if (fence === undefined || fence.incarnation !== group.incarnation) {
-      const verdict = abort('void', undefined, group.node, fence?.position ?? position(0))
-      return group.records.map(() => verdict)
+      const result = abort('void', undefined, group.node, fence?.position ?? position(0))
+      return group.records.map(() => result)
     }
-    const verdicts = group.records.map((record): CertificationResult => {
+    const results = group.records.map((record): CertificationResult => {
       if (record.early > record.late || record.late >= current)
         return abort('void', undefined, group.node, fence.position)
       if (record.keys.length > 0 && record.early < floor) return abort('too_old', undefined, undefined, floor)
@@ -199,16 +199,16 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
       return certify(record)
     })
     group.records.forEach((record, i) => {
-      if (verdicts[i]!.kind === 'commit') enter(record)
+      if (results[i]!.kind === 'commit') enter(record)
     })
-    return verdicts
+    return results
   }
 
   return {
     certify(at, entry) {
       begin(at, entry)
       judging = true
-      return entry.kind === 'group' ? judgeGroup(entry) : []
+      return entry.kind === 'group' ? certifyGroup(entry) : []
     },
     restore(at, entry, abortedIndexes) {
       assert(!judging, 'no entry is restored after an entry has been certified')
@@ -221,9 +221,9 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
     },
     renew(record) {
       // Leave half of the window as a margin for the time the record takes to reach the journal.
-      if (record.early >= current - window / 2 || record.early < reach.from) return { kind: 'append', record }
-      const verdict = certify(record)
-      if (verdict.kind === 'abort') return verdict
+      if (record.early >= current - window / 2 || record.early < horizon.from) return { kind: 'append', record }
+      const result = certify(record)
+      if (result.kind === 'abort') return result
       // The journal retains chunks for one window, so a record's read position must precede its first chunk
       // (node/order/chunk-tracker.ts).
       const read = record.changes.kind === 'chunked' ? Math.min(current, record.changes.first - 1) : current

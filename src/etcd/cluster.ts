@@ -151,7 +151,7 @@ const ask = (etcd: EtcdAddress, method: string, request: Buffer, signal: AbortSi
   askOne(etcd, signal, (ask) => ask(method, request))
 
 /** Runs `questions` against each member in turn, until one returns a result or a definite rejection. */
-const askOne = async <T>(etcd: EtcdAddress, signal: AbortSignal, questions: (ask: Ask) => Promise<T>): Promise<T> => {
+const askOne = async <T>(etcd: EtcdAddress, signal: AbortSignal, run: (ask: Ask) => Promise<T>): Promise<T> => {
   const troubles: string[] = []
   for (const name of etcd.members) {
     const member = new Member(name, etcd.tls)
@@ -159,7 +159,7 @@ const askOne = async <T>(etcd: EtcdAddress, signal: AbortSignal, questions: (ask
     // The signal alone would not end a request that is still waiting for its connection.
     limit.signal.addEventListener('abort', () => member.disconnect(), { once: true })
     try {
-      return await questions((method, request) => member.request(method, request, limit.signal))
+      return await run((method, request) => member.request(method, request, limit.signal))
     } catch (error) {
       if (signal.aborted) throw new AllwriteError('cancelled', 'the call was cancelled', { cause: signal.reason })
       if (!(error instanceof EtcdError)) throw error

@@ -41,12 +41,12 @@ export interface FindOptions {
 /**
  * Returns the path of the program.
  * @param wanted the path that the user has configured, or null to search
- * @param tell receives a message before an installation, which takes a while
+ * @param onProgress receives a message before an installation, which takes a while
  * @throws AllwriteError configuration: no usable program exists
  */
 export const findEtcd = async (
   wanted: string | null,
-  tell: (text: string) => void,
+  onProgress: (text: string) => void,
   { dir, caches }: FindOptions = {},
 ): Promise<string> => {
   const dataVersion = dir === undefined ? undefined : readDataVersion(dataDirOf(dir))
@@ -68,7 +68,7 @@ export const findEtcd = async (
   const mismatch = dataMismatch("conda-forge's etcd", fallback.version, dataVersion)
   if (mismatch !== undefined) throw refusals[0] ?? mismatch
   const reasons = refusals.map(({ message, detail }) => `${detail ?? ''} Not usable: ${message}.`)
-  return provideFallback(reasons.join(' ') || 'There is no "etcd" in PATH.', tell, caches)
+  return provideFallback(reasons.join(' ') || 'There is no "etcd" in PATH.', onProgress, caches)
 }
 
 /** etcd opens the data of its own release series, and upgrades the data of the series before. */
@@ -87,7 +87,7 @@ const dataMismatch = (program: string, version: string, dataVersion: string | un
 /** @param reason why no program in PATH is used */
 const provideFallback = async (
   reason: string,
-  tell: (text: string) => void,
+  onProgress: (text: string) => void,
   caches: readonly string[] | undefined,
 ): Promise<string> => {
   const installed = installedBinDir(fallback, caches)
@@ -96,12 +96,12 @@ const provideFallback = async (
   if (installer === undefined)
     throw new AllwriteError('configuration', 'could not find etcd', { detail: reason, hint: install })
   try {
-    await installPackage(fallback, installer, tell, undefined, caches)
+    await installPackage(fallback, installer, onProgress, undefined, caches)
   } catch (cause) {
     const detail = `${reason} ${basename(installer)} could not install conda-forge's build: ${installFailureReason(cause)}`
     throw new AllwriteError('configuration', 'could not find etcd', { detail, hint: install, cause })
   }
-  return provideFallback(reason, tell, caches)
+  return provideFallback(reason, onProgress, caches)
 }
 
 /** @throws AllwriteError configuration: the program cannot be run, or is not etcd */

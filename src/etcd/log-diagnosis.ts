@@ -105,8 +105,8 @@ const readLine = (line: string): LogLine => {
   try {
     const { level, msg, error } = JSON.parse(line) as Readonly<Record<string, unknown>>
     // etcd 3.4 logs "discovery failed" regardless of the cause.
-    const said = [msg, error].filter((words) => typeof words === 'string' && words !== 'discovery failed')
-    return { level: String(level), text: said.join(': ') }
+    const output = [msg, error].filter((words) => typeof words === 'string' && words !== 'discovery failed')
+    return { level: String(level), text: output.join(': ') }
   } catch {
     return { level: '', text: line }
   }

@@ -82,14 +82,14 @@ const never = new AbortController().signal
 
 /** @throws AllwriteError configuration if the directory is unusable */
 export const openEtcdMember = (options: MemberOptions): LocalEtcdMember => {
-  const { name, host, clientPort, peerPort, tls, bin, notify: tell } = options
+  const { name, host, clientPort, peerPort, tls, bin, notify } = options
   const dir = ownFolder(options.dir)
   const data = dataDirOf(dir)
   const logFile = join(dir, 'etcd.log')
   const identityFile = join(dir, 'identity')
   const own: EtcdAddress = { members: [formatHostPort(host, clientPort)], tls }
   const peer = formatHostPort(host, peerPort)
-  const keeper = new ProcessSupervisor({ bin, args: buildEtcdArguments(options, data), data, logFile, notify: tell })
+  const supervisor = new ProcessSupervisor({ bin, args: buildEtcdArguments(options, data), data, logFile, notify })
 
   const hasData = (): boolean => existsSync(join(data, 'member', 'wal'))
 
@@ -103,15 +103,15 @@ export const openEtcdMember = (options: MemberOptions): LocalEtcdMember => {
     // etcd requires this mode.
     chmodSync(data, 0o700)
     const version = await readEtcdVersion(bin)
-    await keeper.start(buildEtcdEnvironment(version, bootstrap))
+    await supervisor.start(buildEtcdEnvironment(version, bootstrap))
     const status = await retried(signal, () => {
-      if (keeper.failure !== undefined) throw keeper.failure
+      if (supervisor.failure !== undefined) throw supervisor.failure
       return answerOf(own, signal)
     })
     note(status.cluster, status.id)
-    keeper.ready()
+    supervisor.ready()
     if (!isRecommended(version)) {
-      tell(
+      notify(
         `version ${version} can respond before a write is on disk, so each commit waits for one more request to etcd. Install etcd ${recommendedVersions}.`,
       )
     }
@@ -153,7 +153,7 @@ export const openEtcdMember = (options: MemberOptions): LocalEtcdMember => {
       } catch (error) {
         const [reason] = (error instanceof AllwriteError && notYet.exec(error.detail ?? '')) || []
         if (reason === undefined) throw error
-        if (!isTold) tell(`etcd cannot accept a new member yet (${reason}); waiting`)
+        if (!isTold) notify(`etcd cannot accept a new member yet (${reason}); waiting`)
         isTold = true
         return undefined
       }
@@ -163,10 +163,10 @@ export const openEtcdMember = (options: MemberOptions): LocalEtcdMember => {
   return {
     logFile,
     get pid() {
-      return keeper.pid
+      return supervisor.pid
     },
     get isRemoved() {
-      return keeper.isRemoved
+      return supervisor.isRemoved
     },
     async begin(signal = never) {
       if (hasData()) return resume(signal)
@@ -186,7 +186,7 @@ export const openEtcdMember = (options: MemberOptions): LocalEtcdMember => {
         }
       }
       // Delete the data that the removed member left.
-      await keeper.stop()
+      await supervisor.stop()
       rmSync(data, { recursive: true, force: true })
       const { members: all } = await added(etcd, signal)
       const me = all.find((member) => member.peer === peer)
@@ -197,8 +197,8 @@ export const openEtcdMember = (options: MemberOptions): LocalEtcdMember => {
       await start({ members: named }, signal)
     },
     resume,
-    stop: () => keeper.stop(),
-    release: () => keeper.release(),
+    stop: () => supervisor.stop(),
+    release: () => supervisor.release(),
   }
 }
 

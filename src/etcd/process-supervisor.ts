@@ -22,7 +22,7 @@ export interface ProcessSupervisorOptions {
 }
 
 /** The polling interval for the process and its log, in ms. */
-const lookMs = 250
+const pollMs = 250
 /** The delay before a restart, in ms. It doubles each time. */
 const pauseMs = { first: 250, max: 30_000 } as const
 /** If a process has run for this long, its restart delay is reset to the first value. In ms. */
@@ -38,12 +38,12 @@ export class ProcessSupervisor {
   readonly #options: ProcessSupervisorOptions
   readonly #log: LogFile
   /** Maps each kind of message to the time at which it was last reported, in ms. */
-  readonly #told = new Map<string, number>()
+  readonly #reported = new Map<string, number>()
   #environment: Readonly<Record<string, string>> = {}
   #process: FoundProcess | undefined
   #timer: NodeJS.Timeout | undefined
-  #looking: Promise<void> = Promise.resolve()
-  #said = ''
+  #polling: Promise<void> = Promise.resolve()
+  #output = ''
   #wasReady = false
   #starts = 0
   #startedAt = 0
@@ -79,7 +79,7 @@ export class ProcessSupervisor {
   async start(environment: Readonly<Record<string, string>>): Promise<void> {
     const { bin, args, data } = this.#options
     this.release()
-    await this.#looking
+    await this.#polling
     this.#environment = environment
     this.#failure = undefined
     this.#wasReady = false
@@ -92,7 +92,7 @@ export class ProcessSupervisor {
       this.#process = undefined
     }
     if (this.#process === undefined) await this.#launch()
-    this.#lookLater()
+    this.#schedulePoll()
   }
 
   /** Records that the member has responded. From now on it is restarted after any exit, unless it must join again. */
@@ -109,7 +109,7 @@ export class ProcessSupervisor {
   /** Stops the process, even if an earlier supervisor started it. */
   async stop(): Promise<void> {
     this.release()
-    await this.#looking
+    await this.#polling
     const running = this.#process ?? findEtcdProcess(this.#options.data)
     this.#process = undefined
     if (running !== undefined) await stopEtcdProcess(running)
@@ -117,55 +117,55 @@ export class ProcessSupervisor {
 
   async #launch(): Promise<void> {
     const { bin, args } = this.#options
-    this.#said = ''
+    this.#output = ''
     this.#starts++
     this.#startedAt = performance.now()
     this.#process = await launchEtcd(bin, args, this.#environment, this.#log)
   }
 
   async #restart(): Promise<void> {
-    const { data, notify: tell } = this.#options
+    const { data, notify } = this.#options
     if (!this.#wasReady || existsSync(join(data, 'member', 'wal'))) return this.#launch()
     // Without its data, etcd would bootstrap a new, empty cluster at this member's address.
     this.#failure = new AllwriteError(
       'configuration',
       `the data of this machine's etcd member is missing from "${data}"`,
     )
-    tell(this.#failure.message)
+    notify(this.#failure.message)
   }
 
-  #lookLater(afterMs: number = lookMs): void {
+  #schedulePoll(afterMs: number = pollMs): void {
     const timer = setTimeout(() => {
-      this.#looking = this.#look()
+      this.#polling = this.#poll()
         .catch((error: unknown) => {
           this.#tellOnce(AllwriteError.from(error).message)
-          return lookMs
+          return pollMs
         })
         .then((waitMs) => {
           // Stop polling if the process was released in the meantime or is permanently down.
-          if (this.#timer === timer && this.#failure === undefined) this.#lookLater(waitMs)
+          if (this.#timer === timer && this.#failure === undefined) this.#schedulePoll(waitMs)
         })
     }, afterMs)
     this.#timer = timer.unref()
   }
 
   /** Polls the log and the process. Returns the delay until the next poll, in ms. */
-  async #look(): Promise<number> {
+  async #poll(): Promise<number> {
     const news = this.#log.readNewLines()
     await this.#log.rotate()
-    this.#said = (this.#said + news).slice(-saidCharsMax)
+    this.#output = (this.#output + news).slice(-saidCharsMax)
     for (const { message, text } of findLogWarnings(news)) this.#tellOnce(message, text)
     if (this.#process === undefined) await this.#restart()
     else if (!isRunning(this.#process)) {
       this.#process = undefined
       return this.#ended()
     }
-    return lookMs
+    return pollMs
   }
 
   /** Reports why the process exited. Returns the delay before its restart, in ms. */
   #ended(): number {
-    const { error, isKnown, isFinal } = diagnoseExit(this.#said, this.#log.path)
+    const { error, isKnown, isFinal } = diagnoseExit(this.#output, this.#log.path)
     if (isFinal || (!this.#wasReady && (isKnown || this.#starts >= startsMax))) {
       this.#failure = error
       if (this.#wasReady) this.#options.notify(`${error.message}. ${error.hint}`)
@@ -185,8 +185,8 @@ export class ProcessSupervisor {
   /** Reports a message at most once per interval. A member that cannot start would otherwise repeat it every 30 s. */
   #tellOnce(kind: string, text = kind): void {
     const now = performance.now()
-    if (now - (this.#told.get(kind) ?? -Infinity) < repeatWarningMs) return
-    this.#told.set(kind, now)
+    if (now - (this.#reported.get(kind) ?? -Infinity) < repeatWarningMs) return
+    this.#reported.set(kind, now)
     this.#options.notify(text)
   }
 }

@@ -41,11 +41,11 @@ const unwrittenLogBytesMax = 1024 * 1024
 const stopMsMax = 20_000
 
 const [, , path = '', socketPath] = process.argv
-let hear: (message: ParentMessage) => void = () => undefined
-const { sendMessage: say, sendFinalMessage: sayLast } = await openChannel({
+let onMessage: (message: ParentMessage) => void = () => undefined
+const { sendMessage: send, sendFinalMessage: sendFinal } = await openChannel({
   path: socketPath,
   dir: dirname(dirname(path)),
-  onMessage: (message) => hear(message),
+  onMessage: (message) => onMessage(message),
 })
 
 const run = async (): Promise<void> => {
@@ -76,11 +76,15 @@ const run = async (): Promise<void> => {
     log.error({ err: error }, 'agent is exiting after a fatal error')
     const { message, detail, hint } = AllwriteError.from(error)
     process.stderr.write(`${nodeName(config.node)}: ${[message, detail, hint].filter(Boolean).join(' ')}\n`)
-    const told = sayLast({ type: 'fatal', message: [message, detail, hint].filter(Boolean).join(' '), mayPass: false })
+    const sent = sendFinal({
+      type: 'fatal',
+      message: [message, detail, hint].filter(Boolean).join(' '),
+      mayPass: false,
+    })
     // The server must not keep running without an agent. Stop it now if possible, and otherwise the next agent stops
     // it.
     const end = (): void => process.exit(1)
-    if (running === undefined) told.then(end, end)
+    if (running === undefined) sent.then(end, end)
     else {
       running.server.postgres.stop('immediate').then(end, end)
       setTimeout(end, stopMsMax).unref()
@@ -110,7 +114,7 @@ const run = async (): Promise<void> => {
     })
   }
   for (const name of ['SIGTERM', 'SIGINT'] as const) process.on(name, () => onStop(0))
-  hear = (message) => {
+  onMessage = (message) => {
     if (message.type === 'stop') onStop(message.drainMs)
     if (message.type === 'cut_off') sessions?.abandonWaiting()
     if (message.type === 'drain') {
@@ -153,7 +157,7 @@ const run = async (): Promise<void> => {
       ...(now?.note === undefined ? {} : { note: now.note }),
     }
   }
-  const status = (): void => say(statusNow())
+  const status = (): void => send(statusNow())
 
   running = await startNode({
     node: config.node,
@@ -174,7 +178,7 @@ const run = async (): Promise<void> => {
         const text =
           'PostgreSQL does not start with postgresql.conf; it runs with the settings of its last successful start'
         log.error({ err: error }, text)
-        say({ type: 'progress', text: `${text} (see agent.log)`, joining: false })
+        send({ type: 'progress', text: `${text} (see agent.log)`, joining: false })
       },
     },
     agentSecret: config.agentSecret,
@@ -198,7 +202,7 @@ const run = async (): Promise<void> => {
     keepsPast: config.backtrackWindow !== null,
     log,
     onFatal: fail,
-    onProgress: (text, joining = false) => say({ type: 'progress', text, joining }),
+    onProgress: (text, joining = false) => send({ type: 'progress', text, joining }),
     now: () => performance.now(),
     wallClock: Date.now,
   })
@@ -248,7 +252,7 @@ const run = async (): Promise<void> => {
   })
   running.open()
   setInterval(status, statusEveryMs)
-  say({ type: 'ready', postgresPid: running.status().postgresPid })
+  send({ type: 'ready', postgresPid: running.status().postgresPid })
   status()
 }
 
@@ -257,5 +261,5 @@ run().catch((error: unknown) => {
   const words = [message, detail, hint].filter(Boolean).join(' ')
   process.stderr.write(`agent: ${words}\n`)
   const end = (): void => process.exit(1)
-  sayLast({ type: 'fatal', message: words, mayPass: false }).then(end, end)
+  sendFinal({ type: 'fatal', message: words, mayPass: false }).then(end, end)
 })

@@ -99,18 +99,18 @@ const leaderMsMax = 1_000
 const log: Log = (level, message) => void process.stderr.write(`${level.toUpperCase()}  ${message}\n`)
 
 const [, , configPath, channelPath] = process.argv
-let hear: (message: ParentMessage) => void = () => undefined
+let onMessage: (message: ParentMessage) => void = () => undefined
 let replaceMembers: (address: string) => void = () => undefined
-const { sendMessage: say, sendFinalMessage: sayLast } = await openChannel({
+const { sendMessage: send, sendFinalMessage: sendFinal } = await openChannel({
   path: channelPath,
   dir: dirname(configPath ?? ''),
-  onMessage: (message) => hear(message),
+  onMessage: (message) => onMessage(message),
 })
 
-const progress = (text: string): void => say({ type: 'progress', text, joining: false })
+const progress = (text: string): void => send({ type: 'progress', text, joining: false })
 
 /** Logs a message. Warnings and errors about etcd concern the operator, so "allwrite up" shows them too. */
-const tell: Log = (level, message) => {
+const logLine: Log = (level, message) => {
   log(level, message)
   if (level !== 'info') progress(message.replace(/^journal: /, ''))
 }
@@ -145,9 +145,9 @@ const openOwn = async ({ dir, socketPath, ...limits }: JournalConfig): Promise<A
 
 const openInEtcd = (config: JournalConfig, members: Members): Promise<AsyncDisposable> => {
   replaceMembers = (address) => members.replace(parseEtcdAddress(address))
-  const onTrouble: ProblemListener = (text, isAway) => say({ type: 'trouble', text, isAway })
+  const onTrouble: ProblemListener = (text, isAway) => send({ type: 'trouble', text, isAway })
   const onFatal = (): never => process.exit(1)
-  return openEtcdJournal({ ...config, directory: config.dir, members, log: tell, progress, onTrouble, onFatal })
+  return openEtcdJournal({ ...config, directory: config.dir, members, log: logLine, progress, onTrouble, onFatal })
 }
 
 let journal: AsyncDisposable | undefined
@@ -161,14 +161,14 @@ const open = async (): Promise<void> => {
   journal = undefined
   await before?.[Symbol.asyncDispose]()
   journal = await (members === undefined ? openOwn(config) : openInEtcd(config, members))
-  say({ type: 'ready', postgresPid: null })
+  send({ type: 'ready', postgresPid: null })
 }
 
 const fail = (error: unknown): void => {
   log('error', `journal: ${describe(error)}`)
   const end = (): void => process.exit(1)
   // The supervisor shows this message to the user waiting for the start.
-  sayLast({ type: 'fatal', message: describe(error), mayPass: isAway(error) }).then(end, end)
+  sendFinal({ type: 'fatal', message: describe(error), mayPass: isAway(error) }).then(end, end)
 }
 
 const listen = (): void => {
@@ -188,7 +188,7 @@ const listen = (): void => {
   }
   process.on('SIGTERM', end)
   process.on('SIGINT', end)
-  hear = (message) => {
+  onMessage = (message) => {
     if (message.type === 'reopen') open().catch(fail)
     if (message.type !== 'etcd') return
     try {

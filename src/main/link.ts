@@ -20,7 +20,7 @@ import { startLogRotation } from '../postgres/index.ts'
 const againMs = 1_000
 
 const [, , path = '', socketPath] = process.argv
-const { sendMessage: say, sendFinalMessage: sayLast } = await openChannel({ path: socketPath, dir: dirname(path) })
+const { sendMessage: send, sendFinalMessage: sendFinal } = await openChannel({ path: socketPath, dir: dirname(path) })
 
 const run = async (): Promise<void> => {
   if (path === '') throw new AllwriteError('configuration', 'usage: link CONFIG.json')
@@ -30,16 +30,16 @@ const run = async (): Promise<void> => {
   const credentials = readCredentials(config.dir)
   const open = new Map<string, AsyncDisposable>()
 
-  const openOnce = async (way: Tunnel): Promise<void> => {
-    const key = JSON.stringify(way)
+  const openOnce = async (tunnel: Tunnel): Promise<void> => {
+    const key = JSON.stringify(tunnel)
     if (open.has(key)) return
     try {
-      open.set(key, await openTunnel(way, credentials))
+      open.set(key, await openTunnel(tunnel, credentials))
     } catch (thrown) {
       const { message } = AllwriteError.from(thrown)
-      say({
+      send({
         type: 'progress',
-        text: `could not open a tunnel to ${way.name} on ${way.machine.name}: ${message}`,
+        text: `could not open a tunnel to ${tunnel.name} on ${tunnel.machine.name}: ${message}`,
         joining: false,
       })
       setTimeout(() => void apply(), againMs)
@@ -49,13 +49,13 @@ const run = async (): Promise<void> => {
   let applied = Promise.resolve()
   const apply = (): Promise<void> =>
     (applied = applied.then(async () => {
-      const wanted = new Set(config.ways.map((way) => JSON.stringify(way)))
-      for (const [key, way] of open) {
+      const wanted = new Set(config.tunnels.map((tunnel) => JSON.stringify(tunnel)))
+      for (const [key, tunnel] of open) {
         if (wanted.has(key)) continue
         open.delete(key)
-        await way[Symbol.asyncDispose]()
+        await tunnel[Symbol.asyncDispose]()
       }
-      for (const way of config.ways) await openOnce(way)
+      for (const tunnel of config.tunnels) await openOnce(tunnel)
     }))
 
   const { host, port, revoked = [] } = config
@@ -68,7 +68,7 @@ const run = async (): Promise<void> => {
     link.revoke(config.revoked ?? [])
     void apply()
   })
-  say({ type: 'ready', postgresPid: null })
+  send({ type: 'ready', postgresPid: null })
 }
 
 process.stderr.on('error', () => undefined)
@@ -77,5 +77,5 @@ run().catch((thrown: unknown) => {
   const { message, detail } = AllwriteError.from(thrown)
   process.stderr.write(`link: ${message}${detail === undefined ? '' : ` (${detail})`}\n`)
   const end = (): void => process.exit(1)
-  sayLast({ type: 'fatal', message, mayPass: false }).then(end, end)
+  sendFinal({ type: 'fatal', message, mayPass: false }).then(end, end)
 })

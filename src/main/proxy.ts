@@ -18,7 +18,7 @@ import { startProxy } from '../proxy/index.ts'
 const statusEveryMs = 1_000
 
 const [, , path = '', socketPath] = process.argv
-const { sendMessage: say, sendFinalMessage: sayLast } = await openChannel({ path: socketPath, dir: dirname(path) })
+const { sendMessage: send, sendFinalMessage: sendFinal } = await openChannel({ path: socketPath, dir: dirname(path) })
 
 const run = async (): Promise<void> => {
   if (path === '') throw new AllwriteError('configuration', 'usage: proxy CONFIG.json')
@@ -36,8 +36,8 @@ const run = async (): Promise<void> => {
       (thrown: unknown) => log(`pg_hba.conf was not reloaded: ${AllwriteError.from(thrown).message}`),
     )
   })
-  say({ type: 'ready', postgresPid: null })
-  setInterval(() => say({ type: 'proxy', status: proxy.status() }), statusEveryMs)
+  send({ type: 'ready', postgresPid: null })
+  setInterval(() => send({ type: 'proxy', status: proxy.status() }), statusEveryMs)
 }
 
 process.stderr.on('error', () => undefined)
@@ -45,5 +45,5 @@ run().catch((thrown: unknown) => {
   const { message, detail } = AllwriteError.from(thrown)
   process.stderr.write(`proxy: ${message}${detail === undefined ? '' : ` (${detail})`}\n`)
   const end = (): void => process.exit(1)
-  sayLast({ type: 'fatal', message, mayPass: false }).then(end, end)
+  sendFinal({ type: 'fatal', message, mayPass: false }).then(end, end)
 })

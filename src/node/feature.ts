@@ -112,7 +112,7 @@ export interface DatabaseHost extends NodeServices {
   /** Returns the submissions of the database's clients, or undefined if it has had no client yet. */
   readonly submissions: () => Submissions | undefined
   /** Starts the database's session services if necessary, and returns their node API. */
-  readonly openGate: () => Promise<NodeApi>
+  readonly openNodeApi: () => Promise<NodeApi>
   /** Registers a function to call when the database closes. */
   readonly onClose: (close: () => void) => void
 }
@@ -161,7 +161,7 @@ export interface ServingHost extends NodeServices {
   readonly database: DatabaseId
   readonly name: string
   readonly schema: SchemaCache
-  readonly gate: NodeApi
+  readonly nodeApi: NodeApi
   readonly submissions: Submissions
   /** Runs on a shared connection with a lock timeout. */
   readonly query: Query

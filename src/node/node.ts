@@ -112,7 +112,7 @@ export interface NodeOptions {
 }
 
 export interface RunningNode {
-  readonly gate: SharedNodeApi
+  readonly nodeApi: SharedNodeApi
   readonly server: LocalServer
   readonly databases: Databases
   readonly inspector: Inspector
@@ -239,8 +239,8 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   /** The journal's first position, as of the last poll. */
   let { first } = tail
   const verdictsFrom = (): Position => {
-    const look = async (): Promise<void> => void ({ first } = await journal.tail(closing.signal))
-    look().catch(() => undefined)
+    const poll = async (): Promise<void> => void ({ first } = await journal.tail(closing.signal))
+    poll().catch(() => undefined)
     return first
   }
 
@@ -288,7 +288,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     clients,
     lockReporters: new Set([order.lockReports]),
     serving: () => state === 'serving',
-    listening: () => state === 'serving' && !gate.paused,
+    listening: () => state === 'serving' && !nodeApi.paused,
     onBusy,
     now: options.now,
     wallClock: options.wallClock,
@@ -302,13 +302,13 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
       nodes: options.nodes,
       publisherDir,
       spoolDir,
-      gate: () => gate,
+      nodeApi: () => nodeApi,
       inconsistent,
       onProgress: (text) => options.onProgress(text, true),
       onFatal: fatal,
       // Earlier runs without a backtrack window discarded all older results.
       pastSince: options.keepsPast === true ? toPosition(Math.max(0, start - windowDefault)) : undefined,
-      keeperNumbers: createNumberAllocator(helperConnectionsMax),
+      helperNumbers: createNumberAllocator(helperConnectionsMax),
     },
     { name: options.server.database, dataDir: options.server.dataDir },
   )
@@ -354,7 +354,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   await voucher.begin(adminQuery)
   log.info({ position: fence }, 'caught up')
 
-  const gate: SharedNodeApi = createSharedNodeApi({
+  const nodeApi: SharedNodeApi = createSharedNodeApi({
     order,
     journal,
     isServing: () => state === 'serving',
@@ -368,10 +368,10 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     closing: closing.signal,
     log,
   })
-  const { serverWatch } = gate
+  const { serverWatch } = nodeApi
 
   return {
-    gate,
+    nodeApi,
     server,
     databases,
     inspector,
@@ -381,7 +381,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     pidOffset,
     clients,
     status: () => ({
-      state: state === 'serving' && gate.paused ? 'catching_up' : state,
+      state: state === 'serving' && nodeApi.paused ? 'catching_up' : state,
       position: order.applied,
       journalPosition: order.read,
       lagBytes: order.unappliedBytes,
@@ -399,7 +399,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
       state = 'stopping'
       housekeeping.close()
       if (wasServing) await housekeeping.flushOrigin()
-      gate.close()
+      nodeApi.close()
       blockers.close()
       closing.abort()
       order.close()

@@ -34,9 +34,9 @@ export interface BackupFilesOptions {
 const syncsMax = 4
 
 export const createBackupFiles = (options: BackupFilesOptions): BackupFiles => {
-  const { folder, identity } = options
+  const { folder: directory, identity } = options
   let current: number | undefined
-  const folders = new Set([folder])
+  const folders = new Set([directory])
   const files: string[] = []
 
   const close = (): void => {
@@ -54,7 +54,7 @@ export const createBackupFiles = (options: BackupFilesOptions): BackupFiles => {
 
   const begin = (header: TarHeader): void => {
     close()
-    const path = join(folder, header.name)
+    const path = join(directory, header.name)
     if (header.kind === 'folder') return makeFolder(path)
     // The only links in a data directory point to tablespaces, and a donor with tablespaces has already been rejected.
     if (header.kind === 'link')

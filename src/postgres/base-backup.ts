@@ -52,7 +52,7 @@ export interface BaseBackupOptions extends BaseBackupStreamOptions {
    * Called when the copy is complete on disk but still has its temporary name. It can do a final step, or throw to
    * reject the copy.
    */
-  readonly beforeRename?: (folder: string) => Promise<void>
+  readonly beforeRename?: (directory: string) => Promise<void>
 }
 
 export interface BaseBackup {

@@ -57,8 +57,8 @@ export async function locateBinaries(pgBin?: string | null): Promise<PostgresBin
  * Locates the provided binaries without installing anything, because a node's restart must not depend on the network.
  */
 function ownPrograms(): { folder: string; env: Record<string, string> } {
-  const folder = condaForgeBinDir()
-  return folder === undefined ? npmPackage() : { folder, env: {} }
+  const directory = condaForgeBinDir()
+  return directory === undefined ? npmPackage() : { folder: directory, env: {} }
 }
 
 function fromPath(): string {

@@ -27,8 +27,8 @@ test('concurrent installations result in one PostgreSQL, and the next start need
   using folder = createTestDirectory()
   const caches = fakeInstaller(folder.path, 'sleep 0.2')
   const told: string[] = []
-  const tell = (text: string) => void told.push(text)
-  await Promise.all([1, 2, 3].map(() => installPostgres(tell, undefined, caches)))
+  const onProgress = (text: string) => void told.push(text)
+  await Promise.all([1, 2, 3].map(() => installPostgres(onProgress, undefined, caches)))
   match(told.join(), /^(installing PostgreSQL [\d.]+ from conda-forge[^,]*,[^,]*,[^,]*,?){3}$/)
   const programs = condaForgeBinDir(caches)
   deepEqual(readdirSync(programs ?? ''), ['initdb', 'postgres'])

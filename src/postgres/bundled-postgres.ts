@@ -35,7 +35,7 @@ export const condaForgeBinDir = (caches?: readonly string[]): string | undefined
  * @throws AllwriteError cancelled
  */
 export async function installPostgres(
-  tell: (text: string) => void,
+  onProgress: (text: string) => void,
   signal?: AbortSignal,
   caches?: readonly string[],
 ): Promise<void> {
@@ -43,14 +43,16 @@ export async function installPostgres(
   const installer = findInstaller()
   if (installer === undefined) {
     const { version } = postgresql
-    tell(`using PostgreSQL from the npm package; put micromamba in PATH to use conda-forge's newer build (${version})`)
+    onProgress(
+      `using PostgreSQL from the npm package; put micromamba in PATH to use conda-forge's newer build (${version})`,
+    )
     return
   }
   try {
-    await installPackage(postgresql, installer, tell, signal, caches)
+    await installPackage(postgresql, installer, onProgress, signal, caches)
   } catch (thrown) {
     if (signal?.aborted) throw new AllwriteError('cancelled', 'the installation of PostgreSQL was cancelled')
-    tell(
+    onProgress(
       `using PostgreSQL from the npm package: ${basename(installer)} could not install conda-forge's build. ${installFailureReason(thrown)}`,
     )
   }

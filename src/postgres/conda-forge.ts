@@ -71,13 +71,15 @@ export const findInstaller = (): string | undefined => installers.map(findInPath
 export async function installPackage(
   wanted: CondaForgePackage,
   installer: string,
-  tell: (text: string) => void,
+  onProgress: (text: string) => void,
   signal?: AbortSignal,
   caches = cacheFolders(),
 ): Promise<void> {
   const cache = writableCache(caches)
   const { title, version } = wanted
-  tell(`installing ${title} ${version} from conda-forge, once for all clusters, in "${join(cache, folderOf(wanted))}"`)
+  onProgress(
+    `installing ${title} ${version} from conda-forge, once for all clusters, in "${join(cache, folderOf(wanted))}"`,
+  )
   await install(wanted, installer, cache, signal)
 }
 
@@ -149,9 +151,10 @@ function cacheFolders(): readonly string[] {
     '/var/cache',
     fileURLToPath(new URL('../../node_modules/.cache', import.meta.url)),
   ]
-    .flatMap((folder) => (folder?.startsWith('/') === true ? [join(folder, 'allwrite')] : []))
+    .flatMap((directory) => (directory?.startsWith('/') === true ? [join(directory, 'allwrite')] : []))
     .filter(
-      (folder) => identity === undefined || findInaccessibleDirectory(join(folder, 'programs'), identity) === undefined,
+      (directory) =>
+        identity === undefined || findInaccessibleDirectory(join(directory, 'programs'), identity) === undefined,
     )
 }
 

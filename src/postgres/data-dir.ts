@@ -62,7 +62,7 @@ export async function initDatabase(options: InitOptions): Promise<void> {
 
 async function runInitdb(
   options: InitOptions,
-  folder: string,
+  directory: string,
   passwordFile: string,
   identity: Identity | undefined,
 ): Promise<void> {
@@ -74,7 +74,7 @@ async function runInitdb(
   const run = (locale: string) =>
     promisify(execFile)(
       options.binaries.initdb,
-      [...common, `--locale=${locale}`, `--pwfile=${passwordFile}`, '-D', folder],
+      [...common, `--locale=${locale}`, `--pwfile=${passwordFile}`, '-D', directory],
       {
         env,
         // initdb must be able to enter its working directory.
@@ -86,7 +86,7 @@ async function runInitdb(
     await run('C.UTF-8').catch(async (thrown: unknown) => {
       // The libc has no C.UTF-8 (added in glibc 2.35). Use C for messages and LC_CTYPE. The sort order is the same.
       if (!errorTextOf(thrown).includes('invalid locale name')) throw thrown
-      for (const name of await readdir(folder)) rmSync(join(folder, name), { recursive: true, force: true })
+      for (const name of await readdir(directory)) rmSync(join(directory, name), { recursive: true, force: true })
       await run('C')
     })
   } catch (thrown) {
@@ -121,9 +121,9 @@ export async function copyDataDir(template: string, target: string, options: { f
   const unfinished = unfinishedName(target)
   try {
     await cp(template, unfinished, { recursive: true, preserveTimestamps: true, verbatimSymlinks: true })
-    await forEachPath(unfinished, async (path, folder) => {
+    await forEachPath(unfinished, async (path, directory) => {
       if (identity) await chown(path, identity.uid, identity.gid)
-      if (options.fsync) await (folder ? fsyncDirectory(path) : syncFile(path))
+      if (options.fsync) await (directory ? fsyncDirectory(path) : syncFile(path))
     })
     chmodSync(unfinished, 0o700)
     rmSync(target, { recursive: true, force: true })
@@ -205,13 +205,16 @@ function unfinishedName(target: string): string {
 }
 
 /** Calls `visit` for `folder` and everything below it. A directory is visited after its contents. */
-async function forEachPath(folder: string, visit: (path: string, folder: boolean) => Promise<void>): Promise<void> {
-  for (const item of await readdir(folder, { withFileTypes: true })) {
-    const path = join(folder, item.name)
+async function forEachPath(
+  directory: string,
+  visit: (path: string, directory: boolean) => Promise<void>,
+): Promise<void> {
+  for (const item of await readdir(directory, { withFileTypes: true })) {
+    const path = join(directory, item.name)
     if (item.isDirectory()) await forEachPath(path, visit)
     else if (item.isFile()) await visit(path, false)
   }
-  await visit(folder, true)
+  await visit(directory, true)
 }
 
 /** Makes a file's contents durable. */

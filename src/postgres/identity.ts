@@ -58,12 +58,12 @@ export function assertReachable(path: string, identity: Identity | undefined): v
  */
 export function findInaccessibleDirectory(path: string, identity: Identity): string | undefined {
   const folders: string[] = []
-  for (let folder = dirname(resolve(path)); ; folder = dirname(folder)) {
-    folders.unshift(folder)
-    if (folder === dirname(folder)) break
+  for (let directory = dirname(resolve(path)); ; directory = dirname(directory)) {
+    folders.unshift(directory)
+    if (directory === dirname(directory)) break
   }
-  return folders.find((folder) => {
-    const stat = statSync(folder, { throwIfNoEntry: false })
+  return folders.find((directory) => {
+    const stat = statSync(directory, { throwIfNoEntry: false })
     if (!stat) return false
     if (stat.uid === identity.uid) return (stat.mode & 0o100) === 0
     if (stat.gid === identity.gid) return (stat.mode & 0o010) === 0

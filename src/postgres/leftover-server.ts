@@ -18,7 +18,7 @@ const quitWithinMsMax = 6_000
 const killWithinMsMax = 20_000
 
 /** The polling interval, in ms. Polling is the only way to detect the exit of these processes. */
-const lookEveryMs = 20
+const pollEveryMs = 20
 
 /**
  * Returns the server processes that use `dataDir`: the postmaster and all its children, including orphans. Every server
@@ -33,9 +33,9 @@ export function processesOf(dataDir: string): readonly number[] {
     const command = processCommand(pid)
     const program = command[0] ?? ''
     if (!/(^|\/)postgres\b/.test(program)) return false
-    const folder = processWorkingDirectory(pid)
+    const directory = processWorkingDirectory(pid)
     // The kernel appends "(deleted)" if the directory was removed while the server was running.
-    if (folder !== undefined) return folder === real || folder === `${real} (deleted)`
+    if (directory !== undefined) return directory === real || directory === `${real} (deleted)`
     return program.startsWith(title) || command.includes(real) || command.includes(dataDir)
   })
 }
@@ -91,7 +91,7 @@ async function goneWithin(dataDir: string, ms: number): Promise<boolean> {
       if (watched.length === 0) return true
     }
     if (performance.now() >= deadline) return false
-    await delay(lookEveryMs)
+    await delay(pollEveryMs)
   }
 }
 
@@ -120,9 +120,9 @@ export function dropStaleLocks(dataDir: string, socketPath: string): void {
 export function dropHalfRemovedSlots(dataDir: string): void {
   const slots = join(dataDir, 'pg_replslot')
   for (const entry of readdirSync(slots, { withFileTypes: true })) {
-    const folder = join(slots, entry.name)
-    if (entry.isDirectory() && !entry.name.endsWith('.tmp') && !existsSync(join(folder, 'state')))
-      rmSync(folder, { recursive: true })
+    const directory = join(slots, entry.name)
+    if (entry.isDirectory() && !entry.name.endsWith('.tmp') && !existsSync(join(directory, 'state')))
+      rmSync(directory, { recursive: true })
   }
 }
 

@@ -30,11 +30,11 @@ export function npmPackage(): { folder: string; env: Record<string, string> } {
   }
   const libraries = restoreLibraryLinks(packageDir, () => spareDir(packageDir))
   const inherited = process.env['LD_LIBRARY_PATH']
-  const folder = join(packageDir, 'native', 'bin')
-  if (libraries === undefined) return { folder, env: {} }
+  const directory = join(packageDir, 'native', 'bin')
+  if (libraries === undefined) return { folder: directory, env: {} }
   // Pass on only absolute entries. The loader would resolve a relative or empty one against the current directory.
   const path = [libraries, ...(inherited ?? '').split(delimiter).filter((part) => part.startsWith('/'))]
-  return { folder, env: { LD_LIBRARY_PATH: path.join(delimiter) } }
+  return { folder: directory, env: { LD_LIBRARY_PATH: path.join(delimiter) } }
 }
 
 /** Returns the directory for library links if node_modules is read-only. */

@@ -20,8 +20,8 @@ export function isAccessible(path: string, mode: number): boolean {
 export const findAllInPath = (program: string): readonly string[] =>
   (process.env['PATH'] ?? '')
     .split(delimiter)
-    .filter((folder) => folder.startsWith('/'))
-    .map((folder) => join(folder, program))
+    .filter((directory) => directory.startsWith('/'))
+    .map((directory) => join(directory, program))
     .filter((path) => isAccessible(path, constants.X_OK))
 
 /** The first program of this name in PATH. */

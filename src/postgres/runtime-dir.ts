@@ -22,7 +22,7 @@ export const socketPathBytesMax = 107
 export const serverSocketPort = 5432
 
 /** Returns the path of a server's socket in its private directory. */
-export const serverSocketIn = (folder: string): string => join(folder, `.s.PGSQL.${serverSocketPort}`)
+export const serverSocketIn = (directory: string): string => join(directory, `.s.PGSQL.${serverSocketPort}`)
 
 /** The space reserved for the longest socket name below the runtime directory, `/n16/.s.PGSQL.65535`, plus a margin. */
 const socketNameBytesMax = 24

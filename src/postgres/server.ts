@@ -256,7 +256,7 @@ async function within(promise: Promise<unknown>, ms: number): Promise<boolean> {
   }
 }
 
-const socketPath = (folder: string, port: number): string => join(folder, `.s.PGSQL.${port}`)
+const socketPath = (directory: string, port: number): string => join(directory, `.s.PGSQL.${port}`)
 
 function fileSize(path: string): number {
   return statSync(path, { throwIfNoEntry: false })?.size ?? 0

@@ -34,10 +34,10 @@ export function restoreLibraryLinks(packageDir: string, spareDir: () => string):
     const code = systemCode(thrown)
     if (code !== 'EACCES' && code !== 'EROFS' && code !== 'EPERM') throw AllwriteError.from(thrown, 'configuration')
   }
-  const folder = spareDir()
-  mkdirSync(folder, { recursive: true, mode: 0o755 })
-  for (const { source, target } of links) makeLink(join(packageDir, source), join(folder, basename(target)))
-  return folder
+  const directory = spareDir()
+  mkdirSync(directory, { recursive: true, mode: 0o755 })
+  for (const { source, target } of links) makeLink(join(packageDir, source), join(directory, basename(target)))
+  return directory
 }
 
 function readLinks(packageDir: string): readonly Link[] {

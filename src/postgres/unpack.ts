@@ -17,10 +17,10 @@ export interface Unpacker extends Disposable {
   finish(): Promise<void>
 }
 
-/** @param folder an empty directory that the caller has created and the server's user owns */
-export const createUnpacker = (folder: string, fsync: boolean): Unpacker => {
+/** @param directory an empty directory that the caller has created and the server's user owns */
+export const createUnpacker = (directory: string, fsync: boolean): Unpacker => {
   const tar = createTarReader()
-  const files = createBackupFiles({ folder, identity: serverIdentity(), fsync })
+  const files = createBackupFiles({ folder: directory, identity: serverIdentity(), fsync })
   return {
     push(chunk) {
       for (const part of tar.push(chunk)) files.take(part)

@@ -43,9 +43,9 @@ export function nextStep(view: ClusterView, troubleMs: number, avoid: ReadonlySe
   const writer = view.nodes.find(({ id }) => id === view.pin.node)
   const trouble = troubleOf(writer)
   if (writer?.serving && trouble === undefined) return { kind: 'none' }
-  const patienceMs =
+  const timeoutMs =
     trouble === 'doubt' ? graceMs : trouble === 'leave' && writer?.pinnedSessions !== 0 ? writerDrainMsMax : 0
-  if (troubleMs < patienceMs) return { kind: 'wait', ms: patienceMs - troubleMs }
+  if (troubleMs < timeoutMs) return { kind: 'wait', ms: timeoutMs - troubleMs }
   // Proxies with the same view choose the same node.
   const [to] = view.nodes
     .filter((node) => node.serving && !node.draining && !avoid.has(node.id) && node.id !== writer?.id)
@@ -113,11 +113,11 @@ export function createPinnedWriter(options: PinnedWriterOptions): PinnedWriter {
       )
     } finally {
       moving = false
-      look()
+      poll()
     }
   }
 
-  const look = (): void => {
+  const poll = (): void => {
     clearTimeout(timer)
     // The first writer is chosen only when a client needs one.
     if (!view || moving || closed || (pin.epoch === 0 && !isWanted)) return
@@ -130,8 +130,8 @@ export function createPinnedWriter(options: PinnedWriterOptions): PinnedWriter {
     }
     const step = nextStep({ ...view, pin }, now - troubleSince, new Set(failed.keys()))
     if (step.kind === 'move') void move(step.to)
-    else if (step.kind === 'wait') timer = setTimeout(look, step.ms + 1)
-    else if (failed.size > 0) timer = setTimeout(look, failedForMs)
+    else if (step.kind === 'wait') timer = setTimeout(poll, step.ms + 1)
+    else if (failed.size > 0) timer = setTimeout(poll, failedForMs)
   }
 
   return {
@@ -144,11 +144,11 @@ export function createPinnedWriter(options: PinnedWriterOptions): PinnedWriter {
     update(next) {
       view = next
       learn(next.pin)
-      look()
+      poll()
     },
     wanted() {
       isWanted = true
-      look()
+      poll()
     },
     close() {
       closed = true

@@ -215,7 +215,7 @@ interface Pools {
 /** @throws AllwriteError configuration if pg_hba.conf or the TLS files are unusable */
 async function poolsOf({ keys, database, hbaFile, tls, settings }: Pooling, log: ProxyOptions['log']): Promise<Pools> {
   const hba = await openHbaSource(hbaFile)
-  const say = (fields: object, message: string): void => log(`${message} ${JSON.stringify(fields)}`)
+  const report = (fields: object, message: string): void => log(`${message} ${JSON.stringify(fields)}`)
   return {
     hba,
     options: {
@@ -229,7 +229,7 @@ async function poolsOf({ keys, database, hbaFile, tls, settings }: Pooling, log:
       ...(tls && {
         tls: await openTlsSource(tls, ({ message }) => log(`TLS files could not be reloaded: ${message}`)),
       }),
-      log: { info: say, warn: say },
+      log: { info: report, warn: report },
     },
   }
 }

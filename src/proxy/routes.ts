@@ -62,7 +62,7 @@ export function createRoutes(options: RoutesOptions): Routes {
   const listeners = new Set<(event: RouteEvent) => void>()
   let lastPicked = 0
 
-  const tell = (event: RouteEvent): void => {
+  const emit = (event: RouteEvent): void => {
     for (const listener of listeners) listener(event)
   }
   const belongs = ({ id }: NodeView): boolean => (members?.has(id) ?? true) && !(excluded?.has(id) ?? false)
@@ -117,13 +117,13 @@ export function createRoutes(options: RoutesOptions): Routes {
       for (const node of before.nodes) {
         const after = next.nodes.find(({ id }) => id === node.id)
         if (!after) badUntil.delete(node.id)
-        if (node.alive && isDead(after)) tell({ type: 'down', node: node.id })
-        else if (after?.state === 'silent' && node.serving && !after.serving) tell({ type: 'silent', node: node.id })
-        else if (after?.draining && !node.draining) tell({ type: 'draining', node: node.id })
+        if (node.alive && isDead(after)) emit({ type: 'down', node: node.id })
+        else if (after?.state === 'silent' && node.serving && !after.serving) emit({ type: 'silent', node: node.id })
+        else if (after?.draining && !node.draining) emit({ type: 'draining', node: node.id })
       }
-      if (kind === 'pinned' && next.pin.epoch > before.pin.epoch) tell({ type: 'pinned', ...next.pin })
+      if (kind === 'pinned' && next.pin.epoch > before.pin.epoch) emit({ type: 'pinned', ...next.pin })
       const takes = next.nodes.filter(mayTake)
-      if (!next.paused && takes.some(({ id }) => !couldTake.includes(id))) tell({ type: 'available' })
+      if (!next.paused && takes.some(({ id }) => !couldTake.includes(id))) emit({ type: 'available' })
     },
     pick(avoid) {
       if (view.paused) return undefined

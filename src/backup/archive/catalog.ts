@@ -114,19 +114,19 @@ export const deleteManifests = (place: Destination, copies: readonly StoredBacku
 /** Writes an object of a backup that is in progress, and returns its size and checksum. */
 export const writeBackupFile = async (
   place: Destination,
-  folder: string,
+  dir: string,
   name: string,
   bytes: Buffer,
 ): Promise<BackupFile> => {
-  await place.write(folder + name, bytes)
+  await place.write(dir + name, bytes)
   return { name, bytes: bytes.length, sha256: sha256(bytes) }
 }
 
 /** Returns the names of the copy's objects that do not exist. */
 export const missingFiles = async (place: Destination, facts: BackupManifest): Promise<readonly string[]> => {
-  const folder = dataPrefixOf(facts)
-  const present = new Set((await place.list(folder)).map((object) => object.name))
-  return [...facts.pieces, ...facts.files].map(({ name }) => folder + name).filter((name) => !present.has(name))
+  const dir = dataPrefixOf(facts)
+  const present = new Set((await place.list(dir)).map((object) => object.name))
+  return [...facts.pieces, ...facts.files].map(({ name }) => dir + name).filter((name) => !present.has(name))
 }
 
 /** @throws AllwriteError unavailable: an object was deleted during the backup, for example by a lifecycle rule of the bucket */

@@ -18,17 +18,17 @@ export interface ArchivedFrame extends FrameHead {
   readonly name: string
 }
 
-const folder = 'journal/'
+const directory = 'journal/'
 /** Frames that are read concurrently, to hide a bucket's latency. */
 const readsMax = 8
 const namePattern = /^journal\/(\d+)-(\d+)-(\d+)-(live|late)$/
 
 export const frameName = ({ first, last, ms, isLive }: FrameHead): string =>
-  `${folder}${String(first).padStart(16, '0')}-${last}-${ms}-${isLive ? 'live' : 'late'}`
+  `${directory}${String(first).padStart(16, '0')}-${last}-${ms}-${isLive ? 'live' : 'late'}`
 
 /** Returns all frames, sorted by their first position. */
 export const listFrames = async (place: Destination): Promise<readonly ArchivedFrame[]> => {
-  const objects = await place.list(folder)
+  const objects = await place.list(directory)
   return objects
     .flatMap(({ name }) => {
       const [, first, last, ms, kind] = namePattern.exec(name) ?? []

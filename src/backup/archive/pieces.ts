@@ -16,7 +16,7 @@ export interface PieceWriter extends Writable {
 }
 
 /** Returns a stream that uploads one piece while it fills the next. */
-export const createPieceWriter = (place: Destination, folder: string): PieceWriter => {
+export const createPieceWriter = (place: Destination, directory: string): PieceWriter => {
   const pieces: BackupFile[] = []
   let chunks: Buffer[] = []
   let bytes = 0
@@ -30,7 +30,7 @@ export const createPieceWriter = (place: Destination, folder: string): PieceWrit
     number += 1
     const name = String(number).padStart(5, '0')
     await writing
-    writing = writeBackupFile(place, folder, name, piece).then((kept) => void pieces.push(kept))
+    writing = writeBackupFile(place, directory, name, piece).then((kept) => void pieces.push(kept))
     // A failure is reported when the next piece is sent.
     writing.catch(() => undefined)
   }

@@ -23,8 +23,8 @@ export const pruneArchive = async (place: Destination, count: number): Promise<v
   await place.remove(frames.filter(({ last }) => last < needed).map(({ name }) => name))
 }
 
-export const removePrefix = async (place: Destination, folder: string): Promise<void> =>
-  place.remove((await place.list(folder)).map(({ name }) => name))
+export const removePrefix = async (place: Destination, directory: string): Promise<void> =>
+  place.remove((await place.list(directory)).map(({ name }) => name))
 
 /** Deletes data that belongs to neither a complete backup nor a running one. */
 export const clearLeftovers = async (place: Destination, now: number): Promise<void> => {
@@ -33,6 +33,7 @@ export const clearLeftovers = async (place: Destination, now: number): Promise<v
   const objects = await place.list(dataPrefix)
   const folderOf = (name: string): string => name.slice(0, name.lastIndexOf('/') + 1)
   for (const { name, ms } of objects) written.set(folderOf(name), Math.max(ms, written.get(folderOf(name)) ?? 0))
-  const isLeftover = (folder: string): boolean => !known.has(folder) && (written.get(folder) ?? 0) < now - silentMsMax
+  const isLeftover = (directory: string): boolean =>
+    !known.has(directory) && (written.get(directory) ?? 0) < now - silentMsMax
   await place.remove(objects.map(({ name }) => name).filter((name) => isLeftover(folderOf(name))))
 }

@@ -26,7 +26,7 @@ export interface Destination {
   readonly name: string
   isEmpty(): Promise<boolean>
   /** Returns all objects under a directory, whose name must end with a slash, in no particular order. */
-  list(folder: string): Promise<readonly StoredObject[]>
+  list(directory: string): Promise<readonly StoredObject[]>
   /** Returns undefined if the object does not exist. */
   read(name: string): Promise<Buffer | undefined>
   write(name: string, bytes: Buffer): Promise<void>

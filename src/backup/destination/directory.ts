@@ -17,9 +17,9 @@ const ofNobody: readonly string[] = [unfinished, 'lost+found']
 /** The age at which a partial file is considered abandoned, ms. No write takes this long. */
 const unfinishedMsMax = 3_600_000
 
-/** @param folder created on the first write */
-export const directoryDestination = (folder: string): Destination => {
-  const unfinishedFolder = join(folder, unfinished)
+/** @param directory created on the first write */
+export const directoryDestination = (directory: string): Destination => {
+  const unfinishedFolder = join(directory, unfinished)
 
   const clearUnfinished = async (): Promise<void> => {
     await mkdir(unfinishedFolder, { recursive: true, mode: 0o700 })
@@ -31,7 +31,7 @@ export const directoryDestination = (folder: string): Destination => {
 
   const write = async (name: string, bytes: Buffer): Promise<void> => {
     await (cleared ??= clearUnfinished())
-    const path = join(folder, name)
+    const path = join(directory, name)
     const partial = join(unfinishedFolder, randomUUID())
     const made = await mkdir(dirname(path), { recursive: true, mode: 0o700 })
     const file = await open(partial, 'wx', 0o600)
@@ -50,19 +50,19 @@ export const directoryDestination = (folder: string): Destination => {
   }
 
   const remove = async (names: readonly string[]): Promise<void> => {
-    for (const name of names) await rm(join(folder, name), { force: true })
-    for (const path of new Set(names.map((name) => dirname(join(folder, name))))) {
+    for (const name of names) await rm(join(directory, name), { force: true })
+    for (const path of new Set(names.map((name) => dirname(join(directory, name))))) {
       await fsyncDirectory(path).catch(orAbsent(undefined))
-      if (path !== folder) await rmdir(path).catch(() => undefined)
+      if (path !== directory) await rmdir(path).catch(() => undefined)
     }
   }
 
-  const told = async <T>(what: string, work: Promise<T>): Promise<T> => {
+  const withContext = async <T>(what: string, work: Promise<T>): Promise<T> => {
     try {
       return await work
     } catch (thrown) {
       if (systemCode(thrown) === undefined) throw thrown
-      throw new AllwriteError('configuration', `could not ${what} "${folder}"`, {
+      throw new AllwriteError('configuration', `could not ${what} "${directory}"`, {
         detail: errorTextOf(thrown),
         cause: thrown,
       })
@@ -70,16 +70,16 @@ export const directoryDestination = (folder: string): Destination => {
   }
 
   return {
-    name: folder,
+    name: directory,
     isEmpty: () =>
-      told(
+      withContext(
         'read',
-        readdir(folder).then((names) => names.every((name) => ofNobody.includes(name)), orAbsent(true)),
+        readdir(directory).then((names) => names.every((name) => ofNobody.includes(name)), orAbsent(true)),
       ),
-    list: (below) => told('read', filesBelow(folder, join(folder, below))),
-    read: (name) => told('read', readFile(join(folder, name)).catch(orAbsent(undefined))),
-    write: (name, bytes) => told('write to', write(name, bytes)),
-    remove: (names) => told('delete from', remove(names)),
+    list: (below) => withContext('read', filesBelow(directory, join(directory, below))),
+    read: (name) => withContext('read', readFile(join(directory, name)).catch(orAbsent(undefined))),
+    write: (name, bytes) => withContext('write to', write(name, bytes)),
+    remove: (names) => withContext('delete from', remove(names)),
   }
 }
 
@@ -90,8 +90,8 @@ const orAbsent =
     throw thrown
   }
 
-const filesBelow = async (root: string, folder: string): Promise<readonly StoredObject[]> => {
-  const entries = await readdir(folder, { recursive: true, withFileTypes: true }).catch(orAbsent([]))
+const filesBelow = async (root: string, directory: string): Promise<readonly StoredObject[]> => {
+  const entries = await readdir(directory, { recursive: true, withFileTypes: true }).catch(orAbsent([]))
   const found = entries
     .filter((entry) => entry.isFile())
     .map(async ({ parentPath, name }) => {

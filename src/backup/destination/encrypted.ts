@@ -44,8 +44,8 @@ export const encryptedDestination = async (place: Destination, key: string): Pro
   return {
     name: place.name,
     isEmpty: () => place.isEmpty(),
-    async list(folder) {
-      const objects = await place.list(folder)
+    async list(directory) {
+      const objects = await place.list(directory)
       return objects.flatMap(({ name, ms }) =>
         name.endsWith(suffix) ? [{ name: name.slice(0, -suffix.length), ms }] : [],
       )

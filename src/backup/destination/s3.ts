@@ -40,7 +40,7 @@ export const s3Destination = async (where: string): Promise<Destination> => {
   let client = await connect(sdk, firstAttemptsMax)
   const patient = await connect(sdk, attemptsMax)
 
-  const told = async <T>(what: string, work: Promise<T>): Promise<T> => {
+  const withContext = async <T>(what: string, work: Promise<T>): Promise<T> => {
     try {
       const value = await work
       client = patient
@@ -95,21 +95,21 @@ export const s3Destination = async (where: string): Promise<Destination> => {
   return {
     name: where,
     isEmpty: () =>
-      told(
+      withContext(
         'read',
         client
           .send(new sdk.ListObjectsV2Command({ Bucket: bucket, Prefix: prefix, MaxKeys: 1 }))
           .then(({ Contents }) => (Contents ?? []).length === 0),
       ),
-    list: (below) => told('read', list(below)),
-    read: (name) => told('read', read(name)),
+    list: (below) => withContext('read', list(below)),
+    read: (name) => withContext('read', read(name)),
     write: async (name, bytes) => {
       // Buckets with Object Lock require a checksum. Content-MD5 is the one that every S3-compatible service supports.
       const ContentMD5 = createHash('md5').update(bytes).digest('base64')
       const input = { Bucket: bucket, Key: prefix + name, Body: bytes, ContentMD5 }
-      await told('write to', client.send(new sdk.PutObjectCommand(input)))
+      await withContext('write to', client.send(new sdk.PutObjectCommand(input)))
     },
-    remove: (names) => told('delete from', remove(names)),
+    remove: (names) => withContext('delete from', remove(names)),
   }
 }
 
@@ -167,8 +167,8 @@ const hints: Readonly<Record<string, string>> = {
 }
 
 const refusal = (message: string, bucket: string, thrown: unknown): AllwriteError => {
-  const { name, message: words } = thrown instanceof Error ? thrown : new Error(String(thrown))
+  const { name, message: text } = thrown instanceof Error ? thrown : new Error(String(thrown))
   const hint = hints[name] ?? (thrown instanceof Error && 'code' in thrown ? 'Check AWS_ENDPOINT_URL.' : undefined)
-  const detail = name === 'NoSuchBucket' ? `There is no bucket "${bucket}".` : words || name
+  const detail = name === 'NoSuchBucket' ? `There is no bucket "${bucket}".` : text || name
   return new AllwriteError('unavailable', message, { detail, hint, cause: thrown })
 }

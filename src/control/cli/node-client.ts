@@ -58,15 +58,15 @@ async function connect(data: string, database: string): Promise<Client> {
       })
     })
   } catch (thrown) {
-    const words = errorTextOf(thrown)
-    const isAboutPassword = words.includes('password') && password === undefined
+    const errorText = errorTextOf(thrown)
+    const isAboutPassword = errorText.includes('password') && password === undefined
     throw new AllwriteError('configuration', `could not log in to ${node.id} as "${appUser}"`, {
-      detail: words.includes('password must be')
+      detail: errorText.includes('password must be')
         ? 'The password was changed, and the new password was not supplied.'
-        : words,
+        : errorText,
       hint: isAboutPassword
         ? `Set PGPASSWORD, add the password to ~/.pgpass, or write it to "${pathsOf(dir).secret}" as appPassword.`
-        : words.includes('client certificate')
+        : errorText.includes('client certificate')
           ? 'Set PGSSLCERT and PGSSLKEY.'
           : undefined,
       cause: thrown,

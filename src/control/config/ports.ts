@@ -14,11 +14,11 @@ import { listenHost, nodePort, nodesMax, portMax } from './options.ts'
 const againMs = 50
 
 /**
- * @param patienceMs how long to wait for ports that processes which were just stopped may still hold
+ * @param timeoutMs how long to wait for ports that processes which were just stopped may still hold
  * @throws AllwriteError configuration, naming the first port that is unavailable
  */
-export async function requireFreePorts(host: string, ports: readonly number[], patienceMs = 0): Promise<void> {
-  const until = performance.now() + patienceMs
+export async function requireFreePorts(host: string, ports: readonly number[], timeoutMs = 0): Promise<void> {
+  const until = performance.now() + timeoutMs
   for (const port of ports) {
     let code = await tryPort(host, port)
     while (code === 'EADDRINUSE' && performance.now() < until) {

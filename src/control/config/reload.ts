@@ -18,7 +18,7 @@ import { checkSettings, checkUserConfigFiles } from './user-config-files.ts'
  * @returns false if the cluster is not running
  * @throws AllwriteError configuration
  */
-export async function reloadConfiguration(dir: string, tell: ProgressCallback): Promise<boolean> {
+export async function reloadConfiguration(dir: string, onProgress: ProgressCallback): Promise<boolean> {
   const { rules, settings } = await checkUserConfigFiles(dir)
   const running = findRunningProcesses(dir)
   if (running === undefined) return false
@@ -27,10 +27,10 @@ export async function reloadConfiguration(dir: string, tell: ProgressCallback): 
   for (const pgBin of binaries) await checkSettings(dir, pgBin)
   for (const target of [...agents.values(), helpers.get('proxy')]) if (target) signalProcess(target, 'SIGHUP')
   await requestSupervisor(dir, 'reload').catch((thrown: unknown) =>
-    tell(`the console did not reload pg_hba.conf: ${AllwriteError.from(thrown).message}`),
+    onProgress(`the console did not reload pg_hba.conf: ${AllwriteError.from(thrown).message}`),
   )
-  tell(`reloading pg_hba.conf (rules: ${rules}) and postgresql.conf (settings: ${settings.length})`)
+  onProgress(`reloading pg_hba.conf (rules: ${rules}) and postgresql.conf (settings: ${settings.length})`)
   const deferred = new Set(settings.map(({ name }) => name).filter(requiresRestart))
-  if (deferred.size > 0) tell(`changes to ${[...deferred].join(', ')} take effect after "allwrite restart --all"`)
+  if (deferred.size > 0) onProgress(`changes to ${[...deferred].join(', ')} take effect after "allwrite restart --all"`)
   return true
 }

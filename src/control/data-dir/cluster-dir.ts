@@ -169,22 +169,22 @@ function makeFolders(path: string, mode: number): void {
  * the lock held.
  * @throws AllwriteError configuration if a file is damaged or a port is out of range
  */
-export function openClusterDir(dir: string, wishes: RequestedSettings): OpenClusterDir {
+export function openClusterDir(dir: string, requested: RequestedSettings): OpenClusterDir {
   const paths = pathsOf(dir)
   const stored = readClusterFile(dir)
-  const first = nodeNumbers(wishes.nodes ?? defaults.nodes)
-  if (stored?.journal === ownEtcd && wishes.journal !== undefined) {
+  const first = nodeNumbers(requested.nodes ?? defaults.nodes)
+  if (stored?.journal === ownEtcd && requested.journal !== undefined) {
     throw new AllwriteError('configuration', 'cannot use --journal with a cluster that runs its own etcd')
   }
-  const journal = wishes.journal ?? stored?.journal
+  const journal = requested.journal ?? stored?.journal
   const machine = stored?.machine
   const version = machine !== undefined ? 4 : journal === undefined ? 2 : 3
   let file: ClusterFile = {
     version,
     members: stored?.members ?? first,
     nextNode: stored?.nextNode ?? first.length + 1,
-    basePort: wishes.basePort ?? stored?.basePort ?? defaults.basePort,
-    fsync: wishes.fsync ?? stored?.fsync ?? defaults.fsync,
+    basePort: requested.basePort ?? stored?.basePort ?? defaults.basePort,
+    fsync: requested.fsync ?? stored?.fsync ?? defaults.fsync,
     ...(journal === undefined ? {} : { journal }),
     ...(machine === undefined ? {} : { machine }),
   }

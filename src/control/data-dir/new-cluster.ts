@@ -35,7 +35,7 @@ export interface NewClusterOptions extends Pick<
 /** The source cluster. */
 export interface ClusterSource {
   /** Copies the source cluster's configuration files into `folder`. */
-  readonly bringFiles: (folder: string) => Promise<void>
+  readonly bringFiles: (directory: string) => Promise<void>
   /** All node numbers that the source cluster ever used. None is assigned to a different node. */
   readonly numbers: readonly number[]
   /** Creates the first node with its data, and the journal. */

@@ -25,7 +25,8 @@ export const readOperatorState = (dir: string): OperatorState => {
   return { paused: paused === true, stopped: numbers(stopped), draining: numbers(draining) }
 }
 
-export const writeOperatorState = (dir: string, orders: OperatorState): void => writeJson(fileOf(dir), orders)
+export const writeOperatorState = (dir: string, operatorState: OperatorState): void =>
+  writeJson(fileOf(dir), operatorState)
 
 /** Deletes the operator state when the cluster stops, so that the next start begins without it. */
 export const clearOperatorState = (dir: string): void => rmSync(fileOf(dir), { force: true })

@@ -16,9 +16,9 @@ export async function restoreClusterDir(
 ): Promise<void> {
   const { readBackupFile, restoreNode } = await import('../../backup/index.ts')
   await makeCluster(options, {
-    async bringFiles(folder) {
+    async bringFiles(directory) {
       for (const file of copy.files) {
-        writeFileSync(join(folder, file.name), await readBackupFile(place, copy, file), { mode: 0o600 })
+        writeFileSync(join(directory, file.name), await readBackupFile(place, copy, file), { mode: 0o600 })
       }
     },
     numbers: copy.nodes.map(([node]) => node),

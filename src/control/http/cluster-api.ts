@@ -88,7 +88,7 @@ export async function serveClusterApi(options: ClusterApiOptions): Promise<Clust
     const denial = path === '/status' || path === '/watch' ? checkReadAccess(request, options) : undefined
     if (denial !== undefined) return deny(response, denial)
     if (path === '/watch') return watch(response)
-    return look(request, response, options)
+    return poll(request, response, options)
   })
   const closeHandshakes = options.tls && acceptTls(server, options.tls)
   await new Promise<void>((resolve, reject) => {
@@ -112,7 +112,7 @@ export async function serveClusterApi(options: ClusterApiOptions): Promise<Clust
   }
 }
 
-function look(request: IncomingMessage, response: ServerResponse, options: ClusterApiOptions): void {
+function poll(request: IncomingMessage, response: ServerResponse, options: ClusterApiOptions): void {
   const { path, query } = targetOf(request)
   if (path === '/metrics') return send(response, 200, metricsType, options.metrics())
   const status = options.status()

@@ -34,7 +34,7 @@ export interface ChannelOptions {
 /** A peer with more unread bytes than this is disconnected. It then reconnects. */
 const unreadBytesMax = 1024 * 1024
 /** How often a process without a supervisor checks that the cluster directory still exists, in ms. */
-const lookEveryMs = 2_000
+const pollEveryMs = 2_000
 /** How long the final message waits for a supervisor to connect, in ms. A supervisor connects as soon as it can. */
 const lastWordsMsMax = 500
 
@@ -43,7 +43,7 @@ export const openChannel = async ({ path, dir, onMessage }: ChannelOptions): Pro
   /** The latest message of each type, in the order in which they were sent. */
   const latest = new Map<ChildMessage['type'], string>()
   const listeners = new Set<Socket>()
-  const say = (message: ChildMessage): void => {
+  const send = (message: ChildMessage): void => {
     const line = lineOf(message)
     latest.delete(message.type)
     // Start-up progress is obsolete once the process is ready.
@@ -54,7 +54,7 @@ export const openChannel = async ({ path, dir, onMessage }: ChannelOptions): Pro
       else listener.write(line)
     }
   }
-  if (path === undefined) return { sendMessage: say, sendFinalMessage: () => Promise.resolve() }
+  if (path === undefined) return { sendMessage: send, sendFinalMessage: () => Promise.resolve() }
 
   const end = (): void => void process.kill(process.pid, 'SIGTERM')
   let heard: () => void = () => undefined
@@ -81,11 +81,11 @@ export const openChannel = async ({ path, dir, onMessage }: ChannelOptions): Pro
   chmodSync(path, 0o600)
   setInterval(() => {
     if (listeners.size === 0 && !existsSync(join(dir, 'cluster.json'))) end()
-  }, lookEveryMs).unref()
+  }, pollEveryMs).unref()
   return {
-    sendMessage: say,
+    sendMessage: send,
     async sendFinalMessage(message) {
-      say(message)
+      send(message)
       if (listeners.size === 0) {
         await new Promise<void>((resolve) => {
           heard = resolve

@@ -26,7 +26,7 @@ const long: ReadonlySet<Command> = new Set(['start', 'add', 'remove', 'restart',
 
 /**
  * Runs one command on the supervisor of `dir`.
- * @param tell receives the progress lines of long-running commands
+ * @param onProgress receives the progress lines of long-running commands
  * @returns the status after the command, or undefined if no supervisor is running
  * @throws AllwriteError unavailable with the supervisor's error text, or if it does not respond; configuration if the
  * cluster belongs to another user
@@ -34,12 +34,12 @@ const long: ReadonlySet<Command> = new Set(['start', 'add', 'remove', 'restart',
 export async function requestSupervisor(
   dir: string,
   request: ControlRequest | Command,
-  tell: ProgressCallback = () => undefined,
+  onProgress: ProgressCallback = () => undefined,
 ): Promise<ClusterStatus | undefined> {
   const runtime = findSocketDir(resolvePath(dir))
   if (runtime === undefined) return undefined
   const asked: ControlRequest = typeof request === 'string' ? { command: request } : request
-  return (await sendControlRequest(socketsIn(runtime).control, asked, tell))?.status
+  return (await sendControlRequest(socketsIn(runtime).control, asked, onProgress))?.status
 }
 
 /**
@@ -71,11 +71,11 @@ export async function requestConsoleLink(dir: string): Promise<string | undefine
 export async function sendControlRequest(
   path: string,
   request: ControlRequest,
-  tell: ProgressCallback = () => undefined,
+  onProgress: ProgressCallback = () => undefined,
 ): Promise<Extract<ControlResult, { ok: true }> | undefined> {
   const { command } = request
   const withinMs = long.has(command) ? startWithinMsMax : command === 'reload' ? reloadWithinMsMax : answerWithinMsMax
-  const result = await exchange(path, `${JSON.stringify(request)}\n`, withinMs, tell)
+  const result = await exchange(path, `${JSON.stringify(request)}\n`, withinMs, onProgress)
   if (result === undefined || result.ok) return result
   const { message, ...details } = result.error
   throw new AllwriteError('unavailable', message, details)
@@ -85,7 +85,7 @@ function exchange(
   path: string,
   request: string,
   withinMs: number,
-  tell: ProgressCallback,
+  onProgress: ProgressCallback,
 ): Promise<ControlResult | undefined> {
   return new Promise((resolve, reject) => {
     const socket = connect({ path })
@@ -101,7 +101,7 @@ function exchange(
     lines.on('line', (line) => {
       try {
         const answer = parseAnswer(line)
-        if ('progress' in answer) tell(answer.progress)
+        if ('progress' in answer) onProgress(answer.progress)
         else if ('ok' in answer) result = answer
       } catch (thrown) {
         socket.destroy(AllwriteError.from(thrown, 'protocol'))

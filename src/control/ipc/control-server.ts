@@ -18,23 +18,27 @@ export interface ControlTarget {
   /** Shuts down all processes cleanly. A second call waits for the first. */
   stop(): Promise<void>
   /** Sends SIGKILL to a node's agent and server. The node is not restarted. */
-  killNode(id: number, tell: ProgressCallback): Promise<void>
-  stopNode(id: number, tell: ProgressCallback): Promise<void>
+  killNode(id: number, onProgress: ProgressCallback): Promise<void>
+  stopNode(id: number, onProgress: ProgressCallback): Promise<void>
   /** Starts a node and resolves when it is ready. Resolves immediately if it is already running. */
-  startNode(id: number, tell: ProgressCallback): Promise<void>
+  startNode(id: number, onProgress: ProgressCallback): Promise<void>
   /** Adds nodes one at a time, and resolves when all of them are serving. */
-  addNodes(count: number, tell: ProgressCallback): Promise<void>
+  addNodes(count: number, onProgress: ProgressCallback): Promise<void>
   /** Removes a node permanently (see operations.ts). */
-  removeNode(id: number, tell: ProgressCallback): Promise<void>
+  removeNode(id: number, onProgress: ProgressCallback): Promise<void>
   /** Permanently removes another machine that was lost, with all its nodes. */
-  removeMachine(machine: number, tell: ProgressCallback): Promise<void>
+  removeMachine(machine: number, onProgress: ProgressCallback): Promise<void>
   /** Restarts the given nodes, or all running nodes, one at a time. */
-  restartNodes(ids: readonly number[] | undefined, pgBin: string | undefined, tell: ProgressCallback): Promise<void>
+  restartNodes(
+    ids: readonly number[] | undefined,
+    pgBin: string | undefined,
+    onProgress: ProgressCallback,
+  ): Promise<void>
   /**
    * Sends new sessions to other nodes and closes each existing session when its transaction ends. Resolves when all are
    * closed, or after a timeout.
    */
-  drainNode(id: number, tell: ProgressCallback): Promise<void>
+  drainNode(id: number, onProgress: ProgressCallback): Promise<void>
   undrainNode(id: number): Promise<void>
   /** Makes the proxies hold back new work, or release it. */
   setPaused(wanted: boolean): Promise<void>
@@ -109,27 +113,27 @@ const reportEveryMs = 250
 
 /** Listens on `path`. Replacing a socket left by a killed predecessor is safe, because the cluster's lock is held. */
 export const serveControl = (path: string, controlled: ControlTarget): Promise<AsyncDisposable> =>
-  serveLines(path, async (request, asker) => {
+  serveLines(path, async (request, client) => {
     if (request['command'] === 'token') {
       const { address } = request
       const token = await controlled.makeToken(typeof address === 'string' ? address : undefined)
       return { status: controlled.status(), token }
     }
     if (request['command'] === 'console') return { status: controlled.status(), link: controlled.createConsoleLink() }
-    if (request['command'] === 'follow') await follow(controlled, asker)
-    else await run(request, controlled, (progress) => asker.send({ progress }))
+    if (request['command'] === 'follow') await follow(controlled, client)
+    else await run(request, controlled, (progress) => client.send({ progress }))
     return { status: controlled.status() }
   })
 
 async function follow(controlled: ControlTarget, { send, gone }: LineClient): Promise<void> {
-  const tell = () => send({ report: controlled.report() })
-  tell()
-  const timer = setInterval(tell, reportEveryMs)
+  const onProgress = () => send({ report: controlled.report() })
+  onProgress()
+  const timer = setInterval(onProgress, reportEveryMs)
   await gone
   clearInterval(timer)
 }
 
-async function run(request: Fields, controlled: ControlTarget, tell: ProgressCallback): Promise<void> {
+async function run(request: Fields, controlled: ControlTarget, onProgress: ProgressCallback): Promise<void> {
   const { node, nodes, count, pgBin } = request
   const command = commands.find((known) => known === request['command'])
   switch (command) {
@@ -141,21 +145,21 @@ async function run(request: Fields, controlled: ControlTarget, tell: ProgressCal
       setImmediate(() => void controlled.stop().catch(() => undefined))
       return
     case 'stop_node':
-      return controlled.stopNode(nodeOf(node), tell)
+      return controlled.stopNode(nodeOf(node), onProgress)
     case 'kill':
-      return controlled.killNode(nodeOf(node), tell)
+      return controlled.killNode(nodeOf(node), onProgress)
     case 'start':
-      return controlled.startNode(nodeOf(node), tell)
+      return controlled.startNode(nodeOf(node), onProgress)
     case 'add':
-      return controlled.addNodes(typeof count === 'number' && count >= 1 ? count : 1, tell)
+      return controlled.addNodes(typeof count === 'number' && count >= 1 ? count : 1, onProgress)
     case 'remove': {
       const machine = /^m([1-9]\d*)$/.exec(String(node))?.[1]
       return machine === undefined
-        ? controlled.removeNode(nodeOf(node), tell)
-        : controlled.removeMachine(Number(machine), tell)
+        ? controlled.removeNode(nodeOf(node), onProgress)
+        : controlled.removeMachine(Number(machine), onProgress)
     }
     case 'drain':
-      return controlled.drainNode(nodeOf(node), tell)
+      return controlled.drainNode(nodeOf(node), onProgress)
     case 'undrain':
       return controlled.undrainNode(nodeOf(node))
     case 'pause':
@@ -163,7 +167,7 @@ async function run(request: Fields, controlled: ControlTarget, tell: ProgressCal
       return controlled.setPaused(command === 'pause')
     case 'restart': {
       const ids = Array.isArray(nodes) ? nodes.map(nodeOf) : undefined
-      return controlled.restartNodes(ids, typeof pgBin === 'string' ? pgBin : undefined, tell)
+      return controlled.restartNodes(ids, typeof pgBin === 'string' ? pgBin : undefined, onProgress)
     }
     case 'reload':
       return controlled.reloadRules()

@@ -23,7 +23,7 @@ export interface LineClient {
 }
 
 /** Handles a request. Returns the fields that the last line contains in addition to `ok: true`. */
-export type LineHandler = (request: Fields, asker: LineClient) => Promise<object>
+export type LineHandler = (request: Fields, client: LineClient) => Promise<object>
 
 /** The maximum size of a request. Valid requests are very short. */
 const requestBytesMax = 4096
@@ -74,9 +74,9 @@ function answerLine(socket: Socket, answer: LineHandler): void {
   socket.on('data', onData)
 }
 
-async function settled(line: string, answer: LineHandler, asker: LineClient): Promise<object> {
+async function settled(line: string, answer: LineHandler, client: LineClient): Promise<object> {
   try {
-    return { ok: true, ...(await answer(fieldsOf(JSON.parse(line)), asker)) }
+    return { ok: true, ...(await answer(fieldsOf(JSON.parse(line)), client)) }
   } catch (thrown) {
     const { message, detail, hint } = AllwriteError.from(thrown)
     const error: LineError = {

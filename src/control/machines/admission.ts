@@ -94,8 +94,8 @@ export interface JoinOptions {
  * @returns false if `dir` already belongs to a machine of a cluster
  * @throws AllwriteError with the error text that the cluster returned
  */
-export const joinCluster = async (wishes: JoinOptions, tell: ProgressCallback): Promise<boolean> => {
-  const dir = makeClusterDir(wishes.dir)
+export const joinCluster = async (requested: JoinOptions, onProgress: ProgressCallback): Promise<boolean> => {
+  const dir = makeClusterDir(requested.dir)
   const before = readClusterFile(dir)
   if (before?.machine !== undefined) return false
   if (before !== undefined) {
@@ -108,10 +108,10 @@ export const joinCluster = async (wishes: JoinOptions, tell: ProgressCallback): 
   const known = readJson(idPath)?.['id']
   const id = typeof known === 'string' ? known : randomUUID()
   writeJson(idPath, { id })
-  const basePort = wishes.basePort ?? defaults.basePort
-  const stream = await connectAsGuest(wishes.address, parseTokenFingerprint(wishes.token), serviceNames.join)
-  const host = wishes.host ?? stream.localAddress ?? '127.0.0.1'
-  const { token, nodes, zone } = wishes
+  const basePort = requested.basePort ?? defaults.basePort
+  const stream = await connectAsGuest(requested.address, parseTokenFingerprint(requested.token), serviceNames.join)
+  const host = requested.host ?? stream.localAddress ?? '127.0.0.1'
+  const { token, nodes, zone } = requested
   const request: JoinRequest = {
     token,
     id,
@@ -124,14 +124,14 @@ export const joinCluster = async (wishes: JoinOptions, tell: ProgressCallback): 
   let admission: Admission | undefined
   for await (const line of createInterface({ input: stream })) {
     const answer: { progress: string } | { ok: false; error: LineError } | ({ ok: true } & Admission) = JSON.parse(line)
-    if ('progress' in answer) tell(answer.progress)
+    if ('progress' in answer) onProgress(answer.progress)
     else if (answer.ok) admission = answer
     else throw new AllwriteError('unavailable', answer.error.message, answer.error)
   }
   if (admission === undefined)
     throw new AllwriteError('unavailable', 'the cluster closed the connection before the join completed')
   await settle(dir, admission, { host, basePort })
-  tell(`joined the cluster as machine m${admission.machine}`)
+  onProgress(`joined the cluster as machine m${admission.machine}`)
   return true
 }
 

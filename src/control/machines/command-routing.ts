@@ -12,21 +12,21 @@ export const createCommandRouter = (
   machines: Pick<Machines, 'others' | 'ownerOf'>,
 ): ControlTarget => {
   /** Runs a command on the machine that hosts the node. */
-  const at = (id: number, command: Command, tell: ProgressCallback, here: () => Promise<void>): Promise<void> => {
+  const at = (id: number, command: Command, onProgress: ProgressCallback, here: () => Promise<void>): Promise<void> => {
     const owner = machines.ownerOf(id)
-    return owner === undefined ? here() : owner.sendRequest({ command, node: `n${id}` }, tell)
+    return owner === undefined ? here() : owner.sendRequest({ command, node: `n${id}` }, onProgress)
   }
   return {
     ...own,
-    killNode: (id, tell) => at(id, 'kill', tell, () => own.killNode(id, tell)),
-    stopNode: (id, tell) => at(id, 'stop_node', tell, () => own.stopNode(id, tell)),
-    startNode: (id, tell) => at(id, 'start', tell, () => own.startNode(id, tell)),
-    removeNode: (id, tell) => at(id, 'remove', tell, () => own.removeNode(id, tell)),
-    drainNode: (id, tell) => at(id, 'drain', tell, () => own.drainNode(id, tell)),
+    killNode: (id, onProgress) => at(id, 'kill', onProgress, () => own.killNode(id, onProgress)),
+    stopNode: (id, onProgress) => at(id, 'stop_node', onProgress, () => own.stopNode(id, onProgress)),
+    startNode: (id, onProgress) => at(id, 'start', onProgress, () => own.startNode(id, onProgress)),
+    removeNode: (id, onProgress) => at(id, 'remove', onProgress, () => own.removeNode(id, onProgress)),
+    drainNode: (id, onProgress) => at(id, 'drain', onProgress, () => own.drainNode(id, onProgress)),
     undrainNode: (id) => at(id, 'undrain', silent, () => own.undrainNode(id)),
-    async restartNodes(ids, pgBin, tell) {
+    async restartNodes(ids, pgBin, onProgress) {
       const here = ids?.filter((id) => machines.ownerOf(id) === undefined)
-      if (here === undefined || here.length > 0) await own.restartNodes(here, pgBin, tell)
+      if (here === undefined || here.length > 0) await own.restartNodes(here, pgBin, onProgress)
       for (const other of machines.others) {
         const there = ids?.filter((id) => machines.ownerOf(id) === other).map((id) => `n${id}`)
         if (there?.length === 0) continue
@@ -35,7 +35,7 @@ export const createCommandRouter = (
           ...(there && { nodes: there }),
           ...(pgBin === undefined ? {} : { pgBin }),
         } as const
-        await other.sendRequest(request, tell)
+        await other.sendRequest(request, onProgress)
       }
     },
   }

@@ -27,14 +27,14 @@ export interface JoinHandlerOptions {
  * Handles a machine's request to join.
  * @throws AllwriteError with the reason if the request is rejected
  */
-export type JoinHandler = (request: Fields, tell: ProgressCallback) => Promise<Admission>
+export type JoinHandler = (request: Fields, onProgress: ProgressCallback) => Promise<Admission>
 
 export const createJoinHandler = ({ cluster, registry, etcd, renewJournal }: JoinHandlerOptions): JoinHandler => {
   const { dir, secrets } = cluster
   let sharing: Promise<void> | undefined
   /** Moves the journal to etcd, so that other machines can use it. */
-  const shareJournal = async (tell: ProgressCallback): Promise<void> => {
-    tell('starting etcd for the journal')
+  const shareJournal = async (onProgress: ProgressCallback): Promise<void> => {
+    onProgress('starting etcd for the journal')
     await etcd.begin()
     // After a crash from this point on, the next start completes the move.
     cluster.change({ journal: ownEtcd })
@@ -53,7 +53,7 @@ export const createJoinHandler = ({ cluster, registry, etcd, renewJournal }: Joi
     etcd.run()
   }
 
-  return async (request, tell) => {
+  return async (request, onProgress) => {
     const requireToken = (against: Registry): void =>
       checkToken(secrets.agentSecret, String(request['token']), Date.now(), removedMachines(against).length)
     requireToken(registry.now())
@@ -74,7 +74,8 @@ export const createJoinHandler = ({ cluster, registry, etcd, renewJournal }: Joi
           'After a power failure, its nodes are rebuilt from the start of the journal, which a cluster of several machines does not retain.',
       })
     }
-    if (cluster.file.journal === undefined) await (sharing ??= shareJournal(tell).finally(() => (sharing = undefined)))
+    if (cluster.file.journal === undefined)
+      await (sharing ??= shareJournal(onProgress).finally(() => (sharing = undefined)))
     const next = await registry.change((before) => {
       // This machine's copy of the registry may have missed a removal.
       requireToken(before)

@@ -25,7 +25,7 @@ export interface LinkConfig {
   /** The cluster directory, which contains the certificates. */
   readonly dir: string
   readonly offers: Readonly<Record<string, LinkService>>
-  readonly ways: readonly Tunnel[]
+  readonly tunnels: readonly Tunnel[]
   /** Names of the removed machines. Absent if a supervisor of an earlier release wrote the file. */
   readonly revoked?: readonly string[]
 }
@@ -36,7 +36,7 @@ export const serviceNames = { supervisor: 'supervisor', journal: 'journal', join
 /**
  * Returns the path of a node's log of certification results. For a remote node, it is a socket that the link forwards.
  */
-const verdictsIn = (folder: string): string => `${folder}/verdicts`
+const verdictsIn = (directory: string): string => `${directory}/verdicts`
 
 export interface LinkPlan {
   readonly dir: string
@@ -55,30 +55,30 @@ export const linkConfig = ({ dir, runtimeDir, basePort, host, port, machine, reg
     [serviceNames.journal]: { socket: sockets.journal },
     [serviceNames.join]: { socket: sockets.join },
   }
-  const ways: Tunnel[] = []
+  const tunnels: Tunnel[] = []
   for (const entry of registry.machines) {
     if (entry.machine === machine) continue
     const to = { name: machineName(entry.machine), host: entry.host, port: entry.port }
-    ways.push({ at: { socket: sockets.supervisorOf(entry.machine) }, machine: to, name: serviceNames.supervisor })
-    ways.push({ at: { socket: sockets.journalOf(entry.machine) }, machine: to, name: serviceNames.journal })
+    tunnels.push({ at: { socket: sockets.supervisorOf(entry.machine) }, machine: to, name: serviceNames.supervisor })
+    tunnels.push({ at: { socket: sockets.journalOf(entry.machine) }, machine: to, name: serviceNames.journal })
   }
   for (const { node, machine: owner } of registry.members) {
     const names = { server: `server n${node}`, clients: `clients n${node}`, verdicts: `verdicts n${node}` }
-    const folder = sockets.node(node)
+    const directory = sockets.node(node)
     const port = nodePort(basePort, node)
     const entry = registry.machines.find((other) => other.machine === owner)
     if (owner === machine) {
-      offers[names.server] = { socket: serverSocketIn(folder) }
+      offers[names.server] = { socket: serverSocketIn(directory) }
       offers[names.clients] = { port }
       offers[names.verdicts] = { file: verdictsIn(pathsOf(dir).node(node)) }
     } else if (entry !== undefined) {
       const to = { name: machineName(owner), host: entry.host, port: entry.port }
-      ways.push({ at: { socket: serverSocketIn(folder) }, machine: to, name: names.server })
-      ways.push({ at: { port }, machine: to, name: names.clients })
-      ways.push({ at: { socket: verdictsIn(folder) }, machine: to, name: names.verdicts })
+      tunnels.push({ at: { socket: serverSocketIn(directory) }, machine: to, name: names.server })
+      tunnels.push({ at: { port }, machine: to, name: names.clients })
+      tunnels.push({ at: { socket: verdictsIn(directory) }, machine: to, name: names.verdicts })
     }
   }
-  return { host, port, dir, offers, ways, revoked: removedMachines(registry).map(machineName) }
+  return { host, port, dir, offers, tunnels, revoked: removedMachines(registry).map(machineName) }
 }
 
 /**

@@ -68,7 +68,7 @@ export interface Machines extends AsyncDisposable {
   /** Returns the command line with which another machine joins. */
   makeToken(address: string | undefined): Promise<string>
   /** Permanently removes a lost machine from the cluster. */
-  remove(machine: number, tell: ProgressCallback): Promise<void>
+  remove(machine: number, onProgress: ProgressCallback): Promise<void>
   /** Registers a new node on this machine and returns its number. Returns undefined if the registry is not shared. */
   allocateNodeNumber(): Promise<number | undefined>
   /** Removes one of this machine's nodes from the registry. */
@@ -93,7 +93,7 @@ export interface MachinesOptions {
   readonly renewJournal: () => Promise<void>
   /** Switches the journal process to a new etcd address. */
   readonly moveJournal: (etcd: string) => void
-  readonly tell: ProgressCallback
+  readonly onProgress: ProgressCallback
   /** Called when the state of a node on another machine has changed. */
   readonly onChange: () => void
   /** Called when nodes were added or removed on other machines. */
@@ -149,7 +149,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
     refreshRegistry: registry.refresh,
     onPoll: () => reportQuorum(),
     isLive: (machine) => others.get(machine)?.isLive ?? false,
-    tell: options.tell,
+    onProgress: options.onProgress,
   })
   const etcdAddress = (): string => {
     const { journal = '' } = cluster.file
@@ -167,7 +167,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
 
     link.reload()
     etcd.revokeRemoved().catch((thrown: unknown) => {
-      options.tell(`could not write the certificate revocation list: ${AllwriteError.from(thrown).message}`)
+      options.onProgress(`could not write the certificate revocation list: ${AllwriteError.from(thrown).message}`)
     })
     const { machines } = registry.now()
     for (const [machine, other] of others) {
@@ -205,7 +205,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
     const missing = missingQuorum(status() ?? [])
     if (missing === undefined) quorumSeenAt = performance.now()
     else if (performance.now() - quorumSeenAt < quorumGraceMs) return
-    if (missing !== reportedQuorum) options.tell(missing ?? 'quorum reached')
+    if (missing !== reportedQuorum) options.onProgress(missing ?? 'quorum reached')
     reportedQuorum = missing
   }
 
@@ -324,7 +324,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
       const token = makeToken(secrets.agentSecret, authority, Date.now(), removedMachines(current).length)
       return `allwrite join ${host}:${port} --token ${token}`
     },
-    async remove(machine, tell) {
+    async remove(machine, onProgress) {
       await removeMachine({
         machine,
         others: [...others.values()],
@@ -333,7 +333,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
         etcdAddress: etcdAddress(),
         isOwnEtcd: cluster.file.journal === ownEtcd,
         journalSocket: sockets.journal,
-        tell,
+        onProgress,
       })
     },
     async allocateNodeNumber() {

@@ -50,7 +50,7 @@ export interface ManagedEtcdOptions {
   /** Called after each poll of the members. */
   readonly onPoll: () => void
   readonly isLive: (machine: number) => boolean
-  readonly tell: ProgressCallback
+  readonly onProgress: ProgressCallback
 }
 
 export interface ManagedEtcd {
@@ -80,7 +80,7 @@ export interface ManagedEtcd {
 }
 
 /** The interval between polls of the member list, and between attempts to start the member, in ms. */
-const lookEveryMs = 2_000
+const pollEveryMs = 2_000
 /** The minimum time between two leader transfers, in ms. Commits wait during a transfer. */
 const leaderStaysMs = 60_000
 /** The timeout for reading the member list, in ms. */
@@ -89,7 +89,7 @@ const answerMsMax = 10_000
 const probeMsMax = 3_000
 
 export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
-  const { dir, self, registry, tell } = options
+  const { dir, self, registry, onProgress } = options
   const machines = () => registry().machines
   const closing = new AbortController()
   let member: LocalEtcdMember | undefined
@@ -129,7 +129,7 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     const { ca, cert, key, crl } = credentialFiles(dir)
     member = openEtcdMember({
       dir: join(dir, 'etcd'),
-      bin: await findEtcd(options.bin, tell, { dir: join(dir, 'etcd') }),
+      bin: await findEtcd(options.bin, onProgress, { dir: join(dir, 'etcd') }),
       name: machineName(machine),
       host,
       listen: options.listenAt(host),
@@ -137,7 +137,7 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
       peerPort: etcd.peers,
       tls: { ca, cert, key },
       crlFile: crl,
-      notify: (text) => tell(`etcd: ${text}`),
+      notify: (text) => onProgress(`etcd: ${text}`),
     })
     return member
   }
@@ -196,7 +196,7 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
   }
 
   /** Only the first live machine changes the membership. Several machines could each apply a part of a change. */
-  const look = async (): Promise<void> => {
+  const check = async (): Promise<void> => {
     // A process is started only after its member was added, so a list read after this line must contain it.
     const hasStarted = isMember || member?.pid !== undefined
     const polled = await poll()
@@ -238,7 +238,7 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     await moveLeader(etcd, voting.get(better) ?? 0n, signal)
   }
 
-  let told = ''
+  let reported = ''
   const keepMember = async (): Promise<void> => {
     // A two-machine cluster has one voting member. If the third machine is removed, one of the two remaining members is
     // removed too, and rejoins as a learner.
@@ -249,12 +249,12 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     try {
       await takePart(signal)
       isMember = !signal.aborted
-      told = ''
+      reported = ''
     } catch (thrown) {
       if (signal.aborted) return
       const { message, hint = '' } = AllwriteError.from(thrown)
-      if (told !== message) tell(`this machine is not a voting member of etcd: ${message} ${hint}`.trim())
-      told = message
+      if (reported !== message) onProgress(`this machine is not a voting member of etcd: ${message} ${hint}`.trim())
+      reported = message
     }
   }
 
@@ -262,7 +262,7 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     const { signal } = closing
     while (!signal.aborted) {
       await work()
-      await delay(lookEveryMs, undefined, { signal }).catch(() => undefined)
+      await delay(pollEveryMs, undefined, { signal }).catch(() => undefined)
     }
   }
 
@@ -281,7 +281,7 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     run() {
       // The two loops run concurrently, because this member may be unable to join until this machine has promoted
       // another one. A failed poll or membership change is repeated. A missing quorum is reported through onPoll.
-      running ??= Promise.all([repeat(keepMember), repeat(() => look().catch(() => undefined))])
+      running ??= Promise.all([repeat(keepMember), repeat(() => check().catch(() => undefined))])
     },
     release() {
       closing.abort()

@@ -29,8 +29,8 @@ import { readRegistry, writeRegistry } from './registry.ts'
  * Returns the last position in this machine's copy of the journal.
  * @throws AllwriteError configuration if the cluster is running
  */
-export const readLocalJournalPosition = (folder: string): Promise<Position> =>
-  alone(folder, async (dir) => {
+export const readLocalJournalPosition = (directory: string): Promise<Position> =>
+  alone(directory, async (dir) => {
     await using journal = await openCopy(pathsOf(dir).journal)
     return (await journal.tail()).last
   })
@@ -39,8 +39,8 @@ export const readLocalJournalPosition = (folder: string): Promise<Position> =>
  * Turns this machine into a single-machine cluster.
  * @throws AllwriteError configuration if the cluster is running or has only one machine
  */
-export const recoverSingleMachine = (folder: string, tell: ProgressCallback): Promise<void> =>
-  alone(folder, async (dir) => {
+export const recoverSingleMachine = (directory: string, onProgress: ProgressCallback): Promise<void> =>
+  alone(directory, async (dir) => {
     const cluster = openClusterDir(dir, { nodes: undefined, basePort: undefined, fsync: undefined, journal: undefined })
     const registry = readRegistry(dir)
     const { machine, journal, members } = cluster.file
@@ -57,11 +57,11 @@ export const recoverSingleMachine = (folder: string, tell: ProgressCallback): Pr
     const { removed, journal: journalDir } = pathsOf(dir)
     const stamp = new Date().toISOString().replaceAll(/[-:]|\.\d+/g, '')
     mkdirSync(removed, { recursive: true, mode: 0o700 })
-    tell('copying the journal')
+    onProgress('copying the journal')
     const last = await leaveEtcd(journalDir, {
       aside: join(removed, `journal-${stamp}`),
       members,
-      onUncleanStop: (copied) => reconcileNodes(cluster, copied, tell),
+      onUncleanStop: (copied) => reconcileNodes(cluster, copied, onProgress),
     })
     await issueMachineCertificate(dir, self.machine, self.host, await makeAuthority('allwrite'))
     const left = members.map((node) => ({ node, machine: self.machine }))
@@ -70,7 +70,7 @@ export const recoverSingleMachine = (folder: string, tell: ProgressCallback): Pr
     cluster.change({ journal: undefined })
     await fsyncDirectory(dir)
     const names = members.map((node) => `n${node}`).join(', ')
-    tell(
+    onProgress(
       `${machineName(self.machine)} is now the only machine of the cluster, with ${names}, recovered to position ${last}; start it with "allwrite up"`,
     )
   })
@@ -78,7 +78,7 @@ export const recoverSingleMachine = (folder: string, tell: ProgressCallback): Pr
 const reconcileNodes = async (
   { dir, file, secrets }: ClusterDir,
   last: Position,
-  tell: ProgressCallback,
+  onProgress: ProgressCallback,
 ): Promise<SurvivorProgress> => {
   const paths = pathsOf(dir)
   const nodes = file.members.map((node): Survivor => {
@@ -91,13 +91,13 @@ const reconcileNodes = async (
       pgBin: typeof pgBin === 'string' ? pgBin : undefined,
     }
   })
-  if (nodes.some(({ pgBin }) => pgBin === undefined)) await installPostgres(tell)
+  if (nodes.some(({ pgBin }) => pgBin === undefined)) await installPostgres(onProgress)
   const login = { database, agentPassword: secrets.agentSecret }
-  return reconcileSurvivors({ ...login, dir, nodes, last, userSettings: paths.settings, onProgress: tell })
+  return reconcileSurvivors({ ...login, dir, nodes, last, userSettings: paths.settings, onProgress })
 }
 
-const alone = async <T>(folder: string, work: (dir: string) => Promise<T>): Promise<T> => {
-  const dir = makeClusterDir(folder)
+const alone = async <T>(directory: string, work: (dir: string) => Promise<T>): Promise<T> => {
+  const dir = makeClusterDir(directory)
   const lock = await lockCluster(dir)
   try {
     if (findRunningProcesses(dir) !== undefined) {

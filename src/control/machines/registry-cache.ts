@@ -12,7 +12,7 @@ import { openRegistry, readRegistry, writeRegistry } from './registry.ts'
 import type { MachineEntry, Registry, RegistryStore } from './registry.ts'
 
 /** The polling interval for the registry, in ms. */
-const lookEveryMs = 1_000
+const pollEveryMs = 1_000
 /** The timeout for a registry change in etcd, in ms. */
 const changeWithinMsMax = 20_000
 
@@ -122,7 +122,7 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
   }
 
   let isSaid = false
-  const say = async (): Promise<boolean> => {
+  const send = async (): Promise<boolean> => {
     const known = now()
     if (JSON.stringify(withWishes(known)) !== JSON.stringify(known)) await change(withWishes)
     return true
@@ -145,11 +145,11 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
     refresh,
     async watch(signal) {
       while (!signal.aborted) {
-        await delay(lookEveryMs, undefined, { signal })
+        await delay(pollEveryMs, undefined, { signal })
         // The journal reports an etcd that does not respond.
         await refresh(AbortSignal.any([signal, AbortSignal.timeout(changeWithinMsMax)])).catch(() => undefined)
         // Publish the options only once, because another machine may set a different preferred zone later.
-        if (isShared() && !isSaid && !signal.aborted) isSaid = await say().catch(() => false)
+        if (isShared() && !isSaid && !signal.aborted) isSaid = await send().catch(() => false)
       }
     },
     [Symbol.dispose]: () => store?.[Symbol.dispose](),

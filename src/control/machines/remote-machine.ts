@@ -27,7 +27,7 @@ export interface RemoteMachine extends Disposable {
    * Runs a command on that machine.
    * @throws AllwriteError unavailable with the machine's error text, or if it does not respond
    */
-  sendRequest(request: ControlRequest, tell: ProgressCallback): Promise<void>
+  sendRequest(request: ControlRequest, onProgress: ProgressCallback): Promise<void>
 }
 
 export interface RemoteMachineOptions {
@@ -54,12 +54,12 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
   let openedAt = 0
   let shown = ''
 
-  const hear = (line: string): void => {
+  const onLine = (line: string): void => {
     // The shape is not validated, because the peer presented a cluster certificate and runs the same or a similar
     // version.
     const answer: ControlResponse = JSON.parse(line)
     if ('report' in answer) last = { report: answer.report, at: performance.now() }
-    look()
+    poll()
   }
   const open = (): void => {
     openedAt = performance.now()
@@ -72,7 +72,7 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     lines.on('error', () => undefined)
     lines.on('line', (line) => {
       try {
-        hear(line)
+        onLine(line)
       } catch {
         opened.destroy()
       }
@@ -83,19 +83,19 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
   }
 
   const stateOf = (node: number): NodeState => {
-    const told = last?.report.nodes.find(({ id }) => id === node)
+    const reported = last?.report.nodes.find(({ id }) => id === node)
     const silentMs = last === undefined ? Infinity : performance.now() - last.at
-    if (told === undefined || silentMs > hungMsMax) return 'down'
-    return silentMs > silentMsMax && wouldServe(told.state) ? 'silent' : told.state
+    if (reported === undefined || silentMs > hungMsMax) return 'down'
+    return silentMs > silentMsMax && wouldServe(reported.state) ? 'silent' : reported.state
   }
-  const look = (): void => {
+  const poll = (): void => {
     const now = (last?.report.nodes ?? []).map(({ id, draining }) => `${id} ${stateOf(id)} ${draining}`).join()
     if (now === shown) return
     shown = now
     onChange()
   }
   const timer = setInterval(() => {
-    look()
+    poll()
     // Reconnect. After a partition, the old connection would deliver its reports late, and later the longer it lasted.
     if (performance.now() - Math.max(openedAt, last?.at ?? 0) > hungMsMax) socket?.destroy()
   }, againMs)
@@ -110,32 +110,32 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
       return last?.report.details
     },
     report(id) {
-      const told = last?.report.nodes.find((node) => node.id === id)
+      const reported = last?.report.nodes.find((node) => node.id === id)
       const state = stateOf(id)
-      const isAway = state === 'down' && told?.state !== 'down'
-      const note = isAway ? `${name} at ${entry.host}:${entry.port} is not responding` : told?.status.note
+      const isAway = state === 'down' && reported?.state !== 'down'
+      const note = isAway ? `${name} at ${entry.host}:${entry.port} is not responding` : reported?.status.note
       return {
         id,
         name: `n${id}`,
         state,
-        draining: told?.draining ?? false,
-        word: told?.word ?? undefined,
+        draining: reported?.draining ?? false,
+        word: reported?.word ?? undefined,
         isFar,
         status(journalPosition) {
-          const position = told?.status.position ?? 0
+          const position = reported?.status.position ?? 0
           return {
-            ...(told?.status ?? unheard),
+            ...(reported?.status ?? unheard),
             id: `n${id}`,
             url: urlOf(id),
             state,
-            lag: told?.word ? Math.max(journalPosition - position, 0) : 0,
+            lag: reported?.word ? Math.max(journalPosition - position, 0) : 0,
             ...(note === undefined ? {} : { note }),
           }
         },
       }
     },
-    async sendRequest(request, tell) {
-      if ((await sendControlRequest(socketPath, request, tell)) !== undefined) return
+    async sendRequest(request, onProgress) {
+      if ((await sendControlRequest(socketPath, request, onProgress)) !== undefined) return
       throw new AllwriteError('unavailable', `${name} at ${entry.host}:${entry.port} is not responding`)
     },
     [Symbol.dispose]: () => {

@@ -26,19 +26,19 @@ export interface RemovalOptions {
   /** True if the cluster's own machines run etcd. */
   readonly isOwnEtcd: boolean
   readonly journalSocket: string
-  readonly tell: ProgressCallback
+  readonly onProgress: ProgressCallback
 }
 
 /** The timeout for the removal of the machine's etcd member, in ms. */
 const leaveWithinMsMax = 60_000
-const lookMs = 500
+const pollMs = 500
 
 /**
  * @throws AllwriteError configuration if the machine does not exist or is running; unavailable if its etcd member
  * cannot be removed yet
  */
 export const removeMachine = async (options: RemovalOptions): Promise<void> => {
-  const { machine, others, change, etcdAddress, tell } = options
+  const { machine, others, change, etcdAddress, onProgress } = options
   const name = machineName(machine)
   const other = others.find(({ entry }) => entry.machine === machine)
   if (other === undefined) {
@@ -48,7 +48,7 @@ export const removeMachine = async (options: RemovalOptions): Promise<void> => {
   }
   // A machine that has just stopped counts as live until its reports are overdue.
   const overdue = performance.now() + silentMsMax
-  while (other.isLive && performance.now() < overdue) await delay(lookMs)
+  while (other.isLive && performance.now() < overdue) await delay(pollMs)
   if (other.isLive) {
     throw new AllwriteError('configuration', `cannot remove ${name} while it is running`, {
       hint: `Run "allwrite stop" on that machine first. To remove a single node from a running machine, pass the node name to "allwrite remove".`,
@@ -58,21 +58,21 @@ export const removeMachine = async (options: RemovalOptions): Promise<void> => {
     ...registry,
     machines: registry.machines.map((entry) => (entry.machine === machine ? { ...entry, leaving: true } : entry)),
   }))
-  tell(`fencing ${name} off from the journal`)
+  onProgress(`fencing ${name} off from the journal`)
   await endAppends(etcdAddress, machine)
   const nodes = options.registry().members.filter((member) => member.machine === machine)
   for (const { node } of nodes) await fence(options.journalSocket, node)
   if (options.isOwnEtcd) {
-    tell(`removing the etcd member of ${name}`)
+    onProgress(`removing the etcd member of ${name}`)
     await memberIsGone(etcdAddress, name)
   }
   const { machines } = await change((registry) => withoutMachine(registry, machine))
   const list = nodes.map(({ node }) => `n${node}`).join(', ')
-  tell(
+  onProgress(
     `removed ${name}${list === '' ? '' : ` and its nodes (${list})`}; its certificate and all existing join tokens are revoked`,
   )
   const warning = options.isOwnEtcd ? removalWarning(machines.length) : undefined
-  if (warning !== undefined) tell(`warning: ${warning}`)
+  if (warning !== undefined) onProgress(`warning: ${warning}`)
 }
 
 /**
@@ -88,6 +88,6 @@ const memberIsGone = async (address: string, name: string): Promise<void> => {
         hint: 'If another machine is down, start it or join a new one, and then repeat the command.',
       })
     }
-    await delay(lookMs)
+    await delay(pollMs)
   }
 }

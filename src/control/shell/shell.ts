@@ -53,10 +53,10 @@ export async function runShell(url: string, { input, output, errors }: ShellStre
   try {
     await client.connect()
   } catch (thrown) {
-    const words = errorTextOf(thrown)
+    const errorText = errorTextOf(thrown)
     // The driver reports a missing password as a type error.
-    const noPassword = words.includes('password must be a string')
-    throw new AllwriteError('unavailable', `could not connect: ${noPassword ? 'no password was given' : words}`, {
+    const noPassword = errorText.includes('password must be a string')
+    throw new AllwriteError('unavailable', `could not connect: ${noPassword ? 'no password was given' : errorText}`, {
       ...(noPassword ? { hint: 'Set PGPASSWORD.' } : {}),
       cause: thrown,
     })

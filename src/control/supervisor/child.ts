@@ -100,7 +100,7 @@ const steadyAfterMs = 10_000
 const startAttemptsMax = 4
 
 /** The polling interval for detecting the exit of an adopted process, in ms. */
-const lookEveryMs = 50
+const pollEveryMs = 50
 
 interface Running extends FoundProcess {
   /** Resolves with a description of how the process exited. */
@@ -286,7 +286,7 @@ export const findChildren = (): ReadonlyMap<string, FoundProcess> =>
   findProcesses(([, program = '', config]) => (program.endsWith('.js') ? config : undefined))
 
 const endOf = async (found: FoundProcess): Promise<string> => {
-  while (isRunning(found)) await delay(lookEveryMs, undefined, { ref: false })
+  while (isRunning(found)) await delay(pollEveryMs, undefined, { ref: false })
   return 'exit status unknown'
 }
 

@@ -40,7 +40,7 @@ export function createConsoleCluster(parts: ConsoleClusterParts): Cluster {
   const { cluster, options, runtime, rules } = parts
   return {
     snapshot: () => snapshotOf(parts),
-    act: (request, tell) => act(parts, request, tell),
+    act: (request, onProgress) => act(parts, request, onProgress),
     async journalEnd(signal) {
       await using journal = connectFileJournal({ socketPath: socketsIn(runtime).journal })
       return (await journal.tail(signal)).last
@@ -58,19 +58,21 @@ export function createConsoleCluster(parts: ConsoleClusterParts): Cluster {
 async function act(
   { commands, machines }: ConsoleClusterParts,
   request: NodeActionRequest,
-  tell: ProgressCallback,
+  onProgress: ProgressCallback,
 ): Promise<void> {
   if (request.action === 'add') {
     const other = machines.others.find(({ entry }) => machineName(entry.machine) === request.machine)
-    return other === undefined ? commands.addNodes(1, tell) : other.sendRequest({ command: 'add', count: 1 }, tell)
+    return other === undefined
+      ? commands.addNodes(1, onProgress)
+      : other.sendRequest({ command: 'add', count: 1 }, onProgress)
   }
   const id = Number(request.node.slice(1))
   const actions = {
-    drain: () => commands.drainNode(id, tell),
+    drain: () => commands.drainNode(id, onProgress),
     undrain: () => commands.undrainNode(id),
-    restart: () => commands.restartNodes([id], undefined, tell),
-    start: () => commands.startNode(id, tell),
-    kill: () => commands.killNode(id, tell),
+    restart: () => commands.restartNodes([id], undefined, onProgress),
+    start: () => commands.startNode(id, onProgress),
+    kill: () => commands.killNode(id, onProgress),
   }
   return actions[request.action]()
 }

@@ -13,7 +13,7 @@ import type { ChildMessage } from '../ipc/messages.ts'
 /**
  * The delay in ms, counted from the journal's report that etcd is unreachable. That report itself takes a few seconds.
  */
-const patienceMs = 5_000
+const timeoutMs = 5_000
 
 export interface JournalWatch {
   handleMessage(message: ChildMessage): void
@@ -44,7 +44,7 @@ export const createJournalWatch = (onChange: () => void, now = () => performance
       return awaySince !== undefined
     },
     get isGivenUp() {
-      return awaySince !== undefined && now() - awaySince > patienceMs
+      return awaySince !== undefined && now() - awaySince > timeoutMs
     },
   }
 }

@@ -33,7 +33,7 @@ import { consoleUrl, type ClusterStatus } from '../status.ts'
 import { stopTimeoutsMs } from './stop-timeouts.ts'
 
 /** The polling interval for detecting unresponsive nodes, in ms. */
-const lookEveryMs = 250
+const pollEveryMs = 250
 /** How long the state of this machine's files is reused, in ms. */
 const filesReuseMs = 2_000
 
@@ -51,7 +51,7 @@ export interface LiveClusterParts {
   readonly lock: AsyncDisposable
   readonly runtime: string
   /** The operator state that was persisted by the previous supervisor. */
-  readonly orders: OperatorState
+  readonly operatorState: OperatorState
 }
 
 export interface Supervisor extends ControlTarget {
@@ -82,7 +82,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   let api: ClusterApi | undefined
   let webConsole: ConsoleServer | undefined
   let hba: HbaSource | undefined
-  let pausedHere = parts.orders.paused
+  let pausedHere = parts.operatorState.paused
   const isPaused = (): boolean => machines.paused ?? pausedHere
   const timer = setInterval(() => {
     const isGivenUp = parts.journalWatch.isGivenUp && machines.others.length > 0
@@ -90,7 +90,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       slot.checkState()
       if (isGivenUp) slot.child.send({ type: 'cut_off' })
     }
-  }, lookEveryMs)
+  }, pollEveryMs)
   let resolveStopped: () => void = () => undefined
   const stopped = new Promise<void>((resolve) => (resolveStopped = resolve))
 
@@ -162,18 +162,18 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     return openTlsSource({ certFile, keyFile, caFile: pathsOf(cluster.dir).root }, () => undefined)
   }
 
-  let written = JSON.stringify(parts.orders)
+  let written = JSON.stringify(parts.operatorState)
   const remember = () => {
     if (state === 'stopping') return
     const chosen = (isIt: (slot: NodeSlot) => boolean) => own().flatMap((slot) => (isIt(slot) ? [slot.id] : []))
-    const orders: OperatorState = {
+    const operatorState: OperatorState = {
       paused: pausedHere,
       stopped: chosen((slot) => slot.staysDown),
       draining: chosen((slot) => slot.status(0).draining),
     }
-    if (written === JSON.stringify(orders)) return
-    written = JSON.stringify(orders)
-    writeOperatorState(cluster.dir, orders)
+    if (written === JSON.stringify(operatorState)) return
+    written = JSON.stringify(operatorState)
+    writeOperatorState(cluster.dir, operatorState)
   }
 
   const leave = async () => {
@@ -225,14 +225,14 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     stop,
     kill,
     stopped,
-    killNode: (id, tell) => operations.kill(id, tell),
-    stopNode: (id, tell) => operations.stop(id, tell),
-    startNode: (id, tell) => operations.start(id, tell),
-    addNodes: (count, tell) => operations.add(count, tell),
-    removeNode: (id, tell) => operations.remove(id, tell),
-    removeMachine: (machine, tell) => machines.remove(machine, tell),
-    restartNodes: (ids, pgBin, tell) => operations.restart(ids, pgBin, tell),
-    drainNode: (id, tell) => operations.drain(id, tell),
+    killNode: (id, onProgress) => operations.kill(id, onProgress),
+    stopNode: (id, onProgress) => operations.stop(id, onProgress),
+    startNode: (id, onProgress) => operations.start(id, onProgress),
+    addNodes: (count, onProgress) => operations.add(count, onProgress),
+    removeNode: (id, onProgress) => operations.remove(id, onProgress),
+    removeMachine: (machine, onProgress) => machines.remove(machine, onProgress),
+    restartNodes: (ids, pgBin, onProgress) => operations.restart(ids, pgBin, onProgress),
+    drainNode: (id, onProgress) => operations.drain(id, onProgress),
     undrainNode: async (id) => operations.undrain(id),
     async setPaused(wanted) {
       pausedHere = wanted
@@ -240,7 +240,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       await machines.setPaused(wanted)
       supervisor.changed()
     },
-    makeToken: (wishes) => machines.makeToken(wishes),
+    makeToken: (requested) => machines.makeToken(requested),
     createConsoleLink() {
       if (webConsole === undefined) throw new AllwriteError('unavailable', 'the cluster is starting')
       return consoleUrl(urls.http, options.tlsCert !== null) + webConsole.createLinkFragment()

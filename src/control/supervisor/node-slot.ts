@@ -55,7 +55,7 @@ export interface NodeSlotOptions {
   readonly program: string
   readonly build: string
   /** The operator state at the time when the slot was created. */
-  readonly orders: OperatorState
+  readonly operatorState: OperatorState
   readonly runtimeDir: string
   readonly journalSocket: string
   readonly report: Reporter
@@ -81,11 +81,11 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
   const { id, cluster, report } = slot
   const name = `n${id}`
   const paths = pathsOf(cluster.dir)
-  const folder = paths.node(id)
+  const directory = paths.node(id)
   const url = urlsOf(cluster).node(id)
   let last: LastWord
   let postgresPid: number | null = null
-  let told: NodeState = 'down'
+  let reported: NodeState = 'down'
   /** The reason why the last agent failed. It is cleared when an agent is ready again. */
   let failure: string | undefined
   /** A ready agent counts as serving until it reports otherwise, because its first status may arrive 500 ms later. */
@@ -94,8 +94,8 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
   let joining: string | undefined
   /** True once the node was asked to stop. No new sessions are routed to it. */
   let stopping = false
-  let takenDown = slot.orders.stopped.includes(id)
-  let draining = slot.orders.draining.includes(id)
+  let takenDown = slot.operatorState.stopped.includes(id)
+  let draining = slot.operatorState.draining.includes(id)
   let drainTimer: NodeJS.Timeout | undefined
   let { pgBin } = slot
 
@@ -106,21 +106,21 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
     // An unresponsive server makes the node unresponsive, because reads cannot run and commits wait.
     const silentMs = Math.max(performance.now() - last.at, last.status.serverSilentMs)
     if (silentMs > hungMsMax) return 'hung'
-    const { state: word } = last.status
+    const { state: status } = last.status
     // If the node would not serve anyway, its reported state is more informative.
-    if (!wouldServe(word)) return word
+    if (!wouldServe(status)) return status
     if (silentMs > silentMsMax) return 'silent'
-    return slot.isCutOff() ? 'isolated' : word
+    return slot.isCutOff() ? 'isolated' : status
   }
 
   const stoppedNow = () => (takenDown && child.pid === undefined ? { stopped: true as const } : {})
 
   const noteNow = () => last?.status.note ?? (ready ? undefined : (failure ?? joining))
 
-  const look = () => {
+  const poll = () => {
     const now = state()
-    if (now === told) return
-    told = now
+    if (now === reported) return
+    reported = now
     const note = noteNow()
     report({ event: 'node', id: name, state: now, ...stoppedNow(), ...(note === undefined ? {} : { note }) })
     slot.onChange()
@@ -146,7 +146,7 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
       last = { status: message, at: performance.now() }
       postgresPid = message.postgresPid ?? postgresPid
     }
-    look()
+    poll()
     if (pinnedBefore > 0 && last?.status.pinnedSessions === 0) slot.onChange()
   }
 
@@ -163,17 +163,17 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
     name,
     program: slot.program,
     build: slot.build,
-    config: () => agentConfig(slot, folder, pgBin),
+    config: () => agentConfig(slot, directory, pgBin),
     configPath: agentConfigPath(cluster.dir, id),
     socketPath: socketsIn(slot.runtimeDir).process(name),
-    logFile: `${folder}/agent.log`,
+    logFile: `${directory}/agent.log`,
     stopBy: 'message',
     // Runs on every launch, because a user may have deleted the directory to have the node rebuilt.
     onLaunch: () => makeNodeDir(cluster.dir, id),
     onMessage,
     onStart: () => {
       forget()
-      look()
+      poll()
     },
     onEnd: (how, wanted) => {
       forget()
@@ -182,7 +182,7 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
         failure ??= how
         report({ event: 'progress', node: name, text: `agent exited unexpectedly (${how}), restarting it` })
       }
-      look()
+      poll()
     },
   })
 
@@ -210,7 +210,7 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
     if (child.pid !== undefined) {
       stopping = true
       // Notify the proxies before the agent.
-      look()
+      poll()
     }
     await child.stop(withinMs, drainMs)
     // A clean shutdown leaves nothing running, but an agent that was killed leaves its server.
@@ -226,9 +226,9 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
     stop,
     async restart(withinMs, drainMs, wanted) {
       const stopped = stop(withinMs, drainMs)
-      const mine = downs
+      const generation = downs
       await stopped
-      if (downs !== mine || child.wanted) {
+      if (downs !== generation || child.wanted) {
         throw new AllwriteError('cancelled', `the restart of ${name} was cancelled by another command`)
       }
       pgBin = wanted ?? pgBin
@@ -264,7 +264,7 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
     get word() {
       return last?.status
     },
-    checkState: look,
+    checkState: poll,
     status(journalPosition) {
       const position = last?.status.position ?? 0
       const note = noteNow()

@@ -45,25 +45,25 @@ export interface OperationsOptions {
   /** Called after a member was added or removed. */
   readonly onMembers: () => void
   /** Forwards the progress messages of a node's agent to `tell`. Returns a function that unsubscribes. */
-  readonly listen: (node: string, tell: ProgressCallback) => () => void
+  readonly listen: (node: string, onProgress: ProgressCallback) => () => void
   /** The timeout for an agent's clean shutdown, in ms. */
   readonly stopWithinMs: number
 }
 
 export interface Operations {
-  add(count: number, tell: ProgressCallback): Promise<void>
-  remove(id: number, tell: ProgressCallback): Promise<void>
-  restart(ids: readonly number[] | undefined, pgBin: string | undefined, tell: ProgressCallback): Promise<void>
+  add(count: number, onProgress: ProgressCallback): Promise<void>
+  remove(id: number, onProgress: ProgressCallback): Promise<void>
+  restart(ids: readonly number[] | undefined, pgBin: string | undefined, onProgress: ProgressCallback): Promise<void>
   /**
    * Resolves when the node has no sessions left, or after {@link drainMs}. Sessions in long transactions close later.
    */
-  drain(id: number, tell: ProgressCallback): Promise<void>
+  drain(id: number, onProgress: ProgressCallback): Promise<void>
   undrain(id: number): void
   /** Starts a node and resolves when it is ready. Resolves immediately if it is already running. */
-  start(id: number, tell: ProgressCallback): Promise<void>
-  stop(id: number, tell: ProgressCallback): Promise<void>
+  start(id: number, onProgress: ProgressCallback): Promise<void>
+  stop(id: number, onProgress: ProgressCallback): Promise<void>
   /** Sends SIGKILL to the node's agent and server. */
-  kill(id: number, tell: ProgressCallback): Promise<void>
+  kill(id: number, onProgress: ProgressCallback): Promise<void>
 }
 
 /**
@@ -72,7 +72,7 @@ export interface Operations {
  */
 export const drainMs = 10_000
 /** The polling interval for the session count of a draining node, in ms. */
-const drainLookMs = 250
+const drainPollMs = 250
 
 export function createOperations(options: OperationsOptions): Operations {
   const { cluster, slots, machines, isUp } = options
@@ -116,15 +116,15 @@ export function createOperations(options: OperationsOptions): Operations {
     slots.delete(id)
     membersChanged()
     const sockets = socketsIn(options.runtimeDir).node(id)
-    for (const folder of [sockets, `${sockets}p`]) {
-      rmSync(folder, { recursive: true, force: true })
+    for (const directory of [sockets, `${sockets}p`]) {
+      rmSync(directory, { recursive: true, force: true })
     }
     return kept
   }
 
   /** Runs `work` while forwarding the progress messages of the node's agent. */
-  const heard = async (slot: NodeSlot, tell: ProgressCallback, work: () => Promise<void>): Promise<void> => {
-    const forget = options.listen(slot.name, tell)
+  const heard = async (slot: NodeSlot, onProgress: ProgressCallback, work: () => Promise<void>): Promise<void> => {
+    const forget = options.listen(slot.name, onProgress)
     try {
       await work()
     } finally {
@@ -132,7 +132,7 @@ export function createOperations(options: OperationsOptions): Operations {
     }
   }
 
-  const addOne = async (tell: ProgressCallback): Promise<void> => {
+  const addOne = async (onProgress: ProgressCallback): Promise<void> => {
     requireUp()
     const number = await machines.allocateNodeNumber()
     await requireFreePorts(listenHost, [nodePort(cluster.file.basePort, number ?? cluster.file.nextNode)])
@@ -140,21 +140,21 @@ export function createOperations(options: OperationsOptions): Operations {
     const slot = options.makeSlot(id, programs)
     slots.set(id, slot)
     membersChanged()
-    tell(`${slot.name}: joining`)
+    onProgress(`${slot.name}: joining`)
     try {
-      await heard(slot, tell, () => slot.start())
+      await heard(slot, onProgress, () => slot.start())
     } catch (thrown) {
       if (isUp()) {
         await slot.kill()
         const kept = await end(id)
-        tell(`${slot.name} could not join and was removed; its logs are in "${kept}"`)
+        onProgress(`${slot.name} could not join and was removed; its logs are in "${kept}"`)
       }
       throw thrown
     }
-    tell(`${slot.name} is serving`)
+    onProgress(`${slot.name} is serving`)
   }
 
-  const remove = async (id: number, tell: ProgressCallback): Promise<void> => {
+  const remove = async (id: number, onProgress: ProgressCallback): Promise<void> => {
     const slot = slotOf(slots, id)
     if (!isAnotherNodeServing(all(), id)) {
       throw new AllwriteError('configuration', `cannot remove ${slot.name}: no other node is serving`, {
@@ -162,12 +162,12 @@ export function createOperations(options: OperationsOptions): Operations {
         hint: 'Start or add another node first.',
       })
     }
-    if (slot.child.pid !== undefined) tell(`${slot.name}: closing sessions as their transactions end`)
+    if (slot.child.pid !== undefined) onProgress(`${slot.name}: closing sessions as their transactions end`)
     await slot.stop(options.stopWithinMs, drainMs)
     // If the cluster began to stop in the meantime, the node remains a member.
     requireUp()
     const kept = await end(id)
-    tell(
+    onProgress(
       `${slot.name} was removed from the cluster${kept === undefined ? '' : `; its directory was moved to "${kept}"`}`,
     )
   }
@@ -175,13 +175,13 @@ export function createOperations(options: OperationsOptions): Operations {
   const restart = async (
     ids: readonly number[] | undefined,
     pgBin: string | undefined,
-    tell: ProgressCallback,
+    onProgress: ProgressCallback,
   ): Promise<void> => {
     if (pgBin !== undefined) {
       const binaries = await locateBinaries(pgBin)
       // Rejects binaries of another major version, with a hint.
       for (const node of slots.keys()) checkDataDir(pathsOf(cluster.dir).pgData(node), binaries.major)
-      tell(`PostgreSQL ${binaries.version} from "${pgBin}"`)
+      onProgress(`PostgreSQL ${binaries.version} from "${pgBin}"`)
     }
     await checkUserConfigFiles(cluster.dir)
     await checkSettings(cluster.dir, pgBin ?? programs)
@@ -191,7 +191,7 @@ export function createOperations(options: OperationsOptions): Operations {
       requireUp()
       const slot = slotOf(slots, id)
       if (ids === undefined && !slot.child.wanted) {
-        tell(`${slot.name} is down and was skipped`)
+        onProgress(`${slot.name} is down and was skipped`)
         continue
       }
       // A single-node cluster has no other node to serve in the meantime, so the requested restart proceeds.
@@ -201,14 +201,14 @@ export function createOperations(options: OperationsOptions): Operations {
         })
       }
       const begun = performance.now()
-      tell(`${slot.name}: restarting`)
-      await heard(slot, tell, () => slot.restart(options.stopWithinMs, drainMs, pgBin))
-      tell(`${slot.name} is serving again (${secondsSince(begun)} s)`)
+      onProgress(`${slot.name}: restarting`)
+      await heard(slot, onProgress, () => slot.restart(options.stopWithinMs, drainMs, pgBin))
+      onProgress(`${slot.name} is serving again (${secondsSince(begun)} s)`)
     }
     programs = pgBin ?? programs
   }
 
-  const drain = async (id: number, tell: ProgressCallback): Promise<void> => {
+  const drain = async (id: number, onProgress: ProgressCallback): Promise<void> => {
     requireUp()
     const slot = slotOf(slots, id)
     if (!isAnotherNodeServing(all(), id)) {
@@ -217,45 +217,45 @@ export function createOperations(options: OperationsOptions): Operations {
       })
     }
     slot.setDraining(true)
-    tell(`${slot.name}: closing sessions as their transactions end`)
+    onProgress(`${slot.name}: closing sessions as their transactions end`)
     const until = performance.now() + drainMs
     // Wait for a fresh status report. Earlier reports count sessions that the agent had not yet been told to close.
-    await delay(drainLookMs * 4)
-    while ((slot.word?.sessions ?? 0) > 0 && performance.now() < until && isUp()) await delay(drainLookMs)
+    await delay(drainPollMs * 4)
+    while ((slot.word?.sessions ?? 0) > 0 && performance.now() < until && isUp()) await delay(drainPollMs)
     const left = slot.word?.sessions ?? 0
-    tell(left === 0 ? `${slot.name} is drained` : `${slot.name}: ${left} sessions are still in a transaction`)
+    onProgress(left === 0 ? `${slot.name} is drained` : `${slot.name}: ${left} sessions are still in a transaction`)
   }
 
-  const start = async (id: number, tell: ProgressCallback): Promise<void> => {
+  const start = async (id: number, onProgress: ProgressCallback): Promise<void> => {
     requireUp()
     const slot = slotOf(slots, id)
-    if (slot.child.wanted) return tell(`${slot.name} is already running: ${formatNodeState(slot)}`)
+    if (slot.child.wanted) return onProgress(`${slot.name} is already running: ${formatNodeState(slot)}`)
     const begun = performance.now()
-    await heard(slot, tell, () => slot.start())
-    tell(`${slot.name} is serving (${secondsSince(begun)} s)`)
+    await heard(slot, onProgress, () => slot.start())
+    onProgress(`${slot.name} is serving (${secondsSince(begun)} s)`)
   }
 
-  const takeDown = async (id: number, tell: ProgressCallback, how: 'stopped' | 'killed'): Promise<void> => {
+  const takeDown = async (id: number, onProgress: ProgressCallback, how: 'stopped' | 'killed'): Promise<void> => {
     const slot = slotOf(slots, id)
     const ran = slot.child.wanted
-    if (ran && how === 'stopped') tell(`${slot.name}: closing sessions as their transactions end`)
+    if (ran && how === 'stopped') onProgress(`${slot.name}: closing sessions as their transactions end`)
     await (how === 'stopped' ? slot.stop(options.stopWithinMs, drainMs, true) : slot.kill(true))
-    tell(`${slot.name} ${ran ? `is ${how}` : 'was down'}, and stays down until "allwrite start ${slot.name}"`)
+    onProgress(`${slot.name} ${ran ? `is ${how}` : 'was down'}, and stays down until "allwrite start ${slot.name}"`)
   }
 
   return {
     drain,
     start,
-    stop: (id, tell) => takeDown(id, tell, 'stopped'),
-    kill: (id, tell) => takeDown(id, tell, 'killed'),
+    stop: (id, onProgress) => takeDown(id, onProgress, 'stopped'),
+    kill: (id, onProgress) => takeDown(id, onProgress, 'killed'),
     undrain: (id) => slotOf(slots, id).setDraining(false),
-    add: (count, tell) =>
+    add: (count, onProgress) =>
       exclusive('adding nodes', async () => {
         // Add them one at a time. A donor provides one copy at a time, and each new node can be the donor for the next.
-        for (let i = 0; i < count; i++) await addOne(tell)
+        for (let i = 0; i < count; i++) await addOne(onProgress)
       }),
-    remove: (id, tell) => exclusive('a removal', () => remove(id, tell)),
-    restart: (ids, pgBin, tell) => exclusive('a restart', () => restart(ids, pgBin, tell)),
+    remove: (id, onProgress) => exclusive('a removal', () => remove(id, onProgress)),
+    restart: (ids, pgBin, onProgress) => exclusive('a restart', () => restart(ids, pgBin, onProgress)),
   }
 }
 

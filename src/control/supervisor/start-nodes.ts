@@ -18,7 +18,7 @@ export interface StartNodesOptions {
   readonly isNew: boolean
   readonly report: Reporter
   /** Subscribes to changes of node state. Returns a function that unsubscribes. */
-  readonly onChange: (look: () => void) => () => void
+  readonly onChange: (poll: () => void) => () => void
 }
 
 /** @throws AllwriteError from the first node that failed to start, if the failures prevent the cluster from being up */
@@ -28,13 +28,13 @@ export async function startNodes(slots: readonly NodeSlot[], options: StartNodes
   const pending = new Set(slots)
   const failures: AllwriteError[] = []
   const up = deferred<void>()
-  const look = (): void => {
+  const poll = (): void => {
     const [first] = failures
     if (first && failures.length === slots.length) up.reject(first)
     const ready = slots.length - pending.size - failures.length
     if (ready > 0 && [...pending].every(({ state }) => state === 'joining')) up.resolve()
   }
-  const forget = options.onChange(look)
+  const forget = options.onChange(poll)
   for (const slot of slots) {
     slot
       .start()
@@ -43,12 +43,12 @@ export async function startNodes(slots: readonly NodeSlot[], options: StartNodes
         const { code, message, hint } = failure
         failures.push(failure)
         if (code === 'cancelled') return
-        const words = [message, hint].filter(Boolean).join(' ')
-        options.report({ event: 'progress', node: slot.name, text: `stays down: ${words}` })
+        const errorText = [message, hint].filter(Boolean).join(' ')
+        options.report({ event: 'progress', node: slot.name, text: `stays down: ${errorText}` })
       })
       .finally(() => {
         pending.delete(slot)
-        look()
+        poll()
       })
   }
   await up.promise.finally(forget)

@@ -106,7 +106,7 @@ async function startLocked(
   }
   const runtime = openSocketDir(dir, left !== undefined)
   const sockets = socketsIn(runtime)
-  const orders = left === undefined ? emptyOperatorState : readOperatorState(dir)
+  const operatorState = left === undefined ? emptyOperatorState : readOperatorState(dir)
 
   const helper = (name: HelperName, config: () => object, onMessage?: (message: ChildMessage) => void) => {
     const { build, [name]: program } = programs
@@ -140,7 +140,7 @@ async function startLocked(
   const listeners = new Set<Reporter>()
   const changed = () => {
     supervisor?.changed()
-    for (const look of watchers) look()
+    for (const poll of watchers) poll()
   }
   const journalWatch = createJournalWatch(changed)
   let proxyStatus: ProxyStatus | undefined
@@ -168,7 +168,7 @@ async function startLocked(
       journal.writeConfig()
       journal.send({ type: 'etcd', address: etcd })
     },
-    tell: (text) => report({ event: 'progress', text }),
+    onProgress: (text) => report({ event: 'progress', text }),
     onChange: changed,
     onRemoved: () => void supervisor?.stop().catch(() => undefined),
     onMembers: () => {
@@ -183,7 +183,7 @@ async function startLocked(
       options,
       program: programs.agent,
       build: programs.build,
-      orders,
+      operatorState,
       runtimeDir: runtime,
       journalSocket: sockets.journal,
       report: (event) => {
@@ -206,9 +206,9 @@ async function startLocked(
     journalSocket: sockets.journal,
     isUp: () => supervisor?.status().state === 'up',
     onMembers: changed,
-    listen: (node, tell) =>
+    listen: (node, onProgress) =>
       joined(listeners, (event) => {
-        if (event.event === 'progress' && event.node === node) tell(`${node}: ${event.text}`)
+        if (event.event === 'progress' && event.node === node) onProgress(`${node}: ${event.text}`)
       }),
     stopWithinMs: stopTimeoutsMs.agent,
   })
@@ -226,35 +226,35 @@ async function startLocked(
     report,
     lock,
     runtime,
-    orders,
+    operatorState,
   })
   const started = supervisor
   const onAbort = () => void started.stop()
   signal?.addEventListener('abort', onAbort, { once: true })
-  const tell = (text: string) => report({ event: 'progress', text })
+  const onProgress = (text: string) => report({ event: 'progress', text })
   const all = { journal, slots, link: machines.link, proxy }
   let isTakenOver = false
   try {
     signal?.throwIfAborted()
     // Adopt the processes before serving requests. Otherwise clients would mistake nodes of unknown state for dead
     // ones.
-    isTakenOver = left !== undefined && (await takeOver(all, tell))
+    isTakenOver = left !== undefined && (await takeOver(all, onProgress))
     await started.serveControl(sockets)
     await started.serveHttp()
     cluster.persist()
     await machines.start()
-    if (journal.pid === undefined) tell('starting the journal')
+    if (journal.pid === undefined) onProgress('starting the journal')
     await journal.start()
     signal?.throwIfAborted()
     const wanted = [...slots.values()].filter(({ staysDown }) => !staysDown)
     const down = wanted.filter(({ child }) => child.pid === undefined)
-    if (down.length > 0) tell(`starting ${down.length} node${down.length === 1 ? '' : 's'}`)
-    const onChange = (look: () => void) => joined(watchers, look)
+    if (down.length > 0) onProgress(`starting ${down.length} node${down.length === 1 ? '' : 's'}`)
+    const onChange = (poll: () => void) => joined(watchers, poll)
     await startNodes(wanted, { isNew: cluster.isNew, report, onChange })
     signal?.throwIfAborted()
     await proxy.start()
     started.up()
-    if (isTakenOver) void restartOutdated(all, operations, () => started.status().state === 'up', tell)
+    if (isTakenOver) void restartOutdated(all, operations, () => started.status().state === 'up', onProgress)
     return started
   } catch (thrown) {
     if (isTakenOver && signal?.aborted !== true && machines.removal === undefined) await started.release()

@@ -55,18 +55,18 @@ export const requirePorts = async (
 /** @returns whether any process was adopted */
 export const takeOver = async (
   { journal, slots, link, proxy }: AllProcesses,
-  tell: ProgressCallback,
+  onProgress: ProgressCallback,
 ): Promise<boolean> => {
   const agents = [...slots.values()].map(({ name, child }) => [name, child] as const)
   const all = [['journal', journal], ...agents, ['link', link], ['proxy', proxy]] as const
   const names = await Promise.all(all.map(async ([name, child]) => ((await child.takeOver()) ? [name] : [])))
   const taken = names.flat()
-  if (taken.length > 0) tell(`taking over running processes: ${taken.join(', ')}`)
+  if (taken.length > 0) onProgress(`taking over running processes: ${taken.join(', ')}`)
   return taken.length > 0
 }
 
 /** The polling interval while waiting for another node to serve during a restart, in ms. */
-const lookEveryMs = 250
+const pollEveryMs = 250
 
 /**
  * Restarts the adopted processes that are outdated, one at a time.
@@ -76,11 +76,11 @@ export const restartOutdated = async (
   { journal, slots, link, proxy }: AllProcesses,
   operations: Pick<Operations, 'restart'>,
   isUp: () => boolean,
-  tell: ProgressCallback,
+  onProgress: ProgressCallback,
 ): Promise<void> => {
   const renew = async (name: string, child: Child, withinMs: number): Promise<void> => {
     if (!child.isOutdated || !isUp()) return
-    tell(`${name}: restarting because its version or options changed`)
+    onProgress(`${name}: restarting because its version or options changed`)
     await child.stop(withinMs)
     if (isUp()) await child.start()
   }
@@ -88,14 +88,14 @@ export const restartOutdated = async (
     await renew('journal', journal, stopTimeoutsMs.journal)
     for (const { id, name, child } of slots.values()) {
       if (!child.isOutdated) continue
-      while (isUp() && slots.size > 1 && !isAnotherNodeServing([...slots.values()], id)) await delay(lookEveryMs)
+      while (isUp() && slots.size > 1 && !isAnotherNodeServing([...slots.values()], id)) await delay(pollEveryMs)
       if (!isUp()) return
-      tell(`${name}: its version or options changed`)
-      await operations.restart([id], undefined, tell)
+      onProgress(`${name}: its version or options changed`)
+      await operations.restart([id], undefined, onProgress)
     }
     await renew('link', link, stopTimeoutsMs.link)
     await renew('proxy', proxy, stopTimeoutsMs.proxy)
   } catch (thrown) {
-    if (isUp()) tell(`could not restart all outdated processes: ${AllwriteError.from(thrown).message}`)
+    if (isUp()) onProgress(`could not restart all outdated processes: ${AllwriteError.from(thrown).message}`)
   }
 }

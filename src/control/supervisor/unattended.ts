@@ -49,18 +49,18 @@ export const unattendedStatus = async (cluster: ClusterDir): Promise<ClusterStat
   const left = findRunningProcesses(cluster.dir)
   if (left === undefined) return undefined
   const down = downStatus(cluster)
-  const words = new Map<string, AgentStatus | undefined>()
-  await Promise.all([...left.agents].map(async ([node, agent]) => words.set(`n${node}`, await wordOf(agent))))
-  const journalPosition = Math.max(0, ...[...words.values()].map((word) => word?.journalPosition ?? 0))
+  const statuses = new Map<string, AgentStatus | undefined>()
+  await Promise.all([...left.agents].map(async ([node, agent]) => statuses.set(`n${node}`, await wordOf(agent))))
+  const journalPosition = Math.max(0, ...[...statuses.values()].map((status) => status?.journalPosition ?? 0))
   const nodes = down.nodes.map((node): NodeStatus => {
     const agentPid = left.agents.get(Number(node.id.slice(1)))?.pid
     if (agentPid === undefined) return node
-    const word = words.get(node.id)
-    if (word === undefined) return { ...node, state: 'silent', agentPid }
-    const { state, position, lagBytes, postgresPid, sessions, draining, note } = word
+    const status = statuses.get(node.id)
+    if (status === undefined) return { ...node, state: 'silent', agentPid }
+    const { state, position, lagBytes, postgresPid, sessions, draining, note } = status
     const lag = Math.max(journalPosition - position, 0)
-    const told = { state, position, lag, lagBytes, agentPid, postgresPid, sessions, draining }
-    return { ...node, ...told, ...(note === undefined ? {} : { note }) }
+    const reported = { state, position, lag, lagBytes, agentPid, postgresPid, sessions, draining }
+    return { ...node, ...reported, ...(note === undefined ? {} : { note }) }
   })
   return { ...down, state: 'unattended', journalPosition, nodes }
 }
@@ -69,7 +69,7 @@ const wordOf = async ({ pid }: FoundProcess): Promise<AgentStatus | undefined> =
   const path = processCommand(pid)[3]
   if (path === undefined) return undefined
   const timer = new AbortController()
-  const word = await Promise.race([
+  const status = await Promise.race([
     new Promise<AgentStatus>((resolve) => {
       const agent = connectToProcess(path, (message) => message.type === 'status' && resolve(message))
       timer.signal.addEventListener('abort', () => agent[Symbol.dispose]())
@@ -77,19 +77,19 @@ const wordOf = async ({ pid }: FoundProcess): Promise<AgentStatus | undefined> =
     delay(answerMsMax, undefined, { signal: timer.signal }).catch(() => undefined),
   ])
   timer.abort()
-  return word
+  return status
 }
 
 /**
  * Stops all processes in the same order as a supervisor. Returns false if none is running.
  * @throws AllwriteError configuration if a supervisor has started in the meantime
  */
-export const stopUnattended = async (dir: string, tell: ProgressCallback): Promise<boolean> => {
+export const stopUnattended = async (dir: string, onProgress: ProgressCallback): Promise<boolean> => {
   const left = findRunningProcesses(dir)
   if (left === undefined) return false
   const lock = await lockCluster(dir)
   try {
-    tell(`stopping the cluster in "${dir}", which has no supervisor`)
+    onProgress(`stopping the cluster in "${dir}", which has no supervisor`)
     await endInOrder(dir, left)
     const sockets = findSocketDir(dir)
     if (sockets !== undefined) removeSocketDir(dir, sockets)

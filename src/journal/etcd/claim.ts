@@ -100,13 +100,13 @@ export const claimJournal = async (
   { machine, directory, store, move }: Claimant,
   signal: AbortSignal,
 ): Promise<ClaimResult> => {
-  const mine = newClaim(directory)
+  const ownClaim = newClaim(directory)
   const { last } = store.tail()
   const own: Format = { version: layoutVersion, identity: store.identity.toString('hex'), position: last }
   const known = readLocalState(directory)
   let memory = known ?? { claims: [], place: { position: last, version: 0, revision: 0 } }
   for (;;) {
-    const { format, claimed, others } = await look(members, machine, signal)
+    const { format, claimed, others } = await poll(members, machine, signal)
     if (known === undefined && last > 0 && (format !== undefined || !move)) {
       refuse('the journal of this cluster is in a local directory, not in etcd')
     }
@@ -123,16 +123,16 @@ export const claimJournal = async (
     if (claimed !== undefined) {
       const holder = holderOf(claimed, machine)
       // A repeated read finds the claim of this start. Any other may be from a killed process of this directory.
-      if (holder.id === mine.id) return done(claimed.modified)
-      await requireOurs(holder, mine, memory, () => isAlive(members, machine, signal))
+      if (holder.id === ownClaim.id) return done(claimed.modified)
+      await requireOurs(holder, ownClaim, memory, () => isAlive(members, machine, signal))
       memory = { ...memory, claims: memory.claims.slice(memory.claims.indexOf(holder.id)) }
     }
     const before = memory
-    memory = { ...memory, claims: [...memory.claims.filter((id) => id !== mine.id), mine.id] }
+    memory = { ...memory, claims: [...memory.claims.filter((id) => id !== ownClaim.id), ownClaim.id] }
     await writeLocalState(directory, memory)
     const when = [unchanged(keys.claim(machine), claimed?.modified ?? 0), unchanged(keys.format, format?.modified ?? 0)]
     const begin = format === undefined ? [put(keys.format, JSON.stringify(own))] : []
-    const claim = put(keys.claim(machine), JSON.stringify(mine))
+    const claim = put(keys.claim(machine), JSON.stringify(ownClaim))
     const then = [claim, put(keys.alive(machine), JSON.stringify(memory.place)), ...begin]
     try {
       const claiming = await transact(members, { when, then }, signal)
@@ -161,7 +161,7 @@ export const removeMachine = async (address: string, machine: number): Promise<v
   try {
     await withStartupTimeout(members, async (signal) => {
       for (let isDone = false; !isDone;) {
-        const { format, claimed } = await look(members, machine, signal)
+        const { format, claimed } = await poll(members, machine, signal)
         if (format === undefined) refuse('this etcd holds no journal')
         if (claimed?.value.toString() === removed) return
         const parts = keys.part(machine, 0).slice(0, -1)
@@ -182,7 +182,7 @@ interface Found {
   readonly others: readonly KeyValue[]
 }
 
-const look = async (members: Members, machine: number, signal: AbortSignal): Promise<Found> => {
+const poll = async (members: Members, machine: number, signal: AbortSignal): Promise<Found> => {
   const one = { limit: 1, keysOnly: true }
   // "\0" is the lowest key, and as a range end it means unbounded. "0" is the character after "/".
   const others = [get('\0', { end: prefix, ...one }), get(`${prefix.slice(0, -1)}0`, { end: '\0', ...one })]
@@ -201,7 +201,7 @@ const holderOf = ({ value }: KeyValue, machine: number): Claim => {
 
 const requireOurs = async (
   holder: Claim,
-  mine: Claim,
+  ownClaim: Claim,
   memory: LocalState,
   holderLives: () => Promise<boolean>,
 ): Promise<void> => {
@@ -214,7 +214,7 @@ const requireOurs = async (
     refuse(`the journal in etcd was taken over by a copy of this directory: ${holder.owner}`)
   }
   // A holder with the same `place` was a predecessor, because this process now holds its lock.
-  if (holder.place !== mine.place && (await holderLives())) {
+  if (holder.place !== ownClaim.place && (await holderLives())) {
     refuse(`the journal in etcd is in use by a copy of this directory: ${holder.owner}`)
   }
 }

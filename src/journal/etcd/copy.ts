@@ -62,7 +62,7 @@ export interface ClaimedStore {
  */
 export const copyMissingEntries = async (held: ClaimedStore, options: CopyOptions): Promise<void> => {
   const { members, donors, log } = options
-  let said = ''
+  let reported = ''
   for (let round = 0; ; round++) {
     const why = await lacks(held, members)
     if (why === undefined) return
@@ -74,9 +74,9 @@ export const copyMissingEntries = async (held: ClaimedStore, options: CopyOption
       const error = AllwriteError.from(thrown)
       // This error comes from the local store.
       if (error.code === 'journal_full') throw error
-      if (error.message !== said)
+      if (error.message !== reported)
         log('warn', `journal: could not copy the entries that this machine lacks: ${error.message}`)
-      said = error.message
+      reported = error.message
     }
   }
 }

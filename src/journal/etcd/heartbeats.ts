@@ -15,7 +15,7 @@ import { liveMsMax } from '../contract.ts'
 import type { LogPoint } from './log.ts'
 import type { KeyValue } from './messages.ts'
 
-interface Word {
+interface Heartbeat {
   /** The point up to which the machine has the log on disk. */
   readonly synced: LogPoint
   /** The revision in which the heartbeat was written. */
@@ -32,7 +32,7 @@ const deafMsMax = liveMsMax / 2
 
 export class MachineHeartbeats {
   readonly #me: number
-  #words: ReadonlyMap<number, Word> = new Map()
+  #heartbeats: ReadonlyMap<number, Heartbeat> = new Map()
   #heardMs = -Infinity
 
   constructor(me: number) {
@@ -45,15 +45,15 @@ export class MachineHeartbeats {
    */
   recordHeartbeats(alive: readonly KeyValue[], ours: LogPoint, nowMs: number): boolean {
     const isClose = nowMs - this.#heardMs <= deafMsMax
-    const words = alive.map(({ key, modified, value }): [number, Word] => {
+    const heartbeats = alive.map(({ key, modified, value }): [number, Heartbeat] => {
       const machine = Number(key.slice(key.lastIndexOf('/') + 1))
       if (machine === this.#me) return [machine, { synced: ours, modified, sinceMs: nowMs }]
-      const before = this.#words.get(machine)
+      const before = this.#heartbeats.get(machine)
       const synced: LogPoint = JSON.parse(value.toString())
       const sinceMs = isClose && before?.modified === modified ? before.sinceMs : nowMs
       return [machine, { synced, modified, sinceMs }]
     })
-    this.#words = new Map(words)
+    this.#heartbeats = new Map(heartbeats)
     this.#heardMs = nowMs
     return isClose
   }
@@ -65,12 +65,14 @@ export class MachineHeartbeats {
 
   /** The revision before which no machine needs etcd's history. 0 means that all of it is needed. */
   get neededFrom(): number {
-    const synced = [...this.#words.values()].map((word) => word.synced.revision).toSorted((one, other) => other - one)
+    const synced = [...this.#heartbeats.values()]
+      .map((heartbeat) => heartbeat.synced.revision)
+      .toSorted((one, other) => other - one)
     const ofHalf = synced[Math.ceil(synced.length / 2) - 1] ?? 0
-    return Math.min(ofHalf, ...this.#live().map(([, word]) => word.synced.revision))
+    return Math.min(ofHalf, ...this.#live().map(([, heartbeat]) => heartbeat.synced.revision))
   }
 
-  #live(): (readonly [number, Word])[] {
-    return [...this.#words].filter(([, { sinceMs }]) => this.#heardMs - sinceMs <= liveMsMax)
+  #live(): (readonly [number, Heartbeat])[] {
+    return [...this.#heartbeats].filter(([, { sinceMs }]) => this.#heardMs - sinceMs <= liveMsMax)
   }
 }

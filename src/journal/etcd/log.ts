@@ -136,11 +136,13 @@ export class EtcdLog {
   async sendHeartbeat(synced: LogPoint): Promise<HeartbeatResult> {
     const ask = [get(keys.log, { keysOnly: true }), allAlive]
     const when = [unchanged(keys.claim(this.#machine), this.#claimed)]
-    const say = put(keys.alive(this.#machine), JSON.stringify(synced))
-    const { held, found, revision } = await this.transact({ when, then: [...ask, say] }).catch((error: unknown) => {
-      if (error instanceof AllwriteError && error.code === 'journal_full') return this.transact({ when, then: ask })
-      throw error
-    })
+    const heartbeat = put(keys.alive(this.#machine), JSON.stringify(synced))
+    const { held, found, revision } = await this.transact({ when, then: [...ask, heartbeat] }).catch(
+      (error: unknown) => {
+        if (error instanceof AllwriteError && error.code === 'journal_full') return this.transact({ when, then: ask })
+        throw error
+      },
+    )
     if (!held) throw lostClaim()
     const [[log] = [], alive = []] = found
     this.#heard = { version: log?.version ?? 0, revision }

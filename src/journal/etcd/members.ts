@@ -41,7 +41,7 @@ const awayMs = 5_000
 /** The delay before the next round if all members refuse the connection, in ms. */
 const pauseMs = 50
 /** The polling interval for a new leader, in ms. An election takes several times as long. */
-const lookEveryMs = 200
+const pollEveryMs = 200
 
 /** How long to wait for etcd's first response, in ms. */
 const connectMs = 10_000
@@ -150,7 +150,7 @@ export class Members {
         this.#lead(leader)
         return leader
       }
-      await delay(lookEveryMs)
+      await delay(pollEveryMs)
     }
     return undefined
   }
@@ -168,7 +168,7 @@ export class Members {
   request(method: string, request: Buffer, signal: AbortSignal, isRepeat = false): Promise<Buffer> {
     return new Promise((resolve, reject) => {
       const others = new AbortController()
-      let turn: readonly Member[] = []
+      let round: readonly Member[] = []
       let waitMs = nextMsMin
       let underWay = 0
       /** True if an attempt ended without a response, so that it may have been executed. */
@@ -186,11 +186,11 @@ export class Members {
       const cancel = (): void =>
         finish(() => reject(new AllwriteError('cancelled', 'the call was cancelled', { cause: signal.reason })))
       const askNext = (): void => {
-        turn = turn.filter((member) => this.#members.includes(member))
-        if (turn.length === 0) turn = this.inPreferenceOrder()
-        const [member, ...rest] = turn
+        round = round.filter((member) => this.#members.includes(member))
+        if (round.length === 0) round = this.inPreferenceOrder()
+        const [member, ...rest] = round
         if (member === undefined) return
-        turn = rest
+        round = rest
         clearTimeout(timer)
         timer = setTimeout(() => {
           this.deprioritize(member, `${member.name} is not responding`)

@@ -16,12 +16,12 @@ export type ProblemListener = (text: string | null, isAway: boolean) => void
 export class EtcdProblems {
   readonly #texts = new Map<Kind, string>()
   readonly #log: Log
-  readonly #tell: ProblemListener
+  readonly #report: ProblemListener
 
-  /** @param tell called on each change, with null once all problems are resolved */
-  constructor(log: Log, tell: ProblemListener) {
+  /** @param report called on each change, with null once all problems are resolved */
+  constructor(log: Log, report: ProblemListener) {
     this.#log = log
-    this.#tell = tell
+    this.#report = report
   }
 
   /** Sets the current problem of one kind. Undefined means that there is none. */
@@ -33,6 +33,6 @@ export class EtcdProblems {
     // The other kinds may resolve by themselves, so they are only warnings.
     const level = kind === 'history' ? 'error' : 'warn'
     this.#log(text === undefined ? 'info' : level, `journal: ${text ?? `resolved: ${before}`}`)
-    this.#tell(this.#texts.size === 0 ? null : [...this.#texts.values()].join('; '), this.#texts.has('answers'))
+    this.#report(this.#texts.size === 0 ? null : [...this.#texts.values()].join('; '), this.#texts.has('answers'))
   }
 }

@@ -208,9 +208,9 @@ export class Relay implements Appender, AsyncDisposable {
 
   /** Returns the outcome of an append that the store already knows or rejects, or undefined for a new one. */
   #known(id: AppendId): AppendOutcome | undefined {
-    const verdict = this.#store.classify(id)
-    if (verdict.kind === 'new') return undefined
-    return verdict.kind === 'repeat' ? { ok: true, position: verdict.position } : { ok: false, error: verdict.error }
+    const result = this.#store.classify(id)
+    if (result.kind === 'new') return undefined
+    return result.kind === 'repeat' ? { ok: true, position: result.position } : { ok: false, error: result.error }
   }
 
   /** Stores a batch in etcd. Returns the error if etcd is full, and otherwise undefined. */
@@ -303,7 +303,7 @@ export class Relay implements Appender, AsyncDisposable {
     const { signal } = this.#closing
     let led: Member | undefined
     for (let before = 0; ; await delay(beatMs, undefined, { signal })) {
-      const { end, alive } = await this.#told(this.#etcd.sendHeartbeat(this.#memory.place))
+      const { end, alive } = await this.#reported(this.#etcd.sendHeartbeat(this.#memory.place))
       const leader = await this.#options.members.findLeader(signal)
       const leading = leader?.member ?? led
       // Restart the watch if it still lacks versions from one heartbeat ago. Also restart it after a leader
@@ -349,7 +349,7 @@ export class Relay implements Appender, AsyncDisposable {
   }
 
   /** Awaits a request, and reports a problem if etcd does not respond for a long time. */
-  async #told<T>(question: Promise<T>): Promise<T> {
+  async #reported<T>(question: Promise<T>): Promise<T> {
     const { members } = this.#options
     const timer = setTimeout(() => {
       this.#troubles.set('answers', `etcd is not responding, commits are waiting: ${members.trouble}`)

@@ -52,7 +52,7 @@ interface Pending {
 }
 
 /** A pending `tail` or `origin` request. It is resent on each new connection. */
-interface Question {
+interface PendingRequest {
   readonly frame: Buffer
   readonly resolve: (reply: Reply) => void
   readonly reject: (error: AllwriteError) => void
@@ -88,7 +88,7 @@ class FileJournalClient implements FileJournal {
    */
   readonly #sent = new Map<number, Pending>()
   #waiting: Pending[] = []
-  readonly #questions = new Map<number, Question>()
+  readonly #requests = new Map<number, PendingRequest>()
   readonly #streams = new Map<number, ReadStream>()
   readonly #reports = new Map<NodeId, Position>()
 
@@ -141,7 +141,7 @@ class FileJournalClient implements FileJournal {
       if (this.#failure !== undefined) return reject(this.#failure)
       const request = this.#request()
       const stop = whenAborted(signal, (error) => {
-        this.#questions.delete(request)
+        this.#requests.delete(request)
         reject(error)
       })
       if (stop === undefined) return
@@ -149,11 +149,11 @@ class FileJournalClient implements FileJournal {
         <T>(settle: (value: T) => void) =>
         (value: T): void => {
           stop()
-          this.#questions.delete(request)
+          this.#requests.delete(request)
           settle(value)
         }
       const frame = frameOf(request)
-      this.#questions.set(request, { frame, resolve: done(resolve), reject: done(reject) })
+      this.#requests.set(request, { frame, resolve: done(resolve), reject: done(reject) })
       if (this.#open) this.#send(frame)
     })
   }
@@ -260,10 +260,10 @@ class FileJournalClient implements FileJournal {
       }
       case 'tailIs':
         this.#seen = Math.max(this.#seen, reply.tail.last)
-        this.#questions.get(reply.request)?.resolve(reply)
+        this.#requests.get(reply.request)?.resolve(reply)
         return
       case 'originIs':
-        this.#questions.get(reply.request)?.resolve(reply)
+        this.#requests.get(reply.request)?.resolve(reply)
         return
       case 'ended':
         this.#streams.get(reply.stream)?.end()
@@ -285,13 +285,13 @@ class FileJournalClient implements FileJournal {
     for (const [node, safe] of this.#reports) this.#send(reportFrame(node, safe))
     for (const stream of this.#streams.values()) if (!stream.over) this.#send(stream.subscribe())
     for (const [request, { id, payload }] of this.#sent) this.#send(appendHead(request, id, payload.length), payload)
-    for (const { frame } of this.#questions.values()) this.#send(frame)
+    for (const { frame } of this.#requests.values()) this.#send(frame)
   }
 
   #refused(request: number, error: AllwriteError): void {
     if (request === 0) return this.#fail(error)
     this.#answered(request)?.reject(error)
-    this.#questions.get(request)?.reject(error)
+    this.#requests.get(request)?.reject(error)
     this.#streams.get(request)?.end(error)
   }
 
@@ -301,10 +301,10 @@ class FileJournalClient implements FileJournal {
     if (pending === undefined) return undefined
     this.#sent.delete(request)
     if (this.#waiting.length > 0) {
-      const room = repeatWindow - this.#sent.size
+      const free = repeatWindow - this.#sent.size
       // Refill a quarter of the window at a time, to avoid shifting the array for every append.
-      if (room >= repeatWindow / 4 || this.#sent.size === 0) {
-        for (const next of this.#waiting.splice(0, room)) this.#sendAppend(next)
+      if (free >= repeatWindow / 4 || this.#sent.size === 0) {
+        for (const next of this.#waiting.splice(0, free)) this.#sendAppend(next)
       }
     }
     return pending
@@ -319,7 +319,7 @@ class FileJournalClient implements FileJournal {
     const appends = [...this.#sent.values(), ...this.#waiting]
     this.#sent.clear()
     this.#waiting = []
-    for (const { reject } of [...appends, ...this.#questions.values()]) reject(error)
+    for (const { reject } of [...appends, ...this.#requests.values()]) reject(error)
     for (const stream of this.#streams.values()) stream.end(error)
   }
 

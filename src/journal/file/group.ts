@@ -74,8 +74,8 @@ export const admitGroup = (
   let taken = 0
   for (const request of requests) {
     const error = validateAppend(request)
-    const verdict = error === undefined ? admissions.classify(request.id) : ({ kind: 'refused', error } as const)
-    if (verdict.kind === 'new') {
+    const result = error === undefined ? admissions.classify(request.id) : ({ kind: 'refused', error } as const)
+    if (result.kind === 'new') {
       const bytes = recordBytes(request)
       if ((size > 0 && size + bytes > groupBytesMax) || !fitsSegment(segment, segmentBytes, bytes, size)) break
       const position = asPosition(first + news.length)
@@ -83,10 +83,10 @@ export const admitGroup = (
       news.push({ request, position })
       answers.push({ request, position })
       size += bytes
-    } else if (verdict.kind === 'repeat') {
-      answers.push({ request, position: verdict.position })
+    } else if (result.kind === 'repeat') {
+      answers.push({ request, position: result.position })
     } else {
-      refusals.push({ request, error: verdict.error })
+      refusals.push({ request, error: result.error })
     }
     taken++
   }

@@ -36,8 +36,8 @@ const lockOpenFolder = async (fd: number): Promise<boolean> => {
  * @param what the lock's name, which becomes part of the socket name
  * @returns undefined if another process holds the lock
  */
-export const tryLockDirectory = async (folder: string, what: string): Promise<AsyncDisposable | undefined> => {
-  const handle = await open(folder)
+export const tryLockDirectory = async (dir: string, what: string): Promise<AsyncDisposable | undefined> => {
+  const handle = await open(dir)
   const { dev, ino } = await handle.stat()
   const socket = createServer((connection) => connection.destroy())
   const isFree = await new Promise<boolean>((resolve, reject) => {

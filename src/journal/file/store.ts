@@ -389,11 +389,11 @@ export class Store implements Appender, AsyncDisposable {
       cause: error,
     })
     for (const { id, done } of requests) {
-      const verdict = this.#admissions.classify(id)
+      const result = this.#admissions.classify(id)
       // No write is in flight, so every admitted append is stored. A repeat needs no space and must not be reported as
       // rejected.
-      if (verdict.kind === 'repeat') done({ ok: true, position: verdict.position })
-      else done({ ok: false, error: verdict.kind === 'new' ? full : verdict.error })
+      if (result.kind === 'repeat') done({ ok: true, position: result.position })
+      else done({ ok: false, error: result.kind === 'new' ? full : result.error })
     }
     this.#release()
   }

@@ -61,7 +61,7 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     probes: options.probes,
     now: () => performance.now(),
     activity: processActivity,
-    onSilent: (part) => log.warn({ part }, 'PostgreSQL is not responding; reads are blocked'),
+    onUnresponsive: (part) => log.warn({ part }, 'PostgreSQL is not responding; reads are blocked'),
     onHung: (part) => {
       log.error({ part }, 'PostgreSQL is still not responding; closing all sessions on this node')
       giveUpSessions()

@@ -43,7 +43,7 @@ export const createPauseWatch = (options: PauseWatchOptions): PauseWatch => {
   let paused = false
   let closed = false
 
-  const look = (): void => {
+  const poll = (): void => {
     const at = now()
     const ms = at - lastTick
     lastTick = at
@@ -70,10 +70,10 @@ export const createPauseWatch = (options: PauseWatchOptions): PauseWatch => {
     paused = false
   }
 
-  const timer = setInterval(look, tickMs)
+  const timer = setInterval(poll, tickMs)
   return {
     get paused() {
-      if (now() - lastTick >= pausedMs) look()
+      if (now() - lastTick >= pausedMs) poll()
       return paused
     },
     stale,

@@ -55,7 +55,7 @@ async function pinnedOf(row: { now: WriterEpoch }) {
       },
     },
     changes,
-    gate: { whenApplied: () => Promise.resolve(), serving: true },
+    nodeApi: { whenApplied: () => Promise.resolve(), serving: true },
     onFatal: (error) => fatal.push(error),
     onEmpty: () => emptied++,
   })

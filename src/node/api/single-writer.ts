@@ -61,7 +61,7 @@ export interface SingleWriterOptions {
   readonly internal: Pick<InternalTransactions, 'run'>
   /** Reports changes to {@link pinnedTable}. */
   readonly changes: KeyChanges
-  readonly gate: Pick<NodeApi, 'whenApplied' | 'serving'>
+  readonly nodeApi: Pick<NodeApi, 'whenApplied' | 'serving'>
   /** Called if the row cannot be read, which means that the server is gone. */
   readonly onFatal: (error: Error) => void
   /** Called when the last session has ended. */
@@ -74,14 +74,14 @@ export const pinnedTable = 'allwrite.pinned'
 const readSql = 'SELECT epoch::text, node::text FROM allwrite.pinned'
 
 export const createSingleWriter = async (options: SingleWriterOptions): Promise<SingleWriter> => {
-  const { node, query, changes, gate } = options
+  const { node, query, changes, nodeApi } = options
   const stays = new Set<{ readonly since: number; over: () => void }>()
 
   /** Returns the row and the position of the last change that it reflects. */
   const read = async (): Promise<{ pin: WriterEpoch; at: number }> => {
     for (;;) {
       const at = changes.at
-      await gate.whenApplied(at)
+      await nodeApi.whenApplied(at)
       const [row] = await query(readSql, [])
       const pin = { epoch: Number(row?.['epoch'] ?? 0), node: Number(row?.['node'] ?? 0) }
       if (changes.at === at) return { pin, at }
@@ -142,7 +142,7 @@ export const createSingleWriter = async (options: SingleWriterOptions): Promise<
       }
     },
     async take(epoch) {
-      if (!gate.serving) throw new AllwriteError('unavailable', `${nodeName(node)} is not serving`)
+      if (!nodeApi.serving) throw new AllwriteError('unavailable', `${nodeName(node)} is not serving`)
       await options.internal.run(
         'UPDATE allwrite.pinned SET epoch = epoch + 1, node = $1 WHERE epoch = $2 RETURNING epoch',
         [node, epoch],

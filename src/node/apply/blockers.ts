@@ -11,9 +11,9 @@
 import type { LockWaitTarget } from './lock-wait.ts'
 
 /** The delay before the first poll, in ms. A shorter apply is never polled. */
-const firstLookMs = 6
+const firstPollMs = 6
 /** The polling interval, in ms. It is well below the 20 ms within which a blocker must be aborted. */
-const lookEveryMs = 5
+const pollEveryMs = 5
 /** The interval after a poll that did not query the server, in ms. */
 const glanceEveryMs = 3
 /**
@@ -22,7 +22,7 @@ const glanceEveryMs = 3
 const strangerGraceMs = 50
 
 export interface BlockerWatch {
-  /** Signals the start of an apply. Polling starts after {@link firstLookMs}. */
+  /** Signals the start of an apply. Polling starts after {@link firstPollMs}. */
   begin(): void
   end(): void
   close(): void
@@ -54,7 +54,7 @@ export interface BlockerWatchOptions {
 export const createBlockerWatch = (options: BlockerWatchOptions): BlockerWatch => {
   let timer: NodeJS.Timeout | undefined
   let active = false
-  let looking = false
+  let polling = false
   const strangers = new Map<number, number>()
   /** The pulse of each applying backend at the last poll. */
   const seen = new Map<number, string>()
@@ -75,10 +75,10 @@ export const createBlockerWatch = (options: BlockerWatchOptions): BlockerWatch =
     return now === undefined || (now === before && !options.isRunnable(pid))
   }
 
-  const look = async (): Promise<void> => {
+  const poll = async (): Promise<void> => {
     timer = undefined
     if (!active) return
-    looking = true
+    polling = true
     let asked = true
     try {
       const pids = options.applyingPids()
@@ -97,13 +97,13 @@ export const createBlockerWatch = (options: BlockerWatchOptions): BlockerWatch =
     } catch (error) {
       options.onError(error)
     }
-    looking = false
-    if (active) schedule(asked ? lookEveryMs : glanceEveryMs)
+    polling = false
+    if (active) schedule(asked ? pollEveryMs : glanceEveryMs)
     else strangers.clear()
   }
 
   const schedule = (delayMs: number): void => {
-    timer = setTimeout(() => void look(), delayMs)
+    timer = setTimeout(() => void poll(), delayMs)
   }
 
   return {
@@ -111,7 +111,7 @@ export const createBlockerWatch = (options: BlockerWatchOptions): BlockerWatch =
       if (active) return
       active = true
       seen.clear()
-      if (timer === undefined && !looking) schedule(firstLookMs)
+      if (timer === undefined && !polling) schedule(firstPollMs)
     },
     end() {
       // Leave the timer running. Most applies end before their first poll, and a new timer for each would cost more.

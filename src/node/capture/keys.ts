@@ -98,7 +98,7 @@ export interface RecordKeys {
    */
   lockRow(relation: StreamRelation, values: readonly Value[], mode: LockMode): void
   /** Sets which transactions DDL conflicts with, in addition to the users of its tables. The default is all. */
-  reach(reach: ConflictScope): void
+  reach(scope: ConflictScope): void
   /** Adds the names that one DDL command changes and depends on. */
   schema(names: SchemaNames): void
   /** Returns the packed keys. Call it once, last. */
@@ -157,7 +157,7 @@ export const createKeyExtractor = (catalog: RelationCatalog, database: DatabaseI
  * The mode in which DDL holds the schema key. Writers hold it in KEY SHARE mode, or in NO KEY UPDATE mode if DDL
  * reached their node between a statement's classification and its execution.
  */
-const reachModes: Readonly<Record<ConflictScope, LockMode>> = {
+const scopeModes: Readonly<Record<ConflictScope, LockMode>> = {
   none: LockMode.keyShare,
   statements: LockMode.share,
   all: LockMode.update,
@@ -211,7 +211,7 @@ class CollectedKeys implements RecordKeys {
   readonly #steady: boolean
   readonly #keepsState: boolean
   readonly #sink: Sink
-  #reach: ConflictScope = 'all'
+  #scope: ConflictScope = 'all'
   /** Whether the record also writes or locks rows, in addition to its DDL. */
   #usesRows = false
   /** The last table whose name was added for its rows. */
@@ -288,8 +288,8 @@ class CollectedKeys implements RecordKeys {
     if (!identify(this.#sink, layout, values, tag, wanted)) wholeRow(this.#sink, layout, values, tag)
   }
 
-  reach(reach: ConflictScope): void {
-    this.#reach = reach
+  reach(scope: ConflictScope): void {
+    this.#scope = scope
   }
 
   schema(names: SchemaNames): void {
@@ -301,7 +301,7 @@ class CollectedKeys implements RecordKeys {
     if (this.#schemaChange) {
       this.#sink.table(everySchema, LockMode.keyShare | KeyFlag.early)
       this.#sink.table(this.#own.names, LockMode.keyShare | KeyFlag.early)
-      if (this.#reach !== 'none') this.#sink.table(this.#own.coming, LockMode.share)
+      if (this.#scope !== 'none') this.#sink.table(this.#own.coming, LockMode.share)
       // Its row statements may have been classified against an older version of user-defined code.
       if (!this.#steady && this.#usesRows)
         this.#sink.table(this.#own.code, LockMode.noKeyUpdate | KeyFlag.early | KeyFlag.checkOnly)
@@ -309,7 +309,7 @@ class CollectedKeys implements RecordKeys {
     // The schema key goes after the table keys, because the first conflicting key is the one reported.
     return this.#sink.pack({
       hash: this.#own.schema,
-      tag: this.#schemaChange ? reachModes[this.#reach] | KeyFlag.early : usedMode | KeyFlag.checkOnly,
+      tag: this.#schemaChange ? scopeModes[this.#scope] | KeyFlag.early : usedMode | KeyFlag.checkOnly,
     })
   }
 

@@ -169,7 +169,7 @@ class Translator implements FrameReader {
   #placed = 0
   /** Whether a command may have renamed tables that its keys do not cover. */
   #renamesUnknown = false
-  #reach: ConflictScope = 'none'
+  #scope: ConflictScope = 'none'
   /** Whether the record has schema changes other than journaled statements. */
   #beyondStatements = false
   #writesUserTables = false
@@ -230,7 +230,7 @@ class Translator implements FrameReader {
   pack(): Uint8Array {
     const { keys, dependencies } = this.#options
     if (this.#writesUserTables && this.#renamesUnknown) keys.everyTable()
-    if (this.#placed > 0 && !this.#beyondStatements) keys.reach(this.#reach)
+    if (this.#placed > 0 && !this.#beyondStatements) keys.reach(this.#scope)
     if (!this.empty && !this.#keyed && !holdsLocks(dependencies) && dependencies.reads.length === 0)
       return new Uint8Array(0)
     addDependencyKeys(dependencies, keys)
@@ -318,7 +318,7 @@ class Translator implements FrameReader {
     if (kind !== 'rows') {
       const scope = conflictScopeOf(kind, statement.text)
       this.#renamesUnknown ||= scope === 'all' && mayRename(statement.text)
-      this.#reach = widestScope(this.#reach, scope)
+      this.#scope = widestScope(this.#scope, scope)
     }
     const { keys } = this.#options
     // A concurrent write to these tables could make the statement fail or change its result.

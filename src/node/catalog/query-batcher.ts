@@ -16,7 +16,7 @@ interface Asked extends Deferred<Rows> {
   readonly sql: string
 }
 
-interface Trip {
+interface Batch {
   readonly values: readonly unknown[]
   readonly asked: Asked[]
 }
@@ -27,9 +27,9 @@ const rowsOf = (json: string | null | undefined): Rows =>
   )
 
 export const createQueryBatcher = (query: Query): Query => {
-  const trips = new Map<string, Trip>()
+  const batches = new Map<string, Batch>()
 
-  const send = async ({ values, asked }: Trip): Promise<void> => {
+  const send = async ({ values, asked }: Batch): Promise<void> => {
     try {
       const columns = asked.map(({ sql }, i) => `(SELECT pg_catalog.json_agg(q) FROM (${sql}) AS q)::text AS a${i}`)
       const [row] = await query(`SELECT ${columns.join(', ')}`, values)
@@ -42,18 +42,18 @@ export const createQueryBatcher = (query: Query): Query => {
   return (sql, values = []) => {
     if (values.length === 0) return query(sql)
     const key = JSON.stringify(values)
-    let trip = trips.get(key)
-    if (trip === undefined) {
-      const own: Trip = { values, asked: [] }
-      trip = own
-      trips.set(key, own)
+    let batch = batches.get(key)
+    if (batch === undefined) {
+      const own: Batch = { values, asked: [] }
+      batch = own
+      batches.set(key, own)
       queueMicrotask(() => {
-        trips.delete(key)
+        batches.delete(key)
         void send(own)
       })
     }
     const one: Asked = { sql, ...deferred<Rows>() }
-    trip.asked.push(one)
+    batch.asked.push(one)
     return one.promise
   }
 }

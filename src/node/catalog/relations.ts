@@ -227,8 +227,8 @@ const knownOf = (raw: RawCatalog): Known => {
  * it is coarse.
  */
 const patched = (before: Known, part: RawCatalog, changes: ReadonlySet<number>): Known | undefined => {
-  const anew = new Set([...changes, ...part.relations.map(({ oid }) => oid)])
-  const old = [...anew].flatMap((oid) => before.tables.get(oid) ?? [])
+  const rebuilt = new Set([...changes, ...part.relations.map(({ oid }) => oid)])
+  const old = [...rebuilt].flatMap((oid) => before.tables.get(oid) ?? [])
   const isSingle = ({ partitioned, schema, name, rootSchema, rootName }: RawRelation): boolean =>
     !partitioned && schema === rootSchema && name === rootName
   if (!old.every(({ raw }) => isSingle(raw)) || !part.relations.every(isSingle)) return undefined

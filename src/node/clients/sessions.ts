@@ -114,9 +114,9 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
   const pinned = await createSingleWriter({
     node: options.node,
     query: roles,
-    internal: createInternalTransactions(pinClient, pinPid, first.sessions.gate),
+    internal: createInternalTransactions(pinClient, pinPid, first.sessions.nodeApi),
     changes: running.pinChanges,
-    gate: running.gate,
+    nodeApi: running.nodeApi,
     onFatal: options.onFatal,
     onEmpty: options.onPinnedEmpty,
   })
@@ -184,7 +184,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     const session: Session = runSession(
       { ...start, consistencyUnknown: true },
       {
-        gate: services.gate,
+        nodeApi: services.nodeApi,
         user: start.user,
         client,
         pidOffset: running.pidOffset,
@@ -202,7 +202,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
         passCancel: () => passCancel({ path: running.server.socketPath }, start.backendPid, start.backendSecret),
         terminateBackend: () => running.inspector.terminate(start.backendPid),
         committed: (xid) => running.inspector.committed(toXid(BigInt(xid))),
-        questions: services.upcalls({
+        upcalls: services.upcalls({
           pid: start.backendPid,
           end: () => session.end(),
           touched: () => session.touched(),
@@ -213,7 +213,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
         hooks: (handle) => services.hooks.flatMap((hooks) => hooks.session?.(handle, host) ?? []),
         procedures: services.procedures,
       },
-      { lanes: database.lanes, visits: services.forwarding },
+      { batchQueues: database.batchQueues, visits: services.forwarding },
     )
     start.setCancel(() => session.cancel())
     sessions.set(session, start)
@@ -229,7 +229,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     if (draining) session.leave()
   }
   // Submitted transactions complete through the journal. All others are rolled back when the server resumes.
-  running.gate.onHung(() => {
+  running.nodeApi.onHung(() => {
     for (const session of sessions.keys()) session.drop()
     endReplications()
   })
@@ -242,7 +242,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     port: options.port,
     sessionsMax: options.sessionsMax,
     replicationsMax: userSlotsMax,
-    gate: running.gate,
+    nodeApi: running.nodeApi,
     drained: () => refusing,
     lookupRole,
     socketPath: running.server.socketPath,

@@ -45,7 +45,7 @@ export interface SpeculativeApplyConnection {
 }
 
 /** A helper connection, which can do either job. */
-type Hired = LockingConnection & SpeculativeApplyConnection
+type Helper = LockingConnection & SpeculativeApplyConnection
 
 /** Allocates and releases numbers, smallest first. */
 export interface NumberAllocator {
@@ -78,18 +78,18 @@ export interface HelperConnectionsOptions {
 
 export interface HelperConnections {
   /** Acquires a helper connection. Resolves with undefined if the limit has been reached. */
-  acquire(): Promise<Hired | undefined>
-  release(keeper: { readonly pid: number }): void
+  acquire(): Promise<Helper | undefined>
+  release(helper: { readonly pid: number }): void
   /** Whether this backend is a helper connection. */
   has(pid: number): boolean
 }
 
 export const createHelperConnections = (options: HelperConnectionsOptions): HelperConnections => {
-  const idle: Hired[] = []
+  const idle: Helper[] = []
   /** The open connections, by PID. */
-  const hired = new Map<number, { readonly keeper: Hired; readonly close: () => void }>()
+  const hired = new Map<number, { readonly helper: Helper; readonly close: () => void }>()
 
-  const keeperOf = (applier: SqlApplier): Hired => {
+  const helperOf = (applier: SqlApplier): Helper => {
     // Each operation waits for a pending cancel, so that the cancel cannot hit it.
     let cancelled = Promise.resolve()
     return {
@@ -128,14 +128,14 @@ export const createHelperConnections = (options: HelperConnectionsOptions): Help
         options.numbers.release(number)
         throw error
       })
-      const keeper = keeperOf(applier)
-      hired.set(keeper.pid, { keeper, close: () => void close().finally(() => options.numbers.release(number)) })
-      return keeper
+      const helper = helperOf(applier)
+      hired.set(helper.pid, { helper, close: () => void close().finally(() => options.numbers.release(number)) })
+      return helper
     },
     release({ pid }) {
       const one = hired.get(pid)
       if (one === undefined) return
-      if (idle.length === 0) idle.push(one.keeper)
+      if (idle.length === 0) idle.push(one.helper)
       else {
         hired.delete(pid)
         one.close()

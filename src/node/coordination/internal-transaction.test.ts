@@ -50,7 +50,7 @@ const setUp = () => {
   let participant: Participant | undefined
   let nonces = 0
   const watched = new Set<string>()
-  const gate: NodeApi = {
+  const nodeApi: NodeApi = {
     applied: () => position(7),
     committing: () => position(7),
     visible: () => position(7),
@@ -82,7 +82,7 @@ const setUp = () => {
     reserveTables: () => Promise.resolve(undefined),
     serving: true,
   }
-  const transactions = createInternalTransactions(client, 3, gate)
+  const transactions = createInternalTransactions(client, 3, nodeApi)
   ok(participant)
   return { transactions, participant, next, ran, submitted, watched, queue }
 }

@@ -50,7 +50,7 @@ export type AttemptResult<Result> = { readonly lost: false; readonly result: Res
 export const createInternalTransactions = (
   client: pg.Client,
   backendPid: number,
-  gate: NodeApi,
+  nodeApi: NodeApi,
   cancel?: () => Promise<void>,
 ): InternalTransactions => {
   let running: Promise<unknown> = Promise.resolve()
@@ -106,7 +106,7 @@ export const createInternalTransactions = (
       await rollback()
     },
   }
-  const forget = gate.register(participant)
+  const forget = nodeApi.register(participant)
 
   const assertOpen = (): void => {
     // After an abort's ROLLBACK there is no transaction to capture, and "nothing written" would look like success.
@@ -129,31 +129,31 @@ export const createInternalTransactions = (
   ): Promise<AttemptResult<Result>> => {
     await ending.catch(() => undefined)
     lost = undefined
-    const early = gate.applied()
+    const early = nodeApi.applied()
     await client.query('BEGIN READ WRITE')
     inTransaction = true
-    const nonce = gate.captureNonce()
+    const nonce = nodeApi.captureNonce()
     try {
       const result = await work(inOpen)
       assertOpen()
-      if (gate.committing() > gate.applied()) await gate.whenApplied(gate.committing())
-      const late = gate.applied()
+      if (nodeApi.committing() > nodeApi.applied()) await nodeApi.whenApplied(nodeApi.committing())
+      const late = nodeApi.applied()
       const captured = await inOpen((connection) =>
         connection.query<{ xid: string | null }>('SELECT allwrite.capture($1) AS xid', [nonce]),
       )
       if (captured.rows[0]?.xid == null) {
-        gate.discardNonce(nonce)
+        nodeApi.discardNonce(nonce)
         return (await participant.commit()) ? { lost: false, result } : { lost: true }
       }
       assertOpen()
-      const outcome = await gate.submit({ nonce, early, late, participant, conditions })
+      const outcome = await nodeApi.submit({ nonce, early, late, participant, conditions })
       if (outcome.kind === 'committed') return { lost: false, result }
       await rollback()
       if (outcome.kind === 'refused') throw outcome.error
-      if (outcome.conflict.position !== undefined) await gate.whenApplied(outcome.conflict.position)
+      if (outcome.conflict.position !== undefined) await nodeApi.whenApplied(outcome.conflict.position)
       return { lost: true }
     } catch (error) {
-      gate.discardNonce(nonce)
+      nodeApi.discardNonce(nonce)
       await rollback()
       if (lost !== undefined) return { lost: true }
       throw error

@@ -96,17 +96,17 @@ export const createUpcallTracker = (options: {
   readonly open: () => Promise<{ readonly answers: Query }>
   readonly onLost: (error: unknown) => void
   /** Called when the backend no longer waits for the response to this upcall. */
-  readonly onOver: (question: UpcallResponder) => void
+  readonly onOver: (upcall: UpcallResponder) => void
 }): UpcallTracker => {
   let current: UpcallResponder | undefined
   let count = 0
   const over = (): void => {
     count += 1
-    const question = current
+    const upcall = current
     current = undefined
-    if (question === undefined) return
-    question.release()
-    options.onOver(question)
+    if (upcall === undefined) return
+    upcall.release()
+    options.onOver(upcall)
   }
   return {
     async begin(asked) {

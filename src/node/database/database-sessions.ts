@@ -44,7 +44,7 @@ const answerMs = 100
 export interface SessionsContext extends NodeServices {
   readonly spoolDir: string
   /** Returns the node API. Available once the node has caught up. */
-  readonly gate: () => SharedNodeApi
+  readonly nodeApi: () => SharedNodeApi
   /**
    * Set if a backtrack window is configured. The node keeps all certification results from at least this position on.
    */
@@ -67,7 +67,7 @@ export interface DatabaseSessions {
 }
 
 export interface SessionServices {
-  readonly gate: NodeApi
+  readonly nodeApi: NodeApi
   readonly functions: FunctionOids
   readonly hooks: readonly ServingHooks[]
   /** Returns the handler for one backend's upcalls. */
@@ -96,27 +96,27 @@ interface Owner {
 const fenceKey = (database: DatabaseId, what: string, node: number): Uint8Array =>
   packedHash(nameHash(database, 'index', { schema: 'allwrite', name: `${what} of n${node}` }))
 
-const gateOf = (
+const nodeApiOf = (
   context: SessionsContext,
   { id, schema }: Owner,
   capture: Capture,
   watches: readonly CaptureWatch[],
   submissions: Pick<Submissions, 'submit' | 'register' | 'countRetry'>,
 ): NodeApi => {
-  const { gate, order } = context
+  const { nodeApi, order } = context
   return {
-    applied: () => gate().applied(),
-    committing: () => gate().committing(),
-    visible: () => gate().visible(),
+    applied: () => nodeApi().applied(),
+    committing: () => nodeApi().committing(),
+    visible: () => nodeApi().visible(),
     schemaEpoch: () => schema.epoch,
-    whenApplied: (position, signal) => gate().whenApplied(position, signal),
-    reach: (position, signal) => gate().reach(position, signal),
-    catchUp: (signal) => gate().catchUp(signal),
+    whenApplied: (position, signal) => nodeApi().whenApplied(position, signal),
+    reach: (position, signal) => nodeApi().reach(position, signal),
+    catchUp: (signal) => nodeApi().catchUp(signal),
     get paused() {
-      return gate().paused
+      return nodeApi().paused
     },
     get serving() {
-      return gate().serving
+      return nodeApi().serving
     },
     walPassed: () => capture.passed,
     captureNonce: (given) => capture.nonce(given),
@@ -130,7 +130,7 @@ const gateOf = (
       for (const watch of watches) watch.ended(participant)
     },
     register: (participant) => submissions.register(participant),
-    reserveTables: (tables, signal, options) => order.takeTurn(id, tables, signal, options),
+    reserveTables: (tables, signal, options) => order.reserveTables(id, tables, signal, options),
   }
 }
 
@@ -213,7 +213,7 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
   const submissions = openSubmissions(context, owner, capture)
   /** The pending outcomes of transactions that have conditions besides their rows. */
   const conditional = new Set<Promise<unknown>>()
-  const gate = gateOf(context, owner, capture, watches, {
+  const nodeApi = nodeApiOf(context, owner, capture, watches, {
     register: (participant) => submissions.register(participant),
     countRetry: () => submissions.countRetry(),
     submit(submission) {
@@ -258,12 +258,12 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
   const connectInternal = async (purpose: string) => {
     const client = await connect(purpose, 'SET lock_timeout = 0')
     const pid = Number((await queryOf(client)('SELECT pg_backend_pid()::text AS pid'))[0]?.['pid'])
-    return createInternalTransactions(client, pid, gate, () => context.inspector.cancel(pid))
+    return createInternalTransactions(client, pid, nodeApi, () => context.inspector.cancel(pid))
   }
 
   let answers: Promise<Query> | undefined
   const openAnswers = (): Promise<Query> => (answers ??= connectQuery('answers'))
-  const catchUp = (): Promise<void> => gate.catchUp(ending.signal)
+  const catchUp = (): Promise<void> => nodeApi.catchUp(ending.signal)
   const onLost = (error: unknown): void => {
     if (!ended) owner.onLost(AllwriteError.from(error, 'postgres'))
   }
@@ -280,7 +280,7 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
       changes: watchTable(table),
       fenceOf: (node) => (node === context.node ? own : createKeyChanges(fenceKey(id, kind, node))),
       catchUp,
-      whenApplied: (position) => gate.whenApplied(position),
+      whenApplied: (position) => nodeApi.whenApplied(position),
       after: callLater,
       onLost,
     }
@@ -291,7 +291,7 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
     // leases.
     const leaseClient = await connect('leases', `SET default_transaction_read_only = off; SET lock_timeout = '2s'`)
     const leasePid = Number((await queryOf(leaseClient)('SELECT pg_backend_pid()::text AS pid'))[0]?.['pid'])
-    const internal = createInternalTransactions(leaseClient, leasePid, gate)
+    const internal = createInternalTransactions(leaseClient, leasePid, nodeApi)
     const grantClient = await connect('ranges', `SET lock_timeout = '1s'`)
     const query = queryOf(grantClient)
     const host: ServingHost = {
@@ -299,7 +299,7 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
       database: id,
       name,
       schema: owner.schema,
-      gate,
+      nodeApi,
       submissions,
       query,
       controlQuery: owner.query,
@@ -320,7 +320,7 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
     const procedures = hooks.find((feature) => feature.procedures)?.procedures
     assert(procedures, 'one feature runs procedures')
     services = {
-      gate,
+      nodeApi,
       internal,
       procedures,
       functions: await loadFunctionOids(async (text) => (await grantClient.query({ text, rowMode: 'array' })).rows),

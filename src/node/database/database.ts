@@ -55,7 +55,7 @@ export interface DatabaseContext extends SessionsContext {
   /** The features, with the hooks that their `start` has returned. */
   readonly features: readonly Feature[]
   /** Allocates the numbers of helper connections across all databases. */
-  readonly keeperNumbers: NumberAllocator
+  readonly helperNumbers: NumberAllocator
   readonly nodes: number
   /** The directory of the publishers' sockets. */
   readonly publisherDir: string
@@ -79,7 +79,7 @@ export interface Database extends DatabaseIdentity {
   readonly schema: SchemaCache
   readonly classifier: StatementClassifier
   /** The batch queues for its clients' autocommit statements. */
-  readonly lanes: BatchQueues
+  readonly batchQueues: BatchQueues
   readonly applier: SqlApplier
   /** Starts the commands that DDL has journaled. @param resumed true if they may have begun before a restart */
   startCommands(resumed: boolean): Promise<void>
@@ -196,7 +196,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     return client
   }
   const helpers = createHelperConnections({
-    numbers: context.keeperNumbers,
+    numbers: context.helperNumbers,
     async open(number) {
       const client = await connect('table locks')
       const close = async (): Promise<void> => {
@@ -221,7 +221,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     connect,
     onLost,
     submissions: () => sessions?.submissions,
-    openGate: async () => (await (await getSessions()).serve()).gate,
+    openNodeApi: async () => (await (await getSessions()).serve()).nodeApi,
     onClose: (close) => void closers.push(close),
   }
   const hooks = features.flatMap(({ open, serve }): DatabaseHooks | [] => open?.(host) ?? (serve ? { serve } : []))
@@ -367,7 +367,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     target,
     schema,
     classifier,
-    lanes: new BatchQueues(createBatchableTables(query, () => classifier.state)),
+    batchQueues: new BatchQueues(createBatchableTables(query, () => classifier.state)),
     applier,
     async startCommands(resumed) {
       for (const hook of hookLists.startCommands) await hook(resumed)

@@ -131,7 +131,7 @@ export const openDatabases = async (
   /** Handles a login to a database that is not open. Opens template1 on all nodes for its first client. */
   const lookUp = async (name: string): Promise<void> => {
     // A database that was just created on another node may not exist here yet.
-    await base.gate().catchUp(AbortSignal.timeout(catchUpMsMax))
+    await base.nodeApi().catchUp(AbortSignal.timeout(catchUpMsMax))
     if (named(name) !== undefined) return
     const [row] = await base.query(allowsConnectionsSql, [name])
     if (row?.['allows'] === 'false')

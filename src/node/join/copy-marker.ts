@@ -19,14 +19,14 @@ export interface CopyMarker {
   readonly verdictsAt: Position
 }
 
-export const writeCopyMarker = (folder: string, mark: CopyMarker, flush: boolean): void =>
-  writeFileSync(join(folder, fileName), JSON.stringify(mark), { mode: 0o600, flush })
+export const writeCopyMarker = (directory: string, mark: CopyMarker, flush: boolean): void =>
+  writeFileSync(join(directory, fileName), JSON.stringify(mark), { mode: 0o600, flush })
 
-export const readCopyMarker = (folder: string): CopyMarker | undefined => {
-  const path = join(folder, fileName)
+export const readCopyMarker = (directory: string): CopyMarker | undefined => {
+  const path = join(directory, fileName)
   if (!existsSync(path)) return undefined
   const fields = JSON.parse(readFileSync(path, 'utf8')) as Record<keyof CopyMarker, number>
   return { donor: nodeId(fields.donor), verdictsAt: position(fields.verdictsAt) }
 }
 
-export const removeCopyMarker = (folder: string): void => rmSync(join(folder, fileName))
+export const removeCopyMarker = (directory: string): void => rmSync(join(directory, fileName))

@@ -67,17 +67,17 @@ export const copyDonor = async (options: CopyOptions, donor: Donor, keep = false
     label: `allwrite ${nodeName(node)}`,
     onProgress: createProgressReporter(options, name),
     signal,
-    beforeRename: async (folder) => {
-      const verdicts = join(nodeDir, `${certificationLogFile}.copy`)
-      writeFileSync(verdicts, await donor.readCertificationLog(), { mode: 0o600, flush: fsync })
+    beforeRename: async (directory) => {
+      const certificationLog = join(nodeDir, `${certificationLogFile}.copy`)
+      writeFileSync(certificationLog, await donor.readCertificationLog(), { mode: 0o600, flush: fsync })
       // Read the tail after the log, because the log may have dropped results more than two certification windows
       // before the donor's position at that time.
       const { last } = await journal.tail(signal)
       if (!(await donor.isEligible())) {
         throw new AllwriteError('unavailable', `${name} became inconsistent or stopped while it was being copied`)
       }
-      writeCopyMarker(folder, { donor: donor.node, verdictsAt: last }, fsync)
-      if (fsync) await fsyncDirectory(folder)
+      writeCopyMarker(directory, { donor: donor.node, verdictsAt: last }, fsync)
+      if (fsync) await fsyncDirectory(directory)
       // A copy that was never adopted is not the diverged data, so do not keep it.
       const aside = keep && readCopyMarker(dataDir) === undefined ? `${dataDir}.diverged` : old
       if (existsSync(dataDir)) {
@@ -85,7 +85,7 @@ export const copyDonor = async (options: CopyOptions, donor: Donor, keep = false
         renameSync(dataDir, aside)
         if (aside !== old) options.onProgress(`the diverged data is kept in "${aside}"`)
       }
-      renameSync(verdicts, join(nodeDir, certificationLogFile))
+      renameSync(certificationLog, join(nodeDir, certificationLogFile))
       if (fsync) await fsyncDirectory(nodeDir)
     },
   })

@@ -27,11 +27,11 @@ const rememberedMax = 16
 const fileOf = (nodeDir: string): string => join(nodeDir, 'trips')
 
 /** Returns the reason why a rebuild would not help, or undefined if it may. */
-export const checkRebuildLimit = (earlier: readonly Divergence[], trip: Divergence): string | undefined => {
-  if (earlier.some(({ position }) => position === trip.position)) {
-    return `it has diverged at position ${trip.position} before, and a rebuild from a peer did not help`
+export const checkRebuildLimit = (earlier: readonly Divergence[], divergence: Divergence): string | undefined => {
+  if (earlier.some(({ position }) => position === divergence.position)) {
+    return `it has diverged at position ${divergence.position} before, and a rebuild from a peer did not help`
   }
-  const recent = earlier.filter(({ at }) => at > trip.at - rebuildsWithinMs).length
+  const recent = earlier.filter(({ at }) => at > divergence.at - rebuildsWithinMs).length
   if (recent < rebuildsMax) return undefined
   return `it was rebuilt ${recent} times within ${rebuildsWithinMs / 60_000} minutes`
 }
@@ -50,12 +50,12 @@ const readTrips = (nodeDir: string): readonly Divergence[] => {
  * @returns why the node will not be rebuilt automatically and what an operator can do, or undefined if it will be
  * rebuilt
  */
-export const recordDivergence = (node: NodeId, nodeDir: string, trip: Divergence): string | undefined => {
+export const recordDivergence = (node: NodeId, nodeDir: string, divergence: Divergence): string | undefined => {
   const earlier = readTrips(nodeDir)
   const path = fileOf(nodeDir)
-  writeFileSync(`${path}.new`, `${JSON.stringify([...earlier, trip].slice(-rememberedMax))}\n`, { mode: 0o600 })
+  writeFileSync(`${path}.new`, `${JSON.stringify([...earlier, divergence].slice(-rememberedMax))}\n`, { mode: 0o600 })
   renameSync(`${path}.new`, path)
-  const why = checkRebuildLimit(earlier, trip)
+  const why = checkRebuildLimit(earlier, divergence)
   if (why === undefined) return undefined
   const name = nodeName(node)
   return (

@@ -40,7 +40,7 @@ export interface CertificationLoopOptions {
   readonly verdicts: CertificationLog
   readonly groups: GroupBuilder
   /** Queues a certified entry. Returns a promise to await if the queue is full. */
-  readonly push: (judged: CertifiedEntry) => Promise<void> | void
+  readonly push: (certified: CertifiedEntry) => Promise<void> | void
   /** Called for each entry before it is certified. */
   readonly onEntry: (position: Position, entry: Entry) => void
   readonly signal: AbortSignal
@@ -52,11 +52,11 @@ interface SeedOptions extends Pick<CertificationLoopOptions, 'applied' | 'verdic
 }
 
 /** Creates a certifier positioned just before the first entry that the node must read. */
-export const seedCertifier = ({ applied, first, verdicts, ...rest }: SeedOptions): Certifier => {
+export const seedCertifier = ({ applied, first, verdicts: results, ...rest }: SeedOptions): Certifier => {
   // If the journal's size cap has trimmed part of the window, only records that read before the first stored entry are
   // affected. The certifier throws on those.
   const after = toPosition(Math.max(0, applied - windowDefault, first - 1))
-  const fences = [...verdicts.remembered.fences].flatMap(([node, known]) => {
+  const fences = [...results.remembered.fences].flatMap(([node, known]) => {
     const newest = known.findLast((fence) => fence.position <= after)
     return newest === undefined ? [] : [{ node, ...newest }]
   })
@@ -66,9 +66,9 @@ export const seedCertifier = ({ applied, first, verdicts, ...rest }: SeedOptions
 /** Converts a certification failure into the conflict that is reported to the client. */
 export const toConflict = (
   pending: Pick<Pending, 'describeKey'>,
-  verdict: Extract<CertificationResult, { kind: 'abort' }>,
+  result: Extract<CertificationResult, { kind: 'abort' }>,
 ): Conflict => {
-  const { conflict } = verdict
+  const { conflict } = result
   if (conflict.reason !== 'certification' || conflict.keyIndex === undefined) {
     return { table: '', key: undefined, winner: undefined, position: conflict.position, reason: 'too_old' }
   }
@@ -82,11 +82,11 @@ export const toConflict = (
   }
 }
 
-const settleAborted = (own: readonly Pending[], verdicts: readonly CertificationResult[]): void => {
+const settleAborted = (own: readonly Pending[], results: readonly CertificationResult[]): void => {
   for (const [i, pending] of own.entries()) {
-    const verdict = verdicts[i]
-    assert(verdict !== undefined, 'every record has a certification result')
-    if (verdict.kind === 'abort') pending.outcome.resolve({ kind: 'aborted', conflict: toConflict(pending, verdict) })
+    const result = results[i]
+    assert(result !== undefined, 'every record has a certification result')
+    if (result.kind === 'abort') pending.outcome.resolve({ kind: 'aborted', conflict: toConflict(pending, result) })
   }
 }
 
@@ -97,16 +97,16 @@ const settleAborted = (own: readonly Pending[], verdicts: readonly Certification
 export const runCertificationLoop = async (options: CertificationLoopOptions): Promise<void> => {
   const { certifier } = options
 
-  const judgeGroup = (at: Position, entry: GroupEntry, byteLength: number): CertifiedEntry => {
-    const verdicts = certifier.certify(at, entry)
+  const certifyGroup = (at: Position, entry: GroupEntry, byteLength: number): CertifiedEntry => {
+    const results = certifier.certify(at, entry)
     const committed: number[] = []
-    for (const [i, verdict] of verdicts.entries()) {
-      if (verdict.kind === 'commit') committed.push(i)
+    for (const [i, result] of results.entries()) {
+      if (result.kind === 'commit') committed.push(i)
       else options.verdicts.abort(at, i)
     }
     const isOwn = entry.node === options.node && entry.incarnation === options.incarnation
     const own = isOwn ? options.groups.take(entry.number) : undefined
-    if (own !== undefined && committed.length < verdicts.length) settleAborted(own, verdicts)
+    if (own !== undefined && committed.length < results.length) settleAborted(own, results)
     return { position: at, entry, committed, own, byteLength }
   }
 
@@ -121,7 +121,7 @@ export const runCertificationLoop = async (options: CertificationLoopOptions): P
       certifier.restore(at, entry, options.verdicts.remembered.aborted.get(at) ?? [])
       return undefined
     }
-    if (entry.kind === 'group') return judgeGroup(at, entry, stored.payload.byteLength)
+    if (entry.kind === 'group') return certifyGroup(at, entry, stored.payload.byteLength)
     certifier.certify(at, entry)
     return { position: at, entry, committed: [], own: undefined, byteLength: stored.payload.byteLength }
   }
@@ -130,8 +130,8 @@ export const runCertificationLoop = async (options: CertificationLoopOptions): P
     for (const stored of batch) {
       // The caller closes the verdict log when it aborts, so stop before writing to it.
       if (options.signal.aborted) return
-      const judged = take(stored)
-      const full = judged === undefined ? undefined : options.push(judged)
+      const certified = take(stored)
+      const full = certified === undefined ? undefined : options.push(certified)
       if (full !== undefined) await full
     }
   }

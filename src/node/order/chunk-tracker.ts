@@ -58,7 +58,7 @@ export const createChunkTracker = (): ChunkTracker => {
  */
 export async function* readChunksOf(
   journal: Journal,
-  home: { readonly node: number; readonly incarnation: number },
+  origin: { readonly node: number; readonly incarnation: number },
   changes: ChunkedChanges,
   decode: (stored: { id: Entry; payload: Uint8Array }) => Entry,
   signal: AbortSignal,
@@ -66,7 +66,7 @@ export async function* readChunksOf(
   let next = 0
   for await (const batch of journal.read(changes.first, { to: changes.last, signal })) {
     for (const stored of batch) {
-      if (stored.id.node !== home.node || stored.id.incarnation !== home.incarnation) continue
+      if (stored.id.node !== origin.node || stored.id.incarnation !== origin.incarnation) continue
       const entry = decode({ id: stored.id as Entry, payload: stored.payload })
       if (entry.kind !== 'chunk' || entry.transaction !== changes.transaction || entry.index !== next) continue
       next += 1

@@ -72,7 +72,7 @@ export interface ExecutorOptions {
   readonly readChunks: ReadChunks
   /** Returns whether this transaction from an older incarnation committed on this server. */
   readonly committedBefore: (record: WritesetRecord) => Promise<boolean>
-  readonly isOwnNode: (judged: CertifiedEntry) => boolean
+  readonly isOwnNode: (certified: CertifiedEntry) => boolean
   /** Returns a batch that only advances the replication origin of the first database's worker. */
   readonly heartbeatBatch: (position: Position) => ApplyBatch
   /** Called when apply work starts and stops. In between, the node checks for transactions that block it. */
@@ -80,7 +80,7 @@ export interface ExecutorOptions {
 }
 
 export interface Executor {
-  push(judged: CertifiedEntry): Promise<void> | void
+  push(certified: CertifiedEntry): Promise<void> | void
   /** Reports that an apply worker has committed up to `position`. */
   applied(position: Position): void
   /** Executes queued entries until the executor is closed. */
@@ -124,20 +124,20 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
   }
 
   const shift = (): CertifiedEntry => {
-    const judged = queue.shift()
-    assert(judged !== undefined, 'the queue is not empty when an entry is removed')
-    queuedBytes -= judged.byteLength
+    const certified = queue.shift()
+    assert(certified !== undefined, 'the queue is not empty when an entry is removed')
+    queuedBytes -= certified.byteLength
     if (room !== undefined && queuedBytes < queueBytesMax / 2 && queue.length < queueEntriesMax / 2) {
       room.resolve()
       room = undefined
     }
-    return judged
+    return certified
   }
 
-  const recordsOf = (judged: CertifiedEntry): WritesetRecord[] => {
-    const { entry } = judged
+  const recordsOf = (certified: CertifiedEntry): WritesetRecord[] => {
+    const { entry } = certified
     if (entry.kind !== 'group') return []
-    return judged.committed.map((i) => entry.records[i] as WritesetRecord)
+    return certified.committed.map((i) => entry.records[i] as WritesetRecord)
   }
 
   /** Drops records without changes, which are in the journal only so that their locks are certified (ADR 13). */
@@ -205,71 +205,72 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
    * Executes a group from this incarnation. Its transactions commit concurrently, and any that were lost locally are
    * applied from the journal.
    */
-  const executeOwn = async (judged: CertifiedEntry, own: readonly Pending[]): Promise<void> => {
+  const executeOwn = async (certified: CertifiedEntry, own: readonly Pending[]): Promise<void> => {
     await drain()
-    const pendings = judged.committed.map((i) => own[i] as Pending)
-    committing = judged.position
+    const pendings = certified.committed.map((i) => own[i] as Pending)
+    committing = certified.position
     const changing = pendings.filter(({ record }) => record.schemaChange)
     if (changing.length > 0) {
       const pids = changing.map(({ participant }) => participant.backendPid)
-      await options.targetOf(databaseOf(judged.entry)).onSchemaChanging(
+      await options.targetOf(databaseOf(certified.entry)).onSchemaChanging(
         changing.map(({ record }) => record),
         pids,
       )
     }
     const results = await Promise.all(pendings.map((pending) => pending.participant.commit()))
-    const lost = changesOf(recordsOf(judged).filter((_, i) => results[i] === false))
+    const lost = changesOf(recordsOf(certified).filter((_, i) => results[i] === false))
     if (lost.length > 0) {
       // Use the records decoded from the journal, because a large record's chunks are looked up by that object's
       // identity.
-      await applyNow(judged, lost)
+      await applyNow(certified, lost)
     } else if (changing.length > 0) {
-      await enter(databaseOf(judged.entry))
+      await enter(databaseOf(certified.entry))
       await schemaChanged()
     }
-    tracker.complete(judged.position)
+    tracker.complete(certified.position)
     for (const [i, pending] of pendings.entries()) {
-      pending.outcome.resolve({ kind: 'committed', position: judged.position, local: results[i] === true })
+      pending.outcome.resolve({ kind: 'committed', position: certified.position, local: results[i] === true })
     }
   }
 
-  const executeOlderIncarnation = async (judged: CertifiedEntry): Promise<void> => {
+  const executeOlderIncarnation = async (certified: CertifiedEntry): Promise<void> => {
     await drain()
     const missing: WritesetRecord[] = []
-    for (const record of changesOf(recordsOf(judged))) {
+    for (const record of changesOf(recordsOf(certified))) {
       if (!(await options.committedBefore(record))) missing.push(record)
     }
-    if (missing.length > 0) await applyNow(judged, missing)
-    tracker.complete(judged.position)
+    if (missing.length > 0) await applyNow(certified, missing)
+    tracker.complete(certified.position)
   }
 
   /**
    * Returns whether an entry can join a merged transaction: remote rows that are not a barrier, or an entry with
    * nothing to apply (such as a fence, a chunk or a fully aborted group).
    */
-  const isMergeable = (judged: CertifiedEntry): boolean => {
-    if (judged.committed.length === 0) return true
-    if (options.isOwnNode(judged)) return false
-    const target = options.targetOf(databaseOf(judged.entry))
-    return !recordsOf(judged).some((record) => isBarrier(record, target))
+  const isMergeable = (certified: CertifiedEntry): boolean => {
+    if (certified.committed.length === 0) return true
+    if (options.isOwnNode(certified)) return false
+    const target = options.targetOf(databaseOf(certified.entry))
+    return !recordsOf(certified).some((record) => isBarrier(record, target))
   }
 
-  const isForWorker = (judged: CertifiedEntry): boolean => {
-    if (judged.committed.length === 0) return true
-    if (!isMergeable(judged)) return false
-    const { requiresSqlApply: refusesWorker } = options.targetOf(databaseOf(judged.entry))
-    return !recordsOf(judged).some((record) => refusesWorker(record))
+  const isForWorker = (certified: CertifiedEntry): boolean => {
+    if (certified.committed.length === 0) return true
+    if (!isMergeable(certified)) return false
+    const { requiresSqlApply: refusesWorker } = options.targetOf(databaseOf(certified.entry))
+    return !recordsOf(certified).some((record) => refusesWorker(record))
   }
 
-  const notifies = (judged: CertifiedEntry): boolean => recordsOf(judged).some((record) => record.notifies === true)
+  const notifies = (certified: CertifiedEntry): boolean =>
+    recordsOf(certified).some((record) => record.notifies === true)
 
   /** Returns the database whose worker applies the entry, or undefined if there is nothing to apply. */
-  const destination = (judged: CertifiedEntry): DatabaseId | undefined =>
-    judged.committed.length === 0 ? undefined : databaseOf(judged.entry)
+  const destination = (certified: CertifiedEntry): DatabaseId | undefined =>
+    certified.committed.length === 0 ? undefined : databaseOf(certified.entry)
 
   /** Dequeues the entries that can be applied as one transaction. */
   const takeMerged = (
-    fits: (judged: CertifiedEntry) => boolean,
+    fits: (certified: CertifiedEntry) => boolean,
   ): { readonly last: CertifiedEntry | undefined; readonly records: readonly WritesetRecord[] } => {
     const records: WritesetRecord[] = []
     let bytes = 0
@@ -318,7 +319,7 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
   }
 
   const applied = (position: Position): void => {
-    applying = applying.filter((judged) => judged.position > position)
+    applying = applying.filter((certified) => certified.position > position)
     if (position > tracker.applied) tracker.complete(position)
     if (current.publisher.outstanding === 0) options.onBusy(false)
     signal()
@@ -348,9 +349,9 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
   }
 
   return {
-    push(judged) {
-      queue.push(judged)
-      queuedBytes += judged.byteLength
+    push(certified) {
+      queue.push(certified)
+      queuedBytes += certified.byteLength
       signal()
       if (queuedBytes < queueBytesMax && queue.length < queueEntriesMax) return undefined
       room ??= deferred()

@@ -126,9 +126,9 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
         return position
       },
       (error: unknown) => {
-        const told = failed(id.number, error as Error)
+        const failure = failed(id.number, error as Error)
         answered()
-        throw told
+        throw failure
       },
     )
     // Callers that do not await the result learn the outcome from the journal entry, or the agent stops.

@@ -17,7 +17,7 @@ export interface KeyChanges {
   /** The packed key that marks a record as changing the object. */
   readonly changes: Uint8Array
   /** Processes a certified entry. Must be called for each one, in order. */
-  see(judged: CertifiedEntry): void
+  see(certified: CertifiedEntry): void
   /** The position of the newest committed change, or 0 if there has been none since this agent began certifying. */
   readonly at: Position
   /** Adds a listener, which is called synchronously on each change. */
@@ -79,7 +79,7 @@ export interface KeyWatch {
   of(hash: Uint8Array): KeyChanges
   forget(changes: KeyChanges): void
   /** Passes a certified entry to every watcher. */
-  see(judged: CertifiedEntry): void
+  see(certified: CertifiedEntry): void
 }
 
 export const createKeyWatch = (): KeyWatch => {
@@ -91,8 +91,8 @@ export const createKeyWatch = (): KeyWatch => {
       return changes
     },
     forget: (changes) => void watched.delete(changes),
-    see(judged) {
-      for (const changes of watched) changes.see(judged)
+    see(certified) {
+      for (const changes of watched) changes.see(certified)
     },
   }
 }

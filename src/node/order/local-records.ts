@@ -35,14 +35,14 @@ export interface LocalRecordsOptions {
 
 export const createLocalRecords = (options: LocalRecordsOptions): LocalRecords => {
   const { lineage } = options
-  const homes = new WeakMap<WritesetRecord, Entry>()
+  const origins = new WeakMap<WritesetRecord, Entry>()
   const mayBeHere = ({ node, incarnation }: Entry, record: WritesetRecord): boolean =>
     lineage.holds(node, incarnation, record.xid)
   return {
     see(entry) {
       if (entry.kind !== 'group') return
       const known = lineage.knows(entry.node, entry.incarnation)
-      for (const record of entry.records) if (known || record.changes.kind === 'chunked') homes.set(record, entry)
+      for (const record of entry.records) if (known || record.changes.kind === 'chunked') origins.set(record, entry)
     },
     isOurs(entry) {
       if (entry.node === options.node && entry.incarnation === options.incarnation) return true
@@ -50,9 +50,9 @@ export const createLocalRecords = (options: LocalRecordsOptions): LocalRecords =
       return entry.records.some((record) => mayBeHere(entry, record))
     },
     async committedBefore(record) {
-      const home = homes.get(record)
-      return home !== undefined && mayBeHere(home, record) && (await options.committed(record.xid))
+      const origin = origins.get(record)
+      return origin !== undefined && mayBeHere(origin, record) && (await options.committed(record.xid))
     },
-    originOf: (record) => homes.get(record),
+    originOf: (record) => origins.get(record),
   }
 }

@@ -78,7 +78,7 @@ export interface Order
   /** Returns the indexes of the entry's aborted records, provided that its results are still retained. */
   readonly abortedAt: (position: Position) => readonly number[]
   /** Acquires a table reservation for a schema change (table-reservations.ts). */
-  readonly takeTurn: TableReservations['take']
+  readonly reserveTables: TableReservations['take']
   readonly tablesLocked: TableReservations['tablesLocked']
   /** Lists the sessions that have a table reservation or wait because of one. */
   readonly lockReports: LockReporter
@@ -93,7 +93,7 @@ export interface Order
    * Calls `see` for each entry certified from now on, in order and before the entry is executed. Returns a function
    * that unsubscribes.
    */
-  watch(see: (judged: CertifiedEntry) => void): () => void
+  watch(see: (certified: CertifiedEntry) => void): () => void
   /** Creates the submission path to the journal for one database's transactions. */
   openSubmissions(
     options: Omit<SubmissionsOptions, 'groups' | 'applied' | 'schemaSettled' | 'renew' | 'everyone'>,
@@ -106,7 +106,7 @@ export interface Order
   readonly readChunks: ReadChunks
   /** Reads a large transaction's chunks before its record is in the journal. */
   readChunksOf(
-    home: { readonly node: NodeId; readonly incarnation: Incarnation },
+    origin: { readonly node: NodeId; readonly incarnation: Incarnation },
     changes: ChunkedChanges,
   ): AsyncIterable<Uint8Array>
   /** Returns the first position still needed by a large transaction whose record has not arrived yet. */
@@ -125,7 +125,7 @@ export interface Order
 export const createOrder = (options: OrderOptions): Order => {
   const { node, incarnation, journal, start, signal, onFatal } = options
   const tracker = createOrderTracker(start, () => undefined)
-  const verdicts = openCertificationLog(
+  const certificationLog = openCertificationLog(
     options.verdictsFile,
     () => toPosition(Math.max(0, Math.min(tracker.applied - 2 * windowDefault, options.verdictsFrom?.() ?? Infinity))),
     options.durable,
@@ -135,7 +135,7 @@ export const createOrder = (options: OrderOptions): Order => {
   const certifier = seedCertifier({
     applied: start,
     first: options.first,
-    verdicts,
+    verdicts: certificationLog,
     open: () => [...participants].flatMap(({ openSince }) => openSince ?? []),
   })
   const groups = createGroupBuilder({
@@ -144,9 +144,9 @@ export const createOrder = (options: OrderOptions): Order => {
     incarnation,
     signal,
     onFatal,
-    isHeld: (record) => turns.isHeld(record),
+    isHeld: (record) => manager.isHeld(record),
   })
-  const turns = createTableReservations({
+  const manager = createTableReservations({
     ...options,
     append: (scope) => groups.appendReservation(scope),
     resume: () => groups.resume(),
@@ -154,22 +154,22 @@ export const createOrder = (options: OrderOptions): Order => {
   })
   const chunks = createChunkTracker()
   const keys = createKeyWatch()
-  const watchers = new Set<(judged: CertifiedEntry) => void>()
+  const watchers = new Set<(certified: CertifiedEntry) => void>()
   let largeTransactions = 0
   let read = toPosition(0)
   /** Set by `startCertifying`. That is early enough, because it is used only for entries read from the journal. */
   let here: LocalRecords
 
-  const chunksOf: Order['readChunksOf'] = (home, changes) =>
-    readChunksOf(journal, home, changes, ({ id, payload }) => decodeEntry(id, payload.slice()), signal)
+  const chunksOf: Order['readChunksOf'] = (origin, changes) =>
+    readChunksOf(journal, origin, changes, ({ id, payload }) => decodeEntry(id, payload.slice()), signal)
 
   const readChunks: ReadChunks = (record) => {
-    const home = here.originOf(record)
+    const origin = here.originOf(record)
     assert(
-      home !== undefined && record.changes.kind === 'chunked',
+      origin !== undefined && record.changes.kind === 'chunked',
       'a large record is certified before its chunks are read',
     )
-    return chunksOf(home, record.changes)
+    return chunksOf(origin, record.changes)
   }
 
   const executor = createExecutor({
@@ -219,12 +219,12 @@ export const createOrder = (options: OrderOptions): Order => {
     get read() {
       return read
     },
-    fences: verdicts.remembered.fences,
-    abortedAt: (position) => verdicts.remembered.aborted.get(position) ?? [],
+    fences: certificationLog.remembered.fences,
+    abortedAt: (position) => certificationLog.remembered.aborted.get(position) ?? [],
     keys,
-    takeTurn: (database, tables, until, how) => turns.take(database, tables, until, how),
-    lockReports: () => turns.lockReports(groups.heldBack()),
-    tablesLocked: (database, locked) => turns.tablesLocked(database, locked),
+    reserveTables: (database, tables, until, how) => manager.take(database, tables, until, how),
+    lockReports: () => manager.lockReports(groups.heldBack()),
+    tablesLocked: (database, locked) => manager.tablesLocked(database, locked),
     note: (bytes) => groups.appendAdvisory(bytes),
     watch(see) {
       watchers.add(see)
@@ -260,13 +260,13 @@ export const createOrder = (options: OrderOptions): Order => {
           incarnation,
           applied: start,
           certifier,
-          verdicts,
+          verdicts: certificationLog,
           groups,
-          push(judged) {
-            turns.see(judged)
-            keys.see(judged)
-            for (const watcher of watchers) watcher(judged)
-            return executor.push(judged)
+          push(certified) {
+            manager.see(certified)
+            keys.see(certified)
+            for (const watcher of watchers) watcher(certified)
+            return executor.push(certified)
           },
           onEntry: seeEntry,
           signal,
@@ -276,9 +276,9 @@ export const createOrder = (options: OrderOptions): Order => {
     },
     execute: () => guarded(executor.run()),
     close() {
-      turns.close()
+      manager.close()
       executor.close()
-      verdicts.close()
+      certificationLog.close()
     },
   }
 }

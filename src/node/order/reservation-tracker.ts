@@ -57,7 +57,7 @@ export interface ReservationTrackerOptions {
 
 export interface ReservationTracker {
   /** Processes a certified entry. Must be called for each one, in order. */
-  see(judged: CertifiedEntry): void
+  see(certified: CertifiedEntry): void
   /** Returns whether this local record must wait. */
   isHeld(record: WritesetRecord): boolean
   /** Returns the nodes whose reservations cover a table of this record. */
@@ -114,14 +114,14 @@ export const createReservationTracker = (options: ReservationTrackerOptions): Re
     !hasBegun(hold) && !queue.some((other, place) => (place < at || hasBegun(other)) && keepsOff(other, hold.tables))
 
   /** Called after `changed` has changed. Starts the next eligible reservation and notifies the listener. */
-  const goOn = (changed: Hold): void => {
+  const advance = (changed: Hold): void => {
     const next = queue.find(mayBegin)
     if (next !== undefined) {
       next.state = 'alone'
       prolong(next)
       next.stopAging = options.after(exclusivePeriodMs, () => {
         next.state = 'long'
-        goOn(next)
+        advance(next)
       })
     }
     if (next !== undefined || hasBegun(changed)) options.onChange(owners(), seen)
@@ -132,7 +132,7 @@ export const createReservationTracker = (options: ReservationTrackerOptions): Re
     if (ended === undefined) return
     stopClocks(ended)
     queue = queue.filter((hold) => hold !== ended)
-    goOn(ended)
+    advance(ended)
   }
 
   const ask = (node: NodeId, scope: RequestedScope): void => {
@@ -140,7 +140,7 @@ export const createReservationTracker = (options: ReservationTrackerOptions): Re
     if (asked === undefined) queue.push((asked = { node, tables: undefined, state: 'waiting' }))
     asked.tables = tablesOf(scope)
     if (hasBegun(asked)) prolong(asked)
-    goOn(asked)
+    advance(asked)
   }
 
   return {

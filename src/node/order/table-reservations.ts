@@ -77,7 +77,7 @@ export interface TableReservations {
     options?: ReservationOptions,
   ): Promise<TableReservation | undefined>
   /** Processes a certified entry. Must be called for each one, in order. */
-  see(judged: CertifiedEntry): void
+  see(certified: CertifiedEntry): void
   isHeld(record: WritesetRecord): boolean
   /** Lists the sessions that have a reservation or wait for one, and the sessions of the delayed transactions. */
   lockReports(delayed: readonly Pending[]): LockReport[]
@@ -107,7 +107,7 @@ const parseName = (name: string): { readonly database: DatabaseId; readonly tabl
 }
 
 export const createTableReservations = (options: TableReservationsOptions): TableReservations => {
-  const turns = createReservationManager({
+  const manager = createReservationManager({
     ...options,
     isFree: (scope) => holds.isFree(scope),
     tableHash(name) {
@@ -123,16 +123,16 @@ export const createTableReservations = (options: TableReservationsOptions): Tabl
   const holds: ReservationTracker = createReservationTracker({
     ...options,
     onChange(owners, at) {
-      turns.changed(owners, at)
+      manager.changed(owners, at)
       options.resume()
     },
   })
   const locking = new Set<DatabaseId>()
   return {
-    see: (judged) => holds.see(judged),
+    see: (certified) => holds.see(certified),
     isHeld: (record) => locking.size === 0 && holds.isHeld(record),
     lockReports: (delayed) => [
-      ...turns.lockReports((scope) => holds.ownersAgainst(scope)),
+      ...manager.lockReports((scope) => holds.ownersAgainst(scope)),
       ...delayed.map(({ participant, record }): LockReport => ({
         kind: 'reservation wait',
         pid: participant.backendPid,
@@ -150,17 +150,17 @@ export const createTableReservations = (options: TableReservationsOptions): Tabl
     async take(database, tables, signal, how) {
       const named = (some: ReadonlySet<string>): ReadonlySet<string> =>
         new Set([...some].map((table) => nameIn(database, table)))
-      const turn = await turns.take(named(tables), signal, how)
-      if (turn === undefined) return undefined
+      const reservation = await manager.take(named(tables), signal, how)
+      if (reservation === undefined) return undefined
       return {
         get over() {
-          return turn.over
+          return reservation.over
         },
         get spent() {
-          return turn.spent
+          return reservation.spent
         },
-        widen: (more) => turn.widen(named(more)),
-        release: () => turn.release(),
+        widen: (more) => reservation.widen(named(more)),
+        release: () => reservation.release(),
       }
     },
     close: () => holds.close(),
@@ -211,7 +211,7 @@ export const createReservationManager = (options: ReservationManagerOptions): Re
    * Appends the current scope without waiting. If the journal is full, the request fails and no reservation is granted.
    * Any other failure stops the agent.
    */
-  const tell = (): void => void append().catch(() => undefined)
+  const publish = (): void => void append().catch(() => undefined)
 
   /**
    * Returns whether a session may send its request now. A session that joins the node's existing reservation bypasses
@@ -227,7 +227,7 @@ export const createReservationManager = (options: ReservationManagerOptions): Re
   const leave = (asked: Asked): boolean => {
     if (!sessions.delete(asked)) return false
     // Send the update even if the reservation has expired, because a renewal may be in flight.
-    tell()
+    publish()
     wake()
     return true
   }
@@ -237,7 +237,7 @@ export const createReservationManager = (options: ReservationManagerOptions): Re
     const renew = (): void => {
       // A backtrack cannot ask again while it runs, so its reservation is renewed even after it has expired.
       if ((oursAt === undefined && asked.msMax <= reservationMsMax) || ageOf(asked) > asked.msMax) return
-      tell()
+      publish()
       stopRenewing = options.after(renewMs, renew)
     }
     let stopRenewing = options.after(renewMs, renew)
@@ -250,7 +250,7 @@ export const createReservationManager = (options: ReservationManagerOptions): Re
       },
       widen(more) {
         asked.tables = new Set([...asked.tables, ...more])
-        tell()
+        publish()
       },
       release() {
         stopRenewing()

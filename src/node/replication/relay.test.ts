@@ -85,7 +85,7 @@ const relayed = async (options: Partial<ReplicationOptions> = {}): Promise<Bench
       user: 'reader',
       database: 'postgres',
       parameters: new Map(),
-      readOnlyWish: false,
+      requestedReadOnly: false,
     },
     { classify, pluginOf: () => Promise.resolve('pgoutput'), admitSlot: () => Promise.resolve(), ...options },
   )

@@ -114,7 +114,7 @@ export const createServerOutputFilter = ({ forward, onMessage }: ServerOutputFil
   let left = 0
   let passes = true
 
-  const judge = (type: number, body: Buffer): boolean => {
+  const inspect = (type: number, body: Buffer): boolean => {
     if (type !== copyData) onMessage(type, body)
     else if (body[0] === walData) return shown(body.subarray(walDataBytes))
     return true
@@ -141,7 +141,7 @@ export const createServerOutputFilter = ({ forward, onMessage }: ServerOutputFil
           return
         }
         const peeked = Math.min(length - 4, peekBytesMax)
-        passes = judge(bytes[0] as number, bytes.subarray(5, 5 + peeked))
+        passes = inspect(bytes[0] as number, bytes.subarray(5, 5 + peeked))
         left = 1 + length
       }
     },

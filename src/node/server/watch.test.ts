@@ -32,7 +32,7 @@ const setUp = (partNames: readonly string[] = ['a backend'], busyWeight = 1 / 8)
     probes,
     now: () => now,
     activity: () => activity,
-    onSilent: (part) => log.push(`${part} silent`),
+    onUnresponsive: (part) => log.push(`${part} silent`),
     onHung: (part) => log.push(`${part} hung`),
     onAnswer: (part, ms) => log.push(`${part} answers after ${ms}, ${watch.silentPart ?? 'nobody'} silent`),
   })

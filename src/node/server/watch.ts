@@ -70,7 +70,7 @@ export interface ServerWatchOptions {
   /** Returns monotonic time in ms. */
   readonly now: () => number
   readonly activity: (pid: number) => ProcessActivity | undefined
-  readonly onSilent: (part: string) => void
+  readonly onUnresponsive: (part: string) => void
   /** Called when a component has been silent for {@link hungMs}. */
   readonly onHung: (part: string) => void
   /**
@@ -140,7 +140,7 @@ export const createServerWatch = (options: ServerWatchOptions): ServerWatch => {
     if (pid === undefined) return answered(part)
     const before = part.silentMs
     part.silentMs += isBusy(part, pid, at) ? ms * busyWeight : ms
-    if (before < unresponsiveMs && part.silentMs >= unresponsiveMs) options.onSilent(name)
+    if (before < unresponsiveMs && part.silentMs >= unresponsiveMs) options.onUnresponsive(name)
     if (before < hungMs && part.silentMs >= hungMs) options.onHung(name)
   }
 

@@ -66,7 +66,7 @@ import { groupSessionHooks, type SessionHooks } from './hooks.ts'
 const triesMax = 10
 
 /** The agent may send ROLLBACK when no transaction is open. The client must not see the resulting warning. */
-const rollbackCycle: RoundTripOptions = { ...hiddenRoundTrip, notice: withoutNotice('25P01') }
+const rollbackRoundTrip: RoundTripOptions = { ...hiddenRoundTrip, notice: withoutNotice('25P01') }
 
 const readyFrames = {
   idle: readyForQuery(Status.idle),
@@ -116,14 +116,14 @@ export class Core implements Participant, SessionHandle {
    * True after failed DDL, when the backend's later writes may still be excluded from decoding (catalog/sql/ddl/decoding-exclusion.sql).
    */
   #mayBeQuiet = false
-  readonly brute: BruteForceAbort
+  readonly bruteForce: BruteForceAbort
   readonly ending: TransactionEnd
   readonly settings: SettingsCache
-  readonly steadiness: SchemaVersionCheck
+  readonly schemaCheck: SchemaVersionCheck
   /** The agent's own prepared statements on the backend. */
   readonly prepared: AgentPreparedStatements
   /** The table reservation of an explicit transaction that runs DDL. */
-  readonly turn: TransactionReservation
+  readonly reservation: TransactionReservation
   /** Set while a procedure that ends its own transactions is running. */
   procedure: ProcedureEnd | undefined
   readonly hooks: HookLists<SessionHooks>
@@ -141,18 +141,18 @@ export class Core implements Participant, SessionHandle {
     this.options = options
     this.backendPid = start.backendPid
     this.pooled = start.pooled
-    this.readOnlySetting = new RequestedReadOnly(start.readOnlyWish, start.reader)
+    this.readOnlySetting = new RequestedReadOnly(start.requestedReadOnly, start.reader)
     this.input = start.input
     this.out = start.out
-    this.brute = new BruteForceAbort(this)
+    this.bruteForce = new BruteForceAbort(this)
     this.ending = start.openEnding(this)
-    this.turn = new TransactionReservation(this)
+    this.reservation = new TransactionReservation(this)
     this.settings = new SettingsCache(
       () => options.catalogState() + (options.settingsVersion?.() ?? 0),
       () => this.raw(this.callMessage('known_settings', []), hiddenRoundTrip),
     )
     this.prepared = new AgentPreparedStatements(this.names)
-    this.steadiness = new SchemaVersionCheck(options.gate)
+    this.schemaCheck = new SchemaVersionCheck(options.nodeApi)
     this.gone = new Promise((resolve) => {
       this.#resolveGone = resolve
     })
@@ -168,10 +168,10 @@ export class Core implements Participant, SessionHandle {
    * @throws BackendLost
    */
   async exchange(bytes: Buffer | readonly Buffer[], options: RoundTripOptions): Promise<RoundTripResult> {
-    if (this.brute.active) throw new TransactionAborted()
+    if (this.bruteForce.active) throw new TransactionAborted()
     const answer = await this.raw(bytes, options)
     // If the client already has the statement's full response, the next statement reports the abort.
-    if (this.brute.active && !answer.readyShown) throw new TransactionAborted()
+    if (this.bruteForce.active && !answer.readyShown) throw new TransactionAborted()
     return answer
   }
 
@@ -184,12 +184,12 @@ export class Core implements Participant, SessionHandle {
    * @throws BackendLost
    */
   async prepare(bytes: Buffer | readonly Buffer[], options: RoundTripOptions): Promise<RoundTripResult> {
-    if (this.brute.active) throw new TransactionAborted()
+    if (this.bruteForce.active) throw new TransactionAborted()
     let hidden = false
     const quiet: RoundTripOptions = {
       ...options,
       error: (fields, frame) => {
-        hidden = this.brute.active
+        hidden = this.bruteForce.active
         return hidden ? undefined : options.error?.(fields, frame)
       },
     }
@@ -209,7 +209,7 @@ export class Core implements Participant, SessionHandle {
    */
   async #outside(bytes: Buffer | readonly Buffer[], options: RoundTripOptions): Promise<RoundTripResult> {
     this.channel.cork()
-    const rolledBack = this.raw(encodeAgentStatement('ROLLBACK', this.names.unnamedLive), rollbackCycle)
+    const rolledBack = this.raw(encodeAgentStatement('ROLLBACK', this.names.unnamedLive), rollbackRoundTrip)
     const answer = this.raw(bytes, options)
     const failed = this.openFailed()
     this.channel.uncork()
@@ -277,9 +277,9 @@ export class Core implements Participant, SessionHandle {
 
   /** Like exchange, but also allowed during an abort. For statements that end the transaction. @throws BackendLost */
   raw(bytes: Buffer | readonly Buffer[], options: RoundTripOptions): Promise<RoundTripResult> {
-    const cycle = this.channel.openRoundTrip(options)
+    const roundTrip = this.channel.openRoundTrip(options)
     this.channel.write(bytes)
-    return cycle
+    return roundTrip
   }
 
   /**
@@ -299,9 +299,9 @@ export class Core implements Participant, SessionHandle {
       this.pendingConflict = undefined
       this.readOnlySetting.ended(false)
       this.names.transactionEnded()
-      this.turn.release()
+      this.reservation.release()
     }
-    if (next === 'idle' || next === 'failed') this.options.questions.transactionEnded?.()
+    if (next === 'idle' || next === 'failed') this.options.upcalls.transactionEnded?.()
     this.state = next
   }
 
@@ -312,12 +312,12 @@ export class Core implements Participant, SessionHandle {
 
   /** Called before the client's next message is classified. */
   beginRequest(): void {
-    this.steadiness.begin(this.work)
+    this.schemaCheck.begin(this.work)
   }
 
   /** Called after a request. A transaction that stays open records whether the schema changed meanwhile. */
   endRequest(): void {
-    this.steadiness.end(this.work)
+    this.schemaCheck.end(this.work)
     this.channel.requestEnded()
     for (const hook of this.hooks.onRequestEnd) hook(this.state !== 'idle')
     this.onAnswered?.()
@@ -328,13 +328,13 @@ export class Core implements Participant, SessionHandle {
    */
   recordEarlyPosition(): void {
     const { work } = this
-    const { gate } = this.options
-    gate.writes(this)
+    const { nodeApi } = this.options
+    nodeApi.writes(this)
     if (work.early === undefined) {
-      work.early = gate.applied()
-      work.since = gate.walPassed()
+      work.early = nodeApi.applied()
+      work.since = nodeApi.walPassed()
       // locking-statements.ts has normally waited for `held` to be applied. If not, dropping it can only cause a false conflict.
-    } else if (work.held !== undefined && work.held > gate.applied()) work.held = undefined
+    } else if (work.held !== undefined && work.held > nodeApi.applied()) work.held = undefined
   }
 
   get openSince(): Position | undefined {
@@ -381,7 +381,7 @@ export class Core implements Participant, SessionHandle {
    * @throws TransactionAborted
    */
   async waitForCancels(): Promise<void> {
-    await this.brute.passing
+    await this.bruteForce.passing
     if (this.aborting) throw new TransactionAborted()
   }
 
@@ -395,8 +395,9 @@ export class Core implements Participant, SessionHandle {
   }
 
   /** Updates the client's requested read-only setting after a plan has succeeded. */
-  updateReadOnlySetting({ wish }: Plan): void {
-    if (wish?.kind === 'set') this.readOnlySetting.set(wish.value, wish.local, this.state !== 'idle')
+  updateReadOnlySetting({ readOnlyEffect }: Plan): void {
+    if (readOnlyEffect?.kind === 'set')
+      this.readOnlySetting.set(readOnlyEffect.value, readOnlyEffect.local, this.state !== 'idle')
   }
 
   /** Records that the next statement may change session state, and reports that to the pool if the client is one. */
@@ -444,18 +445,21 @@ export class Core implements Participant, SessionHandle {
   async restoreGuard(): Promise<void> {
     if (this.state === 'failed') return
     if (this.#mayBeQuiet) {
-      await this.#mend('SELECT allwrite.end_quiet()', 'could not re-enable logical decoding for the session')
+      await this.#restoreSafeguard(
+        'SELECT allwrite.end_quiet()',
+        'could not re-enable logical decoding for the session',
+      )
       this.#mayBeQuiet = false
     }
     if (this.#guardBroken)
-      await this.#mend('SET default_transaction_read_only = on', 'could not restore the read-only guard')
+      await this.#restoreSafeguard('SET default_transaction_read_only = on', 'could not restore the read-only guard')
   }
 
   /**
    * Runs a statement that restores a safeguard. @throws AllwriteError internal, which ends the session, since nothing
    * may run without the safeguard
    */
-  async #mend(sql: string, failure: string): Promise<void> {
+  async #restoreSafeguard(sql: string, failure: string): Promise<void> {
     for (let tries = 0; tries < triesMax; tries++) {
       const { error, status } = await this.runHidden(sql, true)
       if (!error) return
@@ -481,18 +485,18 @@ export class Core implements Participant, SessionHandle {
   // --- abort and end ---
 
   get aborting(): boolean {
-    return this.brute.active
+    return this.bruteForce.active
   }
 
   /** Waits for the active abort to finish. Returns its conflict, only once. @throws BackendLost */
   aborted(): Promise<Conflict | undefined> {
-    return this.brute.takeConflict()
+    return this.bruteForce.takeConflict()
   }
 
   abort(conflict: Conflict): Promise<void> {
     if (this.state === 'submitted' && !this.channel.lost)
       return (this.procedure ?? this.ending).abortSubmitted(conflict)
-    return this.brute.abort(conflict)
+    return this.bruteForce.abort(conflict)
   }
 
   endFor(error: AllwriteError): void {
@@ -508,8 +512,8 @@ export class Core implements Participant, SessionHandle {
 
   /** Returns the conditions that the session's records depend on besides their rows. */
   conditions(): readonly Condition[] {
-    const { restriction, questions } = this.options
-    return restriction === undefined ? questions.conditions : [restriction, ...questions.conditions]
+    const { restriction, upcalls } = this.options
+    return restriction === undefined ? upcalls.conditions : [restriction, ...upcalls.conditions]
   }
 
   end(chain = false, last?: readonly Buffer[]): Promise<EndResult> {
@@ -518,23 +522,23 @@ export class Core implements Participant, SessionHandle {
 
   /** Called when all round trips are complete. */
   idle(): void {
-    this.options.questions.idle()
-    this.brute.idle()
+    this.options.upcalls.idle()
+    this.bruteForce.idle()
   }
 
   /** Called when the backend has exited, which releases its locks. */
   closed(): void {
     this.#resolveGone()
-    this.options.questions.closed()
-    this.brute.closed()
-    this.turn.release()
+    this.options.upcalls.closed()
+    this.bruteForce.closed()
+    this.reservation.release()
     this.onCancel?.()
   }
 
   /** Sends ROLLBACK until the backend is idle. A late cancel can hit the ROLLBACK itself. */
   async rollback(): Promise<void> {
     for (let tries = 0; tries < triesMax; tries++) {
-      const answer = await this.raw(encodeAgentStatement('ROLLBACK', this.names.unnamedLive), rollbackCycle)
+      const answer = await this.raw(encodeAgentStatement('ROLLBACK', this.names.unnamedLive), rollbackRoundTrip)
       if (answer.status === Status.idle) return
     }
     await this.#giveUp('could not roll back; closing the backend connection')
@@ -577,14 +581,14 @@ export class Core implements Participant, SessionHandle {
   async cancel(): Promise<void> {
     if (this.onCancel) this.onCancel()
     else if (this.state === 'submitted') this.procedure?.afterCommit(() => void this.cancel())
-    else if (this.channel.busy) await this.brute.passCancel()
+    else if (this.channel.busy) await this.bruteForce.passCancel()
   }
 }
 
 /** The constructor arguments of a Core. */
 export interface CoreStart {
   readonly backendPid: number
-  readonly readOnlyWish: boolean
+  readonly requestedReadOnly: boolean
   readonly reader: boolean
   readonly pooled: string | undefined
   readonly input: ClientInput

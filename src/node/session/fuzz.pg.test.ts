@@ -215,16 +215,16 @@ class Fuzzed {
 test(`the client protocol stays correct whatever the node does (seed ${seed})`, async (t) => {
   const random = createRandom(seed).next
   const [, database] = await cluster.createDatabasePair('fuzz')
-  const gate = new FakeNodeApi()
-  gate.at = 7
+  const nodeApi = new FakeNodeApi()
+  nodeApi.at = 7
   const deadline = performance.now() + runMs
   let steps = 0
   let committed = 0
   /**
    * Decides each submission's outcome: mostly a commit, otherwise a conflict, a rejection or an abort after submission.
    */
-  gate.submit = async (submission) => {
-    gate.nonces.delete(submission.nonce)
+  nodeApi.submit = async (submission) => {
+    nodeApi.nonces.delete(submission.nonce)
     const what = random()
     if (what < 0.1) return { kind: 'aborted', conflict: { ...conflict, reason: 'certification' } }
     if (what < 0.15) return { kind: 'refused', error: new AllwriteError('too_large', 'too large') }
@@ -237,7 +237,7 @@ test(`the client protocol stays correct whatever the node does (seed ${seed})`, 
   }
   const one = async (first: number): Promise<void> => {
     const admin = await connectDirectly(cluster.server, database)
-    await using through = await cluster.connectSession(database, gate, {
+    await using through = await cluster.connectSession(database, nodeApi, {
       terminateBackend: () => Promise.reject(new Error(`seed ${seed}: nothing here resists a cancel`)),
     })
     const fuzzed = new Fuzzed(through, admin, createRandom(Math.floor(random() * 2 ** 31)).next, first)
@@ -258,7 +258,7 @@ test(`the client protocol stays correct whatever the node does (seed ${seed})`, 
     await admin.end()
   }
   await Promise.all(Array.from({ length: sessionsMax }, (_, index) => one(1e8 + index * 1e7)))
-  assert.equal(gate.nonces.size, 0)
+  assert.equal(nodeApi.nonces.size, 0)
   t.diagnostic(`${steps} steps, ${committed} rows committed`)
   assert.ok(committed > 0)
 })

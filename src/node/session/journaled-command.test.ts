@@ -14,7 +14,7 @@ const waiting = async (): Promise<FakeSession> => {
     asked += 1
     return never()
   }
-  const fake = await fakeSession({ gate: new FakeNodeApi(), buildResult })
+  const fake = await fakeSession({ nodeApi: new FakeNodeApi(), buildResult })
   fake.client.send(query('create index concurrently on t (a)'))
   await eventually('it has asked for the build', () => asked > 0 && fake.backend.requests.includes('COMMIT'))
   return fake

@@ -48,8 +48,8 @@ export async function runJournaled(
       ? skipped(journaled)
       : await awaitUnlessCancelled(session, journaled.result, journaled.cancel)
   if (result instanceof AllwriteError) return result
-  const told = result.notices.length > 0 && (await wantsNotices(session)) ? result.notices : []
-  for (const notice of told) session.out.push(noticeResponse({ severity: 'NOTICE', ...notice }))
+  const notices = result.notices.length > 0 && (await wantsNotices(session)) ? result.notices : []
+  for (const notice of notices) session.out.push(noticeResponse({ severity: 'NOTICE', ...notice }))
   if (result.left !== undefined) await dropLeft(session, result.left)
   if (result.error) return result.error
   session.out.push(commandComplete(command.tag))
@@ -95,8 +95,8 @@ async function journal(session: SessionHandle, command: JournaledCommand): Promi
     if (!failure && value !== '') return { result, cancel }
     session.onCancel = undefined
     if (!failure) return ''
-    const told = await commitErrorOrRetry(session, failure, tries)
-    if (told) return told
+    const notices = await commitErrorOrRetry(session, failure, tries)
+    if (notices) return notices
   }
 }
 

@@ -20,11 +20,11 @@ describe('a session responds like plain PostgreSQL', () => {
     for (const kind of ['proven reads pass', 'nothing is proven'] as const) {
       test(`${name} (${kind})`, async () => {
         const [bareName, oursName] = await cluster.createDatabasePair(`d${number++}`)
-        const gate = new FakeNodeApi()
+        const nodeApi = new FakeNodeApi()
         const bare = await connectDirectly(cluster.server, bareName)
         await using through = await cluster.connectSession(
           oursName,
-          gate,
+          nodeApi,
           kind === 'nothing is proven' ? { classify: cluster.strict.classify } : {},
         )
         const expected = await play(bare, steps)
@@ -38,7 +38,7 @@ describe('a session responds like plain PostgreSQL', () => {
         }
         const content = 'select * from t order by id; select * from child order by id'
         assert.deepEqual(await through.client.query(content), await bare.query(content))
-        assert.equal(gate.nonces.size, 0, 'every nonce is released')
+        assert.equal(nodeApi.nonces.size, 0, 'every nonce is released')
         await bare.end()
       })
     }
@@ -47,8 +47,8 @@ describe('a session responds like plain PostgreSQL', () => {
 
 test('outside a transaction block, a Query in a batch that may write is rejected, the batch is rolled back, and later messages run', async () => {
   const [, name] = await cluster.createDatabasePair('refused')
-  const gate = new FakeNodeApi()
-  await using through = await cluster.connectSession(name, gate)
+  const nodeApi = new FakeNodeApi()
+  await using through = await cluster.connectSession(name, nodeApi)
   const send = [
     ...run('insert into t values (400)'),
     query('select 1'),
@@ -62,7 +62,7 @@ test('outside a transaction block, a Query in a batch that may write is rejected
   )
   assert.match(answer[4] ?? '', /C0A000;.*a Query message in an extended-protocol batch that may write/)
   assert.match(answer[9] ?? '', /0"$/)
-  assert.equal(gate.nonces.size, 0)
+  assert.equal(nodeApi.nonces.size, 0)
   const reads = [...run('select 1'), query('select 2'), sync]
   const [read = []] = await play(through.client, [{ send: reads, until: 'Z', count: 2 }])
   assert.deepEqual(

@@ -26,8 +26,8 @@ async function told(fake: FakeSession, text: string): Promise<string[]> {
 }
 
 test('a pool gets a report only before statements that may change session state', async () => {
-  const gate = new FakeNodeApi()
-  await using fake = await fakeSession({ gate }, '')
+  const nodeApi = new FakeNodeApi()
+  await using fake = await fakeSession({ nodeApi }, '')
   assert.deepEqual(await told(fake, "SET work_mem = '7MB'"), ['allwrite.session setting work_mem', 'SET'])
   assert.deepEqual(await told(fake, 'RESET ALL'), ['allwrite.session setting all', 'RESET'])
   assert.deepEqual(await told(fake, 'DISCARD ALL'), ['allwrite.session discard all', 'DISCARD'])
@@ -40,15 +40,15 @@ test('a pool gets a report only before statements that may change session state'
 })
 
 test('a client that is not a pool gets no such reports', async () => {
-  const gate = new FakeNodeApi()
-  await using fake = await fakeSession({ gate })
+  const nodeApi = new FakeNodeApi()
+  await using fake = await fakeSession({ nodeApi })
   assert.deepEqual(await told(fake, "SET work_mem = '7MB'"), ['SET'])
 })
 
 test('a writing transaction is counted before capture, and the count is reported with its commit', async () => {
-  const gate = new FakeNodeApi()
-  await using fake = await fakeSession({ gate }, id)
-  gate.plans.push(async (submission) => {
+  const nodeApi = new FakeNodeApi()
+  await using fake = await fakeSession({ nodeApi }, id)
+  nodeApi.plans.push(async (submission) => {
     await submission.participant.commit()
     return { kind: 'committed', position: position(1), local: true }
   })
@@ -64,16 +64,16 @@ test('a writing transaction is counted before capture, and the count is reported
 })
 
 test('no count is reported for a transaction that does not commit', async () => {
-  const gate = new FakeNodeApi()
-  await using fake = await fakeSession({ gate }, id)
-  gate.plans.push(() => Promise.resolve({ kind: 'refused', error: new Error('no') }))
+  const nodeApi = new FakeNodeApi()
+  await using fake = await fakeSession({ nodeApi }, id)
+  nodeApi.plans.push(() => Promise.resolve({ kind: 'refused', error: new Error('no') }))
   assert.deepEqual((await told(fake, 'update t set v = 1')).slice(1), [])
 })
 
 test('the response to an explicit COMMIT is not announced, because the pool already knows it', async () => {
-  const gate = new FakeNodeApi()
-  await using fake = await fakeSession({ gate }, id)
-  gate.plans.push(async (submission) => {
+  const nodeApi = new FakeNodeApi()
+  await using fake = await fakeSession({ nodeApi }, id)
+  nodeApi.plans.push(async (submission) => {
     await submission.participant.commit()
     return { kind: 'committed', position: position(1), local: true }
   })
@@ -83,40 +83,40 @@ test('the response to an explicit COMMIT is not announced, because the pool alre
 })
 
 test('the next statement waits for the position that a pool requests, and the pool is informed of a timeout', async () => {
-  const gate = new FakeNodeApi()
-  await using fake = await fakeSession({ gate }, '')
-  gate.at = 5
+  const nodeApi = new FakeNodeApi()
+  await using fake = await fakeSession({ nodeApi }, '')
+  nodeApi.at = 5
   fake.client.send(minPositionMessage(5))
   assert.deepEqual(await told(fake, 'SHOW work_mem'), ['SHOW'])
-  assert.deepEqual(gate.waits, [])
+  assert.deepEqual(nodeApi.waits, [])
   fake.client.send(minPositionMessage(6))
   assert.deepEqual(await told(fake, 'SHOW work_mem'), ['allwrite.position 5', 'SHOW'])
-  assert.deepEqual(gate.waits, [6])
+  assert.deepEqual(nodeApi.waits, [6])
   assert.deepEqual(await told(fake, 'SHOW work_mem'), ['SHOW'], 'it was for one statement')
 })
 
 test('a failed transaction skips the wait for the pool’s position, and the next reading statement waits instead', async () => {
-  const gate = new FakeNodeApi()
-  await using fake = await fakeSession({ gate }, '')
+  const nodeApi = new FakeNodeApi()
+  await using fake = await fakeSession({ nodeApi }, '')
   fake.backend.script = (request, backend) => (request === 'SHOW nothing' ? backend.failed('42704') : undefined)
   await told(fake, 'BEGIN')
   await told(fake, 'SHOW nothing')
   fake.client.send(minPositionMessage(6))
   await told(fake, 'ROLLBACK')
-  assert.deepEqual(gate.waits, [])
+  assert.deepEqual(nodeApi.waits, [])
   await told(fake, 'SHOW work_mem')
-  assert.deepEqual(gate.waits, [6])
+  assert.deepEqual(nodeApi.waits, [6])
 })
 
 test('a position request from a client that is not a pool is a protocol violation', async () => {
-  await using fake = await fakeSession({ gate: new FakeNodeApi() })
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
   fake.client.send(minPositionMessage(6))
   assert.match((await fake.client.until('never')).map(show).join(), /^E C08P01/)
 })
 
 test('a forwarded statement is either batched or rejected before anything runs', async () => {
-  const gate = new FakeNodeApi()
-  await using fake = await fakeSession({ gate }, id, true)
+  const nodeApi = new FakeNodeApi()
+  await using fake = await fakeSession({ nodeApi }, id, true)
   fake.client.send(Buffer.concat([parse('', 'update t set v = 1'), bindPlain('', ''), execute(''), sync]))
   const answer = await fake.client.until('Z')
   assert.deepEqual(

@@ -24,11 +24,11 @@ export interface Handover {
   readonly user: string
   readonly database: string
   /** The client is another node: see {@link SessionBatching}. */
-  readonly visiting?: boolean
+  readonly forwarded?: boolean
   /** The parameters that the backend reported at login, by name. */
   readonly parameters: ReadonlyMap<string, string>
   /** The value of `default_transaction_read_only` that the client requested at login. */
-  readonly readOnlyWish: boolean
+  readonly requestedReadOnly: boolean
   /** The client is a pool; its transactions are counted under this name, if it is not empty. @default undefined */
   readonly pooled?: string | undefined
   /** True if the client set `session_replication_role` at login. @default false */
@@ -70,7 +70,7 @@ export interface SessionLog {
 }
 
 export interface SessionOptions {
-  readonly gate: NodeApi
+  readonly nodeApi: NodeApi
   /** The role that has logged in. */
   readonly user?: string
   readonly client?: SessionClient
@@ -111,7 +111,7 @@ export interface SessionOptions {
    * in progress. May reject while the server is unreachable, and the session then calls it again.
    */
   readonly committed: (xid: string) => Promise<boolean>
-  readonly questions: SessionUpcalls
+  readonly upcalls: SessionUpcalls
   readonly log: SessionLog
   /** 0 ≤ x < 1; default Math.random. */
   readonly random?: () => number

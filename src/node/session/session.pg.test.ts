@@ -38,10 +38,10 @@ describe('a transaction that loses a conflict', () => {
   let database: string
   let count = 0
   let admin: RawClient
-  const lose = (gate: FakeNodeApi, times: number): void => {
+  const lose = (nodeApi: FakeNodeApi, times: number): void => {
     for (let index = 0; index < times; index++) {
-      gate.plans.push(() => {
-        gate.at = 7
+      nodeApi.plans.push(() => {
+        nodeApi.at = 7
         return Promise.resolve({ kind: 'aborted', conflict })
       })
     }
@@ -49,9 +49,9 @@ describe('a transaction that loses a conflict', () => {
   const terminate = (pid: number) => async (): Promise<void> => {
     await admin.query(`select pg_terminate_backend(${pid})`)
   }
-  const open = async (gate: FakeNodeApi): Promise<SessionConnection> => {
+  const open = async (nodeApi: FakeNodeApi): Promise<SessionConnection> => {
     let pid = 0
-    const through = await cluster.connectSession(database, gate, { terminateBackend: () => terminate(pid)() })
+    const through = await cluster.connectSession(database, nodeApi, { terminateBackend: () => terminate(pid)() })
     pid = through.pid
     return through
   }
@@ -71,51 +71,51 @@ describe('a transaction that loses a conflict', () => {
     )
 
   test('certification: an autocommit statement is retried transparently after the winner is applied', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
-    lose(gate, 3)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
+    lose(nodeApi, 3)
     assert.deepEqual(await through.client.query("update t set v = 'mine' where id = 1 returning id"), [
       'T id:23',
       'D "\\u0000\\u0001\\u0000\\u0000\\u0000\\u00011"',
       'C "UPDATE 1\\u0000"',
       'Z "I"',
     ])
-    assert.equal(gate.submissions.length, 4)
-    assert.deepEqual(gate.waits, [7, 7, 7])
+    assert.equal(nodeApi.submissions.length, 4)
+    assert.deepEqual(nodeApi.waits, [7, 7, 7])
     assert.equal(await value(1), 'mine')
   })
   test('certification: an extended batch is retried with its named statement', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
-    lose(gate, 2)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
+    lose(nodeApi, 2)
     through.client.send(parse('u', "update t set v = 'mine' where id = 1"), bindPlain('', 'u'), execute(''), sync)
     assert.deepEqual((await through.client.until('Z')).map(show), ['1', '2', 'C "UPDATE 1\\u0000"', 'Z "I"'])
-    assert.equal(gate.submissions.length, 3)
+    assert.equal(nodeApi.submissions.length, 3)
     through.client.send(bindPlain('', 'u'), execute(''), sync)
     assert.deepEqual((await through.client.until('Z')).map(show), ['2', 'C "UPDATE 1\\u0000"', 'Z "I"'])
   })
   test('certification: retries are bounded, and the error names key, node and position', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
-    lose(gate, 21)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
+    lose(nodeApi, 21)
     assert.deepEqual(await through.client.query('update t set v = 1 where id = 1'), [lostText, 'Z "I"'])
-    assert.equal(gate.submissions.length, 21)
+    assert.equal(nodeApi.submissions.length, 21)
     assert.equal(await value(1), 'v1')
     assert.deepEqual(await through.client.query('update t set v = 1 where id = 1'), ['C "UPDATE 1\\u0000"', 'Z "I"'])
   })
   test('certification: an explicit transaction gets the error at COMMIT and ends', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
-    lose(gate, 1)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
+    lose(nodeApi, 1)
     await through.client.query('begin')
     await through.client.query("update t set v = 'mine' where id = 1")
     assert.deepEqual(await through.client.query('commit'), [lostText, 'Z "I"'])
     assert.equal(await value(1), 'v1')
   })
   test('certification: a rejected submission reports its own error', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
-    gate.plans.push(() => Promise.resolve({ kind: 'refused', error: new AllwriteError('too_large', 'too large') }))
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
+    nodeApi.plans.push(() => Promise.resolve({ kind: 'refused', error: new AllwriteError('too_large', 'too large') }))
     assert.deepEqual(await through.client.query("update t set v = 'mine' where id = 1"), [
       'E C54000; Mtoo large; VERROR',
       'Z "I"',
@@ -123,20 +123,20 @@ describe('a transaction that loses a conflict', () => {
     assert.equal(await value(1), 'v1')
   })
   test('writes that are not visible to logical decoding are rejected with an error that names them', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     await through.client.query("set test.unseen = 'a large object'")
     const [error, ready] = (await through.client.query("do $$ begin update t set v = 'x'; end $$")) as [string, string]
     assert.match(error, /C0A000.*a large object/)
     assert.equal(ready, 'Z "I"')
-    assert.equal(gate.submissions.length, 0)
-    assert.equal(gate.nonces.size, 0)
+    assert.equal(nodeApi.submissions.length, 0)
+    assert.equal(nodeApi.nonces.size, 0)
     assert.equal(await value(1), 'v1')
   })
 
   test('brute-force abort: an idle transaction releases its locks at once, and the next statements get 40001 and then 25P02', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     await through.client.query('begin')
     await through.client.query("update t set v = 'mine' where id = 1")
     await through.client.query('savepoint s')
@@ -157,8 +157,8 @@ describe('a transaction that loses a conflict', () => {
   })
   for (const kind of ['simple', 'extended'] as const) {
     test(`brute-force abort: COMMIT then fails with 40001, and ROLLBACK succeeds (${kind})`, async () => {
-      const gate = new FakeNodeApi()
-      await using through = await open(gate)
+      const nodeApi = new FakeNodeApi()
+      await using through = await open(nodeApi)
       const { client, participant } = through
       const say = async (sql: string): Promise<string[]> => {
         if (kind === 'simple') return client.query(sql)
@@ -175,12 +175,12 @@ describe('a transaction that loses a conflict', () => {
         assert.deepEqual(await say(end), [...answer, 'Z "I"'])
       }
       assert.equal(await value(1), 'v1')
-      assert.equal(gate.submissions.length, 0)
+      assert.equal(nodeApi.submissions.length, 0)
     })
   }
   test('brute-force abort: a waiting statement is cancelled, and its explicit transaction gets 40001', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     await admin.query('begin; update t set v = v where id = 2')
     await through.client.query('begin')
     await through.client.query("update t set v = 'mine' where id = 1")
@@ -210,9 +210,9 @@ describe('a transaction that loses a conflict', () => {
     await other.end()
   })
   test('brute-force abort: a waiting autocommit statement is retried transparently', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
-    gate.at = 7
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
+    nodeApi.at = 7
     const holder = await connectDirectly(cluster.server, database)
     await holder.query("begin; update t set v = 'held' where id = 2")
     through.client.send(query('update t set v = v || 1 where id < 3'))
@@ -224,10 +224,10 @@ describe('a transaction that loses a conflict', () => {
     await holder.end()
   })
   test('brute-force abort: a submitted transaction stays submitted, and the client sees it commit', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     let answer: boolean | undefined
-    gate.plans.push(async ({ participant }) => {
+    nodeApi.plans.push(async ({ participant }) => {
       await participant.abort(conflict)
       assert.equal(await value(1), 'v1')
       answer = await participant.commit()
@@ -246,10 +246,10 @@ describe('a transaction that loses a conflict', () => {
     ])
   })
   test('if the backend is killed after submission, the client sees the commit before the session ends', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     let answer: boolean | undefined
-    gate.plans.push(async ({ participant }) => {
+    nodeApi.plans.push(async ({ participant }) => {
       await terminate(through.pid)()
       await eventually(
         'it is gone',
@@ -266,10 +266,10 @@ describe('a transaction that loses a conflict', () => {
     assert.match(messages[2] ?? '', /^E C57P01/)
     assert.equal(answer, false)
     await through.session.closed
-    assert.equal(gate.participants.size, 0)
+    assert.equal(nodeApi.participants.size, 0)
   })
   test('if the connection breaks after COMMIT is sent, the server is polled for the transaction’s outcome', async () => {
-    const gate = new FakeNodeApi()
+    const nodeApi = new FakeNodeApi()
     let asked = 0
     const committed = async (xid: string): Promise<boolean> => {
       if (asked++ === 0) throw new Error('starting up')
@@ -279,9 +279,9 @@ describe('a transaction that loses a conflict', () => {
         return status === 'in progress' ? undefined : { was: status === 'committed' }
       }).then(({ was }) => was)
     }
-    await using through = await cluster.connectSession(database, gate, { committed })
+    await using through = await cluster.connectSession(database, nodeApi, { committed })
     let answer: boolean | undefined
-    gate.plans.push(async ({ participant }) => {
+    nodeApi.plans.push(async ({ participant }) => {
       const commit = participant.commit()
       through.backend.destroy()
       answer = await commit
@@ -295,8 +295,8 @@ describe('a transaction that loses a conflict', () => {
     assert.equal(answer, (await value(1)) === 'mine')
   })
   test('if the backend is killed before submission, the client gets the server’s FATAL error and the session ends', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     await through.client.query('begin')
     await through.client.query("update t set v = 'mine' where id = 1")
     through.client.send(query('select pg_sleep(60)'))
@@ -312,11 +312,11 @@ describe('a transaction that loses a conflict', () => {
     assert.equal(await value(1), 'v1')
   })
   test('an exhausted sequence range is renewed: an autocommit statement is retried, and an explicit transaction gets 40001', async () => {
-    const gate = new FakeNodeApi()
+    const nodeApi = new FakeNodeApi()
     const renew = async (): Promise<void> => {
       await admin.query('alter sequence short maxvalue 1000')
     }
-    await using through = await cluster.connectSession(database, gate, { onSequenceExhausted: renew })
+    await using through = await cluster.connectSession(database, nodeApi, { onSequenceExhausted: renew })
     await admin.query("select setval('short', 2)")
     assert.deepEqual(await through.client.query("insert into t select nextval('short') + 100"), [
       'C "INSERT 0 1\\u0000"',
@@ -332,18 +332,18 @@ describe('a transaction that loses a conflict', () => {
     assert.equal(ready, 'Z "E"')
   })
   test('a journaled statement is journaled in its own transaction, or fails with it', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     assert.deepEqual(await through.client.query('create role awtestrole'), ['C "CREATE ROLE\\u0000"', 'Z "I"'])
     through.client.send(...run('drop role awtestrole'), sync)
     assert.deepEqual((await through.client.until('Z')).map(show), ['1', '2', 'n', 'C "DROP ROLE\\u0000"', 'Z "I"'])
     const lines = await admin.query("select string_agg(statement, ';') from journaled")
     assert.ok(lines.some((line) => line.includes('create role awtestrole;drop role awtestrole')))
-    assert.equal(gate.submissions.length, 2)
+    assert.equal(nodeApi.submissions.length, 2)
   })
   test('TRUNCATE ... RESTART IDENTITY is immediately followed by the cluster-wide sequence restart', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     await admin.query('delete from journaled')
     const text = 'truncate truncated restart identity; insert into truncated values (1)'
     assert.deepEqual(await through.client.query(text), ['C "TRUNCATE TABLE\\u0000"', 'C "INSERT 0 1\\u0000"', 'Z "I"'])
@@ -355,11 +355,11 @@ describe('a transaction that loses a conflict', () => {
     await through.client.until('Z')
     const lines = await admin.query("select string_agg(statement, ';') from journaled")
     assert.ok(lines.some((line) => line.includes('restarted, 0 left;restarted, 0 left')))
-    assert.equal(gate.submissions.length, 2)
+    assert.equal(nodeApi.submissions.length, 2)
   })
   test('a SQL comment cannot restore a keyword that a rewrite removed', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     await through.client.query('create unlogged table u (a int) /* create table u (a int) */')
     through.client.send(...run('create unlogged table u2 (a int) /* create table u2 (a int) */'), sync)
     await through.client.until('Z')
@@ -369,34 +369,34 @@ describe('a transaction that loses a conflict', () => {
     assert.equal(kinds[1], 'D "\\u0000\\u0001\\u0000\\u0000\\u0000\\u0002pp"')
   })
   test('a transaction is rolled back if its client disconnects before submission', async () => {
-    const gate = new FakeNodeApi()
-    const through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    const through = await open(nodeApi)
     await through.client.query('begin')
     await through.client.query("update t set v = 'mine' where id = 1")
     await through[Symbol.asyncDispose]()
-    assert.equal(gate.participants.size, 0)
+    assert.equal(nodeApi.participants.size, 0)
     assert.deepEqual(await admin.query('set lock_timeout = 5000; update t set v = v where id = 1'), [
       'C "SET\\u0000"',
       'C "UPDATE 1\\u0000"',
       'Z "I"',
     ])
-    assert.equal(gate.submissions.length, 0)
+    assert.equal(nodeApi.submissions.length, 0)
   })
   test('a transaction still commits if its client disconnects after submission', async () => {
-    const gate = new FakeNodeApi()
-    const through = await open(gate)
-    gate.plans.push(async (submission) => {
+    const nodeApi = new FakeNodeApi()
+    const through = await open(nodeApi)
+    nodeApi.plans.push(async (submission) => {
       await through.client.end()
       await eventually('the session noticed', () => through.client.closed)
-      return gate.commit(submission)
+      return nodeApi.commit(submission)
     })
     through.client.send(query("update t set v = 'mine' where id = 1"))
     await through.session.closed
     assert.equal(await value(1), 'mine')
   })
   test('a cancel stops a running statement, has no effect after submission, and ends a waiting retry with 57014', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     const holder = await connectDirectly(cluster.server, database)
     await holder.query('begin; update t set v = v where id = 2')
     through.client.send(query('update t set v = 1 where id = 2'))
@@ -408,17 +408,17 @@ describe('a transaction that loses a conflict', () => {
     ])
     await holder.query('rollback')
     await holder.end()
-    gate.plans.push((submission) => {
+    nodeApi.plans.push((submission) => {
       void through.session.cancel()
-      return gate.commit(submission)
+      return nodeApi.commit(submission)
     })
     assert.deepEqual(await through.client.query("update t set v = 'mine' where id = 1"), [
       'C "UPDATE 1\\u0000"',
       'Z "I"',
     ])
-    gate.plans.push(() => Promise.resolve({ kind: 'aborted', conflict: { ...conflict, position: position(99) } }))
+    nodeApi.plans.push(() => Promise.resolve({ kind: 'aborted', conflict: { ...conflict, position: position(99) } }))
     through.client.send(query("update t set v = 'again' where id = 1"))
-    await eventually('it waits for the winner', () => gate.waits.includes(99))
+    await eventually('it waits for the winner', () => nodeApi.waits.includes(99))
     void through.session.cancel()
     assert.deepEqual((await through.client.until('Z')).map(show), [
       'E C57014; Mcanceling statement due to user request; VERROR',
@@ -427,8 +427,8 @@ describe('a transaction that loses a conflict', () => {
     assert.equal(await value(1), 'mine')
   })
   test('a read-only guard that a function turned off is restored before the next statement', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     const shown = await through.client.query('select sneaky()')
     assert.ok(!shown.some((line) => line.startsWith('S')), 'the client keeps its own view')
     const setting = async (): Promise<string[]> =>
@@ -436,8 +436,8 @@ describe('a transaction that loses a conflict', () => {
     assert.deepEqual(await setting(), ['D "\\u0000\\u0001\\u0000\\u0000\\u0000\\u0002on"'])
   })
   test('a brute-force abort drains the backend’s output if the client does not read', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     await through.client.query('begin')
     await through.client.query("update t set v = 'mine' where id = 1")
     through.client.socket.pause()
@@ -459,8 +459,8 @@ describe('a transaction that loses a conflict', () => {
     assert.deepEqual(end, [lostText, 'Z "E"'])
   })
   test('a brute-force abort ends a running COPY FROM STDIN', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     through.client.send(query('copy t from stdin'))
     await through.client.until('G')
     through.client.send(copyData(Buffer.from('300\ta\n')))

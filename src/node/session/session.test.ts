@@ -33,16 +33,16 @@ const lost = /^E C40001; DTable "public.t" was changed by node n2 at position 7/
 
 describe('after the submission', () => {
   test('a submission without an outcome is reported as unknown with 08007', async () => {
-    const gate = new FakeNodeApi()
-    await using fake = await fakeSession({ gate })
-    gate.plans.push(() => Promise.reject(new Error('the node is ending')))
+    const nodeApi = new FakeNodeApi()
+    await using fake = await fakeSession({ nodeApi })
+    nodeApi.plans.push(() => Promise.reject(new Error('the node is ending')))
     fake.client.send(update)
     const answer = (await fake.client.until('never')).map(show)
     assert.equal(answer.length, 1)
     assert.match(answer[0] ?? '', /^E C08007.*outcome of the transaction is not known; VFATAL$/)
     assert.deepEqual(fake.errors, ['a submission has no outcome'])
     await fake.session.closed
-    assert.equal(gate.participants.size, 0)
+    assert.equal(nodeApi.participants.size, 0)
   })
 
   for (const [how, end] of Object.entries({
@@ -50,11 +50,11 @@ describe('after the submission', () => {
     'the node stops': (fake: FakeSession) => fake.session.end(),
   })) {
     test(`if a request is waiting for a retry when ${how}, the client gets 57P01 instead of a cancel error`, async () => {
-      const gate = new FakeNodeApi()
-      await using fake = await fakeSession({ gate })
-      gate.plans.push(() => Promise.resolve({ kind: 'aborted', conflict: { ...conflict, position: position(7) } }))
+      const nodeApi = new FakeNodeApi()
+      await using fake = await fakeSession({ nodeApi })
+      nodeApi.plans.push(() => Promise.resolve({ kind: 'aborted', conflict: { ...conflict, position: position(7) } }))
       fake.client.send(update)
-      await eventually('the retry waits', () => gate.waits.includes(7))
+      await eventually('the retry waits', () => nodeApi.waits.includes(7))
       end(fake)
       const answer = (await fake.client.until('never')).map(show)
       assert.equal(answer.length, 1)
@@ -63,10 +63,10 @@ describe('after the submission', () => {
   }
 
   test('a backend that dies between append and COMMIT counts as not committed without a status query, and the client gets the outcome', async () => {
-    const gate = new FakeNodeApi()
+    const nodeApi = new FakeNodeApi()
     const committed = (): Promise<boolean> => assert.fail('COMMIT was not sent, so its outcome must not be queried')
-    await using fake = await fakeSession({ gate, committed })
-    gate.plans.push(async ({ participant }) => {
+    await using fake = await fakeSession({ nodeApi, committed })
+    nodeApi.plans.push(async ({ participant }) => {
       fake.backend.die()
       // `abort` resolves when the session has seen the backend exit.
       await participant.abort(conflict)
@@ -82,11 +82,11 @@ describe('after the submission', () => {
 
   for (const was of [true, false]) {
     test(`if a backend dies after COMMIT is sent, the server reports whether it committed (${was})`, async () => {
-      const gate = new FakeNodeApi()
-      await using fake = await fakeSession({ gate, committed: () => Promise.resolve(was) })
+      const nodeApi = new FakeNodeApi()
+      await using fake = await fakeSession({ nodeApi, committed: () => Promise.resolve(was) })
       fake.backend.script = (request) => (request === 'COMMIT' ? 'die' : undefined)
       let local: boolean | undefined
-      gate.plans.push(async ({ participant }) => {
+      nodeApi.plans.push(async ({ participant }) => {
         local = await participant.commit()
         return { kind: 'committed', position: position(9), local }
       })
@@ -98,10 +98,10 @@ describe('after the submission', () => {
   }
 
   test('if COMMIT fails on the server, the client gets the journal’s outcome', async () => {
-    const gate = new FakeNodeApi()
-    await using fake = await fakeSession({ gate })
+    const nodeApi = new FakeNodeApi()
+    await using fake = await fakeSession({ nodeApi })
     fake.backend.script = (request, backend) => (request === 'COMMIT' ? backend.failed('53100', 'I') : undefined)
-    gate.plans.push(async ({ participant }) => {
+    nodeApi.plans.push(async ({ participant }) => {
       assert.equal(await participant.commit(), false)
       return { kind: 'committed', position: position(9), local: false }
     })
@@ -110,10 +110,10 @@ describe('after the submission', () => {
   })
 
   test('an abort during COMMIT waits for the result of the COMMIT', async () => {
-    const gate = new FakeNodeApi()
-    await using fake = await fakeSession({ gate })
+    const nodeApi = new FakeNodeApi()
+    await using fake = await fakeSession({ nodeApi })
     fake.backend.script = (request) => (request === 'COMMIT' ? 'silence' : undefined)
-    gate.plans.push(async ({ participant }) => {
+    nodeApi.plans.push(async ({ participant }) => {
       const commit = participant.commit()
       const abort = participant.abort(conflict)
       await eventually('COMMIT was sent', () => fake.backend.requests.includes('COMMIT'))
@@ -128,11 +128,11 @@ describe('after the submission', () => {
   })
 
   test('a session waits for the outcome even if its client disconnects and it is ended', async () => {
-    const gate = new FakeNodeApi()
-    const fake = await fakeSession({ gate })
+    const nodeApi = new FakeNodeApi()
+    const fake = await fakeSession({ nodeApi })
     const waiting = deferred<Submission>()
     const outcome = deferred<Outcome>()
-    gate.plans.push((submission) => {
+    nodeApi.plans.push((submission) => {
       waiting.resolve(submission)
       return outcome.promise
     })
@@ -150,14 +150,14 @@ describe('after the submission', () => {
 
 describe('an abort', () => {
   test('during capture rolls the transaction back before submission, and an autocommit statement is retried', async () => {
-    const gate = new FakeNodeApi()
-    gate.at = 7
-    await using fake = await fakeSession({ gate })
+    const nodeApi = new FakeNodeApi()
+    nodeApi.at = 7
+    await using fake = await fakeSession({ nodeApi })
     let captures = 0
     fake.backend.script = (request) => (request === 'capture' && captures++ === 0 ? 'silence' : undefined)
     fake.client.send(update)
     await eventually('the capture runs', () => captures === 1)
-    const [participant] = gate.participants.values()
+    const [participant] = nodeApi.participants.values()
     assert.ok(participant)
     const abort = participant.abort(conflict)
     fake.backend.answer(fake.backend.failed('57014', 'E'))
@@ -165,13 +165,13 @@ describe('an abort', () => {
     assert.deepEqual((await fake.client.until('Z')).map(show), ['C "UPDATE 1\\u0000"', 'Z "I"'])
     const once = ['BEGIN READ WRITE', 'update t set v = 1 where id = 1', 'capture']
     assert.deepEqual(fake.backend.requests, [...once, 'ROLLBACK', ...once, 'COMMIT'])
-    assert.equal(gate.nonces.size, 0)
-    assert.equal(gate.submissions.length, 1)
+    assert.equal(nodeApi.nonces.size, 0)
+    assert.equal(nodeApi.submissions.length, 1)
   })
 
   test('has no effect if it arrives during the COMMIT of a transaction without writes', async () => {
-    const gate = new FakeNodeApi()
-    await using fake = await fakeSession({ gate })
+    const nodeApi = new FakeNodeApi()
+    await using fake = await fakeSession({ nodeApi })
     const nothingWritten = Buffer.from('5600000008ffffffff5a0000000554', 'hex')
     fake.backend.script = (request) =>
       request === 'capture' ? nothingWritten : request === 'COMMIT' ? 'silence' : undefined
@@ -179,7 +179,7 @@ describe('an abort', () => {
     await fake.client.query('update t set v = 1 where false')
     fake.client.send(query('commit'))
     await eventually('COMMIT runs', () => fake.backend.requests.includes('COMMIT'))
-    const [participant] = gate.participants.values()
+    const [participant] = nodeApi.participants.values()
     assert.ok(participant)
     const abort = participant.abort(conflict)
     fake.backend.answer(fake.backend.done('COMMIT', 'I'))
@@ -188,34 +188,34 @@ describe('an abort', () => {
   })
 
   test('releases the locks if the backend dies during the rollback, and the client gets 57P01', async () => {
-    const gate = new FakeNodeApi()
-    await using fake = await fakeSession({ gate })
+    const nodeApi = new FakeNodeApi()
+    await using fake = await fakeSession({ nodeApi })
     await fake.client.query('begin')
     fake.backend.script = (request) => (request === 'ROLLBACK' ? 'die' : undefined)
-    const [participant] = gate.participants.values()
+    const [participant] = nodeApi.participants.values()
     await participant?.abort(conflict)
     assert.match((await fake.client.until('never')).map(show)[0] ?? '', /^E C57P01.*VFATAL$/)
   })
 
   test('repeats its cancel and then terminates an unresponsive backend, and the client gets 40001', async () => {
-    const gate = new FakeNodeApi()
+    const nodeApi = new FakeNodeApi()
     let cancels = 0
-    await using fake = await fakeSession({ gate, cancelBackend: () => Promise.resolve(void cancels++) })
+    await using fake = await fakeSession({ nodeApi, cancelBackend: () => Promise.resolve(void cancels++) })
     await fake.client.query('begin')
     fake.backend.script = () => 'silence'
     fake.client.send(update)
     await eventually('it runs', () => fake.backend.requests.length === 2)
-    const [participant] = gate.participants.values()
+    const [participant] = nodeApi.participants.values()
     await participant?.abort(conflict)
     assert.match((await fake.client.until('never')).map(show)[0] ?? '', new RegExp(`${lost.source}.*VFATAL$`))
     assert.ok(cancels > 10, `${cancels} cancels`)
   })
 
   test('waits longer for a backend if its cancels are slow, which indicates a CPU shortage', async () => {
-    const gate = new FakeNodeApi()
+    const nodeApi = new FakeNodeApi()
     let cancels = 0
     await using fake = await fakeSession({
-      gate,
+      nodeApi,
       cancelBackend: async () => {
         await new Promise((resolve) => setTimeout(resolve, 100))
         cancels++
@@ -226,7 +226,7 @@ describe('an abort', () => {
     fake.backend.script = (request) => (request.startsWith('update') ? 'silence' : undefined)
     fake.client.send(update)
     await eventually('it runs', () => fake.backend.requests.length === 2)
-    const [participant] = gate.participants.values()
+    const [participant] = nodeApi.participants.values()
     const abort = participant?.abort(conflict)
     await eventually('more than 500 ms have passed', () => cancels > 5)
     fake.backend.answer(fake.backend.failed('57014', 'E'))
@@ -235,10 +235,10 @@ describe('an abort', () => {
   })
 
   test('closes a backend for which a cancel may still be in flight, and sends it no further statement', async () => {
-    const gate = new FakeNodeApi()
+    const nodeApi = new FakeNodeApi()
     let cancels = 0
     await using fake = await fakeSession({
-      gate,
+      nodeApi,
       // The server accepts no cancel, and gives no sign of whether it ever will.
       cancelBackend: () => new Promise(() => void cancels++),
       terminateBackend: () => assert.fail('the statement is over'),
@@ -247,7 +247,7 @@ describe('an abort', () => {
     fake.backend.script = (request) => (request.startsWith('update') ? 'silence' : undefined)
     fake.client.send(update)
     await eventually('it runs', () => fake.backend.requests.length === 2)
-    const [participant] = gate.participants.values()
+    const [participant] = nodeApi.participants.values()
     const abort = participant?.abort(conflict)
     await eventually('it is cancelled', () => cancels === 1)
     fake.backend.answer(fake.backend.done('UPDATE 1'))
@@ -257,10 +257,10 @@ describe('an abort', () => {
   })
 
   test('also closes such a backend if the transaction committed, and reports the commit first', async () => {
-    const gate = new FakeNodeApi()
+    const nodeApi = new FakeNodeApi()
     let cancels = 0
-    await using fake = await fakeSession({ gate, cancelBackend: () => new Promise(() => void cancels++) })
-    gate.plans.push(async ({ participant }) => {
+    await using fake = await fakeSession({ nodeApi, cancelBackend: () => new Promise(() => void cancels++) })
+    nodeApi.plans.push(async ({ participant }) => {
       const committing = participant.commit()
       await participant.abort(conflict)
       return { kind: 'committed', position: position(9), local: await committing }
@@ -277,13 +277,13 @@ describe('an abort', () => {
   })
 
   test('repeats a ROLLBACK that a late cancel hits', async () => {
-    const gate = new FakeNodeApi()
-    await using fake = await fakeSession({ gate })
+    const nodeApi = new FakeNodeApi()
+    await using fake = await fakeSession({ nodeApi })
     await fake.client.query('begin')
     let rollbacks = 0
     fake.backend.script = (request, backend) =>
       request === 'ROLLBACK' && rollbacks++ < 3 ? backend.failed('57014', 'E') : undefined
-    const [participant] = gate.participants.values()
+    const [participant] = nodeApi.participants.values()
     await participant?.abort(conflict)
     assert.equal(rollbacks, 4)
     const answer = (await fake.client.query('select 1')).map((line) => line.slice(0, 8))
@@ -292,10 +292,10 @@ describe('an abort', () => {
 })
 
 describe('a pending conflict error', () => {
-  const open = async (gate: FakeNodeApi, options: Parameters<typeof fakeSession>[0] = { gate }) => {
+  const open = async (nodeApi: FakeNodeApi, options: Parameters<typeof fakeSession>[0] = { nodeApi }) => {
     const fake = await fakeSession(options)
     await fake.client.query('begin')
-    const [participant] = gate.participants.values()
+    const [participant] = nodeApi.participants.values()
     assert.ok(participant)
     const answer = async (...send: Buffer[]): Promise<string[]> => {
       fake.client.send(...send)
@@ -306,8 +306,8 @@ describe('a pending conflict error', () => {
   const failed = ['BEGIN READ WRITE', 'ROLLBACK TO SAVEPOINT "allwrite: this transaction is rolled back"']
 
   test('is not reported for a Parse, which runs alone outside the failed transaction', async () => {
-    const gate = new FakeNodeApi()
-    const { fake, participant, answer } = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    const { fake, participant, answer } = await open(nodeApi)
     await using _ = fake
     await participant.abort(conflict)
     assert.deepEqual(await answer(parse('p', 'update t set v = 1'), sync), ['1', 'Z "T"'])
@@ -334,8 +334,8 @@ describe('a pending conflict error', () => {
   })
 
   test('replaces the error of a Parse that fails or that the cluster rejects', async () => {
-    const gate = new FakeNodeApi()
-    const { fake, participant, answer } = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    const { fake, participant, answer } = await open(nodeApi)
     await using _ = fake
     fake.backend.script = (request, backend) =>
       request.startsWith('parse p select v from mine') ? backend.refused('42P01') : undefined
@@ -350,8 +350,8 @@ describe('a pending conflict error', () => {
   })
 
   test('is reported at the start of a batch that executes a statement, and the batch’s Parse is skipped', async () => {
-    const gate = new FakeNodeApi()
-    const { fake, participant, answer } = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    const { fake, participant, answer } = await open(nodeApi)
     await using _ = fake
     await participant.abort(conflict)
     const [first, ...rest] = await answer(parse('p', 'update t set v = 1'), bindPlain('', 'p'), execute(''), sync)
@@ -361,8 +361,8 @@ describe('a pending conflict error', () => {
   })
 
   test('is reported in the middle of a batch whose Parse was flushed', async () => {
-    const gate = new FakeNodeApi()
-    const { fake, participant, answer } = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    const { fake, participant, answer } = await open(nodeApi)
     await using _ = fake
     await participant.abort(conflict)
     fake.client.send(parse('p', 'update t set v = 1'), flush)
@@ -384,10 +384,10 @@ describe('a pending conflict error', () => {
   }
 
   test('follows an abort during a Parse that completes by itself, and the Parse stays valid', async () => {
-    const gate = new FakeNodeApi()
+    const nodeApi = new FakeNodeApi()
     let cancels = 0
     const cancelBackend = (): Promise<void> => Promise.resolve(void cancels++)
-    const { fake, participant, answer } = await open(gate, { gate, cancelBackend })
+    const { fake, participant, answer } = await open(nodeApi, { nodeApi, cancelBackend })
     await using _ = fake
     const silence = waits(fake)
     const parsed = answer(parse('p', 'update t set v = 1'), sync)
@@ -402,10 +402,10 @@ describe('a pending conflict error', () => {
   })
 
   test('is reported for a waiting Parse that the abort cancels', async () => {
-    const gate = new FakeNodeApi()
+    const nodeApi = new FakeNodeApi()
     let cancels = 0
     const cancelBackend = (): Promise<void> => Promise.resolve(void cancels++)
-    const { fake, participant, answer } = await open(gate, { gate, cancelBackend })
+    const { fake, participant, answer } = await open(nodeApi, { nodeApi, cancelBackend })
     await using _ = fake
     const silence = waits(fake)
     const parsed = answer(parse('p', 'update t set v = 1'), sync)
@@ -421,8 +421,8 @@ describe('a pending conflict error', () => {
   })
 
   test('closes a statement whose ParseComplete it suppressed, because the client will parse it again', async () => {
-    const gate = new FakeNodeApi()
-    const { fake, participant, answer } = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    const { fake, participant, answer } = await open(nodeApi)
     await using _ = fake
     const silence = waits(fake)
     const told = answer(parse('p', 'update t set v = 1'), bindPlain('', 'p'), execute(''), sync)
@@ -438,8 +438,8 @@ describe('a pending conflict error', () => {
   })
 
   test('survives a cancel that hits the BEGIN of the failed transaction', async () => {
-    const gate = new FakeNodeApi()
-    const { fake, participant } = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    const { fake, participant } = await open(nodeApi)
     await using _ = fake
     let begins = 0
     fake.backend.script = (request, backend) =>
@@ -462,7 +462,7 @@ test('a SQL string is certainly one statement only if it has no inner semicolon'
 
 describe('a draining session', () => {
   test('ends immediately if no transaction is open', async () => {
-    await using fake = await fakeSession({ gate: new FakeNodeApi() })
+    await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
     fake.client.send(update)
     await fake.client.until('Z')
     fake.session.leave()
@@ -472,7 +472,7 @@ describe('a draining session', () => {
 
   for (const end of ['commit', 'rollback']) {
     test(`continues until its ${end}, whose response precedes the FATAL error`, async () => {
-      await using fake = await fakeSession({ gate: new FakeNodeApi() })
+      await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
       fake.client.send(query('begin'))
       await fake.client.until('Z')
       fake.session.leave()
@@ -487,7 +487,7 @@ describe('a draining session', () => {
   }
 
   test('rolls back an open transaction when the drain timeout ends it', async () => {
-    await using fake = await fakeSession({ gate: new FakeNodeApi() })
+    await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
     fake.client.send(query('begin'))
     await fake.client.until('Z')
     fake.session.leave()

@@ -86,13 +86,13 @@ const type = {
 
 /**
  * Starts a session, and takes over the two logged-in connections synchronously.
- * @param meeting batches the session's autocommit statements with those of other clients; without it they run alone
+ * @param batching batches the session's autocommit statements with those of other clients; without it they run alone
  */
 export function runSession(
   start: Handover,
   options: SessionOptions,
   features: SessionFeatures,
-  meeting?: BatchingServices,
+  batching?: BatchingServices,
 ): Session {
   const { client, backend } = start
   let fatal: Buffer | undefined
@@ -106,7 +106,7 @@ export function runSession(
   const out = new BufferedOutput(
     client,
     (blocked) => core.channel.setPaused(blocked),
-    () => letGo(),
+    () => release(),
   )
   const input = new ClientInput(
     client,
@@ -116,7 +116,7 @@ export function runSession(
   )
   const openChannel = (owner: Core): Channel =>
     new Channel(backend, out, {
-      handleAgentNotice: (notice) => options.questions.told(notice),
+      handleAgentNotice: (notice) => options.upcalls.told(notice),
       parameter(name, value, frame) {
         owner.settings.reported.set(name, value)
         return owner.parameter(name, value, frame)
@@ -129,8 +129,8 @@ export function runSession(
       onBackendError: () => owner.onBackendError(),
       idle: () => owner.idle(),
       broken: (error) => note(error, 'a malformed backend response'),
-      closed: (lastWords) => {
-        fatal = lastWords
+      closed: (finalError) => {
+        fatal = finalError
         owner.closed()
         input.wake()
         backendClosed()
@@ -139,7 +139,7 @@ export function runSession(
   let procedures!: ProcedureRunner
   const core: Core = new Core(options, {
     backendPid: start.backendPid,
-    readOnlyWish: start.readOnlyWish,
+    requestedReadOnly: start.requestedReadOnly,
     reader: options.restriction?.kind === 'reader',
     pooled: start.pooled,
     input,
@@ -149,17 +149,17 @@ export function runSession(
     openEnding: (owner) => new TransactionCommitter(owner),
   })
   const consistency = new Consistency(core, start.consistencyUnknown ?? false)
-  const shared = new SessionBatching(core, consistency, start.visiting ?? false, meeting)
+  const shared = new SessionBatching(core, consistency, start.forwarded ?? false, batching)
   const plain = new FastPathBatches(core)
   const temporary = new TemporaryObjects(core)
   for (const [name, value] of start.parameters) core.settings.reported.set(name, value)
   core.settings.mayBeReplica = start.replicaRole ?? false
   core.setEncoding(start.parameters.get('client_encoding') ?? 'UTF8')
   core.standardStrings = start.parameters.get('standard_conforming_strings') !== 'off'
-  const forget = options.gate.register(core)
+  const forget = options.nodeApi.register(core)
   client.on('close', () => {
     // Stop a running procedure, which would otherwise keep committing.
-    if (core.procedure) letGo()
+    if (core.procedure) release()
   })
 
   const note = (error: Error | undefined, why: string): void =>
@@ -172,7 +172,7 @@ export function runSession(
    * Closes the backend, unless a transaction is submitted: the journal then decides, and the backend must stay for its
    * COMMIT.
    */
-  const letGo = (): void => {
+  const release = (): void => {
     if (core.state !== 'submitted') closeBackend()
     else core.procedure?.afterCommit(closeBackend)
     core.onCancel?.()
@@ -183,11 +183,11 @@ export function runSession(
     core.channel.destroy()
   }
 
-  const lastWords = (): Buffer => {
+  const finalError = (): Buffer => {
     if (core.endedFor) return errorFrame(core.endedFor, 'FATAL')
     if (core.stateLost) return errorFrame(stateLostError(), 'FATAL')
-    if (core.brute.killedFor) return errorFrame(killedError(core.brute.killedFor), 'FATAL')
-    if (core.brute.gaveUp) return errorFrame(cancelTimeoutError(), 'FATAL')
+    if (core.bruteForce.killedFor) return errorFrame(killedError(core.bruteForce.killedFor), 'FATAL')
+    if (core.bruteForce.gaveUp) return errorFrame(cancelTimeoutError(), 'FATAL')
     return fatal ?? errorFrame(sessionLostError(), 'FATAL')
   }
 
@@ -216,19 +216,19 @@ export function runSession(
         if (options.client) options.client.address = readClientAddress(frame.bytes)
         continue
       }
-      if (core.brute.passing) await core.brute.passing
+      if (core.bruteForce.passing) await core.bruteForce.passing
       if (core.aborting) await core.aborted()
       if (consistency.due && !shared.willForward(frame)) await consistency.beforeRequest()
       if (core.guardBroken) await core.restoreGuard()
       if (temporary.due) await temporary.refresh()
-      if (core.state === 'client') await core.steadiness.settled()
+      if (core.state === 'client') await core.schemaCheck.settled()
       core.beginRequest()
       const answered = plain.run(frame)
       if (answered) await answered
       else if (await shared.batch(frame)) core.ready()
       else await unit(core, frame, shared, procedures)
       core.endRequest()
-      options.gate.wrote(core)
+      options.nodeApi.wrote(core)
       if (hasOldDefaults) reportOldDefaults()
     }
   }
@@ -237,10 +237,10 @@ export function runSession(
     let last: Buffer | undefined
     try {
       await serve()
-      if (core.stateLost || core.channel.lost || core.ended || leaving) last = lastWords()
+      if (core.stateLost || core.channel.lost || core.ended || leaving) last = finalError()
     } catch (thrown) {
       if (thrown instanceof InvariantError) throw thrown
-      if (thrown instanceof BackendLost || (thrown instanceof ClientGone && core.ended)) last = lastWords()
+      if (thrown instanceof BackendLost || (thrown instanceof ClientGone && core.ended)) last = finalError()
       else if (thrown instanceof OutcomeUnknown) last = thrown.frame
       else if (!(thrown instanceof ClientGone)) {
         note(thrown instanceof Error ? thrown : new Error(String(thrown)), 'an error')
@@ -261,7 +261,7 @@ export function runSession(
     closeBackend()
     client.end()
     await backendEnd
-    options.gate.wrote(core)
+    options.nodeApi.wrote(core)
     forget()
     await waitForClientClose(client)
   }
@@ -273,13 +273,13 @@ export function runSession(
     cancel: () => core.cancel(),
     drop: () => {
       client.destroy()
-      letGo()
+      release()
     },
     abandon: () => {
       if (core.state !== 'submitted' || client.destroyed) return
       if (core.channel.midFrame) client.destroy()
       else client.end(errorFrame(noQuorumError(), 'FATAL'), () => client.destroy())
-      letGo()
+      release()
     },
     leave: () => {
       leaving = true

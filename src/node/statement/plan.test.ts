@@ -12,18 +12,18 @@ const changes = (text: string): Partial<Changes> =>
   )
 
 test('a statement that can write runs in a transaction, but reads and session settings do not need one', () => {
-  const wraps = (text: string): boolean => plan(text).wraps
+  const opensImplicit = (text: string): boolean => plan(text).opensImplicit
   for (const text of ['select * from t', 'set work_mem = 1', 'discard all', 'show work_mem', ''])
-    assert(!wraps(text), text)
+    assert(!opensImplicit(text), text)
   for (const text of ['select f()', 'update t set v = 1', 'create role r', 'copy t from stdin'])
-    assert(wraps(text), text)
+    assert(opensImplicit(text), text)
 })
 
 test('a query that reads the read-only settings runs in a transaction that has the client’s values', () => {
   const asked = (text: string): unknown => {
-    const { wish, wraps } = plan(text)
-    assert(wraps || wish === undefined, text)
-    return wish?.kind === 'ask' ? wish.of : undefined
+    const { readOnlyEffect, opensImplicit } = plan(text)
+    assert(opensImplicit || readOnlyEffect === undefined, text)
+    return readOnlyEffect?.kind === 'ask' ? readOnlyEffect.of : undefined
   }
   // Queries that differ only in their literals share one cached classification.
   assert.equal(asked("select current_setting('server_version')"), undefined)
@@ -66,21 +66,21 @@ test('a statement that fires no event trigger gets a follow-up action instead', 
 
 test('the requested read-only setting is tracked, and an invalid value gets PostgreSQL’s error', () => {
   const name = 'default_transaction_read_only'
-  assert.deepEqual(plan(`set ${name} = on`).wish, { kind: 'set', value: true, local: false })
-  assert.deepEqual(plan(`reset ${name}`).wish, { kind: 'set', value: undefined, local: false })
-  assert.deepEqual(plan('reset all').wish, { kind: 'set', value: undefined, local: false })
-  assert.deepEqual(plan('show transaction_read_only').wish, { kind: 'show', always: false })
+  assert.deepEqual(plan(`set ${name} = on`).readOnlyEffect, { kind: 'set', value: true, local: false })
+  assert.deepEqual(plan(`reset ${name}`).readOnlyEffect, { kind: 'set', value: undefined, local: false })
+  assert.deepEqual(plan('reset all').readOnlyEffect, { kind: 'set', value: undefined, local: false })
+  assert.deepEqual(plan('show transaction_read_only').readOnlyEffect, { kind: 'show', always: false })
   const odd = plan(`set ${name} = maybe`)
   assert(odd.kind === 'refuse' && odd.harmless)
   assert.equal(odd.error.message, `parameter "${name}" requires a Boolean value`)
 })
 
 test('unknown code is assumed to have every possible effect', () => {
-  const { wraps, repeatable, changes: all } = planOf(undefined)
+  const { opensImplicit, repeatable, changes: all } = planOf(undefined)
   assert.deepEqual(
-    { wraps, repeatable, ...all },
+    { opensImplicit, repeatable, ...all },
     {
-      wraps: true,
+      opensImplicit: true,
       repeatable: false,
       unseen: true,
       mayLock: true,

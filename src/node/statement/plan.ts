@@ -74,11 +74,11 @@ interface Common {
    * If the client has no open transaction, the statement runs in an implicit one. False if it cannot write or must run
    * outside a transaction.
    */
-  readonly wraps: boolean
+  readonly opensImplicit: boolean
   /** The statement can be retried transparently after a rollback. */
   readonly repeatable: boolean
   readonly changes: Changes | undefined
-  readonly wish: ReadOnlySettingEffect | undefined
+  readonly readOnlyEffect: ReadOnlySettingEffect | undefined
 }
 
 /** The server runs the statement directly. */
@@ -162,28 +162,28 @@ export type Plan =
  */
 const run = (
   statement: ClassifiedStatement | undefined,
-  needs: Pick<RunPlan, 'wraps' | 'repeatable'>,
+  needs: Pick<RunPlan, 'opensImplicit' | 'repeatable'>,
   changes?: Changes,
-  wish?: ReadOnlySettingEffect,
+  readOnlyEffect?: ReadOnlySettingEffect,
   followUp?: RunPlan['followUp'],
   needsBlock = false,
 ): RunPlan => ({
   kind: 'run',
   statement,
-  wraps: needs.wraps,
+  opensImplicit: needs.opensImplicit,
   repeatable: needs.repeatable,
   changes,
-  wish,
+  readOnlyEffect,
   followUp,
   needsBlock,
 })
 
-const free = { wraps: false, repeatable: true } as const
+const free = { opensImplicit: false, repeatable: true } as const
 /** For statements with effects that a rollback does not undo. */
-const once = { wraps: false, repeatable: false } as const
-const wrapped = { wraps: true, repeatable: true } as const
-const wrappedOnce = { wraps: true, repeatable: false } as const
-const nothing = { changes: undefined, wish: undefined } as const
+const once = { opensImplicit: false, repeatable: false } as const
+const wrapped = { opensImplicit: true, repeatable: true } as const
+const wrappedOnce = { opensImplicit: true, repeatable: false } as const
+const nothing = { changes: undefined, readOnlyEffect: undefined } as const
 
 /** The plan for code that was not classified. */
 export const opaquePlan: Plan = run(undefined, wrappedOnce, {
@@ -205,20 +205,25 @@ export function planOf(statement: ClassifiedStatement | undefined): Plan {
     case 'empty':
       return run(statement, free)
     case 'harmless': {
-      const wish = wishOfQuery(statement)
-      return run(statement, wish ? wrapped : free, undefined, wish)
+      const readOnlyEffect = readOnlyEffectOfQuery(statement)
+      return run(statement, readOnlyEffect ? wrapped : free, undefined, readOnlyEffect)
     }
     case 'write':
       return planOfWrite(statement)
     case 'setting':
       if (statement.action === 'show' && statement.name === 'all')
         return run(statement, wrapped, changesOfSetting(statement), { kind: 'ask', of: 'session' })
-      return run(statement, once, changesOfSetting(statement), statement.action === 'reset_all' ? resetWish : undefined)
+      return run(
+        statement,
+        once,
+        changesOfSetting(statement),
+        statement.action === 'reset_all' ? resetReadOnly : undefined,
+      )
     case 'guard_setting':
       return planOfGuard(statement)
     case 'local':
       if (isMaintenance(statement)) return run(statement, free, changesOfLocal(statement))
-      return run(statement, once, changesOfLocal(statement), statement.discard === 'all' ? resetWish : undefined)
+      return run(statement, once, changesOfLocal(statement), statement.discard === 'all' ? resetReadOnly : undefined)
     case 'journaled':
       return run(statement, wrapped, { unseen: true, schema: true, outlasts: 'code' }, undefined, 'journal')
     case 'copy_in':
@@ -228,7 +233,7 @@ export function planOf(statement: ClassifiedStatement | undefined): Plan {
         statement,
         ...wrappedOnce,
         changes: { unseen: true, mayLock: true, outlasts: 'code' },
-        wish: undefined,
+        readOnlyEffect: undefined,
       }
     case 'begin':
       return { kind: 'begin', statement, ...wrappedOnce, ...nothing }
@@ -240,7 +245,7 @@ export function planOf(statement: ClassifiedStatement | undefined): Plan {
     case 'rollback_to':
       return { kind: 'savepoint', statement, ...once, ...nothing, command: savepointCommands[statement.kind] }
     case 'concurrently':
-      return { kind: 'outside', statement, ...wrappedOnce, changes: { outlasts: 'code' }, wish: undefined }
+      return { kind: 'outside', statement, ...wrappedOnce, changes: { outlasts: 'code' }, readOnlyEffect: undefined }
     case 'invalid':
       return { kind: 'prove', statement, ...wrappedOnce, ...nothing }
     case 'refused': {
@@ -268,9 +273,12 @@ const savepointCommands = {
 
 const mentionsReplicaRole = (text: string): boolean => /session_replication_role/i.test(text)
 
-const resetWish: ReadOnlySettingEffect = { kind: 'set', value: undefined, local: false }
+const resetReadOnly: ReadOnlySettingEffect = { kind: 'set', value: undefined, local: false }
 
-function wishOfQuery({ asksSettings, text }: ReadOnlyStatement | WriteStatement): ReadOnlySettingEffect | undefined {
+function readOnlyEffectOfQuery({
+  asksSettings,
+  text,
+}: ReadOnlyStatement | WriteStatement): ReadOnlySettingEffect | undefined {
   const of = asksSettings && readOnlySettingReadBy(text)
   return of && { kind: 'ask', of }
 }
@@ -279,9 +287,16 @@ function planOfWrite(statement: WriteStatement): Plan {
   const { tag, retryable, endsTransactions, truncateRestart } = statement
   const needs = retryable ? wrapped : wrappedOnce
   const changes = changesOfWrite(statement)
-  if (endsTransactions) return { kind: 'procedure', statement, ...needs, changes, wish: undefined }
+  if (endsTransactions) return { kind: 'procedure', statement, ...needs, changes, readOnlyEffect: undefined }
   const needsBlock = tag === 'LOCK TABLE' || (tag === 'DECLARE CURSOR' && !statement.holdCursor)
-  return run(statement, needs, changes, wishOfQuery(statement), truncateRestart ? 'restarts' : undefined, needsBlock)
+  return run(
+    statement,
+    needs,
+    changes,
+    readOnlyEffectOfQuery(statement),
+    truncateRestart ? 'restarts' : undefined,
+    needsBlock,
+  )
 }
 
 /**
@@ -334,5 +349,5 @@ function planOfGuard(statement: GuardSettingStatement): Plan {
   if (value !== undefined) return run(statement, once, changes, { kind: 'set', value, local })
   const message = `parameter "${guardName}" requires a Boolean value`
   const error = new AllwriteError('protocol', message, { sqlState: '22023' })
-  return { kind: 'refuse', statement, ...once, changes, wish: undefined, error, harmless: true }
+  return { kind: 'refuse', statement, ...once, changes, readOnlyEffect: undefined, error, harmless: true }
 }

@@ -98,7 +98,7 @@ export interface Pool extends AsyncDisposable {
 const loginMsMax = 60_000
 const backlog = 1024
 /** The maximum number of connections that have not logged in yet. */
-const lobbyMax = 1_000
+const preAuthMax = 1_000
 /** The timeout for resolving the outcome of a lost connection's transactions, in ms. */
 const outcomeMsMax = 10_000
 /** The number of pool keys to remember. Above it, unused keys are evicted. */
@@ -122,7 +122,7 @@ class PoolListener implements Pool {
   /** Control connections by database. A connection's commits are counted in its own database. */
   readonly #stewards = new Map<string, ControlConnection>()
   /** The control connection for queries that are not specific to one database. */
-  readonly #steward: ControlConnection
+  readonly #control: ControlConnection
   readonly #connections: Connections
   readonly #context: SessionContext
   readonly #balancing: ConflictBalancing
@@ -136,7 +136,7 @@ class PoolListener implements Pool {
   readonly #keys = new Map<string, ScramKeys>()
   readonly #sessions = new Map<PooledSession, string>()
   readonly #sockets = new Set<Socket>()
-  readonly #lobby = createPreAuthLimit(lobbyMax)
+  readonly #preAuthLimit = createPreAuthLimit(preAuthMax)
   readonly #admission: Admission
   /** Whether commits are counted per connection. A reader's transactions never write, so they need no count. */
   readonly #counts: boolean
@@ -150,9 +150,9 @@ class PoolListener implements Pool {
     this.#options = options
     this.#settings = validatePoolSettings(options.settings ?? {})
     this.#counts = this.#settings.replay && options.routes.kind !== 'reader'
-    this.#steward = this.#stewardOf(options.database)
+    this.#control = this.#controlConnectionOf(options.database)
     this.#admission = {
-      lookupRole: (name) => this.#steward.lookupRole(name),
+      lookupRole: (name) => this.#control.lookupRole(name),
       rules: options.rules,
       throttle: options.throttle,
       now: () => performance.now(),
@@ -176,7 +176,7 @@ class PoolListener implements Pool {
       settings: this.#settings,
       balancing: this.#balancing,
       outcome: ({ id, database }) =>
-        id === undefined ? Promise.resolve(0) : this.#stewardOf(database).outcome(id, outcomeMsMax),
+        id === undefined ? Promise.resolve(0) : this.#controlConnectionOf(database).outcome(id, outcomeMsMax),
       counts: { lost: 0, replayed: 0, differed: 0, committed: 0, masked: 0, unknown: 0 },
       log: options.log,
     }
@@ -267,7 +267,7 @@ class PoolListener implements Pool {
     for (const socket of this.#sockets) socket.destroy()
     await Promise.all(sessions.map((session) => session.closed))
     this.#connections.close()
-    for (const steward of this.#stewards.values()) steward.close()
+    for (const control of this.#stewards.values()) control.close()
     await closed
   }
 
@@ -278,7 +278,7 @@ class PoolListener implements Pool {
   #lookAround(): void {
     this.#balancing.poll()
     this.#traffics.tick(performance.now())
-    this.#dismissStewards()
+    this.#closeControlConnections()
     this.#closeRetired()
     const { IdleClientTimeout } = this.#settings
     if (IdleClientTimeout === 0) return
@@ -297,7 +297,7 @@ class PoolListener implements Pool {
     this.#sockets.add(accepted)
     accepted.once('close', () => this.#sockets.delete(accepted))
     accepted.on('error', () => undefined)
-    this.#lobby.enter(accepted)
+    this.#preAuthLimit.enter(accepted)
     const channel = openChannel(accepted)
     const timer = setTimeout(() => accepted.destroy(), loginMsMax)
     try {
@@ -312,7 +312,7 @@ class PoolListener implements Pool {
       else closeChannel(channel, errorFrame(AllwriteError.from(thrown), 'FATAL'))
     } finally {
       clearTimeout(timer)
-      this.#lobby.leave(accepted)
+      this.#preAuthLimit.leave(accepted)
     }
   }
 
@@ -384,7 +384,7 @@ class PoolListener implements Pool {
     })
   }
 
-  #stewardOf(database: string): ControlConnection {
+  #controlConnectionOf(database: string): ControlConnection {
     const { routes, keys } = this.#options
     let found = this.#stewards.get(database)
     if (found === undefined) this.#stewards.set(database, (found = new ControlConnection({ routes, keys, database })))
@@ -392,10 +392,10 @@ class PoolListener implements Pool {
   }
 
   /** Closes idle per-database stewards, because databases can be dropped. */
-  #dismissStewards(): void {
-    for (const [database, steward] of this.#stewards) {
-      if (steward === this.#steward || !steward.idle) continue
-      steward.close()
+  #closeControlConnections(): void {
+    for (const [database, control] of this.#stewards) {
+      if (control === this.#control || !control.idle) continue
+      control.close()
       this.#stewards.delete(database)
     }
   }
@@ -499,7 +499,7 @@ class PoolListener implements Pool {
       onOldDefaults: () => this.#retireKinds(),
     })
     connection.onceClosed(() => {
-      if (id !== undefined) this.#stewardOf(kind.database).forget(id)
+      if (id !== undefined) this.#controlConnectionOf(kind.database).forget(id)
     })
     try {
       for (const sql of this.#firstStatements(connection)) {

@@ -16,7 +16,7 @@ export interface RebalancerOptions {
 }
 
 /** The polling interval, in ms. */
-const lookMs = 200
+const pollMs = 200
 
 export class Rebalancer {
   readonly #options: RebalancerOptions
@@ -26,7 +26,7 @@ export class Rebalancer {
 
   constructor(options: RebalancerOptions) {
     this.#options = options
-    this.#timer = setInterval(() => void this.#look(), lookMs)
+    this.#timer = setInterval(() => void this.#poll(), pollMs)
     this.#timer.unref()
   }
 
@@ -35,7 +35,7 @@ export class Rebalancer {
     this.#closed = true
   }
 
-  async #look(): Promise<void> {
+  async #poll(): Promise<void> {
     const { routes, connections, sessions } = this.#options
     const relief = this.#busy ? undefined : routes.relief()
     if (relief === undefined) return

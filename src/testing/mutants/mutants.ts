@@ -82,9 +82,9 @@ export const mutants: readonly Mutant[] = [
     caughtBy: brokenModel,
   },
   {
-    name: 'a long transaction is renewed though its home has forgotten what came since',
+    name: 'a long transaction is renewed although the history since its read position is gone',
     file: 'core/certifier.js',
-    original: 'record.early < reach.from',
+    original: 'record.early < horizon.from',
     replacement: 'false',
     caughtBy: {
       ...model(/deep-equal/),
@@ -161,8 +161,8 @@ export const mutants: readonly Mutant[] = [
   {
     name: 'one node skips a writeset now and then',
     file: 'node/order/certification-loop.js',
-    original: "if (verdict.kind === 'commit')",
-    replacement: "if (options.node === 2 && entry.node !== 2 && at % 16 === 0)\n;\nelse if (verdict.kind === 'commit')",
+    original: "if (result.kind === 'commit')",
+    replacement: "if (options.node === 2 && entry.node !== 2 && at % 16 === 0)\n;\nelse if (result.kind === 'commit')",
     caughtBy: simulation(/n2 holds what the journal says/),
   },
   {
@@ -175,8 +175,8 @@ export const mutants: readonly Mutant[] = [
   {
     name: 'an own commit overtakes an earlier remote one',
     file: 'node/order/executor.js',
-    original: 'const executeOwn = async (judged, own) => {\n        await drain();',
-    replacement: 'const executeOwn = async (judged, own) => {',
+    original: 'const executeOwn = async (certified, own) => {\n        await drain();',
+    replacement: 'const executeOwn = async (certified, own) => {',
     caughtBy: simulation(/n\d committed in journal order/),
   },
   {
@@ -197,7 +197,7 @@ export const mutants: readonly Mutant[] = [
   {
     name: 'a transaction that lost is told committed',
     file: 'node/order/certification-loop.js',
-    original: "pending.outcome.resolve({ kind: 'aborted', conflict: toConflict(pending, verdict) });",
+    original: "pending.outcome.resolve({ kind: 'aborted', conflict: toConflict(pending, result) });",
     replacement: "pending.outcome.resolve({ kind: 'committed', position: 0, local: true });",
     caughtBy: simulation(/was told committed/),
   },

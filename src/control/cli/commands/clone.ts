@@ -65,7 +65,7 @@ export function addClone(program: Command): void {
       const begun = performance.now()
       const dir = resolve(String(data))
       const target = resolve(String(to))
-      const wishes = {
+      const requested = {
         target,
         nodes: Number(nodes),
         pgBin: await providePostgres(pgBin),
@@ -79,11 +79,11 @@ export function addClone(program: Command): void {
         const archive = await openArchiveAt(toDestinationOptions(from, keyFile))
         const choice = await chooseBackup(archive, wanted)
         const basePort = await findFreeBasePort((readClusterFile(dir)?.basePort ?? defaults.basePort) + portsApart)
-        await restoreClusterDir({ ...wishes, basePort, signal: createInterruptSignal() }, archive, choice)
+        await restoreClusterDir({ ...requested, basePort, signal: createInterruptSignal() }, archive, choice)
       } else {
         const past = wanted.kind === 'end' ? undefined : await backtrackPosition(dir, wanted)
         const rate = typeof copyRate === 'number' ? copyRate : parseRate(defaults.copyRate)
-        await withCluster(dir, (cluster) => cloneRunning(wishes, { ...cluster, past }, rate))
+        await withCluster(dir, (cluster) => cloneRunning(requested, { ...cluster, past }, rate))
       }
       const seconds = ((performance.now() - begun) / 1000).toFixed(1)
       printProgress(
@@ -121,7 +121,7 @@ async function backtrackPosition(dir: string, wanted: Exclude<RestoreTarget, { k
 }
 
 async function cloneRunning(
-  wishes: Omit<NewClusterOptions, 'signal'>,
+  requested: Omit<NewClusterOptions, 'signal'>,
   cluster: RunningCluster,
   copyRate: number,
 ): Promise<void> {
@@ -130,11 +130,11 @@ async function cloneRunning(
   const { nodes } = await journal.tail(signal)
   const basePort = await findFreeBasePort(file.basePort + portsApart)
   await makeCluster(
-    { ...wishes, basePort, signal },
+    { ...requested, basePort, signal },
     {
-      bringFiles: async (folder) => {
+      bringFiles: async (directory) => {
         for (const path of cluster.clusterFiles) {
-          if (existsSync(path)) copyFileSync(path, join(folder, basename(path)))
+          if (existsSync(path)) copyFileSync(path, join(directory, basename(path)))
         }
       },
       numbers: [...nodes.keys()],

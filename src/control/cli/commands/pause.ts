@@ -11,7 +11,7 @@ import { notRunningError } from '../errors.ts'
 import { dataOption, examples, printProgress } from '../option.ts'
 
 export function addPause(program: Command): void {
-  const add = (command: 'pause' | 'resume', description: string, told: string) =>
+  const add = (command: 'pause' | 'resume', description: string, reported: string) =>
     program
       .command(command)
       .description(description)
@@ -20,7 +20,7 @@ export function addPause(program: Command): void {
       .action(async (options: unknown) => {
         const dir = String(fieldsOf(options)['data'])
         if (!(await requestSupervisor(dir, command))) throw notRunningError(resolve(dir))
-        printProgress(told)
+        printProgress(reported)
       })
   add(
     'pause',

@@ -100,8 +100,8 @@ export async function runSupervisor(
     signals++
     onSignal()
   }
-  const tell = (text: string) => report({ event: 'progress', text })
-  const notifyReady = claimNotifySocket(tell)
+  const onProgress = (text: string) => report({ event: 'progress', text })
+  const notifyReady = claimNotifySocket(onProgress)
   // Reloads run one at a time, and only once the cluster is up.
   const running = deferred<string>()
   let reloads: Promise<unknown> = running.promise
@@ -114,8 +114,8 @@ export async function runSupervisor(
       return
     }
     reloads = reloads
-      .then(async () => signals === 0 && reloadConfiguration(await running.promise, tell))
-      .catch((thrown: unknown) => tell(`configuration was not reloaded\n${formatCliError(thrown).trimEnd()}`))
+      .then(async () => signals === 0 && reloadConfiguration(await running.promise, onProgress))
+      .catch((thrown: unknown) => onProgress(`configuration was not reloaded\n${formatCliError(thrown).trimEnd()}`))
   }
   const handlers = Object.entries({ SIGINT: handler, SIGTERM: handler, SIGHUP: onHangup })
   for (const [name, listener] of handlers) process.on(name, listener)

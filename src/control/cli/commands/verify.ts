@@ -40,8 +40,8 @@ export function addVerify(backup: Command): void {
     )
     .action(async (from: string, name: string | undefined, options: unknown, command: Command) => {
       const { work, pgBin } = fieldsOf(options)
-      const room = typeof work === 'string' ? resolve(work) : tmpdir()
-      process.stdout.write(`${await verify(toDestinationOptions(from, keyFileOf(command)), name, room, pgBin)}\n`)
+      const workDir = typeof work === 'string' ? resolve(work) : tmpdir()
+      process.stdout.write(`${await verify(toDestinationOptions(from, keyFileOf(command)), name, workDir, pgBin)}\n`)
     })
 }
 
@@ -74,16 +74,16 @@ async function verify(
     `the archived journal is intact from position ${copy.from} to ${latestRestorePoint(archive, copy)?.position}`,
   )
   for (const gap of archive.gaps) printProgress(`gap between backups: ${gapsText([gap])}`)
-  const room = { work, pgBin: await providePostgres(pgBin) }
+  const workDir = { work, pgBin: await providePostgres(pgBin) }
   const signal = createInterruptSignal()
-  const found = await contents(archive, copy, copy, room, signal)
+  const found = await contents(archive, copy, copy, workDir, signal)
   const before = archive.copies.slice(0, archive.copies.indexOf(copy))
   const earlier = before.findLast((one) => (latestRestorePoint(archive, one)?.position ?? 0) >= copy.position)
-  const told = `${copy.name} can be restored: ${found.size} tables`
+  const reported = `${copy.name} can be restored: ${found.size} tables`
   if (earlier === undefined)
-    return `${told}; not compared, because no earlier backup can be recovered to position ${copy.position}`
-  const wrong = differingTables(found, await contents(archive, earlier, copy, room, signal))
-  if (wrong.length === 0) return `${told}, identical to the result of replaying the journal on ${earlier.name}`
+    return `${reported}; not compared, because no earlier backup can be recovered to position ${copy.position}`
+  const wrong = differingTables(found, await contents(archive, earlier, copy, workDir, signal))
+  if (wrong.length === 0) return `${reported}, identical to the result of replaying the journal on ${earlier.name}`
   throw new AllwriteError(
     'journal_corrupt',
     `${copy.name} differs from the result of replaying the journal on ${earlier.name}`,
@@ -98,11 +98,11 @@ async function contents(
   archive: Archive,
   from: StoredBackup,
   at: StoredBackup,
-  room: Workspace,
+  workDir: Workspace,
   signal: AbortSignal,
 ): Promise<TableChecksums> {
   const { readTableChecksums } = await loadBackupModule()
-  const root = mkdtempSync(join(room.work, 'allwrite-verify-'))
+  const root = mkdtempSync(join(workDir.work, 'allwrite-verify-'))
   chmodSync(root, 0o711)
   let found: TableChecksums = new Map()
   try {
@@ -110,7 +110,7 @@ async function contents(
       {
         target: join(root, 'cluster'),
         nodes: 1,
-        pgBin: room.pgBin,
+        pgBin: workDir.pgBin,
         fsync: false,
         onProgress: printProgress,
         async inspect(server) {

@@ -93,10 +93,10 @@ export const listen = async (options: ListenerOptions): Promise<Listener> => {
     signal: closing.signal,
   }
   const waitingMax = waitingPerSession * options.sessionsMax + waitingSpare
-  const lobby = createPreAuthLimit(waitingMax)
+  const preAuthLimit = createPreAuthLimit(waitingMax)
   const serve = async (socket: Socket): Promise<void> => {
-    lobby.enter(socket)
-    const session = await login(socket, context).finally(() => lobby.leave(socket))
+    preAuthLimit.enter(socket)
+    const session = await login(socket, context).finally(() => preAuthLimit.leave(socket))
     if (session) options.onSession(session)
   }
 
@@ -137,7 +137,7 @@ export const listen = async (options: ListenerOptions): Promise<Listener> => {
       return sessions.taken
     },
     get waiting() {
-      return lobby.size
+      return preAuthLimit.size
     },
     close,
     [Symbol.asyncDispose]: close,

@@ -115,7 +115,7 @@ const start = (options: Partial<ListenerOptions> = {}) =>
     port: 0,
     sessionsMax: 5,
     replicationsMax: 1,
-    gate: { serving: true, applied: () => position(0), catchUp: () => Promise.resolve() },
+    nodeApi: { serving: true, applied: () => position(0), catchUp: () => Promise.resolve() },
     lookupRole,
     socketPath,
     enterDatabase: (name) => Promise.resolve(name === 'postgres'),
@@ -200,7 +200,7 @@ test('the client gets its own cancel key and requested read-only setting, and by
   const key = messages.find((message) => message.type === 'K')
   assert.equal(key?.body.readInt32BE(0), (3 << 20) | 1)
   assert.equal(key?.body.length, 8)
-  assert.equal(session?.readOnlyWish, true)
+  assert.equal(session?.requestedReadOnly, true)
   assert.deepEqual(session?.client.listenerCount('readable'), 0)
   const types: string[] = []
   while (types.at(-1) !== 'Z') types.push((await readRaw(reader)).type)

@@ -56,7 +56,7 @@ export interface RejectedLogin {
 }
 
 export interface LoginContext extends Admission {
-  readonly gate: Pick<NodeApi, 'serving' | 'applied' | 'catchUp'>
+  readonly nodeApi: Pick<NodeApi, 'serving' | 'applied' | 'catchUp'>
   /** Returns true if the node is draining and admits no new sessions. */
   readonly drained: () => boolean
   /** Unix socket of the local server: `<directory>/.s.PGSQL.<port>`. */
@@ -111,12 +111,12 @@ export interface SessionStart {
   /** The parameters reported to the client, by name. */
   readonly parameters: Map<string, string>
   /** The client's requested `default_transaction_read_only`. On the backend it is always on (the read-only guard). */
-  readonly readOnlyWish: boolean
+  readonly requestedReadOnly: boolean
   readonly replicaRole: boolean
   /** Set if the client is a pool: see {@link parseStartupSettings}. */
   readonly pooled: string | undefined
   /** The client is another node of the cluster. */
-  readonly visiting: boolean
+  readonly forwarded: boolean
   /** The SCRAM keys obtained during the login. They let the agent log in as the same role on other nodes. */
   readonly keys: ScramKeys
   /** True if the client connected through a reader endpoint. */
@@ -205,7 +205,7 @@ const startSession = async (
   const vouched = isOfProxy(startup, context)
   if (user === proxyRole && !vouched) throw reserved(user)
   // A role, password or database whose change was acknowledged on another node must already be in effect here.
-  await catchUpBriefly(context.gate, channel.reader.gone)
+  await catchUpBriefly(context.nodeApi, channel.reader.gone)
   const { keys } = await identifyClient(channel, startup, accepted.remoteAddress ?? '', vouched, context)
   try {
     if (!context.admit(accepted))
@@ -215,12 +215,12 @@ const startSession = async (
     const reader = binding?.kind === 'reader'
     const {
       settings,
-      readOnlyWish: asked,
+      requestedReadOnly: asked,
       pooled,
-      visiting,
+      forwarded,
       replication,
     } = parseStartupSettings(startup, context.isReadOnly?.(user, startup.database))
-    const readOnlyWish = reader || asked
+    const requestedReadOnly = reader || asked
     if (replication && !context.admitReplication(accepted))
       throw new AllwriteError('unavailable', 'too many replication connections already', { sqlState: '53300' })
     const stay = binding?.kind === 'pinned' ? await context.enterPinned(binding) : undefined
@@ -242,9 +242,9 @@ const startSession = async (
     // Keep the key until then, because write forwarding uses it to log in on other nodes.
     accepted.once('close', () => keys.clientKey.fill(0))
 
-    const parameters = reported(backend, readOnlyWish)
+    const parameters = reported(backend, requestedReadOnly)
     if (pooled !== undefined)
-      parameters.set(positionName, String(context.gate.applied())).set(acceptsClientAddressName, 'on')
+      parameters.set(positionName, String(context.nodeApi.applied())).set(acceptsClientAddressName, 'on')
     channel.socket.write(
       Buffer.concat([
         backend.notices,
@@ -264,10 +264,10 @@ const startSession = async (
       user,
       database: startup.database,
       parameters,
-      readOnlyWish,
+      requestedReadOnly,
       replicaRole: settings.some(([name]) => name === 'session_replication_role'),
       pooled,
-      visiting,
+      forwarded,
       keys,
       reader,
       replication,
@@ -312,7 +312,7 @@ const checkNode = (channel: Channel, user: string, context: LoginContext): void 
     throw new AllwriteError('unavailable', 'this node is drained and does not accept connections', {
       hint: 'Connect to the cluster endpoint, or run "allwrite undrain" to make the node accept connections again.',
     })
-  if (!context.gate.serving)
+  if (!context.nodeApi.serving)
     throw new AllwriteError('unavailable', 'the database system is not yet accepting connections', {
       detail: 'This node has not caught up with its cluster.',
     })
@@ -348,7 +348,7 @@ const checkDatabase = async (asked: string, context: LoginContext): Promise<void
 
 // libpq evaluates target_session_attrs=read-write from these two parameters. The read-only guard would make it
 // disconnect.
-const reported = (backend: Backend, readOnlyWish: boolean): Map<string, string> =>
+const reported = (backend: Backend, requestedReadOnly: boolean): Map<string, string> =>
   new Map(backend.parameters)
-    .set('default_transaction_read_only', readOnlyWish ? 'on' : 'off')
+    .set('default_transaction_read_only', requestedReadOnly ? 'on' : 'off')
     .set('in_hot_standby', 'off')

@@ -29,8 +29,8 @@ import { createLockWaitMonitor } from './wait-monitor.ts'
 import { createRounds, unusedLockRetentionMs } from './rounds.ts'
 
 /** The initial and maximum interval between checks whether a lock that other nodes want is free, in ms. */
-const lookMsMin = 3
-const lookMsMax = 50
+const pollMsMin = 3
+const pollMsMax = 50
 
 export interface ClusterLocksOptions extends LeaseServices {
   /** Returns monotonic time in ms. */
@@ -60,10 +60,10 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
   let closed = false
   let running = false
   let again = false
-  let lookMs = lookMsMin
+  let pollMs = pollMsMin
   /** Whether another node waits for a lock that a local session uses. */
   let isUsed = false
-  let stopLooking = (): void => undefined
+  let cancelPoll = (): void => undefined
 
   const open = async () => {
     const { internal, answers } = await options.open()
@@ -75,27 +75,27 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
   const onMore = (): void => void (again = true)
 
   const rounds = createRounds({ ...options, locks, onMore })
-  const patience = createLockWaitMonitor({
+  const monitor = createLockWaitMonitor({
     node,
     locks: locks.all,
     now,
-    refuse: (lock, ask) => locks.answer(lock, ask, false),
+    refuse: (lock, request) => locks.answer(lock, request, false),
     onChange: onMore,
   })
 
   const round = async (): Promise<void> => {
     const { rows } = await open()
     await rounds.exchange(rows)
-    await patience.poll(rows)
+    await monitor.poll(rows)
     await rounds.releaseUnused(rows)
   }
 
-  const lookAgain = (): void => {
-    stopLooking()
+  const schedulePoll = (): void => {
+    cancelPoll()
     isUsed = [...locks.all.values()].some((lock) => lock.wantedSince !== undefined)
-    const waits = [...locks.all.values()].some((lock) => lock.asks.size > 0 || lock.chased)
-    lookMs = isUsed ? Math.min(lookMs * 1.5, lookMsMax) : lookMsMin
-    if (locks.all.size > 0) stopLooking = after(isUsed ? lookMs : waits ? patience.lookMs : unusedLockRetentionMs, kick)
+    const waits = [...locks.all.values()].some((lock) => lock.requests.size > 0 || lock.probing)
+    pollMs = isUsed ? Math.min(pollMs * 1.5, pollMsMax) : pollMsMin
+    if (locks.all.size > 0) cancelPoll = after(isUsed ? pollMs : waits ? monitor.lookMs : unusedLockRetentionMs, kick)
   }
 
   const run = async (): Promise<void> => {
@@ -115,7 +115,7 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
     running = true
     void run().finally(() => {
       running = false
-      if (!closed) lookAgain()
+      if (!closed) schedulePoll()
     })
   }
 
@@ -133,8 +133,8 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
     enter: (pid, end) =>
       createLockSession({ locks, fence, now, after, open, onLost, kick, isUsed: () => isUsed }, holders, pid, end),
     lockReports: () =>
-      [...locks.all.values()].flatMap(({ asks }) =>
-        [...asks].map(({ id, pid, shared }) => {
+      [...locks.all.values()].flatMap(({ requests }) =>
+        [...requests].map(({ id, pid, shared }) => {
           const [space, key = ''] = id.split(' ')
           return { kind: 'advisory wait', pid, space: Number(space), key, shared }
         }),
@@ -143,7 +143,7 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
     close() {
       closed = true
       stopWatching()
-      stopLooking()
+      cancelPoll()
     },
   }
 }

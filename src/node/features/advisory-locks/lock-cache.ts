@@ -24,7 +24,7 @@ export interface LockCache {
   readonly all: ReadonlyMap<LockId, Lock>
   of(id: LockId): Lock
   /** Grants or denies a request. */
-  answer(lock: Lock, ask: LockRequest, granted: boolean): void
+  answer(lock: Lock, request: LockRequest, granted: boolean): void
   /**
    * Whether this node holds the lock at the wanted strength and no other node waits for it, so that a new request can
    * be granted immediately.
@@ -44,10 +44,10 @@ export interface LockCache {
 export const createLockCache = (node: NodeId, now: () => number): LockCache => {
   const locks = new Map<LockId, Lock>()
 
-  const give = (lock: Lock, ask: LockRequest, granted: boolean): void => {
-    lock.asks.delete(ask)
-    if (granted) lock.given.add(ask)
-    ask.question.answer(granted)
+  const answer = (lock: Lock, request: LockRequest, granted: boolean): void => {
+    lock.requests.delete(request)
+    if (granted) lock.given.add(request)
+    request.upcall.answer(granted)
   }
 
   const isOurs = ({ state, leaving }: Lock, wants: Strength): boolean =>
@@ -55,18 +55,18 @@ export const createLockCache = (node: NodeId, now: () => number): LockCache => {
 
   return {
     all: locks,
-    answer: give,
+    answer: answer,
     isOurs,
     of(id) {
       let lock = locks.get(id)
       if (lock === undefined) {
         lock = {
           state: freeLock,
-          asks: new Set(),
+          requests: new Set(),
           given: new Set(),
           askedAt: now(),
           leaving: false,
-          chased: false,
+          probing: false,
           wantedSince: undefined,
           needs: [],
         }
@@ -83,13 +83,14 @@ export const createLockCache = (node: NodeId, now: () => number): LockCache => {
       const has = heldStrength(state, node)
       lock.state = state
       const grown = has !== before && atLeast(has, before)
-      if (grown) lock.chased = false
-      for (const ask of lock.asks) {
-        const wants = strengthOf(ask)
+      if (grown) lock.probing = false
+      for (const request of lock.requests) {
+        const wants = strengthOf(request)
         // A newly acquired lock goes to the sessions that waited for it, even if other nodes already want it back.
-        if ((grown && atLeast(has, wants)) || isOurs(lock, wants)) give(lock, ask, true)
+        if ((grown && atLeast(has, wants)) || isOurs(lock, wants)) answer(lock, request, true)
         // The try-lock was removed from the queue because another session is in its way.
-        else if (ask.tries && ask.wished && pendingRequestOf(state, node) === undefined) give(lock, ask, false)
+        else if (request.tries && request.published && pendingRequestOf(state, node) === undefined)
+          answer(lock, request, false)
       }
     },
     drop: (id) => void locks.delete(id),

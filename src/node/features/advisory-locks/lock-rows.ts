@@ -64,7 +64,7 @@ const usersSql = `SELECT l.objsubid::text AS space, ((l.classid::int8 << 32) | l
     ON l.objsubid = wanted.space AND ((l.classid::int8 << 32) | l.objid::int8) = wanted.key
  WHERE l.locktype = 'advisory' AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())`
 
-const behindSql = `WITH RECURSIVE behind (pid) AS (SELECT unnest($1::int4[]) UNION SELECT unnest(pg_blocking_pids(pid)) FROM behind)
+const blockersSql = `WITH RECURSIVE behind (pid) AS (SELECT unnest($1::int4[]) UNION SELECT unnest(pg_blocking_pids(pid)) FROM behind)
   SELECT pid::text FROM behind`
 
 const columnsOf = (ids: readonly LockId[]): [string[], string[]] => [
@@ -213,7 +213,7 @@ export const createLockRows = (
       return users
     },
     async withBlockers(pids) {
-      return new Set((await query(behindSql, [[...pids]])).map((row) => Number(row['pid'])))
+      return new Set((await query(blockersSql, [[...pids]])).map((row) => Number(row['pid'])))
     },
   }
 }

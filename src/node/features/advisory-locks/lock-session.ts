@@ -61,26 +61,26 @@ export const createLockSession = (
     stopTrying()
     if (current === undefined) return
     const lock = locks.all.get(current.id)
-    if (lock?.asks.delete(current)) kick()
+    if (lock?.requests.delete(current)) kick()
     if (lock?.given.delete(current) && locks.isWanted(lock)) kick()
     current = undefined
   }
-  const asker = createUpcallTracker({ open, onLost: options.onLost, onOver: forget })
+  const tracker = createUpcallTracker({ open, onLost: options.onLost, onOver: forget })
 
   const ask = async (asked: UpcallRequest): Promise<void> => {
-    const question = await asker.begin(asked)
-    if (question === undefined) return
+    const upcall = await tracker.begin(asked)
+    if (upcall === undefined) return
     const [space, key, shared, tries] = asked.words
-    const mine: LockRequest = {
+    const request: LockRequest = {
       id: `${space} ${key}`,
       shared: shared === 't',
       tries: tries === 't',
       pid,
       since: now(),
-      wished: false,
-      question,
+      published: false,
+      upcall,
     }
-    current = mine
+    current = request
     if (conditions.length === 0) {
       const since = fence.at
       conditions = [
@@ -88,20 +88,20 @@ export const createLockSession = (
       ]
       holders.add(holder)
     }
-    const lock = locks.of(mine.id)
+    const lock = locks.of(request.id)
     lock.askedAt = now()
-    lock.asks.add(mine)
-    if (locks.isOurs(lock, strengthOf(mine))) {
-      locks.answer(lock, mine, true)
+    lock.requests.add(request)
+    if (locks.isOurs(lock, strengthOf(request))) {
+      locks.answer(lock, request, true)
       return
     }
-    question.deferResponse()
-    if (mine.tries) {
+    upcall.deferResponse()
+    if (request.tries) {
       stopTrying = after(tryMsMax, () => {
-        const silent = locks.all.get(mine.id)
-        if (!silent?.asks.has(mine)) return
-        silent.chased = true
-        locks.answer(silent, mine, false)
+        const silent = locks.all.get(request.id)
+        if (!silent?.requests.has(request)) return
+        silent.probing = true
+        locks.answer(silent, request, false)
       })
     }
     kick()
@@ -109,20 +109,20 @@ export const createLockSession = (
 
   return {
     told(notice: ErrorFields) {
-      const told = parseUpcallNotice(notice)
-      if (told === undefined) return false
-      if (told.kind === 'taken') asker.end()
-      else if (told.asked.about === 'lock') ask(told.asked).catch(options.onLost)
+      const parsed = parseUpcallNotice(notice)
+      if (parsed === undefined) return false
+      if (parsed.kind === 'taken') tracker.end()
+      else if (parsed.asked.about === 'lock') ask(parsed.asked).catch(options.onLost)
       else return false
       return true
     },
     idle() {
-      asker.end()
+      tracker.end()
       // The session may have released a lock that other nodes wait for.
       if (options.isUsed() && conditions.length > 0) kick()
     },
     closed() {
-      asker.end()
+      tracker.end()
       holders.delete(holder)
     },
     get conditions() {

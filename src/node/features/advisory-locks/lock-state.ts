@@ -66,7 +66,7 @@ export const heldStrength = ({ holders, shared }: LockState, node: number): Stre
   !holders.includes(node) ? 'none' : shared ? 'shared' : 'exclusive'
 
 export const pendingRequestOf = ({ waiting }: LockState, node: number): NodeLockRequest | undefined =>
-  waiting.find((wish) => wish.node === node)
+  waiting.find((request) => request.node === node)
 
 /**
  * Returns the strongest mode that a node may keep without blocking other nodes. `exclusive` means that no node waits
@@ -74,7 +74,7 @@ export const pendingRequestOf = ({ waiting }: LockState, node: number): NodeLock
  */
 export const retainableStrength = (state: LockState, node: number): Strength => {
   const has = heldStrength(state, node)
-  const others = state.waiting.filter((wish) => wish.node !== node)
+  const others = state.waiting.filter((request) => request.node !== node)
   if (has === 'none' || others.length === 0) return 'exclusive'
   if (others.some(({ shared }) => !shared)) return 'none'
   return has === 'exclusive' ? 'shared' : 'exclusive'
@@ -95,17 +95,17 @@ const without = (state: LockState, node: number): LockState => {
 const settle = (state: LockState): LockState => {
   let { holders, shared, turn } = state
   const waiting: NodeLockRequest[] = []
-  for (const wish of state.waiting) {
-    const blocked = holders.some((node) => conflict(wish, { node, shared }))
-    if (waiting.some((before) => conflict(wish, before))) {
+  for (const request of state.waiting) {
+    const blocked = holders.some((node) => conflict(request, { node, shared }))
+    if (waiting.some((before) => conflict(request, before))) {
       // An earlier waiter gets the lock first, so a try-lock fails.
-      if (!wish.tries) waiting.push(wish)
-    } else if (blocked) waiting.push(wish)
+      if (!request.tries) waiting.push(request)
+    } else if (blocked) waiting.push(request)
     else {
-      const others = holders.filter((node) => node !== wish.node)
+      const others = holders.filter((node) => node !== request.node)
       // A node that already holds the lock exclusively keeps that mode.
-      shared = others.length > 0 || (wish.shared && (holders.length === 0 || shared))
-      holders = [...others, wish.node]
+      shared = others.length > 0 || (request.shared && (holders.length === 0 || shared))
+      holders = [...others, request.node]
       turn++
     }
   }
@@ -122,22 +122,22 @@ export const applyLockUpdate = (
     if (uses === 'none') next = without(next, node)
     else {
       const used = { node, shared: uses === 'shared' }
-      const refused = next.waiting.filter((wish) => wish.tries && conflict(wish, used))
+      const refused = next.waiting.filter((request) => request.tries && conflict(request, used))
       next = {
         ...next,
         shared: next.shared || used.shared,
-        waiting: next.waiting.filter((wish) => !refused.includes(wish)),
+        waiting: next.waiting.filter((request) => !refused.includes(request)),
       }
     }
   }
   const before = pendingRequestOf(next, node)
-  const others = next.waiting.filter((wish) => wish.node !== node)
+  const others = next.waiting.filter((request) => request.node !== node)
   if (wants === 'none') next = { ...next, waiting: others }
   else {
-    const wish = { node, shared: wants === 'shared', tries }
+    const request = { node, shared: wants === 'shared', tries }
     const holds = heldStrength(next, node) !== 'none'
-    const queued = holds ? [wish, ...others] : [...others, wish]
-    next = { ...next, waiting: before ? next.waiting.map((known) => (known === before ? wish : known)) : queued }
+    const queued = holds ? [request, ...others] : [...others, request]
+    next = { ...next, waiting: before ? next.waiting.map((known) => (known === before ? request : known)) : queued }
   }
   const { [node]: _, ...otherNeeds } = next.needs
   const settled = settle({ ...next, needs: needs.length > 0 ? { ...otherNeeds, [node]: needs } : otherNeeds })
@@ -147,7 +147,7 @@ export const applyLockUpdate = (
 /** Returns the state after removing a dead node. */
 export const removeDeadNode = (state: LockState, node: number): LockState => {
   const { [node]: _, ...needs } = state.needs
-  const left = without({ ...state, needs, waiting: state.waiting.filter((wish) => wish.node !== node) }, node)
+  const left = without({ ...state, needs, waiting: state.waiting.filter((request) => request.node !== node) }, node)
   return settle(left)
 }
 
@@ -161,7 +161,7 @@ const textOf = ({ holders, shared, turn, waiting, needs }: LockState): string =>
     holders,
     shared,
     turn,
-    waiting.map((wish) => [wish.node, wish.shared, wish.tries]),
+    waiting.map((request) => [request.node, request.shared, request.tries]),
     Object.entries(needs).sort(([one], [other]) => Number(one) - Number(other)),
   ])
 

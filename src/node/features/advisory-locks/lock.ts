@@ -13,17 +13,17 @@ export interface LockRequest {
   /** True for a try-lock, which does not wait for the lock. */
   readonly tries: boolean
   readonly pid: number
-  readonly question: UpcallResponder
+  readonly upcall: UpcallResponder
   /** When the request arrived, in monotonic ms. */
   readonly since: number
   /** Whether the request has been published to the other nodes. */
-  wished: boolean
+  published: boolean
 }
 
 export interface Lock {
   state: LockState
   /** Requests that have not been answered yet. */
-  readonly asks: Set<LockRequest>
+  readonly requests: Set<LockRequest>
   /** Requests that were granted but may not be in pg_locks yet. */
   readonly given: Set<LockRequest>
   /** When the lock was last requested, in monotonic ms. */
@@ -31,7 +31,7 @@ export interface Lock {
   /** The lock is no longer used, and will be released as if another node wanted it. */
   leaving: boolean
   /** The node keeps requesting the lock although no session waits, so that a dead holder is detected. */
-  chased: boolean
+  probing: boolean
   /** Since when another node has been waiting for this lock while it is in use here, in ms. */
   wantedSince: number | undefined
   needs: readonly LockId[]

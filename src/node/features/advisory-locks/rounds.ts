@@ -45,7 +45,7 @@ const strongest = (all: Iterable<Strength>): Strength => {
   return most
 }
 
-const isIdle = ({ asks, given, chased }: Lock): boolean => asks.size === 0 && given.size === 0 && !chased
+const isIdle = ({ requests, given, probing }: Lock): boolean => requests.size === 0 && given.size === 0 && !probing
 
 export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOptions): Rounds => {
   let seen = changes.at
@@ -59,7 +59,7 @@ export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOp
     await options.whenApplied(at)
     seen = at
     const open = [...locks.all].filter(
-      ([, lock]) => lock.asks.size > 0 || pendingRequestOf(lock.state, node) || locks.isWanted(lock),
+      ([, lock]) => lock.requests.size > 0 || pendingRequestOf(lock.state, node) || locks.isWanted(lock),
     )
     const ids = open.map(([id]) => id)
     const states = await rows.read(ids)
@@ -69,13 +69,13 @@ export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOp
   /** Returns the strongest mode in which local sessions use a lock that other nodes want. */
   const usesOf = (lock: Lock, users: readonly LockUser[], given: readonly LockRequest[]): Strength => {
     const uses = [...users.map(({ strength }) => strength), ...given.map(strengthOf)]
-    for (const ask of lock.asks) {
-      if (!atLeast(heldStrength(lock.state, node), strengthOf(ask))) continue
+    for (const request of lock.requests) {
+      if (!atLeast(heldStrength(lock.state, node), strengthOf(request))) continue
       // A session that holds the lock may acquire it again. A new requester queues after the other nodes.
-      if (users.some(({ pid, waits }) => pid === ask.pid && !waits)) {
-        locks.answer(lock, ask, true)
-        uses.push(strengthOf(ask))
-      } else if (ask.tries) locks.answer(lock, ask, false)
+      if (users.some(({ pid, waits }) => pid === request.pid && !waits)) {
+        locks.answer(lock, request, true)
+        uses.push(strengthOf(request))
+      } else if (request.tries) locks.answer(lock, request, false)
     }
     return strongest(uses)
   }
@@ -91,18 +91,18 @@ export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOp
       lock.wantedSince = uses === undefined || uses === 'none' ? undefined : (lock.wantedSince ?? now())
       if (lock.wantedSince === undefined) lock.needs = []
       if (
-        lock.asks.size === 0 &&
-        !lock.chased &&
+        lock.requests.size === 0 &&
+        !lock.probing &&
         uses === undefined &&
         pendingRequestOf(lock.state, node) === undefined
       )
         continue
-      const asks = [...lock.asks]
+      const requests = [...lock.requests]
       const move: LockUpdate = {
         node,
         ...(uses === undefined ? {} : { uses }),
-        wants: strongest([...asks.map(strengthOf), lock.chased ? 'exclusive' : 'none']),
-        tries: !lock.chased && asks.every(({ tries }) => tries),
+        wants: strongest([...requests.map(strengthOf), lock.probing ? 'exclusive' : 'none']),
+        tries: !lock.probing && requests.every(({ tries }) => tries),
         needs: lock.needs,
       }
       if (applyLockUpdate(lock.state, move) !== lock.state) moves.set(id, move)
@@ -110,10 +110,10 @@ export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOp
     return moves
   }
 
-  const carryOut = async (rows: LockRows, moves: ReadonlyMap<LockId, LockUpdate>): Promise<void> => {
-    const asked = [...moves.keys()].flatMap((id) => [...locks.of(id).asks])
+  const applyMoves = async (rows: LockRows, moves: ReadonlyMap<LockId, LockUpdate>): Promise<void> => {
+    const asked = [...moves.keys()].flatMap((id) => [...locks.of(id).requests])
     const states: LockStates = await rows.move(moves)
-    for (const ask of asked) ask.wished = true
+    for (const request of asked) request.published = true
     for (const [id, state] of states) {
       const lock = locks.of(id)
       lock.leaving = false
@@ -126,7 +126,7 @@ export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOp
     async exchange(rows) {
       await lookUp(rows)
       const moves = await movesOf(rows)
-      if (moves.size > 0) await carryOut(rows, moves)
+      if (moves.size > 0) await applyMoves(rows, moves)
     },
     async releaseUnused(rows) {
       const unused: LockId[] = []

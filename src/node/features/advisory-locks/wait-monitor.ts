@@ -13,7 +13,7 @@ import { findDeadlock } from './lock-state.ts'
 import type { LockId, LockRows } from './lock-rows.ts'
 
 /** The polling interval in ms. Equals PostgreSQL's default deadlock_timeout. */
-const lookMs = 1_000
+const pollMs = 1_000
 
 export interface LockWaitMonitorOptions {
   readonly node: number
@@ -21,7 +21,7 @@ export interface LockWaitMonitorOptions {
   /** Returns monotonic time in ms. */
   readonly now: () => number
   /** Denies a request that is part of a deadlock. */
-  readonly refuse: (lock: Lock, ask: LockRequest) => void
+  readonly refuse: (lock: Lock, request: LockRequest) => void
   readonly onChange: () => void
 }
 
@@ -32,21 +32,21 @@ export interface LockWaitMonitor {
 }
 
 export const createLockWaitMonitor = ({ node, locks, now, ...options }: LockWaitMonitorOptions): LockWaitMonitor => {
-  let lookedAt = now()
+  let polledAt = now()
 
-  const isLong = (since: number | undefined): boolean => since !== undefined && now() - since >= lookMs
+  const isLong = (since: number | undefined): boolean => since !== undefined && now() - since >= pollMs
 
   /** Returns the pending requests that must be answered before the sessions that hold this lock can continue. */
-  const waitersBehind = async (rows: LockRows, id: LockId): Promise<readonly LockRequest[]> => {
+  const blockingRequests = async (rows: LockRows, id: LockId): Promise<readonly LockRequest[]> => {
     const users = (await rows.users([id])).get(id) ?? []
     const pids = await rows.withBlockers(users.filter(({ waits }) => !waits).map(({ pid }) => pid))
-    return [...locks.values()].flatMap(({ asks }) => [...asks].filter(({ pid }) => pids.has(pid)))
+    return [...locks.values()].flatMap(({ requests }) => [...requests].filter(({ pid }) => pids.has(pid)))
   }
 
-  const tellNeeds = async (rows: LockRows): Promise<void> => {
+  const publishNeeds = async (rows: LockRows): Promise<void> => {
     for (const [id, lock] of locks) {
       if (!isLong(lock.wantedSince)) continue
-      const needs = [...new Set((await waitersBehind(rows, id)).map((ask) => ask.id))].sort()
+      const needs = [...new Set((await blockingRequests(rows, id)).map((request) => request.id))].sort()
       if (needs.join() === lock.needs.join()) continue
       lock.needs = needs
       options.onChange()
@@ -54,26 +54,29 @@ export const createLockWaitMonitor = ({ node, locks, now, ...options }: LockWait
   }
 
   const endDeadlocks = async (rows: LockRows): Promise<void> => {
-    const waiting = [...locks].filter(([, { asks }]) => [...asks].some(({ since, tries }) => !tries && isLong(since)))
+    const waiting = [...locks].filter(([, { requests }]) =>
+      [...requests].some(({ since, tries }) => !tries && isLong(since)),
+    )
     if (waiting.length === 0) return
     const states = await rows.readContended()
     for (const [id] of waiting) {
       const link = findDeadlock(states, id)
       if (link?.node !== node) continue
-      for (const ask of await waitersBehind(rows, link.held)) {
-        const lock = locks.get(ask.id)
-        if (ask.id === link.wanted && lock?.asks.has(ask) && !ask.tries) return options.refuse(lock, ask)
+      for (const request of await blockingRequests(rows, link.held)) {
+        const lock = locks.get(request.id)
+        if (request.id === link.wanted && lock?.requests.has(request) && !request.tries)
+          return options.refuse(lock, request)
       }
     }
   }
 
   return {
-    lookMs,
+    lookMs: pollMs,
     async poll(rows) {
-      if (now() - lookedAt < lookMs) return
-      lookedAt = now()
+      if (now() - polledAt < pollMs) return
+      polledAt = now()
       const used = [...locks.values()].some(({ wantedSince }) => isLong(wantedSince))
-      await tellNeeds(rows)
+      await publishNeeds(rows)
       await endDeadlocks(rows)
       if (used) await rows.writeHeartbeat()
     },

@@ -33,7 +33,7 @@ export interface BacktracksOptions extends Omit<Scanner, 'journal'> {
   /** Returns the position from which the node retains all certification results, or undefined if no window is set. */
   readonly since: () => Promise<Position | undefined>
   readonly applied: () => Position
-  readonly gate: ReservationNodeApi
+  readonly nodeApi: ReservationNodeApi
   /** Unix time, ms. */
   readonly wallClock: () => number
   /** Resolves when this node has applied everything that any node committed before the call. */
@@ -72,7 +72,7 @@ const toAnswer = (error: AllwriteError): object => ({
 export const createBacktracks = (options: BacktracksOptions): { readonly enter: () => SessionUpcalls } => {
   let connecting: Promise<pg.Client> | undefined
 
-  const reach = async (): Promise<BacktrackRange> => {
+  const readRange = async (): Promise<BacktrackRange> => {
     const since = await options.since()
     if (since === undefined) throw noWindow()
     const { first } = await options.journal.tail(options.signal)
@@ -84,49 +84,49 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
 
   const undo = async (
     client: pg.Client,
-    question: Question,
+    upcall: Question,
     after: Position,
     tables: readonly TableId[] | undefined,
   ): Promise<object> => {
     // The locked tables get no new writes, so all of their changes are applied after this wait.
     await options.catchUp()
     const at = options.applied()
-    const { hasOidColumn } = question
+    const { hasOidColumn } = upcall
     const found = await computeCompensatingChanges(options, { after, to: at, tables, hasOidColumn })
     const isLocked = ([schema, name]: TableId): boolean =>
-      question.locked?.some((one) => one[0] === schema && one[1] === name) === true
+      upcall.locked?.some((one) => one[0] === schema && one[1] === name) === true
     const more = found
       .map(({ relation }): TableId => [relation.schema, relation.name])
       .filter((table) => !isLocked(table))
     if (more.length > 0) return { more }
-    const { shapes, lines } = stageCompensatingChanges(question.request, found)
+    const { shapes, lines } = stageCompensatingChanges(upcall.request, found)
     await copyIn(client, 'COPY allwrite.past_row (request, shape, "row") FROM STDIN', lines)
     await client.query('ANALYZE allwrite.past_row')
     return { at, more, shapes }
   }
 
-  const answerOf = async (client: pg.Client, question: Question): Promise<object> => {
+  const answerOf = async (client: pg.Client, upcall: Question): Promise<object> => {
     // A history is traced back from the table's current name, so it must include the DDL that the session has seen.
-    if (question.key !== undefined) await options.catchUp()
-    const known = await reach()
-    if (question.do === 'reach') return known
-    const tables = question.tables ?? undefined
-    if (question.key !== undefined) {
+    if (upcall.key !== undefined) await options.catchUp()
+    const known = await readRange()
+    if (upcall.do === 'reach') return known
+    const tables = upcall.tables ?? undefined
+    if (upcall.key !== undefined) {
       const range = { after: known.earliest, to: known.latest, tables }
-      if (question.do === 'history')
-        return { rows: await readRowHistory(options, range, question.key, question.spellings ?? []) }
-      const lines = stageKeys(question.request, await candidateKeys(options, range, question.key))
+      if (upcall.do === 'history')
+        return { rows: await readRowHistory(options, range, upcall.key, upcall.spellings ?? []) }
+      const lines = stageKeys(upcall.request, await candidateKeys(options, range, upcall.key))
       await copyIn(client, 'COPY allwrite.past_row (request, shape, "row") FROM STDIN', lines)
       return {}
     }
-    const after = await resolveBacktrackTarget(options, question.target ?? { position: known.latest }, known)
-    const range = { after, to: options.applied(), tables, hasOidColumn: question.hasOidColumn }
-    if (question.do === 'preview') return { rows: await previewBacktrack(options, range) }
-    if (question.do === 'rows') {
+    const after = await resolveBacktrackTarget(options, upcall.target ?? { position: known.latest }, known)
+    const range = { after, to: options.applied(), tables, hasOidColumn: upcall.hasOidColumn }
+    if (upcall.do === 'preview') return { rows: await previewBacktrack(options, range) }
+    if (upcall.do === 'rows') {
       const changes = await computeCompensatingChanges(options, range)
-      return { position: after, ...(await listDifferences(changes, question.rowsMax ?? 0)) }
+      return { position: after, ...(await listDifferences(changes, upcall.rowsMax ?? 0)) }
     }
-    if (question.do === 'undo') return undo(client, question, after, tables)
+    if (upcall.do === 'undo') return undo(client, upcall, after, tables)
     // A table that the caller named is locked even if it has no changes.
     return { target: { position: after }, tables: tables ?? (await changedTables(options, range)) }
   }
@@ -141,27 +141,27 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
       await client.query('DELETE FROM allwrite.past_answer WHERE request = ANY ($1::uuid[])', [old])
       await client.query('DELETE FROM allwrite.past_row WHERE request = ANY ($1::uuid[])', [old])
     }
-    const asker = createUpcallTracker({
+    const tracker = createUpcallTracker({
       open: async () => ({ answers: await options.openAnswers() }),
       onLost: options.onLost,
       onOver: () => undefined,
     })
-    const reservation = createReservation(options.gate)
+    const reservation = createReservation(options.nodeApi)
     /** Counts ended transactions, so that a late answer has no effect on the next one. */
     let transactions = 0
     let readsFrom: Position | undefined
-    const respond = async (client: pg.Client, question: Question, transaction: number): Promise<object> => {
+    const respond = async (client: pg.Client, upcall: Question, transaction: number): Promise<object> => {
       if (transaction !== transactions) throw cancelledError()
-      if (question.do === 'reserve') {
-        await reservation.add(new Set(question.tables?.map(([schema, name]) => `${schema}.${name}`)))
+      if (upcall.do === 'reserve') {
+        await reservation.add(new Set(upcall.tables?.map(([schema, name]) => `${schema}.${name}`)))
         return {}
       }
       // The session holds its locks and has not read a row yet. The writers that it waited for therefore do not conflict with it.
-      if (question.fresh === true) {
+      if (upcall.fresh === true) {
         await options.catchUp()
         if (transaction === transactions) readsFrom = options.applied()
       }
-      return answerOf(client, question)
+      return answerOf(client, upcall)
     }
     const transactionEnded = (): void => {
       transactions += 1
@@ -170,9 +170,9 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
     }
     const ask = async (asked: UpcallRequest): Promise<void> => {
       const transaction = transactions
-      const question = await asker.begin(asked)
-      if (question === undefined) return
-      question.deferResponse()
+      const upcall = await tracker.begin(asked)
+      if (upcall === undefined) return
+      upcall.deferResponse()
       const wanted = JSON.parse(asked.words.join(' ')) as Question
       connecting ??= options.connect()
       const client = await connecting
@@ -181,17 +181,17 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
         toAnswer(AllwriteError.from(thrown)),
       )
       await client.query('INSERT INTO allwrite.past_answer VALUES ($1, $2)', [wanted.request, JSON.stringify(answer)])
-      question.answer(true)
+      upcall.answer(true)
     }
     const over = (): void => {
-      asker.end()
+      tracker.end()
       forget().catch(options.onLost)
     }
     return {
       told(notice) {
-        const told = parseUpcallNotice(notice)
-        if (told?.kind !== 'ask' || told.asked.about !== aboutPast) return false
-        ask(told.asked).catch(options.onLost)
+        const parsed = parseUpcallNotice(notice)
+        if (parsed?.kind !== 'ask' || parsed.asked.about !== aboutPast) return false
+        ask(parsed.asked).catch(options.onLost)
         return true
       },
       idle: over,

@@ -30,11 +30,11 @@ export interface EarliestPointWatch {
 export const createEarliestPointWatch = (options: EarliestPointWatchOptions): EarliestPointWatch => {
   let current: BacktrackRange | undefined
   let lookedFrom: Position | undefined
-  let lookedAt = -Infinity
+  let polledAt = -Infinity
   return {
     async poll() {
-      if (options.now() - lookedAt < everyMs) return
-      lookedAt = options.now()
+      if (options.now() - polledAt < everyMs) return
+      polledAt = options.now()
       const since = await options.since()
       if (since === undefined) return
       const { first } = await options.journal.tail(options.signal)

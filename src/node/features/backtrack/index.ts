@@ -35,7 +35,7 @@ export const backtrack: Feature = {
     const backtracks = createBacktracks({
       ...host,
       since: () => windowStart(host.query),
-      applied: () => host.gate.applied(),
+      applied: () => host.nodeApi.applied(),
       connect: () => host.connect('backtracks', 'SET default_transaction_read_only = off; SET lock_timeout = 0'),
     })
     return { upcalls: () => [backtracks.enter()] }

@@ -24,33 +24,33 @@ export interface Reservation {
   release(): void
 }
 
-export const createReservation = (gate: ReservationNodeApi): Reservation => {
-  let turn: TableReservation | undefined
+export const createReservation = (nodeApi: ReservationNodeApi): Reservation => {
+  let reservation: TableReservation | undefined
   let released: AbortController | undefined
   return {
     async add(tables) {
       // A clone goes back before its node serves, and has no writers.
-      if (!gate.serving) return
+      if (!nodeApi.serving) return
       const { signal } = (released ??= new AbortController())
       try {
-        if (turn?.over === false) turn.widen(tables)
+        if (reservation?.over === false) reservation.widen(tables)
         else {
-          turn?.release()
-          const taken = await gate.reserveTables(tables, signal, { msMax: reservationMsMax })
+          reservation?.release()
+          const taken = await nodeApi.reserveTables(tables, signal, { msMax: reservationMsMax })
           if (signal.aborted) return taken?.release()
-          turn = taken
+          reservation = taken
         }
         await delay(drainMs, undefined, { signal })
-        await gate.catchUp(signal)
+        await nodeApi.catchUp(signal)
       } catch (thrown) {
         if (!signal.aborted) throw thrown
       }
     },
     release() {
       released?.abort()
-      turn?.release()
+      reservation?.release()
       released = undefined
-      turn = undefined
+      reservation = undefined
     },
   }
 }

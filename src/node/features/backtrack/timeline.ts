@@ -63,20 +63,20 @@ const beyond = (what: string, { earliest, ms, because }: BacktrackRange): Allwri
 export const resolveBacktrackTarget = async (
   reader: TimeReader,
   target: Target,
-  reach: BacktrackRange,
+  range: BacktrackRange,
 ): Promise<Position> => {
   if ('position' in target) {
-    if (target.position < reach.earliest) throw beyond(`position ${target.position}`, reach)
-    if (target.position <= reach.latest) return toPosition(target.position)
+    if (target.position < range.earliest) throw beyond(`position ${target.position}`, range)
+    if (target.position <= range.latest) return toPosition(target.position)
     throw new AllwriteError('configuration', `position ${target.position} has not been reached yet`, {
-      detail: `This node has applied the journal up to position ${reach.latest}.`,
+      detail: `This node has applied the journal up to position ${range.latest}.`,
       sqlState: '22023',
     })
   }
-  if (target.ms < reach.ms) throw beyond(timeText(target.ms), reach)
+  if (target.ms < range.ms) throw beyond(timeText(target.ms), range)
   // Binary search. Of the records examined, those before `from` are not later than the target, and those from `to` on
   // are later.
-  let [from, to]: [number, number] = [reach.earliest + 1, reach.latest + 1]
+  let [from, to]: [number, number] = [range.earliest + 1, range.latest + 1]
   while (from < to) {
     const middle = Math.floor((from + to) / 2)
     const next = await findNextTimestampedRecord(reader, toPosition(middle), toPosition(to - 1))

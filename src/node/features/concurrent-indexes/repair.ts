@@ -20,8 +20,8 @@ import type { Build, StartBuild } from './build.ts'
 import type { Query } from '../../util/query.ts'
 
 /** The interval between repair rounds while work is pending, and otherwise, in ms. */
-const mendEveryMs = 500
-const mendIdleMs = 30_000
+const repairEveryMs = 500
+const repairIdleMs = 30_000
 
 /** The qualified name of an index. */
 export interface IndexName {
@@ -98,10 +98,10 @@ export const createIndexRepairer = ({ query, start, log }: IndexRepairerOptions)
   let closed = false
   let mending = false
   let due = true
-  let lookedAt = 0
+  let polledAt = 0
 
   /** Reports results to the callers that wait for a build under repair. */
-  const tell = async (): Promise<void> => {
+  const report = async (): Promise<void> => {
     for (const one of unfinished) {
       const { name, notices, answer } = one
       const found = await findIndex(query, name)
@@ -146,14 +146,14 @@ export const createIndexRepairer = ({ query, start, log }: IndexRepairerOptions)
         log.warn({ err: error }, `could not build index ${name}; it remains invalid on this node`)
       }
     }
-    await tell()
+    await report()
   }
 
   const timer = setInterval(() => {
     const now = performance.now()
-    if (mending || (!due && unfinished.size === 0 && now - lookedAt < mendIdleMs)) return
+    if (mending || (!due && unfinished.size === 0 && now - polledAt < repairIdleMs)) return
     mending = true
-    lookedAt = now
+    polledAt = now
     round()
       .catch((error: unknown) => {
         due = true
@@ -162,7 +162,7 @@ export const createIndexRepairer = ({ query, start, log }: IndexRepairerOptions)
       .finally(() => {
         mending = false
       })
-  }, mendEveryMs)
+  }, repairEveryMs)
 
   return {
     finish(name, notices, answer) {
@@ -176,7 +176,7 @@ export const createIndexRepairer = ({ query, start, log }: IndexRepairerOptions)
         const left = (await query(todoSql)).filter(({ oid }) => !hopeless.has(oid ?? ''))
         if (left.length === 0 || closed) return
         due = true
-        await delay(mendEveryMs)
+        await delay(repairEveryMs)
       }
     },
     close() {

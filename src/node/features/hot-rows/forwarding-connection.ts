@@ -86,7 +86,7 @@ export class ForwardingConnection {
   static async open(
     { address, vouchKey }: ForwardingTarget,
     guest: ForwardingLogin,
-    word: string,
+    message: string,
   ): Promise<ForwardingConnection | undefined> {
     const id = newConnectionId(address.node)
     const { user, database, keys, settings } = guest
@@ -102,13 +102,13 @@ export class ForwardingConnection {
       ],
       { kind: 'keys', ...keys },
     )
-    const visitor = new ForwardingConnection(id, login.socket, login.leftover)
-    if ((await visitor.#ask('SELECT allwrite.known_settings()')) !== word) {
-      visitor.close()
+    const connection = new ForwardingConnection(id, login.socket, login.leftover)
+    if ((await connection.#ask('SELECT allwrite.known_settings()')) !== message) {
+      connection.close()
       return undefined
     }
-    await visitor.#ask(`SELECT allwrite.open_connection('${id}')`)
-    return visitor
+    await connection.#ask(`SELECT allwrite.open_connection('${id}')`)
+    return connection
   }
 
   get closed(): boolean {

@@ -13,12 +13,12 @@ const openMax = 16
 
 interface Waiter {
   readonly keys: ScramKeys
-  readonly give: (visitor: ForwardingConnection | undefined) => void
+  readonly give: (connection: ForwardingConnection | undefined) => void
 }
 
 export class ForwardingPool {
   readonly #open: (keys: ScramKeys) => Promise<ForwardingConnection | undefined>
-  readonly #onClosed: (visitor: ForwardingConnection) => void
+  readonly #onClosed: (connection: ForwardingConnection) => void
   readonly #visitors = new Set<ForwardingConnection>()
   readonly #free: ForwardingConnection[] = []
   #waiting: Waiter[] = []
@@ -28,7 +28,7 @@ export class ForwardingPool {
   /** @param open resolves with undefined, or rejects, if no connection can be opened */
   constructor(
     open: (keys: ScramKeys) => Promise<ForwardingConnection | undefined>,
-    onClosed: (visitor: ForwardingConnection) => void,
+    onClosed: (connection: ForwardingConnection) => void,
   ) {
     this.#open = open
     this.#onClosed = onClosed
@@ -39,16 +39,16 @@ export class ForwardingPool {
    * time.
    */
   acquire(keys: ScramKeys, withinMs: number): Promise<ForwardingConnection | undefined> {
-    for (let visitor = this.#free.pop(); visitor; visitor = this.#free.pop()) {
-      if (!visitor.closed) return Promise.resolve(visitor)
-      this.#forget(visitor)
+    for (let connection = this.#free.pop(); connection; connection = this.#free.pop()) {
+      if (!connection.closed) return Promise.resolve(connection)
+      this.#forget(connection)
     }
     return new Promise((resolve) => {
       const waiter: Waiter = {
         keys,
-        give: (visitor) => {
+        give: (connection) => {
           clearTimeout(timer)
-          resolve(visitor)
+          resolve(connection)
         },
       }
       const timer = setTimeout(() => {
@@ -60,22 +60,22 @@ export class ForwardingPool {
     })
   }
 
-  release(visitor: ForwardingConnection): void {
-    if (visitor.closed) {
-      this.#forget(visitor)
+  release(connection: ForwardingConnection): void {
+    if (connection.closed) {
+      this.#forget(connection)
       void this.#grow()
       return
     }
     const next = this.#waiting.shift()
-    if (next) next.give(visitor)
-    else this.#free.push(visitor)
+    if (next) next.give(connection)
+    else this.#free.push(connection)
   }
 
   /** Closes the idle connections and gives every waiter undefined. Running statements finish normally. */
   drain(): void {
-    for (const visitor of this.#free.splice(0)) {
-      visitor.close()
-      this.#forget(visitor)
+    for (const connection of this.#free.splice(0)) {
+      connection.close()
+      this.#forget(connection)
     }
     for (const { give } of this.#waiting.splice(0)) give(undefined)
   }
@@ -88,19 +88,19 @@ export class ForwardingPool {
     const [first] = this.#waiting
     if (this.#opening || first === undefined || this.#visitors.size >= openMax) return
     this.#opening = true
-    const visitor = await this.#open(first.keys).catch(() => undefined)
+    const connection = await this.#open(first.keys).catch(() => undefined)
     this.#opening = false
-    if (visitor === undefined) {
+    if (connection === undefined) {
       if (this.#visitors.size === 0) this.drain()
       return
     }
-    this.#visitors.add(visitor)
-    visitor.onInTheWay = () => this.drain()
-    this.release(visitor)
+    this.#visitors.add(connection)
+    connection.onInTheWay = () => this.drain()
+    this.release(connection)
     void this.#grow()
   }
 
-  #forget(visitor: ForwardingConnection): void {
-    if (this.#visitors.delete(visitor)) this.#onClosed(visitor)
+  #forget(connection: ForwardingConnection): void {
+    if (this.#visitors.delete(connection)) this.#onClosed(connection)
   }
 }

@@ -7,7 +7,7 @@ import { unqualifiedName } from '../../../core/quote.ts'
 import type { Counts } from '../../order/outcome-counters.ts'
 
 /** The minimum interval between polls of the conflict counters, in ms. */
-const lookMs = 250
+const pollMs = 250
 /**
  * A table becomes hot if it has this many conflicts between two polls, and at least as many conflicts as statements. If
  * most statements succeed, it is better to leave them spread across the nodes.
@@ -22,11 +22,11 @@ const hotMs = 10_000
  * The sample size for forwarded statements. If the affinity node rejects one in {@link refusedRuns} of them, they do
  * not all contend for the same rows, and the table's statements run locally for {@link coldMs}.
  */
-const judgedVisits = 20
+const sampleSize = 20
 const refusedRuns = 5
 const coldMs = 60_000
 /** If more tables than this have an unfinished count of forwarded statements, the counts start over. */
-const judgedTablesMax = 1_000
+const sampledTablesMax = 1_000
 
 export class HotTables {
   /** The conflict count of each table at the last poll. */
@@ -35,7 +35,7 @@ export class HotTables {
   readonly #ran = new Map<string, number>()
   readonly #until = new Map<string, number>()
   /** The outcomes of forwarded statements, per table. */
-  readonly #visits = new Map<string, { answered: number; refused: number }>()
+  readonly #stats = new Map<string, { answered: number; refused: number }>()
   readonly #coldUntil = new Map<string, number>()
   #lookedMs = -Infinity
 
@@ -50,12 +50,12 @@ export class HotTables {
    */
   recordForwarded(table: string, answered: boolean, nowMs: number): void {
     if (!answered) this.recordLocalRun(table)
-    const visits = this.#visits.get(table) ?? { answered: 0, refused: 0 }
-    visits[answered ? 'answered' : 'refused'] += 1
-    this.#visits.set(table, visits)
-    if (visits.answered + visits.refused < judgedVisits) return
-    this.#visits.delete(table)
-    if (visits.refused * refusedRuns >= judgedVisits) this.#coldUntil.set(table, nowMs + coldMs)
+    const stats = this.#stats.get(table) ?? { answered: 0, refused: 0 }
+    stats[answered ? 'answered' : 'refused'] += 1
+    this.#stats.set(table, stats)
+    if (stats.answered + stats.refused < sampleSize) return
+    this.#stats.delete(table)
+    if (stats.refused * refusedRuns >= sampleSize) this.#coldUntil.set(table, nowMs + coldMs)
   }
 
   isHot(table: string, nowMs: number): boolean {
@@ -80,7 +80,7 @@ export class HotTables {
    * @param counts called only if a poll is due
    */
   poll(counts: () => Pick<Counts, 'conflicts'>, nowMs: number): readonly string[] {
-    if (nowMs - this.#lookedMs < lookMs) return []
+    if (nowMs - this.#lookedMs < pollMs) return []
     const isFirst = this.#lookedMs === -Infinity
     this.#lookedMs = nowMs
     const seen = new Map<string, number>()
@@ -98,7 +98,7 @@ export class HotTables {
     for (const deadlines of [this.#until, this.#coldUntil]) {
       for (const [table, untilMs] of deadlines) if (untilMs <= nowMs) deadlines.delete(table)
     }
-    if (this.#visits.size > judgedTablesMax) this.#visits.clear()
+    if (this.#stats.size > sampledTablesMax) this.#stats.clear()
     return found
   }
 }

@@ -12,7 +12,7 @@ export const hotRows: Feature = {
       order: host.order,
       addresses: host.addresses,
       vouchKey: proxyKeys(host.agentSecret).vouchKey,
-      gate: host.gate,
+      nodeApi: host.nodeApi,
       counts: () => host.submissions.counts,
       internal: () => host.connectInternal('visits'),
       now: host.now,

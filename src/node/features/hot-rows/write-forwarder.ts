@@ -7,7 +7,7 @@
  * 1. Only statements that are eligible for batching (session/batching) are forwarded, because they leave no state in
  *    their session. The affinity node either batches the statement or rejects it.
  * 2. If forwarding fails, the statement runs locally, once it is certain that it had no effect. An unresponsive
- *    affinity node delays one statement by at most {@link patienceMsMax}, and is then avoided for a while.
+ *    affinity node delays one statement by at most {@link timeoutMsMax}, and is then avoided for a while.
  * 3. The client sees its own change immediately, because its next read waits until the change is applied.
  *
  * @module
@@ -35,9 +35,9 @@ import { relayResponseTo, ForwardingConnection, type ForwardingResult } from './
 import { ForwardingPool } from './forwarding-pool.ts'
 
 /** The timeout for a forwarded statement is this multiple of the mean duration, within the following bounds in ms. */
-const patienceRuns = 10
-const patienceMsMin = 500
-const patienceMsMax = 1_000
+const timeoutRuns = 10
+const timeoutMsMin = 500
+const timeoutMsMax = 1_000
 /** The initial and maximum backoff for an affinity node that did not respond, in ms. */
 const awayMsMin = 500
 const awayMsMax = 10_000
@@ -54,7 +54,7 @@ export interface WriteForwarderOptions {
   /** Returns the current addresses of the other nodes. */
   readonly addresses: () => readonly NodeAddress[]
   readonly vouchKey: Buffer
-  readonly gate: Pick<NodeApi, 'applied' | 'catchUp'>
+  readonly nodeApi: Pick<NodeApi, 'applied' | 'catchUp'>
   readonly id: DatabaseId
   readonly order: Pick<Order, 'note' | 'watch'>
   readonly counts: () => Counts
@@ -80,15 +80,15 @@ export class WriteForwarder implements WriteForwarding {
   #tidying: NodeJS.Timeout | undefined
   readonly #ending = new AbortController()
   /** The mean duration of a forwarded statement in ms, as a moving average over about eight statements. */
-  #meanMs = patienceMsMax
+  #meanMs = timeoutMsMax
   /** The number of statements that ran on another node. */
   count = 0
 
   constructor(options: WriteForwarderOptions) {
     this.#options = options
     this.#stopWatching = options.order.watch(({ entry }) => {
-      const word = entry.kind === 'note' ? decodeMessage(entry) : undefined
-      if (word?.database === options.id) this.#hot.markHot(word.hot, options.now())
+      const message = entry.kind === 'note' ? decodeMessage(entry) : undefined
+      if (message?.database === options.id) this.#hot.markHot(message.hot, options.now())
     })
   }
 
@@ -105,9 +105,9 @@ export class WriteForwarder implements WriteForwarding {
       for (const { name } of statement.sharedTargets ?? []) this.#hot.recordLocalRun(name)
       return undefined
     }
-    const home = this.#affinityNodeOf(table, nowMs)
-    if (home === undefined || this.#isAway(String(home))) return undefined
-    return this.#others.find((other) => other.node === home)
+    const affinityNode = this.#affinityNodeOf(table, nowMs)
+    if (affinityNode === undefined || this.#isAway(String(affinityNode))) return undefined
+    return this.#others.find((other) => other.node === affinityNode)
   }
 
   /** The hot tables, each with its affinity node. */
@@ -125,48 +125,52 @@ export class WriteForwarder implements WriteForwarding {
     return chooseAffinityNode(`${database}\0${table}`, [node, ...this.#others.map((other) => other.node)])
   }
 
-  async run(member: BatchedStatement, home: NodeAddress, settings: Settings): ReturnType<WriteForwarding['run']> {
+  async run(
+    member: BatchedStatement,
+    affinityNode: NodeAddress,
+    settings: Settings,
+  ): ReturnType<WriteForwarding['run']> {
     const { core } = member
     const { keys } = core.options
-    const key = `${home.node} ${settings.word} ${settings.context}`
+    const key = `${affinityNode.node} ${settings.word} ${settings.context}`
     if (keys === undefined || this.#isAway(key)) return undefined
-    const way = this.#pools.get(key) ?? (await this.#open(key, home, core, settings))
-    const visitor = await way.acquire(keys, patienceMsMax)
-    if (visitor === undefined) {
+    const pool = this.#pools.get(key) ?? (await this.#open(key, affinityNode, core, settings))
+    const connection = await pool.acquire(keys, timeoutMsMax)
+    if (connection === undefined) {
       this.#avoid(key)
       return undefined
     }
-    way.usedMs = this.#options.now()
-    const before = visitor.counted
+    pool.usedMs = this.#options.now()
+    const before = connection.counted
     const sentMs = this.#options.now()
-    const running = visitor.run(member, this.#options.gate.applied())
+    const running = connection.run(member, this.#options.nodeApi.applied())
     const result = await waitFor(running, core, this.#timeoutMs)
     if (result === 'answered' || result === 'refused') {
       this.#meanMs += (this.#options.now() - sentMs - this.#meanMs) / 8
-      this.#away.delete(String(home.node))
+      this.#away.delete(String(affinityNode.node))
       if (result === 'answered') this.count += 1
       for (const { name } of member.statement.sharedTargets ?? [])
         this.#hot.recordForwarded(name, result === 'answered', this.#options.now())
-      way.release(visitor)
-      return result === 'answered' ? { shared: 'answered', position: visitor.position } : undefined
+      pool.release(connection)
+      return result === 'answered' ? { shared: 'answered', position: connection.position } : undefined
     }
     const isCancelled = result === 'cancelled'
-    if (!isCancelled) this.#leave(home.node)
-    const hasHappened = await this.#resolveOutcome(member, visitor, before, running)
-    way.release(visitor)
-    if (hasHappened) return { shared: 'answered', position: visitor.position }
+    if (!isCancelled) this.#leave(affinityNode.node)
+    const hasHappened = await this.#resolveOutcome(member, connection, before, running)
+    pool.release(connection)
+    if (hasHappened) return { shared: 'answered', position: connection.position }
     return isCancelled ? { shared: 'cancelled' } : undefined
   }
 
   get #timeoutMs(): number {
-    return Math.min(patienceMsMax, Math.max(patienceMsMin, patienceRuns * this.#meanMs))
+    return Math.min(timeoutMsMax, Math.max(timeoutMsMin, timeoutRuns * this.#meanMs))
   }
 
   close(): void {
     this.#stopWatching()
     this.#ending.abort()
     clearTimeout(this.#tidying)
-    for (const way of this.#pools.values()) way.drain()
+    for (const pool of this.#pools.values()) pool.drain()
   }
 
   #isAway(where: string): boolean {
@@ -180,7 +184,7 @@ export class WriteForwarder implements WriteForwarding {
 
   #leave(node: number): void {
     this.#avoid(String(node))
-    for (const [key, way] of this.#pools) if (key.startsWith(`${node} `)) way.drain()
+    for (const [key, pool] of this.#pools) if (key.startsWith(`${node} `)) pool.drain()
   }
 
   /**
@@ -190,7 +194,7 @@ export class WriteForwarder implements WriteForwarding {
    */
   async #resolveOutcome(
     member: BatchedStatement,
-    visitor: ForwardingConnection,
+    connection: ForwardingConnection,
     before: number,
     running: Promise<ForwardingResult>,
   ): Promise<boolean> {
@@ -198,15 +202,15 @@ export class WriteForwarder implements WriteForwarding {
     void running.then((visited) => (result = visited))
     const internal = await this.#transactions()
     // Catch up first, because the connection's row must exist here before it can be closed.
-    await this.#options.gate.catchUp(this.#ending.signal)
-    const [row] = await internal.run('SELECT counted FROM allwrite.close_connections($1)', [[visitor.id]])
+    await this.#options.nodeApi.catchUp(this.#ending.signal)
+    const [row] = await internal.run('SELECT counted FROM allwrite.close_connections($1)', [[connection.id]])
     const committed = Number(row?.['counted'] ?? 0)
     // A node that was merely slow responds soon. A node that hangs announced the response before it committed.
     if (committed > before) await Promise.race([running, delay(answerMs, undefined, { ref: false })])
-    visitor.close()
+    connection.close()
     if (result === 'answered') return true
     if (row !== undefined && committed === before) return false
-    const answer = visitor.announced(committed)
+    const answer = connection.announced(committed)
     member.begin()
     // The row has expired (database/connection-rows.ts): running the statement again could commit it twice.
     if (row === undefined) member.fail(errorFrame(unknownOutcomeError()))
@@ -219,7 +223,12 @@ export class WriteForwarder implements WriteForwarding {
     return (this.#internal ??= this.#options.internal())
   }
 
-  async #open(key: string, address: NodeAddress, core: Core, { word, context }: Settings): Promise<ForwardingPool> {
+  async #open(
+    key: string,
+    address: NodeAddress,
+    core: Core,
+    { word: message, context }: Settings,
+  ): Promise<ForwardingPool> {
     const { database, vouchKey } = this.#options
     const { user = '' } = core.options
     // The session's backend is idle while the statement is forwarded.
@@ -228,22 +237,22 @@ export class WriteForwarder implements WriteForwarding {
     // Another session may have created the pool in the meantime.
     const known = this.#pools.get(key)
     if (known !== undefined) return known
-    const way = new ForwardingPool(
+    const pool = new ForwardingPool(
       (keys) =>
-        ForwardingConnection.open({ address, vouchKey }, { user, database, keys, settings }, `${word} ${context}`),
+        ForwardingConnection.open({ address, vouchKey }, { user, database, keys, settings }, `${message} ${context}`),
       ({ id }) => this.#over.push(id),
     )
-    this.#pools.set(key, way)
+    this.#pools.set(key, pool)
     this.#tidying ??= setTimeout(() => void this.#tidy(), idleMs).unref()
-    return way
+    return pool
   }
 
   async #tidy(): Promise<void> {
     this.#tidying = undefined
     const since = this.#options.now() - idleMs
-    for (const [key, way] of this.#pools)
-      if (way.usedMs < since && way.idle) {
-        way.drain()
+    for (const [key, pool] of this.#pools)
+      if (pool.usedMs < since && pool.idle) {
+        pool.drain()
         this.#pools.delete(key)
       }
     for (const [where, { untilMs }] of this.#away) if (untilMs < since) this.#away.delete(where)

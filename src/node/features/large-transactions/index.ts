@@ -32,9 +32,9 @@ const open = (host: DatabaseHost): DatabaseHooks => {
     read: () => order.read,
     note: order.note,
     acquireConnection: () => helpers.acquire(),
-    releaseConnection: (preparer) => helpers.release(preparer),
+    releaseConnection: (helper) => helpers.release(helper),
     whenApplied: (position) => order.whenApplied(position),
-    readChunks: (home, changes) => order.readChunksOf(home, changes),
+    readChunks: (origin, changes) => order.readChunksOf(origin, changes),
     blockersOf: (pid) => inspector.transitiveBlockersOf(pid),
     abortHeldBack(pid, winner) {
       const submissions = host.submissions()
@@ -45,18 +45,18 @@ const open = (host: DatabaseHost): DatabaseHooks => {
       if (!closed) log.info({ err: error, database }, 'could not apply a large transaction speculatively')
     },
   })
-  const stopWatching = order.watch((judged) => transactions.handleEntry(judged))
+  const stopWatching = order.watch((certified) => transactions.handleEntry(certified))
   host.onClose(() => {
     closed = true
     stopWatching()
     transactions.close()
   })
-  const { preparations } = transactions
+  const { applier } = transactions
   return {
-    claims: (record) => preparations.has(record),
-    commitPrepared: preparations.commit,
-    applyingPid: () => preparations.committingPid,
-    releaseLocks: (pid) => preparations.makeWay(pid),
+    claims: (record) => applier.has(record),
+    commitPrepared: applier.commit,
+    applyingPid: () => applier.committingPid,
+    releaseLocks: (pid) => applier.preempt(pid),
     sendAhead: (writeset, early) => transactions.send(writeset, early),
     watchCapture: (capture, connect) => openThrottle(host, capture, () => connect('brake')),
   }
@@ -75,7 +75,7 @@ const openThrottle = (
   capture: Capture,
   connect: () => Promise<Query>,
 ): CaptureWatch => {
-  const brake: WriteThrottle = createWriteThrottle({
+  const throttle: WriteThrottle = createWriteThrottle({
     open: async () => openWalMarkers(capture, await connect()),
     backendOf: (xid) => inspector.backendOf(xid),
     suspects: () => writers.backends(),
@@ -90,19 +90,19 @@ const openThrottle = (
   const writers = createLongWriters({
     passed: () => capture.passed,
     isRunning,
-    look: () => brake.check(),
+    look: () => throttle.check(),
     after: callLater,
   })
   return {
     began(session) {
-      brake.prepare()
+      throttle.prepare()
       writers.began(session)
     },
     ended: (session) => writers.ended(session),
-    grown: (transaction) => brake.grown(transaction),
+    grown: (transaction) => throttle.grown(transaction),
     close() {
       writers.close()
-      brake.close()
+      throttle.close()
     },
   }
 }

@@ -38,7 +38,7 @@ const createPair = (listening = true) => {
   for (const node of [nodeId(1), nodeId(2)]) {
     const log: string[] = []
     const work = deferred<void>()
-    const preparer: SpeculativeApplyConnection = {
+    const helper: SpeculativeApplyConnection = {
       pid: 10,
       async prepare() {
         log.push('prepare')
@@ -76,7 +76,7 @@ const createPair = (listening = true) => {
         timers.push(timer)
         return () => void (timers = timers.filter((one) => one !== timer))
       },
-      acquireConnection: () => Promise.resolve(preparer),
+      acquireConnection: () => Promise.resolve(helper),
       releaseConnection: () => void log.push('dismiss'),
       whenApplied: () => Promise.resolve(),
       async *readChunks() {},
@@ -119,8 +119,8 @@ test('a large transaction’s record waits for speculative apply, after which th
   await settleTasks()
   equal(pair.ready, true)
   pair.store(groupOf(appendId(1, 1, 5), [record]), [0])
-  equal(other.parts.preparations.has(record), true)
-  equal(await other.parts.preparations.commit(position(9), record), true)
+  equal(other.parts.applier.has(record), true)
+  equal(await other.parts.applier.commit(position(9), record), true)
   deepEqual(other.log, ['prepare', 'commit 9', 'dismiss'])
 })
 
@@ -133,14 +133,14 @@ test('the origin node does not wait for an unresponsive node', async () => {
 
 test('an earlier record that needs a lock preempts speculative apply, and the large record is applied normally', async () => {
   const pair = createPair()
-  const { preparations } = pair.other.parts
+  const { applier } = pair.other.parts
   await settleTasks()
-  await preparations.makeWay(10)
+  await applier.preempt(10)
   await settleTasks()
   equal(pair.ready, true)
   pair.store(groupOf(appendId(1, 1, 5), [record]), [0])
-  equal(preparations.has(record), false)
-  equal(await preparations.commit(position(9), record), false)
+  equal(applier.has(record), false)
+  equal(await applier.commit(position(9), record), false)
   deepEqual(pair.other.log, ['prepare', 'rollback', 'dismiss'])
 })
 

@@ -33,9 +33,9 @@ export interface LargeTransactionsOptions
 }
 
 export interface LargeTransactions {
-  readonly preparations: Pick<SpeculativeApplier, 'has' | 'commit' | 'committingPid' | 'makeWay'>
+  readonly applier: Pick<SpeculativeApplier, 'has' | 'commit' | 'committingPid' | 'preempt'>
   /** Must be called for every certified entry, in order. */
-  handleEntry(judged: CertifiedEntry): void
+  handleEntry(certified: CertifiedEntry): void
   /**
    * Requests speculative apply from the other nodes. Returns undefined if that is not worthwhile.
    * @param early the transaction's early read position
@@ -46,37 +46,37 @@ export interface LargeTransactions {
 
 export const createLargeTransactions = (options: LargeTransactionsOptions): LargeTransactions => {
   const { node, incarnation, database } = options
-  const tell = (word: LocalLargeTransactionMessage): void => {
+  const send = (message: LocalLargeTransactionMessage): void => {
     // A full journal rejects the message. The wait for the other nodes then times out.
-    options.note(encodeMessage({ ...word, database })).catch(() => undefined)
+    options.note(encodeMessage({ ...message, database })).catch(() => undefined)
   }
-  const waiting = createSpeculativeRequests({ ...options, tell })
-  const preparations = createSpeculativeApplier({ ...options, answer: (of, say) => tell({ say, of }) })
+  const waiting = createSpeculativeRequests({ ...options, tell: send })
+  const applier = createSpeculativeApplier({ ...options, answer: (of, say) => send({ say, of }) })
 
   return {
-    preparations,
+    applier,
     handleEntry({ position, entry, committed }) {
       const from = { node: entry.node, incarnation: entry.incarnation }
       if (entry.kind === 'note') {
-        const word = decodeMessage(entry)
-        if (word?.database !== database) return
-        if (word.say === 'have' || word.say === 'wait') {
-          const { of } = word
+        const message = decodeMessage(entry)
+        if (message?.database !== database) return
+        if (message.say === 'have' || message.say === 'wait') {
+          const { of } = message
           if (of.node === node && of.incarnation === incarnation)
-            waiting.handleResponse(entry.node, of.transaction, word.say)
+            waiting.handleResponse(entry.node, of.transaction, message.say)
         } else if (entry.node === node) return
-        else if (word.say === 'over') preparations.handleRelease({ ...from, transaction: word.transaction })
-        else if (word.say === 'want' && options.listening())
-          preparations.handleRequest({ ...from, transaction: word.changes.transaction }, word.changes, position)
+        else if (message.say === 'over') applier.handleRelease({ ...from, transaction: message.transaction })
+        else if (message.say === 'want' && options.listening())
+          applier.handleRequest({ ...from, transaction: message.changes.transaction }, message.changes, position)
       } else if (entry.node === node) return
-      else if (entry.kind === 'fence') preparations.forget(entry.node)
+      else if (entry.kind === 'fence') applier.forget(entry.node)
       else if (entry.kind === 'group') {
         waiting.markResponsive(entry.node)
-        if (preparations.count === 0) return
+        if (applier.count === 0) return
         for (const [i, record] of entry.records.entries()) {
           const { changes } = record
           if (changes.kind === 'chunked')
-            preparations.handleCertificationResult(
+            applier.handleCertificationResult(
               { ...from, transaction: changes.transaction },
               record,
               committed.includes(i),
@@ -90,7 +90,7 @@ export const createLargeTransactions = (options: LargeTransactionsOptions): Larg
     },
     close() {
       waiting.close()
-      preparations.close()
+      applier.close()
     },
   }
 }

@@ -9,7 +9,7 @@
 /**
  * The polling interval in ms. Other commits wait about ten times as long as the session wrote before it was detected.
  */
-const lookEveryMs = 3
+const pollEveryMs = 3
 /**
  * The number of initial polls that check a session. A check queries the kernel and may flush the WAL. Most statements
  * write from the start, so after these polls only one in {@link pollsPerLateCheck} checks the session.
@@ -40,37 +40,37 @@ export interface LongWriters {
   close(): void
 }
 
-export const createLongWriters = ({ passed, isRunning, look, after }: LongWritersOptions): LongWriters => {
+export const createLongWriters = ({ passed, isRunning, look: poll, after }: LongWritersOptions): LongWriters => {
   /** For each session, the number of the last poll before its statement began. */
   const sessions = new Map<Session, number>()
-  let looks = 0
+  let polls = 0
   let before = 0n
   let stopClock: (() => void) | undefined
 
   const backends = (): readonly number[] =>
-    [...sessions].flatMap(([{ backendPid }, began]) => (began < looks ? backendPid : []))
+    [...sessions].flatMap(([{ backendPid }, began]) => (began < polls ? backendPid : []))
 
   const isDue = (age: number): boolean => age > 0 && (age <= initialPolls || age % pollsPerLateCheck === 0)
 
   const someoneWrites = (): boolean =>
-    [...sessions].some(([{ backendPid }, began]) => isDue(looks - began) && isRunning(backendPid))
+    [...sessions].some(([{ backendPid }, began]) => isDue(polls - began) && isRunning(backendPid))
 
-  const lookLater = (): void => {
-    stopClock = after(lookEveryMs, () => {
+  const schedulePoll = (): void => {
+    stopClock = after(pollEveryMs, () => {
       stopClock = undefined
       if (sessions.size === 0) return
       const now = passed()
-      if (now === before && someoneWrites()) look()
+      if (now === before && someoneWrites()) poll()
       before = now
-      looks += 1
-      lookLater()
+      polls += 1
+      schedulePoll()
     })
   }
 
   return {
     began(session) {
-      if (!sessions.has(session)) sessions.set(session, looks)
-      if (stopClock === undefined) lookLater()
+      if (!sessions.has(session)) sessions.set(session, polls)
+      if (stopClock === undefined) schedulePoll()
     },
     ended: (session) => void sessions.delete(session),
     backends,

@@ -14,17 +14,17 @@ export interface LargeTransactionId {
   readonly transaction: number
 }
 
-interface Said {
+interface Envelope {
   readonly database: DatabaseId
 }
 
 export type LargeTransactionMessage =
   /** The origin node requests speculative apply. It repeats the request for as long as it waits. */
-  | ({ readonly say: 'want'; readonly changes: ChunkedChanges } & Said)
+  | ({ readonly say: 'want'; readonly changes: ChunkedChanges } & Envelope)
   /** The transaction has ended without a record. */
-  | ({ readonly say: 'over'; readonly transaction: number } & Said)
+  | ({ readonly say: 'over'; readonly transaction: number } & Envelope)
   /** Another node has done all that it can before the record arrives (`have`), or is still working (`wait`). */
-  | ({ readonly say: 'have' | 'wait'; readonly of: LargeTransactionId } & Said)
+  | ({ readonly say: 'have' | 'wait'; readonly of: LargeTransactionId } & Envelope)
 
 export type LocalLargeTransactionMessage = WithoutDatabase<LargeTransactionMessage>
 

@@ -15,7 +15,7 @@ import { createPoller } from '../../util/timers.ts'
 import type { SpeculativeApplyConnection } from '../../coordination/helper-connections.ts'
 
 /** The interval between checks for backends that block a speculative apply, in ms. */
-const lookMs = 50
+const pollMs = 50
 /**
  * After it has been blocked by a local session for this many ms, a speculative apply counts as stuck. The wait may be
  * long, because it can preempt locks only when its record is next in the commit order.
@@ -25,10 +25,10 @@ const stuckMs = 1_000
 export interface SpeculativeApplierOptions {
   /** Acquires a helper connection. Resolves with undefined if none is free. */
   readonly acquireConnection: () => Promise<SpeculativeApplyConnection | undefined>
-  readonly releaseConnection: (preparer: SpeculativeApplyConnection) => void
+  readonly releaseConnection: (helper: SpeculativeApplyConnection) => void
   /** Resolves when the entries before this position have been applied. */
   readonly whenApplied: (position: Position) => Promise<void>
-  readonly readChunks: (home: LargeTransactionId, changes: ChunkedChanges) => AsyncIterable<Uint8Array>
+  readonly readChunks: (origin: LargeTransactionId, changes: ChunkedChanges) => AsyncIterable<Uint8Array>
   readonly answer: (id: LargeTransactionId, say: 'have' | 'wait') => void
   /** Returns the backends that block this backend. */
   readonly blockersOf: (pid: number) => Promise<readonly number[]>
@@ -43,9 +43,9 @@ export interface SpeculativeApplierOptions {
   readonly onError: (error: unknown) => void
 }
 
-interface Preparation extends IncomingRequest {
+interface SpeculativeApply extends IncomingRequest {
   readonly id: LargeTransactionId
-  preparer: SpeculativeApplyConnection | undefined
+  helper: SpeculativeApplyConnection | undefined
   /** Resolves with true if all changes were applied. */
   work: Promise<boolean>
   working: boolean
@@ -79,7 +79,7 @@ export interface SpeculativeApplier {
    * Rolls back the speculative apply in this backend, because a certified record needs one of its locks. Returns
    * undefined if the backend runs none.
    */
-  makeWay(pid: number): Promise<void> | undefined
+  preempt(pid: number): Promise<void> | undefined
   readonly count: number
   close(): void
 }
@@ -88,24 +88,24 @@ const nameOf = ({ node, incarnation, transaction }: LargeTransactionId): string 
   `${node}/${incarnation}/${transaction}`
 
 export const createSpeculativeApplier = (options: SpeculativeApplierOptions): SpeculativeApplier => {
-  const all = new IncomingRequests<Preparation>((one) => endLater(one))
-  const due = new WeakMap<WritesetRecord, Preparation>()
-  let committing: Preparation | undefined
+  const all = new IncomingRequests<SpeculativeApply>((one) => endLater(one))
+  const due = new WeakMap<WritesetRecord, SpeculativeApply>()
+  let committing: SpeculativeApply | undefined
 
-  const dismiss = async (one: Preparation): Promise<void> => {
-    const { preparer } = one
-    one.preparer = undefined
-    if (preparer === undefined) return
-    await preparer.rollback()
-    options.releaseConnection(preparer)
+  const releaseHelper = async (one: SpeculativeApply): Promise<void> => {
+    const { helper } = one
+    one.helper = undefined
+    if (helper === undefined) return
+    await helper.rollback()
+    options.releaseConnection(helper)
   }
 
-  const carryOut = async (one: Preparation, changes: ChunkedChanges, at: Position): Promise<boolean> => {
+  const applyChanges = async (one: SpeculativeApply, changes: ChunkedChanges, at: Position): Promise<boolean> => {
     try {
       await options.whenApplied(at)
-      if (!one.over) one.preparer = await options.acquireConnection()
-      if (one.over || one.preparer === undefined) return false
-      await one.preparer.prepare(options.readChunks(one.id, changes))
+      if (!one.over) one.helper = await options.acquireConnection()
+      if (one.over || one.helper === undefined) return false
+      await one.helper.prepare(options.readChunks(one.id, changes))
       return !one.over
     } catch (error) {
       if (!one.over) options.onError(error)
@@ -115,35 +115,35 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
     }
   }
 
-  const end = async (one: Preparation): Promise<void> => {
+  const end = async (one: SpeculativeApply): Promise<void> => {
     if (one.over) return
     one.over = true
     all.delete(nameOf(one.id))
-    if (one.working && one.preparer !== undefined) await cancelUntilSettled(one.preparer, one.work, options.after)
+    if (one.working && one.helper !== undefined) await cancelUntilSettled(one.helper, one.work, options.after)
     await one.work
-    await dismiss(one)
+    await releaseHelper(one)
   }
 
-  const endLater = (one: Preparation | undefined): void => {
+  const endLater = (one: SpeculativeApply | undefined): void => {
     if (one !== undefined) end(one).catch(options.onError)
   }
 
   const poll = async (): Promise<void> => {
     all.expire(options.now())
     for (const one of all.values()) {
-      if (!one.working || one.preparer === undefined) continue
-      const blockers = await options.blockersOf(one.preparer.pid)
+      if (!one.working || one.helper === undefined) continue
+      const blockers = await options.blockersOf(one.helper.pid)
       one.blockedSince = blockers.length === 0 ? undefined : (one.blockedSince ?? options.now())
       for (const blocker of blockers) options.abortHeldBack(blocker, one.origin)
     }
   }
-  const poller = createPoller({ ...options, intervalMs: lookMs, isNeeded: () => all.size > 0, poll })
+  const poller = createPoller({ ...options, intervalMs: pollMs, isNeeded: () => all.size > 0, poll })
 
   const start = (id: LargeTransactionId, changes: ChunkedChanges, at: Position): void => {
-    const one: Preparation = {
+    const one: SpeculativeApply = {
       id,
       origin: id.node,
-      preparer: undefined,
+      helper: undefined,
       work: Promise.resolve(false),
       working: true,
       renewedAt: options.now(),
@@ -152,7 +152,7 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
       over: false,
     }
     all.set(nameOf(id), one)
-    one.work = carryOut(one, changes, at)
+    one.work = applyChanges(one, changes, at)
     void one.work.then((done) => {
       options.answer(id, 'have')
       if (!done) endLater(one)
@@ -160,7 +160,7 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
     poller.start()
   }
 
-  const isStuck = ({ blockedSince }: Preparation): boolean =>
+  const isStuck = ({ blockedSince }: SpeculativeApply): boolean =>
     blockedSince !== undefined && options.now() - blockedSince > stuckMs
 
   return {
@@ -191,11 +191,11 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
       committing = one
       try {
         const done = await one.work
-        const { preparer } = one
-        if (!done || one.over || preparer === undefined) return false
-        await preparer.commit(position)
-        one.preparer = undefined
-        options.releaseConnection(preparer)
+        const { helper } = one
+        if (!done || one.over || helper === undefined) return false
+        await helper.commit(position)
+        one.helper = undefined
+        options.releaseConnection(helper)
         return true
       } catch (error) {
         options.onError(error)
@@ -206,10 +206,10 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
       }
     },
     get committingPid() {
-      return committing?.preparer?.pid
+      return committing?.helper?.pid
     },
-    makeWay(pid) {
-      const one = [...all.values()].find(({ preparer }) => preparer?.pid === pid)
+    preempt(pid) {
+      const one = [...all.values()].find(({ helper }) => helper?.pid === pid)
       return one && end(one)
     },
     get count() {

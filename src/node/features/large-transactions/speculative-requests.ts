@@ -15,7 +15,7 @@ import { renewMs, Responders, type RespondersOptions, type Unacknowledged } from
 const positionsMax = windowDefault / 4
 
 export interface SpeculativeRequestsOptions extends RespondersOptions {
-  readonly tell: (word: LocalLargeTransactionMessage) => void
+  readonly tell: (message: LocalLargeTransactionMessage) => void
   /** Returns the last journal position that this node has read. */
   readonly read: () => Position
   readonly after: (ms: number, run: () => void) => () => void
@@ -33,7 +33,7 @@ export interface SpeculativeRequests {
   close(): void
 }
 
-interface One {
+interface OwnRequest {
   readonly changes: ChunkedChanges
   readonly early: Position
   readonly missing: Unacknowledged
@@ -42,26 +42,26 @@ interface One {
 }
 
 export const createSpeculativeRequests = (options: SpeculativeRequestsOptions): SpeculativeRequests => {
-  const all = new Map<number, One>()
+  const all = new Map<number, OwnRequest>()
   const responders = new Responders(options)
 
-  const settle = (one: One): void => {
+  const settle = (one: OwnRequest): void => {
     one.stopClock()
     all.delete(one.changes.transaction)
     one.ready.resolve()
   }
 
-  const ask = (one: One): void => {
+  const sendRequest = (one: OwnRequest): void => {
     options.tell({ say: 'want', changes: one.changes })
     one.stopClock = options.after(renewMs, () => {
       if (responders.expire(one.missing) || options.read() - one.early > positionsMax) settle(one)
-      else ask(one)
+      else sendRequest(one)
     })
   }
 
   return {
     send(changes, early) {
-      const one: One = {
+      const one: OwnRequest = {
         changes,
         early,
         missing: responders.expected(),
@@ -71,7 +71,7 @@ export const createSpeculativeRequests = (options: SpeculativeRequestsOptions): 
       all.set(changes.transaction, one)
       const isAlone = one.missing.size === 0
       if (isAlone) settle(one)
-      else ask(one)
+      else sendRequest(one)
       let over = false
       return {
         ready: one.ready.promise,

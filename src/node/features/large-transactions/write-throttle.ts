@@ -40,7 +40,7 @@ const unlockMs = 0.2
  * Throttling ends after this many cycles with few writes. One cycle is not enough, because the backend may not have
  * been scheduled.
  */
-const idleTurns = 4
+const idleTicks = 4
 /** A transaction that has written nothing for this long is no longer throttled, in ms. */
 const growingMs = 200
 
@@ -164,7 +164,7 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
     for (const pid of pids) options.signal(pid, 'SIGSTOP')
   }
 
-  const goOn = (): void => {
+  const resume = (): void => {
     for (const pid of stopped) options.signal(pid, 'SIGCONT')
     stopped = []
   }
@@ -180,8 +180,8 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
     return false
   }
 
-  const letGoOn = (ms: number): void => {
-    goOn()
+  const resumeBackend = (ms: number): void => {
+    resume()
     options.pause(ms)
     stop(writers())
   }
@@ -190,14 +190,14 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
   const slowDown = async (marks: WalMarkers): Promise<void> => {
     try {
       stop(writers())
-      for (let idle = 0; idle < idleTurns && stopped.length > 0 && !closed; idle = grew ? 0 : idle + 1) {
+      for (let idle = 0; idle < idleTicks && stopped.length > 0 && !closed; idle = grew ? 0 : idle + 1) {
         grew = false
         const mark = marks.make()
-        while (!closed && !(await passes(mark, marks))) letGoOn(unlockMs)
-        letGoOn(runMs)
+        while (!closed && !(await passes(mark, marks))) resumeBackend(unlockMs)
+        resumeBackend(runMs)
       }
     } finally {
-      goOn()
+      resume()
     }
   }
 
@@ -250,7 +250,7 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
     },
     close() {
       closed = true
-      goOn()
+      resume()
     },
   }
 }

@@ -32,7 +32,7 @@ export const pidRegistryTable = 'allwrite.living_session'
 /**
  * The number of consecutive polls without a heartbeat that is tolerated. An expired node loses its registered sessions.
  */
-const silentLooksMax = 8
+const missedPollsMax = 8
 /** The delay for batching the deletions of ended sessions, in ms. */
 const endedMs = 100
 
@@ -81,7 +81,7 @@ export const createPidRegistry = (options: PidRegistryOptions): PidRegistry => {
   const { node, after } = options
   const fence = options.fenceOf(node)
   /** The registered sessions, by PID. */
-  const told = new Map<number, Holder>()
+  const parsed = new Map<number, Holder>()
   const asking = new Map<UpcallResponder, Holder>()
   const ended = new Set<number>()
   let closed = false
@@ -95,7 +95,7 @@ export const createPidRegistry = (options: PidRegistryOptions): PidRegistry => {
   }
 
   const beat = async (): Promise<void> => {
-    if (closed || told.size === 0) {
+    if (closed || parsed.size === 0) {
       stopBeating = undefined
       return
     }
@@ -111,16 +111,16 @@ export const createPidRegistry = (options: PidRegistryOptions): PidRegistry => {
     ended.clear()
     const rows = await internal.run(writeSql, [node, gone, now.map(([, holder]) => holder.pid)])
     const here = new Set(rows.map((row) => Number(row['pid'])))
-    for (const [question, holder] of now) {
-      if (!asking.delete(question)) {
+    for (const [upcall, holder] of now) {
+      if (!asking.delete(upcall)) {
         // The session ended while its upcall was pending.
-        if (here.has(holder.pid) && told.get(holder.pid) === undefined) ended.add(holder.pid)
+        if (here.has(holder.pid) && parsed.get(holder.pid) === undefined) ended.add(holder.pid)
         continue
       }
-      if (here.has(holder.pid)) told.set(holder.pid, holder)
-      question.answer(here.has(holder.pid))
+      if (here.has(holder.pid)) parsed.set(holder.pid, holder)
+      upcall.answer(here.has(holder.pid))
     }
-    if (told.size > 0) stopBeating ??= after(0, () => void beat().catch(lost))
+    if (parsed.size > 0) stopBeating ??= after(0, () => void beat().catch(lost))
   }
 
   const write = (): void => {
@@ -143,7 +143,7 @@ export const createPidRegistry = (options: PidRegistryOptions): PidRegistry => {
     {
       table: pidRegistryTable,
       holdersSql: othersSql,
-      missedMax: silentLooksMax,
+      missedMax: missedPollsMax,
       async expire(run, other, heartbeat) {
         if ((await run(silentSql, [other, heartbeat])).rowCount === 1) await run(forgetSql, [other])
       },
@@ -153,8 +153,8 @@ export const createPidRegistry = (options: PidRegistryOptions): PidRegistry => {
 
   fence.onChange(() => {
     options.onTaken()
-    for (const { end } of told.values()) end()
-    told.clear()
+    for (const { end } of parsed.values()) end()
+    parsed.clear()
   })
 
   const takenForDead = (): AllwriteError =>
@@ -167,34 +167,34 @@ export const createPidRegistry = (options: PidRegistryOptions): PidRegistry => {
   return {
     enter(pid, end, announced) {
       const holder: Holder = { pid, end }
-      const asker = createUpcallTracker({ open, onLost: lost, onOver: (question) => asking.delete(question) })
+      const tracker = createUpcallTracker({ open, onLost: lost, onOver: (upcall) => asking.delete(upcall) })
       let conditions: readonly Condition[] = []
       const ask = async (asked: UpcallRequest): Promise<void> => {
-        const question = await asker.begin(asked)
-        if (question === undefined) return
-        if (told.get(pid) === holder) return question.answer(true)
-        question.deferResponse()
-        asking.set(question, holder)
+        const upcall = await tracker.begin(asked)
+        if (upcall === undefined) return
+        if (parsed.get(pid) === holder) return upcall.answer(true)
+        upcall.deferResponse()
+        asking.set(upcall, holder)
         write()
       }
       return {
         told(notice) {
-          const question = parseUpcallNotice(notice)
-          if (question?.kind !== 'ask' || question.asked.about !== 'process') return false
+          const upcall = parseUpcallNotice(notice)
+          if (upcall?.kind !== 'ask' || upcall.asked.about !== 'process') return false
           if (conditions.length === 0) {
             const since = fence.at
             const refusal = (): AllwriteError | undefined => (fence.at === since ? undefined : takenForDead())
             conditions = [{ keys: fence.reads, names: pidRegistryTable, refusal }]
           }
           announced()
-          ask(question.asked).catch(lost)
+          ask(upcall.asked).catch(lost)
           return true
         },
-        idle: asker.end,
+        idle: tracker.end,
         closed() {
-          asker.end()
-          if (told.get(pid) !== holder) return
-          told.delete(pid)
+          tracker.end()
+          if (parsed.get(pid) !== holder) return
+          parsed.delete(pid)
           ended.add(pid)
           writeLater()
         },

@@ -62,14 +62,14 @@ const held = async (n: number) => {
 test('a commit waits first for the capture barrier and then for its permit', async () => {
   const { agent, session, gates, running, told, pid } = await held(1)
   equal(told.join(), 'begun 1,ending 1')
-  await gates.letCapture(1)
+  await gates.allowCapture(1)
   await until(
     'the transaction is captured',
     `SELECT FROM pg_locks WHERE pid = $1 AND locktype = 'advisory' AND NOT granted`,
     [pid],
   )
   equal(await rowsOf(1), 0)
-  await gates.letCommit(1)
+  await gates.allowCommit(1)
   await running
   equal(await rowsOf(1), 1)
   match(told.join(), /^begun 1,ending 1,captured 1/)

@@ -21,7 +21,7 @@ import type { Query } from '../../util/query.ts'
  */
 export interface ProcedureServices {
   /** Creates the instrumented copy of a procedure, or replaces it if its source differs. */
-  makeTwin(oid: string, source: string): Promise<void>
+  createInstrumentedCopy(oid: string, source: string): Promise<void>
   /**
    * Makes this backend's commits wait at commit barriers, in transactions that it opens as
    * `allwrite.open_transaction()` does.
@@ -37,9 +37,9 @@ export interface CommitBarriers {
    */
   readonly token: string
   /** Lets a transaction proceed to its capture. */
-  letCapture(number: number): Promise<void>
+  allowCapture(number: number): Promise<void>
   /** Lets a transaction commit. */
-  letCommit(number: number): Promise<void>
+  allowCommit(number: number): Promise<void>
   /**
    * Terminates the backend, which may still be running after its connection has closed. Resolves when it has exited and
    * released its locks.
@@ -75,7 +75,7 @@ export const createCommitBarriers = (connect: () => Promise<Query>): ProcedureSe
     }
   }
   return {
-    async makeTwin(oid, source) {
+    async createInstrumentedCopy(oid, source) {
       await ask('SELECT allwrite.make_twin($1::oid, $2)::text', [oid, source])
     },
     async open(backendPid, pool) {
@@ -92,14 +92,14 @@ export const createCommitBarriers = (connect: () => Promise<Query>): ProcedureSe
       }
       await ask(openSql, [backendPid, token, pool])
       await shut(1)
-      const gates: CommitBarriers = {
+      const barriers: CommitBarriers = {
         token,
-        async letCapture(number) {
+        async allowCapture(number) {
           await shut(number + 1)
           await giveUp(`permit ${number - 1}`)
           await giveUp(`capture ${number}`)
         },
-        async letCommit(number) {
+        async allowCommit(number) {
           held.add(`permit ${number}`)
           await ask('SELECT allwrite.permit_commit($1, $2::int4)::text', [token, number])
           await giveUp(`commit ${number}`)
@@ -112,7 +112,7 @@ export const createCommitBarriers = (connect: () => Promise<Query>): ProcedureSe
           await ask('DELETE FROM allwrite.procedure WHERE token = $1', [token])
         },
       }
-      return gates
+      return barriers
     },
   }
 }

@@ -1,7 +1,7 @@
 /** Procedures and DO blocks that end their own transactions (procedure.ts). */
 import { query } from '../../../wire/pgwire/messages.ts'
 import { sqlFile } from '../../catalog/sql-file.ts'
-import { twinSchemaPrefix } from '../../catalog/sql/ddl/ddl.ts'
+import { copySchemaPrefix } from '../../catalog/sql/ddl/ddl.ts'
 import type { Feature } from '../../feature.ts'
 import { queryOf } from '../../server/server.ts'
 import type { RoundTripOptions } from '../../session/backend/channel.ts'
@@ -36,7 +36,7 @@ export function procedureRunner(core: Core, services: ProcedureServices): Proced
 }
 
 export const procedures: Feature = {
-  sql: sqlFile('features/procedures/schema.sql', { procedureNoticeState, twinSchemaPrefix }),
+  sql: sqlFile('features/procedures/schema.sql', { procedureNoticeState, copySchemaPrefix }),
   resetSql: 'DELETE FROM allwrite.procedure',
   serve(host) {
     const services = createCommitBarriers(() =>

@@ -24,7 +24,7 @@ import {
   instrumentBody,
   type TransactionControl,
 } from '../../statement/transaction-control.ts'
-import { twinSchemaPrefix } from '../../catalog/sql/ddl/ddl.ts'
+import { copySchemaPrefix } from '../../catalog/sql/ddl/ddl.ts'
 import type { ProcedureServices } from './commit-barriers.ts'
 
 /** A row of `allwrite.procedures_called()`. */
@@ -67,8 +67,8 @@ const controlOf = ({ language, source }: Called): TransactionControl =>
 
 const lastPart = /(?:"(?:[^"]|"")*"|[^."]*)$/
 
-const twinName = ({ called, namespace }: Called): string =>
-  `${twinSchemaPrefix}${namespace}.${lastPart.exec(called)?.[0] ?? ''}`
+const copyName = ({ called, namespace }: Called): string =>
+  `${copySchemaPrefix}${namespace}.${lastPart.exec(called)?.[0] ?? ''}`
 
 /** One session's state for procedures. */
 export interface ProcedureSession {
@@ -103,14 +103,14 @@ export async function instrumentStatement(
   if (own ? !own.ends && ending.size === 0 : name === undefined || !ending.has(name)) return undefined
   const renamed = (called: string): string | undefined => {
     const [first] = found.get(called) ?? []
-    return first && ending.has(called) ? twinName(first) : undefined
+    return first && ending.has(called) ? copyName(first) : undefined
   }
   for (const called of ending) {
     // Also copy overloads that end no transactions, because the server chooses by the arguments.
     for (const row of found.get(called) ?? []) {
-      shownSchemas.set(`${twinSchemaPrefix}${row.namespace}`, row.visible ? '' : `${row.schema}.`)
+      shownSchemas.set(`${copySchemaPrefix}${row.namespace}`, row.visible ? '' : `${row.schema}.`)
       const source = row.language === 'plpgsql' ? instrumentBody(row.source, renamed) : row.source
-      await services.makeTwin(row.oid, source)
+      await services.createInstrumentedCopy(row.oid, source)
     }
   }
   if (code !== undefined) return doBlock(instrumentBody(code, renamed))
@@ -123,7 +123,7 @@ function codeIn(text: string): string | undefined {
   return piece?.type === 'DoStmt' ? codeOfDo(piece.body) : undefined
 }
 
-const twinInMessage = new RegExp(`"?(${twinSchemaPrefix}\\d+)"?\\.`, 'g')
+const copyInMessage = new RegExp(`"?(${copySchemaPrefix}\\d+)"?\\.`, 'g')
 /** Matches the context line of the agent's commit trigger, and the preceding line that checks deferred constraints. */
 const atCommit =
   /(SQL statement "SET CONSTRAINTS ALL IMMEDIATE"\n)?PL\/pgSQL function (?:"?allwrite"?\.)?"?allwrite_at_commit"?\(\)[^\n]*(?:\n|$)/
@@ -147,7 +147,7 @@ export function hideInstrumentedCopies(frame: Buffer, schemas: ReadonlyMap<strin
     .flatMap((field) => {
       if (!/^[MDHWq]/.test(field)) return [field]
       const shown = (field.startsWith('W') ? contextShown(field) : field).replace(
-        twinInMessage,
+        copyInMessage,
         (whole, schema: string) => schemas.get(schema) ?? whole,
       )
       return shown === 'W' ? [] : [shown.replace(/\n$/, '')]

@@ -68,8 +68,8 @@ export async function runProcedure(
   wantsUnbegun: boolean,
 ): Promise<ProcedureResult> {
   const { core, services } = session
-  const gates = await services.open(core.backendPid, core.pooled ?? '')
-  const procedure = new Procedure(session, gates, tag, wantsUnbegun)
+  const barriers = await services.open(core.backendPid, core.pooled ?? '')
+  const procedure = new Procedure(session, barriers, tag, wantsUnbegun)
   // If this node fails, the pool must know that the command may not be safe to replay.
   if (core.pooled !== undefined) core.out.pass(parameterStatus('allwrite.session', 'procedure'))
   core.procedure = procedure
@@ -77,7 +77,7 @@ export async function runProcedure(
     return await procedure.run(bytes, options)
   } finally {
     core.procedure = undefined
-    await gates.close()
+    await barriers.close()
   }
 }
 
@@ -113,13 +113,13 @@ interface Commit {
  * in the commit order, if there is one. If there is none, the position in `outcome` may be too late, so the applied
  * position is used.
  */
-const earlyBehind = ({ committing, applied }: Commit, outcome: Outcome): Position =>
+const earlyAfter = ({ committing, applied }: Commit, outcome: Outcome): Position =>
   outcome.kind === 'committed' && outcome.position === committing ? committing : applied
 
 class Procedure implements ProcedureEnd {
   readonly #core: Core
   readonly #shownSchemas: ReadonlyMap<string, string>
-  readonly #gates: CommitBarriers
+  readonly #barriers: CommitBarriers
   readonly #tag: string
   readonly #wantsUnbegun: boolean
   /** Resolves when the command has ended and released its locks. */
@@ -143,18 +143,18 @@ class Procedure implements ProcedureEnd {
   /** Identifies the WITH HOLD cursors of a transaction whose COMMIT has run them but has not succeeded. */
   #cursorsSince: string | undefined
 
-  constructor({ core, shownSchemas }: ProcedureSession, gates: CommitBarriers, tag: string, wantsUnbegun: boolean) {
+  constructor({ core, shownSchemas }: ProcedureSession, barriers: CommitBarriers, tag: string, wantsUnbegun: boolean) {
     this.#core = core
     this.#shownSchemas = shownSchemas
-    this.#gates = gates
+    this.#barriers = barriers
     this.#tag = tag
     this.#wantsUnbegun = wantsUnbegun
-    this.#late = core.options.gate.applied()
+    this.#late = core.options.nodeApi.applied()
   }
 
   async run(bytes: Buffer | readonly Buffer[], options: ProcedureOptions): Promise<ProcedureResult> {
     const core = this.#core
-    this.#begin(core.options.gate.applied())
+    this.#begin(core.options.nodeApi.applied())
     let answer: RoundTripResult
     try {
       const writable = await core.runHidden('SET default_transaction_read_only = off')
@@ -198,7 +198,7 @@ class Procedure implements ProcedureEnd {
   /** Cleans up once the backend is idle and the command has ended. */
   async #ended(result: ProcedureResult): Promise<ProcedureResult> {
     const core = this.#core
-    await core.brute.waitForCancels()
+    await core.bruteForce.waitForCancels()
     // An abort may have arrived just as the command ended.
     if (core.aborting) await core.aborted()
     else core.follow('ended')
@@ -222,13 +222,13 @@ class Procedure implements ProcedureEnd {
    */
   #handleAgentNotice(message: string): boolean {
     const [token, what, digits, ...rest] = message.split(' ')
-    if (token !== this.#gates.token) return false
+    if (token !== this.#barriers.token) return false
     const number = Number(digits)
     if (what === 'begun') {
       this.#hasBegun = true
       if (this.#commit?.number === number - 1) this.#commit.done.resolve(true)
     } else if (what === 'cursors') this.#step(async () => void (this.#cursorsSince = rest[0]))
-    else if (what === 'ending') this.#step(() => this.#letCapture(number))
+    else if (what === 'ending') this.#step(() => this.#allowCapture(number))
     else if (what === 'captured') this.#step(() => this.#submit(number, rest))
     return true
   }
@@ -247,21 +247,21 @@ class Procedure implements ProcedureEnd {
     core.work = {
       ...initialEffects('BEGIN READ WRITE'),
       early,
-      since: core.options.gate.walPassed(),
+      since: core.options.nodeApi.walPassed(),
       unseen: true,
       mayLock: true,
       sessionState: true,
     }
   }
 
-  async #letCapture(number: number): Promise<void> {
-    const { gate } = this.#core.options
+  async #allowCapture(number: number): Promise<void> {
+    const { nodeApi } = this.#core.options
     // As in commit.ts, the position of a local transaction that has just released its locks must count as applied.
-    const committing = gate.committing()
-    if (committing > gate.applied()) await gate.whenApplied(committing)
-    this.#late = gate.applied()
-    this.#nonce = gate.captureNonce(`${this.#gates.token}${number}`)
-    await this.#gates.letCapture(number)
+    const committing = nodeApi.committing()
+    if (committing > nodeApi.applied()) await nodeApi.whenApplied(committing)
+    this.#late = nodeApi.applied()
+    this.#nonce = nodeApi.captureNonce(`${this.#barriers.token}${number}`)
+    await this.#barriers.allowCapture(number)
   }
 
   async #submit(number: number, [place, count, xid = '', locks = '']: readonly string[]): Promise<void> {
@@ -286,7 +286,7 @@ class Procedure implements ProcedureEnd {
       core.out.release()
       reportCommit(core, count === '-' ? undefined : count)
     }
-    this.#begin(commit ? earlyBehind(commit, outcome) : this.#late)
+    this.#begin(commit ? earlyAfter(commit, outcome) : this.#late)
     if (outcome.kind === 'aborted') this.#stop({ conflict: outcome.conflict })
     else if (outcome.kind === 'refused') this.#stop({ error: AllwriteError.from(outcome.error) })
     const after = this.#afterCommit
@@ -301,17 +301,17 @@ class Procedure implements ProcedureEnd {
       await this.#over.promise
       return false
     }
-    const { gate } = options
+    const { nodeApi } = options
     const commit: Commit = {
       ...this.#submitted,
-      committing: gate.committing(),
-      applied: gate.applied(),
+      committing: nodeApi.committing(),
+      applied: nodeApi.applied(),
       done: deferred<boolean>(),
     }
     this.#commit = commit
     // All later journal entries wait for this commit, so read from the backend even if the client does not read.
     channel.overrideBackPressure(true)
-    await this.#gates.letCommit(commit.number)
+    await this.#barriers.allowCommit(commit.number)
     return commit.done.promise
   }
 
@@ -325,9 +325,9 @@ class Procedure implements ProcedureEnd {
       this.#stop({ conflict })
       return this.#over.promise
     }
-    const { brute, channel } = this.#core
+    const { bruteForce, channel } = this.#core
     const done = commit.done.promise.then(() => undefined)
-    brute.cancelUntilDone(done, conflict, () => channel.busy, terminateMsMax)
+    bruteForce.cancelUntilDone(done, conflict, () => channel.busy, terminateMsMax)
     return done
   }
 
@@ -337,18 +337,18 @@ class Procedure implements ProcedureEnd {
   }
 
   #stop(cause: Cause): void {
-    const { brute, channel } = this.#core
+    const { bruteForce, channel } = this.#core
     this.#cause ??= cause
     if (this.#isOver) return
-    brute.sendCancel()
-    brute.cancelUntilDone(this.#over.promise, 'conflict' in cause ? cause.conflict : undefined, () => channel.busy)
+    bruteForce.sendCancel()
+    bruteForce.cancelUntilDone(this.#over.promise, 'conflict' in cause ? cause.conflict : undefined, () => channel.busy)
   }
 
   /** Called when the command has completed or its backend connection is gone. */
   async #finish(answer: RoundTripResult | undefined): Promise<void> {
     const core = this.#core
     this.#isOver = true
-    if (answer === undefined && core.channel.lost) await this.#gates.end()
+    if (answer === undefined && core.channel.lost) await this.#barriers.end()
     const commit = this.#commit
     if (commit) {
       const isDone = answer !== undefined && !answer.error ? true : await askCommitted(core, commit.xid)
@@ -356,6 +356,6 @@ class Procedure implements ProcedureEnd {
     }
     this.#over.resolve()
     await this.#steps
-    if (this.#nonce !== undefined) core.options.gate.discardNonce(this.#nonce)
+    if (this.#nonce !== undefined) core.options.nodeApi.discardNonce(this.#nonce)
   }
 }

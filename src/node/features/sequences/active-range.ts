@@ -33,7 +33,7 @@ export const sequenceTable = 'allwrite.sequence'
  */
 const answerMsMin = 200
 const answerMsMax = 1_500
-const answerPatience = 20
+const answerTimeoutFactor = 20
 /** The longest time that a session waits, whatever delays the request, in ms. */
 const waitMsMax = 3_000
 /**
@@ -41,7 +41,7 @@ const waitMsMax = 3_000
  * hold its locks.
  */
 const busyMs = 4
-const looksMax = 2
+const pollsMax = 2
 /**
  * If a range is handed over more often than this within `handoversMs`, several nodes are using the sequence
  * concurrently.
@@ -168,9 +168,9 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       const start = options.now()
       await mailbox.send(question)
       const least = names.some((name) => needed.has(name)) ? answerMsMax : answerMsMin
-      const patience = Math.min(answerMsMax, Math.max(least, answerPatience * (options.now() - start)))
+      const timeoutMs = Math.min(answerMsMax, Math.max(least, answerTimeoutFactor * (options.now() - start)))
       const late = new AbortController()
-      await Promise.race([complete, delay(patience, undefined, { signal: late.signal })]).finally(() => late.abort())
+      await Promise.race([complete, delay(timeoutMs, undefined, { signal: late.signal })]).finally(() => late.abort())
     } finally {
       asked = undefined
     }
@@ -228,8 +228,8 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
 
   const give = async (name: string): Promise<Given | undefined> => {
     const often = changesHandsOften(name)
-    for (let looks = 0; looks < looksMax && !often; looks++) {
-      if (looks > 0) await delay(busyMs)
+    for (let polls = 0; polls < pollsMax && !often; polls++) {
+      if (polls > 0) await delay(busyMs)
       const [row] = await query(giveRange, [name])
       const { runs, epoch, stands, called, last, leads } = row ?? {}
       if (runs === 'elsewhere') return undefined

@@ -36,15 +36,15 @@ export const createHeadroomHandler = (
   pid: number,
   { open, leaser, jumps, onLost, onError }: HeadroomOptions,
 ): SessionUpcalls => {
-  const asker = createUpcallTracker({ open, onLost, onOver: () => jumps.asking.delete(pid) })
+  const tracker = createUpcallTracker({ open, onLost, onOver: () => jumps.asking.delete(pid) })
 
   const ask = async (asked: UpcallRequest): Promise<void> => {
-    const question = await asker.begin(asked)
-    if (question === undefined) return
+    const upcall = await tracker.begin(asked)
+    if (upcall === undefined) return
     const [sequence = '', bound = ''] = asked.words
     const answer = (granted: boolean): void => {
       jumps.asking.delete(pid)
-      question.answer(granted)
+      upcall.answer(granted)
     }
     jumps.asking.add(pid)
     const stopClock = callLater(answerMsMax, () => answer(false))
@@ -60,13 +60,13 @@ export const createHeadroomHandler = (
 
   return {
     told(notice) {
-      const told = parseUpcallNotice(notice)
-      if (told?.kind !== 'ask' || told.asked.about !== headroomUpcall) return false
-      ask(told.asked).catch(onLost)
+      const parsed = parseUpcallNotice(notice)
+      if (parsed?.kind !== 'ask' || parsed.asked.about !== headroomUpcall) return false
+      ask(parsed.asked).catch(onLost)
       return true
     },
-    idle: asker.end,
-    closed: asker.end,
+    idle: tracker.end,
+    closed: tracker.end,
     conditions: [],
   }
 }

@@ -20,7 +20,7 @@ import type { DatabaseHooks, DatabaseHost, Feature, ServingHooks, ServingHost } 
 import { sequenceHooks, type SessionSequences } from './session.ts'
 
 const serve = async (options: ServingHost): Promise<ServingHooks> => {
-  const { gate, query, internal, now, signal, onLost } = options
+  const { nodeApi, query, internal, now, signal, onLost } = options
   const warn = (error: unknown, message: string): void => {
     if (!signal.aborted) options.log.warn({ err: error, database: options.name }, message)
   }
@@ -42,41 +42,42 @@ const serve = async (options: ServingHost): Promise<ServingHooks> => {
   const mail = {
     ...options,
     changes: options.watchTable(mailboxTable),
-    whenApplied: (position: Position) => gate.whenApplied(position),
+    whenApplied: (position: Position) => nodeApi.whenApplied(position),
   }
-  const numbering = createActiveRanges({
+  const activeRanges = createActiveRanges({
     ...mail,
     sequences: options.watchTable(sequenceTable),
-    applied: () => gate.applied(),
+    applied: () => nodeApi.applied(),
     replenish: (name) => leaser.replenish(name),
     onHandover: (name) => unused.countHandover(name),
     onError: (error) => warn(error, 'could not request the active range of a sequence'),
   })
   const unused: UnusedValues = createUnusedValues({
     ...mail,
-    settled: async () => void (await Promise.all([leaser.settled(), numbering.settled()])),
+    settled: async () => void (await Promise.all([leaser.settled(), activeRanges.settled()])),
     onError: (error) => warn(error, 'could not exchange unused values of a sequence'),
   })
   options.onClose(() => {
-    numbering.close()
+    activeRanges.close()
     unused.close()
   })
   // Replace ranges that a crash has voided before the first client needs them.
   await poll()
   signal.throwIfAborted()
   const timer = setInterval(() => {
-    if (gate.serving) void poll()
+    if (nodeApi.serving) void poll()
   }, pollIntervalMs)
   options.onClose(() => clearInterval(timer))
   const open = async () => ({ answers: await options.openAnswers() })
 
   const ranges: SessionSequences = {
-    wants: (statement) => (jumps.inProgress && findAllocatingNames(statement).length > 0) || numbering.wants(statement),
+    wants: (statement) =>
+      (jumps.inProgress && findAllocatingNames(statement).length > 0) || activeRanges.wants(statement),
     async bring(statements) {
-      await numbering.bring(statements)
+      await activeRanges.bring(statements)
       await jumps.waitUntilDone()
     },
-    jumpedMs: () => jumps.lastMs,
+    switchedMs: () => jumps.lastMs,
     async exhausted({ message }) {
       const sequence = exhaustedSequence(message)
       if (sequence === undefined) throw new AllwriteError('postgres', message, { sqlState: '2200H' })
@@ -87,7 +88,7 @@ const serve = async (options: ServingHost): Promise<ServingHooks> => {
   }
   return {
     upcalls: ({ pid }) => [
-      createSetvalHandler({ open, query, numbering, onLost }),
+      createSetvalHandler({ open, query, activeRanges, onLost }),
       createHeadroomHandler(pid, { open, leaser, jumps, onLost, onError }),
     ],
     session: (core) => sequenceHooks(core, ranges),
@@ -103,7 +104,7 @@ const openDatabase = (host: DatabaseHost): DatabaseHooks => {
   const changes = order.keys.of(hash)
   const startIfAsked = async (): Promise<void> => {
     await order.whenApplied(changes.at)
-    if (!started && (await host.query(waitsForValuesSql)).length > 0) await host.openGate()
+    if (!started && (await host.query(waitsForValuesSql)).length > 0) await host.openNodeApi()
   }
   changes.onChange(() => {
     if (started || !host.serving()) return

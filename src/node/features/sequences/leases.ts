@@ -88,12 +88,12 @@ const growthAfterError = 8
 const blockAfterError = 32
 const growthAhead = 2
 /** The fraction of a range that must be used before switching to a non-adjacent one. The switch skips the rest. */
-const jumpAt = 0.9
+const switchAt = 0.9
 /**
  * How long a session that needs a range switch waits for other statements that use the sequence, in ms. After that,
  * those statements may fail.
  */
-const jumpPatienceMs = 2_000
+const switchTimeoutMs = 2_000
 /**
  * The used fraction at which the next range is leased. If a quarter is consumed in one polling interval, three more
  * intervals remain.
@@ -190,7 +190,7 @@ export const createSequenceLeaser = ({
   /** Work during which some of this node's values are in none of its ranges. */
   const moving = new Set<Promise<unknown>>()
   /** The server's WAL position at the last successful poll. */
-  let lookedAt: string | undefined
+  let polledAt: string | undefined
 
   const memoryOf = (name: string): Memory => {
     let memory = memories.get(name)
@@ -264,14 +264,14 @@ export const createSequenceLeaser = ({
   const once = async (name: string, work: () => Promise<void>): Promise<void> => {
     const other = running.get(name)
     if (other !== undefined) return other
-    const mine = work().finally(() => running.delete(name))
-    running.set(name, mine)
-    return mine
+    const own = work().finally(() => running.delete(name))
+    running.set(name, own)
+    return own
   }
 
   /** Switches to any spare range. Returns false if there is none. If the switch is not possible in time, gives up. */
-  const useAnySpare = async (name: string, patienceMs: number): Promise<boolean> => {
-    for (const end = performance.now() + patienceMs; ; await delay(busyPollMs)) {
+  const useAnySpare = async (name: string, timeoutMs: number): Promise<boolean> => {
+    for (const end = performance.now() + timeoutMs; ; await delay(busyPollMs)) {
       const result = await jumps.switchWithin(0, name, () => useSpare(name, true))
       if (result !== 'busy' || performance.now() >= end) return result !== 'none'
     }
@@ -298,11 +298,11 @@ export const createSequenceLeaser = ({
       if (range.spare !== undefined || (range.leasable && (await take(leaseSql([name], size))).length > 0)) {
         if ((await jumps.switchWithin(0, name, () => useSpare(name))) === 'switched') return
       }
-      const patienceMs = failed ? busyMsMax : 0
-      if (await useAnySpare(name, patienceMs)) return
+      const timeoutMs = failed ? busyMsMax : 0
+      if (await useAnySpare(name, timeoutMs)) return
       const found = await findMore(range, size)
       // A late response may have arrived, and another node may have taken the values that were found.
-      if (await useAnySpare(name, patienceMs)) return
+      if (await useAnySpare(name, timeoutMs)) return
       if (found) continue
       const [row] = await query(`SELECT allwrite.show_bound(${quoteLiteral(name)}, ${range.epoch})::text AS moved`)
       if (row?.['moved'] === 'true' || !failed) return
@@ -322,10 +322,10 @@ export const createSequenceLeaser = ({
     if (next === undefined) return
     // A void lease becomes a gap. The next check shows whether another lease is needed.
     const use = (): Promise<Switch> => useSpare(name)
-    if (awaited) await jumps.switchWithin(jumpPatienceMs, name, use)
+    if (awaited) await jumps.switchWithin(switchTimeoutMs, name, use)
     // If a running statement prevents the switch, it will request the range itself.
-    else if (watched && used >= jumpAt) await jumps.switchIfIdle(name, use)
-    else if (!watched && (used >= jumpAt || next === high + increment)) await jumps.switchWithin(0, name, use)
+    else if (watched && used >= switchAt) await jumps.switchIfIdle(name, use)
+    else if (!watched && (used >= switchAt || next === high + increment)) await jumps.switchWithin(0, name, use)
   }
 
   /**
@@ -386,7 +386,7 @@ export const createSequenceLeaser = ({
       const rows = await query(`SELECT pg_current_wal_insert_lsn()::text AS written`)
       const written = field(rows[0] ?? {}, 'written')
       // nextval writes WAL at least every 32 values, so without new WAL no large range has advanced much.
-      if (written === lookedAt) return
+      if (written === polledAt) return
       const ranges = await readRanges(query, `WHERE used >= ${leaseAt} OR exhausted`, 'used_ranges')
       const names = new Set(ranges.map((range) => range.name))
       for (const [name, memory] of memories) {
@@ -399,7 +399,7 @@ export const createSequenceLeaser = ({
       await fillEmpty(ranges, tried)
       await leaseAhead(ranges, tried)
       if (failures.length > 0) throw AllwriteError.from(failures[0])
-      lookedAt = written
+      polledAt = written
     },
   }
 }

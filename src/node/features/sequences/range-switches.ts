@@ -13,8 +13,8 @@ import { setTimeout as delay } from 'node:timers/promises'
 import type { Query } from '../../util/query.ts'
 
 /** New statements are held back for this many polls of the running ones, at intervals of `lookMs`. */
-const looksMax = 4
-const lookMs = 2
+const pollsMax = 4
+const pollMs = 2
 /**
  * Statements are then admitted for this many ms, so that a long statement delays only the sessions that need its
  * sequence.
@@ -58,17 +58,17 @@ export class RangeSwitches {
   /**
    * Switches ranges if no statement uses the sequence, or none does after a short wait. Otherwise returns undefined.
    */
-  switchIfIdle<T>(name: string, jump: () => Promise<T>): Promise<T | undefined> {
-    return this.#keepingOff(async () => ((await this.#becomesQuiet(name)) ? this.#jump(jump) : undefined))
+  switchIfIdle<T>(name: string, switchRange: () => Promise<T>): Promise<T | undefined> {
+    return this.#keepingOff(async () => ((await this.#becomesQuiet(name)) ? this.#switchRange(switchRange) : undefined))
   }
 
   /** Switches ranges once no statement uses the sequence, or after `patienceMs` at the latest. */
-  async switchWithin<T>(patienceMs: number, name: string, jump: () => Promise<T>): Promise<T> {
-    for (const end = performance.now() + patienceMs; performance.now() < end; await delay(openMs)) {
-      const result = await this.switchIfIdle(name, jump)
+  async switchWithin<T>(timeoutMs: number, name: string, switchRange: () => Promise<T>): Promise<T> {
+    for (const end = performance.now() + timeoutMs; performance.now() < end; await delay(openMs)) {
+      const result = await this.switchIfIdle(name, switchRange)
       if (result !== undefined) return result
     }
-    return this.#keepingOff(() => this.#jump(jump))
+    return this.#keepingOff(() => this.#switchRange(switchRange))
   }
 
   #keepingOff<T>(work: () => Promise<T>): Promise<T> {
@@ -77,16 +77,16 @@ export class RangeSwitches {
     return running
   }
 
-  async #jump<T>(jump: () => Promise<T>): Promise<T> {
-    const result = await jump()
+  async #switchRange<T>(switchRange: () => Promise<T>): Promise<T> {
+    const result = await switchRange()
     this.#lastMs = performance.now()
     return result
   }
 
   async #becomesQuiet(name: string): Promise<boolean> {
-    for (let looks = 0; looks < looksMax; looks++) {
+    for (let polls = 0; polls < pollsMax; polls++) {
       // Wait before the first poll too, because a statement that was just sent has no lock yet.
-      await delay(lookMs)
+      await delay(pollMs)
       const drawing = await this.#query(drawingSql, [name])
       if (drawing.every(({ pid }) => this.asking.has(Number(pid)))) return true
     }

@@ -21,7 +21,7 @@ export interface SessionSequences {
   /** Resolves when the statements may run. Never rejects. */
   bring(statements: readonly (ClassifiedStatement | undefined)[]): Promise<void>
   /** Returns the performance.now() time of the most recent range switch. */
-  jumpedMs(): number
+  switchedMs(): number
   /** Handles an exhausted range. Resolves when the node can allocate values again. @throws if it gets no new range */
   exhausted(error: { readonly message: string; readonly detail?: string }): Promise<void>
 }
@@ -32,7 +32,7 @@ const sequenceExhausted = '2200H'
 export function sequenceHooks(session: SessionHandle, ranges: SessionSequences): SessionHooks {
   /** Whether the transaction may have allocated values before a range switch and still sees the old bounds (range-switches.ts). */
   const hasOldBounds = ({ state, work }: SessionHandle): boolean =>
-    state !== 'idle' && work.early !== undefined && (work.boundsMs ?? work.beganMs) < ranges.jumpedMs()
+    state !== 'idle' && work.early !== undefined && (work.boundsMs ?? work.beganMs) < ranges.switchedMs()
 
   /** Requests a new range for the sequence that an error names. Returns false if there is none. */
   const leaseRange = async ({ message, detail }: ErrorFields): Promise<boolean> => {

@@ -23,38 +23,38 @@ export interface SetvalOptions {
   readonly open: () => Promise<{ readonly answers: Query }>
   /** Runs on a connection that is never blocked for long. */
   readonly query: Query
-  readonly numbering: Pick<ActiveRanges, 'take'>
+  readonly activeRanges: Pick<ActiveRanges, 'take'>
   readonly onLost: (error: unknown) => void
 }
 
 /** Creates the setval() handler for one session. */
-export const createSetvalHandler = ({ open, query, numbering, onLost }: SetvalOptions): SessionUpcalls => {
-  const asker = createUpcallTracker({ open, onLost, onOver: () => undefined })
+export const createSetvalHandler = ({ open, query, activeRanges, onLost }: SetvalOptions): SessionUpcalls => {
+  const tracker = createUpcallTracker({ open, onLost, onOver: () => undefined })
   const stand = async (values: readonly (string | undefined)[]): Promise<boolean> =>
     (await query(standSql, values))[0]?.['stands'] === 'true'
 
   const ask = async (asked: UpcallRequest): Promise<void> => {
-    const question = await asker.begin(asked)
-    if (question === undefined) return
+    const upcall = await tracker.begin(asked)
+    if (upcall === undefined) return
     const [sequence, value, called, seen] = asked.words
     const values = [sequence, value, called]
-    if (await stand(values)) return question.answer(true)
+    if (await stand(values)) return upcall.answer(true)
     const [row] = await query(elsewhereSql, [sequence, seen])
-    if (row?.['name'] == null) return question.answer(false)
-    question.deferResponse()
-    await numbering.take(row['name'])
-    question.answer(await stand(values))
+    if (row?.['name'] == null) return upcall.answer(false)
+    upcall.deferResponse()
+    await activeRanges.take(row['name'])
+    upcall.answer(await stand(values))
   }
 
   return {
     told(notice) {
-      const told = parseUpcallNotice(notice)
-      if (told?.kind !== 'ask' || told.asked.about !== setvalUpcall) return false
-      ask(told.asked).catch(onLost)
+      const parsed = parseUpcallNotice(notice)
+      if (parsed?.kind !== 'ask' || parsed.asked.about !== setvalUpcall) return false
+      ask(parsed.asked).catch(onLost)
       return true
     },
-    idle: asker.end,
-    closed: asker.end,
+    idle: tracker.end,
+    closed: tracker.end,
     conditions: [],
   }
 }

@@ -39,8 +39,8 @@ async function change(session: SessionHandle, request: Request, commits: boolean
     }
     const failure = await session.end()
     if (!failure) return facts
-    const told = await commitErrorOrRetry(session, failure, tries)
-    if (told) return told
+    const refusal = await commitErrorOrRetry(session, failure, tries)
+    if (refusal) return refusal
   }
 }
 

@@ -14,7 +14,7 @@ export const subscriptions: Feature = {
       ...host,
       database: host.name,
       connect: () => host.server.connect('subscription', host.name, () => host.onLost()),
-      gate: host.openGate,
+      nodeApi: host.openNodeApi,
       cancel: (pid) => host.inspector.cancel(pid),
     })
     host.onClose(() => running.close())

@@ -306,13 +306,13 @@ const publisherOf = (client: pg.Client): Publisher => {
       const queue = queueOf()
       let heardMs = performance.now()
       let confirmed = 0n
-      const say = (reply: boolean): void =>
+      const sendStatus = (reply: boolean): void =>
         // pg frames the chunk itself.
         wire.sendCopyFromChunk(standbyStatusUpdate(confirmed, Date.now(), reply).subarray(5))
       wire.on('copyData', ({ chunk }) => {
         heardMs = performance.now()
         // The keepalive requests a reply.
-        if (chunk[0] === 0x6b && chunk[17] === 1) say(false)
+        if (chunk[0] === 0x6b && chunk[17] === 1) sendStatus(false)
         queue.push(Buffer.from(chunk))
       })
       const started = new Promise<void>((resolve) => wire.on('replicationStart', resolve))
@@ -324,7 +324,7 @@ const publisherOf = (client: pg.Client): Publisher => {
       if (ended !== undefined) throw ended
       const timer = setInterval(() => {
         if (ended !== undefined) return clearInterval(timer)
-        say(true)
+        sendStatus(true)
         if (performance.now() - heardMs > silentMsMax) {
           end(lost('publisher did not respond'))
           wire.stream.destroy()
@@ -350,7 +350,7 @@ const publisherOf = (client: pg.Client): Publisher => {
         confirm(lsn) {
           if (lsn <= confirmed) return
           confirmed = lsn
-          say(false)
+          sendStatus(false)
         },
       }
     },

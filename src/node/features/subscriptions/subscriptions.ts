@@ -29,7 +29,7 @@ const retryMs = 5_000
 /** The retry delay while another node has the slot, in ms. A random jitter of up to the same amount is added. */
 const waitMs = 1_000
 /** The delay before restarting to pick up another node's changes, in ms. */
-const anewMs = 100
+const restartMs = 100
 
 export interface SubscriptionsOptions {
   readonly node: NodeId
@@ -39,7 +39,7 @@ export interface SubscriptionsOptions {
   /** Opens a connection as the agent's role. */
   readonly connect: () => Promise<pg.Client>
   /** Returns the node API for this database's sessions, and opens it if necessary. */
-  readonly gate: () => Promise<NodeApi>
+  readonly nodeApi: () => Promise<NodeApi>
   readonly cancel: (pid: number) => Promise<void>
   readonly catalogState: () => number
   readonly log: { info(fields: object, message: string): void; warn(fields: object, message: string): void }
@@ -100,7 +100,7 @@ export const createSubscriptions = (options: SubscriptionsOptions): Subscription
     transactions: InternalTransactions,
     error: unknown,
   ): Promise<number | undefined> => {
-    if (error instanceof RestartStream) return anewMs
+    if (error instanceof RestartStream) return restartMs
     const why = error instanceof ApplyFailed ? error.why : postgresError(error)
     // Another node has the slot.
     if (why.sqlState === '55006') return waitMs * (1 + Math.random())
@@ -120,7 +120,7 @@ export const createSubscriptions = (options: SubscriptionsOptions): Subscription
   }
 
   const runHere = async (facts: SubscriptionFacts, signal: AbortSignal): Promise<void> => {
-    const gate = await options.gate()
+    const nodeApi = await options.nodeApi()
     const client = await options.connect()
     // Read-only by default, so that a statement sent after a lost transaction fails instead of autocommitting.
     await client.query(
@@ -128,7 +128,7 @@ export const createSubscriptions = (options: SubscriptionsOptions): Subscription
     )
     const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid')
     const pid = Number(rows[0]?.pid)
-    const transactions = createInternalTransactions(client, pid, gate, () => options.cancel(pid))
+    const transactions = createInternalTransactions(client, pid, nodeApi, () => options.cancel(pid))
     try {
       while (!signal.aborted) {
         try {
@@ -140,7 +140,7 @@ export const createSubscriptions = (options: SubscriptionsOptions): Subscription
             catalogState: options.catalogState,
             log,
             connect: (purpose) => connectFor(facts, purpose),
-            catchUp: () => gate.catchUp(signal),
+            catchUp: () => nodeApi.catchUp(signal),
             signal,
           })
         } catch (error) {
@@ -166,7 +166,7 @@ export const createSubscriptions = (options: SubscriptionsOptions): Subscription
       .finally(() => running.delete(facts.id))
   }
 
-  const look = async (): Promise<void> => {
+  const poll = async (): Promise<void> => {
     const wanted = new Map<string, SubscriptionFacts>()
     for (const { facts: text } of await query(listSql)) {
       if (text == null) continue
@@ -281,7 +281,7 @@ export const createSubscriptions = (options: SubscriptionsOptions): Subscription
     poll() {
       if (polling || closed) return
       polling = true
-      look()
+      poll()
         .catch((error: unknown) => {
           if (!closed) log.warn({ err: error, database: options.database }, 'could not poll for subscriptions')
         })

@@ -21,8 +21,8 @@ export const tableLocks: Feature = {
       ...host,
       after: callLater,
       // A database that has had no client has no readers to wait for.
-      hire: () => (host.submissions() === undefined ? Promise.resolve(undefined) : helpers.acquire()),
-      dismiss: (helper) => helpers.release(helper),
+      acquireHelper: () => (host.submissions() === undefined ? Promise.resolve(undefined) : helpers.acquire()),
+      releaseHelper: (helper) => helpers.release(helper),
       whenApplied: (position) => order.whenApplied(position),
       note: order.note,
       blockersOf: (pid) => inspector.transitiveBlockersOf(pid),
@@ -35,29 +35,29 @@ export const tableLocks: Feature = {
       },
       onError,
     })
-    const stopWatching = order.watch((judged) => locks.handleEntry(judged))
-    host.lockReporters.add(locks.guards.lockReports)
+    const stopWatching = order.watch((certified) => locks.handleEntry(certified))
+    host.lockReporters.add(locks.remoteLocks.lockReports)
     host.onClose(() => {
-      host.lockReporters.delete(locks.guards.lockReports)
+      host.lockReporters.delete(locks.remoteLocks.lockReports)
       closed = true
       stopWatching()
       locks.close()
     })
     return {
-      claims: (record) => locks.guards.has(record),
-      applyBySql: (position, records) => locks.guards.apply(position, records),
-      releaseLocks: (pid) => locks.guards.makeWay(pid),
+      claims: (record) => locks.remoteLocks.has(record),
+      applyBySql: (position, records) => locks.remoteLocks.apply(position, records),
+      releaseLocks: (pid) => locks.remoteLocks.preempt(pid),
       serve: () => ({
         upcalls: ({ pid }) => [
           {
             told: (notice) => locks.handleNotice(pid, notice),
             idle: () => locks.idle(pid),
-            closed: () => locks.unitEnded(pid, false),
+            closed: () => locks.requestEnded(pid, false),
             conditions: [],
           },
         ],
         session: ({ backendPid: pid }) => ({
-          onRequestEnd: (open) => locks.unitEnded(pid, open),
+          onRequestEnd: (open) => locks.requestEnded(pid, open),
           beforeRetry: (signal) => locks.settled(pid, signal),
           holdsRemoteLocks: () => locks.holds(pid),
         }),

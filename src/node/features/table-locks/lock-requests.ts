@@ -41,7 +41,7 @@ export interface TableLockRequest {
 export interface LockRequestsOptions extends RespondersOptions {
   /** Returns the ID for a new locker. `n` is a number that has not been used before. */
   readonly nameOf: (n: number) => LockerId
-  readonly send: (word: LocalTableLockMessage) => void
+  readonly send: (message: LocalTableLockMessage) => void
   /** Called when a session's request has ended. */
   readonly onEnded: () => void
   /** Returns the lockers that block this session on the local server. */
@@ -49,7 +49,7 @@ export interface LockRequestsOptions extends RespondersOptions {
   readonly after: (ms: number, run: () => void) => () => void
 }
 
-interface Mine {
+interface OwnRequest {
   readonly locker: LockerId
   pid: number
   readonly tables: Set<TableLine>
@@ -57,7 +57,7 @@ interface Mine {
   xid: string
   at: Position | undefined
   round: number
-  question: UpcallResponder | undefined
+  upcall: UpcallResponder | undefined
   /** Whether a node has reported that it cannot lock the tables. */
   refused: boolean
   holds: boolean
@@ -71,10 +71,10 @@ interface Mine {
 export interface LockRequests {
   readonly all: readonly TableLockRequest[]
   /** Requests remote locks on tables that a session has locked locally. The session waits for the response. */
-  request(pid: number, xid: string, tables: readonly TableLine[], question: UpcallResponder): void
+  request(pid: number, xid: string, tables: readonly TableLine[], upcall: UpcallResponder): void
   /** Handles this node's own request when it is read back from the journal. */
   seen(locker: LockerId, at: Position): void
-  answered(node: NodeId, word: Extract<TableLockMessage, { say: 'have' | 'wait' | 'deadlock' }>, at: Position): void
+  answered(node: NodeId, message: Extract<TableLockMessage, { say: 'have' | 'wait' | 'deadlock' }>, at: Position): void
   /** Marks a node as responsive after any entry from it. */
   markResponsive(node: NodeId): void
   /**
@@ -95,66 +95,66 @@ export interface LockRequests {
    * Called when the client has received its response.
    * @param open whether the transaction is still open
    */
-  unitEnded(pid: number, open: boolean): void
+  requestEnded(pid: number, open: boolean): void
   close(): void
 }
 
 export const createLockRequests = (options: LockRequestsOptions): LockRequests => {
-  const { send: tell, after } = options
+  const { send, after } = options
   /** The requests by PID, at most one per session. */
-  const wants = new Map<number, Mine>()
+  const requests = new Map<number, OwnRequest>()
   const responders = new Responders(options)
   let lockers = 0
 
-  const settle = (mine: Mine, granted: boolean): void => {
-    mine.missing.clear()
-    mine.refused = !granted
-    mine.question?.answer(granted)
-    mine.had.resolve()
+  const settle = (request: OwnRequest, granted: boolean): void => {
+    request.missing.clear()
+    request.refused = !granted
+    request.upcall?.answer(granted)
+    request.had.resolve()
   }
 
-  const want = (mine: Mine, waitsFor: readonly LockerId[] = []): void => {
-    const { locker, round, xid, at } = mine
-    tell({ say: 'want', locker, round, xid, tables: [...mine.tables], ...(at && { since: at }), waitsFor })
+  const sendRequest = (request: OwnRequest, waitsFor: readonly LockerId[] = []): void => {
+    const { locker, round, xid, at } = request
+    send({ say: 'want', locker, round, xid, tables: [...request.tables], ...(at && { since: at }), waitsFor })
   }
 
-  const renew = (mine: Mine): void => {
-    mine.stopClock()
-    mine.stopClock = after(renewMs, () => {
-      if (mine.missing.size > 0 && responders.expire(mine.missing)) settle(mine, true)
+  const renew = (request: OwnRequest): void => {
+    request.stopClock()
+    request.stopClock = after(renewMs, () => {
+      if (request.missing.size > 0 && responders.expire(request.missing)) settle(request, true)
       const repeat = (waitsFor: readonly LockerId[]): void => {
-        if (wants.get(mine.pid) !== mine) return
-        want(mine, waitsFor)
-        renew(mine)
+        if (requests.get(request.pid) !== request) return
+        sendRequest(request, waitsFor)
+        renew(request)
       }
       // A session that waits for a response is not waiting for a local lock.
-      if (mine.missing.size > 0) repeat([])
-      else void options.waitsFor(mine.pid).then(repeat)
+      if (request.missing.size > 0) repeat([])
+      else void options.waitsFor(request.pid).then(repeat)
     })
   }
 
-  const forget = (mine: Mine): void => {
-    mine.stopClock()
-    mine.question?.release()
-    mine.had.resolve()
-    wants.delete(mine.pid)
+  const forget = (request: OwnRequest): void => {
+    request.stopClock()
+    request.upcall?.release()
+    request.had.resolve()
+    requests.delete(request.pid)
     options.onEnded()
   }
 
-  const giveUp = (mine: Mine): void => {
-    forget(mine)
-    tell({ say: 'over', locker: mine.locker, round: mine.round })
+  const withdraw = (request: OwnRequest): void => {
+    forget(request)
+    send({ say: 'over', locker: request.locker, round: request.round })
   }
 
-  const create = (pid: number): Mine => {
-    const mine: Mine = {
+  const create = (pid: number): OwnRequest => {
+    const request: OwnRequest = {
       locker: options.nameOf((lockers += 1)),
       pid,
       tables: new Set(),
       xid: '',
       at: undefined,
       round: 0,
-      question: undefined,
+      upcall: undefined,
       refused: false,
       holds: true,
       missing: new Map(),
@@ -162,8 +162,8 @@ export const createLockRequests = (options: LockRequestsOptions): LockRequests =
       had: deferred(),
       stopClock: () => undefined,
     }
-    wants.set(pid, mine)
-    return mine
+    requests.set(pid, request)
+    return request
   }
 
   /**
@@ -171,103 +171,103 @@ export const createLockRequests = (options: LockRequestsOptions): LockRequests =
    * that requested them has lost its attempt. This session inherits the earliest request and its priority over other
    * nodes, so that this node makes progress.
    */
-  const claim = (pid: number, tables: readonly TableLine[]): Mine => {
-    const [first, ...others] = [...wants.values()]
+  const claim = (pid: number, tables: readonly TableLine[]): OwnRequest => {
+    const [first, ...others] = [...requests.values()]
       .filter((one) => one.pid === pid || haveCommonTable(one.tables, tables))
       .toSorted((one, other) => (one.at ?? Number.MAX_VALUE) - (other.at ?? Number.MAX_VALUE))
     if (first === undefined) return create(pid)
     for (const other of others) {
       if (other.pid === pid) for (const table of other.tables) first.tables.add(table)
-      giveUp(other)
+      withdraw(other)
     }
     if (first.pid === pid) return first
-    wants.delete(first.pid)
-    first.question?.release()
+    requests.delete(first.pid)
+    first.upcall?.release()
     first.had.resolve()
     first.pid = pid
-    wants.set(pid, first)
+    requests.set(pid, first)
     return first
   }
 
   return {
     get all() {
-      return [...wants.values()].map((mine) => ({
-        locker: mine.locker,
-        pid: mine.pid,
-        tables: mine.tables,
-        at: mine.at,
-        open: mine.question !== undefined && mine.missing.size > 0,
-        holds: mine.holds,
+      return [...requests.values()].map((request) => ({
+        locker: request.locker,
+        pid: request.pid,
+        tables: request.tables,
+        at: request.at,
+        open: request.upcall !== undefined && request.missing.size > 0,
+        holds: request.holds,
       }))
     },
-    request(pid, xid, tables, question) {
+    request(pid, xid, tables, upcall) {
       const others = responders.expected()
-      if (others.size === 0) return question.answer(true)
-      const mine = claim(pid, tables)
-      mine.question?.release()
-      mine.question = question
-      mine.xid = xid
-      mine.holds = true
-      mine.round += 1
-      mine.had = deferred()
-      for (const table of tables) mine.tables.add(table)
-      for (const [node, since] of others) mine.missing.set(node, since)
-      after(patientMs, () => question.deferResponse())
-      want(mine)
-      renew(mine)
+      if (others.size === 0) return upcall.answer(true)
+      const request = claim(pid, tables)
+      request.upcall?.release()
+      request.upcall = upcall
+      request.xid = xid
+      request.holds = true
+      request.round += 1
+      request.had = deferred()
+      for (const table of tables) request.tables.add(table)
+      for (const [node, since] of others) request.missing.set(node, since)
+      after(patientMs, () => upcall.deferResponse())
+      sendRequest(request)
+      renew(request)
     },
     seen(locker, at) {
-      for (const mine of wants.values()) {
-        if (mine.locker !== locker) continue
-        mine.at ??= at
+      for (const request of requests.values()) {
+        if (request.locker !== locker) continue
+        request.at ??= at
         return
       }
       // The request was repeated while its record was in flight. Release it, or the other nodes would hold the locks
       // for no transaction.
-      tell({ say: 'over', locker, round: 0 })
+      send({ say: 'over', locker, round: 0 })
     },
     answered(node, { say, locker, round }, at) {
       responders.heard(node)
-      for (const mine of wants.values()) {
-        if (mine.locker !== locker || mine.round !== round || !mine.missing.has(node)) continue
-        if (say === 'have') mine.answeredAt = at
-        if (say === 'deadlock') settle(mine, false)
-        else if (responders.responded(mine.missing, node, say)) settle(mine, true)
+      for (const request of requests.values()) {
+        if (request.locker !== locker || request.round !== round || !request.missing.has(node)) continue
+        if (say === 'have') request.answeredAt = at
+        if (say === 'deadlock') settle(request, false)
+        else if (responders.responded(request.missing, node, say)) settle(request, true)
       }
     },
     markResponsive: (node) => responders.heard(node),
     committed(xid) {
-      for (const mine of wants.values()) {
-        if (mine.xid !== xid) continue
-        forget(mine)
-        return mine.locker
+      for (const request of requests.values()) {
+        if (request.xid !== xid) continue
+        forget(request)
+        return request.locker
       }
       return undefined
     },
     waitForAcknowledgements(pid) {
-      const mine = wants.get(pid)
-      if (mine === undefined) return undefined
-      mine.holds = false
-      return mine.had.promise.then(() => mine.answeredAt)
+      const request = requests.get(pid)
+      if (request === undefined) return undefined
+      request.holds = false
+      return request.had.promise.then(() => request.answeredAt)
     },
     idle(pid) {
-      const mine = wants.get(pid)
-      mine?.question?.release()
-      if (mine !== undefined) mine.question = undefined
+      const request = requests.get(pid)
+      request?.upcall?.release()
+      if (request !== undefined) request.upcall = undefined
     },
     withdraw(pid) {
-      const mine = wants.get(pid)
-      if (mine !== undefined) giveUp(mine)
+      const request = requests.get(pid)
+      if (request !== undefined) withdraw(request)
     },
-    unitEnded(pid, open) {
-      const mine = wants.get(pid)
+    requestEnded(pid, open) {
+      const request = requests.get(pid)
       // A statement that failed while waiting has lost its locks, whatever happens to the transaction.
-      if (mine === undefined || (open && !mine.refused && mine.missing.size === 0)) return
-      giveUp(mine)
+      if (request === undefined || (open && !request.refused && request.missing.size === 0)) return
+      withdraw(request)
     },
     close() {
-      for (const mine of wants.values()) mine.stopClock()
-      wants.clear()
+      for (const request of requests.values()) request.stopClock()
+      requests.clear()
     },
   }
 }

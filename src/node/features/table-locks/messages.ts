@@ -12,7 +12,7 @@ import { createAdvisoryCodec, type WithoutDatabase } from '../../order/advisory-
  */
 export type LockerId = string
 
-interface Said {
+interface Envelope {
   readonly database: DatabaseId
   readonly locker: LockerId
   /** Incremented whenever more tables are requested, so that a response matches one request. */
@@ -31,14 +31,14 @@ export type TableLockMessage =
       /** The position of the first request. Absent if this is the first request. */
       readonly since?: Position
       readonly waitsFor: readonly LockerId[]
-    } & Said)
+    } & Envelope)
   /** Releases the locks, because the transaction has ended without a record. */
-  | ({ readonly say: 'over' } & Said)
+  | ({ readonly say: 'over' } & Envelope)
   /**
    * Another node has locked the tables (`have`), still waits for their users (`wait`), or cannot lock them because
    * those users wait for the transaction's locks (`deadlock`).
    */
-  | ({ readonly say: 'have' | 'wait' | 'deadlock'; readonly waitsFor?: readonly LockerId[] } & Said)
+  | ({ readonly say: 'have' | 'wait' | 'deadlock'; readonly waitsFor?: readonly LockerId[] } & Envelope)
 
 export type LocalTableLockMessage = WithoutDatabase<TableLockMessage>
 

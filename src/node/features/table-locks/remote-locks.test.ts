@@ -11,10 +11,10 @@ import type { LockingConnection } from '../../coordination/helper-connections.ts
 const locker = '2/1/1'
 
 /** Creates remote table locks with one helper connection, on a node that stays at applied position 1. */
-const guardsWith = (parts: Partial<LockingConnection>) => {
+const remoteLocksWith = (parts: Partial<LockingConnection>) => {
   const done: string[] = []
   const does = (what: string): Promise<void> => Promise.resolve(void done.push(what))
-  const keeper: LockingConnection = {
+  const helper: LockingConnection = {
     pid: 7,
     lock: (tables) => does(`lock ${tables.join(', ')}`),
     cancel: () => does('cancel'),
@@ -22,9 +22,9 @@ const guardsWith = (parts: Partial<LockingConnection>) => {
     apply: () => does('apply'),
     ...parts,
   }
-  const guards = createRemoteLocks({
-    hire: () => Promise.resolve(keeper),
-    dismiss: () => void does('dismiss'),
+  const remoteLocks = createRemoteLocks({
+    acquireHelper: () => Promise.resolve(helper),
+    releaseHelper: () => void does('dismiss'),
     whenApplied: (at) => (at <= 1 ? Promise.resolve() : deferred<void>().promise),
     answer: (_locker, round, say) => void does(`${say} ${round}`),
     isRequestedBefore: () => false,
@@ -36,43 +36,43 @@ const guardsWith = (parts: Partial<LockingConnection>) => {
     onError: (error) => void does(String(error)),
   })
   const want = (round: number, ...tables: string[]): Promise<void> => {
-    guards.handleRequest(
+    remoteLocks.handleRequest(
       { say: 'want', database: firstDatabase, locker, round, xid: '5', tables, waitsFor: [] },
       position(round),
     )
     return turn()
   }
-  return { guards, want, done }
+  return { remoteLocks, want, done }
 }
 
 test('a remote lock can be preempted while it waits for the position of a request for more tables', async () => {
-  const { guards, want, done } = guardsWith({})
+  const { remoteLocks, want, done } = remoteLocksWith({})
   await want(1, '1 t')
   await want(2, '1 t', '2 u')
-  await guards.makeWay(7)
+  await remoteLocks.preempt(7)
   deepEqual(done, ['lock 1 t', 'have 1', 'rollback'])
 })
 
 test('a released remote lock leaves the lock queue even if the first cancel arrives before its statement', async () => {
   const locked = deferred<void>()
   let cancels = 0
-  const { guards, want, done } = guardsWith({
+  const { remoteLocks, want, done } = remoteLocksWith({
     lock: () => locked.promise,
     cancel: () => Promise.resolve((cancels += 1) > 1 ? locked.reject(sqlError('57014')) : undefined),
   })
   await want(1, '1 t')
-  guards.handleRelease(locker)
+  remoteLocks.handleRelease(locker)
   await turn()
   deepEqual(done, ['rollback', 'dismiss'])
 })
 
 test('a record is not applied on a helper connection that was released while the record was waiting', async () => {
-  const { guards, want, done } = guardsWith({})
+  const { remoteLocks, want, done } = remoteLocksWith({})
   await want(1, '1 t')
   const record = makeRecord({ xid: 5, schemaChange: true })
-  deepEqual(guards.committed(nodeId(2), record), locker)
-  guards.handleRelease(locker)
+  deepEqual(remoteLocks.committed(nodeId(2), record), locker)
+  remoteLocks.handleRelease(locker)
   await turn()
-  deepEqual(guards.apply(position(2), [record]), undefined)
+  deepEqual(remoteLocks.apply(position(2), [record]), undefined)
   deepEqual(done, ['lock 1 t', 'have 1', 'rollback', 'dismiss'])
 })

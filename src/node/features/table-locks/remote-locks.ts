@@ -1,7 +1,7 @@
 /**
  * Remote table locks, which this node holds on behalf of transactions on other nodes. The DDL thus waits for local
  * readers, as in PostgreSQL, and later users of the tables wait for the DDL. Its record is then applied in the
- * transaction that holds the locks. A `Guard` is the set of locks for one remote transaction.
+ * transaction that holds the locks. A `RemoteLock` is the set of locks for one remote transaction.
  *
  * A certified writeset ordered before the DDL preempts these locks. They are then requested again.
  *
@@ -28,8 +28,8 @@ export interface RemoteLocksOptions {
   /**
    * Acquires a helper connection, or resolves with undefined if none is free. It is released once it holds no locks.
    */
-  readonly hire: () => Promise<LockingConnection | undefined>
-  readonly dismiss: (keeper: LockingConnection) => void
+  readonly acquireHelper: () => Promise<LockingConnection | undefined>
+  readonly releaseHelper: (helper: LockingConnection) => void
   /** Resolves when the entries before this position have been applied. */
   readonly whenApplied: (position: Position) => Promise<void>
   readonly answer: (locker: LockerId, round: number, say: 'have' | 'wait' | 'deadlock') => void
@@ -40,7 +40,7 @@ export interface RemoteLocksOptions {
   readonly onError: (error: unknown) => void
 }
 
-interface Guard extends IncomingRequest {
+interface RemoteLock extends IncomingRequest {
   readonly locker: LockerId
   /** The position of the first request. */
   readonly since: Position
@@ -50,19 +50,19 @@ interface Guard extends IncomingRequest {
   round: number
   /** Whether the locks of the latest round are held. */
   held: boolean
-  keeper: LockingConnection | undefined
+  helper: LockingConnection | undefined
   /** Whether the helper connection is in a transaction and may hold some of the locks. */
   begun: boolean
   /** The number of rounds whose position has not been applied yet. */
   early: number
   /** Set while the locks are being preempted. Resolves when they have been released. */
-  inTheWay: Deferred<void> | undefined
+  preemption: Deferred<void> | undefined
   over: boolean
 }
 
 export interface RemoteLocks {
   /** Handles a lock request from another node's transaction. */
-  handleRequest(word: Extract<TableLockMessage, { say: 'want' }>, at: Position): void
+  handleRequest(message: Extract<TableLockMessage, { say: 'want' }>, at: Position): void
   handleRelease(locker: LockerId): void
   /** Releases a node's uncertified requests after its agent has restarted. */
   forget(node: NodeId): void
@@ -71,7 +71,7 @@ export interface RemoteLocks {
   /** Expires requests that have not been renewed. */
   sweep(): void
   /** Handles a committed record. If locks are held for its transaction, they are now reserved for the record. */
-  committed(home: NodeId, record: WritesetRecord): LockerId | undefined
+  committed(origin: NodeId, record: WritesetRecord): LockerId | undefined
   /** Whether the record's locks were held when it was certified. */
   has(record: WritesetRecord): boolean
   /**
@@ -85,7 +85,7 @@ export interface RemoteLocks {
    * Releases this backend's locks because a certified record needs one. Returns undefined if the backend is not a
    * helper that holds remote locks.
    */
-  makeWay(pid: number): Promise<void> | undefined
+  preempt(pid: number): Promise<void> | undefined
   /** Returns the locker for which this backend holds or awaits locks. */
   lockerOf(pid: number): LockerId | undefined
   /** Returns the earliest locker that requested any of these tables. */
@@ -102,128 +102,136 @@ export interface RemoteLocks {
 const codeOf = (error: unknown): string => (error instanceof Error && 'code' in error ? String(error.code) : '')
 
 export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
-  const guards = new IncomingRequests<Guard>((guard) => end(guard))
-  const records = new WeakMap<WritesetRecord, Guard>()
+  const remoteLocks = new IncomingRequests<RemoteLock>((remoteLock) => end(remoteLock))
+  const records = new WeakMap<WritesetRecord, RemoteLock>()
 
-  /** Resolves when any guard may have work to do. */
+  /** Resolves when any remote lock may have work to do. */
   let changed = deferred<void>()
-  const goOn = (): void => {
+  const wake = (): void => {
     changed.resolve()
     changed = deferred()
   }
 
-  const isBehind = ({ since, tables }: Guard): boolean =>
+  const isQueuedAfterOthers = ({ since, tables }: RemoteLock): boolean =>
     options.isRequestedBefore(tables, since) ||
-    [...guards.values()].some(
+    [...remoteLocks.values()].some(
       (other) => other.since < since && !other.held && !other.certified && haveCommonTable(tables, other.tables),
     )
 
-  const end = (guard: Guard): void => {
-    // The locker may have a newer guard by now, which must not be deleted.
-    if (guard.over) return
-    guard.over = true
-    guard.held = false
-    guards.delete(guard.locker)
-    goOn()
+  const end = (remoteLock: RemoteLock): void => {
+    // The locker may have a newer remote lock by now, which must not be deleted.
+    if (remoteLock.over) return
+    remoteLock.over = true
+    remoteLock.held = false
+    remoteLocks.delete(remoteLock.locker)
+    wake()
   }
 
-  /** Resolves when the guard has released its locks. It then requests them again, at the end of the lock queue. */
-  const release = (guard: Guard): Promise<void> => {
-    guard.held = false
-    guard.inTheWay ??= deferred()
-    goOn()
-    return guard.inTheWay.promise
+  /** Resolves when the remote lock has released its locks. It then requests them again, at the end of the lock queue. */
+  const release = (remoteLock: RemoteLock): Promise<void> => {
+    remoteLock.held = false
+    remoteLock.preemption ??= deferred()
+    wake()
+    return remoteLock.preemption.promise
   }
 
-  const letGo = async (guard: Guard): Promise<void> => {
-    if (guard.begun) await guard.keeper?.rollback()
-    guard.begun = false
-    guard.inTheWay?.resolve()
-    guard.inTheWay = undefined
+  const releaseLocks = async (remoteLock: RemoteLock): Promise<void> => {
+    if (remoteLock.begun) await remoteLock.helper?.rollback()
+    remoteLock.begun = false
+    remoteLock.preemption?.resolve()
+    remoteLock.preemption = undefined
   }
 
   /**
-   * Locks the tables on the helper connection, and cancels the attempt if the guard ends or is preempted.
+   * Locks the tables on the helper connection, and cancels the attempt if the remote lock ends or is preempted.
    * @throws the server's error
    */
-  const ask = async (guard: Guard, keeper: LockingConnection): Promise<void> => {
-    const asked = keeper.lock([...guard.tables])
+  const acquire = async (remoteLock: RemoteLock, helper: LockingConnection): Promise<void> => {
+    const asked = helper.lock([...remoteLock.tables])
     let waits = true
     const ended = asked.catch(() => undefined).then(() => (waits = false))
-    while (waits && !guard.over && guard.inTheWay === undefined) await Promise.race([ended, changed.promise])
-    if (waits) await cancelUntilSettled(keeper, asked, options.after)
+    while (waits && !remoteLock.over && remoteLock.preemption === undefined)
+      await Promise.race([ended, changed.promise])
+    if (waits) await cancelUntilSettled(helper, asked, options.after)
     await asked
   }
 
-  const lock = async (guard: Guard, keeper: LockingConnection): Promise<void> => {
-    const { round, locker } = guard
-    guard.begun = true
+  const lock = async (remoteLock: RemoteLock, helper: LockingConnection): Promise<void> => {
+    const { round, locker } = remoteLock
+    remoteLock.begun = true
     try {
-      await ask(guard, keeper)
+      await acquire(remoteLock, helper)
     } catch (error) {
       const code = codeOf(error)
-      if (code === '57014') return letGo(guard)
-      end(guard)
+      if (code === '57014') return releaseLocks(remoteLock)
+      end(remoteLock)
       if (code !== '40P01') options.onError(error)
       return options.answer(locker, round, code === '40P01' ? 'deadlock' : 'have')
     }
-    if (guard.over || guard.inTheWay !== undefined || guard.round !== round || isBehind(guard)) return
-    guard.held = true
-    goOn()
+    if (
+      remoteLock.over ||
+      remoteLock.preemption !== undefined ||
+      remoteLock.round !== round ||
+      isQueuedAfterOthers(remoteLock)
+    )
+      return
+    remoteLock.held = true
+    wake()
     options.answer(locker, round, 'have')
   }
 
-  const hire = async (guard: Guard): Promise<void> => {
-    guard.keeper = await options.hire()
-    if (guard.keeper !== undefined) return
+  const acquireHelper = async (remoteLock: RemoteLock): Promise<void> => {
+    remoteLock.helper = await options.acquireHelper()
+    if (remoteLock.helper !== undefined) return
     // Without a helper connection, acknowledge without locking, as if there had been no request.
-    end(guard)
-    options.answer(guard.locker, guard.round, 'have')
+    end(remoteLock)
+    options.answer(remoteLock.locker, remoteLock.round, 'have')
   }
 
   /**
-   * The main loop of a guard, and the only user of its helper connection. Every wait in it can be interrupted by
+   * The main loop of a remote lock, and the only user of its helper connection. Every wait in it can be interrupted by
    * preemption, because the awaited position may come after a write that needs these locks.
    */
-  const keep = async (guard: Guard): Promise<void> => {
+  const keep = async (remoteLock: RemoteLock): Promise<void> => {
     try {
-      while (!guard.over) {
-        const behind = !guard.held && isBehind(guard)
-        if (guard.inTheWay !== undefined || (behind && guard.begun)) await letGo(guard)
-        else if (guard.held || behind || guard.early > 0) await changed.promise
-        else if (guard.keeper === undefined) await hire(guard)
-        else await lock(guard, guard.keeper)
+      while (!remoteLock.over) {
+        const queued = !remoteLock.held && isQueuedAfterOthers(remoteLock)
+        if (remoteLock.preemption !== undefined || (queued && remoteLock.begun)) await releaseLocks(remoteLock)
+        else if (remoteLock.held || queued || remoteLock.early > 0) await changed.promise
+        else if (remoteLock.helper === undefined) await acquireHelper(remoteLock)
+        else await lock(remoteLock, remoteLock.helper)
       }
-      await letGo(guard)
-      if (guard.keeper !== undefined) options.dismiss(guard.keeper)
+      await releaseLocks(remoteLock)
+      if (remoteLock.helper !== undefined) options.releaseHelper(remoteLock.helper)
     } catch (error) {
-      end(guard)
-      guard.inTheWay?.resolve()
+      end(remoteLock)
+      remoteLock.preemption?.resolve()
       options.onError(error)
     }
   }
 
   /** Delays locking until the request's position is applied, because the tables may be new or renamed. */
-  const askFrom = async (guard: Guard, at: Position): Promise<void> => {
-    guard.early += 1
+  const waitForPosition = async (remoteLock: RemoteLock, at: Position): Promise<void> => {
+    remoteLock.early += 1
     await options.whenApplied(at)
-    guard.early -= 1
-    goOn()
+    remoteLock.early -= 1
+    wake()
   }
 
-  const ofPid = (pid: number): Guard | undefined => [...guards.values()].find(({ keeper }) => keeper?.pid === pid)
+  const ofPid = (pid: number): RemoteLock | undefined =>
+    [...remoteLocks.values()].find(({ helper }) => helper?.pid === pid)
 
   /**
    * Preempts later requests for the same tables. This requester has locked them on its origin node, so no later
    * requester can hold them on all nodes, and its locks would only block.
    */
-  const goFirst = (guard: Guard): void => {
-    for (const other of guards.values()) {
+  const preemptLater = (remoteLock: RemoteLock): void => {
+    for (const other of remoteLocks.values()) {
       if (
-        other.since <= guard.since ||
+        other.since <= remoteLock.since ||
         other.certified ||
-        other.keeper === undefined ||
-        !haveCommonTable(other.tables, guard.tables)
+        other.helper === undefined ||
+        !haveCommonTable(other.tables, remoteLock.tables)
       )
         continue
       void release(other)
@@ -231,12 +239,12 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
   }
 
   return {
-    handleRequest({ locker, round, xid, tables, ...word }, at) {
-      const since = word.since ?? at
-      let guard = guards.get(locker)
-      const isNew = guard === undefined
-      if (guard === undefined) {
-        guard = {
+    handleRequest({ locker, round, xid, tables, ...message }, at) {
+      const since = message.since ?? at
+      let remoteLock = remoteLocks.get(locker)
+      const isNew = remoteLock === undefined
+      if (remoteLock === undefined) {
+        remoteLock = {
           locker,
           origin: originNodeOfLocker(locker),
           since,
@@ -245,80 +253,83 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
           round: 0,
           renewedAt: 0,
           held: false,
-          keeper: undefined,
+          helper: undefined,
           begun: false,
           early: 0,
-          inTheWay: undefined,
+          preemption: undefined,
           over: false,
           certified: false,
         }
-        guards.set(locker, guard)
+        remoteLocks.set(locker, remoteLock)
       }
-      guard.renewedAt = options.now()
-      guard.xid = xid
-      if (guard.round === round) {
-        if (!guard.held) options.answer(locker, round, 'wait')
+      remoteLock.renewedAt = options.now()
+      remoteLock.xid = xid
+      if (remoteLock.round === round) {
+        if (!remoteLock.held) options.answer(locker, round, 'wait')
         return
       }
-      guard.round = round
-      if (guard.held && tables.every((table) => guard.tables.has(table))) return options.answer(locker, round, 'have')
-      guard.held = false
-      for (const table of tables) guard.tables.add(table)
-      goFirst(guard)
-      askFrom(guard, at).catch(options.onError)
-      if (isNew) void keep(guard)
+      remoteLock.round = round
+      if (remoteLock.held && tables.every((table) => remoteLock.tables.has(table)))
+        return options.answer(locker, round, 'have')
+      remoteLock.held = false
+      for (const table of tables) remoteLock.tables.add(table)
+      preemptLater(remoteLock)
+      waitForPosition(remoteLock, at).catch(options.onError)
+      if (isNew) void keep(remoteLock)
     },
     handleRelease(locker) {
-      const guard = guards.get(locker)
-      if (guard !== undefined) end(guard)
+      const remoteLock = remoteLocks.get(locker)
+      if (remoteLock !== undefined) end(remoteLock)
     },
-    forget: (node) => guards.forget(node),
-    recheckWaiting: goOn,
-    sweep: () => guards.expire(options.now()),
-    committed(home, record) {
+    forget: (node) => remoteLocks.forget(node),
+    recheckWaiting: wake,
+    sweep: () => remoteLocks.expire(options.now()),
+    committed(origin, record) {
       const xid = String(record.xid)
-      const guard = [...guards.values()].find((one) => one.xid === xid && !one.certified && one.origin === home)
-      if (guard === undefined) return undefined
-      guard.certified = true
-      if (guard.held) records.set(record, guard)
-      else end(guard)
-      return guard.locker
+      const remoteLock = [...remoteLocks.values()].find(
+        (one) => one.xid === xid && !one.certified && one.origin === origin,
+      )
+      if (remoteLock === undefined) return undefined
+      remoteLock.certified = true
+      if (remoteLock.held) records.set(record, remoteLock)
+      else end(remoteLock)
+      return remoteLock.locker
     },
     has: (record) => records.has(record),
     apply(position, some) {
-      const [guard, ...others] = some.flatMap((record) => records.get(record) ?? [])
+      const [remoteLock, ...others] = some.flatMap((record) => records.get(record) ?? [])
       for (const other of others) end(other)
-      const keeper = guard?.keeper
-      if (guard === undefined || keeper === undefined) return undefined
-      if (!guard.held) {
-        end(guard)
+      const helper = remoteLock?.helper
+      if (remoteLock === undefined || helper === undefined) return undefined
+      if (!remoteLock.held) {
+        end(remoteLock)
         return undefined
       }
       // From here on, the helper's transaction belongs to the record.
-      guard.keeper = undefined
-      end(guard)
-      return { pid: keeper.pid, done: keeper.apply(position, some).then(() => options.dismiss(keeper)) }
+      remoteLock.helper = undefined
+      end(remoteLock)
+      return { pid: helper.pid, done: helper.apply(position, some).then(() => options.releaseHelper(helper)) }
     },
-    makeWay(pid) {
-      const guard = ofPid(pid)
-      return guard && release(guard)
+    preempt(pid) {
+      const remoteLock = ofPid(pid)
+      return remoteLock && release(remoteLock)
     },
     lockerOf: (pid) => ofPid(pid)?.locker,
     firstOf: (tables) =>
-      [...guards.values()]
-        .filter((guard) => haveCommonTable(guard.tables, tables))
+      [...remoteLocks.values()]
+        .filter((remoteLock) => haveCommonTable(remoteLock.tables, tables))
         .toSorted((a, b) => a.since - b.since)[0],
-    sinceOf: (locker) => guards.get(locker)?.since,
+    sinceOf: (locker) => remoteLocks.get(locker)?.since,
     get count() {
-      return guards.size
+      return remoteLocks.size
     },
     lockReports: () =>
-      [...guards.values()].flatMap(({ locker, keeper, xid }) =>
-        keeper === undefined ? [] : { kind: 'helper', pid: keeper.pid, origin: originNodeOfLocker(locker), xid },
+      [...remoteLocks.values()].flatMap(({ locker, helper, xid }) =>
+        helper === undefined ? [] : { kind: 'helper', pid: helper.pid, origin: originNodeOfLocker(locker), xid },
       ),
     get waiting() {
-      return [...guards.values()].flatMap(({ locker, keeper, held }) =>
-        keeper === undefined || held ? [] : [{ locker, pid: keeper.pid }],
+      return [...remoteLocks.values()].flatMap(({ locker, helper, held }) =>
+        helper === undefined || held ? [] : [{ locker, pid: helper.pid }],
       )
     },
   }

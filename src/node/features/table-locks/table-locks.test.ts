@@ -130,7 +130,7 @@ const startNode = (cluster: Cluster, node: NodeId): Node => {
       wait().catch(onError)
       return () => (wanted = false)
     },
-    hire: () => {
+    acquireHelper: () => {
       const pid = (keepers += 1)
       let last: Promise<unknown> = Promise.resolve()
       /** A connection runs one operation at a time. */
@@ -159,7 +159,7 @@ const startNode = (cluster: Cluster, node: NodeId): Node => {
         apply: release,
       })
     },
-    dismiss: () => undefined,
+    releaseHelper: () => undefined,
     whenApplied,
     listening: () => true,
     note: (bytes) => cluster.note(node, bytes),
@@ -184,7 +184,7 @@ const startNode = (cluster: Cluster, node: NodeId): Node => {
       void server.lock(pid, table, change.use).then(() => (done = true))
       while (!done) {
         for (const blocker of server.blockersOf(pid)) {
-          const free = locks.guards.makeWay(blocker)
+          const free = locks.remoteLocks.preempt(blocker)
           if (free !== undefined) await free
           else if (sessions.get(blocker)?.submitted !== true) {
             const use = sessions.get(blocker)?.use
@@ -212,7 +212,7 @@ const startNode = (cluster: Cluster, node: NodeId): Node => {
       const { entry, committed, position: at } = journal[applied]!
       const record = entry.kind === 'group' && committed.length > 0 ? entry.records[0] : undefined
       if (record !== undefined && entry.node !== node) {
-        const guarded = locks.guards.apply(at, [record])
+        const guarded = locks.remoteLocks.apply(at, [record])
         if (guarded !== undefined) await guarded.done
         else await applyPlain(cluster.changes.get(record)!)
       } else if (record !== undefined) {
@@ -290,7 +290,7 @@ const transact = async (cluster: Cluster, node: Node, id: NodeId, use: Use, next
     }
   }
   node.sessions.delete(pid)
-  node.locks.unitEnded(pid, false)
+  node.locks.requestEnded(pid, false)
 }
 
 const run = async (seed: number): Promise<Cluster['tally']> => {

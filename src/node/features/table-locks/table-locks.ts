@@ -37,7 +37,7 @@ import {
 } from './messages.ts'
 
 /** The interval between checks for local sessions that block another node's DDL, in ms. */
-const lookMs = 25
+const pollMs = 25
 
 /**
  * The longest wait before a lost attempt is retried, in ms. The statement can do any further waiting itself, subject to
@@ -48,7 +48,7 @@ const settledMsMax = 300
 export interface TableLocksOptions
   extends
     Pick<LockRequestsOptions, 'others' | 'now' | 'after'>,
-    Pick<RemoteLocksOptions, 'hire' | 'dismiss' | 'whenApplied' | 'onError'> {
+    Pick<RemoteLocksOptions, 'acquireHelper' | 'releaseHelper' | 'whenApplied' | 'onError'> {
   readonly node: NodeId
   readonly incarnation: Incarnation
   readonly database: DatabaseId
@@ -68,9 +68,9 @@ export interface TableLocksOptions
 
 export interface TableLocks {
   /** The locks held here on behalf of other nodes. */
-  readonly guards: Pick<RemoteLocks, 'has' | 'apply' | 'makeWay' | 'lockReports'>
+  readonly remoteLocks: Pick<RemoteLocks, 'has' | 'apply' | 'preempt' | 'lockReports'>
   /** Must be called for every certified entry, in order. */
-  handleEntry(judged: CertifiedEntry): void
+  handleEntry(certified: CertifiedEntry): void
   /** Handles a notice from a session's backend. Returns false if it is not a table lock upcall. */
   handleNotice(pid: number, notice: ErrorFields): boolean
   /** Called when the session's backend is idle. */
@@ -79,7 +79,7 @@ export interface TableLocks {
    * Called when the client has received its response.
    * @param open whether the transaction is still open
    */
-  unitEnded(pid: number, open: boolean): void
+  requestEnded(pid: number, open: boolean): void
   /** Whether the session's transaction has remote table locks. */
   holds(pid: number): boolean
   /**
@@ -97,35 +97,39 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
   /** For each remote locker, the lockers that blocked it here at the last poll. */
   let waitingHere = new Map<LockerId, readonly LockerId[]>()
 
-  const tell = (word: LocalTableLockMessage): void => {
+  const send = (message: LocalTableLockMessage): void => {
     // A full journal rejects the message. The wait for the other nodes then times out.
-    options.note(encodeTableLockMessage({ ...word, database })).catch(() => undefined)
+    options.note(encodeTableLockMessage({ ...message, database })).catch(() => undefined)
   }
 
-  const guards: RemoteLocks = createRemoteLocks({
+  const remoteLocks: RemoteLocks = createRemoteLocks({
     ...options,
     isRequestedBefore: (tables, since) =>
-      wants.all.some((mine) => mine.at !== undefined && mine.at < since && haveCommonTable(tables, mine.tables)),
+      requests.all.some(
+        (request) => request.at !== undefined && request.at < since && haveCommonTable(tables, request.tables),
+      ),
     answer(locker, round, say) {
-      if (say !== 'wait') tell({ say, locker, round })
+      if (say !== 'wait') send({ say, locker, round })
       // If the server is unresponsive, stay silent so that the origin node stops waiting.
-      else if (options.listening()) tell({ say, locker, round, waitsFor: waitingHere.get(locker) ?? [] })
+      else if (options.listening()) send({ say, locker, round, waitsFor: waitingHere.get(locker) ?? [] })
     },
   })
 
   const lockersAmong = (pids: readonly number[]): LockerId[] =>
-    pids.flatMap((pid) => guards.lockerOf(pid) ?? wants.all.find((mine) => mine.pid === pid)?.locker ?? [])
+    pids.flatMap(
+      (pid) => remoteLocks.lockerOf(pid) ?? requests.all.find((request) => request.pid === pid)?.locker ?? [],
+    )
 
-  const tellLocked = (): void => options.onLocked(wants.all.length > 0)
+  const reportLocked = (): void => options.onLocked(requests.all.length > 0)
 
-  const wants: LockRequests = createLockRequests({
+  const requests: LockRequests = createLockRequests({
     ...options,
     onEnded() {
-      guards.recheckWaiting()
-      tellLocked()
+      remoteLocks.recheckWaiting()
+      reportLocked()
     },
     nameOf: (n) => lockerId(node, incarnation, n),
-    send: tell,
+    send: send,
     waitsFor: async (pid) => {
       try {
         return lockersAmong(await options.blockersOf(pid))
@@ -148,23 +152,23 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
    * If two transactions have locked the same table on their origin nodes, they wait for each other. Aborts the one that
    * requested later.
    */
-  const giveWay = (): void => {
-    for (const mine of wants.all) {
-      const first = mine.open ? guards.firstOf(mine.tables) : undefined
-      if (first !== undefined && first.since < (mine.at ?? Infinity))
-        options.abort(mine.pid, conflictWith(originNodeOfLocker(first.locker)))
+  const abortLaterRequests = (): void => {
+    for (const request of requests.all) {
+      const first = request.open ? remoteLocks.firstOf(request.tables) : undefined
+      if (first !== undefined && first.since < (request.at ?? Infinity))
+        options.abort(request.pid, conflictWith(originNodeOfLocker(first.locker)))
     }
   }
 
   /** Breaks a deadlock cycle. The origin node of the latest locker withdraws its request. */
-  const endCircle = (): void => {
-    for (const mine of wants.all) {
-      const others = [...waits.findCycle(mine.locker)].filter((other) => other !== mine.locker)
+  const breakDeadlock = (): void => {
+    for (const request of requests.all) {
+      const others = [...waits.findCycle(request.locker)].filter((other) => other !== request.locker)
       const sinceOf = (other: LockerId): number =>
-        wants.all.find(({ locker }) => locker === other)?.at ?? guards.sinceOf(other) ?? 0
-      if (others.length === 0 || others.some((other) => sinceOf(other) > (mine.at ?? Infinity))) continue
-      wants.withdraw(mine.pid)
-      if (mine.holds) options.abort(mine.pid, conflictWith(node))
+        requests.all.find(({ locker }) => locker === other)?.at ?? remoteLocks.sinceOf(other) ?? 0
+      if (others.length === 0 || others.some((other) => sinceOf(other) > (request.at ?? Infinity))) continue
+      requests.withdraw(request.pid)
+      if (request.holds) options.abort(request.pid, conflictWith(node))
     }
   }
 
@@ -172,10 +176,10 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
    * Records what blocks each remote lock, and aborts blockers whose commit waits for a table reservation. If the
    * reservation belongs to this DDL, the two would otherwise wait for each other.
    */
-  const look = async (): Promise<void> => {
-    guards.sweep()
+  const poll = async (): Promise<void> => {
+    remoteLocks.sweep()
     const seen = new Map<LockerId, readonly LockerId[]>()
-    for (const { locker, pid } of guards.waiting) {
+    for (const { locker, pid } of remoteLocks.waiting) {
       const blockers = await options.blockersOf(pid)
       seen.set(locker, lockersAmong(blockers))
       for (const blocker of blockers) {
@@ -185,74 +189,74 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
     waitingHere = seen
   }
 
-  const poller = createPoller({ ...options, intervalMs: lookMs, isNeeded: () => guards.count > 0, poll: look })
+  const poller = createPoller({ ...options, intervalMs: pollMs, isNeeded: () => remoteLocks.count > 0, poll })
 
-  const hear = (from: NodeId, word: TableLockMessage, at: Position): void => {
-    const { locker } = word
+  const handleMessage = (from: NodeId, message: TableLockMessage, at: Position): void => {
+    const { locker } = message
     if (from === node) {
-      if (word.say === 'want') wants.seen(locker, at)
-      giveWay()
-    } else if (word.say === 'want') {
+      if (message.say === 'want') requests.seen(locker, at)
+      abortLaterRequests()
+    } else if (message.say === 'want') {
       if (!options.listening()) return
-      guards.handleRequest(word, at)
-      giveWay()
+      remoteLocks.handleRequest(message, at)
+      abortLaterRequests()
       poller.start()
-    } else if (word.say === 'over') guards.handleRelease(locker)
-    else wants.answered(from, word, at)
-    if (word.say === 'over') return waits.forget(locker)
-    waits.recordWaits(from, locker, word.waitsFor ?? [])
-    endCircle()
+    } else if (message.say === 'over') remoteLocks.handleRelease(locker)
+    else requests.answered(from, message, at)
+    if (message.say === 'over') return waits.forget(locker)
+    waits.recordWaits(from, locker, message.waitsFor ?? [])
+    breakDeadlock()
   }
 
   return {
-    guards,
+    remoteLocks,
     handleEntry({ position, entry, committed }) {
       const { node: from } = entry
       if (entry.kind === 'note') {
-        const word = decodeTableLockMessage(entry)
-        if (word?.database === database) hear(from, word, position)
+        const message = decodeTableLockMessage(entry)
+        if (message?.database === database) handleMessage(from, message, position)
         return
       }
       if (entry.kind === 'fence') {
-        guards.forget(from)
+        remoteLocks.forget(from)
         return
       }
       if (entry.kind !== 'group') return
-      if (from !== node) wants.markResponsive(from)
-      if (from === node ? wants.all.length === 0 : guards.count === 0) return
+      if (from !== node) requests.markResponsive(from)
+      if (from === node ? requests.all.length === 0 : remoteLocks.count === 0) return
       for (const index of committed) {
         const record = entry.records[index]!
-        const locker = from === node ? wants.committed(String(record.xid)) : guards.committed(from, record)
+        const locker = from === node ? requests.committed(String(record.xid)) : remoteLocks.committed(from, record)
         if (locker !== undefined) waits.forget(locker)
       }
     },
     handleNotice(pid, notice) {
-      const told = parseUpcallNotice(notice)
-      const asked = told?.kind === 'ask' ? parseTableLockUpcall(told.asked) : undefined
-      if (told?.kind !== 'ask' || asked === undefined) return false
-      wants.request(pid, asked.xid, asked.tables, options.openUpcall(told.asked))
-      tellLocked()
+      const parsed = parseUpcallNotice(notice)
+      const asked = parsed?.kind === 'ask' ? parseTableLockUpcall(parsed.asked) : undefined
+      if (parsed?.kind !== 'ask' || asked === undefined) return false
+      requests.request(pid, asked.xid, asked.tables, options.openUpcall(parsed.asked))
+      reportLocked()
       return true
     },
-    idle: (pid) => wants.idle(pid),
-    unitEnded: (pid, open) => wants.unitEnded(pid, open),
-    holds: (pid) => wants.all.some((mine) => mine.pid === pid && mine.holds),
+    idle: (pid) => requests.idle(pid),
+    requestEnded: (pid, open) => requests.requestEnded(pid, open),
+    holds: (pid) => requests.all.some((request) => request.pid === pid && request.holds),
     async settled(pid, signal) {
-      const had = wants.waitForAcknowledgements(pid)
+      const had = requests.waitForAcknowledgements(pid)
       if (had === undefined) return
       const over = deferred<undefined>()
-      const giveUp = (): void => over.resolve(undefined)
-      const stopClock = options.after(settledMsMax, giveUp)
-      signal.addEventListener('abort', giveUp, { once: true })
+      const withdraw = (): void => over.resolve(undefined)
+      const stopClock = options.after(settledMsMax, withdraw)
+      signal.addEventListener('abort', withdraw, { once: true })
       const at = await Promise.race([had, over.promise])
       if (at !== undefined) await Promise.race([options.whenApplied(at), over.promise])
       stopClock()
-      signal.removeEventListener('abort', giveUp)
+      signal.removeEventListener('abort', withdraw)
     },
     close() {
       poller.close()
-      wants.close()
-      tellLocked()
+      requests.close()
+      reportLocked()
     },
   }
 }

@@ -17,7 +17,7 @@ export interface WaitForGraph {
 export const createWaitForGraph = (): WaitForGraph => {
   const waits = new Map<LockerId, Map<number, readonly LockerId[]>>()
 
-  const reach = (from: LockerId): Set<LockerId> => {
+  const reachableFrom = (from: LockerId): Set<LockerId> => {
     const seen = new Set<LockerId>()
     const next = [from]
     for (let locker = next.pop(); locker !== undefined; locker = next.pop()) {
@@ -39,6 +39,6 @@ export const createWaitForGraph = (): WaitForGraph => {
       else waits.delete(locker)
     },
     forget: (locker) => void waits.delete(locker),
-    findCycle: (locker) => new Set([...reach(locker)].filter((other) => reach(other).has(locker))),
+    findCycle: (locker) => new Set([...reachableFrom(locker)].filter((other) => reachableFrom(other).has(locker))),
   }
 }

@@ -39,17 +39,17 @@ const termMs = 25
  */
 const termsYoung = 2 ** 26
 /** The bounds of the interval for polling whether the open IDs' transactions have ended, in ms. */
-const lookMsMin = 2
-const lookMsMax = 50
+const pollMsMin = 2
+const pollMsMax = 50
 /**
  * The number of consecutive polls that may find no new heartbeat from a node. An expired node only has to retry some
  * transactions.
  */
-const silentLooksMax = 2
+const missedPollsMax = 2
 
 const takeSql = 'SELECT allwrite.publish_term($1, $2, $3, $4)::text AS term'
-const drawInSql = `SELECT allwrite.raw_setval('allwrite.drawing', $1, true)::text, allwrite.raw_setval('allwrite.drawing_last', $2, true)::text`
-const drawnSql = 'SELECT last_value::text AS term FROM allwrite.drawn'
+const allocateInSql = `SELECT allwrite.raw_setval('allwrite.drawing', $1, true)::text, allwrite.raw_setval('allwrite.drawing_last', $2, true)::text`
+const allocatedSql = 'SELECT last_value::text AS term FROM allwrite.drawn'
 /** When this transaction has ended, the `xmax` of a snapshot is above all IDs that were assigned before it. */
 const markSql = 'SELECT allwrite.raw_pg_current_xact_id()::text'
 const snapshotSql = 'SELECT allwrite.raw_pg_current_snapshot()::text AS snapshot'
@@ -114,7 +114,7 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
   }
 
   const stopAllocating = async (): Promise<void> => {
-    await query(drawInSql, [0, 0])
+    await query(allocateInSql, [0, 0])
     term = 0n
     ids.close()
   }
@@ -124,15 +124,15 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
     term = next
     ids.start(next, plan)
     await query(
-      drawInSql,
+      allocateInSql,
       plan.range.map((xid) => String((next << 32n) | xid)),
     )
-    for (const question of asking) question.answer(false)
+    for (const upcall of asking) upcall.answer(false)
     asking.clear()
   }
 
   const isNeeded = async (): Promise<boolean> =>
-    asking.size > 0 || (term > 0n && BigInt((await query(drawnSql))[0]?.['term'] ?? '0') >= term)
+    asking.size > 0 || (term > 0n && BigInt((await query(allocatedSql))[0]?.['term'] ?? '0') >= term)
 
   /** Removes the IDs of closed terms that can no longer commit. Returns the server's snapshot. */
   const prune = async (): Promise<ServerSnapshot> => {
@@ -146,13 +146,13 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
   }
 
   /** Publishes terms until no ID is open, or until the floor has been expired. */
-  const draw = async (): Promise<void> => {
+  const allocate = async (): Promise<void> => {
     since = fence.at
     let hasFloor = false
     let planned: bigint | undefined
     let published = ''
     let publishedAt = now()
-    for (let lookMs = lookMsMin; !closed && fence.at === since;) {
+    for (let pollMs = pollMsMin; !closed && fence.at === since;) {
       const allocates = await isNeeded()
       if (!allocates && term > 0n) await stopAllocating()
       const snapshot = await prune()
@@ -172,8 +172,8 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
         await (await open()).internal.run(wordSql, [node])
         publishedAt = now()
       }
-      lookMs = plan ? lookMsMin : Math.min(lookMs * 1.5, lookMsMax)
-      await pause(plan ? termMs * (1 + Number(term) / termsYoung) : lookMs)
+      pollMs = plan ? pollMsMin : Math.min(pollMs * 1.5, pollMsMax)
+      await pause(plan ? termMs * (1 + Number(term) / termsYoung) : pollMs)
     }
     // If the floor has been expired, the IDs allocated so far are invalid.
     ids = new OpenIds()
@@ -182,7 +182,7 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
 
   const serve = async (): Promise<void> => {
     serving = true
-    while (asking.size > 0 && !closed) await draw()
+    while (asking.size > 0 && !closed) await allocate()
     serving = false
   }
 
@@ -191,7 +191,7 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
     {
       table: lowWaterMarkTable,
       holdersSql: othersSql,
-      missedMax: silentLooksMax,
+      missedMax: missedPollsMax,
       expire: (run, other, heartbeat) => run(silentSql, [other, heartbeat]),
     },
     lost,
@@ -202,30 +202,30 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
 
   return {
     enter() {
-      const asker = createUpcallTracker({ open, onLost: lost, onOver: (question) => asking.delete(question) })
+      const tracker = createUpcallTracker({ open, onLost: lost, onOver: (upcall) => asking.delete(upcall) })
       let draws = false
       const ask = async (asked: UpcallRequest): Promise<void> => {
-        const question = await asker.begin(asked)
-        if (question === undefined) return
+        const upcall = await tracker.begin(asked)
+        if (upcall === undefined) return
         const id = BigInt(asked.words[0] ?? 0)
-        if (fence.at === since && ids.claim(id)) return question.answer(true)
+        if (fence.at === since && ids.claim(id)) return upcall.answer(true)
         // The backend has read an earlier term, and tries again with the current one.
-        if (fence.at === since && term > id >> 32n) return question.answer(false)
-        question.deferResponse()
-        asking.add(question)
+        if (fence.at === since && term > id >> 32n) return upcall.answer(false)
+        upcall.deferResponse()
+        asking.add(upcall)
         wake?.()
         if (!serving) serve().catch(lost)
       }
       return {
         told(notice) {
-          const told = parseUpcallNotice(notice)
-          if (told?.kind !== 'ask' || told.asked.about !== 'transaction') return false
+          const parsed = parseUpcallNotice(notice)
+          if (parsed?.kind !== 'ask' || parsed.asked.about !== 'transaction') return false
           draws = true
-          ask(told.asked).catch(lost)
+          ask(parsed.asked).catch(lost)
           return true
         },
-        idle: asker.end,
-        closed: asker.end,
+        idle: tracker.end,
+        closed: tracker.end,
         get conditions() {
           return draws ? conditions : none
         },

@@ -43,7 +43,7 @@ async function resolveUniqueViolation(
   frame: Buffer,
 ): Promise<Buffer> {
   const { early, held, since } = session.work
-  const known = held ?? early ?? session.options.gate.applied()
+  const known = held ?? early ?? session.options.nodeApi.applied()
   try {
     const taken = await keyTaken({ error, known, since, formats: session.settings.reported })
     return taken === undefined ? frame : errorFrame(conflictError(taken))

@@ -10,7 +10,7 @@ import { show, FakeNodeApi } from '../testing/fixtures.ts'
 const stateOf = (answer: readonly string[]): string | undefined => /^E C(\w+)/.exec(answer[0] ?? '')?.[1]
 
 test('a cancel that hits an agent query before a statement is reported once, as the statement’s error', async () => {
-  await using fake = await fakeSession({ gate: new FakeNodeApi() })
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
   const { backend, client } = fake
   await client.query('begin')
   let calls = 0
@@ -20,7 +20,7 @@ test('a cancel that hits an agent query before a statement is reported once, as 
 })
 
 test('a DO that is cancelled while its procedures are looked up is neither run nor prepared', async () => {
-  await using fake = await fakeSession({ gate: new FakeNodeApi() })
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
   const { backend, client } = fake
   const text = 'do $$ begin commit; call p(); end $$'
   backend.script = (request) => (request === 'call' ? backend.failed('57014') : undefined)
@@ -34,7 +34,7 @@ test('a DO that is cancelled while its procedures are looked up is neither run n
 })
 
 test('a cancel that hits the cleanup after failed DDL does not end the session', async () => {
-  await using fake = await fakeSession({ gate: new FakeNodeApi() })
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
   const { backend, client } = fake
   let tidied = 0
   backend.script = (request) => {
@@ -48,7 +48,7 @@ test('a cancel that hits the cleanup after failed DDL does not end the session',
 })
 
 test('if the implicit BEGIN is cancelled, a write reports the cancel and a statement without writes succeeds', async () => {
-  await using fake = await fakeSession({ gate: new FakeNodeApi() })
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
   const { backend, client } = fake
   const cancelBegin = (statement: () => Buffer): void => {
     let begins = 0
@@ -65,7 +65,7 @@ test('if the implicit BEGIN is cancelled, a write reports the cancel and a state
 })
 
 test('a cancelled COMMIT of a transaction without writes leaves no transaction open', async () => {
-  await using fake = await fakeSession({ gate: new FakeNodeApi() })
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
   const { backend, client } = fake
   backend.script = (request) => {
     if (request === 'capture') return backend.returned(null)
@@ -76,11 +76,11 @@ test('a cancelled COMMIT of a transaction without writes leaves no transaction o
 })
 
 test('no COMMIT is sent while a cancel is in flight', async () => {
-  const gate = new FakeNodeApi()
+  const nodeApi = new FakeNodeApi()
   const taken = deferred<void>()
-  await using fake = await fakeSession({ gate, passCancel: () => taken.promise })
+  await using fake = await fakeSession({ nodeApi, passCancel: () => taken.promise })
   const { backend, client, session } = fake
-  gate.plans.push(async ({ participant }) => {
+  nodeApi.plans.push(async ({ participant }) => {
     await participant.commit()
     return { kind: 'committed', position: position(1), local: true }
   })

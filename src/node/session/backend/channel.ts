@@ -90,7 +90,7 @@ export interface RoundTripResult {
   readonly complete: Buffer | undefined
 }
 
-interface Cycle {
+interface RoundTrip {
   readonly options: RoundTripOptions
   result: { -readonly [Field in keyof RoundTripResult]: RoundTripResult[Field] }
   /** Set by `discard`. No further results of this cycle are forwarded. */
@@ -126,13 +126,13 @@ export class Channel {
   readonly #backend: BackendStream
   readonly #out: BufferedOutput
   readonly #hooks: ChannelHooks
-  #cycles: Cycle[] = []
+  #roundTrips: RoundTrip[] = []
   #pauseWanted = false
   #attentive = false
   #corks = 0
   #deferred: Buffer[] | undefined
   /** The error of a cancel that hit one of the agent's requests during the current client request. */
-  #unseenCancel: Buffer | undefined
+  #hiddenCancel: Buffer | undefined
   /** True if the last data read ended a cycle whose ReadyForQuery is not forwarded. */
   #endsUntold = false
   /** True if the frame that is arriving in parts is being forwarded. */
@@ -164,7 +164,7 @@ export class Channel {
   }
 
   get busy(): boolean {
-    return this.#cycles.length > 0
+    return this.#roundTrips.length > 0
   }
 
   /** Closes the connection. The backend rolls back any open transaction when it detects that. */
@@ -189,9 +189,11 @@ export class Channel {
   }
 
   #applyPause(): void {
-    const cycle = this.#cycles[0]
+    const roundTrip = this.#roundTrips[0]
     const paused =
-      this.#pauseWanted && !this.#attentive && (cycle === undefined || (cycle.options.show && !cycle.discarded))
+      this.#pauseWanted &&
+      !this.#attentive &&
+      (roundTrip === undefined || (roundTrip.options.show && !roundTrip.discarded))
     this.#backend.setPaused(paused)
   }
 
@@ -211,7 +213,7 @@ export class Channel {
         readyShown: false,
         complete: undefined,
       }
-      this.#cycles.push({ options, result, discarded: false, withheld: false, resolve, reject })
+      this.#roundTrips.push({ options, result, discarded: false, withheld: false, resolve, reject })
       if (this.#pauseWanted) this.#applyPause()
     })
   }
@@ -240,7 +242,7 @@ export class Channel {
 
   /** Stops forwarding the results of the open cycles. A frame that the client has partly received is completed. */
   discard(): void {
-    for (const cycle of this.#cycles) cycle.discarded = true
+    for (const roundTrip of this.#roundTrips) roundTrip.discarded = true
     this.#applyPause()
   }
 
@@ -266,33 +268,33 @@ export class Channel {
   }
 
   #frame(kind: number, buffer: Buffer, start: number, end: number, part: number): void {
-    const cycle = this.#cycles[0]
-    if (cycle?.options.sink !== undefined && isResult(kind)) {
+    const roundTrip = this.#roundTrips[0]
+    if (roundTrip?.options.sink !== undefined && isResult(kind)) {
       const isOurs =
         kind === backendType.notice && this.#hooks.handleAgentNotice(parseErrorFields(buffer.subarray(start + 5, end)))
-      if (!isOurs) cycle.options.sink(kind, buffer, start, end, part)
+      if (!isOurs) roundTrip.options.sink(kind, buffer, start, end, part)
       return
     }
     if ((part & Part.first) === 0) {
       if (this.#partShown) this.#out.append(buffer, start, end)
       return
     }
-    const shown = cycle !== undefined && cycle.options.show && !cycle.discarded
+    const shown = roundTrip !== undefined && roundTrip.options.show && !roundTrip.discarded
     switch (kind) {
       case backendType.ready:
         this.#ready(buffer, start, end)
         return
       case backendType.complete:
-        if (cycle) cycle.result.tag = readTag(buffer, start, end)
+        if (roundTrip) roundTrip.result.tag = readTag(buffer, start, end)
         break
       case backendType.value:
-        if (cycle) cycle.result.value = readFunctionValue(buffer.subarray(start, end))
+        if (roundTrip) roundTrip.result.value = readFunctionValue(buffer.subarray(start, end))
         break
       case backendType.error:
-        this.#error(cycle, buffer.subarray(start, end))
+        this.#error(roundTrip, buffer.subarray(start, end))
         return
       case backendType.notice:
-        this.#notice(cycle, buffer, start, end)
+        this.#notice(roundTrip, buffer, start, end)
         return
       case backendType.notification:
         this.#hooks.notified(buffer.subarray(start, end))
@@ -306,16 +308,16 @@ export class Channel {
         return
       }
       case backendType.copyIn:
-        cycle?.options.copyIn?.()
+        roundTrip?.options.copyIn?.()
         break
       default:
         break
     }
-    const instead = cycle?.options.track && tracked[kind] === 1 ? cycle.options.track(kind, shown) : undefined
+    const instead = roundTrip?.options.track && tracked[kind] === 1 ? roundTrip.options.track(kind, shown) : undefined
     this.#partShown = shown
     if (!shown) return
-    if (cycle.options.keepComplete && (kind === backendType.complete || kind === backendType.value)) {
-      cycle.result.complete = instead ?? buffer.subarray(start, end)
+    if (roundTrip.options.keepComplete && (kind === backendType.complete || kind === backendType.value)) {
+      roundTrip.result.complete = instead ?? buffer.subarray(start, end)
       this.defer()
       return
     }
@@ -327,48 +329,48 @@ export class Channel {
 
   /** Called when the client has its response. Later errors are no longer attributed to an earlier cancel. */
   requestEnded(): void {
-    this.#unseenCancel = undefined
+    this.#hiddenCancel = undefined
   }
 
   #ready(buffer: Buffer, start: number, end: number): void {
-    const cycle = this.#cycles.shift()
-    if (!cycle) return
-    cycle.result.status = buffer[end - 1] ?? 0
-    if (!cycle.result.error && cycle.result.status !== Status.failed) this.#unseenCancel = undefined
-    this.#endsUntold = !cycle.options.ready
-    if (cycle.options.ready && !cycle.discarded && !cycle.withheld) {
-      cycle.result.readyShown = true
+    const roundTrip = this.#roundTrips.shift()
+    if (!roundTrip) return
+    roundTrip.result.status = buffer[end - 1] ?? 0
+    if (!roundTrip.result.error && roundTrip.result.status !== Status.failed) this.#hiddenCancel = undefined
+    this.#endsUntold = !roundTrip.options.ready
+    if (roundTrip.options.ready && !roundTrip.discarded && !roundTrip.withheld) {
+      roundTrip.result.readyShown = true
       this.#out.append(buffer, start, end)
     }
-    cycle.resolve(cycle.result)
+    roundTrip.resolve(roundTrip.result)
     if (this.#pauseWanted) this.#applyPause()
-    if (this.#cycles.length === 0) this.#hooks.idle()
+    if (this.#roundTrips.length === 0) this.#hooks.idle()
   }
 
-  #error(cycle: Cycle | undefined, frame: Buffer): void {
+  #error(roundTrip: RoundTrip | undefined, frame: Buffer): void {
     const fields = parseErrorFields(frame.subarray(5))
-    if (!cycle) return
+    if (!roundTrip) return
     // A cycle with a sink may carry other clients' statements.
-    if (!cycle.options.sink) {
-      if (this.#unseenCancel && (fields.sqlState === '25P02' || fields.sqlState === '25006'))
-        return this.#error(cycle, this.#unseenCancel)
-      this.#unseenCancel = !cycle.options.show && isCancel(fields) ? frame : undefined
+    if (!roundTrip.options.sink) {
+      if (this.#hiddenCancel && (fields.sqlState === '25P02' || fields.sqlState === '25006'))
+        return this.#error(roundTrip, this.#hiddenCancel)
+      this.#hiddenCancel = !roundTrip.options.show && isCancel(fields) ? frame : undefined
     }
-    cycle.result.error = fields
-    cycle.result.errorFrame = frame
+    roundTrip.result.error = fields
+    roundTrip.result.errorFrame = frame
     this.#hooks.onBackendError()
-    cycle.options.track?.(backendType.error, false)
-    cycle.options.failed?.()
-    if (!cycle.options.show || cycle.discarded) return
-    const shown = cycle.options.error ? cycle.options.error(fields, frame) : frame
+    roundTrip.options.track?.(backendType.error, false)
+    roundTrip.options.failed?.()
+    if (!roundTrip.options.show || roundTrip.discarded) return
+    const shown = roundTrip.options.error ? roundTrip.options.error(fields, frame) : frame
     if (shown) this.#out.push(shown)
-    else cycle.withheld = true
+    else roundTrip.withheld = true
   }
 
-  #notice(cycle: Cycle | undefined, buffer: Buffer, start: number, end: number): void {
+  #notice(roundTrip: RoundTrip | undefined, buffer: Buffer, start: number, end: number): void {
     const fields = parseErrorFields(buffer.subarray(start + 5, end))
-    if (this.#hooks.handleAgentNotice(fields) || cycle?.discarded) return
-    const hook = cycle?.options.notice
+    if (this.#hooks.handleAgentNotice(fields) || roundTrip?.discarded) return
+    const hook = roundTrip?.options.notice
     if (!hook) return this.#out.append(buffer, start, end)
     const frame = hook(fields, buffer.subarray(start, end))
     if (frame) this.#out.push(frame)
@@ -380,10 +382,10 @@ export class Channel {
   }
 
   #close(): void {
-    const cycles = this.#cycles
-    this.#cycles = []
+    const roundTrips = this.#roundTrips
+    this.#roundTrips = []
     this.#hooks.closed(this.#backend.fatal)
-    for (const cycle of cycles) cycle.reject(new BackendLost())
+    for (const roundTrip of roundTrips) roundTrip.reject(new BackendLost())
   }
 }
 

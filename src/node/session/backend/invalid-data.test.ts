@@ -57,7 +57,7 @@ test(`invalid data from a backend ends at most its own session (seed ${seed})`, 
   const random = createRandom(seed).int
   let answered = 0
   for (let round = 0; round < runs; round++) {
-    await using fake = await fakeSession({ gate: new FakeNodeApi() })
+    await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
     let sane = random(6)
     fake.backend.script = (request, backend) => {
       if (sane-- > 0) return undefined
@@ -87,7 +87,7 @@ describe('a backend that dies in the middle of a row', () => {
   }
 
   test('closes the connection after a partly sent row, without appending an error to it', async () => {
-    await using fake = await fakeSession({ gate: new FakeNodeApi() })
+    await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
     fake.backend.script = (request) => (request.startsWith('select') ? half(bufferedBytesMax) : undefined)
     fake.client.send(query('select 1'))
     let bytes = 0
@@ -101,7 +101,7 @@ describe('a backend that dies in the middle of a row', () => {
   })
 
   test('discards a partial row that is still buffered, and sends the client the error', async () => {
-    await using fake = await fakeSession({ gate: new FakeNodeApi() })
+    await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
     fake.backend.script = (request) => (request.startsWith('select') ? half(100) : undefined)
     fake.client.send(query('select 1'))
     await eventually('the backend was asked', () =>

@@ -52,12 +52,12 @@ test('the requested read-only setting is recorded instead of forwarded, and its 
       ['work_mem', '1MB'],
       ['timezone', 'UTC'],
     ],
-    readOnlyWish: true,
+    requestedReadOnly: true,
     pooled: undefined,
-    visiting: false,
+    forwarded: false,
     replication: false,
   })
-  assert.equal(ask({}).readOnlyWish, false)
+  assert.equal(ask({}).requestedReadOnly, false)
   refuses({ settings: [['default_transaction_read_only', 'perhaps']] }, '22023')
 })
 
@@ -96,9 +96,9 @@ test('a pool’s connection id is validated and never forwarded to the server', 
   const pooled = ask({ settings: [['allwrite.connection', '0123456789abcdef0123456789abcdef']] })
   assert.deepEqual(pooled, {
     settings: [],
-    readOnlyWish: false,
+    requestedReadOnly: false,
     pooled: '0123456789abcdef0123456789abcdef',
-    visiting: false,
+    forwarded: false,
     replication: false,
   })
   assert.equal(ask({ settings: [['allwrite.connection', '']] }).pooled, '')

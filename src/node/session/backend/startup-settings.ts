@@ -15,14 +15,14 @@ export interface StartupSettings {
   /** For the backend's start-up packet, in order; without `default_transaction_read_only`. */
   readonly settings: readonly (readonly [name: string, value: string])[]
   /** The client's requested `default_transaction_read_only`. */
-  readonly readOnlyWish: boolean
+  readonly requestedReadOnly: boolean
   /**
    * Set if the client is a pool. The agent then reports possible changes to session state, and counts the connection's
    * transactions under this name unless it is empty (ADR 28, 29).
    */
   readonly pooled: string | undefined
   /** The client is another node. */
-  readonly visiting: boolean
+  readonly forwarded: boolean
   /**
    * True if the client requests a WAL sender for its database. The first entry of `settings` then requests it from the
    * server.
@@ -65,23 +65,23 @@ const fieldNames: ReadonlySet<string> = new Set(['user', 'database', 'options', 
 export const parseStartupSettings = (startup: StartupMessage, readOnlyDefault = false): StartupSettings => {
   const replication = wantsReplication(startup.replication)
   const settings: (readonly [string, string])[] = replication ? [['replication', 'database']] : []
-  let readOnlyWish = readOnlyDefault
+  let requestedReadOnly = readOnlyDefault
   let pooled: string | undefined
-  let visiting = false
+  let forwarded = false
   // PostgreSQL applies the options first, then the packet's other parameters; the last one wins.
   for (const [name, value] of [...parseOptions(startup.options), ...startup.settings]) {
     const known = checkedName(name)
     if (known === poolParameter) pooled = checkedConnection(value)
-    else if (known === forwardingParameter) visiting = true
+    else if (known === forwardingParameter) forwarded = true
     else if (known === proxyTokenParameter) continue
-    else if (known === readOnlyName) readOnlyWish = parseBoolean(known, value)
+    else if (known === readOnlyName) requestedReadOnly = parseBoolean(known, value)
     else {
       refuseUnsafe(known, value)
       settings.push([known, value])
     }
   }
   // Only statements of sessions that may write are forwarded.
-  return { settings, readOnlyWish: readOnlyWish && !visiting, pooled, visiting, replication }
+  return { settings, requestedReadOnly: requestedReadOnly && !forwarded, pooled, forwarded, replication }
 }
 
 const checkedConnection = (value: string): string => {

@@ -6,13 +6,13 @@ import { fakeSession } from '../testing/fake-backend.ts'
 import { FakeNodeApi } from '../testing/fixtures.ts'
 
 test('after a statement that might have created a temporary object, the server is queried once', async () => {
-  const gate = new FakeNodeApi()
-  await using fake = await fakeSession({ gate })
+  const nodeApi = new FakeNodeApi()
+  await using fake = await fakeSession({ nodeApi })
   let schema = '0'
   fake.backend.script = (request, backend) => (request === 'temporary schema' ? backend.returned(schema) : undefined)
   const asked: number[] = []
   const run = async (text: string): Promise<void> => {
-    gate.plans.push(async ({ participant }) => {
+    nodeApi.plans.push(async ({ participant }) => {
       await participant.commit()
       return { kind: 'committed', position: position(1), local: true }
     })

@@ -44,7 +44,7 @@ interface Waiting {
 }
 
 export class BatchQueues {
-  readonly #lanes = new Map<string, Lane>()
+  readonly #batchQueues = new Map<string, Queue>()
   readonly #tables: BatchableTables
 
   constructor(tables: BatchableTables) {
@@ -62,12 +62,12 @@ export class BatchQueues {
    */
   join(member: BatchedStatement, { word, context }: Settings): Promise<BatchedResult> {
     const key = `${word} ${context}`
-    let lane = this.#lanes.get(key)
-    if (lane === undefined) {
-      lane = new Lane(context, () => this.#lanes.delete(key))
-      this.#lanes.set(key, lane)
+    let queue = this.#batchQueues.get(key)
+    if (queue === undefined) {
+      queue = new Queue(context, () => this.#batchQueues.delete(key))
+      this.#batchQueues.set(key, queue)
     }
-    const joined = lane
+    const joined = queue
     member.core.onCancel = () => joined.cancel(member)
     return joined.join(member).finally(() => {
       member.core.onCancel = undefined
@@ -82,12 +82,12 @@ interface Group {
   readonly leader: Waiting
 }
 
-class Lane {
+class Queue {
   readonly #context: string
   readonly #onEmpty: () => void
   #waiting: Waiting[] = []
   readonly #groups = new Set<Group>()
-  readonly #pace = new BatchingDelay()
+  readonly #batchingDelay = new BatchingDelay()
   /** True if new statements must wait for the transaction in progress. */
   #busy = false
   /** The session that ran the last transaction. Its backend has warm caches. */
@@ -120,18 +120,18 @@ class Lane {
       if (running === undefined) continue
       running.cancelled = true
       const { core } = leader.member
-      if (core.state !== 'submitted' && core.channel.busy) void core.brute.passCancel()
+      if (core.state !== 'submitted' && core.channel.busy) void core.bruteForce.passCancel()
     }
   }
 
   /** Starts the next transaction, either now or when the expected statements have arrived. */
   #next(): void {
     if (this.#busy || this.#waiting.length === 0) return
-    const waitMs = this.#waiting.length >= membersMax ? 0 : this.#pace.waitMs(this.#waiting.length)
+    const waitMs = this.#waiting.length >= membersMax ? 0 : this.#batchingDelay.waitMs(this.#waiting.length)
     if (waitMs > 0) {
       this.#timer ??= setTimeout(() => {
         this.#timer = undefined
-        this.#pace.stopWaiting()
+        this.#batchingDelay.stopWaiting()
         this.#next()
       }, waitMs)
       return
@@ -160,11 +160,11 @@ class Lane {
     const timer = setTimeout(() => {
       // A submitted transaction waits for no row lock or statement, only for the commit order.
       if (core.state !== 'submitted') letOn()
-    }, this.#pace.slowMs)
+    }, this.#batchingDelay.slowMs)
     void this.#run(group).then(() => {
       clearTimeout(timer)
       this.#groups.delete(group)
-      this.#pace.ran(
+      this.#batchingDelay.ran(
         members.map((waiting) => waiting.member.core),
         performance.now() - startedMs,
       )
@@ -183,7 +183,7 @@ class Lane {
     try {
       const { answered, conflicts } = await transaction.run(this.#careful === 0)
       // Another client's cancel must not hit what the leader runs next.
-      if (core.brute.passing) await core.brute.passing
+      if (core.bruteForce.passing) await core.bruteForce.passing
       this.#careful = conflicts > 0 ? carefulRuns : Math.max(0, this.#careful - 1)
       for (const { resolve, cancelled } of members) resolve(answered ? 'answered' : cancelled ? 'cancelled' : 'alone')
     } catch (thrown) {

@@ -41,7 +41,7 @@ const serializationFailure = '40001'
 
 const noTypes = Buffer.alloc(2)
 const beginSql = Buffer.from('BEGIN READ WRITE')
-const patienceSql = Buffer.from(`SET LOCAL lock_timeout = ${lockMs}`)
+const timeoutSql = Buffer.from(`SET LOCAL lock_timeout = ${lockMs}`)
 const immediateSql = Buffer.from('SET CONSTRAINTS ALL IMMEDIATE')
 /** Counts the transaction for its pooled connections, unless it wrote nothing. */
 const countSql = Buffer.from(
@@ -116,8 +116,8 @@ export class BatchTransaction {
       const result = await this.#attempt(hurried && conflicts === 0)
       if (result === 'answered') return { answered: true, conflicts }
       if (result === 'failed') break
-      this.#core.options.gate.countRetry()
-      if (result.position !== undefined) await this.#core.options.gate.whenApplied(result.position)
+      this.#core.options.nodeApi.countRetry()
+      if (result.position !== undefined) await this.#core.options.nodeApi.whenApplied(result.position)
     }
     return { answered: false, conflicts }
   }
@@ -132,18 +132,18 @@ export class BatchTransaction {
       const captured = await (hurried ? this.#capture(this.#statements(), this.#members) : this.#inSteps())
       if (captured === undefined) {
         await core.rollbackImplicit()
-        return this.#error === undefined ? 'failed' : await this.#tell(this.#error)
+        return this.#error === undefined ? 'failed' : await this.#report(this.#error)
       }
       const failure = await core.ending.endCaptured(captured)
       if (failure === undefined) return 'answered'
-      return failure.kind === 'conflict' ? failure.conflict : await this.#tell(failure)
+      return failure.kind === 'conflict' ? failure.conflict : await this.#report(failure)
     } catch (thrown) {
       if (!(thrown instanceof TransactionAborted)) throw thrown
       return (await core.aborted()) ?? 'failed'
     }
   }
 
-  async #tell({ fields, frame }: SharedError): Promise<'answered' | 'failed'> {
+  async #report({ fields, frame }: SharedError): Promise<'answered' | 'failed'> {
     const [only, ...more] = this.#members
     // Only the unbatched path applies a remedy, or retries after a recent remote change.
     if (only === undefined || more.length > 0 || firstResult(this.#core.hooks.remedyOf, fields)) return 'failed'
@@ -157,10 +157,10 @@ export class BatchTransaction {
   async #begin(): Promise<void> {
     const core = this.#core
     this.#error = undefined
-    const { gate } = core.options
+    const { nodeApi } = core.options
     // A local transaction may be about to release a row lock. The read position must include its position.
-    const committing = gate.committing()
-    if (committing > gate.applied()) await gate.whenApplied(committing)
+    const committing = nodeApi.committing()
+    if (committing > nodeApi.applied()) await nodeApi.whenApplied(committing)
     core.beginRequest()
     core.work = initialEffects('BEGIN READ WRITE')
     core.recordEarlyPosition()
@@ -175,21 +175,21 @@ export class BatchTransaction {
 
   /** Sends these messages followed by the capture call. Returns undefined if the transaction must be rolled back. */
   async #capture(batch: PreparedBatch, members: readonly BatchedStatement[]): Promise<Captured | undefined> {
-    const { gate } = this.#core.options
-    const nonce = gate.captureNonce()
+    const { nodeApi } = this.#core.options
+    const nonce = nodeApi.captureNonce()
     let captured: Captured | undefined
     try {
-      const late = gate.applied()
+      const late = nodeApi.applied()
       this.#count(batch)
       const { answer, values, capture } = await this.#exchangeCapturing(nonce, batch, members)
       if (answer.error !== undefined || this.#members.some(({ tooLong }) => tooLong)) return undefined
-      if (this.#core.brute.passing) await this.#core.waitForCancels()
+      if (this.#core.bruteForce.passing) await this.#core.waitForCancels()
       const [xid, locks] = capture?.split(' ') ?? []
       if (xid !== undefined) this.#counted(values[0])
       captured = { nonce, late, xid, locks, transactions: this.#members.length }
       return captured
     } finally {
-      if (captured === undefined) gate.discardNonce(nonce)
+      if (captured === undefined) nodeApi.discardNonce(nonce)
     }
   }
 
@@ -262,7 +262,7 @@ export class BatchTransaction {
   #first(): readonly Buffer[] {
     return [
       beginSql,
-      ...(this.#members.length > 1 ? [patienceSql] : []),
+      ...(this.#members.length > 1 ? [timeoutSql] : []),
       ...(this.#core.options.hasDeferrable() ? [immediateSql] : []),
     ]
   }

@@ -25,7 +25,7 @@ const type = batchTypes
 
 /** The places where autocommit statements are batched: this node's queues, or the affinity node of their tables. */
 export interface BatchingServices {
-  readonly lanes: BatchQueues
+  readonly batchQueues: BatchQueues
   readonly visits?: WriteForwarding | undefined
 }
 
@@ -42,7 +42,7 @@ export interface WriteForwarding {
    */
   run(
     member: BatchedStatement,
-    home: NodeAddress,
+    affinityNode: NodeAddress,
     settings: Settings,
   ): Promise<{ readonly shared: BatchedResult; readonly position?: Position | undefined } | undefined>
 }
@@ -50,17 +50,17 @@ export interface WriteForwarding {
 export class SessionBatching {
   readonly #core: Core
   readonly #consistency: Consistency
-  readonly #visiting: boolean
-  readonly #meeting: BatchingServices | undefined
+  readonly #forwarded: boolean
+  readonly #batching: BatchingServices | undefined
   /** The Parse message of the client's unnamed statement, if the client's own backend has not received it yet. */
   #unparsed: Buffer | undefined
 
-  /** @param visiting true if the client is another node. Its statements are either batched or rejected */
-  constructor(core: Core, consistency: Consistency, visiting: boolean, meeting: BatchingServices | undefined) {
+  /** @param forwarded true if the client is another node. Its statements are either batched or rejected */
+  constructor(core: Core, consistency: Consistency, forwarded: boolean, batching: BatchingServices | undefined) {
     this.#core = core
     this.#consistency = consistency
-    this.#visiting = visiting
-    this.#meeting = meeting
+    this.#forwarded = forwarded
+    this.#batching = batching
   }
 
   /**
@@ -68,10 +68,12 @@ export class SessionBatching {
    * not have applied the previous one's writes.
    */
   willForward(first: ClientFrame): boolean {
-    if (!this.#consistency.onlyAtLeast || this.#meeting?.visits === undefined) return false
+    if (!this.#consistency.onlyAtLeast || this.#batching?.visits === undefined) return false
     if (first.type !== type.bind && first.type !== type.parse) return false
     const member = batchedStatementFromExtended(this.#core, first)
-    return member !== undefined && this.#mayShare(member.statement) && this.#meeting.visits.homeOf(member) !== undefined
+    return (
+      member !== undefined && this.#mayShare(member.statement) && this.#batching.visits.homeOf(member) !== undefined
+    )
   }
 
   /**
@@ -90,7 +92,7 @@ export class SessionBatching {
     if (first.type !== type.bind && first.type !== type.parse) return false
     const member = batchedStatementFromExtended(this.#core, first)
     if (member === undefined || !this.#mayShare(member.statement) || !(await this.#join(member))) {
-      if (this.#visiting) this.#core.failure = runsAlone()
+      if (this.#forwarded) this.#core.failure = runsAlone()
       return false
     }
     for (let i = 0; i < member.more; i++) this.#core.input.take()
@@ -114,8 +116,9 @@ export class SessionBatching {
 
   #mayShare(statement: WriteStatement): boolean {
     const core = this.#core
-    const lanes = this.#meeting?.lanes
-    if (lanes === undefined || core.state !== 'idle' || core.temporaryObjects || core.settings.seeded) return false
+    const batchQueues = this.#batching?.batchQueues
+    if (batchQueues === undefined || core.state !== 'idle' || core.temporaryObjects || core.settings.seeded)
+      return false
     if (
       core.pendingConflict !== undefined ||
       core.guardBroken ||
@@ -126,8 +129,8 @@ export class SessionBatching {
       return false
     if (firstResult(core.hooks.delays, statement)) return false
     const targets = this.#targets(statement)
-    if (targets === undefined || !lanes.allow(targets) || core.conditions().length > 0) return false
-    return core.settings.current !== undefined || core.settings.due || this.#visiting
+    if (targets === undefined || !batchQueues.allow(targets) || core.conditions().length > 0) return false
+    return core.settings.current !== undefined || core.settings.due || this.#forwarded
   }
 
   #targets(statement: WriteStatement): WriteStatement['sharedTargets'] {
@@ -141,8 +144,8 @@ export class SessionBatching {
     const core = this.#core
     if (core.settings.current === undefined) await core.settings.refresh()
     const settings = core.settings.current
-    if (settings === undefined || this.#meeting === undefined) return false
-    const result = (await this.#visit(member, settings)) ?? (await this.#meeting.lanes.join(member, settings))
+    if (settings === undefined || this.#batching === undefined) return false
+    const result = (await this.#forward(member, settings)) ?? (await this.#batching.batchQueues.join(member, settings))
     if (result === 'alone') return false
     if (result === 'answered') member.sendResponse()
     else {
@@ -153,11 +156,11 @@ export class SessionBatching {
   }
 
   /** Forwards the statement if its affinity node is another node. Returns undefined if it must run on this node. */
-  async #visit(member: BatchedStatement, settings: Settings): Promise<BatchedResult | undefined> {
-    const visits = this.#meeting?.visits
-    const home = visits?.homeOf(member)
-    if (visits === undefined || home === undefined) return undefined
-    const { shared, position } = (await visits.run(member, home, settings)) ?? {}
+  async #forward(member: BatchedStatement, settings: Settings): Promise<BatchedResult | undefined> {
+    const forwarding = this.#batching?.visits
+    const affinityNode = forwarding?.homeOf(member)
+    if (forwarding === undefined || affinityNode === undefined) return undefined
+    const { shared, position } = (await forwarding.run(member, affinityNode, settings)) ?? {}
     if (position !== undefined) this.#consistency.atLeast(position)
     else if (this.#consistency.due) await this.#consistency.beforeRequest()
     return shared

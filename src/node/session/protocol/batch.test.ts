@@ -13,11 +13,11 @@ test('a very large batch is read in order and yields to other sessions', async (
   reader.start({ frames: [...Array.from({ length: count }, () => message), end], complete: true })
   let turns = 0
   let over = false
-  const turn = (): void => {
+  const reservation = (): void => {
     turns++
-    if (!over) setImmediate(turn)
+    if (!over) setImmediate(reservation)
   }
-  setImmediate(turn)
+  setImmediate(reservation)
   for (let n = 0; n < count; n++) {
     assert(reader.hasSync)
     assert.equal(await reader.next(), message)

@@ -67,7 +67,7 @@ export class CopyWatch {
    */
   async relay(early: () => ClientFrame | undefined = () => undefined): Promise<void> {
     const core = this.#core
-    core.brute.onAbort = () => this.#wake()
+    core.bruteForce.onAbort = () => this.#wake()
     try {
       // Keep waiting after an abort: if the cancel came too early, the COPY still starts and the agent must end it.
       while (!this.#started && !this.#over && !core.channel.lost) {
@@ -77,7 +77,7 @@ export class CopyWatch {
       }
       if (this.#started) await this.#pump(early)
     } finally {
-      core.brute.onAbort = undefined
+      core.bruteForce.onAbort = undefined
     }
   }
 

@@ -59,7 +59,7 @@ export class FastPathBatches {
     )
       return undefined
     const found: Found = { plans: [], bound: '' }
-    const frames = this.#look(first, found)
+    const frames = this.#poll(first, found)
     if (frames === 0) return undefined
     if (core.state === 'idle') return this.#answered(this.#send(first, frames, asItComes))
     core.names.bind('', found.bound)
@@ -93,7 +93,7 @@ export class FastPathBatches {
    * Returns the number of frames up to the Sync if all have arrived and all use the unnamed portal for eligible
    * statements. Otherwise returns 0.
    */
-  #look(first: ClientFrame, found: Found): number {
+  #poll(first: ClientFrame, found: Found): number {
     const core = this.#core
     let frame: ClientFrame | undefined = first
     let bound: Plan | undefined
@@ -131,14 +131,16 @@ export class FastPathBatches {
     const statement = names.statement(name)
     if (statement?.kind === 'harmless') {
       const read = planOf(statement)
-      return read.wish === undefined ? read : undefined
+      return read.readOnlyEffect === undefined ? read : undefined
     }
     if (state === 'idle' || statement?.kind !== 'write' || firstResult(this.#core.hooks.delays, statement))
       return undefined
     const { locksOnly, schemaTables, shownTag, notice } = statement
     if (locksOnly || schemaTables !== undefined || shownTag !== undefined || notice !== undefined) return undefined
     const plan = planOf(statement)
-    return plan.kind === 'run' && !plan.changes && !plan.wish && !plan.followUp && !plan.needsBlock ? plan : undefined
+    return plan.kind === 'run' && !plan.changes && !plan.readOnlyEffect && !plan.followUp && !plan.needsBlock
+      ? plan
+      : undefined
   }
 }
 

@@ -24,20 +24,20 @@ const done: RequestResult = { kind: 'done', answered: false }
 async function call(core: Core, frame: ClientFrame): Promise<RequestResult> {
   await core.restoreGuard()
   if (await reportPendingError(core, undefined)) return done
-  const wraps = core.state === 'idle'
-  const sending = { wraps, holds: false, goesOn: false }
-  const options = { show: true, ready: false, keepComplete: wraps }
+  const opensImplicit = core.state === 'idle'
+  const sending = { opensImplicit, holds: false, goesOn: false }
+  const options = { show: true, ready: false, keepComplete: opensImplicit }
   const oid = frame.bytes.length >= oidAt + 4 ? frame.bytes.readUInt32BE(oidAt) : 0
   const plan = firstResult(core.hooks.planOfCall, oid) ?? opaquePlan
   const answer = await sendPlans(core, [plan], sending, () => core.exchange(frame.bytes, options))
   if (!answer) return done
   if (answer.error) {
-    if (wraps) await core.rollbackImplicit()
+    if (opensImplicit) await core.rollbackImplicit()
     else core.followStatus(answer)
     return done
   }
   core.followStatus(answer)
-  if (!wraps) return done
+  if (!opensImplicit) return done
   const failure = await core.end()
   if (failure?.kind === 'conflict') return { kind: 'conflict', conflict: failure.conflict, retryable: false }
   const frameToShow = failure ? failure.frame : answer.complete

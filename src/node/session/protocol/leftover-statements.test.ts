@@ -7,8 +7,8 @@ import { fakeSession } from '../testing/fake-backend.ts'
 import { eventually, show, FakeNodeApi } from '../testing/fixtures.ts'
 
 test('a named statement is retried under the same name if its transaction is aborted during BEGIN', async () => {
-  const gate = new FakeNodeApi()
-  await using fake = await fakeSession({ gate })
+  const nodeApi = new FakeNodeApi()
+  await using fake = await fakeSession({ nodeApi })
   const { backend, client } = fake
   let silent = true
   let prepared = true
@@ -19,7 +19,7 @@ test('a named statement is retried under the same name if its transaction is abo
   }
   client.send(parse('p', 'update t set v = 1'), bindPlain('', 'p'), execute(''), sync)
   await eventually('all is sent', () => backend.requests.includes('capture'))
-  const [participant] = gate.participants.values()
+  const [participant] = nodeApi.participants.values()
   const lost = participant?.abort({
     table: 'public.t',
     key: undefined,

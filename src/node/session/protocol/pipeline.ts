@@ -56,7 +56,7 @@ const type = batchTypes
 /** Runs one batch, from its first message to the response to its Sync. */
 export async function runPipeline(core: Core, first: ClientFrame, procedures: ProcedureRunner): Promise<void> {
   const batch = collectBatch(core, first)
-  const unit = new BatchUnit(core, procedures, batch instanceof Promise ? await batch : batch)
+  const unit = new BatchRequest(core, procedures, batch instanceof Promise ? await batch : batch)
   // If an abort arrived meanwhile, the batch's first executed statement must report it, not its first Parse.
   if (core.aborting) await core.aborted()
   await runRequest(core, () => unit.attempt())
@@ -65,7 +65,7 @@ export async function runPipeline(core: Core, first: ClientFrame, procedures: Pr
   if (core.state === 'idle') core.names.transactionEnded()
 }
 
-class BatchUnit extends Execution {
+class BatchRequest extends Execution {
   readonly #procedures: ProcedureRunner
   readonly #batch: Batch
   #segment = new Segment()
@@ -99,13 +99,13 @@ class BatchUnit extends Execution {
     try {
       const result = await this.#run()
       lost = result.kind === 'conflict'
-      return result.kind === 'conflict' && !this.#reader.hasSync ? await this.#tell(result.conflict) : result
+      return result.kind === 'conflict' && !this.#reader.hasSync ? await this.#report(result.conflict) : result
     } catch (thrown) {
       if (!(thrown instanceof TransactionAborted) || this.#reader.hasSync) throw thrown
       const conflict = await core.aborted()
       if (!conflict) throw thrown
       core.pendingConflict = undefined
-      return await this.#tell(conflict)
+      return await this.#report(conflict)
     } finally {
       core.ending.dropAhead(lost)
     }
@@ -129,7 +129,7 @@ class BatchUnit extends Execution {
   }
 
   /** Reports a conflict to a client that is waiting in the middle of its batch, before it sends Sync. */
-  #tell(conflict: Conflict): Promise<RequestResult> {
+  #report(conflict: Conflict): Promise<RequestResult> {
     this.core.out.push(errorFrame(conflictError(conflict)))
     return this.skip()
   }
@@ -197,9 +197,9 @@ class BatchUnit extends Execution {
     const [only, second] = statements
     // The server rejects a Parse with several statements. Mark it invalid so that it never runs, whatever the server
     // responds.
-    const judged: ClassifiedStatement = only && !second ? only : { kind: 'invalid', text, tag: '', offset: 0 }
+    const classified: ClassifiedStatement = only && !second ? only : { kind: 'invalid', text, tag: '', offset: 0 }
     const mayAsk = core.state !== 'failed' || core.pendingConflict !== undefined || core.failure !== undefined
-    const refused = mayAsk && isRefusable(judged) ? planOf(judged) : undefined
+    const refused = mayAsk && isRefusable(classified) ? planOf(classified) : undefined
     if (refused?.kind === 'refuse') return this.#refuseParse(refused.error)
     const parsed = (statement: ClassifiedStatement, sent: string): undefined => {
       const kept = statement.kind === 'begin' ? { ...statement, text: sent } : statement
@@ -210,13 +210,13 @@ class BatchUnit extends Execution {
     }
     const asWritten = (statement: ClassifiedStatement) =>
       parsed(statement, sentText(statement, text, core.readOnlySetting.value))
-    if (judged.kind !== 'write' || judged.endsTransactions !== true) return asWritten(judged)
+    if (classified.kind !== 'write' || classified.endsTransactions !== true) return asWritten(classified)
     // Only instrumented SQL may run outside the agent's transactions, however the procedures change later.
-    const { endsTransactions: _, ...ordinary } = judged
+    const { endsTransactions: _, ...ordinary } = classified
     if (core.state === 'failed') return asWritten(ordinary)
-    return this.#procedures.instrument(judged).then((instrumented) => {
+    return this.#procedures.instrument(classified).then((instrumented) => {
       if (instrumented instanceof AllwriteError) return this.#refuseParse(instrumented)
-      return instrumented === undefined ? asWritten(ordinary) : parsed(judged, instrumented)
+      return instrumented === undefined ? asWritten(ordinary) : parsed(classified, instrumented)
     })
   }
 
@@ -246,8 +246,8 @@ class BatchUnit extends Execution {
     return this.execute(plan)
   }
 
-  protected get inWrap(): boolean {
-    return this.core.state === 'wrap' || (this.core.state === 'idle' && this.#segment.needsWrap)
+  protected get inImplicit(): boolean {
+    return this.core.state === 'wrap' || (this.core.state === 'idle' && this.#segment.needsImplicit)
   }
 
   protected get alone(): boolean {
@@ -278,7 +278,7 @@ class BatchUnit extends Execution {
 
   #add(plan: Plan): Steps {
     const segment = this.#segment
-    segment.needsWrap ||= plan.wraps
+    segment.needsImplicit ||= plan.opensImplicit
     segment.execute(this.#bytes, plan)
     if (plan.kind === 'copy') return this.#send(false, new CopyWatch(this.core))
     if (plan.kind !== 'run' || plan.followUp === undefined) return undefined
@@ -312,19 +312,19 @@ class BatchUnit extends Execution {
     if (core.pendingConflict && segment.onlyPrepares)
       return (await prepareWithPendingError(core, segment)) ? undefined : this.skip()
     // If the batch continues, its portals need a transaction that survives the agent's Sync.
-    const wraps =
+    const opensImplicit =
       core.state === 'idle' &&
-      (segment.needsWrap || (!last && !this.#queried && segment.usesPortal && !segment.controls))
+      (segment.needsImplicit || (!last && !this.#queried && segment.usesPortal && !segment.controls))
     let locks: (() => void) | undefined
     try {
-      const sending = { wraps, holds: this.repeatable && !this.#sent, goesOn: false }
+      const sending = { opensImplicit, holds: this.repeatable && !this.#sent, goesOn: false }
       const answer = await sendPlans(core, segment.runs, sending, (locking) => {
         locks = locking
         this.#sent = true
         if (last) core.reportReadOnlySetting()
         const options: RoundTripOptions = {
           show: true,
-          ready: last && !segment.runs.some(changesWish),
+          ready: last && !segment.runs.some(changesReadOnlySetting),
           track: segment.track(core, locking),
           error: (fields, frame) => errorForClient(core, 0, fields, frame),
           // The client's BEGIN runs inside the agent's implicit transaction. Hide the resulting warning.
@@ -364,11 +364,11 @@ class BatchUnit extends Execution {
    */
   async #query(frame: ClientFrame): Promise<RequestResult> {
     const { core } = this
-    const wraps = this.inWrap
+    const opensImplicit = this.inImplicit
     this.#queried = true
     const failed = await this.flush()
     if (failed) return failed
-    if (!wraps) {
+    if (!opensImplicit) {
       core.input.putBack(frame)
       return answered
     }
@@ -381,7 +381,7 @@ class BatchUnit extends Execution {
   async #finish(bytes: Buffer): Promise<RequestResult> {
     const { core } = this
     const segment = this.#segment
-    if (this.inWrap) {
+    if (this.inImplicit) {
       const failed = segment.empty ? undefined : await this.#send(false, undefined, true)
       if (failed) return failed
       const failure = await core.end(false, [])
@@ -418,7 +418,7 @@ class BatchUnit extends Execution {
    * Sends the "no transaction in progress" warning from the agent. The server cannot produce it, because the portal
    * ends with the transaction.
    */
-  protected async endWrap({ statement: { kind, chain } }: EndPlan): Promise<Step> {
+  protected async endImplicit({ statement: { kind, chain } }: EndPlan): Promise<Step> {
     const { core } = this
     const tag = kind === 'commit' ? 'COMMIT' : 'ROLLBACK'
     if (chain) return this.refuse(needsTransactionBlockError(`${tag} AND CHAIN`))
@@ -473,4 +473,4 @@ function parseOf(name: string, sql: string, types: Buffer, encoding: TextEncodin
 const isRefusable = ({ kind }: ClassifiedStatement): boolean => kind === 'refused' || kind === 'guard_setting'
 
 const hidesBegin = { notice: withoutNotice('25001') }
-const changesWish = ({ wish }: Plan): boolean => wish !== undefined
+const changesReadOnlySetting = ({ readOnlyEffect }: Plan): boolean => readOnlyEffect !== undefined

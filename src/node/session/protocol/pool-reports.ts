@@ -15,9 +15,9 @@ import type { Core } from '../core.ts'
 export function reportCommit(core: Core, count: string | undefined): void {
   if (core.pooled === undefined) return
   if (count !== undefined) core.out.pushFact(parameterStatus('allwrite.transactions', count))
-  const { gate } = core.options
-  const committing = gate.committing()
-  const applied = gate.applied()
+  const { nodeApi } = core.options
+  const committing = nodeApi.committing()
+  const applied = nodeApi.applied()
   reportPosition(core, committing > applied ? committing : applied)
 }
 
@@ -32,7 +32,7 @@ export const reportSequenceValues = (core: Core, values: string): void =>
  * Reports the visible position before a notification, because the client may look for the notified change on any node.
  */
 export function reportNotifyPosition(core: Core): void {
-  if (core.pooled !== undefined) reportPosition(core, core.options.gate.visible())
+  if (core.pooled !== undefined) reportPosition(core, core.options.nodeApi.visible())
 }
 
 /** Reports the journal position that the connection has seen. */

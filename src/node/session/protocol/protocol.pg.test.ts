@@ -33,11 +33,11 @@ let databases = 0
 const alike = async (exchange: (client: RawClient) => Promise<readonly string[]>): Promise<void> => {
   const [bareName, oursName] = await cluster.createDatabasePair(`protocol${databases++}`)
   const bare = await connectDirectly(cluster.server, bareName)
-  const gate = new FakeNodeApi()
-  await using through = await cluster.connectSession(oursName, gate)
+  const nodeApi = new FakeNodeApi()
+  await using through = await cluster.connectSession(oursName, nodeApi)
   const expected = await exchange(bare)
   assert.deepEqual(await exchange(through.client), expected)
-  assert.equal(gate.nonces.size, 0)
+  assert.equal(nodeApi.nonces.size, 0)
   await bare.end()
 }
 
@@ -252,8 +252,8 @@ test('a client that disconnects after or inside any message leaks no resources',
   for (const [name, messages] of Object.entries(conversations))
     for (let count = 0; count <= messages.length; count++)
       for (const inside of count < messages.length ? [0, 3] : [0]) {
-        const gate = new FakeNodeApi()
-        const through = await cluster.connectSession(database, gate)
+        const nodeApi = new FakeNodeApi()
+        const through = await cluster.connectSession(database, nodeApi)
         const bytes = Buffer.concat([
           ...messages.slice(0, count),
           messages[count]?.subarray(0, inside) ?? Buffer.alloc(0),
@@ -261,8 +261,8 @@ test('a client that disconnects after or inside any message leaks no resources',
         through.client.socket.end(bytes)
         through.client.socket.resume()
         await through.session.closed
-        assert.equal(gate.nonces.size, 0, `${name} cut behind ${count}`)
-        assert.equal(gate.participants.size, 0)
+        assert.equal(nodeApi.nonces.size, 0, `${name} cut behind ${count}`)
+        assert.equal(nodeApi.participants.size, 0)
         await through.client.end()
         await admin.query('delete from t where id >= 600')
         cuts++

@@ -21,7 +21,7 @@ const answersTo = async (fake: FakeSession, count: number, ...send: Buffer[]): P
 }
 
 test('a Query after an extended BEGIN runs in order as its own request, as when JDBC sends SAVEPOINT', async () => {
-  await using fake = await fakeSession({ gate: new FakeNodeApi() })
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
   follows(fake)
   const answers = await answersTo(fake, 2, ...run('BEGIN'), query('SAVEPOINT s'), ...run('update t set v = 1'), sync)
   assert.deepEqual(answers, [
@@ -41,7 +41,7 @@ test('a Query after an extended BEGIN runs in order as its own request, as when 
 })
 
 test('after an error, a Query is skipped like all other messages up to the Sync', async () => {
-  await using fake = await fakeSession({ gate: new FakeNodeApi() })
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
   follows(fake)
   await answersTo(fake, 1, ...run('BEGIN'), sync)
   const { script } = fake.backend
@@ -56,7 +56,7 @@ test('after an error, a Query is skipped like all other messages up to the Sync'
 })
 
 test('if the batch’s implicit transaction may write, the Query is rejected and the transaction is rolled back', async () => {
-  await using fake = await fakeSession({ gate: new FakeNodeApi() })
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
   follows(fake)
   const answers = await answersTo(fake, 2, ...run('update t set v = 1'), query('select 1'), sync)
   assert.match(

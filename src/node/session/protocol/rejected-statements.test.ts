@@ -6,15 +6,15 @@ import { FakeNodeApi } from '../testing/fixtures.ts'
 const statement = 'update t set v = 1'
 
 test('a statement that violates a constraint is retried only if another node had committed something before it', async () => {
-  const gate = new FakeNodeApi()
-  await using fake = await fakeSession({ gate })
+  const nodeApi = new FakeNodeApi()
+  await using fake = await fakeSession({ nodeApi })
   const { backend, client } = fake
   backend.script = (request) => (request === statement ? backend.failed('23505') : undefined)
   const runs = (): number => backend.requests.filter((request) => request === statement).length
   const [error] = await client.query(statement)
   assert.match(error ?? '', /^E C23505/)
   assert.equal(runs(), 1)
-  gate.catchUp = () => Promise.resolve(void gate.at++)
+  nodeApi.catchUp = () => Promise.resolve(void nodeApi.at++)
   await client.query(statement)
   assert.equal(runs(), 3)
 })

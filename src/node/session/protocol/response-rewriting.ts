@@ -14,18 +14,18 @@ import type { Plan } from '../../statement/plan.ts'
 import { firstResult } from '../../util/hooks.ts'
 
 /** Returns true if {@link rewriteResponse} applies to the plan. Only then is it called for each row. */
-export const rewritesResponse = ({ wish, statement }: Plan): boolean =>
-  wish?.kind === 'show' || (statement?.kind === 'write' && statement.shownTag !== undefined)
+export const rewritesResponse = ({ readOnlyEffect, statement }: Plan): boolean =>
+  readOnlyEffect?.kind === 'show' || (statement?.kind === 'write' && statement.shownTag !== undefined)
 
 /**
  * Returns the replacement for a backend message, if any: the requested read-only setting, or a rewritten statement's
  * original tag.
  */
-export function rewriteResponse(core: Core, { wish, statement }: Plan, type: number): Buffer | undefined {
+export function rewriteResponse(core: Core, { readOnlyEffect, statement }: Plan, type: number): Buffer | undefined {
   if (type === backendType.complete && statement?.kind === 'write' && statement.shownTag !== undefined)
     return commandComplete(statement.shownTag)
-  if (type !== backendType.row || wish?.kind !== 'show') return undefined
-  return wish.always || core.state === 'idle' ? dataRowOfText(core.readOnlySetting.text) : undefined
+  if (type !== backendType.row || readOnlyEffect?.kind !== 'show') return undefined
+  return readOnlyEffect.always || core.state === 'idle' ? dataRowOfText(core.readOnlySetting.text) : undefined
 }
 
 /**

@@ -25,7 +25,7 @@ export class Segment {
   readonly #expected: Expected[] = []
   bytes = 0
   /** True if a statement in the segment must run inside an implicit or explicit transaction. */
-  needsWrap = false
+  needsImplicit = false
   /** True if the segment creates or uses a portal. If the batch continues, the transaction must survive the Sync. */
   usesPortal = false
   /** The named statements that the server has parsed. They must be closed before a retry. */

@@ -47,13 +47,13 @@ export async function runSimpleQuery(
   const [only] = statements
   if (only?.kind === 'write' && only.sharedTargets && statements.length === 1 && (await shared.query(only, sql)))
     return core.ready()
-  const unit = new QueryUnit(core, procedures, frame, text, statements)
+  const unit = new QueryRequest(core, procedures, frame, text, statements)
   return runRequest(core, () => unit.attempt())
 }
 
 type Changeable<Type> = { -readonly [Field in keyof Type]: Type[Field] }
 
-class QueryUnit extends Execution {
+class QueryRequest extends Execution {
   readonly #procedures: ProcedureRunner
   readonly #frame: ClientFrame
   readonly #whole: string
@@ -88,7 +88,7 @@ class QueryUnit extends Execution {
       const plan = this.#plans[this.#index]
       assert(plan, 'the index must refer to a plan of this request')
       if (core.guardBroken) await core.restoreGuard()
-      const step = this.execute(plan.kind === 'begin' ? this.#asWished(plan) : plan)
+      const step = this.execute(plan.kind === 'begin' ? this.#asRequested(plan) : plan)
       const stop = step && (await step)
       if (stop) return stop
     }
@@ -101,7 +101,7 @@ class QueryUnit extends Execution {
   }
 
   /** Adds the client's requested access mode to a BEGIN that does not specify one. */
-  #asWished(plan: BeginPlan): BeginPlan {
+  #asRequested(plan: BeginPlan): BeginPlan {
     const { statement } = plan
     return {
       ...plan,
@@ -109,7 +109,7 @@ class QueryUnit extends Execution {
     }
   }
 
-  protected get inWrap(): boolean {
+  protected get inImplicit(): boolean {
     return this.core.state === 'wrap'
   }
 
@@ -135,14 +135,19 @@ class QueryUnit extends Execution {
    */
   protected async run(plan: Plan): Promise<Step> {
     const { core, alone } = this
-    const wraps = core.state === 'idle' && this.#needsWrap(plan)
+    const opensImplicit = core.state === 'idle' && this.#needsImplicit(plan)
     const last = this.#index === this.#plans.length - 1
     const followUp = plan.kind === 'run' && plan.followUp !== undefined && core.state !== 'failed'
-    const ready = alone && !wraps && !followUp && answersItself(plan)
+    const ready = alone && !opensImplicit && !followUp && answersItself(plan)
     const notice = rewriteNoticeOf(core, plan)
     const rewriting = notice !== undefined && (await wantsNotices(core)) ? notice : undefined
     let locks: (() => void) | undefined
-    const sending = { wraps, holds: this.repeatable, goesOn: !alone, ...(wraps ? { wrapped: this.#plans } : {}) }
+    const sending = {
+      opensImplicit,
+      holds: this.repeatable,
+      goesOn: !alone,
+      ...(opensImplicit ? { wrapped: this.#plans } : {}),
+    }
     const answer = await sendPlans(core, [plan], sending, (locking) => {
       locks = locking
       if (rewriting !== undefined) sendRewriteNotice(core, rewriting)
@@ -217,22 +222,24 @@ class QueryUnit extends Execution {
    * PostgreSQL runs the statements of one Query as a transaction, so their settings are rolled back together and SET
    * TRANSACTION applies to it.
    */
-  #needsWrap(first: Plan): boolean {
+  #needsImplicit(first: Plan): boolean {
     if (this.alone)
-      return first.wraps && !ends(first) && first.kind !== 'begin' && !(first.kind === 'run' && first.needsBlock)
+      return (
+        first.opensImplicit && !ends(first) && first.kind !== 'begin' && !(first.kind === 'run' && first.needsBlock)
+      )
     // The server must reject a savepoint outside a transaction block.
     if (first.kind === 'savepoint') return false
     let harmless = true
     for (let index = this.#index; index < this.#plans.length; index++) {
       const plan = this.#plans[index]
       if (!plan || plan.kind === 'begin' || plan.kind === 'end') break
-      if (plan.wraps) return true
+      if (plan.opensImplicit) return true
       harmless &&= plan.statement?.kind === 'harmless' || plan.statement?.kind === 'empty'
     }
     return !harmless
   }
 
-  protected async endWrap(plan: EndPlan): Promise<Step> {
+  protected async endImplicit(plan: EndPlan): Promise<Step> {
     const { core } = this
     const { kind, chain } = plan.statement
     // PostgreSQL also ends the implicit transaction, with a warning. AND CHAIN is an error in it.
@@ -271,8 +278,8 @@ class QueryUnit extends Execution {
   }
 }
 
-const answersItself = ({ kind, wish }: Plan): boolean =>
-  (kind === 'run' || kind === 'savepoint' || kind === 'procedure') && wish === undefined
+const answersItself = ({ kind, readOnlyEffect }: Plan): boolean =>
+  (kind === 'run' || kind === 'savepoint' || kind === 'procedure') && readOnlyEffect === undefined
 
 const isRepeatable = ({ repeatable }: Plan): boolean => repeatable
 

@@ -175,9 +175,9 @@ const harmlessToRepeat = (statement: ClassifiedStatement): ClassifiedStatement =
 
 /** Starts a session between a raw client and a scripted backend. */
 export async function fakeSession(
-  options: Pick<SessionOptions, 'gate'> & Partial<TestOptions>,
+  options: Pick<SessionOptions, 'nodeApi'> & Partial<TestOptions>,
   pooled?: string,
-  visiting = false,
+  forwarded = false,
 ): Promise<FakeSession> {
   await loadParser()
   const classifier = createStatementClassifier({
@@ -202,9 +202,9 @@ export async function fakeSession(
       user: 'u',
       database: 'd',
       parameters: new Map(),
-      readOnlyWish: false,
+      requestedReadOnly: false,
       pooled,
-      visiting,
+      forwarded,
     },
     {
       classify: (text, facts) => ({ statements: classifier.classify(text, facts).statements.map(harmlessToRepeat) }),
@@ -219,7 +219,7 @@ export async function fakeSession(
         return Promise.resolve()
       },
       committed: () => Promise.resolve(false),
-      questions: noUpcalls,
+      upcalls: noUpcalls,
       log: { warn: () => undefined, error: (_fields, text) => errors.push(text) },
       ...options,
     },

@@ -351,35 +351,35 @@ export async function connectThroughSession(
       user: 'allwrite',
       database,
       parameters: backend.parameters,
-      readOnlyWish: options.readOnly ?? false,
+      requestedReadOnly: options.readOnly ?? false,
     },
     {
       ...options,
       // This postmaster is never stopped, so it always accepts a cancel before it closes the connection.
       cancelBackend: sendCancel,
       passCancel: sendCancel,
-      gate: {
-        applied: () => options.gate.applied(),
-        committing: () => options.gate.committing(),
-        visible: () => options.gate.visible(),
-        schemaEpoch: () => options.gate.schemaEpoch(),
-        whenApplied: (at, signal) => options.gate.whenApplied(at, signal),
-        reach: (at, signal) => options.gate.reach(at, signal),
-        catchUp: (signal) => options.gate.catchUp(signal),
+      nodeApi: {
+        applied: () => options.nodeApi.applied(),
+        committing: () => options.nodeApi.committing(),
+        visible: () => options.nodeApi.visible(),
+        schemaEpoch: () => options.nodeApi.schemaEpoch(),
+        whenApplied: (at, signal) => options.nodeApi.whenApplied(at, signal),
+        reach: (at, signal) => options.nodeApi.reach(at, signal),
+        catchUp: (signal) => options.nodeApi.catchUp(signal),
         get paused() {
-          return options.gate.paused
+          return options.nodeApi.paused
         },
-        walPassed: () => options.gate.walPassed(),
-        captureNonce: () => options.gate.captureNonce(),
+        walPassed: () => options.nodeApi.walPassed(),
+        captureNonce: () => options.nodeApi.captureNonce(),
         countRetry: () => undefined,
-        discardNonce: (nonce) => options.gate.discardNonce(nonce),
-        submit: (submission) => options.gate.submit(submission),
-        writes: (one) => options.gate.writes(one),
-        wrote: (one) => options.gate.wrote(one),
-        reserveTables: (tables, signal) => options.gate.reserveTables(tables, signal),
+        discardNonce: (nonce) => options.nodeApi.discardNonce(nonce),
+        submit: (submission) => options.nodeApi.submit(submission),
+        writes: (one) => options.nodeApi.writes(one),
+        wrote: (one) => options.nodeApi.wrote(one),
+        reserveTables: (tables, signal) => options.nodeApi.reserveTables(tables, signal),
         register: (one) => {
           participant = one
-          return options.gate.register(one)
+          return options.nodeApi.register(one)
         },
         serving: true,
       },
@@ -411,7 +411,7 @@ export const noUpcalls: SessionUpcalls = {
 /** Session options, and fakes of the services behind the features' hooks. */
 export interface TestOptions extends SessionOptions, Partial<SessionHost> {
   readonly onSequenceExhausted?: SessionSequences['exhausted']
-  readonly numbering?: Omit<SessionSequences, 'exhausted'>
+  readonly activeRanges?: Omit<SessionSequences, 'exhausted'>
   readonly keyTaken?: KeyWriterLookup
   readonly buildResult?: SessionHost['databaseResult']
   readonly sharedFacts?: () => Promise<string>
@@ -426,7 +426,7 @@ const noNotices = () => Promise.resolve({ notices: [] })
 export const testFeatures = (options: Partial<TestOptions>): SessionFeatures => ({
   hooks: (core) => [
     sequenceHooks(core, {
-      ...(options.numbering ?? { wants: () => false, bring: () => Promise.resolve(), jumpedMs: () => -Infinity }),
+      ...(options.activeRanges ?? { wants: () => false, bring: () => Promise.resolve(), switchedMs: () => -Infinity }),
       exhausted: options.onSequenceExhausted ?? missing,
     }),
     subscriptionHooks(core, options.publishers ?? { prepare: noNotices, dropSlot: () => Promise.resolve() }),
@@ -436,5 +436,5 @@ export const testFeatures = (options: Partial<TestOptions>): SessionFeatures => 
     databaseHooks(core, { databaseResult: noNotices, clearPools: () => () => undefined, ...options }),
     uniqueViolationHooks(core, options.keyTaken ?? (() => Promise.resolve(undefined))),
   ],
-  procedures: (core) => procedureRunner(core, options.procedures ?? { makeTwin: missing, open: missing }),
+  procedures: (core) => procedureRunner(core, options.procedures ?? { createInstrumentedCopy: missing, open: missing }),
 })

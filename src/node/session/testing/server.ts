@@ -30,13 +30,13 @@ import { statementRules } from '../../features.ts'
 export interface SessionServer extends AsyncDisposable {
   readonly server: TestServer
   /** Session options under which provably read-only statements run without an implicit transaction. */
-  readonly options: Omit<TestOptions, 'gate'>
+  readonly options: Omit<TestOptions, 'nodeApi'>
   /** The same options, except that no statement counts as provably read-only. */
-  readonly strict: Omit<TestOptions, 'gate'>
+  readonly strict: Omit<TestOptions, 'nodeApi'>
   /** Creates two databases with the same content. */
   createDatabasePair(name: string): Promise<[string, string]>
   /** Connects a client through a session. */
-  connectSession(database: string, gate: FakeNodeApi, more?: Partial<TestOptions>): Promise<SessionConnection>
+  connectSession(database: string, nodeApi: FakeNodeApi, more?: Partial<TestOptions>): Promise<SessionConnection>
 }
 
 export async function sessionServer(): Promise<SessionServer> {
@@ -61,7 +61,7 @@ export async function sessionServer(): Promise<SessionServer> {
     passCancel: () => Promise.resolve(),
     terminateBackend: () => Promise.resolve(),
     committed: () => Promise.resolve(false),
-    questions: noUpcalls,
+    upcalls: noUpcalls,
     log: {
       warn: () => undefined,
       error: (fields: object, text: string) => {
@@ -75,7 +75,7 @@ export async function sessionServer(): Promise<SessionServer> {
     cacheBytesMax: 1e6,
   })
   const blind = createStatementClassifier({ rules: statementRules, harmless: emptyCatalogFacts, cacheBytesMax: 1e6 })
-  const judgedBy = (classifier: typeof real): Omit<TestOptions, 'gate'> => ({
+  const judgedBy = (classifier: typeof real): Omit<TestOptions, 'nodeApi'> => ({
     ...common,
     classify: (text, facts) => classifier.classify(text, facts),
     catalogState: () => classifier.state,
@@ -88,8 +88,8 @@ export async function sessionServer(): Promise<SessionServer> {
     options,
     strict,
     createDatabasePair: (name) => twins(server, name),
-    connectSession: (database, gate, more = {}) =>
-      connectThroughSession(server, database, { ...options, ...more, gate }),
+    connectSession: (database, nodeApi, more = {}) =>
+      connectThroughSession(server, database, { ...options, ...more, nodeApi }),
     [Symbol.asyncDispose]: () => server[Symbol.asyncDispose](),
   }
 }

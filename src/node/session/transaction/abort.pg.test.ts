@@ -52,9 +52,9 @@ describe('brute-force abort', () => {
   })
   afterEach(() => admin.end())
 
-  const open = async (gate: FakeNodeApi): Promise<SessionConnection> => {
+  const open = async (nodeApi: FakeNodeApi): Promise<SessionConnection> => {
     let pid = 0
-    const through = await cluster.connectSession(database, gate, {
+    const through = await cluster.connectSession(database, nodeApi, {
       terminateBackend: async () => {
         terminated++
         // Use a separate connection: the client sees the termination before this query returns, and the test then uses
@@ -73,8 +73,8 @@ describe('brute-force abort', () => {
     )
 
   test('an idle transaction releases its locks within 20 ms (95th percentile)', async (t) => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     const percentile = async (): Promise<number> => {
       const times: number[] = []
       for (let round = 0; round < 40; round++) {
@@ -96,8 +96,8 @@ describe('brute-force abort', () => {
   })
 
   test('a statement that swallows cancels is cancelled repeatedly, and finally its backend is terminated with 40001', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     await admin.query(`create function stubborn(times int) returns void language plpgsql as $$ begin
       for i in 1..times loop
         begin perform pg_sleep(60); exception when query_canceled then null; end;
@@ -124,8 +124,8 @@ describe('brute-force abort', () => {
   })
 
   test('a transaction is rolled back even if its client has not read the last response', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     await through.client.query('begin')
     await through.client.query("update t set v = 'mine' where id = 1")
     through.client.socket.pause()
@@ -138,11 +138,11 @@ describe('brute-force abort', () => {
   })
 
   test('COMMIT does not wait for a client that does not read', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     let committed = false
-    gate.plans.push(async (submission) => {
-      const outcome = await gate.commit(submission)
+    nodeApi.plans.push(async (submission) => {
+      const outcome = await nodeApi.commit(submission)
       committed = true
       return outcome
     })
@@ -157,12 +157,12 @@ describe('brute-force abort', () => {
     })
     through.client.socket.resume()
     await through.client.until('Z')
-    assert.equal(gate.submissions.length, 1)
+    assert.equal(nodeApi.submissions.length, 1)
   })
 
   test('a read outside a transaction gets a grace period and is then cancelled with 40001', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     through.client.send(query('select count(*), pg_sleep(0.1) from t'))
     await seenAs(through.pid, `wait_event = 'PgSleep'`)
     await through.participant.abort(conflict)
@@ -189,9 +189,9 @@ describe('brute-force abort', () => {
   })
 
   test('an aborted VACUUM FULL is retried automatically', async () => {
-    const gate = new FakeNodeApi()
-    gate.at = 9
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    nodeApi.at = 9
+    await using through = await open(nodeApi)
     await admin.query('begin')
     await admin.query('select from t')
     through.client.send(query('vacuum full t'))
@@ -203,8 +203,8 @@ describe('brute-force abort', () => {
   })
 
   test('an abort in the middle of a flushed batch is reported before the Sync, and the Sync is answered', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     for (const begin of [false, true]) {
       if (begin) await through.client.query('begin')
       through.client.send(parse('', "update t set v = 'x' where id = 1"), bindPlain('', ''), execute(''), flush)
@@ -220,8 +220,8 @@ describe('brute-force abort', () => {
   })
 
   test('an abort is reported on execution instead of on Parse, and statements prepared meanwhile remain usable', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     const say = async (...send: Buffer[]): Promise<string[]> => {
       through.client.send(...send, sync)
       return (await through.client.until('Z')).map(show)
@@ -250,12 +250,12 @@ describe('brute-force abort', () => {
     assert.deepEqual(await say(bindPlain('', 'r'), execute('')), ['2', 'C "ROLLBACK\\u0000"', 'Z "I"'])
     assert.equal((await say(bindPlain('', ''), execute('')))[2], 'C "SELECT 1\\u0000"')
     assert.deepEqual(await say(bindPlain('', 'p'), execute('')), ['2', 'C "UPDATE 1\\u0000"', 'Z "I"'])
-    assert.equal(gate.submissions.length, 1, 'the prepared statement keeps its classification')
+    assert.equal(nodeApi.submissions.length, 1, 'the prepared statement keeps its classification')
   })
 
   test('a ROLLBACK prepared and executed in one batch gets no conflict error, but a failing Parse does', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
     const say = async (...send: Buffer[]): Promise<string[]> => {
       through.client.send(...send, sync)
       return (await through.client.until('Z')).map(show)
@@ -281,11 +281,11 @@ describe('brute-force abort', () => {
 
   test('DDL that is committed from the journal either preserves the session state or ends the session', async () => {
     const [, database] = await cluster.createDatabasePair('state')
-    const gate = new FakeNodeApi()
+    const nodeApi = new FakeNodeApi()
     const away = async (before: string, ...inside: string[]): Promise<string[]> => {
-      await using through = await cluster.connectSession(database, gate)
+      await using through = await cluster.connectSession(database, nodeApi)
       await through.client.query(before)
-      gate.plans.push(async ({ participant }) => {
+      nodeApi.plans.push(async ({ participant }) => {
         await participant.abort(conflict)
         assert.equal(await participant.commit(), false)
         return { kind: 'committed', position: position(9), local: false }
@@ -316,9 +316,9 @@ describe('brute-force abort', () => {
   })
 
   test('AND CHAIN starts a new transaction even if the first was committed from the journal', async () => {
-    const gate = new FakeNodeApi()
-    await using through = await open(gate)
-    gate.plans.push(async ({ participant }) => {
+    const nodeApi = new FakeNodeApi()
+    await using through = await open(nodeApi)
+    nodeApi.plans.push(async ({ participant }) => {
       await participant.abort(conflict)
       assert.equal(await participant.commit(), false)
       return { kind: 'committed', position: position(9), local: false }
@@ -333,17 +333,17 @@ describe('brute-force abort', () => {
   })
 
   test('end() interrupts a batch or transaction, but lets a submitted transaction get its outcome first', async () => {
-    const gate = new FakeNodeApi()
-    const midBatch = await open(gate)
+    const nodeApi = new FakeNodeApi()
+    const midBatch = await open(nodeApi)
     midBatch.client.send(...run('insert into t values (500)'), flush)
     await midBatch.client.until('C')
     midBatch.session.end()
     assert.match((await midBatch.client.until('never')).map(show).at(-1) ?? '', /^E C57P01.*VFATAL/)
     await midBatch[Symbol.asyncDispose]()
-    const submitted = await open(gate)
-    gate.plans.push((submission) => {
+    const submitted = await open(nodeApi)
+    nodeApi.plans.push((submission) => {
       submitted.session.end()
-      return gate.commit(submission)
+      return nodeApi.commit(submission)
     })
     submitted.client.send(query('insert into t values (501)'))
     const answer = (await submitted.client.until('never')).map(show)

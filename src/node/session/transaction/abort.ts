@@ -63,7 +63,7 @@ export interface Abortable {
   /** True if the running request only prepares statements. */
   readonly preparing: boolean
   readonly ending: { readonly active: boolean }
-  readonly turn: Pick<TransactionReservation, 'recordConflict' | 'release'>
+  readonly reservation: Pick<TransactionReservation, 'recordConflict' | 'release'>
   state: TransactionState
   pendingConflict: Conflict | undefined
   rollback(): Promise<void>
@@ -205,10 +205,10 @@ export class BruteForceAbort {
     done: Promise<unknown>,
     conflict: Conflict | undefined,
     stuck: () => boolean,
-    patienceMs = terminateAfterMs,
+    timeoutMs = terminateAfterMs,
   ): void {
     // Count timer ticks instead of wall-clock time: if the agent gets no CPU, the backend gets none either.
-    let cancelsLeft = Math.ceil((patienceMs * crowding()) / cancelRepeatMs)
+    let cancelsLeft = Math.ceil((timeoutMs * crowding()) / cancelRepeatMs)
     let ticksLeft = Math.ceil(terminateMsMax / cancelRepeatMs)
     const timer = setInterval(() => {
       if (!stuck()) return
@@ -319,8 +319,8 @@ export class BruteForceAbort {
     await core.rollback()
     abort.resolve()
     // The failed transaction that replaces the aborted one commits nothing, so other nodes need not wait for it.
-    core.turn.release()
-    core.turn.recordConflict()
+    core.reservation.release()
+    core.reservation.recordConflict()
     if (!reopen) {
       core.follow('ended')
       return

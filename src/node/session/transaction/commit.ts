@@ -116,7 +116,7 @@ export class TransactionCommitter {
 
   constructor(core: Core) {
     this.#core = core
-    this.#late = core.options.gate.applied()
+    this.#late = core.options.nodeApi.applied()
   }
 
   /**
@@ -160,7 +160,7 @@ export class TransactionCommitter {
   async endCaptured({ nonce, late, xid, locks, transactions }: Captured): Promise<EndResult> {
     const core = this.#core
     if (xid === undefined) {
-      core.options.gate.discardNonce(nonce)
+      core.options.nodeApi.discardNonce(nonce)
       return this.#commitUnwritten('COMMIT')
     }
     const { work } = core
@@ -191,7 +191,7 @@ export class TransactionCommitter {
       nonce: this.#nonce,
       early: this.#early(work),
       late: this.#late,
-      steady: () => this.#core.steadiness.isStable(work),
+      steady: () => this.#core.schemaCheck.isStable(work),
       ...(work.sessionState ? { keepsState: true as const } : {}),
       ...(this.#locks === undefined ? {} : { locks: this.#locks }),
     })
@@ -202,7 +202,7 @@ export class TransactionCommitter {
    * one's snapshot.
    */
   #early({ early, held }: TransactionEffects): Position {
-    const { readsFrom } = this.#core.options.questions
+    const { readsFrom } = this.#core.options.upcalls
     if (readsFrom !== undefined && readsFrom <= this.#late) return readsFrom
     if (this.#readCommitted && held !== undefined && held <= this.#late) return held
     return early ?? this.#late
@@ -211,7 +211,7 @@ export class TransactionCommitter {
   /** Runs the checks and the capture call. If the transaction wrote nothing, commits it. */
   async #capture(commitText: string): Promise<'submitted' | EndResult> {
     const core = this.#core
-    const { gate } = core.options
+    const { nodeApi } = core.options
     let nonce: string | undefined
     try {
       await core.restoreGuard()
@@ -222,11 +222,11 @@ export class TransactionCommitter {
       }
       // A local transaction may have just released a lock. Its position must count as applied before `late` is sampled
       // (RULES 11).
-      const committing = gate.committing()
-      if (this.#ahead === undefined && committing > gate.applied()) await gate.whenApplied(committing)
+      const committing = nodeApi.committing()
+      if (this.#ahead === undefined && committing > nodeApi.applied()) await nodeApi.whenApplied(committing)
       const ahead = this.#ahead
       this.#ahead = undefined
-      nonce = ahead?.nonce ?? gate.captureNonce()
+      nonce = ahead?.nonce ?? nodeApi.captureNonce()
       if (ahead) this.#late = ahead.late
       let checks: Checks = ahead ? await answersOf(ahead) : await this.#sendChecks(nonce)
       const undecoded = checks[3]?.value
@@ -236,7 +236,7 @@ export class TransactionCommitter {
         if (refusal) return await this.#fail(failureOf(refusal))
         checks = await this.#sendChecks(nonce, checks[1])
       }
-      if (core.brute.passing) await core.waitForCancels()
+      if (core.bruteForce.passing) await core.waitForCancels()
       const [capture, count, state, unseen] = checks
       this.#state = state?.value
       this.#count = count?.value
@@ -270,7 +270,7 @@ export class TransactionCommitter {
       if (core.state === 'failed') core.followStatus(await core.runHidden('ROLLBACK'))
       return { kind: 'conflict', conflict }
     } finally {
-      if (nonce !== undefined) gate.discardNonce(nonce)
+      if (nonce !== undefined) nodeApi.discardNonce(nonce)
     }
   }
 
@@ -295,14 +295,15 @@ export class TransactionCommitter {
    */
   sendAhead(): void {
     const core = this.#core
-    const { gate } = core.options
+    const { nodeApi } = core.options
     if (this.#carefulUnits > 0) {
       this.#carefulUnits -= 1
       return
     }
-    if (core.work.unseen || core.settings.mayBeReplica || this.#mayDefer || gate.committing() > gate.applied()) return
-    const nonce = gate.captureNonce()
-    const late = gate.applied()
+    if (core.work.unseen || core.settings.mayBeReplica || this.#mayDefer || nodeApi.committing() > nodeApi.applied())
+      return
+    const nonce = nodeApi.captureNonce()
+    const late = nodeApi.applied()
     this.#readSequenceValues()
     const count = this.#callCount()
     const answer = this.#callCapture(nonce)
@@ -318,7 +319,7 @@ export class TransactionCommitter {
   dropAhead(conflict: boolean): void {
     if (conflict) this.#carefulUnits = carefulUnits
     if (this.#ahead === undefined) return
-    this.#core.options.gate.discardNonce(this.#ahead.nonce)
+    this.#core.options.nodeApi.discardNonce(this.#ahead.nonce)
     this.#ahead = undefined
   }
 
@@ -329,13 +330,13 @@ export class TransactionCommitter {
    */
   async #sendChecks(nonce: string, counted?: RoundTripResult): Promise<Checks> {
     const core = this.#core
-    const { gate } = core.options
+    const { nodeApi } = core.options
     core.channel.cork()
     const constraints = this.#mayDefer ? core.runHidden('SET CONSTRAINTS ALL IMMEDIATE') : undefined
     const unseen = core.work.unseen ? core.call('unseen_writes', []) : undefined
     const { ddl, sessionState } = core.work
     const state = ddl && !sessionState ? core.call('session_state', []) : undefined
-    this.#late = gate.applied()
+    this.#late = nodeApi.applied()
     this.#readSequenceValues()
     const count = counted ?? this.#callCount()
     const capture = this.#callCapture(nonce)
@@ -459,13 +460,13 @@ export class TransactionCommitter {
 
   /** Aborts a submitted transaction by rolling it back immediately. `commit` then returns false. */
   abortSubmitted(conflict: Conflict): Promise<void> {
-    const { brute, channel } = this.#core
+    const { bruteForce, channel } = this.#core
     const committing = this.#ended !== undefined
     this.#ended ??= this.#rollBack()
     const done = this.#ended.then(() => undefined)
     // A COMMIT in progress either finishes by itself or must be cancelled. It can wait for an earlier
     // transaction that sent a NOTIFY.
-    if (committing) brute.cancelUntilDone(done, conflict, () => channel.busy, terminateMsMax)
+    if (committing) bruteForce.cancelUntilDone(done, conflict, () => channel.busy, terminateMsMax)
     return done
   }
 
@@ -485,12 +486,12 @@ export class TransactionCommitter {
     this.#ended ??= this.#rollBack()
     const here = await this.#ended
     this.#ended = undefined
-    await core.brute.waitForCancels(outcome.kind === 'aborted' ? outcome.conflict : undefined)
+    await core.bruteForce.waitForCancels(outcome.kind === 'aborted' ? outcome.conflict : undefined)
     if (outcome.kind === 'committed') {
       reportCommit(core, this.#count ?? undefined)
       core.readOnlySetting.ended(true)
       core.follow('ended')
-      if (!here) core.stateLost = core.brute.killedFor !== undefined || (await this.#lostState(work))
+      if (!here) core.stateLost = core.bruteForce.killedFor !== undefined || (await this.#lostState(work))
       if (chain && !core.channel.lost && !core.stateLost) await this.#openChained(work.begin, here)
       // Query the settings outside a transaction, which an error would abort. The result is not awaited.
       else if (core.settings.due) core.settings.refresh().catch(() => undefined)
@@ -499,7 +500,7 @@ export class TransactionCommitter {
     assert(!here, 'a transaction that failed certification must not have committed locally')
     core.follow('ended')
     if (outcome.kind === 'aborted') {
-      core.turn.recordConflict()
+      core.reservation.recordConflict()
       return { kind: 'conflict', conflict: outcome.conflict }
     }
     // If only temporary tables were written, nothing was journaled and the server's error is final.
@@ -530,12 +531,12 @@ export async function submit(
   core: Core,
   captured: Pick<Submission, 'nonce' | 'early' | 'late' | 'locks' | 'steady' | 'keepsState' | 'transactions'>,
 ): Promise<Outcome> {
-  const { gate, log } = core.options
+  const { nodeApi, log } = core.options
   const conditions = core.conditions()
   // From here on the session only waits, like most sessions on a busy node.
-  gate.wrote(core)
+  nodeApi.wrote(core)
   try {
-    return await gate.submit({
+    return await nodeApi.submit({
       ...captured,
       participant: core,
       ...(core.options.user === undefined ? {} : { user: core.options.user }),

@@ -18,7 +18,7 @@ describe('a cancel that hits the query for the consistency level', () => {
   const level = "set allwrite.consistency = 'cluster'"
 
   test('fails the statement, which does not run with an unknown level', async () => {
-    await using fake = await fakeSession({ gate: new FakeNodeApi() })
+    await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
     await fake.client.query(level)
     cancelNext(fake)
     const [error, ...rest] = await fake.client.query('select 1')
@@ -30,7 +30,7 @@ describe('a cancel that hits the query for the consistency level', () => {
 
   for (const [end, answer] of Object.entries({ 'select 1': 'Z "E"', commit: 'Z "I"' }))
     test(`fails the transaction, and its ${end} reports the error`, async () => {
-      await using fake = await fakeSession({ gate: new FakeNodeApi() })
+      await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
       await fake.client.query('begin')
       assert.equal((await fake.client.query(level)).at(-1), 'Z "T"')
       cancelNext(fake)

@@ -54,7 +54,9 @@ export class Consistency {
   }
 
   get #asksMore(): boolean {
-    return this.#unknown || this.#core.consistencyTouched || this.#level === 'cluster' || this.#core.options.gate.paused
+    return (
+      this.#unknown || this.#core.consistencyTouched || this.#level === 'cluster' || this.#core.options.nodeApi.paused
+    )
   }
 
   /** Sets the minimum position that the pool requires for the next request. */
@@ -74,14 +76,14 @@ export class Consistency {
     if (core.state === 'failed' || core.aborting || core.pendingConflict !== undefined) return
     if (this.#unknown || core.consistencyTouched) await this.#ask()
     if (core.failure) return
-    const { gate } = core.options
+    const { nodeApi } = core.options
     const least = this.#least
     this.#least = undefined
-    if (this.#level === 'cluster' || gate.paused) return this.#wait((signal) => gate.catchUp(signal))
-    if (least === undefined || least <= gate.applied()) return
+    if (this.#level === 'cluster' || nodeApi.paused) return this.#wait((signal) => nodeApi.catchUp(signal))
+    if (least === undefined || least <= nodeApi.applied()) return
     await this.#wait(async (signal) => {
       // Report the position actually reached, so that the pool requests its own again.
-      if (this.#level === 'eventual' || !(await gate.reach(least, signal))) reportPosition(core, gate.applied())
+      if (this.#level === 'eventual' || !(await nodeApi.reach(least, signal))) reportPosition(core, nodeApi.applied())
     })
   }
 

@@ -84,10 +84,10 @@ function noteCode(core: Core, statement: WriteStatement | ReadOnlyStatement): vo
     work.code ||= statement.opaque
     work.mayLock ||= statement.mayLock
   }
-  for (const judged of reclassify(core, statement)) {
-    if (judged.kind === 'harmless') continue
-    if (judged.kind !== 'write' || judged.opaque) core.reportSessionChange('code')
-    work.unseen ||= judged.kind !== 'write' || judged.opaque
-    work.mayLock ||= judged.kind !== 'write' || judged.mayLock
+  for (const classified of reclassify(core, statement)) {
+    if (classified.kind === 'harmless') continue
+    if (classified.kind !== 'write' || classified.opaque) core.reportSessionChange('code')
+    work.unseen ||= classified.kind !== 'write' || classified.opaque
+    work.mayLock ||= classified.kind !== 'write' || classified.mayLock
   }
 }

@@ -41,7 +41,7 @@ export type Steps = Step | Promise<Step>
 /** How plans are sent together. */
 export interface SendOptions {
   /** Open an implicit transaction if no transaction is open. */
-  readonly wraps: boolean
+  readonly opensImplicit: boolean
   /** Buffer the response, so that it can be discarded for a retry. */
   readonly holds: boolean
   /** True if the request has further statements that are sent separately. */
@@ -68,7 +68,7 @@ export abstract class Execution {
   // --- the framing ---
 
   /** True if the next statement runs in an implicit transaction. */
-  protected abstract get inWrap(): boolean
+  protected abstract get inImplicit(): boolean
   /** True if no other statement is known to run in the same implicit transaction. */
   protected abstract get alone(): boolean
   /** Runs the plan on the server, either now or together with the following plans. */
@@ -78,7 +78,7 @@ export abstract class Execution {
   /** Sends the plans collected so far. */
   protected abstract flush(): Steps
   /** Handles COMMIT or ROLLBACK in an implicit transaction. There is no transaction block, so PostgreSQL would warn. */
-  protected abstract endWrap(plan: EndPlan): Promise<Step>
+  protected abstract endImplicit(plan: EndPlan): Promise<Step>
   /** Runs a procedure as the first statement, outside any transaction. */
   protected abstract procedure(plan: ProcedurePlan): Promise<Step>
   /** Gets the server's own error for SQL that the agent could not parse. */
@@ -100,7 +100,7 @@ export abstract class Execution {
       case 'end':
         return this.#end(plan)
       case 'savepoint':
-        return this.inWrap ? this.refuse(needsTransactionBlockError(plan.command)) : this.run(plan)
+        return this.inImplicit ? this.refuse(needsTransactionBlockError(plan.command)) : this.run(plan)
       case 'procedure':
         // In any other context, its COMMIT fails with PostgreSQL's own error (2D000).
         return state === 'idle' && this.alone && !this.core.readOnlySetting.value
@@ -119,7 +119,7 @@ export abstract class Execution {
 
   async #begin(plan: BeginPlan): Promise<Step> {
     const { core } = this
-    const before = this.inWrap ? 'wrap' : core.state
+    const before = this.inImplicit ? 'wrap' : core.state
     const stop = await this.runNow(plan)
     if (stop) return stop
     const { text } = plan.statement
@@ -131,7 +131,7 @@ export abstract class Execution {
   }
 
   #end(plan: EndPlan): Promise<Step> {
-    if (this.inWrap) return this.endWrap(plan)
+    if (this.inImplicit) return this.endImplicit(plan)
     const { kind, chain } = plan.statement
     return kind === 'commit' && this.core.state === 'client' ? this.commit(chain) : this.leave(plan)
   }
@@ -280,7 +280,10 @@ export function sendPlans(
   send: Send,
 ): Promise<RoundTripResult | undefined> {
   const waits =
-    catchesUp(core, plans) || isDelayed(core, plans) || (sending.wraps && core.hasLost) || core.turn.isNeededFor(plans)
+    catchesUp(core, plans) ||
+    isDelayed(core, plans) ||
+    (sending.opensImplicit && core.hasLost) ||
+    core.reservation.isNeededFor(plans)
   return waits ? waitAndSend(core, plans, sending, send) : sendNow(core, plans, sending, send)
 }
 
@@ -307,24 +310,25 @@ async function waitAndSend(
   sending: SendOptions,
   send: Send,
 ): Promise<RoundTripResult | undefined> {
-  const { wraps, holds, wrapped = plans } = sending
-  if (catchesUp(core, plans) && (await waitOrCancel(core, catchUpBriefly(core.options.gate)))) return undefined
+  const { opensImplicit, holds, wrapped = plans } = sending
+  if (catchesUp(core, plans) && (await waitOrCancel(core, catchUpBriefly(core.options.nodeApi)))) return undefined
   if (isDelayed(core, plans)) {
     for (const hook of core.hooks.beforeStatements) {
       const failed = await hook(plans)
       if (failed) return failed === 'cancelled' ? undefined : failed
     }
   }
-  const isRetry = wraps && core.hasLost
-  const reserves = !isRetry && core.turn.isNeededFor(plans)
-  if (reserves && (await core.turn.acquireOrCancel(plans))) return undefined
+  const isRetry = opensImplicit && core.hasLost
+  const reserves = !isRetry && core.reservation.isNeededFor(plans)
+  if (reserves && (await core.reservation.acquireOrCancel(plans))) return undefined
   if (!(isRetry || reserves) || !needsLocksInAdvance(wrapped)) return sendNow(core, plans, sending, send)
-  if (wraps && holds) core.out.hold()
-  if (wraps) await core.openImplicit()
-  return (await lockTablesInAdvance(core, wrapped)) ?? sendNow(core, plans, { ...sending, wraps: false }, send)
+  if (opensImplicit && holds) core.out.hold()
+  if (opensImplicit) await core.openImplicit()
+  return (await lockTablesInAdvance(core, wrapped)) ?? sendNow(core, plans, { ...sending, opensImplicit: false }, send)
 }
 
-const asksForGuard = ({ wish }: Plan): boolean => wish?.kind === 'ask' && wish.of === 'session'
+const asksForGuard = ({ readOnlyEffect }: Plan): boolean =>
+  readOnlyEffect?.kind === 'ask' && readOnlyEffect.of === 'session'
 
 /**
  * Writes the plans to the backend in the current tick. It must call `locking` at the first row and at each statement's
@@ -335,13 +339,13 @@ type Send = (locking: (() => void) | undefined) => Promise<RoundTripResult>
 function sendNow(
   core: Core,
   plans: readonly Plan[],
-  { wraps, holds, goesOn }: SendOptions,
+  { opensImplicit, holds, goesOn }: SendOptions,
   send: Send,
 ): Promise<RoundTripResult> {
   const locking = core.state === 'client' && plans.length > 0 ? recordLockingPosition(core, plans, goesOn) : undefined
   core.channel.cork()
-  if (holds && (wraps || plans.some(({ statement }) => isMaintenance(statement)))) core.out.hold()
-  const begun = wraps ? core.sendImplicitBegin() : undefined
+  if (holds && (opensImplicit || plans.some(({ statement }) => isMaintenance(statement)))) core.out.hold()
+  const begun = opensImplicit ? core.sendImplicitBegin() : undefined
   const lifted = plans.some(asksForGuard) ? core.liftGuard() : undefined
   let sentWith: Promise<unknown> | undefined
   for (const hook of core.hooks.withStatements) {

@@ -14,7 +14,7 @@ after(() => cluster[Symbol.asyncDispose]())
 const conflict = { table: 'public.t', key: undefined, winner: undefined, reason: 'certification' } as const
 
 interface Bench extends AsyncDisposable {
-  readonly gate: FakeNodeApi
+  readonly nodeApi: FakeNodeApi
   readonly client: RawClient
   /**
    * Makes another local client request a lock on the table, as a foreign-key check does. Resolves when it holds the
@@ -28,8 +28,8 @@ interface Bench extends AsyncDisposable {
 let databases = 0
 const open = async (): Promise<Bench> => {
   const [, database] = await cluster.createDatabasePair(`first${databases++}`)
-  const gate = new FakeNodeApi()
-  const through = await cluster.connectSession(database, gate)
+  const nodeApi = new FakeNodeApi()
+  const through = await cluster.connectSession(database, nodeApi)
   const writer = await connectDirectly(cluster.server, database)
   const watcher = await connectDirectly(cluster.server, database)
   let held: Promise<unknown> = Promise.resolve()
@@ -39,7 +39,7 @@ const open = async (): Promise<Bench> => {
       return found.some((answer) => answer.startsWith('D'))
     })
   return {
-    gate,
+    nodeApi,
     client: through.client,
     async hold() {
       const locked = writer.query('begin; lock table t in row share mode')
@@ -53,7 +53,7 @@ const open = async (): Promise<Bench> => {
     async letGo() {
       await held
       await seen('the client waits for the writer', `not granted and pid = ${through.pid}`)
-      gate.at = 50
+      nodeApi.at = 50
       await writer.query('commit')
     },
     async [Symbol.asyncDispose]() {
@@ -72,7 +72,7 @@ for (const text of ['alter table t add column x int', 'create index on t (v)', '
     await bench.hold()
     await Promise.all([client.query(text), bench.letGo()])
     await client.query('commit')
-    assert.equal(bench.gate.submissions.at(-1)?.early, position(50))
+    assert.equal(bench.nodeApi.submissions.at(-1)?.early, position(50))
   })
 }
 
@@ -84,22 +84,22 @@ test('DDL after a write keeps the transaction’s original early position', asyn
   await bench.hold()
   await Promise.all([client.query('alter table t add column x int'), bench.letGo()])
   await client.query('commit')
-  assert.equal(bench.gate.submissions.at(-1)?.early, position(1))
+  assert.equal(bench.nodeApi.submissions.at(-1)?.early, position(1))
 })
 
 for (const text of ['alter table t add column x int', 'create table u (id int); create index on t (v)']) {
   test(`autocommit DDL loses at most once to the writers that it waited for: ${text}`, async () => {
     await using bench = await open()
-    const { gate, client } = bench
-    gate.plans.push(async () => {
+    const { nodeApi, client } = bench
+    nodeApi.plans.push(async () => {
       await bench.hold()
       return { kind: 'aborted', conflict: { ...conflict, position: position(1) } }
     })
     const answers = client.query(text)
-    await eventually('the first attempt has lost', () => gate.submissions.length > 0)
+    await eventually('the first attempt has lost', () => nodeApi.submissions.length > 0)
     await bench.letGo()
     assert(!(await answers).some((answer) => answer.startsWith('E')), (await answers).join('\n'))
-    assert.equal(gate.submissions.at(-1)?.early, position(50))
+    assert.equal(nodeApi.submissions.at(-1)?.early, position(50))
   })
 }
 

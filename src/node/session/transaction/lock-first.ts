@@ -25,7 +25,7 @@ export const needsLocksInAdvance = (plans: readonly Plan[]): boolean => locksOf(
  * as if the statement itself had failed
  */
 export async function lockTablesInAdvance(core: Core, plans: readonly Plan[]): Promise<RoundTripResult | undefined> {
-  const { gate } = core.options
+  const { nodeApi } = core.options
   const locks = locksOf(plans)
   const answer = await core.call('lock_first', [JSON.stringify(locks)])
   if (answer.error && answer.errorFrame) {
@@ -35,8 +35,8 @@ export async function lockTablesInAdvance(core: Core, plans: readonly Plan[]): P
   const { work } = core
   if (answer.value !== 't' || work.mayLock || work.unseen) return undefined
   // The lock may have waited for a local transaction that is committing right now.
-  const committing = gate.committing()
-  if (committing > gate.applied()) await gate.whenApplied(committing)
+  const committing = nodeApi.committing()
+  if (committing > nodeApi.applied()) await nodeApi.whenApplied(committing)
   work.early = undefined
   core.recordEarlyPosition()
   return undefined

@@ -44,28 +44,28 @@ describe('the early position of a transaction whose first statement only locks r
     statements: readonly string[],
     send: (sql: string) => readonly Buffer[] = (sql) => [query(sql)],
   ): Promise<number | undefined> => {
-    const gate = new FakeNodeApi()
-    await using through = await cluster.connectSession(database, gate)
+    const nodeApi = new FakeNodeApi()
+    await using through = await cluster.connectSession(database, nodeApi)
     await admin.query('begin')
     await admin.query(lockRow)
     await through.client.query(begin)
     for (const sql of statements) {
       through.client.send(...send(sql))
-      if (gate.at === 1 && /id = 1 for update|^lock table/.test(sql)) {
+      if (nodeApi.at === 1 && /id = 1 for update|^lock table/.test(sql)) {
         await eventually('it waits', () =>
           valueOf(admin, `select true from pg_stat_activity where pid = ${through.pid} and wait_event_type = 'Lock'`),
         )
-        gate.at = 9
+        nodeApi.at = 9
         await admin.query('commit')
       }
       const answer = (await through.client.until('Z')).map(show)
       assert.ok(!answer.some((line) => line.startsWith('E')), answer.join())
-      if (gate.at >= 9) gate.at += 3
+      if (nodeApi.at >= 9) nodeApi.at += 3
     }
     await through.client.query("update t set v = 'x' where id = 2")
     await through.client.query('commit')
-    assert.equal(gate.submissions.length, 1)
-    return gate.submissions[0]?.early
+    assert.equal(nodeApi.submissions.length, 1)
+    return nodeApi.submissions[0]?.early
   }
 
   test('is the position at which it was seen to hold the locks, in both protocols', async () => {
@@ -95,18 +95,18 @@ describe('the early position of a transaction whose first statement only locks r
   test('is still being awaited when an abort arrives, and the next statement reports the conflict', async () => {
     for (const send of [[query(lockRow)], [...run(lockRow), sync]]) {
       const applied = deferred<void>()
-      const gate = new (class extends FakeNodeApi {
+      const nodeApi = new (class extends FakeNodeApi {
         override committing = () => position(11)
         override whenApplied = (wanted: Position): Promise<void> => {
           this.waits.push(wanted)
           return applied.promise
         }
       })()
-      await using through = await cluster.connectSession(database, gate)
+      await using through = await cluster.connectSession(database, nodeApi)
       await through.client.query('begin')
       through.client.send(...send)
       await through.client.until('Z')
-      await eventually('it waits', () => gate.waits.length === 1)
+      await eventually('it waits', () => nodeApi.waits.length === 1)
       await through.participant.abort(conflict)
       applied.resolve()
       assert.deepEqual(
@@ -118,7 +118,7 @@ describe('the early position of a transaction whose first statement only locks r
   })
 
   test('includes a local commit in flight, which the next statement waits for', async () => {
-    const gate = new (class extends FakeNodeApi {
+    const nodeApi = new (class extends FakeNodeApi {
       override committing = () => position(11)
       override whenApplied = (wanted: Position): Promise<void> => {
         this.waits.push(wanted)
@@ -126,13 +126,13 @@ describe('the early position of a transaction whose first statement only locks r
         return Promise.resolve()
       }
     })()
-    await using through = await cluster.connectSession(database, gate)
+    await using through = await cluster.connectSession(database, nodeApi)
     await through.client.query('begin')
     await through.client.query(lockRow)
     await through.client.query('select 1')
-    assert.deepEqual(gate.waits, [11])
+    assert.deepEqual(nodeApi.waits, [11])
     await through.client.query("update t set v = 'x' where id = 2")
     await through.client.query('commit')
-    assert.equal(gate.submissions[0]?.early, 11)
+    assert.equal(nodeApi.submissions[0]?.early, 11)
   })
 })

@@ -25,10 +25,10 @@ export function recordLockingPosition(core: Core, plans: readonly Plan[], goesOn
   if (!first || goesOn || plans.length > 1 || statement?.kind !== 'write' || !statement.locksOnly) return undefined
   const [now = statement] = reclassify(core, statement)
   if (now.kind !== 'write' || !now.locksOnly) return undefined
-  const { gate } = core.options
+  const { nodeApi } = core.options
   return () => {
     // The statement may have waited for a local transaction that is committing right now.
-    if (work === core.work) work.held ??= position(Math.max(gate.applied(), gate.committing()))
+    if (work === core.work) work.held ??= position(Math.max(nodeApi.applied(), nodeApi.committing()))
   }
 }
 
@@ -38,5 +38,5 @@ export function recordLockingPosition(core: Core, plans: readonly Plan[], goesOn
  */
 export async function waitForLockPosition(core: Core): Promise<void> {
   const { held } = core.work
-  if (held !== undefined && held > core.options.gate.applied()) await core.options.gate.whenApplied(held)
+  if (held !== undefined && held > core.options.nodeApi.applied()) await core.options.nodeApi.whenApplied(held)
 }

@@ -29,7 +29,7 @@ export async function commitErrorOrRetry(
   if (failure.kind === 'error') return errorOf(failure.fields)
   const { conflict } = failure
   if (tries >= retriesMax) return conflictError(conflict)
-  if (conflict.position !== undefined) await session.options.gate.whenApplied(conflict.position)
+  if (conflict.position !== undefined) await session.options.nodeApi.whenApplied(conflict.position)
   return undefined
 }
 

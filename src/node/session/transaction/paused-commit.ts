@@ -83,13 +83,13 @@ export class PausedCommit {
 
   /** Handles an upcall. Resolves to true if the backend may continue. */
   async #step([step, count, ...value]: readonly string[]): Promise<boolean> {
-    const { gate } = this.#core.options
+    const { nodeApi } = this.#core.options
     if (step === 'unwritten') this.#isUnwritten = true
     else if (step === 'ending') {
       // A local transaction may have just released a lock. Its position must count as applied (RULES 11).
-      const committing = gate.committing()
-      if (committing > gate.applied()) await gate.whenApplied(committing)
-      this.#late = gate.applied()
+      const committing = nodeApi.committing()
+      if (committing > nodeApi.applied()) await nodeApi.whenApplied(committing)
+      this.#late = nodeApi.applied()
     } else {
       assert(this.#late !== undefined, 'the late position is sampled before the capture')
       const counted = count === '-' ? undefined : count

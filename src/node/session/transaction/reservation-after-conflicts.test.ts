@@ -21,7 +21,7 @@ const lostBy = (table: string): Conflict => ({
 const setUp = (gives = true) => {
   const log: string[] = []
   const state = { over: false, spent: false }
-  const turn: TableReservation = {
+  const reservation: TableReservation = {
     get over() {
       return state.over
     },
@@ -31,14 +31,14 @@ const setUp = (gives = true) => {
     widen: (tables) => void log.push(`widen ${[...tables].join()}`),
     release: () => void log.push('release'),
   }
-  const gate = {
+  const nodeApi = {
     reserveTables: (tables: ReadonlySet<string>) => {
       log.push(`take ${[...tables].join()}`)
       state.over = false
-      return Promise.resolve(gives ? turn : undefined)
+      return Promise.resolve(gives ? reservation : undefined)
     },
   } as unknown as NodeApi
-  const wanted = new StatementReservation(gate, 1)
+  const wanted = new StatementReservation(nodeApi, 1)
   const lose = (table: string, loss: LostAttempt = { schemaChange: true, triedMs: 0 }): Promise<boolean> =>
     wanted.recordConflict(lostBy(table), new AbortController().signal, loss)
   const loseOften = async (table: string): Promise<void> => {

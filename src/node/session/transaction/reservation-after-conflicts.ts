@@ -29,17 +29,17 @@ export interface LostAttempt {
 }
 
 export class StatementReservation {
-  readonly #gate: NodeApi
+  readonly #nodeApi: NodeApi
   readonly #pid: number
   #lost = 0
   /** The tables on which attempts lost. Their writers must wait. */
   readonly #tables = new Set<string>()
-  #turn: TableReservation | undefined
+  #reservation: TableReservation | undefined
   /** True if the writers have already waited the maximum time. The statement then gets no further reservation. */
   #spent = false
 
-  constructor(gate: NodeApi, backendPid: number) {
-    this.#gate = gate
+  constructor(nodeApi: NodeApi, backendPid: number) {
+    this.#nodeApi = nodeApi
     this.#pid = backendPid
   }
 
@@ -55,23 +55,23 @@ export class StatementReservation {
     this.#lost += 1
     const isNew = table !== '' && !this.#tables.has(table)
     if (table !== '') this.#tables.add(table)
-    this.#spent ||= this.#turn?.spent === true
+    this.#spent ||= this.#reservation?.spent === true
     if (this.#spent) this.release()
     if (this.#spent || this.#lost < (schemaChange ? ddlConflictsMax : triedMs < longAttemptMs ? rowConflictsMax : 1))
       return false
     // An empty set would reserve all tables, which is excessive for a row change.
     if (!schemaChange && this.#tables.size === 0) return false
-    if (this.#turn?.over === false) {
-      if (isNew) this.#turn.widen(this.#tables)
+    if (this.#reservation?.over === false) {
+      if (isNew) this.#reservation.widen(this.#tables)
       return true
     }
-    this.#turn?.release()
-    this.#turn = await this.#gate.reserveTables(this.#tables, signal, { pid: this.#pid })
-    return this.#turn !== undefined
+    this.#reservation?.release()
+    this.#reservation = await this.#nodeApi.reserveTables(this.#tables, signal, { pid: this.#pid })
+    return this.#reservation !== undefined
   }
 
   release(): void {
-    this.#turn?.release()
-    this.#turn = undefined
+    this.#reservation?.release()
+    this.#reservation = undefined
   }
 }

@@ -14,7 +14,7 @@ after(() => cluster[Symbol.asyncDispose]())
 
 interface Bench extends AsyncDisposable {
   readonly through: SessionConnection
-  readonly gate: FakeNodeApi
+  readonly nodeApi: FakeNodeApi
   /** The reservation requests and releases, in order. */
   readonly log: string[]
   say(...texts: string[]): Promise<string[]>
@@ -23,9 +23,9 @@ interface Bench extends AsyncDisposable {
 let databases = 0
 const open = async (): Promise<Bench> => {
   const [, database] = await cluster.createDatabasePair(`turn${databases++}`)
-  const gate = new FakeNodeApi()
+  const nodeApi = new FakeNodeApi()
   const log: string[] = []
-  gate.reserveTables = (tables) => {
+  nodeApi.reserveTables = (tables) => {
     log.push(`take ${[...tables].join(' ')}`)
     return Promise.resolve({
       over: false,
@@ -34,10 +34,10 @@ const open = async (): Promise<Bench> => {
       release: () => void log.push('release'),
     })
   }
-  const through = await cluster.connectSession(database, gate)
+  const through = await cluster.connectSession(database, nodeApi)
   return {
     through,
-    gate,
+    nodeApi,
     log,
     async say(...texts) {
       const answers: string[] = []
@@ -133,7 +133,7 @@ test('an aborted transaction releases its reservation before the client ends it'
 
 test('a cancel ends the wait for a reservation and fails the statement', async () => {
   await using bench = await open()
-  bench.gate.reserveTables = (_tables, signal) =>
+  bench.nodeApi.reserveTables = (_tables, signal) =>
     new Promise((resolve) => {
       signal.addEventListener('abort', () => resolve(undefined))
       void bench.through.session.cancel()
@@ -146,7 +146,7 @@ test('a cancel ends the wait for a reservation and fails the statement', async (
 
 test('a cancel ends DDL that is waiting for the node to catch up, and rolls back its transaction', async () => {
   await using bench = await open()
-  bench.gate.catchUp = () => new Promise(() => setImmediate(() => void bench.through.session.cancel()))
+  bench.nodeApi.catchUp = () => new Promise(() => setImmediate(() => void bench.through.session.cancel()))
   const cancelled = /^E C57014/
   assert.match((await bench.say('create table never (id int)')).join('\n'), cancelled)
   assert.match((await bench.say('insert into t values (9); create table never (id int)')).at(-1) ?? '', cancelled)
@@ -161,17 +161,17 @@ test('a cancel ends DDL that is waiting for the node to catch up, and rolls back
   assert.deepEqual(await bench.say("select from t where id = 9 or to_regclass('never') is not null"), [
     'C "SELECT 0\\u0000"',
   ])
-  assert.deepEqual(bench.gate.submissions, [])
+  assert.deepEqual(bench.nodeApi.submissions, [])
 })
 
 test('at REPEATABLE READ, the early position is that of the query for the tables to reserve', async () => {
   await using bench = await open()
-  bench.gate.reserveTables = () => {
-    bench.gate.at = 50
+  bench.nodeApi.reserveTables = () => {
+    bench.nodeApi.at = 50
     return Promise.resolve(undefined)
   }
   await bench.say('begin isolation level repeatable read', 'alter table t add column x int', 'commit')
-  assert.equal(bench.gate.submissions.at(-1)?.early, position(1))
+  assert.equal(bench.nodeApi.submissions.at(-1)?.early, position(1))
   await bench.say('begin', 'alter table t add column y int', 'commit')
-  assert.equal(bench.gate.submissions.at(-1)?.early, position(50))
+  assert.equal(bench.nodeApi.submissions.at(-1)?.early, position(50))
 })

@@ -31,7 +31,7 @@ const carefulLocks = 8
 
 /** The session that owns the transaction. Implemented in core.ts. */
 export interface ReservingSession {
-  readonly options: Pick<SessionOptions, 'gate'>
+  readonly options: Pick<SessionOptions, 'nodeApi'>
   readonly hooks: HookLists<SessionHooks>
   readonly backendPid: number
   readonly state: TransactionState
@@ -47,7 +47,7 @@ export interface ReservingSession {
 
 export class TransactionReservation {
   readonly #core: ReservingSession
-  #turn: TableReservation | undefined
+  #reservation: TableReservation | undefined
   readonly #tables = new Set<string>()
   /** True if the writers have waited the maximum time. This transaction then gets no further reservation. */
   #spent = false
@@ -93,8 +93,8 @@ export class TransactionReservation {
 
   /** Releases the reservation at the end of the transaction. */
   release(): void {
-    this.#turn?.release()
-    this.#turn = undefined
+    this.#reservation?.release()
+    this.#reservation = undefined
     this.#tables.clear()
     this.#spent = false
   }
@@ -105,8 +105,8 @@ export class TransactionReservation {
    */
   async #locked(relations: readonly string[], drops: boolean): Promise<readonly string[]> {
     const core = this.#core
-    const { gate } = core.options
-    const [early, since] = [gate.applied(), gate.walPassed()]
+    const { nodeApi } = core.options
+    const [early, since] = [nodeApi.applied(), nodeApi.walPassed()]
     const { value } = await core.call('turn_tables', [JSON.stringify(relations), String(drops)])
     const [level, ...tables] = typeof value === 'string' ? value.split('\n') : []
     // Above READ COMMITTED, this query took the transaction's snapshot.
@@ -120,7 +120,7 @@ export class TransactionReservation {
   /** Reserves the tables. Returns true if the client cancelled. */
   async #ask(tables: readonly string[]): Promise<boolean> {
     const core = this.#core
-    const { gate } = core.options
+    const { nodeApi } = core.options
     const more = tables.filter((table) => !this.#tables.has(table))
     if (more.length === 0) return false
     for (const table of more) this.#tables.add(table)
@@ -128,12 +128,12 @@ export class TransactionReservation {
     core.onCancel = () => cancel.abort()
     try {
       const start = performance.now()
-      if (this.#turn?.over === false) this.#turn.widen(this.#tables)
+      if (this.#reservation?.over === false) this.#reservation.widen(this.#tables)
       else await this.#take(cancel.signal)
-      if (!this.#turn) return cancel.signal.aborted
+      if (!this.#reservation) return cancel.signal.aborted
       const drainMs = Math.min(drainMsMax, Math.max(drainMsMin, performance.now() - start))
       await delay(drainMs, undefined, { signal: cancel.signal })
-      await gate.catchUp(cancel.signal)
+      await nodeApi.catchUp(cancel.signal)
     } catch (thrown) {
       if (!cancel.signal.aborted) throw thrown
     } finally {
@@ -146,12 +146,14 @@ export class TransactionReservation {
   }
 
   async #take(signal: AbortSignal): Promise<void> {
-    this.#spent = this.#turn?.spent === true
-    this.#turn?.release()
-    this.#turn = undefined
+    this.#spent = this.#reservation?.spent === true
+    this.#reservation?.release()
+    this.#reservation = undefined
     // The current reservation holder may be waiting for the tables that this session has locked on other nodes.
     if (this.#core.hooks.holdsRemoteLocks.some((holds) => holds())) return
     if (!this.#spent)
-      this.#turn = await this.#core.options.gate.reserveTables(this.#tables, signal, { pid: this.#core.backendPid })
+      this.#reservation = await this.#core.options.nodeApi.reserveTables(this.#tables, signal, {
+        pid: this.#core.backendPid,
+      })
   }
 }

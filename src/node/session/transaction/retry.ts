@@ -46,9 +46,9 @@ const ofOthers = /^(?:23503|23505|23P01|3F000|42P01|42P06|42P07|42701|42703|4270
 export const mayBeStaleReadError = ({ sqlState }: ErrorFields): boolean => ofOthers.test(sqlState)
 
 /** Waits until everything committed on any node is applied, for at most one second. */
-export async function catchUpBriefly(gate: Pick<NodeApi, 'catchUp'>, signal?: AbortSignal): Promise<void> {
+export async function catchUpBriefly(nodeApi: Pick<NodeApi, 'catchUp'>, signal?: AbortSignal): Promise<void> {
   using limit = timeLimit(signal ?? new AbortController().signal, caughtUpMsMax)
-  await gate.catchUp(limit.signal).catch(() => undefined)
+  await nodeApi.catchUp(limit.signal).catch(() => undefined)
 }
 
 /**
@@ -57,8 +57,8 @@ export async function catchUpBriefly(gate: Pick<NodeApi, 'catchUp'>, signal?: Ab
  */
 export async function catchUpAfterError(core: Core, signal?: AbortSignal): Promise<boolean> {
   const { early } = core.work
-  await catchUpBriefly(core.options.gate, signal)
-  return early === undefined || core.options.gate.applied() > early
+  await catchUpBriefly(core.options.nodeApi, signal)
+  return early === undefined || core.options.nodeApi.applied() > early
 }
 
 /** The client has the response up to ReadyForQuery. If `answered`, it has the ReadyForQuery too. */
@@ -108,14 +108,14 @@ async function runAgain(
   first: Undone,
   since: number,
 ): Promise<Done> {
-  const turn = new StatementReservation(core.options.gate, core.backendPid)
+  const reservation = new StatementReservation(core.options.nodeApi, core.backendPid)
   try {
     let result: RequestResult = first
     for (let tries = 1; result.kind !== 'done'; tries++) {
       const again =
         tries <= (core.schemaChange ? schemaChangeRetriesMax : retriesMax) &&
         core.out.holding &&
-        (await mayRunAgain(core, result, tries, turn, since))
+        (await mayRunAgain(core, result, tries, reservation, since))
       if (again !== true) {
         core.out.release()
         if (again !== false) core.out.push(errorFrame(again))
@@ -125,12 +125,12 @@ async function runAgain(
       core.channel.undefer()
       core.out.drop()
       core.hasLost ||= result.kind === 'conflict'
-      if (result.kind === 'conflict') core.options.gate.countRetry()
+      if (result.kind === 'conflict') core.options.nodeApi.countRetry()
       result = await attempt().catch((thrown: unknown) => lostTo(core, thrown))
     }
     return result
   } finally {
-    turn.release()
+    reservation.release()
   }
 }
 
@@ -153,12 +153,12 @@ async function mayRunAgain(
   core: Core,
   result: Undone,
   tries: number,
-  turn: StatementReservation,
+  reservation: StatementReservation,
   since: number,
 ): Promise<boolean | AllwriteError> {
   if (result.kind === 'remediable') return result.remedy()
   if (result.kind === 'conflict' && !result.retryable) return false
-  const { gate, random = Math.random } = core.options
+  const { nodeApi, random = Math.random } = core.options
   const cancel = new AbortController()
   core.onCancel = () => cancel.abort()
   try {
@@ -166,10 +166,10 @@ async function mayRunAgain(
       const again = await catchUpAfterError(core, cancel.signal)
       return again ? wanted(core, cancel.signal) : false
     }
-    if (result.conflict.position !== undefined) await gate.whenApplied(result.conflict.position, cancel.signal)
+    if (result.conflict.position !== undefined) await nodeApi.whenApplied(result.conflict.position, cancel.signal)
     for (const hook of core.hooks.beforeRetry) await hook(cancel.signal)
     const loss = { schemaChange: core.schemaChange, triedMs: performance.now() - since }
-    if (await turn.recordConflict(result.conflict, cancel.signal, loss)) return wanted(core, cancel.signal)
+    if (await reservation.recordConflict(result.conflict, cancel.signal, loss)) return wanted(core, cancel.signal)
     const pauseMs = tries <= eagerRetries ? 0 : Math.min(pauseMsMax, 2 ** (tries - eagerRetries)) * random()
     if (pauseMs > 0) await delay(pauseMs, undefined, { signal: cancel.signal })
   } catch (thrown) {

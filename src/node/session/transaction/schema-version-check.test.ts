@@ -10,15 +10,15 @@ import { initialEffects } from './state.ts'
  */
 const steadyAt = (before: number, during: number, behind: number): boolean | Promise<boolean> => {
   let epoch = before
-  const steadiness = new SchemaVersionCheck({ schemaEpoch: () => epoch } as NodeApi)
+  const schemaCheck = new SchemaVersionCheck({ schemaEpoch: () => epoch } as NodeApi)
   const work = initialEffects('BEGIN')
-  steadiness.begin(work)
+  schemaCheck.begin(work)
   epoch = during
-  steadiness.end(work)
+  schemaCheck.end(work)
   epoch = behind
-  steadiness.begin(work)
-  steadiness.end(work)
-  return steadiness.isStable(work)
+  schemaCheck.begin(work)
+  schemaCheck.end(work)
+  return schemaCheck.isStable(work)
 }
 
 test('a statement that overlaps a schema change passes the check only if the change does not affect classification', () => {
@@ -35,11 +35,11 @@ test('a statement that overlaps a schema change passes the check only if the cha
 test('a request that begins during a reload can commit only if the change does not affect classification', () => {
   const commitsAt = (behind: number): boolean | Promise<boolean> => {
     let epoch = 5
-    const steadiness = new SchemaVersionCheck({ schemaEpoch: () => epoch } as NodeApi)
+    const schemaCheck = new SchemaVersionCheck({ schemaEpoch: () => epoch } as NodeApi)
     const work = initialEffects('BEGIN')
-    steadiness.begin(work)
+    schemaCheck.begin(work)
     epoch = behind
-    return steadiness.isStable(work)
+    return schemaCheck.isStable(work)
   }
   assert.deepEqual([commitsAt(4), commitsAt(6)], [true, false])
 })

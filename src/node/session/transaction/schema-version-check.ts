@@ -19,12 +19,12 @@ import type { TransactionEffects } from './state.ts'
 const settledMsMax = 2_000
 
 export class SchemaVersionCheck {
-  readonly #gate: NodeApi
+  readonly #nodeApi: NodeApi
   /** The epoch under which the current request was classified. */
   #epoch = 0
 
-  constructor(gate: NodeApi) {
-    this.#gate = gate
+  constructor(nodeApi: NodeApi) {
+    this.#nodeApi = nodeApi
   }
 
   /**
@@ -32,22 +32,22 @@ export class SchemaVersionCheck {
    * cannot be retried.
    */
   async settled(): Promise<void> {
-    const gate = this.#gate
-    if ((gate.schemaEpoch() & 1) === 0) return
+    const nodeApi = this.#nodeApi
+    if ((nodeApi.schemaEpoch() & 1) === 0) return
     const late = AbortSignal.timeout(settledMsMax)
-    while ((gate.schemaEpoch() & 1) === 1 && !late.aborted)
-      await gate.whenApplied(position(gate.applied() + 1), late).catch(() => undefined)
+    while ((nodeApi.schemaEpoch() & 1) === 1 && !late.aborted)
+      await nodeApi.whenApplied(position(nodeApi.applied() + 1), late).catch(() => undefined)
   }
 
   /** Called before a request is classified. */
   begin(work: TransactionEffects): void {
-    this.#judge(work)
-    this.#epoch = this.#gate.schemaEpoch()
+    this.#check(work)
+    this.#epoch = this.#nodeApi.schemaEpoch()
   }
 
   /** Called when a request has ended. */
   end(work: TransactionEffects): void {
-    const now = this.#gate.schemaEpoch()
+    const now = this.#nodeApi.schemaEpoch()
     if ((now | 1) !== (this.#epoch | 1)) work.unsteady = true
     else if (((now | this.#epoch) & 1) === 1) work.unjudged ??= now & ~1
   }
@@ -57,18 +57,18 @@ export class SchemaVersionCheck {
    * does not depend on any transaction.
    */
   isStable(work: TransactionEffects): boolean | Promise<boolean> {
-    return (this.#gate.schemaEpoch() & 1) === 0 ? this.#of(work) : this.settled().then(() => this.#of(work))
+    return (this.#nodeApi.schemaEpoch() & 1) === 0 ? this.#of(work) : this.settled().then(() => this.#of(work))
   }
 
   #of(work: TransactionEffects): boolean {
-    this.#judge(work)
+    this.#check(work)
     if (work.unsteady || work.unjudged !== undefined) return false
     // A request that began during a reload is stable if the epoch has returned to its previous value.
-    return this.#gate.schemaEpoch() === (this.#epoch & ~1)
+    return this.#nodeApi.schemaEpoch() === (this.#epoch & ~1)
   }
 
-  #judge(work: TransactionEffects): void {
-    const now = this.#gate.schemaEpoch()
+  #check(work: TransactionEffects): void {
+    const now = this.#nodeApi.schemaEpoch()
     if (work.unjudged === undefined || (now & 1) === 1) return
     work.unsteady ||= now !== work.unjudged
     work.unjudged = undefined

@@ -253,15 +253,15 @@ export class Connections {
 
   #until(condition: () => boolean, signal: AbortSignal): Promise<void> {
     return new Promise((resolve) => {
-      const look = (): void => {
+      const poll = (): void => {
         if (!signal.aborted && !condition()) return
-        this.#watchers.delete(look)
-        signal.removeEventListener('abort', look)
+        this.#watchers.delete(poll)
+        signal.removeEventListener('abort', poll)
         resolve()
       }
-      this.#watchers.add(look)
-      signal.addEventListener('abort', look)
-      look()
+      this.#watchers.add(poll)
+      signal.addEventListener('abort', poll)
+      poll()
     })
   }
 
@@ -321,7 +321,7 @@ export class Connections {
   }
 
   #changed(): void {
-    for (const look of this.#watchers) look()
+    for (const poll of this.#watchers) poll()
   }
 
   /** Must be called when a connection has closed. */

@@ -153,11 +153,11 @@ export class ControlConnection {
   /** @throws AllwriteError unavailable */
   #ask(sql: string, withinMs: number): Promise<InternalResponse> {
     this.#asking++
-    return this.#askInTurn(sql, withinMs).finally(() => this.#asking--)
+    return this.#askSerially(sql, withinMs).finally(() => this.#asking--)
   }
 
   /** Tries one node after another until one answers, all serving nodes have refused, or the time is up. */
-  async #askInTurn(sql: string, withinMs: number): Promise<InternalResponse> {
+  async #askSerially(sql: string, withinMs: number): Promise<InternalResponse> {
     const giveUp = performance.now() + withinMs
     const refusing = new Set<number>()
     let last: unknown

@@ -21,7 +21,7 @@ export function borrowConnection(session: PooledSession, first?: ClientFrame): P
   const request = requestOf(session, first && steered(session, first))
   const server = session.context.connections.take(request)
   if (server === undefined) return whileWaiting(session, (signal) => waitForOne(session, request, signal))
-  const furnishing = furnishFor(session, server)
+  const furnishing = restoreStateFor(session, server)
   if (furnishing) return whileWaiting(session, (signal) => waitForOne(session, request, signal, server, furnishing))
   adopt(session, server)
   return undefined
@@ -39,7 +39,7 @@ export async function resumeParkedConnection(
   session.state.pins = pins
   session.server = session.last = server
   server.sequenceValues = undefined
-  await furnishFor(session, server)
+  await restoreStateFor(session, server)
   adopt(session, server)
 }
 
@@ -87,7 +87,7 @@ async function waitForOne(
     if (server === undefined) {
       const wanted = request
       server = await timed(session, () => connections.borrow(wanted, signal))
-      furnishing = furnishFor(session, server)
+      furnishing = restoreStateFor(session, server)
     }
     try {
       await (furnishing && unlessBehind(session, server, furnishing))
@@ -170,7 +170,7 @@ async function timed<T>(session: PooledSession, wait: () => Promise<T>): Promise
 }
 
 /** Starts to restore the session's state on the connection. Returns undefined if there is nothing to wait for. */
-function furnishFor(session: PooledSession, server: ServerConnection): Promise<void> | undefined {
+function restoreStateFor(session: PooledSession, server: ServerConnection): Promise<void> | undefined {
   server.lendTo(session)
   const moved = session.node !== undefined && session.node !== server.target.node
   return restoreSessionState(server, session, moved)

@@ -101,10 +101,10 @@ function handle(session: PooledSession, frame: ClientFrame): Pending {
     if (session.server?.copyIn !== true || session.unit === undefined) return undefined
   } else if (session.unit === undefined) {
     if (frame.type === frontend.flush) return undefined
-    const { pendingError: owed } = session
+    const { pendingError } = session
     session.pendingError = undefined
-    if (owed && !isRollback(frame)) {
-      reportPendingError(session, owed, frame)
+    if (pendingError && !isRollback(frame)) {
+      reportPendingError(session, pendingError, frame)
       return undefined
     }
     if (session.server === undefined) {

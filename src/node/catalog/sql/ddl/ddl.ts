@@ -17,7 +17,7 @@ const allowedTags = allowedObjects
 const tagList = [...allowedTags, ...otherAllowedTags.split('|')].map((tag) => `'${tag}'`).join(', ')
 
 /** The prefix of the schemas that hold instrumented copies of procedures. The OID of the original schema follows it. */
-export const twinSchemaPrefix = 'pg_allwrite_'
+export const copySchemaPrefix = 'pg_allwrite_'
 
 /** The catalogs of roles and databases, whose changes are replicated as commands (features/shared-objects). */
 export const sharedCatalogNames = [
@@ -30,4 +30,4 @@ export const sharedCatalogNames = [
 /** The same names as SQL literals. */
 export const sharedCatalogs = sharedCatalogNames.map((name) => `'${name}'`).join(', ')
 
-export const ddlSql = sqlFile('catalog/sql/ddl/ddl.sql', { setExact: losslessSetClauses, tagList, twinSchemaPrefix })
+export const ddlSql = sqlFile('catalog/sql/ddl/ddl.sql', { setExact: losslessSetClauses, tagList, copySchemaPrefix })

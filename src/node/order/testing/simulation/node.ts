@@ -238,7 +238,7 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
     // Reserve one row or all rows, which stands for reserving one table or all tables.
     const rows = new Set(world.random(2) === 0 ? [] : ['a'])
     const turn =
-      schemaChange && world.random(2) === 0 ? await order.takeTurn(firstDatabase, rows, ending.signal) : undefined
+      schemaChange && world.random(2) === 0 ? await order.reserveTables(firstDatabase, rows, ending.signal) : undefined
     if (turn !== undefined && world.random(4) === 0) turn.widen(new Set(['b']))
     const early = order.applied
     const transaction = server.begin()
