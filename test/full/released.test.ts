@@ -128,7 +128,13 @@ for (const { release, hasBackups, hasMachines } of releases)
       await work(opened, [1, 2, 3])
       await ask(opened, 1, `select lo_from_bytea(1, 'new')`, 'second')
       await ask(opened, 3, 'refresh materialized view by_state')
+      await ask(opened, 1, 'alter table customer replica identity full')
+      await ask(opened, 2, `select pg_logical_emit_message(true, 'outbox', 'sent')`)
+      const [[xid]] = (await ask(opened, 1, `update customer set name = name returning pg_current_xact_id()`)) as [
+        [string],
+      ]
       await assertAllEqual(opened)
+      assert.deepEqual(await ask(opened, 3, `select pg_visible_in_snapshot('${xid}', pg_current_snapshot())`), [[true]])
       assert.deepEqual(await ask(opened, 3, 'select count(*)::int from invoice'), [[7 * 200]])
       assert.deepEqual(await ask(opened, 3, `select convert_from(lo_get(1), 'UTF8')`, 'second'), [['new']])
     })

@@ -288,15 +288,19 @@ test(
   },
 )
 
-test('beside a role command that is replicated as text, a function may run but not change roles', { skip }, async () => {
-  const client = await bench.on(1)
-  const hidden = `do $$ begin create role hidden; end $$`
-  const commit = async (...statements: string[]) =>
-    (await outcomes(client, ['begin isolation level repeatable read', ...statements, 'commit'])).at(-1)
-  assert.equal(await commit('create role plain', hidden), '0A000')
-  assert.equal(await commit(hidden, 'create role plain'), '0A000')
-  assert.equal(await commit('create role plain', hidden, 'alter role plain login'), '0A000')
-  const harmless = 'do $$ begin perform 1; end $$'
-  assert.equal(await commit(harmless, 'create role plain', harmless, 'alter role plain login', harmless), 'ok')
-  await assertSameCatalogs(bench.cluster())
-})
+test(
+  'beside a role command that is replicated as text, a function may run but not change roles',
+  { skip },
+  async () => {
+    const client = await bench.on(1)
+    const hidden = `do $$ begin create role hidden; end $$`
+    const commit = async (...statements: string[]) =>
+      (await outcomes(client, ['begin isolation level repeatable read', ...statements, 'commit'])).at(-1)
+    assert.equal(await commit('create role plain', hidden), '0A000')
+    assert.equal(await commit(hidden, 'create role plain'), '0A000')
+    assert.equal(await commit('create role plain', hidden, 'alter role plain login'), '0A000')
+    const harmless = 'do $$ begin perform 1; end $$'
+    assert.equal(await commit(harmless, 'create role plain', harmless, 'alter role plain login', harmless), 'ok')
+    await assertSameCatalogs(bench.cluster())
+  },
+)
