@@ -172,7 +172,7 @@ BEGIN
       JOIN pg_proc p ON p.proname = c.parts[cardinality(c.parts)] AND p.prokind = 'p'
       JOIN pg_language l ON l.oid = p.prolang
       JOIN pg_namespace n ON n.oid = p.pronamespace
-     WHERE supported AND n.nspname !~ '^@twinSchemaPrefix@' AND has_schema_privilege(n.oid, 'USAGE')
+     WHERE supported AND n.nspname !~ '^@copySchemaPrefix@' AND has_schema_privilege(n.oid, 'USAGE')
        AND n.nspname = CASE cardinality(c.parts) WHEN 2 THEN c.parts[1]
              ELSE (SELECT h.nspname FROM unnest(path) WITH ORDINALITY u (schema, place) JOIN pg_namespace h ON h.nspname = u.schema
                     WHERE EXISTS (SELECT FROM pg_proc q WHERE q.pronamespace = h.oid AND q.proname = c.parts[1] AND q.prokind = 'p')
@@ -190,7 +190,7 @@ DECLARE
 BEGIN
   SELECT * INTO wanted FROM pg_proc WHERE oid = original;
   IF wanted.oid IS NULL THEN RETURN; END IF;
-  home := '@twinSchemaPrefix@' || wanted.pronamespace::oid;
+  home := '@copySchemaPrefix@' || wanted.pronamespace::oid;
   -- Two sessions may request the same copy concurrently.
   PERFORM allwrite.raw_pg_advisory_xact_lock('pg_proc'::regclass::integer, original::integer);
   of_home := wanted.pronamespace;
@@ -203,7 +203,7 @@ BEGIN
     END IF;
   END IF;
   SELECT p.* INTO present FROM pg_depend d JOIN pg_proc p ON p.oid = d.objid JOIN pg_namespace n ON n.oid = p.pronamespace
-   WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = original AND d.classid = 'pg_proc'::regclass AND n.nspname ~ '^@twinSchemaPrefix@';
+   WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = original AND d.classid = 'pg_proc'::regclass AND n.nspname ~ '^@copySchemaPrefix@';
   wanted.oid := coalesce(present.oid, pg_nextoid('pg_proc', 'oid', 'pg_proc_oid_index'));
   wanted.pronamespace := home::regnamespace;
   wanted.prosrc := source;

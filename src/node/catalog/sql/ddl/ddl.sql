@@ -104,8 +104,8 @@ BEGIN
     RAISE EXCEPTION 'schema allwrite belongs to the cluster' USING ERRCODE = '0A000', HINT = 'Do not alter or drop it.';
   END IF;
   -- Instrumented copies (features/procedures) have the same owners as their originals, and exist only on this node.
-  IF allwrite.statement_text(context) ~* '\m@twinSchemaPrefix@\d' THEN
-    RAISE EXCEPTION 'schemas @twinSchemaPrefix@… belong to the cluster' USING ERRCODE = '0A000', HINT = 'Do not alter or drop them.';
+  IF allwrite.statement_text(context) ~* '\m@copySchemaPrefix@\d' THEN
+    RAISE EXCEPTION 'schemas @copySchemaPrefix@… belong to the cluster' USING ERRCODE = '0A000', HINT = 'Do not alter or drop them.';
   END IF;
   -- A transaction without an ID has written nothing, not even in a savepoint.
   IF allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL THEN PERFORM allwrite.await_decoding(); END IF;
