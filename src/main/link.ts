@@ -49,13 +49,13 @@ const run = async (): Promise<void> => {
   let applied = Promise.resolve()
   const apply = (): Promise<void> =>
     (applied = applied.then(async () => {
-      const wanted = new Set(config.tunnels.map((tunnel) => JSON.stringify(tunnel)))
+      const wanted = new Set(config.ways.map((tunnel) => JSON.stringify(tunnel)))
       for (const [key, tunnel] of open) {
         if (wanted.has(key)) continue
         open.delete(key)
         await tunnel[Symbol.asyncDispose]()
       }
-      for (const tunnel of config.tunnels) await openOnce(tunnel)
+      for (const tunnel of config.ways) await openOnce(tunnel)
     }))
 
   const { host, port, revoked = [] } = config

@@ -25,7 +25,8 @@ export interface LinkConfig {
   /** The cluster directory, which contains the certificates. */
   readonly dir: string
   readonly offers: Readonly<Record<string, LinkService>>
-  readonly tunnels: readonly Tunnel[]
+  /** The name is stored, and a link process of an earlier release may still read it. */
+  readonly ways: readonly Tunnel[]
   /** Names of the removed machines. Absent if a supervisor of an earlier release wrote the file. */
   readonly revoked?: readonly string[]
 }
@@ -78,7 +79,7 @@ export const linkConfig = ({ dir, runtimeDir, basePort, host, port, machine, reg
       tunnels.push({ at: { socket: verdictsIn(directory) }, machine: to, name: names.verdicts })
     }
   }
-  return { host, port, dir, offers, tunnels, revoked: removedMachines(registry).map(machineName) }
+  return { host, port, dir, offers, ways: tunnels, revoked: removedMachines(registry).map(machineName) }
 }
 
 /**
