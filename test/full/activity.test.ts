@@ -55,7 +55,7 @@ test('an idle session shows its own last statement, not the COMMIT that the agen
   await bench.setUp('create table shown (id int primary key)')
   const [writer, reader] = [await connect(1, { name: 'shown' }), await connect(2)]
   const shown = () => rowsOf(reader, `select query from pg_stat_activity where application_name = 'shown'`)
-  for (const sql of ['insert into shown values (1)', 'select pg_advisory_lock(9)', 'begin', 'COMMIT']) {
+  for (const sql of ['insert into shown values (1)', 'select pg_advisory_lock(9)', 'BEGIN READ WRITE', 'COMMIT']) {
     await writer.query(sql)
     assert.deepEqual(await shown(), [[sql]])
   }
