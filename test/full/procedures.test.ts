@@ -295,15 +295,12 @@ test(
 )
 
 const busyNode = async (): Promise<number> => {
-  for (const { id } of bench.cluster().nodes) {
-    const number = Number(id.slice(1))
-    const client = await bench.on(number)
-    const { rowCount } = await client.query(
-      `select from pg_stat_activity where query like '%insert into batch%' and pid <> pg_backend_pid() and state = 'active'`,
-    )
-    if (rowCount !== 0) return number
-  }
-  throw new Error('nobody runs it')
+  const reader = await bench.on(1)
+  const { rows } = await reader.query<{ node: string }>(
+    `select node from allwrite.activity where query like '%insert into batch%' and pid <> pg_backend_pid() and state = 'active'`,
+  )
+  assert(rows[0], 'no node runs the procedure')
+  return Number(rows[0].node.slice(1))
 }
 
 /** Returns the node's current PIDs, which change if the node has restarted since the cluster started. */
