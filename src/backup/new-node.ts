@@ -145,6 +145,7 @@ const replay = async (options: NewNodeOptions, back: Position | undefined): Prom
           peers: () => [],
           addresses: () => [],
           copyRate: 0,
+          awsConfig: () => undefined,
           slotWalBytesMax: Infinity,
           keepsPast: back !== undefined,
           log,

@@ -9,6 +9,7 @@
  */
 import { dirname, join } from 'node:path'
 import pino from 'pino'
+import { createAwsConfigSource } from '../aws/config.ts'
 import { nodeBindAddresses, readAgentConfig } from '../control/config/agent-config.ts'
 import { openChannel } from '../control/ipc/channel.ts'
 import { findChildren } from '../control/supervisor/child.ts'
@@ -69,6 +70,7 @@ const run = async (): Promise<void> => {
   let running: RunningNode | undefined
   let sessions: Sessions | undefined
   let ending = false
+  const awsConfig = createAwsConfigSource(join(clusterDir, 'aws.json'))
 
   const fail = (error: unknown): void => {
     if (ending) return
@@ -127,6 +129,7 @@ const run = async (): Promise<void> => {
     for (const [file, reload] of [
       ['pg_hba.conf', () => sessions?.reload()],
       ['postgresql.conf', () => running?.server.reload()],
+      ['aws.json', () => awsConfig.reload()],
     ] as const)
       Promise.resolve()
         .then(reload)
@@ -159,6 +162,8 @@ const run = async (): Promise<void> => {
   }
   const status = (): void => send(statusNow())
 
+  // An invalid aws.json must not prevent a restart. The node then behaves as if the file did not exist.
+  await awsConfig.reload().catch((error: unknown) => log.error({ err: error }, 'aws.json was not loaded'))
   running = await startNode({
     node: config.node,
     nodes: config.nodes,
@@ -197,6 +202,7 @@ const run = async (): Promise<void> => {
         port: listenPort,
         preamble: new Uint8Array(),
       })),
+    awsConfig: () => awsConfig.current(),
     copyRate: config.copyRate,
     slotWalBytesMax: config.slotWal,
     keepsPast: config.backtrackWindow !== null,

@@ -12,6 +12,7 @@
  * @module
  */
 import type pg from 'pg'
+import type { AwsConfig } from '../aws/config.ts'
 import type { DatabaseId, Incarnation, NodeId, Position } from '../core/ids.ts'
 import type { WritesetRecord } from '../core/writeset.ts'
 import type { Journal } from '../journal/contract.ts'
@@ -68,6 +69,8 @@ export interface NodeServices {
   /** Returns the current client-facing addresses of the other nodes. */
   readonly addresses: () => readonly NodeAddress[]
   readonly peers: PeerRequests
+  /** Returns the current contents of aws.json, or undefined if the cluster has none. */
+  readonly awsConfig: () => AwsConfig | undefined
   /** The number that makes the server's process IDs unique in the cluster (util/process-ids.ts). */
   readonly pidOffset: number
   /** The client of each session, by the backend's PID. The server itself sees the agent as every session's client. */

@@ -15,6 +15,7 @@
  */
 import { mkdirSync, readdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
+import type { AwsConfig } from '../aws/config.ts'
 import { windowDefault } from '../core/certifier.ts'
 import { AllwriteError, assert } from '../core/errors.ts'
 import {
@@ -92,6 +93,8 @@ export interface NodeOptions {
   readonly peers: () => readonly Peer[]
   /** Returns the client-facing addresses of the other nodes. */
   readonly addresses: () => readonly NodeAddress[]
+  /** Returns the current contents of aws.json, or undefined if the cluster has none. */
+  readonly awsConfig: () => AwsConfig | undefined
   /** The maximum rate for copying from a donor, in bytes per second. */
   readonly copyRate: number
   /** True if old row versions are kept for backtrack, for as long as the journal retains them. */
@@ -283,6 +286,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     journal,
     others: () => options.peers().map((peer) => peer.node),
     addresses: options.addresses,
+    awsConfig: options.awsConfig,
     peers: createPeerRequests({ ...options, after: callLater }),
     pidOffset,
     clients,

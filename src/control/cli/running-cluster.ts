@@ -47,7 +47,7 @@ export async function withCluster(dir: string, work: (cluster: RunningCluster) =
       dataDirOf: paths.pgData,
       database,
       agentSecret: secrets.agentSecret,
-      clusterFiles: [paths.cluster, paths.secret, paths.hba, paths.settings, paths.root],
+      clusterFiles: [paths.cluster, paths.secret, paths.hba, paths.settings, paths.root, paths.aws],
       onProgress: printProgress,
       wallClock: Date.now,
       signal,

@@ -1,5 +1,5 @@
 /**
- * Reloads pg_hba.conf and postgresql.conf on this machine, for `allwrite reload` and SIGHUP. It needs no supervisor.
+ * Reloads pg_hba.conf, postgresql.conf and aws.json on this machine, for `allwrite reload` and SIGHUP. It needs no supervisor.
  *
  * @module
  */
@@ -13,13 +13,13 @@ import { findRunningProcesses } from '../supervisor/unattended.ts'
 import { checkSettings, checkUserConfigFiles } from './user-config-files.ts'
 
 /**
- * Validates both files, then signals the agents, the proxy and the console. If either file is invalid, nothing is signalled.
+ * Validates the files, then signals the agents, the proxy and the console. If a file is invalid, nothing is signalled.
  * @param dir without symbolic links
  * @returns false if the cluster is not running
  * @throws AllwriteError configuration
  */
 export async function reloadConfiguration(dir: string, onProgress: ProgressCallback): Promise<boolean> {
-  const { rules, settings } = await checkUserConfigFiles(dir)
+  const { rules, settings, hasAwsConfig } = await checkUserConfigFiles(dir)
   const running = findRunningProcesses(dir)
   if (running === undefined) return false
   const { agents, helpers } = running
@@ -30,6 +30,7 @@ export async function reloadConfiguration(dir: string, onProgress: ProgressCallb
     onProgress(`the console did not reload pg_hba.conf: ${AllwriteError.from(thrown).message}`),
   )
   onProgress(`reloading pg_hba.conf (rules: ${rules}) and postgresql.conf (settings: ${settings.length})`)
+  if (hasAwsConfig) onProgress('reloading aws.json')
   const deferred = new Set(settings.map(({ name }) => name).filter(requiresRestart))
   if (deferred.size > 0) onProgress(`changes to ${[...deferred].join(', ')} take effect after "allwrite restart --all"`)
   return true

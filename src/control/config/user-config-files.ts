@@ -1,9 +1,10 @@
 /**
- * Validates the files that users provide for the nodes: pg_hba.conf, postgresql.conf and the TLS server certificate.
+ * Validates the files that users provide for the nodes: pg_hba.conf, postgresql.conf, aws.json and the TLS certificate.
  *
  * @module
  */
 import { existsSync } from 'node:fs'
+import { readAwsConfig } from '../../aws/config.ts'
 import { locateBinaries, readSettings, validateSettings, type Setting } from '../../postgres/index.ts'
 import { openTlsSource } from '../../login/tls.ts'
 import { readHba } from '../../wire/hba/read.ts'
@@ -11,16 +12,16 @@ import { pathsOf } from '../data-dir/cluster-dir.ts'
 import type { UpOptions } from './options.ts'
 
 /**
- * Parses pg_hba.conf and postgresql.conf. The values in postgresql.conf are checked by {@link checkSettings}.
+ * Parses pg_hba.conf, postgresql.conf and aws.json. The values in postgresql.conf are checked by {@link checkSettings}.
  * @throws AllwriteError configuration, listing the invalid lines
  */
 export async function checkUserConfigFiles(
   dir: string,
-): Promise<{ readonly rules: number; readonly settings: readonly Setting[] }> {
-  const { hba, settings: path } = pathsOf(dir)
-  const [rules, settings] = await Promise.all([readHba(hba), readSettings(path)])
+): Promise<{ readonly rules: number; readonly settings: readonly Setting[]; readonly hasAwsConfig: boolean }> {
+  const { hba, settings: path, aws } = pathsOf(dir)
+  const [rules, settings, awsConfig] = await Promise.all([readHba(hba), readSettings(path), readAwsConfig(aws)])
   // If the file is missing, `readHba` returns a built-in rule, which is not counted.
-  return { rules: existsSync(hba) ? rules.length : 0, settings }
+  return { rules: existsSync(hba) ? rules.length : 0, settings, hasAwsConfig: awsConfig !== undefined }
 }
 
 /**

@@ -6,6 +6,7 @@
  *     DIR/n1/ …          agent.json, logs, pgdata/     DIR/run/        run-time state, for the next supervisor
  *     DIR/pg_hba.conf, DIR/root.crt   optional user files: client authentication rules and trusted CAs
  *     DIR/postgresql.conf             optional user file: initial settings for all servers
+ *     DIR/aws.json                    optional user file: policies for S3, Lambda and AWS identities
  *     DIR/removed/       directories of removed nodes: never read again, and the user may delete them
  *
  * A node number is never reused, because it stays in the node's journal records and in the transaction IDs in other
@@ -118,6 +119,7 @@ export const pathsOf = (dir: string) => ({
   hba: join(dir, 'pg_hba.conf'),
   settings: join(dir, 'postgresql.conf'),
   root: join(dir, 'root.crt'),
+  aws: join(dir, 'aws.json'),
   node: (node: number) => join(dir, `n${node}`),
   pgData: (node: number) => join(dir, `n${node}`, 'pgdata'),
 })
@@ -126,7 +128,7 @@ export const pathsOf = (dir: string) => ({
 const folderMode = (): number => (serverIdentity() ? 0o711 : 0o700)
 
 /** The files that a user may put in the directory, even before the first start. */
-const usersFiles: ReadonlySet<string> = new Set(['pg_hba.conf', 'postgresql.conf', 'root.crt'])
+const usersFiles: ReadonlySet<string> = new Set(['pg_hba.conf', 'postgresql.conf', 'root.crt', 'aws.json'])
 
 /**
  * Creates the directory or accepts an existing one. It changes no files, so it may be called before the lock is held.

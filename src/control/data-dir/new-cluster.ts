@@ -71,7 +71,7 @@ async function fill({ target, nodes, basePort, ...options }: NewClusterOptions, 
   const file = clusterOf({ ...stored, basePort: basePort ?? stored.basePort }, origin.numbers, nodes)
   const [first = 1] = file.members
   const paths = pathsOf(target)
-  for (const path of [paths.hba, paths.settings, paths.root, paths.secret]) {
+  for (const path of [paths.hba, paths.settings, paths.root, paths.aws, paths.secret]) {
     const kept = join(old, basename(path))
     if (existsSync(kept)) renameSync(kept, path)
   }

@@ -176,9 +176,9 @@ export const portableJournal = (address: string): Pick<Admission, 'journal' | 'j
 
 /** Reads the user's configuration files for {@link Admission.files}. */
 export const readUserConfigFiles = (dir: string): Readonly<Record<string, string>> => {
-  const { hba, settings, root } = pathsOf(dir)
+  const { hba, settings, root, aws } = pathsOf(dir)
   const texts: Record<string, string> = {}
-  for (const path of [hba, settings, root])
+  for (const path of [hba, settings, root, aws])
     if (existsSync(path)) texts[path.slice(dir.length + 1)] = readFileSync(path, 'base64')
   return texts
 }

@@ -1,5 +1,5 @@
 /**
- * `allwrite reload`: validates and reloads pg_hba.conf and postgresql.conf.
+ * `allwrite reload`: validates and reloads pg_hba.conf, postgresql.conf and aws.json.
  *
  * @module
  */
@@ -15,7 +15,9 @@ import { dataOption, examples, printProgress } from '../option.ts'
 export function addReload(program: Command): void {
   program
     .command('reload')
-    .description('validate pg_hba.conf and postgresql.conf in the data directory, and reload them on this machine')
+    .description(
+      'validate pg_hba.conf, postgresql.conf and aws.json in the data directory, and reload them on this machine',
+    )
     .option('--list', 'print the settings that postgresql.conf may contain, and reload nothing')
     .addOption(dataOption())
     .addHelpText('after', examples('allwrite reload', 'allwrite reload --list'))
