@@ -85,6 +85,8 @@ export interface MachineStatus {
   /** The address at which the other machines reach it. */
   readonly address: string
   readonly zone?: string
+  /** Set only if the cluster has several regions. */
+  readonly region?: string
   /** `away` means that the machine does not respond. */
   readonly state: 'up' | 'away' | 'leaving'
   /** Whether etcd lists it as a voting member. Absent if the etcd is external or has no quorum. */

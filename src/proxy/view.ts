@@ -17,6 +17,8 @@ export interface NodeView {
   readonly port: number
   /** True if the node is on another machine. */
   readonly far: boolean
+  /** The node's region. Absent if the supervisor belongs to a release without regions. */
+  readonly region?: string
   /** The state as `allwrite status` shows it, such as `serving`, `silent` or `down`. */
   readonly state: string
   /** True if the node accepts new connections. */
@@ -60,6 +62,10 @@ export interface ClusterView {
   readonly tls: boolean
   /** The tables with the most conflicts. */
   readonly conflicts: readonly TableConflicts[]
+  /** The region of the machine that reports this view. Absent if its supervisor belongs to a release without regions. */
+  readonly region?: string
+  /** The region that holds the journal. It is absent if `region` is. */
+  readonly primaryRegion?: string
 }
 
 export const emptyView: ClusterView = {
@@ -73,13 +79,14 @@ export const emptyView: ClusterView = {
 
 /** Fields with an unexpected shape get default values. @throws SyntaxError if the line is not JSON */
 export function parseView(line: string): ClusterView {
-  const { nodes, pin, paused, isolated, tls, conflicts } = fieldsOf(JSON.parse(line))
+  const { nodes, pin, paused, isolated, tls, conflicts, region, primaryRegion } = fieldsOf(JSON.parse(line))
   return {
     nodes: (Array.isArray(nodes) ? nodes : []).map(parseNode),
     pin: parsePin(pin),
     paused: paused === true,
     isolated: isolated === true,
     tls: tls === true,
+    ...(typeof region === 'string' && typeof primaryRegion === 'string' && { region, primaryRegion }),
     conflicts: (Array.isArray(conflicts) ? conflicts : []).map((one) => {
       const { database, table, count } = fieldsOf(one)
       return { database: String(database), table: String(table), count: wholeNumber(count) }
@@ -102,6 +109,7 @@ function parseNode(value: unknown): NodeView {
     host: String(fields['host']),
     port: wholeNumber(fields['port']),
     far: fields['far'] === true,
+    ...(typeof fields['region'] === 'string' && { region: fields['region'] }),
     state: String(fields['state']),
     serving: fields['serving'] === true,
     alive: fields['alive'] === true,

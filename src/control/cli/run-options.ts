@@ -15,6 +15,7 @@ import {
   parseLogFormat,
   parseLogLevel,
   parseRate,
+  parseRegion,
   parseSize,
   parseSwitch,
   parseZone,
@@ -127,6 +128,14 @@ export const withRunOptions = (command: Command): Command =>
       ),
     )
     .addOption(
+      checkedOption(
+        '--region <name>',
+        'region of this machine (default: "main" for a new cluster, and the primary region for a machine that joins)',
+        'ALLWRITE_REGION',
+        parseRegion,
+      ),
+    )
+    .addOption(
       new Option('--tls-cert <file>', 'TLS server certificate for client connections, in PEM format').env(
         'ALLWRITE_TLS_CERT',
       ),
@@ -179,6 +188,7 @@ export function readRunOptions(fields: Readonly<Record<string, unknown>>): UpOpt
     listenNodes: fields['listenNodes'] === true,
     zone: text('zone') ?? undefined,
     preferZone: text('preferZone') ?? undefined,
+    region: text('region') ?? undefined,
     journal: text('journal') ?? undefined,
     journalRetainBytes: number('journalRetain'),
     journalCapBytes: number('journalCap'),

@@ -7,6 +7,7 @@
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeId, type NodeId } from '../../core/ids.ts'
 import { fieldsOf, readerOf, readJson } from '../json.ts'
+import { defaultRegion } from '../regions/epochs.ts'
 import { hostAt, parseLogFormat, type LogFormat } from './options.ts'
 
 export interface AgentConfig {
@@ -17,6 +18,10 @@ export interface AgentConfig {
   readonly nodesHere: number
   /** The number of this machine. It is 1 in a single-machine cluster. */
   readonly machine: number
+  /** This node's region. */
+  readonly region: string
+  /** The region that holds the journal. The supervisor rewrites the file when it changes. */
+  readonly primaryRegion: string
   /** The agent's directory, `DIR/n<i>`, which holds its logs, certification results and incarnation. */
   readonly nodeDir: string
   /** The server's data directory. If it is missing, it is copied from `templateDir`, or from a peer if that is null. */
@@ -57,6 +62,7 @@ export interface AgentConfig {
 
 export interface PeerConfig {
   readonly node: NodeId
+  readonly region: string
   /** The port on `listenHost` where the peer accepts clients. */
   readonly listenPort: number
   readonly runtimeDir: string
@@ -85,6 +91,8 @@ export function readAgentConfig(path: string): AgentConfig {
     nodes: reader.number('nodes'),
     nodesHere: reader.number('nodesHere'),
     machine: fields['machine'] == null ? 1 : reader.number('machine'),
+    region: reader.textOrNull('region') ?? defaultRegion,
+    primaryRegion: reader.textOrNull('primaryRegion') ?? defaultRegion,
     nodeDir: reader.text('nodeDir'),
     pgDataDir: reader.text('pgDataDir'),
     templateDir: reader.textOrNull('templateDir'),
@@ -94,6 +102,7 @@ export function readAgentConfig(path: string): AgentConfig {
       const of = readerOf(fieldsOf(peer), path)
       return {
         node: nodeId(of.number('node')),
+        region: of.textOrNull('region') ?? defaultRegion,
         listenPort: of.number('listenPort'),
         runtimeDir: of.text('runtimeDir'),
         nodeDir: of.text('nodeDir'),

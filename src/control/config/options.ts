@@ -33,6 +33,8 @@ export interface UpOptions {
    * kept.
    */
   readonly preferZone: string | undefined
+  /** This machine's region. If undefined, the stored region is kept. */
+  readonly region?: string | undefined
   /** The address of an external etcd for the journal. */
   readonly journal: string | undefined
   readonly journalRetainBytes: number | undefined
@@ -143,6 +145,10 @@ export function parseListen(text: string): string {
 
 export function parseZone(text: string): string {
   return /^[\w.-]{1,64}$/.test(text) ? text : refuse(`zone: "${text}"`, 'a name of letters, digits and . _ -')
+}
+
+export function parseRegion(text: string): string {
+  return /^\w[\w.-]{0,63}$/.test(text) ? text : refuse(`region: "${text}"`, 'a name of letters, digits and . _ -')
 }
 
 /** Parses a number of journal entries. */

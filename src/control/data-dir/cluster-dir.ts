@@ -7,6 +7,7 @@
  *     DIR/pg_hba.conf, DIR/root.crt   optional user files: client authentication rules and trusted CAs
  *     DIR/postgresql.conf             optional user file: initial settings for all servers
  *     DIR/aws.json                    optional user file: policies for S3, Lambda and AWS identities
+ *     DIR/lost/          journal entries that a regional failover lost (regions/lost-directory.ts)
  *     DIR/removed/       directories of removed nodes: never read again, and the user may delete them
  *
  * A node number is never reused, because it stays in the node's journal records and in the transaction IDs in other
@@ -35,6 +36,7 @@ import {
   portMax,
 } from '../config/options.ts'
 import { encodePassword } from '../config/url-password.ts'
+import { defaultRegion, regionOf } from '../regions/epochs.ts'
 
 export interface ClusterFile {
   /**
@@ -52,6 +54,8 @@ export interface ClusterFile {
   readonly journal?: string
   /** This machine's number. It is set once other machines can join. */
   readonly machine?: number
+  /** This machine's region. If absent, the machine is in the default region. */
+  readonly region?: string
 }
 
 /** Used instead of an etcd address if the cluster's own machines run etcd. */
@@ -105,6 +109,7 @@ export interface RequestedSettings {
   readonly basePort: number | undefined
   readonly fsync: boolean | undefined
   readonly journal: string | undefined
+  readonly region?: string | undefined
 }
 
 /** Returns the paths inside a cluster directory. */
@@ -180,6 +185,12 @@ export function openClusterDir(dir: string, requested: RequestedSettings): OpenC
   }
   const journal = requested.journal ?? stored?.journal
   const machine = stored?.machine
+  const region = requested.region ?? stored?.region
+  if (machine !== undefined && (region ?? defaultRegion) !== regionOf(stored)) {
+    throw new AllwriteError('configuration', `this machine is in region "${regionOf(stored)}", not in "${region}"`, {
+      detail: 'The region of a machine is fixed once it has joined a cluster or issued a join token.',
+    })
+  }
   const version = machine !== undefined ? 4 : journal === undefined ? 2 : 3
   let file: ClusterFile = {
     version,
@@ -189,6 +200,7 @@ export function openClusterDir(dir: string, requested: RequestedSettings): OpenC
     fsync: requested.fsync ?? stored?.fsync ?? defaults.fsync,
     ...(journal === undefined ? {} : { journal }),
     ...(machine === undefined ? {} : { machine }),
+    ...(region === undefined ? {} : { region }),
   }
   requirePort(file.basePort, file.members.at(-1) ?? 0)
   const secrets = readSecrets(dir) ?? makeSecrets(dir, stored !== undefined)
@@ -291,7 +303,7 @@ export function readClusterFile(dir: string): ClusterFile | undefined {
   const path = pathsOf(dir).cluster
   const fields = readJson(path)
   if (!fields) return undefined
-  const { version, basePort, fsync, journal, machine } = fields
+  const { version, basePort, fsync, journal, machine, region } = fields
   if (version !== 1 && version !== 2 && version !== 3 && version !== 4) {
     throw new AllwriteError(
       'configuration',
@@ -312,7 +324,7 @@ export function readClusterFile(dir: string): ClusterFile | undefined {
     throw damaged(path)
   // In a multi-machine cluster, a machine may have no nodes.
   if (last === undefined ? version !== 4 : last >= nextNode) throw damaged(path)
-  const common = { members, nextNode, basePort, fsync }
+  const common = { members, nextNode, basePort, fsync, ...(typeof region === 'string' && { region }) }
   if (version < 3) return { version: 2, ...common }
   if (version === 3 && typeof journal === 'string') return { version, ...common, journal }
   if (version !== 4 || typeof machine !== 'number') throw damaged(path)

@@ -6,12 +6,15 @@
 import type { ClusterView } from '../../proxy/index.ts'
 import { lastPosition, type NodeReport } from '../supervisor/node-report.ts'
 import { listenHost, nodePort } from '../config/options.ts'
+import type { Regions } from '../regions/index.ts'
 import type { NodeState } from '../status.ts'
 
-export function clusterView(
-  slots: readonly NodeReport[],
-  { basePort, ...rest }: Omit<ClusterView, 'nodes' | 'conflicts' | 'isolated'> & { readonly basePort: number },
-): ClusterView {
+interface ViewOptions extends Omit<ClusterView, 'nodes' | 'conflicts' | 'isolated' | 'region' | 'primaryRegion'> {
+  readonly basePort: number
+  readonly regions?: Pick<Regions, 'own' | 'primary' | 'regionOfNode'>
+}
+
+export function clusterView(slots: readonly NodeReport[], { basePort, regions, ...rest }: ViewOptions): ClusterView {
   const states = slots.map((slot) => ({ slot, state: slot.state }))
   const journalPosition = lastPosition(slots)
   // If an overloaded machine makes all nodes unresponsive, a node that might respond is better than none.
@@ -19,6 +22,7 @@ export function clusterView(
   const chosen = orders.find((order) => states.some(({ slot, state }) => state === order && !slot.draining))
   return {
     ...rest,
+    ...(regions && { region: regions.own, primaryRegion: regions.primary }),
     conflicts: conflictsOf(slots),
     isolated: chosen === 'isolated',
     nodes: states.map(({ slot, state }) => ({
@@ -26,6 +30,7 @@ export function clusterView(
       host: listenHost,
       port: nodePort(basePort, slot.id),
       far: slot.isFar,
+      ...(regions && { region: regions.regionOfNode(slot.id) }),
       state,
       serving: state === chosen,
       alive: isAlive(state),

@@ -24,6 +24,7 @@ import type { ProgressCallback } from '../ipc/control-server.ts'
 import { readJson, writeJson, writePrivate } from '../json.ts'
 import type { LineError } from '../ipc/line-server.ts'
 import { defaults, machinePorts, nodesMax } from '../config/options.ts'
+import { currentEpoch, defaultRegion, epochsOf, regionOf } from '../regions/epochs.ts'
 import { issueMachineCertificate } from './credentials.ts'
 import { serviceNames } from './link-config.ts'
 import { writeRegistry, type MachineEntry, type Registry } from './registry.ts'
@@ -61,15 +62,20 @@ export const admitMachine = (registry: Registry, request: Omit<JoinRequest, 'tok
   const { machines, members, nextMachine: machine, nextNode } = registry
   const known = machines.find((entry) => entry.id === asked.id)
   if (known !== undefined) {
+    if (asked.region !== undefined && asked.region !== regionOf(known))
+      throw new AllwriteError('configuration', `this machine is already registered in region "${regionOf(known)}"`)
     const entry = { ...known, ...asked }
     return { ...registry, machines: machines.map((other) => (other === known ? entry : other)) }
   }
   if (members.length + nodes > nodesMax)
     throw new AllwriteError('configuration', `the cluster has ${members.length} nodes, and the maximum is ${nodesMax}`)
   const added = Array.from({ length: nodes }, (_, at) => ({ node: nextNode + at, machine }))
+  const primary = currentEpoch(registry).region
+  const region = asked.region ?? primary
   return {
     ...registry,
-    machines: [...machines, { machine, ...asked }],
+    ...(region !== primary && { epochs: epochsOf(registry) }),
+    machines: [...machines, { machine, ...asked, ...(region !== defaultRegion && { region }) }],
     members: [...members, ...added],
     nextMachine: machine + 1,
     nextNode: nextNode + nodes,
@@ -86,6 +92,8 @@ export interface JoinOptions {
   readonly host: string | undefined
   readonly nodes: number
   readonly zone: string | undefined
+  /** If undefined, the machine joins the primary region. */
+  readonly region?: string | undefined
   readonly basePort: number | undefined
 }
 
@@ -111,13 +119,14 @@ export const joinCluster = async (requested: JoinOptions, onProgress: ProgressCa
   const basePort = requested.basePort ?? defaults.basePort
   const stream = await connectAsGuest(requested.address, parseTokenFingerprint(requested.token), serviceNames.join)
   const host = requested.host ?? stream.localAddress ?? '127.0.0.1'
-  const { token, nodes, zone } = requested
+  const { token, nodes, zone, region } = requested
   const request: JoinRequest = {
     token,
     id,
     host,
     ...machinePorts(basePort),
     ...(zone !== undefined && { zone }),
+    ...(region !== undefined && { region }),
     nodes,
   }
   stream.write(`${JSON.stringify(request)}\n`)
@@ -149,6 +158,7 @@ const settle = async (
   writeRegistry(dir, registry)
   mkdirSync(paths.journal, { recursive: true, mode: 0o700 })
   const members = registry.members.filter((member) => member.machine === machine).map(({ node }) => node)
+  const region = registry.machines.find((entry) => entry.machine === machine)?.region
   const file: ClusterFile = {
     version: 4,
     members,
@@ -158,6 +168,7 @@ const settle = async (
     journal:
       journal === ownEtcd ? journal : formatEtcdAddress(parseEtcdAddress(journal), (name) => join(dir, 'tls', name)),
     machine,
+    ...(region !== undefined && { region }),
   }
   writeJson(paths.cluster, file)
 }

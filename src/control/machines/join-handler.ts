@@ -5,6 +5,7 @@
  * @module
  */
 import { AllwriteError } from '../../core/errors.ts'
+import { parseRegion } from '../config/options.ts'
 import { ownEtcd, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { fieldsOf, type Fields } from '../json.ts'
@@ -57,7 +58,7 @@ export const createJoinHandler = ({ cluster, registry, etcd, renewJournal }: Joi
     const requireToken = (against: Registry): void =>
       checkToken(secrets.agentSecret, String(request['token']), Date.now(), removedMachines(against).length)
     requireToken(registry.now())
-    const { id, host, port, nodes, zone } = request
+    const { id, host, port, nodes, zone, region } = request
     const { clients, peers } = fieldsOf(request['etcd'])
     if (
       typeof id !== 'string' ||
@@ -67,7 +68,8 @@ export const createJoinHandler = ({ cluster, registry, etcd, renewJournal }: Joi
       throw new AllwriteError('protocol', 'incomplete join request')
     const ports = { clients: Number(clients), peers: Number(peers) }
     const isNamed = typeof zone === 'string'
-    const asked = { id, host, port: Number(port), ...(isNamed && { zone }), nodes: Number(nodes), etcd: ports }
+    const named = { ...(isNamed && { zone }), ...(typeof region === 'string' && { region: parseRegion(region) }) }
+    const asked = { id, host, port: Number(port), ...named, nodes: Number(nodes), etcd: ports }
     if (!cluster.file.fsync) {
       throw new AllwriteError('configuration', 'cannot add a machine to a cluster that runs with "--fsync off"', {
         detail:

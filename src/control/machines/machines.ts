@@ -25,6 +25,7 @@ import type { NodeReport } from '../supervisor/node-report.ts'
 import { listenHost, machinePorts } from '../config/options.ts'
 import { requireFreePorts } from '../config/ports.ts'
 import { socketsIn } from '../data-dir/socket-dir.ts'
+import { currentEpoch, regionNames, regionOf, type Regions } from '../regions/index.ts'
 import type { MachineStatus } from '../status.ts'
 import { stopTimeoutsMs } from '../supervisor/stop-timeouts.ts'
 import { issueMachineCertificate, machineName, readAuthority } from './credentials.ts'
@@ -47,6 +48,7 @@ export interface Machines extends AsyncDisposable {
   readonly status: readonly MachineStatus[] | undefined
   /** The machine that hosts the leader of the cluster's own etcd, if there is one. */
   readonly etcdLeader: number | undefined
+  readonly regions: Regions
   /** The nodes on other machines, in ascending order. */
   readonly nodes: readonly NodeReport[]
   /** Returns the name of the node's machine, if the cluster has several machines. */
@@ -127,6 +129,32 @@ export const openMachines = (options: MachinesOptions): Machines => {
   const machineOf = (node: number): number | undefined =>
     others.size === 0 ? undefined : registry.now().members.find((member) => member.node === node)?.machine
 
+  const known = () => (cluster.file.machine === undefined ? undefined : registry.now())
+  const regions: Regions = {
+    own: regionOf(cluster.file),
+    get primary() {
+      const now = known()
+      return now === undefined ? regions.own : currentEpoch(now).region
+    },
+    get rpoMs() {
+      return known()?.rpoMs
+    },
+    regionOfNode: (node) => regionOf(others.get(machineOf(node) ?? 0)?.entry ?? cluster.file),
+    status() {
+      const now = known()
+      return (now === undefined ? [regions.own] : regionNames(now)).map((name) => ({
+        name,
+        role: name === regions.primary ? 'primary' : 'secondary',
+        epoch: now === undefined ? 1 : currentEpoch(now).number,
+        position: 0,
+        lagMs: name === regions.primary ? 0 : null,
+        contactAgeMs: name === regions.own ? 0 : null,
+        receivedBytes: 0,
+        rpoBlocked: false,
+      }))
+    },
+  }
+
   const linkNow = (): object => {
     // A link that an earlier supervisor left running must still be adopted, so that it can be stopped.
     if (registry.isRemoved) return {}
@@ -179,7 +207,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
       if (entry.machine === cluster.file.machine || others.has(entry.machine)) continue
       const socketPath = sockets.supervisorOf(entry.machine)
       const { onChange } = options
-      const isFar = entry.zone === undefined || entry.zone !== self().zone
+      const isFar = entry.zone === undefined || entry.zone !== self().zone || regionOf(entry) !== regions.own
       others.set(entry.machine, followMachine({ entry, socketPath, urlOf: urlsOf(cluster).node, isFar, onChange }))
     }
     options.onMembers()
@@ -187,12 +215,15 @@ export const openMachines = (options: MachinesOptions): Machines => {
 
   const status = (): readonly MachineStatus[] | undefined => {
     if (others.size === 0) return undefined
-    return registry.now().machines.map(({ machine, host, port, zone, leaving }): MachineStatus => {
+    const hasRegions = regionNames(registry.now()).length > 1
+    return registry.now().machines.map((entry): MachineStatus => {
+      const { machine, host, port, zone, leaving } = entry
       const isUp = machine === cluster.file.machine || others.get(machine)?.isLive === true
       return {
         id: machineName(machine),
         address: `${host}:${port}`,
         ...(zone !== undefined && { zone }),
+        ...(hasRegions && { region: regionOf(entry) }),
         state: leaving === true ? 'leaving' : isUp ? 'up' : 'away',
         ...etcd.stateOf(machine),
       }
@@ -248,10 +279,10 @@ export const openMachines = (options: MachinesOptions): Machines => {
     const ports = machinePorts(cluster.file.basePort)
     await requireFreePorts(listenAt(host), [ports.port, ports.etcd.clients, ports.etcd.peers])
     await issueMachineCertificate(dir, 1, host, await makeAuthority('allwrite'))
-    const { members, nextNode } = cluster.file
+    const { members, nextNode, region } = cluster.file
     registry.write({
       version: 1,
-      machines: [{ machine: 1, id: randomUUID(), host, ...ports }],
+      machines: [{ machine: 1, id: randomUUID(), host, ...ports, ...(region !== undefined && { region }) }],
       members: members.map((node) => ({ node, machine: 1 })),
       nextMachine: 2,
       nextNode,
@@ -267,6 +298,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
 
   return {
     link,
+    regions,
     release() {
       closing.abort()
       link.release()

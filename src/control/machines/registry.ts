@@ -12,6 +12,7 @@ import { prefix, transact } from '../../journal/etcd/log.ts'
 import { Members } from '../../journal/etcd/members.ts'
 import { get, put, unchanged } from '../../journal/etcd/messages.ts'
 import { readJson, writeJson } from '../json.ts'
+import type { Epoch } from '../regions/epochs.ts'
 
 export interface MachineEntry {
   readonly machine: number
@@ -24,6 +25,8 @@ export interface MachineEntry {
   readonly etcd: { readonly clients: number; readonly peers: number }
   /** Machines in the same zone are close to each other. A machine without a zone counts as a zone of its own. */
   readonly zone?: string
+  /** The machine's region. If absent, the machine is in the default region. */
+  readonly region?: string
   /** Set while the machine is being removed. */
   readonly leaving?: true
 }
@@ -39,6 +42,10 @@ export interface Registry {
   readonly paused?: boolean
   /** The zone that should host the etcd leader and so get the lowest commit latency. */
   readonly preferZone?: string
+  /** All epochs, oldest first. The last one names the primary region. Absent until a machine joins in a second region. */
+  readonly epochs?: readonly Epoch[]
+  /** The RPO bound: commits wait if no secondary region has confirmed the journal for this many ms. */
+  readonly rpoMs?: number
 }
 
 export interface RegistryStore extends Disposable {

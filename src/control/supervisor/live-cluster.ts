@@ -122,6 +122,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   const view = (): ClusterView =>
     clusterView(all(), {
       basePort: cluster.file.basePort,
+      regions: machines.regions,
       pin: pin(),
       paused: isPaused(),
       tls: options.tlsCert !== null,

@@ -15,6 +15,7 @@ import { appUser, database, listenHost, nodePort, type UpOptions } from '../conf
 import { wouldServe, type NodeReport } from './node-report.ts'
 import type { OperatorState } from '../data-dir/operator-state.ts'
 import { socketsIn } from '../data-dir/socket-dir.ts'
+import type { Regions } from '../regions/index.ts'
 import type { NodeState } from '../status.ts'
 
 export interface NodeSlot extends NodeReport {
@@ -63,6 +64,7 @@ export interface NodeSlotOptions {
   readonly pgBin: string | null
   /** Returns the numbers of the nodes on other machines. */
   readonly elsewhere: () => readonly number[]
+  readonly regions: Pick<Regions, 'own' | 'primary' | 'regionOfNode'>
   /** Returns true if this machine is without quorum. */
   readonly isCutOff: () => boolean
   /** Called when the node's state has changed in a way that affects routing. */
@@ -288,7 +290,7 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
 }
 
 function agentConfig(
-  { id, cluster, options, runtimeDir, journalSocket, elsewhere }: NodeSlotOptions,
+  { id, cluster, options, runtimeDir, journalSocket, elsewhere, regions }: NodeSlotOptions,
   nodeDir: string,
   pgBin: string | null,
 ): AgentConfig {
@@ -298,6 +300,7 @@ function agentConfig(
   const sockets = socketsIn(runtimeDir)
   const peer = (node: number, nodeFolder: string) => ({
     node: nodeId(node),
+    region: regions.regionOfNode(node),
     listenPort: nodePort(basePort, node),
     runtimeDir: sockets.node(node),
     nodeDir: nodeFolder,
@@ -307,6 +310,8 @@ function agentConfig(
     nodes: Math.max(id, ...members, ...far),
     nodesHere: members.length,
     machine: cluster.file.machine ?? 1,
+    region: regions.own,
+    primaryRegion: regions.primary,
     nodeDir,
     pgDataDir: paths.pgData(id),
     templateDir: hasTemplate(cluster.file) ? paths.template : null,

@@ -192,6 +192,7 @@ async function startLocked(
       },
       pgBin,
       elsewhere: () => machines.nodes.map((node) => node.id),
+      regions: machines.regions,
       isCutOff: () => journalWatch.isAway && machines.others.length > 0,
       onChange: changed,
     })

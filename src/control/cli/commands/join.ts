@@ -62,6 +62,7 @@ export function addJoin(program: Command, programs: Programs, done: (exitCode: n
           host: typeof host === 'string' ? parseHostAddress(host) : undefined,
           nodes: fields['witness'] === true ? 0 : Number(fields['nodes']),
           zone: runOptions.zone,
+          region: runOptions.region,
           basePort,
         },
         printProgress,

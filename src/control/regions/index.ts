@@ -1,0 +1,41 @@
+/**
+ * Regions: groups of machines, of which one, the primary region, holds the journal. This file has the interface that the
+ * rest of the supervisor uses.
+ *
+ * @module
+ */
+export { currentEpoch, defaultRegion, epochsOf, regionNames, regionOf, type Epoch } from './epochs.ts'
+export { lostPaths, lostRoot, type LostManifest } from './lost-directory.ts'
+
+export interface RegionStatus {
+  readonly name: string
+  readonly role: 'primary' | 'secondary'
+  /** The newest epoch that a machine of the region is known to be in. */
+  readonly epoch: number
+  /** The highest journal position that a machine of the region is known to have on disk. */
+  readonly position: number
+  /**
+   * The age of the oldest journal entry that the region is not known to have, in ms, measured on this machine's clock.
+   * It is 0 for the primary region, and null if it is unknown.
+   */
+  readonly lagMs: number | null
+  /** The time since the last report from the region, in ms. It is 0 for this machine's region, and null if none has arrived. */
+  readonly contactAgeMs: number | null
+  /** The journal bytes that the region's machines have received from other regions since their journal processes started. */
+  readonly receivedBytes: number
+  /** True if commits are waiting because of the RPO bound. Only the primary region can be blocked. */
+  readonly rpoBlocked: boolean
+}
+
+export interface Regions {
+  /** This machine's region. */
+  readonly own: string
+  /** The primary region, as far as this machine knows. */
+  readonly primary: string
+  /** The RPO bound in ms, or undefined if there is none. */
+  readonly rpoMs: number | undefined
+  /** Returns the region of a node on any machine. */
+  regionOfNode(node: number): string
+  /** Returns the state of all regions. A cluster without regions has one, which is the primary. */
+  status(): readonly RegionStatus[]
+}
