@@ -27,15 +27,19 @@ export interface NetworkLatency extends Disposable {
   set(oneWayMs: number): void
 }
 
-/** @param ports the ports on which the hosts listen for each other */
+/**
+ * @param ports the ports on which the hosts listen for each other
+ * @param isDelayed selects the pairs of hosts that have the latency; by default, all do
+ */
 export const addNetworkLatency = async (
   bed: TestBed,
   oneWayMs: number,
   ports: readonly number[],
+  isDelayed: (from: Host, to: Host) => boolean = () => true,
 ): Promise<NetworkLatency> => {
   const processes = await Promise.all(
     bed.hosts.map(async (host) => {
-      const others = bed.hosts.filter((other) => other !== host)
+      const others = bed.hosts.filter((other) => other !== host && isDelayed(host, other))
       const ways = others
         .flatMap(({ address }) => ports.map((port) => ({ host: address, port })))
         .map((to, index): Way => ({ port: firstPort + index, to }))
