@@ -206,6 +206,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
           pid: start.backendPid,
           end: () => session.end(),
           touched: () => session.touched(),
+          admitExternalCall: (call, repeatable) => session.admitExternalCall(call, repeatable),
         }),
         log,
       },
