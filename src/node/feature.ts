@@ -33,7 +33,7 @@ import type { Inspector } from './server/inspector.ts'
 import type { LocalServer } from './server/server.ts'
 import type { NodeApi, Participant, SessionClient } from './contract.ts'
 import type { Core } from './session/core.ts'
-import type { BuildResult, Session, SessionUpcalls } from './session/session-options.ts'
+import type { BuildResult, SessionUpcalls } from './session/session-options.ts'
 import type { SessionHandle } from './session/handle.ts'
 import type { SessionHooks } from './session/hooks.ts'
 import type { ProcedureRunner } from './session/procedure-runner.ts'
@@ -209,7 +209,6 @@ export interface UpcallSource {
   readonly end: () => void
   /** Reports a change to session state that matters to a pool. */
   readonly touched: () => void
-  readonly admitExternalCall: Session['admitExternalCall']
 }
 
 /** The node's services that span databases and sessions. */

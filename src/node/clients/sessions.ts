@@ -206,7 +206,6 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
           pid: start.backendPid,
           end: () => session.end(),
           touched: () => session.touched(),
-          admitExternalCall: (call, repeatable) => session.admitExternalCall(call, repeatable),
         }),
         log,
       },

@@ -82,7 +82,6 @@ const type = {
   copyFail: typeByte('f'),
   atLeast: typeByte('w'),
   clientAddress: typeByte('a'),
-  replayMark: typeByte('r'),
 } as const
 
 /**
@@ -213,10 +212,6 @@ export function runSession(
         consistency.atLeast(position(readMinPosition(frame.bytes)))
         continue
       }
-      if (frame.type === type.replayMark) {
-        core.isReplay = true
-        continue
-      }
       if (frame.type === type.clientAddress) {
         if (options.client) options.client.address = readClientAddress(frame.bytes)
         continue
@@ -296,7 +291,6 @@ export function runSession(
     },
     reportOldDefaults,
     touched: () => core.reportSessionChange('code'),
-    admitExternalCall: (call, repeatable) => core.admitExternalCall(call, repeatable),
     end: () => {
       core.ended = true
       // Interrupt a wait before a retry, and a request that is waiting for more client input. Either could last

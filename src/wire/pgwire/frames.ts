@@ -79,7 +79,7 @@ export const frontendRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEH
  * The rules for messages from a pool to an agent: those of a client, plus Allwrite's own for a position (messages.ts) and for a
  * client's address (client-address.ts).
  */
-export const poolRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEHSXacfrw: frontendSmallMax }, 'd')
+export const poolRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEHSXacfw: frontendSmallMax }, 'd')
 
 /**
  * The rules for backend messages. Rows, row and parameter descriptions, and copy data are streamed; all others are

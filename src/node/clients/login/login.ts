@@ -19,7 +19,6 @@ import type { TLSSocket } from 'node:tls'
 import { AllwriteError, InvariantError } from '../../../core/errors.ts'
 import type { Binding } from '../../../core/preamble.ts'
 import { errorResponse, fieldsOfError } from '../../../wire/pgwire/errors.ts'
-import { acceptsReplayMarkName } from '../../../wire/pgwire/external-calls.ts'
 import { acceptsClientAddressName } from '../../../wire/pgwire/client-address.ts'
 import {
   backendKeyData,
@@ -245,10 +244,7 @@ const startSession = async (
 
     const parameters = reported(backend, requestedReadOnly)
     if (pooled !== undefined)
-      parameters
-        .set(positionName, String(context.nodeApi.applied()))
-        .set(acceptsClientAddressName, 'on')
-        .set(acceptsReplayMarkName, 'on')
+      parameters.set(positionName, String(context.nodeApi.applied())).set(acceptsClientAddressName, 'on')
     channel.socket.write(
       Buffer.concat([
         backend.notices,

@@ -18,12 +18,10 @@ export class BufferedOutput extends ClientOutput {
    * outcome.
    */
   #facts: Buffer[] = []
-  /** False from `stopBuffering` until the end of the request. */
-  mayBuffer = true
 
   /** Starts buffering output until `release`. `drop` discards it. */
   hold(): void {
-    if (this.#held || !this.mayBuffer) return
+    if (this.#held) return
     this.endRun()
     this.#held = []
     this.#heldBytes = 0
@@ -40,12 +38,6 @@ export class BufferedOutput extends ClientOutput {
     this.#held = undefined
     if (held) for (const slice of held) super.add(slice)
     this.#facts = []
-  }
-
-  /** Releases the buffered output and buffers no more of this request, so that it cannot be retried. */
-  stopBuffering(): void {
-    this.release()
-    this.mayBuffer = false
   }
 
   /** Discards the buffered results and continues buffering. */

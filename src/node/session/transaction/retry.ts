@@ -119,10 +119,7 @@ async function runAgain(
       if (again !== true) {
         core.out.release()
         if (again !== false) core.out.push(errorFrame(again))
-        else if (result.kind === 'conflict') {
-          const call = core.out.mayBuffer ? undefined : core.work.externalCall
-          core.out.push(errorFrame(conflictError(result.conflict, 0, call)))
-        }
+        else if (result.kind === 'conflict') core.out.push(errorFrame(conflictError(result.conflict)))
         return unanswered
       }
       core.channel.undefer()

@@ -16,7 +16,6 @@ import { createHash } from 'node:crypto'
 import { BackendStream } from '../../../wire/pgwire/backend-stream.ts'
 import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
 import { backendType as type, Part } from '../../../wire/pgwire/frames.ts'
-import { acceptsReplayMarkName, replayMarkMessage } from '../../../wire/pgwire/external-calls.ts'
 import { acceptsClientAddressName } from '../../../wire/pgwire/client-address.ts'
 import { positionName, sequenceValuesName, terminatedName } from '../../../wire/pgwire/login-messages.ts'
 import {
@@ -79,7 +78,7 @@ export interface Borrower {
   fact(frame: Buffer): void
   /**
    * Receives the agent's report that session state may have changed: `setting NAME`, `prepare`, `discard WHAT`, `code`
-   * or `incidental`. The report `effect` announces a call to an external service.
+   * or `incidental`.
    */
   touched(what: string): void
   /** Receives the agent's report on the session's sequence values (session/sequence-values.ts). */
@@ -143,7 +142,6 @@ export class ServerConnection {
   /** True if a user has terminated the connection's backend, as with pg_terminate_backend(). */
   terminated = false
   readonly #acceptsAddress: boolean
-  readonly #acceptsReplayMark: boolean
   /** The address that the agent has last been sent. */
   #addressMessage: Buffer | undefined
   readonly #node: BackendStream
@@ -185,7 +183,6 @@ export class ServerConnection {
     this.sight = options.sight
     this.reported = new Map(options.parameters)
     this.#acceptsAddress = this.reported.delete(acceptsClientAddressName)
-    this.#acceptsReplayMark = this.reported.delete(acceptsReplayMarkName)
     this.#onClosed = options.onClosed
     this.#onInTheWay = options.onInTheWay ?? (() => undefined)
     this.#onOldDefaults = options.onOldDefaults
@@ -254,11 +251,6 @@ export class ServerConnection {
     if (kind === 'query') this.unnamed = undefined
     this.#node.add(bytes)
     if (kind !== undefined) this.#expect({ kind, hidden: undefined, done })
-  }
-
-  /** Tells the agent that the next request may already have run on a lost connection. */
-  markReplay(): void {
-    if (this.#acceptsReplayMark) this.#node.add(replayMarkMessage)
   }
 
   /** Called when the client has ended its CopyData, after which the server responds to Sync again. */

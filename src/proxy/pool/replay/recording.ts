@@ -111,8 +111,6 @@ export class Recording {
    * because it may end the transaction block.
    */
   lost = false
-  /** True if the transaction cannot be replayed because it has called an external service (ADR 80). */
-  hasExternalCall = false
   #bytes = 0
 
   begin(): RecordedRequest {
@@ -135,16 +133,10 @@ export class Recording {
     for (const one of this.units) one.frames.length = 0
   }
 
-  recordExternalCall(): void {
-    this.lost = true
-    this.hasExternalCall = true
-  }
-
   clear(): void {
     this.units = []
     this.#bytes = 0
     this.lost = false
-    this.hasExternalCall = false
   }
 }
 

@@ -7,7 +7,6 @@
 import type { Socket } from 'node:net'
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import { clientAddressMessage, clientAddressOf } from '../../../wire/pgwire/client-address.ts'
-import { externalCallReport } from '../../../wire/pgwire/external-calls.ts'
 import { backendType, Part } from '../../../wire/pgwire/frames.ts'
 import { readParameter, Status } from '../../../wire/pgwire/messages.ts'
 import type { Target } from '../../contract.ts'
@@ -212,8 +211,7 @@ export class PooledSession implements Borrower {
   }
 
   touched(what: string): void {
-    if (what === externalCallReport) this.recording.recordExternalCall()
-    else this.touches.add(what)
+    this.touches.add(what)
     if (what === 'discard sequences') this.state.sequences.forget()
   }
 
