@@ -1,6 +1,6 @@
 /**
  * Authenticates a client after its start-up message. It applies the pg_hba.conf rules, the delay after failed logins,
- * the certificate check and the password check. Nodes, pools and the console share this code.
+ * the certificate check, and the check of the password or the IAM token. Nodes, pools and the console share this code.
  *
  * @module
  */
@@ -15,6 +15,8 @@ import { mockVerifier, parseVerifier, type ScramKeys } from '../wire/pgwire/scra
 import type { StartupMessage } from '../wire/pgwire/startup.ts'
 import { authenticate, type LookupRole, type RoleRecord } from './authenticate.ts'
 import { ClosedError } from './byte-reader.ts'
+import { unsealVerifier } from './iam/sealed-verifier.ts'
+import { iamRole, type TokenLogin } from './iam/token-login.ts'
 import type { Channel } from './login-channel.ts'
 import type { Throttle } from './throttle.ts'
 
@@ -27,6 +29,12 @@ export interface Admission {
   readonly now: () => number
   /** The secret from which salts for nonexistent roles are derived. It is the same on all nodes of a cluster. */
   readonly mockSecret: Buffer
+  /** The key that authenticates this cluster's proxies. It also opens sealed verifiers. */
+  readonly vouchKey: Buffer
+  /** Logs in the members of `rds_iam`. Without it, they are rejected. */
+  readonly tokens?: TokenLogin
+  /** If true, every client must present a token, so only the members of `rds_iam` can log in. */
+  readonly tokenRequired?: boolean
 }
 
 /**
@@ -44,7 +52,7 @@ export const identifyClient = async (
   admission: Admission,
 ): Promise<{ readonly keys: ScramKeys; readonly role: RoleRecord | undefined }> => {
   const { user } = startup
-  const { throttle, now, mockSecret } = admission
+  const { throttle, now, mockSecret, tokens } = admission
   const role = await admission.lookupRole(user).catch((cause: unknown) => {
     throw new AllwriteError('unavailable', 'could not look up the role', { cause })
   })
@@ -55,12 +63,38 @@ export const identifyClient = async (
   const rule = admittingRule({ ...channel, address }, startup, role, admission.rules())
   await waitTurn(throttle.enter(address, user, now()), user, channel.reader.gone)
   const wrongCertificate = hasWrongCertificate(rule, channel, user)
-  const keys = await authenticate(channel, user, { role, wrongCertificate, mockSecret }).catch((error: unknown) => {
+  const isMember = (await tokens?.appliesTo(user, role)) ?? role?.memberOf.includes(iamRole) === true
+  const exchange = async (): Promise<ScramKeys> => {
+    if (tokens !== undefined && (isMember || admission.tokenRequired === true))
+      return tokens.authenticate(channel, user, isMember ? role : undefined, wrongCertificate)
+    const { verifier, sealedKeys } = passwordOf(role, isMember, admission.vouchKey)
+    const keys = await authenticate(channel, user, {
+      role: role && { ...role, verifier },
+      wrongCertificate,
+      mockSecret,
+    })
+    return sealedKeys ?? keys
+  }
+  const keys = await exchange().catch((error: unknown) => {
     if (error instanceof AllwriteError && error.sqlState === '28P01') throttle.failed(address, user, now())
     throw error
   })
   throttle.succeeded(address, user)
   return { keys, role }
+}
+
+/**
+ * Returns the verifier that a client's password must match. If the role has logged in by token before, this is its
+ * former verifier, and the cluster must log in with `sealedKeys` instead of the password's keys.
+ */
+const passwordOf = (
+  role: RoleRecord | undefined,
+  logsInByToken: boolean,
+  vouchKey: Buffer,
+): { readonly verifier: string | null; readonly sealedKeys?: ScramKeys } => {
+  if (role === undefined || logsInByToken) return { verifier: null }
+  const unsealed = unsealVerifier(vouchKey, role.verifier)
+  return unsealed === undefined ? { verifier: role.verifier } : { verifier: unsealed.former, sealedKeys: unsealed.keys }
 }
 
 /** The properties of a client's connection that the pg_hba.conf rules match. */
@@ -73,15 +107,15 @@ type Login = Pick<StartupMessage, 'user' | 'database'>
 
 /**
  * Like {@link identifyClient}, for a client that has sent its password instead of running a SCRAM exchange.
- * @param role undefined if the role does not exist
+ * @param role undefined if the role does not exist. A role that logs in by token is rejected like a wrong password.
  * @param gone aborts when the client disconnects
  * @throws AllwriteError 28000, 28P01, 53300; ClosedError if the client disconnects
  */
 export const identifyByPassword = async (
   peer: Peer,
   login: Login & { readonly password: string },
-  role: RoleRecord | undefined,
-  { rules, throttle, now, mockSecret }: Omit<Admission, 'lookupRole'>,
+  role: (RoleRecord & { readonly logsInByToken?: boolean }) | undefined,
+  { rules, throttle, now, mockSecret, vouchKey }: Omit<Admission, 'lookupRole'>,
   gone: AbortSignal,
 ): Promise<ScramKeys> => {
   const { user, password } = login
@@ -90,14 +124,16 @@ export const identifyByPassword = async (
   // The attempt counts as failed until it succeeds. Otherwise concurrent attempts would all pass before the first failed.
   if (waitMs !== undefined) throttle.failed(peer.address, user, now())
   await waitTurn(waitMs, user, gone)
-  const stored = role?.expired === false && role.verifier ? parseVerifier(role.verifier) : undefined
+  const logsInByToken = role?.logsInByToken ?? role?.memberOf.includes(iamRole) === true
+  const { verifier, sealedKeys } = passwordOf(role, logsInByToken, vouchKey)
+  const stored = role?.expired === false && verifier ? parseVerifier(verifier) : undefined
   const keys = await checkPassword(password, stored ?? mockVerifier(mockSecret, user))
   if (keys === undefined || hasWrongCertificate(rule, peer, user))
     throw new AllwriteError('protocol', `password authentication failed for user "${user}"`, { sqlState: '28P01' })
   if (!role?.canLogin)
     throw new AllwriteError('protocol', `role "${user}" is not permitted to log in`, { sqlState: '28000' })
   throttle.succeeded(peer.address, user)
-  return keys
+  return sealedKeys ?? keys
 }
 
 /**

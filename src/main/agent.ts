@@ -237,6 +237,7 @@ const run = async (): Promise<void> => {
         ? undefined
         : { certFile: config.tlsCert, keyFile: config.tlsKey, caFile: join(clusterDir, 'root.crt') },
     hbaFile: join(clusterDir, 'pg_hba.conf'),
+    awsConfig: () => awsConfig.current(),
     log,
     now: () => performance.now(),
     onFatal: fail,

@@ -32,8 +32,8 @@ const run = async (): Promise<void> => {
   for (const name of ['SIGTERM', 'SIGINT'] as const) process.once(name, stop)
   process.on('SIGHUP', () => {
     proxy.reload().then(
-      () => log('pg_hba.conf reloaded'),
-      (thrown: unknown) => log(`pg_hba.conf was not reloaded: ${AllwriteError.from(thrown).message}`),
+      () => log('configuration reloaded'),
+      (thrown: unknown) => log(`configuration was not reloaded: ${AllwriteError.from(thrown).message}`),
     )
   })
   send({ type: 'ready', postgresPid: null })

@@ -15,6 +15,7 @@ import { exportedSnapshots } from './features/exported-snapshots/index.ts'
 import { extensions } from './features/extensions/index.ts'
 import { heldCursors } from './features/held-cursors/index.ts'
 import { hotRows } from './features/hot-rows/index.ts'
+import { iam } from './features/iam/index.ts'
 import { largeObjects } from './features/large-objects/index.ts'
 import { largeTransactions } from './features/large-transactions/index.ts'
 import { logicalMessages } from './features/logical-messages/index.ts'
@@ -51,6 +52,7 @@ export const features: readonly Feature[] = [
   backtrack,
   subscriptions,
   extensions,
+  iam,
   // The replica role must be left before changes to shared objects are journaled.
   replicaRole,
   sharedObjects,

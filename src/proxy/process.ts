@@ -4,6 +4,8 @@
  *
  * @module
  */
+import { dirname, join } from 'node:path'
+import { createAwsConfigSource } from '../aws/config.ts'
 import { deferred } from '../core/deferred.ts'
 import { AllwriteError } from '../core/errors.ts'
 import { requestWriterTakeover, watchCluster } from './cluster-client.ts'
@@ -12,7 +14,7 @@ import { startEndpoint, type Endpoint } from './endpoint.ts'
 import type { EndpointSpec } from './endpoint-spec.ts'
 import { createPinnedWriter } from './pinned-writer.ts'
 import { createRoutes, type Routes } from './routes.ts'
-import { openHbaSource, type HbaSource } from '../login/hba-source.ts'
+import { openHbaSource } from '../login/hba-source.ts'
 import { createThrottle } from '../login/throttle.ts'
 import { openTlsSource, type TlsFiles } from '../login/tls.ts'
 import type { ProxyKeys } from '../login/proxy-token.ts'
@@ -31,7 +33,7 @@ export interface Pooling {
   readonly keys: ProxyKeys
   /** The cluster's first database. */
   readonly database: string
-  /** Read at the start, and again by {@link Proxy.reload}. */
+  /** Read at the start, and again by {@link Proxy.reload}. So is the file aws.json in the same directory. */
   readonly hbaFile: string
   readonly tls?: TlsFiles
   readonly settings?: Partial<PoolSettings>
@@ -82,7 +84,7 @@ export interface PoolStatus {
 
 export interface Proxy extends AsyncDisposable {
   status(): ProxyStatus
-  /** Reloads pg_hba.conf. @throws AllwriteError configuration; the previous rules stay in effect */
+  /** Reloads pg_hba.conf and aws.json. @throws AllwriteError configuration; the previous rules stay in effect */
   reload(): Promise<void>
   close(): Promise<void>
 }
@@ -192,7 +194,7 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
       pinnedMoves: writer.moves,
       pin: writer.pin,
     }),
-    reload: async () => pools?.hba.reload(),
+    reload: async () => pools?.options.reload(),
     close,
     [Symbol.asyncDispose]: close,
   }
@@ -207,7 +209,6 @@ function poolStatus(pool: Pool): PoolStatus {
 const isPool = (endpoint: Endpoint | Pool): endpoint is Pool => 'failovers' in endpoint
 
 interface Pools {
-  readonly hba: HbaSource
   /** The options that all pools of this process share. */
   readonly options: Omit<PoolOptions, 'host' | 'port' | 'routes'>
 }
@@ -215,14 +216,17 @@ interface Pools {
 /** @throws AllwriteError configuration if pg_hba.conf or the TLS files are unusable */
 async function poolsOf({ keys, database, hbaFile, tls, settings }: Pooling, log: ProxyOptions['log']): Promise<Pools> {
   const hba = await openHbaSource(hbaFile)
+  const aws = createAwsConfigSource(join(dirname(hbaFile), 'aws.json'))
+  // An invalid aws.json must not prevent a restart. No AWS identity can log in until it is corrected.
+  await aws.reload().catch((thrown: unknown) => log(`aws.json was not loaded: ${AllwriteError.from(thrown).message}`))
   const report = (fields: object, message: string): void => log(`${message} ${JSON.stringify(fields)}`)
   return {
-    hba,
     options: {
       keys,
       database,
       rules: () => hba.rules(),
-      reload: () => hba.reload(),
+      awsConfig: () => aws.current(),
+      reload: async () => void (await Promise.all([hba.reload(), aws.reload()])),
       throttle: createThrottle(),
       progress: new CommitProgress(),
       ...(settings && { settings }),

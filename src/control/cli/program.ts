@@ -15,6 +15,7 @@ import { addConsole } from './commands/console.ts'
 import { addDemo } from './commands/demo.ts'
 import { addDrain } from './commands/drain.ts'
 import { addJoin } from './commands/join.ts'
+import { addKey } from './commands/aws/key.ts'
 import { addKill } from './commands/kill.ts'
 import { addNodeCommand } from './commands/node.ts'
 import { examples } from './option.ts'
@@ -80,6 +81,7 @@ export async function runCli(argv: readonly string[], programs: Programs, versio
   addBackup(program)
   addRestore(program)
   addClone(program)
+  addKey(program)
   try {
     await program.parseAsync(argv)
     return exitCode

@@ -4,6 +4,7 @@
  * @module
  */
 import type { Socket } from 'node:net'
+import type { AwsConfig } from '../../aws/config.ts'
 import type { NodeId } from '../../core/ids.ts'
 import { xid as toXid } from '../../core/ids.ts'
 import { assert } from '../../core/errors.ts'
@@ -17,6 +18,7 @@ import { agentRole, queryOf } from '../server/server.ts'
 import { roleOf, roleRecordSql, type RoleRecord } from '../../login/authenticate.ts'
 import { createCancelRegistry, passCancel } from './login/cancel.ts'
 import { openHbaSource } from '../../login/hba-source.ts'
+import { TokenLogin } from '../../login/iam/token-login.ts'
 import { listen, type Listener } from './login/listener.ts'
 import type { SessionStart } from './login/login.ts'
 import { restrictForReader, readerRestriction } from '../session/transaction/reader-restriction.ts'
@@ -42,6 +44,8 @@ export interface SessionsOptions {
   readonly tls: TlsFiles | undefined
   /** The path of the cluster's pg_hba.conf, which may not exist. */
   readonly hbaFile: string
+  /** Returns the current contents of aws.json, or undefined if the cluster has none. */
+  readonly awsConfig: () => AwsConfig | undefined
   readonly log: NodeLog
   readonly now: () => number
   /** Handles a cancel request for a session on another node. */
@@ -234,7 +238,16 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     endReplications()
   })
 
-  const { mockSecret, vouchKey } = proxyKeys(options.agentSecret)
+  const keys = proxyKeys(options.agentSecret)
+  const { mockSecret, vouchKey } = keys
+  const tokens = new TokenLogin({
+    keys,
+    database: options.database,
+    config: options.awsConfig,
+    read: async (sql) => (await roles(sql))[0]?.['value'],
+    node: () => ({ node: options.node, host: options.host, port: options.port, preamble: new Uint8Array() }),
+    log: (fields, message) => log.info(fields, message),
+  })
   const hba = await openHbaSource(options.hbaFile)
   const listener: Listener = await listen({
     host: options.host,
@@ -251,6 +264,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     reservedRoles: new Set([agentRole]),
     mockSecret,
     vouchKey,
+    tokens,
     rules: () => hba.rules(),
     throttle: createThrottle(),
     now: options.now,

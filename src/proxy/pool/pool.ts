@@ -4,10 +4,12 @@
  * @module
  */
 import { createServer, type Server, type Socket } from 'node:net'
+import type { AwsConfig } from '../../aws/config.ts'
 import { AllwriteError, InvariantError } from '../../core/errors.ts'
 import type { RoleRecord } from '../../login/authenticate.ts'
 import { ClosedError } from '../../login/byte-reader.ts'
 import { closeChannel, openChannel, readOpening, type Channel } from '../../login/login-channel.ts'
+import { TokenLogin } from '../../login/iam/token-login.ts'
 import { identifyClient, type Admission } from '../../login/identify.ts'
 import { createPreAuthLimit } from '../../login/pre-auth-limit.ts'
 import type { Throttle } from '../../login/throttle.ts'
@@ -54,6 +56,8 @@ export interface PoolOptions {
   readonly database: string
   /** Returns the current pg_hba.conf rules. */
   readonly rules: () => readonly HbaRule[]
+  /** Returns the current contents of aws.json, or undefined if the cluster has none. */
+  readonly awsConfig?: () => AwsConfig | undefined
   /** Reloads the rules. @throws AllwriteError configuration; the previous rules stay in effect */
   readonly reload: () => Promise<void>
   /** Shared by all endpoints of this process. */
@@ -157,6 +161,15 @@ class PoolListener implements Pool {
       throttle: options.throttle,
       now: () => performance.now(),
       mockSecret: options.keys.mockSecret,
+      vouchKey: options.keys.vouchKey,
+      tokens: new TokenLogin({
+        keys: options.keys,
+        database: options.database,
+        config: () => options.awsConfig?.(),
+        read: (sql) => this.#control.lookup(sql),
+        node: () => options.routes.any(new Set()),
+        log: (fields, message) => options.log.info(fields, message),
+      }),
     }
     this.#connections = new Connections({
       routes: options.routes,

@@ -29,9 +29,10 @@ const cString = (text: string): Buffer => {
 }
 
 /** Codes of the Authentication messages that are used here. */
-export const AuthCode = { ok: 0, sasl: 10, saslContinue: 11, saslFinal: 12 } as const
+export const AuthCode = { ok: 0, cleartextPassword: 3, sasl: 10, saslContinue: 11, saslFinal: 12 } as const
 
 export const authenticationOk = (): Buffer => typed('R', int32(AuthCode.ok))
+export const authenticationCleartextPassword = (): Buffer => typed('R', int32(AuthCode.cleartextPassword))
 /** Builds AuthenticationSASL, which lists the offered mechanisms in order of preference. */
 export const authenticationSasl = (mechanisms: readonly string[]): Buffer =>
   typed('R', int32(AuthCode.sasl), ...mechanisms.map(cString), Buffer.of(0))

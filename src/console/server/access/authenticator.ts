@@ -26,6 +26,8 @@ import { SecretStore } from './secret-store.ts'
 export interface ConsoleRole extends RoleRecord {
   /** True if the role has the privileges of `pg_monitor`. */
   readonly isMonitor: boolean
+  /** True for a member of `rds_iam`, which cannot log in with a password. */
+  readonly logsInByToken?: boolean
 }
 
 /** The role under which the console runs SQL for a viewer. */
@@ -127,7 +129,8 @@ export class Authenticator {
     const { user, database } = login
     // The agents' role has the cluster's secret as its password. It must not be possible to test guesses here.
     const role = user === agent.user ? undefined : await lookupRole(user, true)
-    const admission = { rules, now, throttle: this.#throttle, mockSecret: proxyKeys(agent.secret).mockSecret }
+    const { mockSecret, vouchKey } = proxyKeys(agent.secret)
+    const admission = { rules, now, throttle: this.#throttle, mockSecret, vouchKey }
     const keys = await identifyByPassword(peer, login, role, admission, gone).catch((thrown: unknown) => {
       const { sqlState, message, hint } = AllwriteError.from(thrown)
       throw new HttpError(sqlState === '53300' ? 429 : 401, message, hint)
@@ -183,6 +186,7 @@ export class Authenticator {
       role !== undefined &&
       role.canLogin &&
       !role.expired &&
+      role.logsInByToken !== true &&
       role.verifier === session.role.verifier &&
       accessOf(role) !== undefined
     let role = await lookupRole(session.user, isCurrent)

@@ -22,7 +22,8 @@ const databasesReuseMs = 5_000
 const waitingMax = 256
 
 const roleSql = `
-  SELECT to_json(r)::text AS record, pg_has_role(a.oid, 'pg_monitor'::name, 'USAGE') AS monitor
+  SELECT to_json(r)::text AS record, pg_has_role(a.oid, 'pg_monitor'::name, 'USAGE') AS monitor,
+         allwrite.logs_in_by_token($1::text) AS token
     FROM allwrite.role_record($1::text) r, pg_roles a WHERE a.rolname::text = $1::text`
 const databasesSql = `SELECT datname FROM pg_database WHERE datallowconn AND datname NOT IN ('template0', 'template1') ORDER BY 1`
 
@@ -58,9 +59,9 @@ export class Catalog {
   /** @throws AllwriteError unavailable */
   async lookupRole(name: string, isCurrent: boolean): Promise<ConsoleRole | undefined> {
     const nodes = isCurrent ? await this.#caughtUpNodes() : servingNodes(this.#cluster)
-    const [row] = await this.#query<{ record: string; monitor: boolean }>(nodes, roleSql, [name])
+    const [row] = await this.#query<{ record: string; monitor: boolean; token: boolean }>(nodes, roleSql, [name])
     const role = roleOf(row?.record)
-    return role && { ...role, isMonitor: row?.monitor === true }
+    return role && { ...role, isMonitor: row?.monitor === true, logsInByToken: row?.token === true }
   }
 
   /** Returns the last known databases, and refreshes them in the background. */

@@ -5,12 +5,14 @@
  */
 import { LRUCache } from 'lru-cache'
 import { AllwriteError } from '../../../core/errors.ts'
+import { NodeSession } from '../../../login/node-session.ts'
 import { proxyKeys } from '../../../login/proxy-token.ts'
 import type { SqlIdentity } from '../access/authenticator.ts'
 import type { Cluster, NodeSnapshot } from '../cluster.ts'
 import { HttpError } from '../http/errors.ts'
 import { noNodeError, servingNodes } from './catalog.ts'
-import { Connection } from './connection.ts'
+
+export const applicationName = 'allwrite console'
 
 const idleMs = 10_000
 const idleConnectionsMax = 32
@@ -20,9 +22,9 @@ const pollMsMax = 10_000
 
 export class Connections {
   readonly #cluster: Cluster
-  readonly #busy = new Set<Connection>()
+  readonly #busy = new Set<NodeSession>()
   readonly #busyCounts = new Map<string, number>()
-  readonly #idle = new LRUCache<string, Connection>({
+  readonly #idle = new LRUCache<string, NodeSession>({
     max: idleConnectionsMax,
     ttl: idleMs,
     ttlAutopurge: true,
@@ -47,7 +49,7 @@ export class Connections {
   use<Result>(
     identity: SqlIdentity,
     database: string,
-    work: (connection: Connection) => Promise<Result>,
+    work: (connection: NodeSession) => Promise<Result>,
   ): Promise<Result> {
     return this.#limited(identity, database, async () => {
       const connection = await this.#open(identity, database, this.nodes)
@@ -97,7 +99,7 @@ export class Connections {
     for (const connection of this.#busy) connection.close()
   }
 
-  #takeIdle(key: string): Connection | undefined {
+  #takeIdle(key: string): NodeSession | undefined {
     const connection = this.#idle.get(key)
     if (connection?.isUsable === true) this.#busy.add(connection)
     this.#idle.delete(key)
@@ -126,12 +128,12 @@ export class Connections {
   }
 
   /** Connects to the first of the nodes that accepts a session. */
-  async #open(identity: SqlIdentity, database: string, nodes: readonly NodeSnapshot[]): Promise<Connection> {
+  async #open(identity: SqlIdentity, database: string, nodes: readonly NodeSnapshot[]): Promise<NodeSession> {
     const { vouchKey } = proxyKeys(this.#cluster.agent.secret)
     let failure: unknown
     for (const node of nodes) {
       try {
-        return await Connection.open(node, identity, database, vouchKey)
+        return await NodeSession.open(node.client, { ...identity, database, applicationName }, vouchKey)
       } catch (thrown) {
         const error = AllwriteError.from(thrown)
         if (error.sqlState === '28P01' && identity.credentials.kind === 'password')

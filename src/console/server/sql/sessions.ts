@@ -5,7 +5,7 @@
  */
 import type { Access, SessionRow, Sessions, SessionsRequest, SignalRequest } from '../../api.ts'
 import type { SqlIdentity } from '../access/authenticator.ts'
-import { applicationName } from './connection.ts'
+import { applicationName } from './connections.ts'
 import type { Connections } from './connections.ts'
 import { redactConstants } from './redact.ts'
 import { SharedPoll } from './shared-poll.ts'

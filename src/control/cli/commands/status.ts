@@ -7,7 +7,9 @@ import { Option, type Command } from 'commander'
 import { createColors } from 'picocolors'
 import { realpathSync } from 'node:fs'
 import { resolve } from 'node:path'
+import { clusterResourceId, rootAccessKey } from '../../../aws/cluster-access.ts'
 import { AllwriteError } from '../../../core/errors.ts'
+import { proxyKeys } from '../../../login/proxy-token.ts'
 import { readClusterFile, readSecrets } from '../../data-dir/cluster-dir.ts'
 import { requestSupervisor } from '../../ipc/control-client.ts'
 import { hidePassword, wantsColor } from '../../events.ts'
@@ -25,7 +27,10 @@ export function addStatus(program: Command, done: (exitCode: number) => void): v
     .description('show the state of the cluster and its nodes; if the cluster is down, exit with code 3')
     .addOption(dataOption())
     .addOption(
-      new Option('--json', 'print the status as JSON, including passwords in the connection URLs').env('ALLWRITE_JSON'),
+      new Option(
+        '--json',
+        'print the status as JSON, including the passwords in the connection URLs and the root access key',
+      ).env('ALLWRITE_JSON'),
     )
     .addHelpText('after', examples('allwrite status', "allwrite status --json | jq -r '.nodes[0].url'"))
     .action(async (options: unknown) => {
@@ -34,7 +39,7 @@ export function addStatus(program: Command, done: (exitCode: number) => void): v
       process.stdout.write(
         json === undefined
           ? formatStatusTable(status, wantsColor(process.stdout))
-          : `${JSON.stringify(withUrls(status, await findValidPassword(status.dir)))}\n`,
+          : `${JSON.stringify({ ...withUrls(status, await findValidPassword(status.dir)), aws: awsAccessOf(status.dir) })}\n`,
       )
       if (status.state === 'down') {
         const removal = (await import('../../machines/revocation.ts')).recordedRemoval(status.dir)
@@ -42,6 +47,13 @@ export function addStatus(program: Command, done: (exitCode: number) => void): v
       }
       done(status.state === 'down' ? exitCodes.down : exitCodes.done)
     })
+}
+
+/** Only this command adds the root access key. It is not part of the status that the supervisor serves. */
+function awsAccessOf(dir: string): object | undefined {
+  const secret = readSecrets(dir)?.agentSecret
+  if (secret === undefined) return undefined
+  return { resourceId: clusterResourceId(proxyKeys(secret).vouchKey), ...rootAccessKey(secret) }
 }
 
 /** Returns the status with the currently valid password in its URLs. */

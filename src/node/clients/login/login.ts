@@ -70,8 +70,6 @@ export interface LoginContext extends Admission {
   readonly isReadOnly?: (user: string, database: string) => boolean
   /** Internal roles that clients may not log in as. */
   readonly reservedRoles: ReadonlySet<string>
-  /** The key that authenticates this cluster's proxies. */
-  readonly vouchKey: Buffer
   readonly tls?: TlsSource
   readonly tlsRequired?: boolean
   readonly cancels: CancelRegistry

@@ -86,8 +86,12 @@ export class ControlConnection {
 
   /** @throws AllwriteError unavailable */
   async lookupRole(name: string): Promise<RoleRecord | undefined> {
-    const { rows } = await this.#ask(roleRecordSql(quoteString(name)), roleMsMax)
-    return roleOf(rows[0]?.[0])
+    return roleOf(await this.lookup(roleRecordSql(quoteString(name))))
+  }
+
+  /** Runs a query that a login needs, and returns its single value. @throws AllwriteError unavailable */
+  async lookup(sql: string): Promise<string | null | undefined> {
+    return (await this.#ask(sql, roleMsMax)).rows[0]?.[0]
   }
 
   /**

@@ -1,24 +1,29 @@
 /**
- * An ordinary client session on a node, under a viewer's role. It logs in with the viewer's SCRAM keys, as a pool does,
- * so the console stores no passwords. The `pg` driver cannot do that.
+ * An ordinary client session on a node, for the cluster's own processes. It can log in with SCRAM keys and a proxy token,
+ * as a pool does. The `pg` driver cannot do that.
  *
  * @module
  */
-import { AllwriteError } from '../../../core/errors.ts'
-import { ClosedError, createByteReader, type ByteReader } from '../../../login/byte-reader.ts'
-import { loginToNode, type NodeLogin } from '../../../login/node-login.ts'
-import { proxyTokenParameter, signProxyToken } from '../../../login/proxy-token.ts'
-import { bindUnnamed, executeUnnamed, textParameters } from '../../../wire/pgwire/batches.ts'
-import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
-import { parse, sync, terminate } from '../../../wire/pgwire/messages.ts'
-import type { SqlIdentity } from '../access/authenticator.ts'
-import type { NodeSnapshot } from '../cluster.ts'
+import { AllwriteError } from '../core/errors.ts'
+import { bindUnnamed, executeUnnamed, textParameters } from '../wire/pgwire/batches.ts'
+import { parseErrorFields } from '../wire/pgwire/errors.ts'
+import { parse, sync, terminate } from '../wire/pgwire/messages.ts'
+import type { ScramCredentials } from '../wire/pgwire/scram-client.ts'
+import { ClosedError, createByteReader, type ByteReader } from './byte-reader.ts'
+import { loginToNode, type NodeAddress, type NodeLogin } from './node-login.ts'
+import { proxyRole, proxyTokenParameter, signProxyToken, type ProxyKeys } from './proxy-token.ts'
 
-export const applicationName = 'allwrite console'
+export interface SessionLogin {
+  readonly user: string
+  readonly credentials: ScramCredentials
+  readonly database: string
+  readonly applicationName: string
+}
+
+type NodePort = Omit<NodeAddress, 'preamble'>
 
 /** These override the defaults of the role and the database. The search path keeps users' functions out of the queries. */
 const settings = Object.entries({
-  application_name: applicationName,
   client_encoding: 'UTF8',
   search_path: 'pg_catalog, pg_temp',
   default_transaction_isolation: 'read committed',
@@ -29,7 +34,7 @@ const settings = Object.entries({
 
 const messageBytesMax = 64 * 1024 * 1024
 
-export class Connection {
+export class NodeSession implements Disposable {
   readonly #socket: NodeLogin['socket']
   readonly #reader: ByteReader
   /** The messages of the notices from the latest query. */
@@ -43,18 +48,25 @@ export class Connection {
   }
 
   /**
-   * Logs in. The token tells the node that pg_hba.conf was already applied to the browser's address.
+   * Logs in. The token tells the node that the caller has already applied pg_hba.conf.
    * @throws AllwriteError unavailable if the node accepts no session now; postgres if it rejects this login
    */
-  static async open(
-    node: NodeSnapshot,
-    { user, credentials }: SqlIdentity,
-    database: string,
-    vouchKey: Buffer,
-  ): Promise<Connection> {
-    const token = signProxyToken(vouchKey, { user, database, connection: '' }, Date.now())
-    const parameters = [['user', user], ['database', database], [proxyTokenParameter, token], ...settings] as const
-    return new Connection(await loginToNode({ ...node.client, preamble: new Uint8Array() }, parameters, credentials))
+  static async open(node: NodePort, login: SessionLogin, vouchKey: Buffer): Promise<NodeSession> {
+    const { user, credentials, database, applicationName } = login
+    const parameters = [
+      ['user', user],
+      ['database', database],
+      ['application_name', applicationName],
+      [proxyTokenParameter, signProxyToken(vouchKey, { user, database, connection: '' }, Date.now())],
+      ...settings,
+    ] as const
+    return new NodeSession(await loginToNode({ ...node, preamble: new Uint8Array() }, parameters, credentials))
+  }
+
+  /** Logs in with the proxies' role. */
+  static openAsProxy(node: NodePort, database: string, { password, vouchKey }: ProxyKeys): Promise<NodeSession> {
+    const credentials = { kind: 'password', password } as const
+    return NodeSession.open(node, { user: proxyRole, credentials, database, applicationName: 'allwrite' }, vouchKey)
   }
 
   /** False if the connection is closed, or if the node has sent a message while it was idle, such as a FATAL error. */
@@ -89,6 +101,10 @@ export class Connection {
     this.#socket.end(terminate, () => this.#socket.destroy())
   }
 
+  [Symbol.dispose](): void {
+    this.close()
+  }
+
   async #readResult(): Promise<string> {
     const notices: string[] = []
     this.notices = notices
@@ -99,7 +115,7 @@ export class Connection {
       const length = head.readUInt32BE(1) - 4
       if (length > messageBytesMax) {
         this.#socket.destroy()
-        throw new AllwriteError('too_large', 'the result is too large for the console')
+        throw new AllwriteError('too_large', 'the result is too large')
       }
       const body = await this.#reader.read(length)
       const type = head.toString('latin1', 0, 1)

@@ -1,0 +1,173 @@
+/**
+ * Logs in the members of `rds_iam`, on nodes and in pools. The client sends a token as a cleartext password over TLS.
+ * Every rejected token gets the same error, and only the log has the reason. The SQL functions are in
+ * node/features/iam/login.sql.
+ *
+ * @module
+ */
+import { setTimeout as delay } from 'node:timers/promises'
+import { clusterResourceId } from '../../aws/cluster-access.ts'
+import type { AwsConfig } from '../../aws/config.ts'
+import type { Signature } from '../../aws/sigv4.ts'
+import { configuredStsEndpoint, StsClient } from '../../aws/sts.ts'
+import { AllwriteError } from '../../core/errors.ts'
+import { quoteString } from '../../core/quote.ts'
+import { authenticationCleartextPassword, authenticationOk } from '../../wire/pgwire/login-messages.ts'
+import type { ScramKeys } from '../../wire/pgwire/scram.ts'
+import type { RoleRecord } from '../authenticate.ts'
+import type { Channel } from '../login-channel.ts'
+import type { NodeAddress } from '../node-login.ts'
+import { NodeSession } from '../node-session.ts'
+import type { ProxyKeys } from '../proxy-token.ts'
+import { sealVerifier, unsealVerifier } from './sealed-verifier.ts'
+import { verifyToken, type SigningKey } from './verify-token.ts'
+
+export const iamRole = 'rds_iam'
+
+/** A token of temporary credentials contains their session token, which takes a few kB. */
+const tokenBytesMax = 16 * 1024
+/** Sealing a verifier is DDL, so it can conflict with other DDL, including a first login on another node. */
+const sealAttemptsMax = 10
+const sealRetryMs = 100
+const sealMsMax = 10_000
+
+export interface TokenLoginOptions {
+  readonly keys: ProxyKeys
+  /** The cluster's first database. */
+  readonly database: string
+  readonly config: () => AwsConfig | undefined
+  /** Runs a read-only query in that database, and returns its column `value`. */
+  readonly read: (sql: string) => Promise<string | null | undefined>
+  /** Returns a node that accepts writes. */
+  readonly node: () => NodeAddress | undefined
+  readonly log: (fields: object, message: string) => void
+}
+
+export class TokenLogin {
+  readonly #options: TokenLoginOptions
+  readonly #sts = new StsClient()
+  /** The roles whose verifier is being sealed. An application's first connections all wait for one transaction. */
+  readonly #sealing = new Map<string, Promise<string>>()
+
+  constructor(options: TokenLoginOptions) {
+    this.#options = options
+  }
+
+  /**
+   * Returns true if the role logs in by token, and so cannot use a password.
+   * @throws AllwriteError unavailable
+   */
+  async appliesTo(user: string, role: RoleRecord | undefined): Promise<boolean> {
+    if (role?.memberOf.includes(iamRole) !== true) return false
+    return (await this.#read(`allwrite.logs_in_by_token(${quoteString(user)})::text`)) !== 'false'
+  }
+
+  /**
+   * Runs the exchange through AuthenticationOk, and returns the keys with which the cluster logs in as the role.
+   * @param role undefined if the role does not exist or may not log in by token
+   * @throws AllwriteError 28000, 28P01, 08P01, 57P03; ClosedError if the client disconnects
+   */
+  async authenticate(
+    channel: Channel,
+    user: string,
+    role: RoleRecord | undefined,
+    wrongCertificate: boolean,
+  ): Promise<ScramKeys> {
+    if (!channel.secure)
+      throw new AllwriteError('protocol', `IAM authentication of user "${user}" requires TLS`, {
+        sqlState: '28000',
+        hint: 'Connect with sslmode=require or stronger. The cluster needs --tls-cert and --tls-key.',
+      })
+    const { keys, config, log } = this.#options
+    const clientAddress = channel.socket.remoteAddress
+    const reject = (reason: string): never => {
+      log({ user, clientAddress, reason }, 'IAM token rejected')
+      throw new AllwriteError('protocol', `PAM authentication failed for user "${user}"`, { sqlState: '28P01' })
+    }
+    channel.socket.write(authenticationCleartextPassword())
+    const token = (await readPassword(channel)) ?? reject('the token is too long')
+    const principal = await verifyToken(token, user, {
+      resourceId: clusterResourceId(keys.vouchKey),
+      config: config(),
+      lookupSigningKey: (signature) => this.#lookupSigningKey(signature),
+      sts: this.#sts,
+      stsEndpoint: configuredStsEndpoint(process.env),
+      nowMs: Date.now(),
+    }).catch((thrown: unknown) => {
+      const error = AllwriteError.from(thrown)
+      if (error.code === 'unavailable') throw error
+      return reject(error.message)
+    })
+    if (role === undefined) return reject(`the role is not a member of ${iamRole}`)
+    if (wrongCertificate) reject('the client certificate is for another role')
+    if (role.expired) reject('the VALID UNTIL time of the role has passed')
+    if (!role.canLogin)
+      throw new AllwriteError('protocol', `role "${user}" is not permitted to log in`, { sqlState: '28000' })
+    const unsealed =
+      unsealVerifier(keys.vouchKey, role.verifier) ??
+      unsealVerifier(keys.vouchKey, await this.#sealOnce(user, role.verifier)) ??
+      reject('the role was changed during the login')
+    log({ user, clientAddress, principal }, 'IAM token accepted')
+    channel.socket.write(authenticationOk())
+    return unsealed.keys
+  }
+
+  #read(expression: string): Promise<string | null | undefined> {
+    return this.#options.read(`SELECT ${expression} AS value`).catch((cause: unknown) => {
+      throw new AllwriteError('unavailable', 'could not look up the role', { cause })
+    })
+  }
+
+  async #lookupSigningKey({ accessKeyId, day, region }: Signature): Promise<SigningKey | undefined> {
+    const json = await this.#read(
+      `allwrite.signing_key(${[accessKeyId, day, region].map(quoteString).join(', ')})::text`,
+    )
+    if (json == null) return undefined
+    const { key, policy } = JSON.parse(json) as { readonly key: string; readonly policy: unknown }
+    return { key: Buffer.from(key, 'hex'), policy }
+  }
+
+  #sealOnce(user: string, verifier: string | null): Promise<string> {
+    let sealing = this.#sealing.get(user)
+    if (sealing === undefined) {
+      sealing = this.#seal(user, verifier ?? '').finally(() => this.#sealing.delete(user))
+      this.#sealing.set(user, sealing)
+    }
+    return sealing
+  }
+
+  /** Replaces the role's verifier unless it has changed since the lookup. Returns the verifier that the role has then. */
+  async #seal(user: string, former: string): Promise<string> {
+    const { keys, database, node, log } = this.#options
+    const values = [user, former, sealVerifier(keys.vouchKey, former)]
+    const signal = AbortSignal.timeout(sealMsMax)
+    for (let attempt = 1; ; attempt++) {
+      try {
+        const address = node()
+        if (address === undefined) throw new AllwriteError('unavailable', 'no node is serving')
+        using session = await NodeSession.openAsProxy(address, database, keys)
+        return await session.query<string>('SELECT to_json(allwrite.seal_verifier($1, $2, $3))', values, signal)
+      } catch (cause) {
+        if (attempt >= sealAttemptsMax || signal.aborted) {
+          log({ user, sqlState: AllwriteError.from(cause).sqlState }, 'could not prepare a role for IAM authentication')
+          throw new AllwriteError('unavailable', `could not prepare role "${user}" for IAM authentication`, {
+            detail: 'The first login by token changes the role, so the cluster must accept writes.',
+            hint: 'Try again later.',
+          })
+        }
+      }
+      await delay(sealRetryMs)
+    }
+  }
+}
+
+/** Reads a PasswordMessage. Returns undefined if it is too long. */
+async function readPassword({ reader }: Channel): Promise<string | undefined> {
+  const type = (await reader.read(1))[0]
+  if (type !== 0x70) throw new AllwriteError('protocol', `expected password response, got message type ${type}`)
+  const length = (await reader.read(4)).readUInt32BE(0) - 4
+  if (length < 1) throw new AllwriteError('protocol', 'invalid message length')
+  if (length > tokenBytesMax) return undefined
+  // A token that was read from a file or a command often ends with a newline.
+  return (await reader.read(length)).toString('utf8', 0, length - 1).trim()
+}

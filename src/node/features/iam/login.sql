@@ -1,0 +1,65 @@
+/** The role `rds_iam`, and the functions with which nodes and proxies log in its members (login/iam/token-login.ts). */
+
+DO $$ BEGIN
+  CREATE ROLE @iamRole@;
+EXCEPTION WHEN duplicate_object OR unique_violation THEN
+  NULL;
+END $$;
+
+-- True for a direct member of rds_iam, and for a role that inherits from one. A grant with only ADMIN does not count:
+-- PostgreSQL gives such a grant to the creator of a role, who must not lose its password by that.
+CREATE OR REPLACE FUNCTION allwrite.logs_in_by_token(name text) RETURNS boolean
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+  WITH RECURSIVE inherited (role) AS (
+    SELECT r.oid FROM pg_authid r WHERE r.rolname = $1
+    UNION SELECT m.roleid FROM pg_auth_members m JOIN inherited i ON m.member = i.role WHERE m.inherit_option)
+  SELECT EXISTS (
+    SELECT FROM pg_auth_members m JOIN inherited i ON m.member = i.role JOIN pg_authid g ON g.oid = m.roleid
+     WHERE g.rolname = '@iamRole@' AND (m.inherit_option OR m.set_option OR NOT m.admin_option))
+$$;
+
+-- Returns an access key's policy and its signing key for the service rds-db, or NULL. A proxy never gets the secret, and
+-- can get signing keys only for days near the present.
+CREATE OR REPLACE FUNCTION allwrite.signing_key(id text, day text, region text) RETURNS json
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE stored allwrite.access_key; key bytea; part text;
+BEGIN
+  SELECT * INTO stored FROM allwrite.access_key k WHERE k.id = $1;
+  IF NOT FOUND OR day NOT IN (SELECT to_char(now() AT TIME ZONE 'UTC' + d * interval '1 day', 'YYYYMMDD') FROM generate_series(-1, 1) d) THEN
+    RETURN NULL;
+  END IF;
+  key := 'AWS4'::bytea || allwrite.crypt_secret(stored.encrypted_secret, stored.nonce);
+  FOREACH part IN ARRAY ARRAY[day, region, 'rds-db', 'aws4_request'] LOOP
+    key := allwrite.hmac_sha256(key, part);
+  END LOOP;
+  RETURN json_build_object('key', encode(key, 'hex'), 'policy', stored.policy);
+END $$;
+
+-- Changes a role's verifier. An error's context would quote the command, so the error is raised again without it.
+CREATE OR REPLACE FUNCTION allwrite.set_verifier(name text, verifier text) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  EXECUTE format('ALTER ROLE %I PASSWORD %L', name, verifier);
+EXCEPTION WHEN OTHERS OR query_canceled THEN
+  RAISE EXCEPTION USING MESSAGE = SQLERRM, ERRCODE = SQLSTATE;
+END $$;
+
+-- Gives a member of rds_iam a sealed verifier (login/iam/sealed-verifier.ts), if its verifier is still `former`. Returns
+-- the verifier that the role has afterwards. An empty string stands for none.
+CREATE OR REPLACE FUNCTION allwrite.seal_verifier(name text, former text, sealed text) RETURNS text
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE present text;
+BEGIN
+  -- Serializes the calls on this node. Calls on different nodes conflict in certification.
+  LOCK TABLE allwrite.access_key IN SHARE ROW EXCLUSIVE MODE;
+  IF name IN ('allwrite', '@proxyRole@') OR NOT allwrite.logs_in_by_token(name) THEN RETURN ''; END IF;
+  SELECT coalesce(r.rolpassword, '') INTO present FROM pg_authid r WHERE r.rolname = name;
+  IF present IS DISTINCT FROM former THEN RETURN present; END IF;
+  PERFORM allwrite.set_verifier(name, sealed);
+  RETURN sealed;
+END $$;
+
+REVOKE ALL ON FUNCTION allwrite.logs_in_by_token(text), allwrite.signing_key(text, text, text), allwrite.set_verifier(text, text),
+  allwrite.seal_verifier(text, text, text) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION allwrite.logs_in_by_token(text), allwrite.signing_key(text, text, text), allwrite.seal_verifier(text, text, text)
+  TO @proxyRole@;
