@@ -457,3 +457,34 @@ replicates('deletes and truncations are replicated after a rolled-back statement
   assert.equal(await bench.everywhere('select count(*) from pair'), '8')
   assert.equal(await bench.everywhere('select count(*) from emptied'), '0')
 })
+
+replicates('a transaction that becomes READ ONLY while streaming is paused is rejected and loses nothing', async () => {
+  await bench.setUp(
+    'create table couple (a int primary key, b int unique); insert into couple select n, n from generate_series(1, 9) n',
+  )
+  const client = await bench.on(1)
+  const upsert = 'insert into couple values (0, 1) on conflict (a) do nothing'
+  const readOnly = ['set transaction read only', `select set_config('transaction_read_only', 'on', true)`]
+  for (const last of readOnly) {
+    await client.query('begin; savepoint s')
+    assert.equal(await outcomeOf(client.query(upsert)), '23505')
+    await client.query(`rollback to s; release s; delete from couple where a = 2; ${last}`)
+    assert.equal(await outcomeOf(client.query('commit')), '0A000')
+  }
+  const inCode = `do $$ begin insert into couple values (10);
+    begin ${upsert}; exception when unique_violation then delete from couple where a = 4; end;
+    set transaction read only; end $$`
+  assert.equal(await outcomeOf(client.query(inCode)), '0A000')
+  await client.query(`begin; savepoint s; select lo_from_bytea(0, repeat('x', 1000000)::bytea); rollback to s`)
+  await client.query('release s; delete from couple where a = 5; set transaction read only')
+  assert.equal(await outcomeOf(client.query('commit')), '0A000')
+  // If streaming is not paused, or a later row has resumed it, the transaction commits.
+  await client.query('begin; savepoint s; rollback to s; release s; delete from couple where a = 6')
+  await client.query('set transaction read only; commit')
+  await client.query('begin; savepoint s')
+  assert.equal(await outcomeOf(client.query(upsert)), '23505')
+  await client.query('rollback to s; release s; delete from couple where a = 7; insert into couple values (11)')
+  await client.query('set transaction read only; commit')
+  await assertAllEqual(bench.cluster())
+  assert.equal(await bench.everywhere(`select string_agg(a::text, ' ' order by a) from couple`), '1 2 3 4 5 8 9 11')
+})

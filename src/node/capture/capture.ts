@@ -45,6 +45,8 @@ export interface Capture {
 export interface CapturedTransaction {
   readonly xid: bigint
   readonly changes: StreamedTransaction | undefined
+  /** Set if the server has not streamed all of the changes. The transaction must not commit. */
+  readonly incomplete?: true
   /** The tables that the transaction read, if it is SERIALIZABLE. */
   readonly reads: readonly QualifiedName[] | undefined
 }
@@ -152,7 +154,7 @@ export const startCapture = async (options: CaptureOptions): Promise<Capture> =>
 
   const decoder = createDecoder(
     {
-      onCapture({ nonce, xid, reads, searchPath, settings }, changes) {
+      onCapture({ nonce, xid, incomplete, reads, searchPath, settings }, changes) {
         const watch = watches.get(nonce)
         // Ignore an unknown nonce. Any user can emit a message with this prefix.
         if (watch === undefined) return
@@ -162,7 +164,12 @@ export const startCapture = async (options: CaptureOptions): Promise<Capture> =>
           if (searchPath !== undefined) changes.searchPath = parseSearchPath(searchPath)
           if (settings !== undefined) changes.settings = parseSettings(settings)
         }
-        watch.resolve({ xid, changes, reads: reads === undefined ? undefined : parseReads(reads) })
+        watch.resolve({
+          xid,
+          changes,
+          reads: reads === undefined ? undefined : parseReads(reads),
+          ...(incomplete ? { incomplete } : {}),
+        })
       },
       onCommit: options.onCommit,
       onGrown: options.onGrown,

@@ -14,6 +14,8 @@ import { ChangeLog } from './change-log.ts'
 
 /** The prefix of the capture message. Any user can emit it, so only the nonce proves that a message is genuine. */
 export const capturePrefix = 'allwrite'
+/** The prefix of the transactional message that shows that streaming is not paused (catalog/sql/capture/streaming.sql). */
+const probePrefix = 'allwrite_flush'
 
 /** The changes of a running transaction so far. They are complete once the capture message has arrived. */
 export interface StreamedTransaction {
@@ -56,6 +58,8 @@ export interface StreamedTransaction {
 export interface CaptureMessage {
   readonly nonce: string
   readonly xid: bigint
+  /** True if the message announces a probe that has not arrived. Some of the transaction's changes may then be missing. */
+  readonly incomplete: boolean
   /** The schemas in the search_path as hex-encoded JSON. Undefined if it is only public. */
   readonly searchPath: string | undefined
   /**
@@ -128,9 +132,9 @@ export const isDatabaseTable = (relation: Relation): boolean =>
 const grownRows = 100
 
 /**
- * Matches a capture message: the nonce, the 64-bit transaction ID, and the session fields of {@link CaptureMessage}.
+ * Matches a capture message: the nonce, the 64-bit transaction ID, `p` after a probe, and the session fields of {@link CaptureMessage}.
  */
-const captureContent = /^(\S+) (\d{1,20})(?: x([0-9a-f]+))?(?: s([0-9a-f]+))?(?: (\[.*\]))?$/
+const captureContent = /^(\S+) (\d{1,20})( p)?(?: x([0-9a-f]+))?(?: s([0-9a-f]+))?(?: (\[.*\]))?$/
 
 interface CachedRelation {
   readonly body: Buffer
@@ -144,6 +148,8 @@ interface CachedRelation {
 export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) => string): Decoder => {
   const open = new Map<number, StreamedTransaction>()
   const relations = new Map<number, CachedRelation>()
+  /** The content of each transaction's latest probe. */
+  const probes = new WeakMap<StreamedTransaction, string>()
   let current: StreamedTransaction | undefined
   let place = 0
   /** The ID of the table whose rows only resume streaming (catalog/sql/capture/streaming.sql). */
@@ -241,14 +247,21 @@ export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) =>
   const emitted = (bytes: Buffer, start: number, end: number): void => {
     // Non-transactional messages arrive outside streamed blocks. The layout is flags, LSN, prefix, length, content.
     const at = current === undefined ? start + 1 : start + 5
-    if ((bytes.readUInt8(at) & 1) === 1) return
+    const transactional = (bytes.readUInt8(at) & 1) === 1
     const zero = bytes.indexOf(0, at + 9)
-    if (zero < 0 || zero >= end || bytes.toString('latin1', at + 9, zero) !== capturePrefix) return
+    if (zero < 0 || zero >= end) return
+    if (bytes.toString('latin1', at + 9, zero) !== (transactional ? probePrefix : capturePrefix)) return
+    if (transactional) {
+      if (current !== undefined) probes.set(current, bytes.toString('latin1', zero + 5, end))
+      return
+    }
     const found = captureContent.exec(bytes.toString('utf8', zero + 5, end))
     if (found === null) return
-    const [, nonce = '', fullXid = '', searchPath, settings, reads] = found
+    const [, nonce = '', fullXid = '', probed, searchPath, settings, reads] = found
     const xid = BigInt(fullXid)
-    events.onCapture({ nonce, xid, searchPath, settings, reads }, open.get(Number(xid & 0xffff_ffffn)))
+    const transaction = open.get(Number(xid & 0xffff_ffffn))
+    const incomplete = probed !== undefined && (transaction === undefined || probes.get(transaction) !== nonce)
+    events.onCapture({ nonce, xid, incomplete, searchPath, settings, reads }, transaction)
   }
 
   const aborted = (bytes: Buffer, start: number): void => {

@@ -213,6 +213,10 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
   const submitCaptured = async (submission: Submission, state: Underway): Promise<Outcome> => {
     const captured = await Promise.race([options.capture.captured(submission.nonce), state.refused.promise])
     const { changes } = captured
+    if (captured.incomplete) {
+      changes?.log.dispose()
+      return { kind: 'refused', error: incompleteCaptureError() }
+    }
     const dependencies: Dependencies = {
       ...(submission.locks === undefined ? noDependencies : parseLocks(submission.locks)),
       reads: captured.reads ?? [],
@@ -359,3 +363,10 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     },
   }
 }
+
+/** The error for a transaction whose streaming is paused and cannot be resumed (catalog/sql/capture/streaming.sql). */
+const incompleteCaptureError = (): AllwriteError =>
+  new AllwriteError('unsupported', 'cannot commit a transaction that became read-only after it wrote', {
+    detail: 'Logical decoding has not delivered all of its changes, because of a failed write or a large object.',
+    hint: 'Leave the transaction in READ WRITE mode.',
+  })

@@ -63,6 +63,7 @@ for (const size of [1, 7, 4096, 1_000_000]) {
         row('I', 3, 'hidden', 77),
         row('I', 4, `seen-4 ${size > 10 ? big : ''}`, 77),
         change('M', [Buffer.of(0), Buffer.alloc(8), 'allwrite_flush\0', int32(3), 'hidden'], 77),
+        change('M', [Buffer.of(1), Buffer.alloc(8), 'allwrite_flush\0', int32(3), 'hidden'], 77),
         change('E', []),
         row('I', 3, 'hidden'),
         row('I', 4, 'seen-5'),

@@ -25,7 +25,8 @@ export const createChangeFilter = (plugin: string | undefined): ChangeFilter => 
   return () => true
 }
 
-const testDecodingPattern = /^(?:table allwrite\.|message: transactional: 0 prefix: allwrite(?:_flush)?, )/
+const testDecodingPattern =
+  /^(?:table allwrite\.|message: transactional: (?:0 prefix: allwrite|. prefix: allwrite_flush), )/
 
 const testDecodingShown: ChangeFilter = (bytes) => !testDecodingPattern.test(bytes.toString('latin1'))
 
@@ -67,8 +68,10 @@ const pgoutputShown = (): ChangeFilter => {
         // The count and options precede the first relation. Hidden and visible tables are never truncated together.
         return !hidden.has(bytes.readUInt32BE(at + 5))
       case 'M':
-        // The lowest flag marks a transactional message. The agent emits none of its own.
-        return (bytes.readUInt8(at) & 1) === 1 || !/^allwrite(_flush)?$/.test(cString(bytes, at + 9))
+        // The lowest flag marks a transactional message. Of the agent's own, only allwrite_flush can be one.
+        return !((bytes.readUInt8(at) & 1) === 1 ? /^allwrite_flush$/ : /^allwrite(_flush)?$/).test(
+          cString(bytes, at + 9),
+        )
       default:
         return true
     }

@@ -189,8 +189,9 @@ BEGIN
   SELECT count(c.created) INTO creations FROM allwrite.claimed_large_object c WHERE c.xid = own;
   untracked := allwrite.untracked_large_object(creations);
   IF untracked IS NOT NULL THEN RETURN untracked; END IF;
-  PERFORM allwrite.send_dirty_pages();
-  DELETE FROM allwrite.claimed_large_object c WHERE c.xid = own;
+  -- The counter includes rolled-back claims, and the transaction may be read-only by now.
+  IF EXISTS (SELECT FROM allwrite.dirty_page d WHERE d.xid = own) THEN PERFORM allwrite.send_dirty_pages(); END IF;
+  IF EXISTS (SELECT FROM allwrite.claimed_large_object c WHERE c.xid = own) THEN DELETE FROM allwrite.claimed_large_object c WHERE c.xid = own; END IF;
   RETURN NULL;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.capture_large_objects(boolean) FROM PUBLIC;

@@ -351,8 +351,10 @@ BEGIN
     told := told || declared;
   END LOOP;
   PERFORM allwrite.end_quiet();
-  INSERT INTO allwrite.sequence SELECT * FROM unnest(told)
-  ON CONFLICT (name) DO UPDATE SET next = excluded.next, block = excluded.block, shares = excluded.shares, home = excluded.home;
+  IF cardinality(told) > 0 THEN
+    INSERT INTO allwrite.sequence SELECT * FROM unnest(told)
+    ON CONFLICT (name) DO UPDATE SET next = excluded.next, block = excluded.block, shares = excluded.shares, home = excluded.home;
+  END IF;
   PERFORM set_config('allwrite.unfinished', '', true);
 END $$;
 

@@ -45,6 +45,7 @@ LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   xid text := allwrite.raw_pg_current_xact_id_if_assigned();
   reads text;
+  probed text;
   flushed pg_catalog.pg_lsn;
 BEGIN
   IF xid IS NULL THEN RETURN NULL; END IF;
@@ -61,7 +62,12 @@ BEGIN
     PERFORM allwrite.finish_sequences();
     PERFORM allwrite.write_statements();
   END IF;
-  flushed := allwrite.raw_pg_logical_emit_message(false, 'allwrite', pg_catalog.concat(nonce, ' ', xid, allwrite.session_context(), reads), true);
+  -- Streaming may be paused, and a read-only transaction cannot resume it (streaming.sql).
+  IF pg_catalog.current_setting('transaction_read_only') OPERATOR(pg_catalog.=) 'on' AND allwrite.holds_write_locks() THEN
+    flushed := allwrite.raw_pg_logical_emit_message(true, 'allwrite_flush', nonce, false);
+    probed := ' p';
+  END IF;
+  flushed := allwrite.raw_pg_logical_emit_message(false, 'allwrite', pg_catalog.concat(nonce, ' ', xid, probed, allwrite.session_context(), reads), true);
   RETURN xid;
 END $$;
 
@@ -183,7 +189,7 @@ BEGIN
   END IF;
   IF analyzed IS NOT NULL THEN PERFORM allwrite.report_statistics(analyzed, ddl); END IF;
   PERFORM allwrite.finish_sequences();
-  PERFORM allwrite.write_statements();
+  IF EXISTS (SELECT FROM allwrite.ddl d WHERE d.xid = own_xid) THEN PERFORM allwrite.write_statements(); END IF;
   -- Only deletes and truncations can be waiting to be streamed. With DDL, the row of statements has followed them.
   PERFORM allwrite.resume_streaming(NOT ddl AND (closed IS NOT NULL OR NOT current_setting('track_counts')::boolean
     OR EXISTS (SELECT FROM unnest(modified) AS m (relation) WHERE pg_stat_get_xact_tuples_deleted(m.relation) > 0 AND m.relation <> 'allwrite.deferred_capture'::regclass)));

@@ -5,6 +5,10 @@
  * INSERT ... ON CONFLICT that was never confirmed. It spills the following changes to disk instead, until the
  * transaction next inserts or updates a row. This also holds if the incomplete change failed and was rolled back to a
  * savepoint. Later deletes and truncations would then reach the agent after the capture message.
+ *
+ * A transaction that has become read-only cannot insert a row, so it cannot resume streaming. Its capture call emits a
+ * probe instead: a transactional message, which is streamed in order with the rows. If the probe has not arrived before
+ * the capture message, the agent rejects the commit (capture/decoder.ts).
  */
 
 -- Always empty, and ignored by the agent (capture/decoder.ts). Inserting a negative number fails in the second index,
@@ -30,7 +34,7 @@ DECLARE
   paused boolean := pg_stat_get_xact_tuples_inserted('allwrite.streaming'::regclass) <> pg_stat_get_xact_tuples_deleted('allwrite.streaming'::regclass);
   place tid;
 BEGIN
-  IF allwrite.raw_pg_current_xact_id_if_assigned() IS NULL OR NOT (paused OR always AND NOT current_setting('transaction_read_only')::boolean) THEN RETURN; END IF;
+  IF allwrite.raw_pg_current_xact_id_if_assigned() IS NULL OR NOT (paused OR always) OR current_setting('transaction_read_only')::boolean THEN RETURN; END IF;
   INSERT INTO allwrite.streaming VALUES (allwrite.raw_pg_backend_pid()) RETURNING ctid INTO place;
   DELETE FROM allwrite.streaming s WHERE s.ctid = place;
 END $$;

@@ -24,7 +24,7 @@ BEGIN
     decoded := 0;
     FOR lsn, xid, data IN SELECT t.lsn, t.xid, t.data FROM allwrite.raw_pg_logical_slot_@verb@_changes($1, $2, wanted, VARIADIC $4) t LOOP
       decoded := decoded + 1;
-      CONTINUE WHEN left(data, 64) ~ '^(table allwrite\.|message: transactional: 0 prefix: allwrite(_flush)?, )';
+      CONTINUE WHEN left(data, 64) ~ '^(table allwrite\.|message: transactional: (0 prefix: allwrite|. prefix: allwrite_flush), )';
       shown := true;
       RETURN NEXT;
     END LOOP;
@@ -76,11 +76,11 @@ BEGIN
         ELSIF kind = 'T' THEN
           CONTINUE WHEN substr(data, at + 5, 4) = ANY (hidden);
         ELSIF kind = 'M' THEN
-          -- The agent's own messages are non-transactional.
-          CONTINUE WHEN get_byte(data, at - 1) & 1 = 0 AND (substr(data, at + 9, 9) = 'allwrite\000' OR substr(data, at + 9, 15) = 'allwrite_flush\000');
+          -- Of the agent's own messages, only allwrite_flush can be transactional.
+          CONTINUE WHEN get_byte(data, at - 1) & 1 = 0 AND substr(data, at + 9, 9) = 'allwrite\000' OR substr(data, at + 9, 15) = 'allwrite_flush\000';
         END IF;
       ELSIF plugin = 'test_decoding' THEN
-        CONTINUE WHEN encode(substr(data, 1, 64), 'escape') ~ '^(table allwrite\.|message: transactional: 0 prefix: allwrite(_flush)?, )';
+        CONTINUE WHEN encode(substr(data, 1, 64), 'escape') ~ '^(table allwrite\.|message: transactional: (0 prefix: allwrite|. prefix: allwrite_flush), )';
       END IF;
       shown := true;
       RETURN NEXT;
