@@ -3,12 +3,14 @@
  * are buffered here up to a limit and then stay in the kernel, which applies back-pressure to the client.
  *
  * CopyData is an exception: adjacent frames in one chunk are merged into one item, and a large frame is delivered in
- * parts.
+ * parts. A session can also ask for a chunk that is one whole request, to avoid the work per frame.
  *
  * @module
  */
 import type { Socket } from 'node:net'
 import { AllwriteError } from '../core/errors.ts'
+import { receiveChunks } from '../wire/direct-io.ts'
+import { callEnd, isFinalSync } from '../wire/pgwire/calls.ts'
 import { FrameScanner, frontendRules, Part, typeByte, type FrameRules } from '../wire/pgwire/frames.ts'
 
 /**
@@ -20,14 +22,37 @@ const inputBytesMax = 256 * 1024
 /** How long a client has to read the final message and close its side, in ms. */
 const lingerMsMax = 2_000
 
-/** One client frame, several adjacent CopyData frames, or part of one. */
+/** One client frame, several adjacent CopyData frames, part of one, or a whole call. */
 export interface ClientFrame {
   readonly type: number
+  /** True if the bytes are a call (wire/pgwire/calls.ts) and its Sync. `type` is then that of its Bind. */
+  readonly isCall: boolean
   readonly bytes: Buffer
   /** False if the frame continues in the next item (CopyData only). */
   readonly complete: boolean
 }
 
+export interface ClientInputOptions {
+  /** Called whenever the result of `take` or `exhausted` may have changed. */
+  readonly onMore?: () => void
+  readonly rules?: FrameRules | undefined
+  /** Receives each chunk that no unread input precedes. If it returns true, it has consumed the chunk. */
+  readonly offer?: (chunk: Buffer) => boolean
+  /** Deliver a chunk that consists of a call and its Sync as one item. */
+  readonly joinsCalls?: boolean
+}
+
+/** Returns the single frames of an item that may be a whole call. */
+export function singleFramesOf(item: ClientFrame): readonly ClientFrame[] {
+  if (!item.isCall) return [item]
+  const frames: ClientFrame[] = []
+  new FrameScanner(frontendRules, (type, buffer, start, end) =>
+    frames.push({ type, isCall: false, bytes: buffer.subarray(start, end), complete: true }),
+  ).push(item.bytes)
+  return frames
+}
+
+const bindType = typeByte('B')
 const copyDataType = typeByte('d')
 const byeType = typeByte('X')
 
@@ -48,24 +73,20 @@ export class ClientInput {
   readonly left: Promise<void>
   #leave: () => void = () => undefined
 
-  readonly #onMore: () => void
+  readonly #options: ClientInputOptions
 
-  /** @param onMore called whenever the result of `take` or `exhausted` may have changed */
-  constructor(
-    socket: Socket,
-    leftover: Buffer,
-    onMore: () => void = () => undefined,
-    rules: FrameRules = frontendRules,
-  ) {
+  constructor(socket: Socket, leftover: Buffer, options: ClientInputOptions = {}) {
     this.#socket = socket
-    this.#onMore = onMore
+    this.#options = options
     this.left = new Promise((resolve) => {
       this.#leave = resolve
     })
-    this.#scanner = new FrameScanner(rules, (type, buffer, start, end, part) =>
+    this.#scanner = new FrameScanner(options.rules ?? frontendRules, (type, buffer, start, end, part) =>
       this.#add(type, buffer, start, end, part),
     )
-    socket.on('data', (chunk: Buffer) => this.#take(chunk))
+    receiveChunks(socket, (chunk) => {
+      if (!this.#isOffered(chunk)) this.#take(chunk)
+    })
     socket.on('end', () => this.#end())
     socket.on('close', () => {
       this.#end()
@@ -136,7 +157,7 @@ export class ClientInput {
     const wake = this.#wake
     this.#wake = undefined
     wake?.()
-    this.#onMore()
+    this.#options.onMore?.()
   }
 
   /** Waits for the next frame. Resolves to undefined at the end of input. */
@@ -148,10 +169,20 @@ export class ClientInput {
     }
   }
 
+  #isOffered(chunk: Buffer): boolean {
+    const { offer } = this.#options
+    if (offer === undefined || this.#failure || this.#ended) return false
+    return this.#queue.length === this.#head && this.#scanner.atBoundary && offer(chunk)
+  }
+
   #take(chunk: Buffer): void {
     if (this.#failure || this.#ended) return
     try {
-      this.#scanner.push(chunk)
+      const end = this.#options.joinsCalls && this.#scanner.atBoundary ? callEnd(chunk, 0) : 0
+      if (end > 0 && isFinalSync(chunk, end)) {
+        this.#bytes += chunk.length
+        this.#queue.push({ type: bindType, isCall: true, bytes: chunk, complete: true })
+      } else this.#scanner.push(chunk)
     } catch (thrown) {
       this.#failure = AllwriteError.from(thrown, 'protocol')
       this.#socket.pause()
@@ -171,12 +202,13 @@ export class ClientInput {
     const complete = (part & Part.last) !== 0
     if (type === copyDataType && before?.type === type && before.bytes.buffer === buffer.buffer) {
       const from = before.bytes.byteOffset - buffer.byteOffset
-      if (from + before.bytes.length === start) {
-        this.#queue[last] = { type, bytes: buffer.subarray(from, end), complete }
+      // Two chunks can be neighbours in Node's buffer pool. Then `from` is negative.
+      if (from >= 0 && from + before.bytes.length === start) {
+        this.#queue[last] = { type, isCall: false, bytes: buffer.subarray(from, end), complete }
         return
       }
     }
-    this.#queue.push({ type, bytes: buffer.subarray(start, end), complete })
+    this.#queue.push({ type, isCall: false, bytes: buffer.subarray(start, end), complete })
   }
 
   /** Ends the input because the session is ending. Frames that have not arrived yet are ignored. */

@@ -4,7 +4,7 @@
  * @module
  */
 import type { Socket } from 'node:net'
-import { joinBytesMax } from '../wire/pgwire/backend-stream.ts'
+import { SocketWriter } from '../wire/direct-io.ts'
 
 /**
  * The bytes that may be written to a disconnected client before `onLost` is called. PostgreSQL usually notices a
@@ -16,6 +16,7 @@ const gatherBytesMax = 256 * 1024
 
 export class ClientOutput {
   readonly #socket: Socket
+  readonly #writer: SocketWriter
   readonly #onPressure: (blocked: boolean) => void
   #ready: Buffer[] = []
   #readyBytes = 0
@@ -34,6 +35,7 @@ export class ClientOutput {
   constructor(socket: Socket, onPressure: (blocked: boolean) => void, onLost: () => void = () => undefined) {
     this.#onLost = onLost
     this.#socket = socket
+    this.#writer = new SocketWriter(socket)
     this.#onPressure = onPressure
     socket.on('drain', () => this.#pressure(false))
     socket.on('close', () => this.#pressure(false))
@@ -65,8 +67,7 @@ export class ClientOutput {
   flush(): void {
     this.endRun()
     const slices = this.#ready
-    const [first] = slices
-    if (!first) return
+    if (slices.length === 0) return
     const bytes = this.#readyBytes
     this.#ready = []
     this.#readyBytes = 0
@@ -76,16 +77,7 @@ export class ClientOutput {
       if (before <= lostBytesMax && this.#lostBytes > lostBytesMax) this.#onLost()
       return
     }
-    let free: boolean
-    if (slices.length === 1) free = this.#socket.write(first)
-    else if (bytes <= joinBytesMax) free = this.#socket.write(Buffer.concat(slices, bytes))
-    else {
-      this.#socket.cork()
-      free = true
-      for (const slice of slices) free = this.#socket.write(slice)
-      this.#socket.uncork()
-    }
-    if (!free) this.#pressure(true)
+    if (!this.#writer.writeAll(slices)) this.#pressure(true)
   }
 
   /** Closes the current slice and queues it, so that later appends start a new one. */

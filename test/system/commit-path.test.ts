@@ -14,6 +14,7 @@ import { join } from 'node:path'
 import { after, before, test, type TestContext } from 'node:test'
 import type { Client } from 'pg'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
+import { connectTo } from '#testing/cluster-client.ts'
 import { processesOf } from '#testing/processes.ts'
 import { runFor } from '#testing/wait.ts'
 import type { Write } from './write-recorder.ts'
@@ -72,7 +73,7 @@ const wakeUpsOf = (pid: number): number =>
 const createReader = (): (() => readonly (Write & { readonly from: string })[]) => {
   const offsets = new Map<string, number>()
   const nameOf = (file: string): string =>
-    cluster.nodes.find(({ agentPid }) => file === `agent.${agentPid}`)?.id ?? 'journal'
+    cluster.nodes.find(({ agentPid }) => file === `agent.${agentPid}`)?.id ?? file.replace(/\.\d+$/, '')
   return () =>
     readdirSync(dir).flatMap((file) => {
       const text = readFileSync(join(dir, file), 'utf8')
@@ -189,19 +190,50 @@ test('a prepared UPDATE stays within its known cost', { skip }, async (context) 
   })
 })
 
+const inBlock = async (session: Client, id: number): Promise<void> => {
+  await session.query('begin')
+  await session.query(`update t set n = n + 1 where id = ${id}`)
+  await session.query('commit')
+}
+
+/**
+ * On an idle machine, the BEGIN travels with the UPDATE, which saves one write and one wake-up. That depends on the
+ * client's speed, so fast-path.pg.test.ts checks it with a stopped clock.
+ */
+const block: Counts = {
+  ...elsewhere,
+  "writes: n1 → client's backend": 4,
+  "statements: n1 → client's backend": 4,
+  "texts parsed: n1 → client's backend": 3,
+  "answers: n1 → client's backend": 4,
+  "wake-ups: n1 client's backend": 4,
+  'writes: n1 → client': 3,
+}
+
 test('BEGIN, UPDATE, COMMIT stays within its known cost', { skip }, async (context) => {
+  assertWithin(context, await costOf((id) => inBlock(client, id)), block)
+})
+
+test('a prepared BEGIN and COMMIT take no more round trips than simple ones', { skip }, async (context) => {
   const cost = await costOf(async (id) => {
-    await client.query('begin')
-    await client.query(`update t set n = n + 1 where id = ${id}`)
-    await client.query('commit')
+    await client.query({ name: 'begin', text: 'begin' })
+    await client.query({ name: 'update', text: 'update t set n = n + 1 where id = $1', values: [id] })
+    await client.query({ name: 'commit', text: 'commit' })
   })
-  assertWithin(context, cost, {
-    ...elsewhere,
-    "writes: n1 → client's backend": 4,
-    "statements: n1 → client's backend": 4,
-    "texts parsed: n1 → client's backend": 3,
-    "answers: n1 → client's backend": 4,
-    "wake-ups: n1 client's backend": 4,
-    'writes: n1 → client': 3,
+  assertWithin(context, cost, { ...block, "texts parsed: n1 → client's backend": 1 })
+})
+
+test('BEGIN, UPDATE, COMMIT through the proxy stays within its known cost', { skip }, async (context) => {
+  // The pinned endpoint uses the same pool as the cluster endpoint, and always the first node.
+  const pooled = await connectTo(cluster.pinnedUrl)
+  context.after(() => pooled.end())
+  assertWithin(context, await costOf((id) => inBlock(pooled, id)), {
+    ...block,
+    // The transaction also records its identity, so that the pool can learn its outcome after a failover.
+    'bytes: n1 → journal': 383,
+    "statements: n1 → client's backend": 5,
+    "answers: n1 → client's backend": 5,
+    'writes: proxy → agent': 3,
+    'writes: proxy → client': 3,
   })
 })

@@ -1,11 +1,12 @@
 /**
- * Records every socket write of the agents and the journal, because only such a write can wake another process. It is
+ * Records every socket write of the agents, the proxy and the journal, because only such a write can wake another process. It is
  * loaded before their own code (`node --import`), and appends one JSON line per write to
- * `$WRITES_DIR/<agent|journal>.<pid>`. The product code is unaware of it.
+ * `$WRITES_DIR/<agent|proxy|journal>.<pid>`. The product code is unaware of it.
  *
  * @module
  */
-import { openSync, writeSync } from 'node:fs'
+import fs from 'node:fs'
+import { syncBuiltinESMExports } from 'node:module'
 import { Socket } from 'node:net'
 import { join } from 'node:path'
 
@@ -51,6 +52,7 @@ const protocol3 = 0x0003_0000
  */
 const receiverOf = (socket: Socket & { readonly server?: unknown }, bytes: Buffer, role: string): string => {
   if (socket.server) return role === 'journal' ? 'agent' : socket.remoteAddress ? 'client' : 'apply worker'
+  if (role === 'proxy') return 'agent'
   if (bytes.length < 9 || bytes.readUInt32BE(4) !== protocol3) return 'journal'
   const words = bytes.toString('utf8', 8).split('\0')
   const valueOf = (name: string): string | undefined => words[words.indexOf(name) + 1]
@@ -62,9 +64,12 @@ const receiverOf = (socket: Socket & { readonly server?: unknown }, bytes: Buffe
 const notBackends: ReadonlySet<string> = new Set(['journal', 'agent', 'client', 'apply worker', 'WAL sender'])
 
 const record = (role: string, dir: string): void => {
-  const file = openSync(join(dir, `${role}.${process.pid}`), 'a')
+  const { writeSync } = fs
+  const file = fs.openSync(join(dir, `${role}.${process.pid}`), 'a')
   const receivers = new WeakMap<Socket, string>()
+  const sockets = new Map<number | undefined, Socket>()
   const note = (socket: Socket, bytes: Buffer): void => {
+    sockets.set((Reflect.get(socket, '_handle') as { fd: number } | null)?.fd, socket)
     let to = receivers.get(socket)
     // The first write is the start-up packet, which is not a regular message.
     const isFirst = to === undefined
@@ -88,8 +93,15 @@ const record = (role: string, dir: string): void => {
   wrap('_writev', (chunks: readonly { chunk: Buffer | string; encoding: BufferEncoding }[]) =>
     Buffer.concat(chunks.map(({ chunk, encoding }) => asBuffer(chunk, encoding))),
   )
+  // Short messages bypass the stream (wire/direct-io.ts). Every such socket has used the stream before, to log in.
+  Reflect.set(fs, 'writeSync', (fd: number, ...written: never[]): unknown => {
+    const socket = sockets.get(fd)
+    if (socket?.writable) note(socket, written[0] as unknown as Buffer)
+    return Reflect.apply(writeSync, fs, [fd, ...written])
+  })
+  syncBuiltinESMExports()
 }
 
-const [, role] = /\/main\/(agent|journal)\.js$/.exec(process.argv[1] ?? '') ?? []
+const [, role] = /\/main\/(agent|proxy|journal)\.js$/.exec(process.argv[1] ?? '') ?? []
 const dir = process.env['WRITES_DIR']
 if (role !== undefined && dir !== undefined) record(role, dir)

@@ -15,6 +15,7 @@ import type { Cursor } from './cursor.ts'
 import { appendedFrame, decodeRequest, endedFrame, entriesHead, FrameReader, MalformedFrame } from './frames.ts'
 import { originIsFrame, protocolVersion, refusedFrame, tailIsFrame, welcomeFrame } from './frames.ts'
 import type { Request } from './frames.ts'
+import { batchMs, DeliveryPacing } from './pacing.ts'
 import type { Log } from './recover.ts'
 import type { RecordRun } from './ring.ts'
 import type { Appender, Store } from './store.ts'
@@ -52,6 +53,9 @@ export class Connection {
   readonly #log: Log
   readonly #frames = new FrameReader()
   readonly #streams = new Map<number, Stream>()
+  readonly #pacing = new DeliveryPacing()
+  /** Set while new entries wait to be delivered as one batch. */
+  #batchTimer: NodeJS.Timeout | undefined
   #welcomed = false
   #unansweredBytes = 0
   #corked = false
@@ -64,12 +68,26 @@ export class Connection {
     socket.on('data', (chunk: Buffer) => this.#take(chunk))
     socket.on('error', () => socket.destroy())
     socket.once('close', () => {
+      clearTimeout(this.#batchTimer)
       for (const stream of this.#streams.values()) this.#drop(stream)
     })
   }
 
-  /** Sends newly durable entries to the streams that are waiting for them. */
+  /** Sends newly durable entries to the streams that are waiting for them, now or with the next batch. */
   pump(): void {
+    if (this.#pacing.mayDelay(performance.now())) this.#batchTimer ??= setTimeout(() => this.#deliver(), batchMs)
+    else this.#deliver()
+  }
+
+  /** Called when the client makes a request that it waits for. */
+  #attend(): void {
+    this.#pacing.asked(performance.now())
+    if (this.#batchTimer !== undefined) this.#deliver()
+  }
+
+  #deliver(): void {
+    clearTimeout(this.#batchTimer)
+    this.#batchTimer = undefined
     for (const stream of this.#streams.values()) if (!stream.reading) this.#pump(stream)
   }
 
@@ -97,6 +115,7 @@ export class Connection {
       case 'hello':
         return this.#welcome(request.version)
       case 'append':
+        this.#attend()
         return this.#append(request)
       case 'subscribe':
         return this.#subscribe(request)
@@ -114,6 +133,7 @@ export class Connection {
         return
       }
       case 'tail':
+        this.#attend()
         return this.#appender.askTail((tail) => this.#send(tailIsFrame(request.request, tail)))
       case 'report':
         return this.#store.report(request.node, request.safe)

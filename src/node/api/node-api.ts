@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { position } from '../../core/ids.ts'
+import { position, type Position } from '../../core/ids.ts'
 import { timeLimit } from '../../journal/cancel.ts'
 import type { Journal } from '../../journal/contract.ts'
 import type { NodeLog } from '../status.ts'
@@ -18,6 +18,8 @@ import type { NodeApi } from '../contract.ts'
 
 /** The timeout for catching up after a pause, in ms. After it, the end of the journal is read again. */
 const catchUpMsMax = 5_000
+/** The minimum interval between requests that only turn off the journal's batching (journal/file/pacing.ts), in ms. */
+const hurryEveryMs = 500
 
 export interface SharedNodeApiOptions {
   readonly order: Order
@@ -50,6 +52,14 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     using limit = timeLimit(closing, catchUpMsMax)
     await catchUp(limit.signal)
   }
+  let hurriedMs = -Infinity
+  const hurry = (wanted: Position): void => {
+    const nowMs = performance.now()
+    if (wanted <= order.read || nowMs - hurriedMs < hurryEveryMs) return
+    hurriedMs = nowMs
+    // The answer is not needed. If the journal is unreachable, the caller's own wait times out.
+    readTail(closing).catch(() => undefined)
+  }
   const pauseWatch = createPauseWatch({
     now: () => performance.now(),
     catchUp: catchUpInTime,
@@ -79,7 +89,7 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     committing: () => order.committing,
     visible: () => position(Math.max(order.applied, order.committing, order.applying.at(-1)?.position ?? 0)),
     whenApplied: (position, signal) => order.whenApplied(position, signal),
-    reach: createPositionWait(order),
+    reach: createPositionWait(order, undefined, hurry),
     catchUp,
     get paused() {
       return pauseWatch.paused || serverWatch.silentMs >= unresponsiveMs

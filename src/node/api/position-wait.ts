@@ -15,10 +15,12 @@ const reachMsMax = 1_000
 /**
  * Creates the bounded wait.
  * @param order provides the node's applied position
+ * @param hurry asks the journal to deliver its entries without batching them (journal/file/pacing.ts)
  */
 export const createPositionWait = (
   order: { readonly applied: Position; whenApplied(position: Position, signal: AbortSignal): Promise<void> },
   msMax = reachMsMax,
+  hurry: (position: Position) => void = () => undefined,
 ): NodeApi['reach'] => {
   /** The position for which a wait timed out. */
   let late: Position | undefined
@@ -26,6 +28,7 @@ export const createPositionWait = (
     if (late !== undefined && order.applied >= late) late = undefined
     if (order.applied >= position) return true
     if (late !== undefined) return false
+    hurry(position)
     using limit = timeLimit(signal, msMax)
     try {
       await order.whenApplied(position, limit.signal)

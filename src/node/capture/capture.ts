@@ -21,6 +21,7 @@ import { randomBytes } from 'node:crypto'
 import type { Socket } from 'node:net'
 import { join } from 'node:path'
 import { deferred, type Deferred } from '../../core/deferred.ts'
+import { receiveChunks } from '../../wire/direct-io.ts'
 import { AllwriteError, assert } from '../../core/errors.ts'
 import type { QualifiedName } from '../catalog/relations.ts'
 import { rowSettings } from '../catalog/sql/value-settings.ts'
@@ -221,7 +222,7 @@ export const startCapture = async (options: CaptureOptions): Promise<Capture> =>
     if (onControl !== undefined) return onControl(type, bytes, start, end)
     if (type === 0x45) throw serverError(bytes, start, end)
   })
-  socket.on('data', (chunk: Buffer) => {
+  receiveChunks(socket, (chunk) => {
     try {
       cut(chunk)
     } catch (error) {

@@ -23,7 +23,7 @@
  *
  * Each statement becomes a *plan* (statement/plan.ts), which lists its requirements, effects and follow-up. One
  * executor runs all plans (executor.ts), and the simple and extended protocols only frame them (simple-query.ts,
- * pipeline.ts). There are two fast paths: plain prepared statements (fast-path.ts), and autocommit writes that are batched
+ * pipeline.ts). There are two fast paths: plain statements (fast-path.ts), and autocommit writes that are batched
  * with those of other clients (batching/queue.ts).
  *
  * These build on core.ts (transaction state and round trips), channel.ts (the backend connection), commit.ts and
@@ -55,7 +55,7 @@ import { ClientInput, waitForClientClose, type ClientFrame } from '../../login/c
 import { BufferedOutput } from './protocol/output-buffer.ts'
 import { isExtended } from './protocol/batch.ts'
 import { runPipeline } from './protocol/pipeline.ts'
-import { FastPathBatches } from './protocol/fast-path.ts'
+import { FastPath } from './protocol/fast-path.ts'
 import type { Handover, Session, SessionOptions } from './session-options.ts'
 import { SessionBatching, type BatchingServices } from './batching/session.ts'
 import { reportNotifyPosition } from './protocol/pool-reports.ts'
@@ -108,12 +108,10 @@ export function runSession(
     (blocked) => core.channel.setPaused(blocked),
     () => release(),
   )
-  const input = new ClientInput(
-    client,
-    start.clientLeftover,
-    undefined,
-    start.pooled === undefined ? undefined : poolRules,
-  )
+  const input: ClientInput = new ClientInput(client, start.clientLeftover, {
+    rules: start.pooled === undefined ? undefined : poolRules,
+    offer: (chunk) => fastPath.offer(chunk),
+  })
   const openChannel = (owner: Core): Channel =>
     new Channel(backend, out, {
       handleAgentNotice: (notice) => options.upcalls.told(notice),
@@ -150,8 +148,21 @@ export function runSession(
   })
   const consistency = new Consistency(core, start.consistencyUnknown ?? false)
   const shared = new SessionBatching(core, consistency, start.forwarded ?? false, batching)
-  const plain = new FastPathBatches(core)
   const temporary = new TemporaryObjects(core)
+  const fastPath: FastPath = new FastPath(core, {
+    // The conditions that `serve` checks before a request.
+    hasWorkDue: () =>
+      leaving ||
+      core.ended ||
+      core.stateLost ||
+      core.bruteForce.passing !== undefined ||
+      consistency.due ||
+      temporary.due ||
+      core.schemaCheck.reloading ||
+      shared.hasUnparsed,
+    atLeast: (least) => consistency.atLeast(least),
+    requestEnded: () => requestEnded(),
+  })
   for (const [name, value] of start.parameters) core.settings.reported.set(name, value)
   core.settings.mayBeReplica = start.replicaRole ?? false
   core.setEncoding(start.parameters.get('client_encoding') ?? 'UTF8')
@@ -197,6 +208,12 @@ export function runSession(
     if (!hasOldDefaults) out.pass(parameterStatus('allwrite.old_defaults', 'on'))
   }
 
+  const requestEnded = (): void => {
+    core.endRequest()
+    options.nodeApi.wrote(core)
+    if (hasOldDefaults) reportOldDefaults()
+  }
+
   async function serve(): Promise<void> {
     for (;;) {
       if (core.channel.lost || core.stateLost || (core.ended && core.state !== 'submitted')) return
@@ -204,7 +221,7 @@ export function runSession(
       const frame = input.take()
       if (!frame) {
         if (input.exhausted) return
-        await input.wait()
+        await fastPath.serveUntilWoken()
         continue
       }
       if (frame.type === type.bye) return
@@ -221,15 +238,16 @@ export function runSession(
       if (consistency.due && !shared.willForward(frame)) await consistency.beforeRequest()
       if (core.guardBroken) await core.restoreGuard()
       if (temporary.due) await temporary.refresh()
-      if (core.state === 'client') await core.schemaCheck.settled()
+      if (core.state === 'client' && core.schemaCheck.reloading) await core.schemaCheck.settled()
       core.beginRequest()
-      const answered = plain.run(frame)
-      if (answered) await answered
-      else if (await shared.batch(frame)) core.ready()
+      const forwarded = shared.hasUnparsed ? undefined : fastPath.runQueued(frame)
+      if (forwarded) {
+        await forwarded
+        continue
+      }
+      if (await shared.batch(frame)) core.ready()
       else await unit(core, frame, shared, procedures)
-      core.endRequest()
-      options.nodeApi.wrote(core)
-      if (hasOldDefaults) reportOldDefaults()
+      requestEnded()
     }
   }
 

@@ -14,11 +14,9 @@
  */
 import type { Socket } from 'node:net'
 import { AllwriteError } from '../../core/errors.ts'
+import { receiveChunks, SocketWriter } from '../direct-io.ts'
 import { parseErrorFields } from './errors.ts'
 import { backendType, FrameScanner, type FrameRules, type FrameSink } from './frames.ts'
-
-/** Up to this many bytes, copying into one buffer is cheaper than a vectored write. */
-export const joinBytesMax = 16 * 1024
 
 export interface BackendStreamListener {
   readonly frame: FrameSink
@@ -34,6 +32,7 @@ export class BackendStream {
   readonly socket: Socket
   readonly #listener: BackendStreamListener
   readonly #scanner: FrameScanner
+  readonly #writer: SocketWriter
   #unsent: Buffer[] = []
   #fatal: Buffer | undefined
   #lost = false
@@ -42,11 +41,12 @@ export class BackendStream {
   constructor(socket: Socket, rules: FrameRules, listener: BackendStreamListener) {
     this.socket = socket
     this.#listener = listener
+    this.#writer = new SocketWriter(socket)
     this.#scanner = new FrameScanner(rules, (kind, buffer, start, end, part) => {
       if (kind === backendType.error && isFatal(buffer.subarray(start, end))) this.#fatal = buffer.subarray(start, end)
       else listener.frame(kind, buffer, start, end, part)
     })
-    socket.on('data', (chunk: Buffer) => this.#take(chunk))
+    receiveChunks(socket, (chunk) => this.#take(chunk))
     socket.on('end', () => socket.destroy())
     socket.on('error', () => undefined)
     socket.once('close', () => {
@@ -95,20 +95,10 @@ export class BackendStream {
 
   /** Writes the queued bytes. Returns false on back-pressure; use {@link drained} to learn when to continue. */
   send(): boolean {
-    const { socket } = this
     const slices = this.#unsent
-    const first = slices[0]
-    if (first === undefined) return true
+    if (slices.length === 0) return true
     this.#unsent = []
-    if (socket.destroyed) return true
-    if (slices.length === 1) return socket.write(first)
-    const bytes = slices.reduce((sum, slice) => sum + slice.length, 0)
-    if (bytes <= joinBytesMax) return socket.write(Buffer.concat(slices, bytes))
-    let free = true
-    socket.cork()
-    for (const slice of slices) free = socket.write(slice)
-    socket.uncork()
-    return free
+    return this.socket.destroyed || this.#writer.writeAll(slices)
   }
 
   /** Calls `callback` once, when the write buffer has drained or the connection has closed. */

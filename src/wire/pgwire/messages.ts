@@ -52,10 +52,14 @@ const text = (value: string, encoding: TextEncoding = 'utf8'): Buffer => {
  * least up to `position`.
  */
 export const minPositionMessage = (position: number): Buffer => {
-  const body = Buffer.allocUnsafe(8)
-  body.writeBigUInt64BE(BigInt(position))
-  return frame('w', body)
+  const whole = Buffer.allocUnsafe(minPositionBytes)
+  whole[0] = 'w'.charCodeAt(0)
+  whole.writeUInt32BE(minPositionBytes - 1, 1)
+  whole.writeUInt32BE(Math.floor(position / 2 ** 32), 5)
+  whole.writeUInt32BE(position % 2 ** 32, 9)
+  return whole
 }
+export const minPositionBytes = 13
 
 export const query = (sql: string, encoding: TextEncoding = 'utf8'): Buffer => frame('Q', text(sql, encoding))
 
@@ -176,10 +180,10 @@ function cString(whole: Buffer, offset: number): { readonly bytes: Buffer; reado
   return { bytes: whole.subarray(offset, end), next: end + 1 }
 }
 
-/** Returns the position in an {@link minPositionMessage} message. */
-export const readMinPosition = (whole: Buffer): number => {
-  if (whole.length !== 13) throw new AllwriteError('protocol', 'invalid message format')
-  return Number(whole.readBigUInt64BE(5))
+/** Returns the position in the {@link minPositionMessage} at the start of `bytes`. */
+export const readMinPosition = (bytes: Buffer): number => {
+  if (bytes.readUInt32BE(1) !== minPositionBytes - 1) throw new AllwriteError('protocol', 'invalid message format')
+  return bytes.readUInt32BE(5) * 2 ** 32 + bytes.readUInt32BE(9)
 }
 
 /** Returns the SQL string of a Query message, as bytes. */
@@ -199,19 +203,27 @@ export const readParse = (whole: Buffer): { readonly name: string; readonly sql:
   return { name: name.bytes.toString('latin1'), sql: sql.bytes, types: whole.subarray(sql.next) }
 }
 
+/** Returns the name at `offset`, decoded as latin1. Names are short, so a loop is faster than `indexOf`. */
+function nameAt(whole: Buffer, offset: number): string {
+  let end = offset
+  while (end < whole.length && whole[end] !== 0) end++
+  if (end >= whole.length) throw new AllwriteError('protocol', 'invalid string in message')
+  return end === offset ? '' : whole.toString('latin1', offset, end)
+}
+
 export const readBind = (whole: Buffer): { readonly portal: string; readonly statement: string } => {
-  const portal = cString(whole, 5)
-  return { portal: portal.bytes.toString('latin1'), statement: cString(whole, portal.next).bytes.toString('latin1') }
+  const portal = nameAt(whole, 5)
+  return { portal, statement: nameAt(whole, 6 + portal.length) }
 }
 
 /** Returns the portal name of an Execute message. */
-export const readExecute = (whole: Buffer): string => cString(whole, 5).bytes.toString('latin1')
+export const readExecute = (whole: Buffer): string => nameAt(whole, 5)
 
 /** Returns the statement or portal that a Close or Describe message refers to. */
 export const readTarget = (whole: Buffer): { readonly kind: 'S' | 'P'; readonly name: string } => {
   const kind = whole[5]
   if (kind !== 0x53 && kind !== 0x50) throw new AllwriteError('protocol', 'invalid CLOSE or DESCRIBE message subtype')
-  return { kind: kind === 0x53 ? 'S' : 'P', name: cString(whole, 6).bytes.toString('latin1') }
+  return { kind: kind === 0x53 ? 'S' : 'P', name: nameAt(whole, 6) }
 }
 
 /** Returns the command tag of the CommandComplete message in `buffer[start, end)`. */
@@ -226,6 +238,6 @@ export const readFunctionValue = (whole: Buffer): string | null => {
 
 /** Returns the name and value of a ParameterStatus message. */
 export const readParameter = (whole: Buffer): readonly [name: string, value: string] => {
-  const name = cString(whole, 5)
-  return [name.bytes.toString('latin1'), cString(whole, name.next).bytes.toString('utf8')]
+  const name = nameAt(whole, 5)
+  return [name, cString(whole, 6 + name.length).bytes.toString('utf8')]
 }

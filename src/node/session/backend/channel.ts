@@ -80,7 +80,7 @@ export interface RoundTripResult {
   readonly error: ErrorFields | undefined
   /** The error as the server sent it. */
   readonly errorFrame: Buffer | undefined
-  /** Last command tag. */
+  /** The last command tag. It is not recorded if the cycle's ReadyForQuery is for the client. */
   readonly tag: string | undefined
   /** A FunctionCall's value. */
   readonly value: string | null | undefined
@@ -90,6 +90,12 @@ export interface RoundTripResult {
   readonly complete: Buffer | undefined
 }
 
+/** Receives the result of a cycle, while its ReadyForQuery is being handled. */
+export interface RoundTripListener {
+  resolve(answer: RoundTripResult): void
+  reject(error: BackendLost): void
+}
+
 interface RoundTrip {
   readonly options: RoundTripOptions
   result: { -readonly [Field in keyof RoundTripResult]: RoundTripResult[Field] }
@@ -97,8 +103,7 @@ interface RoundTrip {
   discarded: boolean
   /** True if the request handler sends the error and the ReadyForQuery itself. */
   withheld: boolean
-  resolve(answer: RoundTripResult): void
-  reject(error: Error): void
+  readonly listener: RoundTripListener
 }
 
 /** Session callbacks for messages and events that are not specific to one cycle. */
@@ -199,23 +204,23 @@ export class Channel {
 
   /** Opens a cycle for bytes that are sent by `write`. @throws (rejects) BackendLost */
   openRoundTrip(options: RoundTripOptions): Promise<RoundTripResult> {
-    return new Promise((resolve, reject) => {
-      if (this.#backend.lost) {
-        reject(new BackendLost())
-        return
-      }
-      const result = {
-        status: 0,
-        error: undefined,
-        errorFrame: undefined,
-        tag: undefined,
-        value: undefined,
-        readyShown: false,
-        complete: undefined,
-      }
-      this.#roundTrips.push({ options, result, discarded: false, withheld: false, resolve, reject })
-      if (this.#pauseWanted) this.#applyPause()
-    })
+    return new Promise((resolve, reject) => this.startRoundTrip(options, { resolve, reject }))
+  }
+
+  /** Like {@link openRoundTrip}, without a promise. */
+  startRoundTrip(options: RoundTripOptions, listener: RoundTripListener): void {
+    if (this.#backend.lost) return listener.reject(new BackendLost())
+    const result = {
+      status: 0,
+      error: undefined,
+      errorFrame: undefined,
+      tag: undefined,
+      value: undefined,
+      readyShown: false,
+      complete: undefined,
+    }
+    this.#roundTrips.push({ options, result, discarded: false, withheld: false, listener })
+    if (this.#pauseWanted) this.#applyPause()
   }
 
   /** Sends bytes. Returns false if the backend is slow; `drained` signals when to continue. */
@@ -285,7 +290,7 @@ export class Channel {
         this.#ready(buffer, start, end)
         return
       case backendType.complete:
-        if (roundTrip) roundTrip.result.tag = readTag(buffer, start, end)
+        if (roundTrip && !roundTrip.options.ready) roundTrip.result.tag = readTag(buffer, start, end)
         break
       case backendType.value:
         if (roundTrip) roundTrip.result.value = readFunctionValue(buffer.subarray(start, end))
@@ -342,7 +347,7 @@ export class Channel {
       roundTrip.result.readyShown = true
       this.#out.append(buffer, start, end)
     }
-    roundTrip.resolve(roundTrip.result)
+    roundTrip.listener.resolve(roundTrip.result)
     if (this.#pauseWanted) this.#applyPause()
     if (this.#roundTrips.length === 0) this.#hooks.idle()
   }
@@ -385,7 +390,7 @@ export class Channel {
     const roundTrips = this.#roundTrips
     this.#roundTrips = []
     this.#hooks.closed(this.#backend.fatal)
-    for (const roundTrip of roundTrips) roundTrip.reject(new BackendLost())
+    for (const roundTrip of roundTrips) roundTrip.listener.reject(new BackendLost())
   }
 }
 

@@ -103,6 +103,11 @@ export class SessionBatching {
     return true
   }
 
+  /** True if {@link parseUnnamed} has work to do. */
+  get hasUnparsed(): boolean {
+    return this.#unparsed !== undefined
+  }
+
   /** Parses the client's unnamed statement on its own backend, before a request that may use it. @throws BackendLost */
   async parseUnnamed(first: ClientFrame): Promise<void> {
     const parse = this.#unparsed

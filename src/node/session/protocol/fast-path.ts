@@ -1,162 +1,332 @@
 /**
- * The fast path for prepared statements. If a batch only binds and executes statements that need no agent involvement,
- * the client's bytes go to the backend unchanged and the response comes straight back. Outside a transaction, this
- * applies to provably read-only statements. In an explicit transaction, it also applies to plain writes, which are
- * captured at COMMIT. pipeline.ts would produce the same result at several times the cost.
+ * The fast path for requests that need no agent involvement (ADR 71). The client's bytes go to the backend unchanged,
+ * and the response comes straight back. Outside a transaction, this applies to provably read-only statements. In an
+ * explicit transaction, it also applies to plain writes, which are captured at COMMIT.
+ *
+ * Contract
+ * 1. The client receives the same bytes as from the general path (simple-query.ts, pipeline.ts).
+ * 2. A request is accepted or declined before a byte of it is sent.
+ * 3. While the session waits for input, a request that arrives in one chunk is forwarded inside the socket's read
+ *    callback, and so is its response. The session's loop stays asleep unless something unusual happens.
  *
  * @module
  */
 import { assert } from '../../../core/errors.ts'
-import { readBind, readExecute, readTarget } from '../../../wire/pgwire/messages.ts'
-import { batchTypes } from './batch.ts'
-import type { RoundTripResult, RoundTripOptions } from '../backend/channel.ts'
-import type { Core } from '../core.ts'
+import { position, type Position } from '../../../core/ids.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
+import { joinBytesMax } from '../../../wire/direct-io.ts'
+import { bindsNothing, calledName, callEnd, isFinalSync, messageEnd } from '../../../wire/pgwire/calls.ts'
+import { backendType, typeByte } from '../../../wire/pgwire/frames.ts'
+import { minPositionBytes, readMinPosition, Status } from '../../../wire/pgwire/messages.ts'
+import type { ClassifiedStatement } from '../../statement/contract.ts'
+import { planOf, type Plan } from '../../statement/plan.ts'
+import { beginText, sentText } from '../../statement/sent-text.ts'
+import { firstResult } from '../../util/hooks.ts'
+import {
+  hiddenRoundTrip,
+  type RoundTripListener,
+  type RoundTripOptions,
+  type RoundTripResult,
+} from '../backend/channel.ts'
+import { isCertainlySingleStatement } from '../backend/single-statement.ts'
+import type { Core } from '../core.ts'
 import { recordEffects } from '../transaction/effects.ts'
 import { runRequest } from '../transaction/retry.ts'
-import { errorForClient, withheldError } from './response-rewriting.ts'
-import { planOf, type Plan } from '../../statement/plan.ts'
 import { TransactionAborted } from '../transaction/state.ts'
-import { firstResult } from '../../util/hooks.ts'
+import { batchTypes as type } from './batch.ts'
+import { decodeAndClassify } from './decode-sql.ts'
+import { DeferredBegin } from './deferred-begin.ts'
+import { errorForClient, withheldError } from './response-rewriting.ts'
 
-const type = batchTypes
+const minPositionType = typeByte('w')
 
-/** Batches with more frames take the general path. */
+/** Queued batches with more frames take the general path. */
 const framesMax = 64
+/** Longer SQL takes the general path, because it would be parsed twice if it were declined here. */
+const sqlBytesMax = 8 * 1024
 
-const asItComes: RoundTripOptions = { show: true, ready: true }
-
-/** The statements that a batch executes. */
-interface Found {
-  readonly plans: Plan[]
-  /** The statement last bound to the unnamed portal. In a transaction block, the portal survives the Sync. */
-  bound: string
+/** The parts of the session that surround a request. */
+export interface FastPathHost {
+  /** Returns true if the session has work to do before its next request. */
+  hasWorkDue(): boolean
+  /** Receives the pool's minimum position for the next request. */
+  atLeast(position: Position): void
+  requestEnded(): void
 }
 
-/** Runs one session's batches on the fast path. */
-export class FastPathBatches {
+/** Runs one session's requests on the fast path. */
+export class FastPath implements RoundTripListener {
   readonly #core: Core
-  readonly #inBlock: RoundTripOptions
+  readonly #host: FastPathHost
+  readonly #begin: DeferredBegin
+  readonly #options: RoundTripOptions
+  /** True while the session's loop waits for input. */
+  #asleep = false
+  #running = false
+  /** Called when the running request's round trip ends, if the session's loop waits for that. */
+  #onRoundTripEnd: (() => void) | undefined
+  /** The rest of a request that did not end normally. The session's loop runs it. */
+  #rest: (() => Promise<void>) | undefined
+  /** The response to a deferred BEGIN that failed while the running request was already sent. */
+  #failedBegin: RoundTripResult | undefined
 
-  constructor(core: Core) {
+  constructor(core: Core, host: FastPathHost) {
     this.#core = core
-    this.#inBlock = { ...asItComes, error: (fields, frame) => errorForClient(core, 0, fields, frame) }
+    this.#host = host
+    this.#begin = new DeferredBegin(core)
+    this.#options = { show: true, ready: true, error: (fields, frame) => errorForClient(core, 0, fields, frame) }
   }
 
   /**
-   * Runs the batch that begins with `first`. Returns undefined, without sending or consuming anything, if the batch is
-   * not eligible.
+   * Waits as `ClientInput.wait` does, and meanwhile serves the requests that {@link offer} accepts. When it resolves, no
+   * request is running. @throws BackendLost
    */
-  run(first: ClientFrame): Promise<void> | undefined {
+  async serveUntilWoken(): Promise<void> {
+    this.#asleep = true
+    await this.#core.input.wait()
+    this.#asleep = false
+    if (this.#running || this.#rest) await this.#finish()
+    if (this.#begin.pending) await this.#begin.send()
+  }
+
+  /** Takes a chunk of client input if it is exactly one eligible request. No earlier input may be waiting. */
+  offer(chunk: Buffer): boolean {
+    if (!this.#asleep || this.#running || this.#rest) return false
+    let request = chunk
+    if (messageEnd(chunk, 0, minPositionType) === minPositionBytes) {
+      this.#host.atLeast(position(readMinPosition(chunk)))
+      request = chunk.subarray(minPositionBytes)
+    }
+    if (!this.#isUndisturbed || this.#host.hasWorkDue()) return false
+    this.#core.beginRequest()
+    switch (request[0]) {
+      case type.bind:
+        return this.#sendCalls(request, 0) || this.#deferCalledBegin(request)
+      case type.parse:
+        return this.#sendParse(request)
+      case type.query:
+        return this.#sendQuery(request)
+      default:
+        return false
+    }
+  }
+
+  /**
+   * Runs and ends the queued batch of calls that begins with `first`. Returns undefined, without sending or consuming
+   * anything, if the batch is not eligible.
+   */
+  runQueued(first: ClientFrame): Promise<void> | undefined {
+    const { input } = this.#core
+    if (first.type !== type.bind || !this.#isUndisturbed) return undefined
+    const slices = [first.bytes]
+    let bytes = first.bytes.length
+    for (let next: ClientFrame | undefined = first; next.type !== type.sync;) {
+      next = input.peek(slices.length - 1)
+      if (next === undefined || slices.length === framesMax) return undefined
+      slices.push(next.bytes)
+      bytes += next.bytes.length
+    }
+    if (bytes > joinBytesMax || !this.#sendCalls(Buffer.concat(slices, bytes), 0)) return undefined
+    for (let left = slices.length - 1; left > 0; left--) input.take()
+    return this.#finish()
+  }
+
+  get #isUndisturbed(): boolean {
     const core = this.#core
-    if (first.type !== type.bind || (core.state !== 'idle' && core.state !== 'client')) return undefined
-    if (
-      core.pendingConflict ||
-      core.guardBroken ||
-      core.aborting ||
-      core.failure !== undefined ||
-      core.settings.mayBeReplica
+    return (
+      (core.state === 'idle' || core.state === 'client') &&
+      core.pendingConflict === undefined &&
+      core.failure === undefined &&
+      !core.guardBroken &&
+      !core.aborting &&
+      !core.settings.mayBeReplica
     )
-      return undefined
-    const found: Found = { plans: [], bound: '' }
-    const frames = this.#poll(first, found)
-    if (frames === 0) return undefined
-    if (core.state === 'idle') return this.#answered(this.#send(first, frames, asItComes))
-    core.names.bind('', found.bound)
-    core.recordEarlyPosition()
-    for (const plan of found.plans) recordEffects(core, plan)
-    return this.#answered(this.#send(first, frames, this.#inBlock))
   }
 
-  #send(first: ClientFrame, frames: number, options: RoundTripOptions): Promise<RoundTripResult> {
-    this.#core.reportReadOnlySetting()
-    return this.#core.raw(takeWith(this.#core, first.bytes, frames - 1), options)
-  }
-
-  async #answered(sent: Promise<RoundTripResult>): Promise<void> {
-    const core = this.#core
-    const answer = await sent
-    if (answer.readyShown) {
-      if (core.state === 'client') core.followStatus(answer)
-      return
-    }
-    // The node has aborted either a read that blocked DDL or the client's whole transaction.
-    if (core.aborting) return runRequest(core, () => Promise.reject(new TransactionAborted()))
-    const { error, errorFrame } = answer
-    assert(error && errorFrame, 'only an error is withheld')
-    core.followStatus(answer)
-    core.out.push(await withheldError(core, error, errorFrame))
-    core.ready()
-  }
+  // --- recognizing requests ---
 
   /**
-   * Returns the number of frames up to the Sync if all have arrived and all use the unnamed portal for eligible
-   * statements. Otherwise returns 0.
+   * Sends the request if the bytes from `from` on are calls of eligible statements, and a Sync.
+   * @param parsed the unnamed statement, if the bytes before `from` parse it
    */
-  #poll(first: ClientFrame, found: Found): number {
+  #sendCalls(request: Buffer, from: number, parsed?: Parsed): boolean {
     const core = this.#core
-    let frame: ClientFrame | undefined = first
-    let bound: Plan | undefined
-    for (let count = 1; count <= framesMax; count++) {
-      switch (frame?.type) {
-        case type.bind: {
-          const { portal, statement } = readBind(frame.bytes)
-          bound = portal === '' ? this.#plain(statement) : undefined
-          if (bound === undefined) return 0
-          found.bound = statement
-          break
-        }
-        case type.describe: {
-          const target = readTarget(frame.bytes)
-          if (target.kind !== 'P' || target.name !== '') return 0
-          break
-        }
-        case type.execute:
-          if (readExecute(frame.bytes) !== '' || bound === undefined) return 0
-          found.plans.push(bound)
-          break
-        case type.sync:
-          return count
-        default:
-          return 0
-      }
-      frame = core.input.peek(count - 1)
+    const plans: Plan[] = []
+    let name = ''
+    for (let at = from; at === from || !isFinalSync(request, at);) {
+      const end = callEnd(request, at)
+      if (end === 0) return false
+      name = calledName(request, at)
+      const plan = this.#planOf(parsed && name === '' ? parsed.statement : core.names.statement(name))
+      if (plan === undefined) return false
+      plans.push(plan)
+      at = end
     }
-    return 0
+    if (parsed) core.names.parsing('', parsed.statement, parsed.types)
+    // In a transaction block, the portal survives the Sync.
+    if (core.state === 'client') core.names.bind('', name)
+    this.#send(request, plans, parsed ? this.#optionsForParse(parsed.statement) : this.#options)
+    return true
   }
 
-  /** Returns the plan of a prepared statement if it is eligible for the fast path. */
-  #plain(name: string): Plan | undefined {
-    const { names, state } = this.#core
-    const statement = names.statement(name)
-    if (statement?.kind === 'harmless') {
-      const read = planOf(statement)
-      return read.readOnlyEffect === undefined ? read : undefined
+  /** Sends a request that parses the unnamed statement and calls it, as drivers do for a query with parameters. */
+  #sendParse(request: Buffer): boolean {
+    const end = messageEnd(request, 0, type.parse)
+    const sqlEnd = request.indexOf(0, 6)
+    if (end === 0 || request[5] !== 0 || sqlEnd < 0 || sqlEnd >= end || callEnd(request, end) === 0) return false
+    const { text, statement } = this.#classify(request.subarray(6, sqlEnd))
+    if (statement === undefined || !this.#planOf(statement) || sentText(statement, text, false) !== text) return false
+    return this.#sendCalls(request, end, { statement, types: request.subarray(sqlEnd + 1, end) })
+  }
+
+  #optionsForParse(statement: ClassifiedStatement): RoundTripOptions {
+    const { names } = this.#core
+    const track = (kind: number): undefined => {
+      if (kind === backendType.parseComplete) names.parsed('', statement)
     }
-    if (state === 'idle' || statement?.kind !== 'write' || firstResult(this.#core.hooks.delays, statement))
-      return undefined
-    const { locksOnly, schemaTables, shownTag, notice } = statement
-    if (locksOnly || schemaTables !== undefined || shownTag !== undefined || notice !== undefined) return undefined
+    return { ...this.#options, track }
+  }
+
+  #sendQuery(request: Buffer): boolean {
+    const core = this.#core
+    const end = request.length
+    if (messageEnd(request, 0, type.query) !== end || request.indexOf(0, 5) !== end - 1) return false
+    const { text, statement } = this.#classify(request.subarray(5, end - 1))
+    if (statement === undefined || !isCertainlySingleStatement(request)) return false
+    if (statement.kind === 'begin' && core.state === 'idle') {
+      core.names.queried()
+      return this.#ended(this.#begin.defer(statement, beginText(statement, text, core.readOnlySetting.value)))
+    }
+    const plan = this.#planOf(statement)
+    if (plan === undefined || sentText(statement, text, false) !== text) return false
+    core.names.queried()
+    this.#send(request, [plan], this.#options)
+    return true
+  }
+
+  #deferCalledBegin(request: Buffer): boolean {
+    const core = this.#core
+    const end = core.state === 'idle' ? callEnd(request, 0) : 0
+    if (end === 0 || !isFinalSync(request, end)) return false
+    const name = calledName(request, 0)
+    const statement = core.names.withoutParameters(name)
+    if (statement?.kind !== 'begin' || !bindsNothing(request, 0)) return false
+    const isDeferred = this.#begin.defer(statement, statement.text, request)
+    if (isDeferred) core.names.bind('', name)
+    return this.#ended(isDeferred)
+  }
+
+  #ended(isAnswered: boolean): boolean {
+    if (isAnswered) this.#host.requestEnded()
+    return isAnswered
+  }
+
+  /** Returns the only statement in the SQL. Leaves autocommit DML, which is never eligible, unclassified. */
+  #classify(sql: Buffer): { readonly text: string; readonly statement?: ClassifiedStatement | undefined } {
+    const core = this.#core
+    if (sql.length > sqlBytesMax || (core.state === 'idle' && dmlInitials.has(sql[0]))) return { text: '' }
+    const { text, statements } = decodeAndClassify(core, sql)
+    return { text, statement: statements.length === 1 ? statements[0] : undefined }
+  }
+
+  /** Returns the statement's plan if it is eligible for the fast path. */
+  #planOf(statement: ClassifiedStatement | undefined): Plan | undefined {
+    const { state, hooks } = this.#core
+    if (statement?.kind === 'write') {
+      const { locksOnly, schemaTables, shownTag, notice } = statement
+      if (state === 'idle' || locksOnly || schemaTables !== undefined) return undefined
+      if (shownTag !== undefined || notice !== undefined || firstResult(hooks.delays, statement)) return undefined
+    } else if (statement?.kind !== 'harmless') return undefined
     const plan = planOf(statement)
     return plan.kind === 'run' && !plan.changes && !plan.readOnlyEffect && !plan.followUp && !plan.needsBlock
       ? plan
       : undefined
   }
+
+  // --- running a request ---
+
+  #send(request: Buffer, plans: readonly Plan[], options: RoundTripOptions): void {
+    const core = this.#core
+    const { channel } = core
+    const begin = this.#begin.takeForStatement()
+    if (core.state === 'client') {
+      core.recordEarlyPosition()
+      for (const plan of plans) recordEffects(core, plan)
+    }
+    core.reportReadOnlySetting()
+    this.#running = true
+    if (begin) channel.startRoundTrip(hiddenRoundTrip, this.#beginListener)
+    channel.startRoundTrip(options, this)
+    channel.write(begin ? [begin, request] : request)
+  }
+
+  readonly #beginListener: RoundTripListener = {
+    resolve: (answer) => {
+      if (answer.status === Status.open) return
+      this.#failedBegin = answer
+      this.#core.channel.discard()
+    },
+    // The request's own round trip is rejected too.
+    reject: () => undefined,
+  }
+
+  /** Called when the running request's ReadyForQuery has arrived. */
+  resolve(answer: RoundTripResult): void {
+    const core = this.#core
+    core.names.settled()
+    const isNormal = answer.readyShown && answer.status === (core.state === 'idle' ? Status.idle : Status.open)
+    if (isNormal) this.#host.requestEnded()
+    this.#stopRunning(isNormal ? undefined : () => this.#conclude(answer))
+  }
+
+  /** Called when the backend is lost. */
+  reject(error: Error): void {
+    this.#stopRunning(() => Promise.reject(error))
+  }
+
+  #stopRunning(rest: (() => Promise<void>) | undefined): void {
+    this.#running = false
+    this.#rest = rest
+    if (this.#onRoundTripEnd) this.#onRoundTripEnd()
+    else if (rest) this.#core.input.wake()
+  }
+
+  /** Waits until the running request has ended. */
+  async #finish(): Promise<void> {
+    if (this.#running) await new Promise<void>((resolve) => (this.#onRoundTripEnd = resolve))
+    const rest = this.#rest
+    this.#onRoundTripEnd = undefined
+    this.#rest = undefined
+    if (rest === undefined) return
+    await rest()
+    this.#host.requestEnded()
+  }
+
+  /** Ends a request that failed or was aborted. */
+  async #conclude(answer: RoundTripResult): Promise<void> {
+    const core = this.#core
+    const failedBegin = this.#failedBegin
+    this.#failedBegin = undefined
+    if (answer.readyShown) return core.followStatus(answer)
+    // The node has aborted either a read that blocked DDL or the client's whole transaction.
+    if (core.aborting) return runRequest(core, () => Promise.reject(new TransactionAborted()))
+    const { error, errorFrame } = failedBegin ?? answer
+    assert(error && errorFrame, 'only an error is withheld')
+    if (failedBegin) {
+      // A cancel or timeout hit the BEGIN. To the client, it hit the first statement of its transaction.
+      core.follow('E')
+      await core.openFailed()
+    } else core.followStatus(answer)
+    core.out.push(await withheldError(core, error, errorFrame))
+    core.ready()
+  }
 }
 
-/**
- * Takes `more` frames after `first` and returns the bytes of all of them, usually as one slice of the received chunk.
- */
-function takeWith(core: Core, first: Buffer, more: number): Buffer | readonly Buffer[] {
-  const slices = [first]
-  let length = first.length
-  let isOne = true
-  for (let left = more; left > 0; left--) {
-    const next = core.input.take()
-    assert(next, 'a peeked frame must still be buffered')
-    isOne &&= next.bytes.buffer === first.buffer && next.bytes.byteOffset === first.byteOffset + length
-    length += next.bytes.length
-    slices.push(next.bytes)
-  }
-  return isOne ? Buffer.from(first.buffer, first.byteOffset, length) : slices
+/** The unnamed statement that a request parses. */
+interface Parsed {
+  readonly statement: ClassifiedStatement
+  readonly types: Buffer
 }
+
+/** The first letters of INSERT, UPDATE and DELETE. */
+const dmlInitials: ReadonlySet<number | undefined> = new Set(Buffer.from('iIuUdD'))

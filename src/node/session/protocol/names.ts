@@ -90,6 +90,11 @@ export class StatementNames {
     return statement === undefined || types === undefined ? undefined : { statement, types }
   }
 
+  /** Returns the statement if the server has parsed it and it declares no parameters. */
+  withoutParameters(name: string): ClassifiedStatement | undefined {
+    return this.#types.get(name) === noTypes && !this.#overlay.has(name) ? this.#statements.get(name) : undefined
+  }
+
   portal(name: string): ClassifiedStatement | undefined {
     return this.#portals.get(name)
   }

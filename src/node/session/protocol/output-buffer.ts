@@ -19,6 +19,9 @@ export class BufferedOutput extends ClientOutput {
    */
   #facts: Buffer[] = []
 
+  /** The messages that wait for the next output. */
+  #postponed: readonly Buffer[] | undefined
+
   /** Starts buffering output until `release`. `drop` discards it. */
   hold(): void {
     if (this.#held) return
@@ -69,7 +72,16 @@ export class BufferedOutput extends ClientOutput {
     if (this.#held) this.#facts.push(message)
   }
 
+  /** Adds messages that are not worth a write of their own. They are sent with the next output, ahead of it. */
+  postpone(messages: readonly Buffer[]): void {
+    this.endRun()
+    this.#postponed = [...(this.#postponed ?? []), ...messages]
+  }
+
   protected override add(slice: Buffer): void {
+    const postponed = this.#postponed
+    this.#postponed = undefined
+    if (postponed) for (const message of postponed) this.add(message)
     if (!this.#held) return super.add(slice)
     this.#held.push(slice)
     this.#heldBytes += slice.length

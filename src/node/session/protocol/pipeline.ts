@@ -16,8 +16,11 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
+import { bindsNothing } from '../../../wire/pgwire/calls.ts'
 import {
+  bindComplete,
   commandComplete,
+  noData,
   parse,
   readBind,
   readExecute,
@@ -159,14 +162,24 @@ class BatchRequest extends Execution {
       case type.bind: {
         const { portal, statement } = readBind(bytes)
         recordPlanningEffects(this.core, this.core.names.bind(portal, statement))
+        const bindsCommit =
+          segment.empty &&
+          portal === '' &&
+          this.core.names.withoutParameters(statement)?.kind === 'commit' &&
+          bindsNothing(bytes, 0)
         segment.usesPortal = true
         segment.push(bytes, { kind: 'bind' })
+        if (bindsCommit) segment.knownResponses = [bindComplete]
         break
       }
-      case type.describe:
-        segment.usesPortal ||= readTarget(bytes).kind === 'P'
+      case type.describe: {
+        const { kind, name } = readTarget(bytes)
+        const known = segment.knownResponses
+        segment.usesPortal ||= kind === 'P'
         segment.push(bytes)
+        if (known && kind === 'P' && name === '') segment.knownResponses = [...known, noData]
         break
+      }
       case type.close: {
         const { kind, name } = readTarget(bytes)
         segment.usesPortal ||= kind === 'P'
@@ -394,6 +407,12 @@ class BatchRequest extends Execution {
   }
 
   protected override async commit(chain: boolean): Promise<Step> {
+    const { knownResponses } = this.#segment
+    if (knownResponses) {
+      this.core.out.postpone(knownResponses)
+      this.#segment = new Segment()
+      return super.commit(chain)
+    }
     return (await this.#flushBeforeEnd()) ?? super.commit(chain)
   }
 

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { joinBytesMax } from '../../../wire/pgwire/backend-stream.ts'
+import { joinBytesMax } from '../../../wire/direct-io.ts'
 import { backendType } from '../../../wire/pgwire/frames.ts'
 import { sync } from '../../../wire/pgwire/messages.ts'
 import type { Core } from '../core.ts'
@@ -35,6 +35,12 @@ export class Segment {
   /** The plans that the segment executes. */
   readonly runs: Plan[] = []
 
+  /**
+   * If the segment only binds a COMMIT and describes its portal, the responses to it. The agent runs the COMMIT itself, so
+   * the server need not see such a segment.
+   */
+  knownResponses: readonly Buffer[] | undefined
+
   get empty(): boolean {
     return this.#slices.length === 0
   }
@@ -51,6 +57,7 @@ export class Segment {
 
   push(bytes: Buffer, expected?: Expected): void {
     const last = this.#slices.at(-1)
+    this.knownResponses = undefined
     this.bytes += bytes.length
     if (expected) this.#expected.push(expected)
     if (last && last.buffer === bytes.buffer && last.byteOffset + last.length === bytes.byteOffset) {

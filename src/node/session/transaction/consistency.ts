@@ -42,6 +42,9 @@ export class Consistency {
 
   /** True if {@link beforeRequest} has work to do. This is the only check on the hot path. */
   get due(): boolean {
+    const core = this.#core
+    if (this.#least !== undefined && core.failure === undefined && this.#least <= core.options.nodeApi.applied())
+      this.#least = undefined
     return this.#least !== undefined || this.#asksMore
   }
 

@@ -27,6 +27,10 @@ export class SchemaVersionCheck {
     this.#nodeApi = nodeApi
   }
 
+  get reloading(): boolean {
+    return (this.#nodeApi.schemaEpoch() & 1) === 1
+  }
+
   /**
    * Waits for a catalog reload in progress, and for any that directly follow. An open transaction waits because it
    * cannot be retried.

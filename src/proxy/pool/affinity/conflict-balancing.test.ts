@@ -168,7 +168,12 @@ test('a transaction is redirected to an affinity node only once, even if it did 
   })
   balancing.poll()
   const steering = new AffinityRouter(balancing, { database: 'shop' } as PoolKey)
-  const frame = (text: string): ClientFrame => ({ type: 'Q'.charCodeAt(0), bytes: query(text), complete: true })
+  const frame = (text: string): ClientFrame => ({
+    type: 'Q'.charCodeAt(0),
+    isCall: false,
+    bytes: query(text),
+    complete: true,
+  })
   const locking = frame('SELECT 1 FROM hot FOR UPDATE')
   const state = freshState()
   steering.routeFirstStatement(frame('BEGIN'), state, 1)

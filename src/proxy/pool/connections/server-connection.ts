@@ -64,6 +64,11 @@ interface Expected {
   readonly done: ((answered: boolean, description: string | undefined) => void) | undefined
 }
 
+const expectedOf = (...kinds: ResponseKind[]): readonly Expected[] =>
+  kinds.map((kind) => ({ kind, hidden: undefined, done: undefined }))
+const plainCall = expectedOf('bind', 'execute', 'sync')
+const describedCall = expectedOf('bind', 'describe', 'execute', 'sync')
+
 /** The session that is using a connection. */
 export interface Borrower {
   /** True if the session can continue on another connection at this point. */
@@ -251,6 +256,12 @@ export class ServerConnection {
     if (kind === 'query') this.unnamed = undefined
     this.#node.add(bytes)
     if (kind !== undefined) this.#expect({ kind, hidden: undefined, done })
+  }
+
+  /** Queues a call and its Sync (wire/pgwire/calls.ts). */
+  forwardCall(bytes: Buffer, describes: boolean): void {
+    this.#node.add(bytes)
+    for (const expected of describes ? describedCall : plainCall) this.#expect(expected)
   }
 
   /** Called when the client has ended its CopyData, after which the server responds to Sync again. */

@@ -32,9 +32,9 @@ import { commitPattern, transactionEndPattern } from '../session/transaction-end
 import { borrowConnection, whileWaiting } from '../session/borrow.ts'
 import { sqlOfFrame } from '../affinity/conflict-balancing.ts'
 import type { CurrentNode } from '../connections/connections.ts'
-import type { ClientFrame } from '../../../login/client-input.ts'
+import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
 import { conflictReplayMismatchError } from './conflict.ts'
-import { frontend, isCopy, isRollback } from '../session/forward.ts'
+import { frontend, isCopy, isRollback, lastTypeOf } from '../session/forward.ts'
 import { ReplayComparison, type RecordedRequest } from './recording.ts'
 import { originalIntegers, restoreRows } from './restore-rows.ts'
 import { restoreSequenceValues, sequenceChanges } from '../session/restore-state.ts'
@@ -189,7 +189,7 @@ function showRest(session: PooledSession, answer: Buffer, comparison: ReplayComp
  * ReadyForQuery
  */
 function reportCommitted(session: PooledSession, unit: RecordedRequest, isShown: boolean): void {
-  const commit = answersOfCommit(unit.frames, session)
+  const commit = answersOfCommit(unit.frames.flatMap(singleFramesOf), session)
   if (isShown) session.finishWithResponses([readyForQuery(Status.idle)])
   else if (commit && showRest(session, commit, new ReplayComparison(unit.delivered, true)))
     session.finishWithResponses([])
@@ -260,10 +260,12 @@ export async function replayAfterConflict(session: PooledSession): Promise<void>
   await replayTransaction(session)
 }
 
+const executes = ({ type, isCall }: ClientFrame): boolean => isCall || type === frontend.execute
+
 /** Returns true if the request is a single statement that matches `text`. */
 function isOnly(text: RegExp, { frames }: RecordedRequest, { state }: PooledSession): boolean {
   const [first] = frames
-  if (first === undefined || frames.filter(({ type }) => type === frontend.execute).length > 1) return false
+  if (first === undefined || frames.filter(executes).length > 1) return false
   return text.test(sqlOfFrame(first, state))
 }
 
@@ -279,11 +281,13 @@ const beginText = /^\s*(?:begin|start\s+transaction|savepoint|set(?!\s+transacti
 export function moveTransactionStart(session: PooledSession, next: ClientFrame): Promise<void> | undefined {
   const { recording, server, context, kind } = session
   const { units } = recording
-  if (units.length > beginningMax || server === undefined || !session.movable) return undefined
+  if (recording.hasRunStatement || units.length > beginningMax || server === undefined || !session.movable)
+    return undefined
   // Cooperating sessions stay on one node.
   if (kind.together !== undefined) return undefined
   // Search from the end, because the last request usually decides.
-  if (units.findLast((unit) => !isOnly(beginText, unit, session))) return undefined
+  recording.hasRunStatement = units.findLast((unit) => !isOnly(beginText, unit, session)) !== undefined
+  if (recording.hasRunStatement) return undefined
   const node = session.steering.routeNextStatement(next, session.state, server.target.node)
   if (node === undefined || context.routes.at(node) === undefined) return undefined
   return moveTo(session, server, context.connections.currentNodeFor({ node })).finally(() => {
@@ -420,7 +424,7 @@ async function lose(session: PooledSession, error: AllwriteError): Promise<void>
 export function reportPendingError(session: PooledSession, error: AllwriteError, frame: ClientFrame): void {
   const ends = transactionEndPattern.test(sqlOfFrame(frame, session.state))
   if (ends) session.dropServer()
-  session.respondWithError(error, ends ? Status.idle : session.status, frame.type)
+  session.respondWithError(error, ends ? Status.idle : session.status, lastTypeOf(frame))
 }
 
 /** Forgets the statements that an unanswered request prepared, because the client will prepare them again. */

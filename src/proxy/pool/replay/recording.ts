@@ -111,6 +111,8 @@ export class Recording {
    * because it may end the transaction block.
    */
   lost = false
+  /** True if a request is known that is not a set-up statement, such as BEGIN or SET. */
+  hasRunStatement = false
   #bytes = 0
 
   begin(): RecordedRequest {
@@ -137,6 +139,7 @@ export class Recording {
     this.units = []
     this.#bytes = 0
     this.lost = false
+    this.hasRunStatement = false
   }
 }
 

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { calledName, describesPortal } from '../../../wire/pgwire/calls.ts'
 import { errorResponse } from '../../../wire/pgwire/errors.ts'
 import { typeByte } from '../../../wire/pgwire/frames.ts'
 import { close, query, readBind, readQuery, readTarget, describe } from '../../../wire/pgwire/messages.ts'
@@ -75,6 +76,22 @@ export function forward(frame: ClientFrame, state: SessionState, connection: Ser
   }
 }
 
+/**
+ * Forwards a whole call and its Sync. Returns false, without sending anything, unless the statement is already prepared
+ * on the connection.
+ */
+export function forwardCall(bytes: Buffer, state: SessionState, connection: ServerConnection): boolean {
+  const name = calledName(bytes, 0)
+  const statement = statementOf(state, name)
+  if (statement === undefined || !isPrepared(statement, connection)) return false
+  const renamed = name === '' ? bytes : renamedBind(bytes, '', name, statement.serverName)
+  connection.forwardCall(renamed, describesPortal(bytes, 0))
+  return true
+}
+
+/** Returns the type of an item's last message. */
+export const lastTypeOf = ({ type, isCall }: ClientFrame): number => (isCall ? frontend.sync : type)
+
 function kindOf(type: number): ResponseKind | undefined {
   if (type === frontend.execute) return 'execute'
   if (type === frontend.sync) return 'sync'
@@ -140,13 +157,13 @@ function forwardParse(bytes: Buffer, state: SessionState, connection: ServerConn
  * here must be the same, as PostgreSQL requires of its own cached plans. Otherwise the client would misread the
  * columns.
  */
-function provide(statement: Statement, connection: ServerConnection): Forwarding {
+const provide = (statement: Statement, connection: ServerConnection): Forwarding =>
+  isPrepared(statement, connection) ? 'sent' : prepare(statement, connection)
+
+function isPrepared(statement: Statement, { unnamed, statements }: ServerConnection): boolean {
   const { serverName, description } = statement
-  if (serverName === '') return connection.unnamed === statement ? 'sent' : prepare(statement, connection)
-  const { statements } = connection
-  if (statements.has(serverName) && (description === undefined || statements.get(serverName) === description))
-    return 'sent'
-  return prepare(statement, connection)
+  if (serverName === '') return unnamed === statement
+  return description === undefined ? statements.has(serverName) : statements.get(serverName) === description
 }
 
 async function prepare(statement: Statement, connection: ServerConnection): Promise<Forwarded> {
@@ -192,13 +209,16 @@ function forwardClose(name: string, state: SessionState, connection: ServerConne
   return 'sent'
 }
 
+/** Replaces the statement's name in the Bind at the start of `bytes`, and keeps any messages after it. */
 function renamedBind(bytes: Buffer, portal: string, name: string, serverName: string): Buffer {
-  const restStart = 5 + portal.length + 1 + name.length + 1
-  const headLength = 5 + portal.length + 1 + serverName.length + 1
-  const whole = Buffer.allocUnsafe(headLength + bytes.length - restStart)
-  whole.write(`B\0\0\0\0${portal}\0${serverName}\0`, 'latin1')
-  whole.writeUInt32BE(whole.length - 1, 1)
-  bytes.copy(whole, headLength, restStart)
+  const nameStart = 5 + portal.length + 1
+  const growth = serverName.length - name.length
+  const whole = Buffer.allocUnsafe(bytes.length + growth)
+  // The head is short, so loops are faster than the native copy functions.
+  for (let at = 0; at < nameStart; at++) whole[at] = bytes[at] ?? 0
+  for (let at = 0; at < serverName.length; at++) whole[nameStart + at] = serverName.charCodeAt(at)
+  whole.writeUInt32BE(bytes.readUInt32BE(1) + growth, 1)
+  bytes.copy(whole, nameStart + serverName.length, nameStart + name.length)
   return whole
 }
 

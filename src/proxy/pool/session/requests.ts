@@ -27,7 +27,7 @@ import {
   recoverSession,
   reportPendingError,
 } from '../replay/failover.ts'
-import { frontend, isCopy, isRollback } from './forward.ts'
+import { frontend, isCopy, isRollback, lastTypeOf } from './forward.ts'
 import { recordFrameEffects } from './record-effects.ts'
 import { ConnectionLost } from '../connections/server-connection.ts'
 import { finalMessageFor, logSessionEnd } from './context.ts'
@@ -53,37 +53,49 @@ export async function serveRequests(session: PooledSession): Promise<void> {
   await waitForClientClose(session.client)
 }
 
-async function takeSteps(session: PooledSession): Promise<void> {
-  for (;;) {
-    if (session.killed) return
-    try {
-      const pending = step(session)
-      if (pending === 'end') return
-      if (pending) await pending
-    } catch (thrown) {
-      // The next iteration sees the lost connection and handles it.
-      if (!(thrown instanceof ConnectionLost) || session.server?.lost !== true) throw thrown
+/** Performs steps until the session ends. While no step must wait, they run inside the sockets' read callbacks. */
+function takeSteps(session: PooledSession): Promise<void> {
+  return new Promise((resolve, reject) => {
+    const resume = (): void => {
+      try {
+        while (!session.killed) {
+          const next = step(session)
+          if (next === 'end') break
+          if (next === 'idle') {
+            if (session.suspend(resume)) return
+          } else if (next) return void next.then(resume, fail)
+        }
+        resolve()
+      } catch (thrown) {
+        fail(thrown as Error)
+      }
     }
-  }
+    const fail = (thrown: Error): void => {
+      // The next step sees the lost connection and handles it.
+      if (thrown instanceof ConnectionLost && session.server?.lost === true) resume()
+      else reject(thrown)
+    }
+    resume()
+  })
 }
 
 /**
  * Performs one step. It returns a promise only if it must wait, so a request served by a free connection allocates
- * none.
+ * none. `idle` means that there is nothing to do until the next event.
  */
-function step(session: PooledSession): Pending | 'end' {
+function step(session: PooledSession): Pending | 'idle' | 'end' {
   const { server } = session
   if (session.conflicts.ended !== undefined && !server?.lost) return replayAfterConflict(session)
   if (session.comparison?.failed) return failMismatchedReplay(session)
   if (session.ended) return session.endTransaction()
   if (server?.lost) return recoverSession(session)
   if (server === undefined && session.parked) return resumeParkedConnection(session, session.parked)
-  if (server && (server.blocked || (server.readyDue > 0 && !server.copyIn))) return session.sleep()
+  if (server && (server.blocked || (server.readyDue > 0 && !server.copyIn))) return 'idle'
   const frame = session.input.take()
   if (frame === undefined) {
     if (session.input.exhausted) return 'end'
     session.idleSince = performance.now()
-    return session.sleep()
+    return 'idle'
   }
   session.kind.traffic.received += frame.bytes.length
   return frame.type === frontend.terminate ? 'end' : handle(session, frame)
@@ -91,7 +103,7 @@ function step(session: PooledSession): Pending | 'end' {
 
 function handle(session: PooledSession, frame: ClientFrame): Pending {
   if (session.dropping) {
-    if (frame.type !== frontend.sync) return undefined
+    if (lastTypeOf(frame) !== frontend.sync) return undefined
     session.dropping = false
     session.output.push(readyFrame(session.status))
     return undefined
@@ -128,14 +140,14 @@ async function handleLater(session: PooledSession, frame: ClientFrame, borrowing
     await borrowing
   } catch (thrown) {
     if (!(thrown instanceof AllwriteError && isStatementError(thrown))) throw thrown
-    session.respondWithError(thrown, Status.idle, frame.type)
+    session.respondWithError(thrown, Status.idle, lastTypeOf(frame))
     return
   }
   await begin(session, frame)
 }
 
 function pass(session: PooledSession, frame: ClientFrame): Pending {
-  session.lastTaken = frame.type
+  session.lastTaken = lastTypeOf(frame)
   const bytesMax = session.context.settings.replay ? recordedBytesMax : importBytesMax
   if (session.unit) session.recording.add(session.unit, frame, bytesMax)
   const before = recordFrameEffects(session, frame)

@@ -11,13 +11,13 @@ import { backendType, Part } from '../../../wire/pgwire/frames.ts'
 import { readParameter, Status } from '../../../wire/pgwire/messages.ts'
 import type { Target } from '../../contract.ts'
 import { sendCancelRequest } from '../cancels.ts'
-import { ClientInput, type ClientFrame } from '../../../login/client-input.ts'
+import { ClientInput, singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
 import { ClientOutput } from '../../../login/client-output.ts'
 import type { CurrentNode, PoolKey } from '../connections/connections.ts'
 import { ConflictMasker } from '../replay/conflict.ts'
 import { AffinityRouter, sqlOfFrame } from '../affinity/conflict-balancing.ts'
 import { errorFrame, readyFrame, restoreStateError, stateLostError } from '../errors.ts'
-import { endsRequest, forward, frontend, type Forwarded } from './forward.ts'
+import { endsRequest, forward, forwardCall, frontend, type Forwarded } from './forward.ts'
 import { Recording, type ReplayComparison, type RecordedRequest } from '../replay/recording.ts'
 import { ConnectionLost, type Borrower, type ServerConnection } from '../connections/server-connection.ts'
 import { readSequenceValues, refreshSessionState } from './read-state.ts'
@@ -127,7 +127,7 @@ export class PooledSession implements Borrower {
       (blocked) => this.server?.setPaused(blocked),
       () => this.kill(new AllwriteError('unavailable', 'connection to client lost')),
     )
-    this.input = new ClientInput(this.client, options.leftover, () => this.wake())
+    this.input = new ClientInput(this.client, options.leftover, { onMore: () => this.wake(), joinsCalls: true })
     this.closed = options.serve(this)
   }
 
@@ -260,15 +260,29 @@ export class PooledSession implements Borrower {
 
   /** Flushes pending output, then waits for the next event. */
   sleep(): Pending {
-    this.server?.flush()
-    this.output.flush()
-    if (this.#woken) {
-      this.#woken = false
-      return undefined
-    }
+    if (!this.#flush()) return undefined
     return new Promise<void>((resolve) => {
       this.#wake = resolve
     })
+  }
+
+  /**
+   * Like {@link sleep}, but the next event calls `resume` synchronously. Returns false if an event has already occurred;
+   * `resume` is then not called.
+   */
+  suspend(resume: () => void): boolean {
+    if (!this.#flush()) return false
+    this.#wake = resume
+    return true
+  }
+
+  /** Sends pending output in both directions. Returns true if no event has occurred since the last wait. */
+  #flush(): boolean {
+    this.server?.flush()
+    this.output.flush()
+    const isQuiet = !this.#woken
+    this.#woken = false
+    return isQuiet
   }
 
   beginRequest(): void {
@@ -285,10 +299,15 @@ export class PooledSession implements Borrower {
   send(frame: ClientFrame): Pending {
     const server = this.server
     if (server === undefined || server.lost) throw new ConnectionLost()
+    if (frame.isCall) return forwardCall(frame.bytes, this.state, server) ? undefined : this.#sendSingly(frame)
     const forwarded = forward(frame, this.state, server)
     if (forwarded instanceof Promise) return forwarded.then((later) => this.#sent(frame, server, later))
     this.#sent(frame, server, forwarded)
     return undefined
+  }
+
+  async #sendSingly(call: ClientFrame): Promise<void> {
+    for (const frame of singleFramesOf(call)) await this.send(frame)
   }
 
   #sent({ type }: ClientFrame, server: ServerConnection, forwarded: Forwarded): void {
