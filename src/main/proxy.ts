@@ -1,7 +1,7 @@
 /**
  * The proxy process.
  *
- * Contract: argv[2] names a JSON file `{host, api, endpoints, lagMax?, pooling?}` (control/config/proxy-config.ts). The proxy
+ * Contract: argv[2] names a JSON file `{host, api, endpoints, lagMax?, pooling?, runtime?}` (control/config/proxy-config.ts). The proxy
  * receives the node states over HTTP from `api`. On the socket in argv[3] (control/ipc/channel.ts), it sends `ready` when
  * it is listening, and then its status every second. It exits with status 0 on SIGTERM or SIGINT, and with 1 if it
  * cannot listen.
@@ -13,18 +13,29 @@ import { AllwriteError } from '../core/errors.ts'
 import { openChannel } from '../control/ipc/channel.ts'
 import { readProxyConfig } from '../control/config/proxy-config.ts'
 import { startLogRotation } from '../postgres/index.ts'
-import { startProxy } from '../proxy/index.ts'
+import { startProxy, type Proxy } from '../proxy/index.ts'
 
 const statusEveryMs = 1_000
 
 const [, , path = '', socketPath] = process.argv
-const { sendMessage: send, sendFinalMessage: sendFinal } = await openChannel({ path: socketPath, dir: dirname(path) })
+let running: Proxy | undefined
+const { sendMessage: send, sendFinalMessage: sendFinal } = await openChannel({
+  path: socketPath,
+  dir: dirname(path),
+  onMessage: ({ type }) => {
+    if (type !== 'configure') return
+    void running
+      ?.configure(readProxyConfig(path).runtime)
+      .then(() => running && send({ type: 'proxy', status: running.status() }))
+  },
+})
 
 const run = async (): Promise<void> => {
   if (path === '') throw new AllwriteError('configuration', 'usage: proxy CONFIG.json')
   startLogRotation(join(dirname(path), 'proxy.log'))
   const log = (message: string) => void process.stderr.write(`${new Date().toISOString()} ${message}\n`)
   const proxy = await startProxy({ ...readProxyConfig(path), log })
+  running = proxy
   const stop = () => {
     // The proxy has nothing to flush. The results that clients are waiting for come from their nodes.
     void proxy.close().finally(() => process.exit(0))

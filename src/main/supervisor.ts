@@ -36,6 +36,7 @@ export const programs: Programs = {
   agent: entry('agent'),
   proxy: entry('proxy'),
   link: entry('link'),
+  cli: entry('cli'),
   get build() {
     return buildOf(fileURLToPath(new URL('../..', import.meta.url)))
   },

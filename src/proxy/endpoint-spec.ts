@@ -7,8 +7,9 @@
 import { AllwriteError } from '../core/errors.ts'
 import { parseNodeName } from '../core/ids.ts'
 import type { EndpointKind } from './contract.ts'
+import type { PoolConfig } from './pool/settings.ts'
 
-export interface EndpointSpec {
+export interface EndpointSpec extends PoolConfig {
   /** For metrics and logs. */
   readonly name: string
   readonly kind: EndpointKind

@@ -22,7 +22,7 @@
  * @module
  */
 export type { EndpointKind, EndpointRoutes, RouteEvent, Target } from './contract.ts'
-export { watchCluster } from './cluster-client.ts'
+export { requestWriterTakeover, watchCluster } from './cluster-client.ts'
 export { parseEndpoint, type EndpointSpec } from './endpoint-spec.ts'
 export { nodeOfProcessId } from './first-packet.ts'
 export { validatePoolSettings, settingFromText, type PoolSettings } from './pool/index.ts'
@@ -35,5 +35,6 @@ export {
   type ProxyStatus,
 } from './process.ts'
 export { lagMaxDefault } from './routes.ts'
+export type { RuntimeConfig } from './runtime-endpoints.ts'
 export { newerPin } from './view.ts'
 export type { ClusterView, NodeView, Pin } from './view.ts'

@@ -10,10 +10,11 @@ import { deferred } from '../core/deferred.ts'
 import { AllwriteError } from '../core/errors.ts'
 import { requestWriterTakeover, watchCluster } from './cluster-client.ts'
 import type { EndpointKind } from './contract.ts'
-import { startEndpoint, type Endpoint } from './endpoint.ts'
+import { startEndpoint } from './endpoint.ts'
 import type { EndpointSpec } from './endpoint-spec.ts'
 import { createPinnedWriter } from './pinned-writer.ts'
-import { createRoutes, type Routes } from './routes.ts'
+import { createRoutes } from './routes.ts'
+import { createRuntimeEndpoints, isPool, type OpenEndpoint, type RuntimeConfig } from './runtime-endpoints.ts'
 import { openHbaSource } from '../login/hba-source.ts'
 import { createThrottle } from '../login/throttle.ts'
 import { openTlsSource, type TlsFiles } from '../login/tls.ts'
@@ -45,6 +46,8 @@ export interface ProxyOptions {
   /** If undefined, all endpoints are pass-through. */
   readonly pooling?: Pooling
   readonly endpoints: readonly EndpointSpec[]
+  /** The endpoints and settings that {@link Proxy.configure} replaces. */
+  readonly runtime?: RuntimeConfig
   /** The cluster's HTTP API: `http://127.0.0.1:15435`. */
   readonly api: string
   /** The cluster's HTTP token. Nodes require it to move the pinned writer, except from their own user on their own machine. */
@@ -86,6 +89,8 @@ export interface Proxy extends AsyncDisposable {
   status(): ProxyStatus
   /** Reloads pg_hba.conf and aws.json. @throws AllwriteError configuration; the previous rules stay in effect */
   reload(): Promise<void>
+  /** Opens, changes and closes endpoints. Failures are logged. */
+  configure(runtime: RuntimeConfig | undefined): Promise<void>
   close(): Promise<void>
 }
 
@@ -95,12 +100,6 @@ const passingHost = '127.0.0.1'
 /** How long to wait for the cluster's API at start-up, in ms. */
 const firstViewWithinMsMax = 30_000
 
-interface Open {
-  readonly spec: EndpointSpec
-  readonly routes: Routes
-  readonly endpoint: Endpoint | Pool
-}
-
 /**
  * Starts a proxy. It begins to listen once the cluster's state is known.
  * @throws AllwriteError configuration if it cannot listen on an address; unavailable if the API does not respond
@@ -108,11 +107,11 @@ interface Open {
 export async function startProxy(options: ProxyOptions): Promise<Proxy> {
   let view = emptyView
   let connected = true
-  const all: Routes[] = []
+  const open = new Set<OpenEndpoint>()
   const now = () => performance.now()
+  const known = (): ClusterView => ({ ...view, pin: writer.pin })
   const update = () => {
-    const known: ClusterView = { ...view, pin: writer.pin }
-    for (const routes of all) routes.update(known)
+    for (const { routes } of open) routes.update(known())
   }
   const writer = createPinnedWriter({
     take: (node, epoch) => requestWriterTakeover(node, epoch, options.token),
@@ -139,12 +138,33 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
       connected = false
     },
   })
-  const open: Open[] = []
   let pools: Pools | undefined
+  const start = async (spec: EndpointSpec): Promise<void> => {
+    const routes = createRoutes({
+      kind: spec.kind,
+      now,
+      ...(spec.members === undefined ? {} : { members: new Set(spec.members) }),
+      ...(spec.excluded === undefined ? {} : { excluded: new Set(spec.excluded) }),
+      ...(options.lagMax === undefined ? {} : { lagMax: options.lagMax }),
+      ...(spec.kind === 'pinned' ? { onWanted: () => writer.wanted() } : {}),
+    })
+    routes.update(known())
+    const settings = { ...options.pooling?.settings, ...spec.settings }
+    const endpoint =
+      pools && spec.kind !== 'any'
+        ? await openPool({ ...pools.options, ...spec, settings, host: options.host, routes })
+        : await startEndpoint({ host: passingHost, port: spec.port, tls: () => view.tls, routes })
+    open.add({ spec, routes, endpoint })
+    routes.update(known())
+  }
+  const runtime = createRuntimeEndpoints({ fixed: options.endpoints, open, start, log: options.log })
+  // The RDS API creates only pooled endpoints, and a pass-through endpoint could not enforce their requirements.
+  const configure = async (config: RuntimeConfig | undefined) => pools && runtime.configure(config)
   const close = async () => {
     unwatch()
     writer.close()
-    await Promise.all(open.map(({ endpoint }) => endpoint.close()))
+    await runtime.close()
+    await Promise.all([...open].map(({ endpoint }) => endpoint.close()))
   }
   const timer = setTimeout(() => {
     first.reject(
@@ -157,24 +177,8 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
   try {
     await first.promise
     pools = options.pooling && (await poolsOf(options.pooling, options.log))
-    for (const spec of options.endpoints) {
-      const routes = createRoutes({
-        kind: spec.kind,
-        now,
-        ...(spec.members === undefined ? {} : { members: new Set(spec.members) }),
-        ...(spec.excluded === undefined ? {} : { excluded: new Set(spec.excluded) }),
-        ...(options.lagMax === undefined ? {} : { lagMax: options.lagMax }),
-        ...(spec.kind === 'pinned' ? { onWanted: () => writer.wanted() } : {}),
-      })
-      all.push(routes)
-      update()
-      const { host } = options
-      const endpoint =
-        pools && spec.kind !== 'any'
-          ? await openPool({ host, port: spec.port, routes, ...pools.options })
-          : await startEndpoint({ host: passingHost, port: spec.port, tls: () => view.tls, routes })
-      open.push({ spec, routes, endpoint })
-    }
+    for (const spec of options.endpoints) await start({ settings: options.runtime?.settings ?? {}, ...spec })
+    await configure(options.runtime)
   } catch (thrown) {
     await close()
     throw thrown
@@ -183,7 +187,7 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
   }
   return {
     status: () => ({
-      endpoints: open.map(({ spec, routes, endpoint }) => ({
+      endpoints: [...open].map(({ spec, routes, endpoint }) => ({
         name: spec.name,
         kind: spec.kind,
         port: endpoint.port,
@@ -195,6 +199,7 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
       pin: writer.pin,
     }),
     reload: async () => pools?.options.reload(),
+    configure,
     close,
     [Symbol.asyncDispose]: close,
   }
@@ -206,15 +211,13 @@ function poolStatus(pool: Pool): PoolStatus {
   return { failovers: { ...pool.failovers }, pins: [...pool.pins()], balancing: { atHome, saved, homes } }
 }
 
-const isPool = (endpoint: Endpoint | Pool): endpoint is Pool => 'failovers' in endpoint
-
 interface Pools {
   /** The options that all pools of this process share. */
   readonly options: Omit<PoolOptions, 'host' | 'port' | 'routes'>
 }
 
 /** @throws AllwriteError configuration if pg_hba.conf or the TLS files are unusable */
-async function poolsOf({ keys, database, hbaFile, tls, settings }: Pooling, log: ProxyOptions['log']): Promise<Pools> {
+async function poolsOf({ keys, database, hbaFile, tls }: Pooling, log: ProxyOptions['log']): Promise<Pools> {
   const hba = await openHbaSource(hbaFile)
   const aws = createAwsConfigSource(join(dirname(hbaFile), 'aws.json'))
   // An invalid aws.json must not prevent a restart. No AWS identity can log in until it is corrected.
@@ -229,7 +232,6 @@ async function poolsOf({ keys, database, hbaFile, tls, settings }: Pooling, log:
       reload: async () => void (await Promise.all([hba.reload(), aws.reload()])),
       throttle: createThrottle(),
       progress: new CommitProgress(),
-      ...(settings && { settings }),
       ...(tls && {
         tls: await openTlsSource(tls, ({ message }) => log(`TLS files could not be reloaded: ${message}`)),
       }),

@@ -30,6 +30,8 @@ export interface RoutesOptions {
 export interface Routes extends EndpointRoutes {
   /** Replaces the view of the cluster and sends the resulting events to the listeners. */
   update(view: ClusterView): void
+  /** Replaces the endpoint's nodes. Transactions in progress on other nodes continue. */
+  setMembers(nodes: { readonly members?: readonly number[]; readonly excluded?: readonly number[] }): void
   /** Open connections by node. */
   connections(): ReadonlyMap<number, number>
 }
@@ -55,7 +57,8 @@ const farCost = { sessions: 16, factor: 2 } as const
 const noBytes = new Uint8Array(0)
 
 export function createRoutes(options: RoutesOptions): Routes {
-  const { kind, members, excluded, now, lagMax = lagMaxDefault } = options
+  const { kind, now, lagMax = lagMaxDefault } = options
+  let { members, excluded } = options
   let view = emptyView
   const counts = new Map<number, number>()
   const badUntil = new Map<number, number>()
@@ -194,6 +197,11 @@ export function createRoutes(options: RoutesOptions): Routes {
     listen(listener) {
       listeners.add(listener)
       return () => void listeners.delete(listener)
+    },
+    setMembers(nodes) {
+      members = nodes.members && new Set(nodes.members)
+      excluded = nodes.excluded && new Set(nodes.excluded)
+      if (view.nodes.some(mayTake)) emit({ type: 'available' })
     },
     connections: () => counts,
   }

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { dataPrefix, dataPrefixOf, deleteManifests, listBackups } from './catalog.ts'
+import { dataPrefix, dataPrefixOf, deleteManifests, listBackups, type StoredBackup } from './catalog.ts'
 import { listFrames } from './journal-archive.ts'
 import type { Destination } from '../destination/destination.ts'
 
@@ -14,11 +14,31 @@ const silentMsMax = 3_600_000
 /** Keeps the newest `count` base backups and everything needed to restore from them, and deletes the rest. */
 export const pruneArchive = async (place: Destination, count: number): Promise<void> => {
   const copies = await listBackups(place)
-  const old = copies.slice(0, -count)
+  await deleteBackups(place, copies.slice(0, -count), copies.slice(-count))
+}
+
+/** Deletes one base backup, and the journal entries that only it needed. */
+export const deleteBackup = async (place: Destination, name: string): Promise<void> => {
+  const copies = await listBackups(place)
+  const kept = copies.filter((copy) => copy.name !== name)
+  await deleteBackups(
+    place,
+    copies.filter((copy) => copy.name === name),
+    kept,
+  )
+}
+
+const deleteBackups = async (
+  place: Destination,
+  old: readonly StoredBackup[],
+  kept: readonly StoredBackup[],
+): Promise<void> => {
   // Delete the manifests before the data. After a crash in between, `clearLeftovers` removes the data.
   await deleteManifests(place, old)
   for (const copy of old) await removePrefix(place, dataPrefixOf(copy))
-  const needed = Math.min(...copies.slice(-count).map(({ from }) => from))
+  // A backup in progress may need any entry.
+  if (kept.length === 0) return
+  const needed = Math.min(...kept.map(({ from }) => from))
   const frames = await listFrames(place)
   await place.remove(frames.filter(({ last }) => last < needed).map(({ name }) => name))
 }

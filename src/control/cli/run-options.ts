@@ -14,6 +14,7 @@ import {
   parseListen,
   parseLogFormat,
   parseLogLevel,
+  parseName,
   parseRate,
   parseRegion,
   parseSize,
@@ -145,6 +146,25 @@ export const withRunOptions = (command: Command): Command =>
         'ALLWRITE_TLS_KEY',
       ),
     )
+    .addOption(
+      checkedOption(
+        '--name <name>',
+        `identifier of the cluster in the RDS API (default: ${defaults.name})`,
+        'ALLWRITE_NAME',
+        parseName,
+      ),
+    )
+    .addOption(
+      new Option(
+        '--backup-to <place>',
+        'destination of the snapshots that the RDS API takes: a directory or s3://bucket/prefix',
+      ).env('ALLWRITE_BACKUP_TO'),
+    )
+    .addOption(
+      new Option('--backup-key-file <file>', 'file that contains the encryption key of that destination').env(
+        'ALLWRITE_BACKUP_KEY_FILE',
+      ),
+    )
     .addOption(endpointOption())
     .addOption(readerLagOption())
     .addOption(poolOption())
@@ -177,6 +197,8 @@ export function readRunOptions(fields: Readonly<Record<string, unknown>>): UpOpt
     const value = text(name)
     return value === null ? null : resolve(value)
   }
+  // An empty environment variable counts as unset.
+  const [backupTo, backupKeyFile] = ['backupTo', 'backupKeyFile'].map((name) => text(name) || undefined)
   return validateOptions({
     dir: text('data') ?? defaults.dir,
     nodes: number('nodes'),
@@ -203,5 +225,8 @@ export function readRunOptions(fields: Readonly<Record<string, unknown>>): UpOpt
     endpoints: endpointsOf(fields['endpoint']),
     readerLag: number('readerLag'),
     pool: poolOf(fields['pool']),
+    name: text('name') ?? undefined,
+    backupTo: backupTo === undefined || backupTo.startsWith('s3://') ? backupTo : resolve(backupTo),
+    backupKeyFile: backupKeyFile && resolve(backupKeyFile),
   })
 }

@@ -56,12 +56,18 @@ export interface UpOptions {
   readonly readerLag: number | undefined
   /** The pool settings for all endpoints except those of kind `any`. If undefined, the endpoints are pass-through. */
   readonly pool: Partial<PoolSettings> | undefined
+  /** The cluster's identifier in the RDS API. */
+  readonly name?: string | undefined
+  /** The destination of the RDS API's snapshots, and the file with its encryption key. */
+  readonly backupTo?: string | undefined
+  readonly backupKeyFile?: string | undefined
   /** Set by `allwrite demo`. The console then shows these figures and allows killing nodes. */
   readonly demo?: () => DemoFigures
 }
 
 export const defaults = {
   dir: '.allwrite',
+  name: 'allwrite',
   nodes: 4,
   basePort: 15_432,
   fsync: true,
@@ -141,6 +147,13 @@ export function parseListen(text: string): string {
   return isIP(text) > 0
     ? text
     : refuse(`address: "${text}"`, 'an IP address of this machine, or 0.0.0.0 for all addresses')
+}
+
+/** Parses a cluster's name, which must be a valid RDS identifier. */
+export function parseName(text: string): string {
+  return text.length <= 63 && /^[a-z][a-z0-9]*(?:-[a-z0-9]+)*$/i.test(text)
+    ? text.toLowerCase()
+    : refuse(`name: "${text}"`, 'at most 63 letters, digits and single hyphens, starting with a letter')
 }
 
 export function parseZone(text: string): string {

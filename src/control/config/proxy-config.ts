@@ -5,10 +5,16 @@
  */
 import { AllwriteError } from '../../core/errors.ts'
 import { proxyKeys } from '../../login/proxy-token.ts'
-import { validatePoolSettings, type EndpointSpec, type Pooling, type ProxyOptions } from '../../proxy/index.ts'
+import {
+  validatePoolSettings,
+  type EndpointSpec,
+  type Pooling,
+  type ProxyOptions,
+  type RuntimeConfig,
+} from '../../proxy/index.ts'
 import { pathsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import { deriveHttpToken } from '../http/http-access.ts'
-import { fieldsOf, readerOf, readJson } from '../json.ts'
+import { fieldsOf, readerOf, readJson, type Fields } from '../json.ts'
 import { database, endpointPorts, hostAt, type UpOptions } from './options.ts'
 
 export type ProxyConfig = Omit<ProxyOptions, 'log'>
@@ -19,6 +25,7 @@ const kinds = ['cluster', 'reader', 'pinned', 'any'] as const
 export function proxyConfig(
   cluster: Pick<ClusterDir, 'dir' | 'file' | 'secrets'>,
   options: Pick<UpOptions, 'endpoints' | 'listen' | 'readerLag' | 'pool' | 'tlsCert' | 'tlsKey'>,
+  runtime?: RuntimeConfig,
 ): ProxyConfig {
   const ports = endpointPorts(cluster.file.basePort)
   const pooling = poolingOf(cluster, options)
@@ -34,6 +41,7 @@ export function proxyConfig(
     ],
     ...(options.readerLag === undefined ? {} : { lagMax: options.readerLag }),
     ...(pooling && { pooling }),
+    ...(runtime && { runtime }),
   }
 }
 
@@ -85,7 +93,7 @@ function readPooling(value: unknown, path: string): Pooling {
 
 /** @throws AllwriteError configuration, naming the file */
 export function readProxyConfig(path: string): ProxyConfig {
-  const { host, api, token, endpoints, lagMax, pooling } = readJson(path) ?? {}
+  const { host, api, token, endpoints, lagMax, pooling, runtime } = readJson(path) ?? {}
   if (typeof host !== 'string' || typeof api !== 'string' || !Array.isArray(endpoints)) {
     throw new AllwriteError('configuration', `"${path}" is not a valid proxy configuration file`)
   }
@@ -96,19 +104,37 @@ export function readProxyConfig(path: string): ProxyConfig {
     endpoints: endpoints.map((endpoint: unknown) => readEndpoint(endpoint, path)),
     ...(typeof lagMax === 'number' ? { lagMax } : {}),
     ...(pooling === undefined ? {} : { pooling: readPooling(pooling, path) }),
+    ...(runtime === undefined ? {} : { runtime: readRuntimeConfig(fieldsOf(runtime), path) }),
   }
 }
 
+/** The pools validate the settings when they apply them. */
+const readRuntimeConfig = (fields: Fields, path: string): RuntimeConfig => ({
+  settings: fieldsOf(fields['settings']),
+  endpoints: readerOf(fields, path)
+    .list('endpoints')
+    .map((endpoint) => readEndpoint(endpoint, path)),
+})
+
 function readEndpoint(value: unknown, path: string): EndpointSpec {
   const fields = fieldsOf(value)
-  const { name, port } = fields
+  const { name, port, settings, requiresTls, requiresToken } = fields
   const kind = kinds.find((known) => known === fields['kind'])
   if (typeof name !== 'string' || typeof port !== 'number' || kind === undefined) {
     throw new AllwriteError('configuration', `an endpoint in "${path}" is incomplete`)
   }
   const members = numbers(fields['members'])
   const excluded = numbers(fields['excluded'])
-  return { name, kind, port, ...(members && { members }), ...(excluded && { excluded }) }
+  return {
+    name,
+    kind,
+    port,
+    ...(members && { members }),
+    ...(excluded && { excluded }),
+    ...(settings !== undefined && { settings: fieldsOf(settings) }),
+    ...(requiresTls === true && { requiresTls }),
+    ...(requiresToken === true && { requiresToken }),
+  }
 }
 
 const numbers = (value: unknown): readonly number[] | undefined =>

@@ -8,6 +8,7 @@
  *     GET  /, /primary … /liveness    health.ts: 200 if at least one node passes the check
  *     GET  /nodes/n1/primary …        health.ts: one node, as the supervisor sees it
  *     POST /nodes/n1/drain, /nodes/n1/undrain, /pause, /resume
+ *     POST / with a form              the RDS API (rds/index.ts)
  *     /console/…                      the web console (console/api.ts)
  *
  * @module
@@ -34,6 +35,8 @@ export interface ClusterApiOptions {
   /** If set, the port accepts HTTPS as well as plain HTTP. */
   readonly tls?: TlsSource | undefined
   readonly console?: Pick<ConsoleServer, 'serve'>
+  /** Serves a request of the RDS API, which has its own access control. Returns false for any other request. */
+  readonly serveRds?: (request: IncomingMessage, response: ServerResponse) => boolean
   readonly status: () => ClusterStatus
   readonly view: () => ClusterView
   readonly metrics: () => string
@@ -76,6 +79,7 @@ export async function serveClusterApi(options: ClusterApiOptions): Promise<Clust
   }
 
   const server = createServer((request, response) => {
+    if (options.serveRds?.(request, response) === true) return
     const { path } = targetOf(request)
     if (options.console !== undefined) {
       if (/^\/console(?:\/|$)/.test(path)) return options.console.serve(request, response, transportOf(request))

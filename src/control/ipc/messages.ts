@@ -113,8 +113,14 @@ export interface LeaveMessage {
   readonly type: 'leave'
 }
 
+/** Supervisor → proxy: the run-time endpoints or settings in the configuration file have changed. */
+export interface ConfigureMessage {
+  readonly type: 'configure'
+}
+
 /** Supervisor → child. */
-export type ParentMessage = StopMessage | DrainMessage | EtcdMessage | ReopenMessage | CutOffMessage | LeaveMessage
+export type ParentMessage =
+  StopMessage | DrainMessage | EtcdMessage | ReopenMessage | CutOffMessage | LeaveMessage | ConfigureMessage
 
 export const statusEveryMs = 250
 
@@ -184,6 +190,7 @@ export function parseParentMessage(value: unknown): ParentMessage | undefined {
     case 'etcd':
       return { type, address: String(address) }
     case 'reopen':
+    case 'configure':
     case 'cut_off':
     case 'leave':
       return { type }

@@ -26,6 +26,7 @@ import { listenHost, machinePorts } from '../config/options.ts'
 import { requireFreePorts } from '../config/ports.ts'
 import { socketsIn } from '../data-dir/socket-dir.ts'
 import { currentEpoch, regionNames, regionOf, type Regions } from '../regions/index.ts'
+import { createRdsStore, type RdsStore } from '../rds/store.ts'
 import type { MachineStatus } from '../status.ts'
 import { stopTimeoutsMs } from '../supervisor/stop-timeouts.ts'
 import { issueMachineCertificate, machineName, readAuthority } from './credentials.ts'
@@ -49,6 +50,8 @@ export interface Machines extends AsyncDisposable {
   /** The machine that hosts the leader of the cluster's own etcd, if there is one. */
   readonly etcdLeader: number | undefined
   readonly regions: Regions
+  /** The state of the RDS API, which all machines share. */
+  readonly rds: RdsStore
   /** The nodes on other machines, in ascending order. */
   readonly nodes: readonly NodeReport[]
   /** Returns the name of the node's machine, if the cluster has several machines. */
@@ -125,6 +128,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
     onChange: () => (registry.isRemoved ? options.onRemoved() : apply()),
   })
   const { self } = registry
+  const rds = createRdsStore(cluster, registry, options.onChange)
 
   const machineOf = (node: number): number | undefined =>
     others.size === 0 ? undefined : registry.now().members.find((member) => member.node === node)?.machine
@@ -285,6 +289,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
       machines: [{ machine: 1, id: randomUUID(), host, ...ports, ...(region !== undefined && { region }) }],
       members: members.map((node) => ({ node, machine: 1 })),
       nextMachine: 2,
+      ...(rds.stored && { rds: rds.stored }),
       nextNode,
     })
     cluster.change({ machine: 1 })
@@ -299,6 +304,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
   return {
     link,
     regions,
+    rds,
     release() {
       closing.abort()
       link.release()

@@ -12,6 +12,7 @@ import { prefix, transact } from '../../journal/etcd/log.ts'
 import { Members } from '../../journal/etcd/members.ts'
 import { get, put, unchanged } from '../../journal/etcd/messages.ts'
 import { readJson, writeJson } from '../json.ts'
+import type { RdsState } from '../rds/state.ts'
 import type { Epoch } from '../regions/epochs.ts'
 
 export interface MachineEntry {
@@ -46,6 +47,8 @@ export interface Registry {
   readonly epochs?: readonly Epoch[]
   /** The RPO bound: commits wait if no secondary region has confirmed the journal for this many ms. */
   readonly rpoMs?: number
+  /** The state of the RDS API. Absent until the API has changed something. */
+  readonly rds?: RdsState
 }
 
 export interface RegistryStore extends Disposable {

@@ -29,6 +29,8 @@ import { slotOf, type Operations } from './operations.ts'
 import { endpointPorts, type UpOptions } from '../config/options.ts'
 import { clearOperatorState, writeOperatorState, type OperatorState } from '../data-dir/operator-state.ts'
 import { removeSocketDir } from '../data-dir/socket-dir.ts'
+import { createRdsApi } from '../rds/index.ts'
+import { runtimeConfigOf } from '../rds/state.ts'
 import { consoleUrl, type ClusterStatus } from '../status.ts'
 import { stopTimeoutsMs } from './stop-timeouts.ts'
 
@@ -50,6 +52,8 @@ export interface LiveClusterParts {
   readonly report: Reporter
   readonly lock: AsyncDisposable
   readonly runtime: string
+  /** The compiled entry point of the command line. */
+  readonly cliProgram: string | undefined
   /** The operator state that was persisted by the previous supervisor. */
   readonly operatorState: OperatorState
 }
@@ -100,6 +104,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     const nodes = all()
     const journalPosition = lastPosition(nodes)
     const { epoch, node } = pin()
+    const created = runtimeConfigOf(machines.rds.stored, cluster.file.basePort)?.endpoints ?? []
     return {
       state,
       dir: cluster.dir,
@@ -108,7 +113,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       reader: urls.reader,
       proxy: urls.proxy,
       http: urls.http,
-      endpoints: options.endpoints.map(({ name, kind, port }) => ({ name, kind, url: urls.at(port) })),
+      endpoints: [...options.endpoints, ...created].map(({ name, kind, port }) => ({ name, kind, url: urls.at(port) })),
       paused: isPaused(),
       pinned: epoch === 0 ? null : { epoch, node: `n${node}` },
       journalPosition,
@@ -179,6 +184,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
 
   const leave = async () => {
     clearInterval(timer)
+    rds[Symbol.dispose]()
     for (const control of controls) await control[Symbol.asyncDispose]()
     webConsole?.[Symbol.dispose]()
     await api?.[Symbol.asyncDispose]()
@@ -246,7 +252,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       if (webConsole === undefined) throw new AllwriteError('unavailable', 'the cluster is starting')
       return consoleUrl(urls.http, options.tlsCert !== null) + webConsole.createLinkFragment()
     },
-    reloadRules: async () => hba?.reload(),
+    reloadRules: async () => void (await Promise.all([hba?.reload(), rds.reload()])),
     report: () => ({
       details: details(),
       nodes: own().map((slot) => {
@@ -272,6 +278,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
         token,
         tls,
         console: webConsole,
+        serveRds: (request, response) => rds.serve(request, response),
         host: options.listen,
         port: endpointPorts(cluster.file.basePort).http,
         status,
@@ -290,10 +297,12 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     changed() {
       remember()
       api?.changed()
+      rds.changed()
       webConsole?.changed()
     },
     up() {
       state = 'up'
+      rds.changed()
       webConsole?.changed()
       report({ event: 'ready', ...status() })
     },
@@ -305,6 +314,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     },
   }
   const commands = createCommandRouter(supervisor, machines)
+  const rds = createRdsApi({ ...parts, commands, view, log: (text) => report({ event: 'progress', text }) })
   return supervisor
 }
 

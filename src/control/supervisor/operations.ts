@@ -51,7 +51,10 @@ export interface OperationsOptions {
 }
 
 export interface Operations {
-  add(count: number, onProgress: ProgressCallback): Promise<void>
+  /** True while an add, remove or restart is in progress. Another one would fail. */
+  readonly isBusy: boolean
+  /** @param onNumber receives the number of each node before it becomes a member */
+  add(count: number, onProgress: ProgressCallback, onNumber?: (id: number) => Promise<void>): Promise<void>
   remove(id: number, onProgress: ProgressCallback): Promise<void>
   restart(ids: readonly number[] | undefined, pgBin: string | undefined, onProgress: ProgressCallback): Promise<void>
   /**
@@ -132,10 +135,11 @@ export function createOperations(options: OperationsOptions): Operations {
     }
   }
 
-  const addOne = async (onProgress: ProgressCallback): Promise<void> => {
+  const addOne = async (onProgress: ProgressCallback, onNumber?: (id: number) => Promise<void>): Promise<void> => {
     requireUp()
     const number = await machines.allocateNodeNumber()
     await requireFreePorts(listenHost, [nodePort(cluster.file.basePort, number ?? cluster.file.nextNode)])
+    await onNumber?.(number ?? cluster.file.nextNode)
     const id = cluster.addMember(number)
     const slot = options.makeSlot(id, programs)
     slots.set(id, slot)
@@ -249,10 +253,13 @@ export function createOperations(options: OperationsOptions): Operations {
     stop: (id, onProgress) => takeDown(id, onProgress, 'stopped'),
     kill: (id, onProgress) => takeDown(id, onProgress, 'killed'),
     undrain: (id) => slotOf(slots, id).setDraining(false),
-    add: (count, onProgress) =>
+    get isBusy() {
+      return running !== undefined
+    },
+    add: (count, onProgress, onNumber) =>
       exclusive('adding nodes', async () => {
         // Add them one at a time. A donor provides one copy at a time, and each new node can be the donor for the next.
-        for (let i = 0; i < count; i++) await addOne(onProgress)
+        for (let i = 0; i < count; i++) await addOne(onProgress, onNumber)
       }),
     remove: (id, onProgress) => exclusive('a removal', () => remove(id, onProgress)),
     restart: (ids, pgBin, onProgress) => exclusive('a restart', () => restart(ids, pgBin, onProgress)),

@@ -36,6 +36,7 @@ import { createOperations } from './operations.ts'
 import type { UpOptions } from '../config/options.ts'
 import { emptyOperatorState, readOperatorState } from '../data-dir/operator-state.ts'
 import { proxyConfig, proxyJson } from '../config/proxy-config.ts'
+import { runtimeConfigOf } from '../rds/state.ts'
 import { openSocketDir, socketsIn } from '../data-dir/socket-dir.ts'
 import { startNodes } from './start-nodes.ts'
 import { stopTimeoutsMs } from './stop-timeouts.ts'
@@ -52,6 +53,8 @@ export interface Programs {
   readonly agent: string
   readonly proxy: string
   readonly link: string
+  /** The command line, which the RDS API runs to take a snapshot. */
+  readonly cli?: string
   /** An identifier that differs for each build of these programs. */
   readonly build: string
   readonly prepareTemplate?: PrepareTemplate
@@ -140,17 +143,28 @@ async function startLocked(
   const listeners = new Set<Reporter>()
   const changed = () => {
     supervisor?.changed()
+    if (JSON.stringify(runtimeConfig()) !== sentRuntimeConfig) configureProxy()
     for (const poll of watchers) poll()
   }
   const journalWatch = createJournalWatch(changed)
   let proxyStatus: ProxyStatus | undefined
   const proxy = helper(
     'proxy',
-    () => proxyJson(proxyConfig(cluster, options)),
+    () => proxyJson(proxyConfig(cluster, options, runtimeConfig())),
     (message) => {
       if (message.type === 'proxy') proxyStatus = message.status
+      // The proxy misses the changes between reading its configuration and becoming ready.
+      if (message.type === 'ready' && runtimeConfig() !== undefined) configureProxy()
     },
   )
+  const runtimeConfig = () => runtimeConfigOf(machines.rds.stored, cluster.file.basePort)
+  let sentRuntimeConfig: string | undefined
+  const configureProxy = (): void => {
+    if (proxy.pid === undefined) return
+    proxy.writeConfig()
+    proxy.send({ type: 'configure' })
+    sentRuntimeConfig = JSON.stringify(runtimeConfig())
+  }
   const machines = openMachines({
     cluster,
     listen: options.listen,
@@ -226,6 +240,7 @@ async function startLocked(
     journalWatch,
     report,
     lock,
+    cliProgram: programs.cli,
     runtime,
     operatorState,
   })

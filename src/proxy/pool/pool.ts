@@ -40,17 +40,16 @@ import { ConnectionLost, ServerConnection } from './connections/server-connectio
 import type { FailoverCounts, PoolLog, SessionContext } from './session/context.ts'
 import { serveRequests } from './session/requests.ts'
 import { PooledSession } from './session/session.ts'
-import { validatePoolSettings, type PoolSettings, type RunningSettings } from './settings.ts'
+import { validatePoolSettings, type PoolConfig, type RunningSettings } from './settings.ts'
 import { ControlConnection } from './connections/control-connection.ts'
 import { TrafficRegistry } from './traffic.ts'
 import { errorFrame, idleError } from './errors.ts'
 
-export interface PoolOptions {
+export interface PoolOptions extends PoolConfig {
   readonly host: string
   /** 0 selects a free port. */
   readonly port: number
   readonly routes: EndpointRoutes
-  readonly settings?: Partial<PoolSettings>
   readonly keys: ProxyKeys
   /** The database for the pool's own queries that are not specific to one database. */
   readonly database: string
@@ -94,6 +93,8 @@ export interface Pool extends AsyncDisposable {
   readonly balancing: BalancingStatus
   /** Returns the number of pinned sessions for each reason. */
   pins(): ReadonlyMap<string, number>
+  /** Settings that are not given keep their values. @throws AllwriteError configuration; nothing is changed then */
+  configure(config: PoolConfig): void
   /** Closes the listener and all connections. */
   close(): Promise<void>
 }
@@ -122,6 +123,7 @@ export async function openPool(options: PoolOptions): Promise<Pool> {
 class PoolListener implements Pool {
   readonly #options: PoolOptions
   readonly #settings: RunningSettings
+  #config: PoolConfig
   readonly #server: Server
   /** Control connections by database. A connection's commits are counted in its own database. */
   readonly #stewards = new Map<string, ControlConnection>()
@@ -152,6 +154,7 @@ class PoolListener implements Pool {
 
   constructor(options: PoolOptions) {
     this.#options = options
+    this.#config = options
     this.#settings = validatePoolSettings(options.settings ?? {})
     this.#counts = this.#settings.replay && options.routes.kind !== 'reader'
     this.#control = this.#controlConnectionOf(options.database)
@@ -232,6 +235,11 @@ class PoolListener implements Pool {
   get port(): number {
     const address = this.#server.address()
     return typeof address === 'object' && address ? address.port : this.#options.port
+  }
+
+  configure(config: PoolConfig): void {
+    Object.assign(this.#settings, validatePoolSettings({ ...this.#settings, ...config.settings }))
+    this.#config = config
   }
 
   clients(): readonly ClientInfo[] {
@@ -334,7 +342,13 @@ class PoolListener implements Pool {
     if (this.#sessions.size >= (this.#options.clientsMax ?? clientsMaxDefault))
       throw new AllwriteError('unavailable', 'sorry, too many clients already', { sqlState: '53300' })
     requireOpen(this.#options.routes)
-    const { keys, role } = await identifyClient(channel, startup, accepted.remoteAddress ?? '', false, this.#admission)
+    if (this.#config.requiresTls === true && !channel.secure)
+      throw new AllwriteError('protocol', 'this proxy requires TLS', {
+        sqlState: '28000',
+        hint: 'Connect with sslmode=require or stronger.',
+      })
+    const admission = { ...this.#admission, tokenRequired: this.#config.requiresToken === true }
+    const { keys, role } = await identifyClient(channel, startup, accepted.remoteAddress ?? '', false, admission)
     if (startup.database === adminName) {
       this.#openConsole(channel, startup, role)
       return

@@ -42,6 +42,15 @@ export interface PoolSettings {
   readonly conflictBalancingExcess: number
 }
 
+/** The options of a pool that can be replaced while it runs. */
+export interface PoolConfig {
+  readonly settings?: Partial<PoolSettings>
+  /** If true, clients without TLS are rejected. */
+  readonly requiresTls?: boolean
+  /** If true, only the members of `rds_iam` can log in. */
+  readonly requiresToken?: boolean
+}
+
 export const defaultSettings: PoolSettings = {
   MaxConnectionsPercent: 100,
   MaxIdleConnectionsPercent: 50,

@@ -16,7 +16,8 @@ const accessKeysMax = 1_000
 export const iam: Feature = {
   sql:
     sqlFile('features/iam/access-keys.sql', { accessKeysMax }) +
-    sqlFile('features/iam/login.sql', { iamRole, proxyRole }),
+    sqlFile('features/iam/login.sql', { iamRole, proxyRole }) +
+    sqlFile('features/iam/rds-api.sql', { proxyRole }),
   statements: {
     // Each node creates the role at its start if it is missing, so the nodes could differ after a restart.
     classify: (piece, tag) =>

@@ -18,10 +18,9 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
      WHERE g.rolname = '@iamRole@' AND (m.inherit_option OR m.set_option OR NOT m.admin_option))
 $$;
 
--- Returns an access key's policy and its signing key for the service rds-db, or NULL. A proxy never gets the secret, and
--- can get signing keys only for days near the present.
-CREATE OR REPLACE FUNCTION allwrite.signing_key(id text, day text, region text) RETURNS json
-LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+-- Returns an access key's name, policy and signing key, or NULL. The day must be near the present.
+CREATE OR REPLACE FUNCTION allwrite.derive_signing_key(id text, day text, region text, service text) RETURNS json
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE stored allwrite.access_key; key bytea; part text;
 BEGIN
   SELECT * INTO stored FROM allwrite.access_key k WHERE k.id = $1;
@@ -29,11 +28,17 @@ BEGIN
     RETURN NULL;
   END IF;
   key := 'AWS4'::bytea || allwrite.crypt_secret(stored.encrypted_secret, stored.nonce);
-  FOREACH part IN ARRAY ARRAY[day, region, 'rds-db', 'aws4_request'] LOOP
+  FOREACH part IN ARRAY ARRAY[day, region, service, 'aws4_request'] LOOP
     key := allwrite.hmac_sha256(key, part);
   END LOOP;
-  RETURN json_build_object('key', encode(key, 'hex'), 'policy', stored.policy);
+  RETURN json_build_object('name', stored.name, 'key', encode(key, 'hex'), 'policy', stored.policy);
 END $$;
+
+-- A proxy never gets a secret, and its signing keys are valid only for logins.
+CREATE OR REPLACE FUNCTION allwrite.signing_key(id text, day text, region text) RETURNS json
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+  SELECT allwrite.derive_signing_key(id, day, region, 'rds-db')
+$$;
 
 -- Changes a role's verifier. An error's context would quote the command, so the error is raised again without it.
 CREATE OR REPLACE FUNCTION allwrite.set_verifier(name text, verifier text) RETURNS void
@@ -60,6 +65,6 @@ BEGIN
 END $$;
 
 REVOKE ALL ON FUNCTION allwrite.logs_in_by_token(text), allwrite.signing_key(text, text, text), allwrite.set_verifier(text, text),
-  allwrite.seal_verifier(text, text, text) FROM PUBLIC;
+  allwrite.derive_signing_key(text, text, text, text), allwrite.seal_verifier(text, text, text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION allwrite.logs_in_by_token(text), allwrite.signing_key(text, text, text), allwrite.seal_verifier(text, text, text)
   TO @proxyRole@;

@@ -1,0 +1,210 @@
+/**
+ * The actions on the cluster.
+ *
+ * @module
+ */
+import { randomBytes } from 'node:crypto'
+import { setTimeout as delay } from 'node:timers/promises'
+import { requestWriterTakeover } from '../../../proxy/index.ts'
+import { verifierOfPassword } from '../../../wire/pgwire/scram-client.ts'
+import { defaultIterations } from '../../../wire/pgwire/scram.ts'
+import { appUser, database } from '../../config/options.ts'
+import { deriveHttpToken } from '../../http/http-access.ts'
+import { errorText, invalidValue, RdsError } from '../protocol/errors.ts'
+import { listingParameters, pageOf } from '../protocol/listing.ts'
+import { NamedList, type XmlFields } from '../protocol/xml.ts'
+import { engine, onCluster, type Action, type Actions, type RdsRequest } from '../request.ts'
+import { callSql } from '../sql.ts'
+import { emptyResource, type Change } from '../state.ts'
+import { commonAttributes, requireUnchanged, storeAttributes, tagListOf, type AttributeTypes } from './attributes.ts'
+import { customEndpointsOf } from './endpoints.ts'
+import { isGlobal } from './global-clusters.ts'
+import {
+  clusterStatusOf,
+  engineVersionOf,
+  findInstance,
+  instancesOf,
+  requireClusterStatus,
+  requireEngineVersion,
+} from './topology.ts'
+
+const attributeTypes: AttributeTypes = {
+  ...commonAttributes,
+  BackupRetentionPeriod: 'integer',
+  DBClusterParameterGroupName: 'text',
+  DeletionProtection: 'flag',
+  NetworkType: 'text',
+  VpcSecurityGroupIds: 'texts',
+}
+
+const passwordChangeMsMax = 30_000
+/** How long a failover waits until the status shows the new writer, in ms. Nodes report every 250 ms. */
+const writerReportMsMax = 5_000
+
+const backtrackSeconds = ({ host }: RdsRequest): number => Math.ceil((host.options.backtrackMs ?? 0) / 1000)
+
+function describe(request: RdsRequest): XmlFields {
+  const { state, status, clusterName } = request
+  const { DBClusterParameterGroupName, DBSubnetGroupName, EnablePerformanceInsights, VpcSecurityGroupIds, ...plain } =
+    state.cluster.attributes
+  const members = instancesOf(request).map(({ record, node }) => ({
+    DBInstanceIdentifier: record.id,
+    IsClusterWriter: node !== undefined && node.id === status.pinned?.node,
+    DBClusterParameterGroupStatus: 'in-sync',
+    PromotionTier: record.attributes['PromotionTier'] ?? 0,
+  }))
+  const groups = [VpcSecurityGroupIds ?? []].flat().map((id) => ({ VpcSecurityGroupId: id, Status: 'active' }))
+  const zones = new Set(status.machines?.flatMap(({ zone }) => zone ?? []))
+  return {
+    DeletionProtection: false,
+    ...plain,
+    DBClusterIdentifier: clusterName,
+    DBClusterArn: request.arn('cluster', clusterName),
+    DbClusterResourceId: request.clusterResourceId,
+    Status: clusterStatusOf(request),
+    Engine: engine,
+    EngineMode: 'provisioned',
+    EngineVersion: engineVersionOf(request),
+    DatabaseName: database,
+    MasterUsername: appUser,
+    Endpoint: request.hostName,
+    ReaderEndpoint: request.hostName,
+    Port: request.basePort,
+    CustomEndpoints: customEndpointsOf(request),
+    AvailabilityZones: new NamedList('AvailabilityZone', [...zones]),
+    MultiAZ: zones.size > 1,
+    DBClusterMembers: new NamedList('DBClusterMember', members),
+    IAMDatabaseAuthenticationEnabled: true,
+    StorageEncrypted: false,
+    BacktrackWindow: backtrackSeconds(request),
+    EarliestBacktrackTime: status.backtrack?.earliestTime,
+    GlobalClusterIdentifier: isGlobal(request) ? clusterName : undefined,
+    DBClusterParameterGroup: DBClusterParameterGroupName,
+    DBSubnetGroup: DBSubnetGroupName,
+    PerformanceInsightsEnabled: EnablePerformanceInsights,
+    VpcSecurityGroups: new NamedList('VpcSecurityGroupMembership', groups),
+    TagList: tagListOf(state.cluster),
+  }
+}
+
+const queued = (kind: Change['kind'], allowedStatuses: string[]): Action => ({
+  parameters: ['DBClusterIdentifier'],
+  resources: onCluster,
+  async run(request) {
+    await request.change((draft) => {
+      requireClusterStatus(request, draft, allowedStatuses)
+      request.enqueue(draft, kind, request.clusterName)
+    })
+    return { DBCluster: describe(request) }
+  },
+})
+
+async function failOver(request: RdsRequest): Promise<XmlFields> {
+  requireClusterStatus(request, request.state)
+  const { host, parameters } = request
+  const wanted = parameters.optionalIdentifier('TargetDBInstanceIdentifier')
+  const { nodes, pin, primaryRegion } = host.view()
+  const instances = wanted === undefined ? instancesOf(request) : [findInstance(request, wanted)]
+  const [target] = instances
+    .filter(({ status }) => status === 'available')
+    .flatMap(({ record }) => {
+      const node = nodes.find(({ id, serving, draining }) => id === record.node && serving && !draining)
+      const isEligible =
+        node !== undefined && node.region === primaryRegion && (wanted !== undefined || node.id !== pin.node)
+      return isEligible ? [{ node, tier: Number(record.attributes['PromotionTier'] ?? 0) }] : []
+    })
+    .toSorted((one, other) => one.tier - other.tier || one.node.lag - other.node.lag)
+  if (target === undefined)
+    throw wanted === undefined
+      ? new RdsError('InvalidDBClusterStateFault', 'A failover needs another available instance.')
+      : new RdsError('InvalidDBInstanceState', `The instance ${wanted} is not available in the primary region.`)
+  if (target.node.id !== pin.node) {
+    const token = deriveHttpToken(host.cluster.secrets.agentSecret)
+    const writer = await requestWriterTakeover(target.node, pin.epoch, token).catch((thrown: unknown) => {
+      throw new RdsError('InvalidDBInstanceState', `The instance did not become the writer: ${errorText(thrown)}`)
+    })
+    if (writer.node !== target.node.id)
+      throw new RdsError('InvalidDBClusterStateFault', 'Another failover happened at the same time.')
+    const deadline = performance.now() + writerReportMsMax
+    while (host.view().pin.epoch < writer.epoch && performance.now() < deadline) await delay(50)
+  }
+  return { DBCluster: describe(request) }
+}
+
+async function modify(request: RdsRequest): Promise<XmlFields> {
+  const { parameters, host } = request
+  request.requireCluster()
+  requireEngineVersion(request)
+  requireUnchanged(parameters, 'NewDBClusterIdentifier', request.clusterName, 'Start the cluster with --name.')
+  requireUnchanged(parameters, 'Port', request.basePort, 'It is set by --base-port.')
+  requireUnchanged(
+    parameters,
+    'BacktrackWindow',
+    backtrackSeconds(request),
+    'Start the cluster with --backtrack-window.',
+  )
+  requireUnchanged(parameters, 'EnableIAMDatabaseAuthentication', true, 'Only members of rds_iam log in by token.')
+  requireUnchanged(parameters, 'ManageMasterUserPassword', false, 'Use MasterUserPassword.')
+  // Validate the attributes first, so that an invalid request changes nothing.
+  storeAttributes(emptyResource(), parameters, attributeTypes)
+  const password = parameters.text('MasterUserPassword')
+  if (password !== undefined) {
+    if (!request.isPrivate)
+      throw new RdsError(
+        'InvalidParameterCombination',
+        'MasterUserPassword needs HTTPS or a client on the same machine.',
+      )
+    if (password.length < 8) throw invalidValue('MasterUserPassword must have at least 8 characters.')
+    requireClusterStatus(request, request.state)
+    const verifier = verifierOfPassword(password, randomBytes(16), defaultIterations)
+    await callSql(host, { do: 'setMasterVerifier', verifier }, AbortSignal.timeout(passwordChangeMsMax))
+  }
+  await request.change((draft) => storeAttributes(draft.cluster, parameters, attributeTypes))
+  return { DBCluster: describe(request) }
+}
+
+export const clusterActions: Actions = {
+  DescribeDBClusters: {
+    parameters: ['DBClusterIdentifier', 'IncludeShared', ...listingParameters],
+    resources: ({ clusterName }) => [['cluster', clusterName]],
+    run(request) {
+      request.requireCluster()
+      const { page } = pageOf([request.clusterName], request.parameters, (name) => name, {
+        'db-cluster-id': (name) => name,
+        'db-cluster-resource-id': () => request.clusterResourceId,
+        engine: () => engine,
+      })
+      return {
+        DBClusters: new NamedList(
+          'DBCluster',
+          page.map(() => describe(request)),
+        ),
+      }
+    },
+  },
+  FailoverDBCluster: {
+    parameters: ['DBClusterIdentifier', 'TargetDBInstanceIdentifier'],
+    resources: onCluster,
+    run: failOver,
+  },
+  ModifyDBCluster: {
+    parameters: [
+      'DBClusterIdentifier',
+      'ApplyImmediately',
+      'MasterUserPassword',
+      'NewDBClusterIdentifier',
+      'EngineVersion',
+      'AllowMajorVersionUpgrade',
+      'Port',
+      'BacktrackWindow',
+      'EnableIAMDatabaseAuthentication',
+      'ManageMasterUserPassword',
+      ...Object.keys(attributeTypes),
+    ],
+    resources: onCluster,
+    run: modify,
+  },
+  RebootDBCluster: queued('rebootCluster', ['available']),
+  StopDBCluster: queued('stopCluster', ['available', 'failed']),
+  StartDBCluster: queued('startCluster', ['stopped', 'failed']),
+}

@@ -1,0 +1,58 @@
+/**
+ * The base backups behind the RDS API's snapshots. They are in the destination that `--backup-to` names.
+ *
+ * @module
+ */
+import { execFile } from 'node:child_process'
+import { promisify } from 'node:util'
+import { listBackups, type StoredBackup } from '../../backup/archive/catalog.ts'
+import { deleteBackup } from '../../backup/archive/prune.ts'
+import type { Destination } from '../../backup/destination/destination.ts'
+import { archiveFile, openDestination } from '../../backup/destination/open.ts'
+import { AllwriteError } from '../../core/errors.ts'
+import { fieldsOf } from '../json.ts'
+import { ownMachine, type RdsHost } from './host.ts'
+import { RdsError } from './protocol/errors.ts'
+import type { SnapshotRecord } from './state.ts'
+
+/** @throws RdsError if this machine has no destination */
+export function requireDestination({ options }: RdsHost): string {
+  if (options.backupTo !== undefined) return options.backupTo
+  throw new RdsError('InvalidDBClusterStateFault', 'Snapshots need a destination. Start the cluster with --backup-to.')
+}
+
+/** Returns true if the snapshot is in this machine's destination. A directory of another machine may be a different one. */
+export const isReachable = (host: RdsHost, { destination, machine }: SnapshotRecord): boolean =>
+  destination === host.options.backupTo && (destination.startsWith('s3://') || machine === ownMachine(host))
+
+const open = (host: RdsHost): Promise<Destination> =>
+  openDestination({ where: requireDestination(host), keyFile: host.options.backupKeyFile })
+
+export async function readBackups(host: RdsHost): Promise<readonly StoredBackup[]> {
+  const place = await open(host)
+  return (await place.read(archiveFile)) === undefined ? [] : listBackups(place)
+}
+
+export async function removeBackup(host: RdsHost, name: string): Promise<void> {
+  if ((await readBackups(host)).some((backup) => backup.name === name)) await deleteBackup(await open(host), name)
+}
+
+/** Runs `allwrite backup` as a separate process, because the supervisor must stay responsive to detect failed nodes. */
+export async function takeSnapshot(host: RdsHost, signal: AbortSignal): Promise<Partial<SnapshotRecord>> {
+  const { cliProgram, cluster, options } = host
+  if (cliProgram === undefined) throw new AllwriteError('internal', 'the command line program is not known')
+  const destination = requireDestination(host)
+  const words = ['backup', '--to', destination, '--data', cluster.dir]
+  // A snapshot must not delete older ones.
+  const env = { ...process.env, ALLWRITE_BACKUP_KEEP: undefined, ALLWRITE_BACKUP_KEY_FILE: options.backupKeyFile }
+  const { stdout } = await promisify(execFile)(process.execPath, [cliProgram, ...words], { env, signal }).catch(
+    (thrown: unknown) => {
+      const detail = String(fieldsOf(thrown)['stderr']).trim().split('\n').slice(-3).join(' ')
+      throw new AllwriteError('unavailable', 'the backup failed', { detail })
+    },
+  )
+  const backup = (await readBackups(host)).find(({ name }) => name === stdout.trim())
+  if (backup === undefined) throw new AllwriteError('unavailable', 'the backup has disappeared from its destination')
+  const { name, position, ms } = backup
+  return { destination, machine: ownMachine(host), createdMs: ms, backup: { name, position } }
+}
