@@ -229,8 +229,9 @@ test('BEGIN, UPDATE, COMMIT through the proxy stays within its known cost', { sk
   context.after(() => pooled.end())
   assertWithin(context, await costOf((id) => inBlock(pooled, id)), {
     ...block,
-    // The transaction also records its identity, so that the pool can learn its outcome after a failover.
-    'bytes: n1 → journal': 383,
+    // The transaction also updates its connection's row, so that the pool can learn its outcome after a failover.
+    // Values travel as text, so this is the size after the tests above, when the counters have the most digits.
+    'bytes: n1 → journal': 384,
     "statements: n1 → client's backend": 5,
     "answers: n1 → client's backend": 5,
     'writes: proxy → agent': 3,
