@@ -28,6 +28,7 @@ const { values: options } = parseArgs({
     rounds: { type: 'string', default: '3' },
     warmup: { type: 'string', default: '45' },
     nodes: { type: 'string', default: '4' },
+    ports: { type: 'string', default: 'cluster' },
     tables: { type: 'string', default: '4' },
     'table-size': { type: 'string', default: '25000' },
   },
@@ -41,7 +42,7 @@ const kinds = [
   ['load generators', /^sysbench /],
   ['agents', /\/main\/agent\.js /],
   ['journal', /\/main\/journal\.js /],
-  ['proxy', /\/main\/proxy\.js /],
+  ['proxy', /\/main\/proxy\.js |^relay\b/],
   ['WAL senders', /^postgres: .*walsender /],
   ['apply workers', /^postgres: .*logical replication .*worker/],
   ["clients' backends", /^postgres: (\S+: )?postgres postgres /],
@@ -104,6 +105,7 @@ const size = { tables: Number(options.tables), tableSize: Number(options['table-
 const scripts = options.scripts.split(',')
 const { running, notes, stop } = await startWarm(options.systems.split(','), {
   nodes: Number(options.nodes),
+  ports: options.ports,
   size,
   scripts,
   warmup: Number(options.warmup),

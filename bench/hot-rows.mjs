@@ -124,6 +124,7 @@ const measure = async ({ targets }, { clientsPerNode, setUp, work, check, expect
 }
 
 const { running, notes, stop } = await startWarm(options.systems.split(','), {
+  ports: 'nodes',
   nodes,
   size: { tables: 1, tableSize: 1000 },
   scripts: ['oltp_write_only'],

@@ -2,14 +2,16 @@
 /**
  * Compares one plain PostgreSQL, an Allwrite cluster and a MariaDB Galera cluster on this machine in one run. All use
  * relaxed local durability and the same sysbench workloads. Prints a Markdown table. With --write, also puts it into
- * docs/performance.md.
+ * docs/performance.md. With --chart, draws it into an SVG file.
  *
  *   npm run build && node bench/run.mjs --time 20 --write
  *
  * A system that cannot be measured is reported as "skipped: …", never silently omitted.
  */
+import { writeFileSync } from 'node:fs'
 import { cpus, release, totalmem } from 'node:os'
 import { parseArgs } from 'node:util'
+import { barChart } from './chart.mjs'
 import { writeSection } from './manual.mjs'
 import { median } from './median.mjs'
 import { measure } from './sysbench.mjs'
@@ -27,6 +29,8 @@ const { values: options } = parseArgs({
       default: process.env.ALLWRITE_BASELINE ? 'plain,baseline,allwrite,galera' : 'plain,allwrite,galera',
     },
     nodes: { type: 'string', default: '4' },
+    ports: { type: 'string', default: 'cluster' },
+    chart: { type: 'string' },
     tables: { type: 'string', default: '4' },
     'table-size': { type: 'string', default: '25000' },
     write: { type: 'boolean', default: false },
@@ -35,7 +39,8 @@ const { values: options } = parseArgs({
 })
 if (options.help) {
   console.log(`node bench/run.mjs [--time 10] [--rounds 3] [--warmup 45] [--clients 8,32] [--scripts oltp_update_index,…]
-  [--systems plain,baseline,allwrite,galera] [--nodes 4] [--tables 4] [--table-size 25000] [--write]
+  [--systems plain,baseline,allwrite,galera] [--nodes 4] [--ports cluster|nodes] [--tables 4] [--table-size 25000]
+  [--write] [--chart docs/throughput.svg]
 ALLWRITE_BASELINE names the bin/allwrite of another checkout, which is measured as "baseline".
 Galera needs the Debian packages mariadb-server, galera-4, rsync and lsof.`)
   process.exit(0)
@@ -44,6 +49,7 @@ Galera needs the Debian packages mariadb-server, galera-4, rsync and lsof.`)
 const seconds = Number(options.time)
 const rounds = Number(options.rounds)
 const nodes = Number(options.nodes)
+const { ports } = options
 const size = { tables: Number(options.tables), tableSize: Number(options['table-size']) }
 const names = options.systems.split(',')
 const scripts = options.scripts.split(',')
@@ -51,7 +57,7 @@ const scripts = options.scripts.split(',')
 const workloads = scripts.flatMap((script) =>
   options.clients.split(',').flatMap((clients) => {
     const spread = { script, clients: Number(clients), one: false }
-    return script === 'oltp_point_select' ? [spread, { ...spread, one: true }] : [spread]
+    return script === 'oltp_point_select' && ports === 'nodes' ? [spread, { ...spread, one: true }] : [spread]
   }),
 )
 const keyOf = ({ script, clients, one }) => `${script} ${clients} ${one}`
@@ -60,7 +66,7 @@ const keyOf = ({ script, clients, one }) => `${script} ${clients} ${one}`
 /** @type {Map<string, Map<string, import('./sysbench.mjs').Result[]>>} */
 const results = new Map()
 
-const { running, notes, stop } = await startWarm(names, { nodes, size, scripts, warmup: Number(options.warmup) })
+const { running, notes, stop } = await startWarm(names, { nodes, ports, size, scripts, warmup: Number(options.warmup) })
 try {
   for (const name of running.keys()) results.set(name, new Map())
   for (const workload of workloads) {
@@ -117,7 +123,7 @@ const processors = cpus()
 const about = [
   `Measured ${new Date().toISOString().slice(0, 10)} on ${processors.length} × ${processors[0]?.model.trim()}, ` +
     `${Math.round(totalmem() / 2 ** 30)} GiB, Linux ${release()}, Node ${process.version}; load generators on the same machine.`,
-  `Transactions per second, medians of ${rounds} rounds of ${seconds} s that alternate between the systems, after ${options.warmup} s of the same work; ${nodes} nodes, clients spread evenly over them (plain PostgreSQL: one server for all); ` +
+  `Transactions per second, medians of ${rounds} rounds of ${seconds} s that alternate between the systems, after ${options.warmup} s of the same work; ${nodes} nodes, ${ports === 'nodes' ? 'clients spread evenly over the node ports' : 'Allwrite through its cluster endpoint'} (PostgreSQL: one server); ` +
     `${size.tables} tables of ${size.tableSize} rows; local fsync off everywhere, Allwrite's journal fsynced.`,
   `"err/s" are transactions that ended with a conflict or deadlock and were retried by sysbench; they are not in the tps.`,
   ...notes,
@@ -127,3 +133,21 @@ const report = `## Throughput\n\n${table}\n\n${about}\n\nTo reproduce: \`${comma
 
 console.log(report)
 if (options.write) writeSection(report)
+if (options.chart !== undefined) {
+  const groups = workloads.map((workload) => ({
+    title: `${workload.script}, ${workload.clients} clients${workload.one ? ' on one node' : ''}`,
+    bars: measuredNames
+      .filter((name) => name !== 'baseline')
+      .map((name) => ({
+        label: systems[name].title,
+        value: median(
+          results
+            .get(name)
+            .get(keyOf(workload))
+            .map(({ tps }) => tps),
+        ),
+      })),
+  }))
+  const title = `Transactions per second: one PostgreSQL server and clusters of ${nodes} nodes, all on ${processors.length} cores`
+  writeFileSync(options.chart, barChart(title, groups))
+}

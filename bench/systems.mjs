@@ -2,7 +2,11 @@
  * The systems that the benchmarks compare. All run at the same time and are measured alternately. An idle system uses a
  * few per cent of a core.
  */
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
 import { existsSync } from 'node:fs'
+import { createServer } from 'node:net'
+import { setTimeout as delay } from 'node:timers/promises'
 import { allwriteBin, startCluster } from '../dist/testing/cluster.js'
 import { startPlainServer } from '../dist/testing/plain-server.js'
 import { withDescendants, processesOf } from '../dist/testing/processes.js'
@@ -12,6 +16,8 @@ import { measure, prepare, targetOf } from './sysbench.mjs'
 const warmupClients = 8
 /** The `bin/allwrite` of the baseline checkout. */
 const baselineBin = process.env.ALLWRITE_BASELINE
+/** A script that forwards TCP connections, run as `node SCRIPT LISTEN_PORT TARGET_PORT`. It shows the least cost of a proxy. */
+const relayScript = process.env.ALLWRITE_RELAY
 
 /** @typedef {import('../dist/testing/processes.js').ProcessInfo} ProcessInfo */
 /** @typedef {{ targets: import('./sysbench.mjs').Target[], processes: () => ProcessInfo[], stop: () => Promise<void> }} Started */
@@ -26,11 +32,30 @@ const plain = async (nodes) => {
   }
 }
 
-/** @returns {(nodes: number) => Promise<Started>} */
-const allwrite = (bin) => async (nodes) => {
+/** @returns {Promise<Started>} */
+const relay = async (nodes) => {
+  const server = await plain(nodes)
+  const probe = createServer().listen(0, '127.0.0.1')
+  await once(probe, 'listening')
+  const port = String(probe.address().port)
+  await once(probe.close(), 'close')
+  const child = spawn(process.execPath, ['--title=relay', relayScript, port, server.targets[0].port], {
+    stdio: 'inherit',
+  })
+  // The script does not report when it listens.
+  await delay(2_000)
+  return {
+    targets: server.targets.map((target) => ({ ...target, port })),
+    processes: () => [...server.processes(), ...withDescendants([child.pid])],
+    stop: () => (child.kill(), server.stop()),
+  }
+}
+
+/** @returns {(nodes: number, ports: 'cluster' | 'nodes') => Promise<Started>} */
+const allwrite = (bin) => async (nodes, ports) => {
   const cluster = await startCluster({ nodes, fsync: false, bin })
   return {
-    targets: cluster.nodes.map(({ url }) => targetOf(url)),
+    targets: cluster.nodes.map(({ url }) => targetOf(ports === 'nodes' ? url : cluster.url)),
     processes: () => processesOf(cluster.dir, [cluster.pid]),
     stop: () => cluster[Symbol.asyncDispose](),
   }
@@ -41,7 +66,12 @@ const allwrite = (bin) => async (nodes) => {
  * can.
  */
 export const systems = {
-  plain: { title: 'plain PostgreSQL', start: plain, missing: () => false },
+  plain: { title: 'PostgreSQL', start: plain, missing: () => false },
+  relay: {
+    title: 'relay',
+    start: relay,
+    missing: () => (existsSync(relayScript ?? '') ? false : 'ALLWRITE_RELAY does not name a script'),
+  },
   allwrite: { title: 'Allwrite', start: allwrite(allwriteBin), missing: () => false },
   baseline: {
     title: 'baseline',
@@ -54,11 +84,12 @@ export const systems = {
 /**
  * Starts the named systems that are available, and warms up their caches and JIT one at a time.
  * @param {readonly string[]} names
- * @param {{ nodes: number, size: { tables: number, tableSize: number }, scripts: readonly string[], warmup: number }}
- * how `warmup` is in seconds per system
+ * @param {{ nodes: number, ports: string, size: { tables: number, tableSize: number }, scripts: readonly string[], warmup: number }}
+ * how `warmup` is in seconds per system; `ports` is `cluster` for Allwrite's cluster endpoint, or `nodes`
  * @returns {Promise<{ running: Map<string, Started>, notes: string[], stop: () => Promise<void> }>}
  */
-export const startWarm = async (names, { nodes, size, scripts, warmup }) => {
+export const startWarm = async (names, { nodes, ports, size, scripts, warmup }) => {
+  if (ports !== 'cluster' && ports !== 'nodes') throw new Error('--ports must be cluster or nodes')
   const running = new Map()
   const notes = []
   const stopAll = async () => {
@@ -79,7 +110,7 @@ export const startWarm = async (names, { nodes, size, scripts, warmup }) => {
         continue
       }
       console.error(`${system.title}: starting`)
-      const started = await system.start(nodes)
+      const started = await system.start(nodes, ports)
       running.set(name, started)
       await prepare(started.targets[0], size)
     }
