@@ -46,7 +46,8 @@ export interface CertificationLoopOptions {
   readonly signal: AbortSignal
 }
 
-interface SeedOptions extends Pick<CertificationLoopOptions, 'applied' | 'verdicts'>, Pick<CertifierOptions, 'open'> {
+interface SeedOptions extends Pick<CertificationLoopOptions, 'applied'>, Pick<CertifierOptions, 'open'> {
+  readonly verdicts: Pick<CertificationLog, 'remembered'>
   /** The first position that the journal still stores. */
   readonly first: Position
 }

@@ -57,7 +57,7 @@ export const createChunkTracker = (): ChunkTracker => {
  * @throws AllwriteError journal_corrupt if a chunk is missing
  */
 export async function* readChunksOf(
-  journal: Journal,
+  journal: Pick<Journal, 'read'>,
   origin: { readonly node: number; readonly incarnation: number },
   changes: ChunkedChanges,
   decode: (stored: { id: Entry; payload: Uint8Array }) => Entry,

@@ -3,7 +3,7 @@ import { test } from 'node:test'
 import { createRandom, testSeeds } from '../../../core/testing/random.ts'
 import type { Relation, Value } from '../../../wire/pgoutput/messages.ts'
 import { createNetChanges, type OldValue } from './net-changes.ts'
-import type { JournaledChange } from './records.ts'
+import type { JournaledChange } from '../../order/committed-changes.ts'
 
 const relation: Relation = {
   schema: 'public',

@@ -5,13 +5,18 @@
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
-import type { Position } from '../../../core/ids.ts'
+import type { DatabaseId, Position } from '../../../core/ids.ts'
 import { hashBytes, keyBytes, type WritesetRecord } from '../../../core/writeset.ts'
 import type { Relation } from '../../../wire/pgoutput/messages.ts'
 import { hashText, tableName } from '../../apply/table-set.ts'
 import type { SchemaCache } from '../../schema/schema-cache.ts'
 import { createNetChanges } from './net-changes.ts'
-import { readCommittedChanges, type HistoryReader, type Transaction, type ChangeVisitor } from './records.ts'
+import {
+  readCommittedChanges,
+  type HistoryReader,
+  type Transaction,
+  type ChangeVisitor,
+} from '../../order/committed-changes.ts'
 import type { TableUndo } from './staging.ts'
 
 /** Schema and name. */
@@ -27,6 +32,7 @@ export interface Range {
 }
 
 export interface Scanner extends HistoryReader {
+  readonly database: DatabaseId
   readonly schema: Pick<SchemaCache, 'keyNamesOf' | 'generatedOf' | 'tableHash'>
 }
 

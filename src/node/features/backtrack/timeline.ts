@@ -6,7 +6,7 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import { position as toPosition, type Position } from '../../../core/ids.ts'
-import { findNextTimestampedRecord, type TimeReader } from './records.ts'
+import { findNextTimestampedRecord, type TimeReader } from '../../order/committed-changes.ts'
 
 /** The target of a backtrack. */
 export type Target =

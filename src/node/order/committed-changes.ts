@@ -6,10 +6,10 @@
  *
  * @module
  */
-import { databaseOf, decodeEntry } from '../../../core/entry.ts'
-import { nodeName, type DatabaseId, type NodeId, type Position } from '../../../core/ids.ts'
-import type { GroupEntry, Statement, WritesetRecord } from '../../../core/writeset.ts'
-import type { Journal } from '../../../journal/contract.ts'
+import { databaseOf, decodeEntry } from '../../core/entry.ts'
+import { nodeName, type DatabaseId, type NodeId, type Position } from '../../core/ids.ts'
+import type { GroupEntry, Statement, WritesetRecord } from '../../core/writeset.ts'
+import type { Journal } from '../../journal/contract.ts'
 import {
   MessageType,
   parseRelation,
@@ -18,11 +18,11 @@ import {
   parseValues,
   type Relation,
   type Value,
-} from '../../../wire/pgoutput/messages.ts'
-import { createMessageJoiner, forEachMessage, slicesOf } from '../../catalog/frames.ts'
-import type { Order } from '../../order/order.ts'
-import { isLargeObjectTable } from '../../capture/decoder.ts'
-import { parseAuthor, type Author } from '../../capture/old-values.ts'
+} from '../../wire/pgoutput/messages.ts'
+import { createMessageJoiner, forEachMessage, slicesOf } from '../catalog/frames.ts'
+import type { Order } from './order.ts'
+import { isLargeObjectTable } from '../capture/decoder.ts'
+import { parseAuthor, type Author } from '../capture/old-values.ts'
 
 /** One transaction. */
 export interface Transaction {
@@ -46,7 +46,17 @@ export type JournaledChange =
 export interface ChangeVisitor {
   /** Returns false to skip the rows of this table. */
   readonly wants: (relation: Relation) => boolean
-  readonly change: (transaction: Transaction, relation: Relation, change: JournaledChange) => void
+  /** Returns true to receive the rows of one of the agent's own tables too. */
+  readonly wantsOwn?: (relation: Relation) => boolean
+  /** Called before the changes of each committed record. */
+  readonly record?: (database: DatabaseId) => void
+  /** @param identity the replica identity before the change; undefined for an insert, and if an update left it unchanged */
+  readonly change: (
+    transaction: Transaction,
+    relation: Relation,
+    change: JournaledChange,
+    identity?: readonly Value[],
+  ) => void
   readonly truncate: (transaction: Transaction, relation: Relation) => void
   /** Called for each DDL statement. */
   readonly statement: (transaction: Transaction, statement: Statement, record: WritesetRecord) => void
@@ -56,7 +66,7 @@ export interface ChangeVisitor {
 
 export interface HistoryReader {
   readonly journal: Pick<Journal, 'read'>
-  readonly database: DatabaseId
+  readonly database: DatabaseId | 'all'
   readonly order: Pick<Order, 'abortedAt' | 'readChunksOf'>
   readonly signal: AbortSignal
 }
@@ -79,7 +89,7 @@ const recordReader = (
       case MessageType.relation: {
         const relation = parseRelation(message.subarray(5))
         if (isLargeObjectTable(relation)) largeObjects = message.readUInt32BE(1)
-        const isWanted = relation.schema !== ownSchema && visitor.wants(relation)
+        const isWanted = relation.schema === ownSchema ? visitor.wantsOwn?.(relation) === true : visitor.wants(relation)
         relations[message.readUInt32BE(1)] = isWanted ? relation : undefined
         return
       }
@@ -108,8 +118,8 @@ const recordReader = (
         if (change.kind === 'insert') return visitor.change(transaction, relation, { kind: 'insert', new: change.new })
         const old = past ?? (change.oldIsKey ? undefined : change.old) ?? null
         past = undefined
-        if (change.kind === 'delete') return visitor.change(transaction, relation, { kind: 'delete', old })
-        return visitor.change(transaction, relation, { kind: 'update', old, new: change.new })
+        if (change.kind === 'delete') return visitor.change(transaction, relation, { kind: 'delete', old }, change.old)
+        return visitor.change(transaction, relation, { kind: 'update', old, new: change.new }, change.old)
       }
       default:
     }
@@ -143,10 +153,11 @@ export const readCommittedChanges = async (
   for await (const batch of journal.read((after + 1) as Position, { to, signal })) {
     for (const { id, position, payload } of batch) {
       const entry = decodeEntry(id, payload)
-      if (entry.kind !== 'group' || databaseOf(entry) !== database) continue
+      if (entry.kind !== 'group' || (database !== 'all' && databaseOf(entry) !== database)) continue
       const aborted = order.abortedAt(position)
       for (const [index, record] of entry.records.entries()) {
         if (aborted.includes(index)) continue
+        visitor.record?.(databaseOf(entry))
         await readRecord(reader, entry, record, recordReader({ position, index, node: entry.node }, record, visitor))
       }
     }
