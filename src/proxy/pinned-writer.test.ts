@@ -93,3 +93,21 @@ test('a node that fails to take over is skipped for a while, and the next is ask
   deepEqual([writer.pin, writer.moves], [{ epoch: 4, node: 3 }, 1])
   writer.close()
 })
+
+test('the writer is in the primary region, and only that region moves it', () => {
+  const nodes = (first: Partial<NodeView>) => [
+    node(1, { region: 'us', ...first }),
+    node(2, { region: 'eu' }),
+    node(3, { region: 'us', lag: 9 }),
+  ]
+  const seenFrom = (region: string, primaryRegion: string, first: Partial<NodeView> = {}): ClusterView => ({
+    ...viewOf(...nodes(first)),
+    region,
+    primaryRegion,
+  })
+  equal(moved(seenFrom('us', 'us', down)), 3)
+  equal(moved(seenFrom('eu', 'us', down)), 'none')
+  equal(moved(seenFrom('eu', 'eu')), 2, 'the writer follows a switchover')
+  equal(moved(seenFrom('us', 'eu')), 'none')
+  equal(moved({ ...seenFrom('eu', 'us'), pin: emptyView.pin }), 1, 'any region may choose the first writer')
+})

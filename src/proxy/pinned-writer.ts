@@ -3,9 +3,12 @@
  * journal accepts one request per epoch (ADR 26). There is no automatic failback: a node remains the writer for as long
  * as it serves.
  *
+ * The writer is in the primary region, and only that region's proxies move it: a secondary region cannot tell a failed
+ * writer from a failed WAN. Any proxy may choose the first writer.
+ *
  * @module
  */
-import { newerPin, type ClusterView, type NodeView, type Pin } from './view.ts'
+import { newerPin, topologyOfView, type ClusterView, type NodeView, type Pin } from './view.ts'
 
 /** The next action for the writer. */
 export type Step =
@@ -40,14 +43,17 @@ function troubleOf(writer: NodeView | undefined): Trouble {
  * @param avoid nodes that recently failed to take over
  */
 export function nextStep(view: ClusterView, troubleMs: number, avoid: ReadonlySet<number>): Step {
-  const writer = view.nodes.find(({ id }) => id === view.pin.node)
+  const { isPrimary, isInPrimary } = topologyOfView(view)
+  if (!isPrimary && view.pin.epoch > 0) return { kind: 'none' }
+  const nodes = view.nodes.filter(({ id }) => isInPrimary(id))
+  const writer = nodes.find(({ id }) => id === view.pin.node)
   const trouble = troubleOf(writer)
   if (writer?.serving && trouble === undefined) return { kind: 'none' }
   const timeoutMs =
     trouble === 'doubt' ? graceMs : trouble === 'leave' && writer?.pinnedSessions !== 0 ? writerDrainMsMax : 0
   if (troubleMs < timeoutMs) return { kind: 'wait', ms: timeoutMs - troubleMs }
   // Proxies with the same view choose the same node.
-  const [to] = view.nodes
+  const [to] = nodes
     .filter((node) => node.serving && !node.draining && !avoid.has(node.id) && node.id !== writer?.id)
     .sort((a, b) => a.lag - b.lag || a.id - b.id)
   return to ? { kind: 'move', to } : { kind: 'none' }

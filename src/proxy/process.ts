@@ -54,6 +54,8 @@ export interface ProxyOptions {
   readonly token?: string | undefined
   /** The maximum lag of a reader endpoint's nodes, in journal entries. */
   readonly lagMax?: number
+  /** The maximum age of a reader endpoint's data, in ms. */
+  readonly staleMsMax?: number
   readonly log: (message: string) => void
 }
 
@@ -146,6 +148,7 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
       ...(spec.members === undefined ? {} : { members: new Set(spec.members) }),
       ...(spec.excluded === undefined ? {} : { excluded: new Set(spec.excluded) }),
       ...(options.lagMax === undefined ? {} : { lagMax: options.lagMax }),
+      ...(options.staleMsMax === undefined ? {} : { staleMsMax: options.staleMsMax }),
       ...(spec.kind === 'pinned' ? { onWanted: () => writer.wanted() } : {}),
     })
     routes.update(known())

@@ -26,6 +26,18 @@ export const noQuorumResponse = refusal(
   'Connect to another machine. A connection string can list several hosts.',
 )
 
+export const regionCutOffResponse = refusal(
+  '57P03',
+  'this region cannot reach the primary region',
+  'Connect to another region, or read through the reader endpoint. A connection string can list several hosts.',
+)
+
+export const readerStaleResponse = refusal(
+  '57P03',
+  'the data of the reader endpoint is older than its limit',
+  'The region may be cut off or catching up. Try again, check "allwrite status", or increase --reader-stale.',
+)
+
 export const readerLagResponse = refusal(
   '57P03',
   'no node of the reader endpoint is within its lag bound',

@@ -217,3 +217,53 @@ test('sessions move to a recovered node based on local and reported load, but no
   pinned.routes.update(viewOf([node(1), node(2)], { pin: { epoch: 1, node: 1 } }))
   equal(pinned.routes.relief(), undefined)
 })
+
+const inRegions = (region: string, more: Partial<ClusterView> = {}, eu: Partial<NodeView> = {}): ClusterView =>
+  viewOf([node(1, { region: 'us' }), node(2, { region: 'eu', ...eu }), node(3, { region: 'us', far: true })], {
+    region,
+    primaryRegion: 'us',
+    pin: { epoch: 1, node: 1 },
+    ...more,
+  })
+
+test('an endpoint uses only the nodes of its region, except for the pinned writer and listed members', () => {
+  const takersOf = (options: Partial<RoutesOptions>, view: ClusterView) => {
+    const { routes } = routesOf(options)
+    routes.update(view)
+    return routes.takers()
+  }
+  for (const kind of ['cluster', 'reader', 'any'] as const) {
+    deepEqual(takersOf({ kind }, inRegions('us')), [1, 3])
+    deepEqual(takersOf({ kind }, inRegions('eu')), [2])
+    deepEqual(takersOf({ kind }, inRegions('eu', {}, { serving: false })), [])
+    deepEqual(takersOf({ kind }, inRegions('asia')), [1, 3], 'a region without nodes uses the primary region')
+  }
+  deepEqual(takersOf({ kind: 'pinned' }, inRegions('eu')), [1])
+  deepEqual(takersOf({ members: new Set([3]) }, inRegions('eu')), [3])
+})
+
+test('affinity nodes are in the zone of the machine, if it has one with an eligible node', () => {
+  const { routes } = routesOf()
+  routes.update(inRegions('us'))
+  deepEqual(routes.takers('zone'), [1, 3])
+  routes.update(inRegions('us', { hasZone: true }))
+  deepEqual(routes.takers('zone'), [1])
+  routes.update(viewOf([node(1, { serving: false }), node(3, { far: true })], { hasZone: true }))
+  deepEqual(routes.takers('zone'), [3])
+})
+
+test('a secondary region that is cut off keeps only its reader endpoint open, up to the staleness limit', () => {
+  const closedWith = (options: Partial<RoutesOptions>, view: ClusterView): string => {
+    const { routes } = routesOf(options)
+    routes.update(view)
+    return Buffer.from(routes.closed() ?? []).toString()
+  }
+  const cutOff = (eu: Partial<NodeView>) => inRegions('eu', { isolated: true }, eu)
+  for (const kind of ['cluster', 'pinned'] as const)
+    match(closedWith({ kind }, cutOff({})), /57P03.*cannot reach the primary region/)
+  equal(closedWith({ kind: 'reader' }, cutOff({ staleMs: 60_000 })), '')
+  equal(closedWith({ kind: 'reader', staleMsMax: 5_000 }, cutOff({ staleMs: 5_000 })), '')
+  for (const eu of [{ staleMs: 5_001 }, {}])
+    match(closedWith({ kind: 'reader', staleMsMax: 5_000 }, cutOff(eu)), /57P03.*older than its limit/)
+  match(closedWith({ kind: 'reader' }, inRegions('us', { isolated: true })), /57P03/)
+})

@@ -1,13 +1,23 @@
 /**
  * Chooses the node for each connection to an endpoint. Pure: the caller supplies the clock.
  *
+ * An endpoint uses the nodes of the proxy's region, because each statement in another region would cost a round trip. The
+ * exceptions are the pinned writer, the listed members of a custom endpoint, and a region that has no nodes.
+ *
  * @module
  */
 import { assert } from '../core/errors.ts'
 import { encodePreamble } from '../core/preamble.ts'
 import type { EndpointKind, EndpointRoutes, RouteEvent, Target } from './contract.ts'
-import { noQuorumResponse, readerLagResponse, noPinnedWriterResponse, noServingNodeResponse } from './rejections.ts'
-import { emptyView, type ClusterView, type NodeView } from './view.ts'
+import {
+  noQuorumResponse,
+  regionCutOffResponse,
+  readerLagResponse,
+  readerStaleResponse,
+  noPinnedWriterResponse,
+  noServingNodeResponse,
+} from './rejections.ts'
+import { emptyView, topologyOfView, type ClusterView, type NodeView } from './view.ts'
 
 export interface RoutesOptions {
   readonly kind: EndpointKind
@@ -21,6 +31,8 @@ export interface RoutesOptions {
    * @default {@link lagMaxDefault}
    */
   readonly lagMax?: number
+  /** A reader endpoint uses only nodes whose data is at most this many ms old. If absent, there is no limit. */
+  readonly staleMsMax?: number
   /** A monotonic clock, in ms. */
   readonly now: () => number
   /** Called when a pinned endpoint needs a writer and has none. */
@@ -57,9 +69,12 @@ const farCost = { sessions: 16, factor: 2 } as const
 const noBytes = new Uint8Array(0)
 
 export function createRoutes(options: RoutesOptions): Routes {
-  const { kind, now, lagMax = lagMaxDefault } = options
+  const { kind, now, staleMsMax, lagMax = lagMaxDefault } = options
   let { members, excluded } = options
   let view = emptyView
+  let topology = topologyOfView(view)
+  /** The test for the region whose nodes this proxy uses. */
+  let isInRegion = topology.isNear
   const counts = new Map<number, number>()
   const badUntil = new Map<number, number>()
   const listeners = new Set<(event: RouteEvent) => void>()
@@ -68,11 +83,17 @@ export function createRoutes(options: RoutesOptions): Routes {
   const emit = (event: RouteEvent): void => {
     for (const listener of listeners) listener(event)
   }
-  const belongs = ({ id }: NodeView): boolean => (members?.has(id) ?? true) && !(excluded?.has(id) ?? false)
+  const belongs = ({ id }: NodeView): boolean => (members?.has(id) ?? isInRegion(id)) && !(excluded?.has(id) ?? false)
+  const isStale = ({ staleMs = Infinity }: NodeView): boolean =>
+    kind === 'reader' && staleMsMax !== undefined && staleMs > staleMsMax
   const mayTake = (node: NodeView): boolean => {
-    if (!node.serving || node.draining || !belongs(node)) return false
+    if (!node.serving || node.draining) return false
     if (kind === 'pinned') return node.id === view.pin.node
-    return kind !== 'reader' || node.lag <= lagMax
+    return belongs(node) && !isStale(node) && (kind !== 'reader' || node.lag <= lagMax)
+  }
+  const isTooStale = (): boolean => {
+    const serving = view.nodes.filter((node) => node.serving && belongs(node))
+    return serving.length > 0 && serving.every(isStale)
   }
 
   const preambleOf = (): Uint8Array => {
@@ -100,6 +121,7 @@ export function createRoutes(options: RoutesOptions): Routes {
   /** Returns a sort key that is compared element by element. Smaller is better. */
   const rank = (node: NodeView): readonly number[] => [
     isBad(node) ? 1 : 0,
+    isInRegion(node.id) ? 0 : 1,
     kind === 'cluster' && node.lag > lagMax ? 1 : 0,
     costOf(node),
     // Round robin: nodes after the last one picked come first.
@@ -116,6 +138,8 @@ export function createRoutes(options: RoutesOptions): Routes {
       const before = view
       const couldTake = before.paused ? [] : before.nodes.filter(mayTake).map(({ id }) => id)
       view = next
+      topology = topologyOfView(next)
+      isInRegion = topology.others.some(topology.isNear) ? topology.isNear : topology.isInPrimary
       const isDead = (node: NodeView | undefined): boolean => !(node?.alive ?? false)
       for (const node of before.nodes) {
         const after = next.nodes.find(({ id }) => id === node.id)
@@ -147,7 +171,8 @@ export function createRoutes(options: RoutesOptions): Routes {
       return node && mayTake(node) && !isBad(node) ? targetOf(node, preambleOf()) : undefined
     },
     relief() {
-      if (kind === 'pinned' || view.paused) return undefined
+      // A session that moves waits for the journal's end, which an isolated machine cannot read.
+      if (kind === 'pinned' || view.paused || view.isolated) return undefined
       const nodes = view.nodes.filter((node) => mayTake(node) && !isBad(node) && node.lag <= lagMax)
       const from = nodes.toSorted((a, b) => openedAt(b) - openedAt(a))[0]
       const to = nodes.toSorted((a, b) => costOf(a) - costOf(b))[0]
@@ -158,10 +183,11 @@ export function createRoutes(options: RoutesOptions): Routes {
       if (uneven <= Math.max(1, openedAt(from) * unevenBy)) return undefined
       return { from: from.id, to: targetOf(to, preambleOf()), sessions: Math.ceil((uneven / 2) * reliefShare) }
     },
-    takers() {
+    takers(within) {
       const all = view.paused ? [] : view.nodes.filter(mayTake)
-      const near = all.filter(({ lag }) => lag <= lagMax)
-      return (near.length > 0 ? near : all).map(({ id }) => id).sort((a, b) => a - b)
+      const current = preferring(all, ({ lag }) => lag <= lagMax)
+      const nodes = within === 'zone' && view.hasZone === true ? preferring(current, ({ far }) => !far) : current
+      return nodes.map(({ id }) => id).sort((a, b) => a - b)
     },
     conflicts: () => view.conflicts,
     any(avoid) {
@@ -170,10 +196,18 @@ export function createRoutes(options: RoutesOptions): Routes {
         .sort((a, b) => Number(a.draining) - Number(b.draining) || compare(rank(a), rank(b)))
       return best && targetOf(best, noBytes)
     },
-    closed: () => (view.isolated && kind !== 'any' ? noQuorumResponse : undefined),
+    closed() {
+      if (isTooStale()) return readerStaleResponse
+      if (!view.isolated || kind === 'any') return undefined
+      if (topology.isPrimary) return noQuorumResponse
+      return kind === 'reader' ? undefined : regionCutOffResponse
+    },
     refusal() {
       if (kind === 'pinned') return noPinnedWriterResponse
-      return kind === 'reader' && view.nodes.some(({ serving }) => serving) ? readerLagResponse : noServingNodeResponse
+      if (isTooStale()) return readerStaleResponse
+      return kind === 'reader' && view.nodes.some(({ id, serving }) => serving && isInRegion(id))
+        ? readerLagResponse
+        : noServingNodeResponse
     },
     find(number) {
       const node = view.nodes.find(({ id }) => id === number)
@@ -205,6 +239,11 @@ export function createRoutes(options: RoutesOptions): Routes {
     },
     connections: () => counts,
   }
+}
+
+/** Returns the nodes that pass the test, or all of them if none does. */
+function preferring(nodes: readonly NodeView[], test: (node: NodeView) => boolean): readonly NodeView[] {
+  return nodes.some(test) ? nodes.filter(test) : nodes
 }
 
 function compare(a: readonly number[], b: readonly number[]): number {

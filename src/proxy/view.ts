@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { topologyOf, type Topology } from '../core/topology.ts'
 
 /** The writer of pinned endpoints. Epoch 0 means that none has been chosen yet. */
 export interface Pin {
@@ -27,8 +28,10 @@ export interface NodeView {
   readonly alive: boolean
   /** True if the node is draining: it gets no new connections, and each session ends with its transaction. */
   readonly draining: boolean
-  /** The node's lag, in journal entries. */
+  /** The node's lag, in journal entries. In a secondary region, it is relative to that region's most advanced node. */
   readonly lag: number
+  /** The time since the node's data was last known to be current, in ms. Absent if that is unknown. */
+  readonly staleMs?: number
   /** The number of client sessions from all sources. */
   readonly sessions: number
   /**
@@ -54,7 +57,7 @@ export interface ClusterView {
   /** True while new work is paused. */
   readonly paused: boolean
   /**
-   * True if all remaining nodes are without quorum. Existing sessions can still read, and new clients should use
+   * True if all remaining nodes of this region cannot reach the journal. Existing sessions can still read, and new clients should use
    * another machine.
    */
   readonly isolated: boolean
@@ -64,6 +67,8 @@ export interface ClusterView {
   readonly conflicts: readonly TableConflicts[]
   /** The region of the machine that reports this view. Absent if its supervisor belongs to a release without regions. */
   readonly region?: string
+  /** True if that machine has a zone. The nodes that are not `far` are then those of its zone. */
+  readonly hasZone?: boolean
   /** The region that holds the journal. It is absent if `region` is. */
   readonly primaryRegion?: string
 }
@@ -79,13 +84,14 @@ export const emptyView: ClusterView = {
 
 /** Fields with an unexpected shape get default values. @throws SyntaxError if the line is not JSON */
 export function parseView(line: string): ClusterView {
-  const { nodes, pin, paused, isolated, tls, conflicts, region, primaryRegion } = fieldsOf(JSON.parse(line))
+  const { nodes, pin, paused, isolated, tls, conflicts, region, primaryRegion, hasZone } = fieldsOf(JSON.parse(line))
   return {
     nodes: (Array.isArray(nodes) ? nodes : []).map(parseNode),
     pin: parsePin(pin),
     paused: paused === true,
     isolated: isolated === true,
     tls: tls === true,
+    ...(hasZone === true && { hasZone }),
     ...(typeof region === 'string' && typeof primaryRegion === 'string' && { region, primaryRegion }),
     conflicts: (Array.isArray(conflicts) ? conflicts : []).map((one) => {
       const { database, table, count } = fieldsOf(one)
@@ -93,6 +99,10 @@ export function parseView(line: string): ClusterView {
     }),
   }
 }
+
+/** Returns the nodes as seen from the region of the machine that reports the view. */
+export const topologyOfView = ({ region = '', primaryRegion = region, nodes }: ClusterView): Topology =>
+  topologyOf({ region, primaryRegion, peers: nodes.map((node) => ({ node: node.id, region: node.region ?? region })) })
 
 export function parsePin(value: unknown): Pin {
   const { epoch, node } = fieldsOf(value)
@@ -115,6 +125,7 @@ function parseNode(value: unknown): NodeView {
     alive: fields['alive'] === true,
     draining: fields['draining'] === true,
     lag: wholeNumber(fields['lag']),
+    ...(typeof fields['staleMs'] === 'number' && { staleMs: fields['staleMs'] }),
     sessions: wholeNumber(fields['sessions']),
     pooled: wholeNumber(fields['pooled']),
     pinnedSessions: wholeNumber(fields['pinnedSessions']),

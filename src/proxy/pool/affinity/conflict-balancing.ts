@@ -53,7 +53,8 @@ export class ConflictBalancing {
   /** Updates the affinity nodes. Call it once per second. */
   poll(): void {
     const { routes, settings } = this.#options
-    if (this.on) this.homes.poll(routes.conflicts(), routes.takers(), settings.conflictBalancingExcess)
+    if (this.on)
+      this.homes.poll(routes.conflicts(), routes.takers('zone'), settings.conflictBalancingExcess, routes.takers())
     else this.homes.clear()
   }
 

@@ -1,6 +1,7 @@
 import { deepEqual, equal, notEqual, ok } from 'node:assert/strict'
 import { test } from 'node:test'
 import {
+  crossZonePolls,
   hotConflicts,
   idlePollsMax,
   rareTransactions,
@@ -230,4 +231,30 @@ test('avoided conflicts are the conflicts expected at the earlier rate minus the
   ])
   homes.clear()
   deepEqual([homes.report(), homes.saved], [[], 90])
+})
+
+test('the affinity node is in the zone of the proxy, and all zones agree on one if the conflicts continue', () => {
+  const zones = [
+    [1, 2],
+    [3, 4],
+  ].map((zone) => ({ zone, homes: new TableAffinity() }))
+  let count = 0
+  const poll = (times: number, conflicts: number) => {
+    for (let n = 0; n < times; n++) {
+      count += conflicts
+      for (const { zone, homes } of zones)
+        homes.poll([{ database: 'shop', table: 'public.hot', count }], zone, fair, nodes)
+    }
+  }
+  poll(1 + monitoringPolls, hotConflicts)
+  // Occasional conflicts do not move the table.
+  for (let n = 0; n < 2 * crossZonePolls; n++) {
+    poll(2, 0)
+    poll(1, 1)
+  }
+  for (const { zone, homes } of zones) ok(zone.includes(homeOf(homes, 'hot') ?? 0))
+  poll(crossZonePolls, hotConflicts)
+  poll(10, 0)
+  const [one, other] = zones.map(({ homes }) => homeOf(homes, 'hot'))
+  ok(one !== undefined && one === other)
 })

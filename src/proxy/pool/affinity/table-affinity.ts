@@ -13,6 +13,8 @@
  * 3. If a node gets more than twice its share of this pool's transactions, fewer sessions stay on it for unrelated
  *    transactions after the next poll. If it exceeds its bound even though no sessions stay, fewer sessions are routed
  *    to it.
+ * 4. The affinity node is in the proxy's zone. If conflicts continue for {@link crossZonePolls} polls, other zones must be writing
+ *    the table too. The node is then chosen from the whole region, so that the proxies of all zones agree.
  *
  * @module
  */
@@ -25,6 +27,7 @@ import type { TableConflicts } from '../../view.ts'
 export const monitoringPolls = 5
 export const idlePollsMax = 300
 export const hotConflicts = 5
+export const crossZonePolls = 3
 /** If fewer than one in this many transactions conflict, spreading them over the nodes is better. */
 export const rareTransactions = 100
 /** The maximum number of tracked tables, across all databases. */
@@ -58,6 +61,8 @@ interface Entry {
   home: boolean
   /** True if transactions lock the table or its rows before they write. */
   held: boolean
+  /** The number of consecutive polls with conflicts despite an affinity node. It stays once it reaches {@link crossZonePolls}. */
+  contendedPolls: number
   node: number | undefined
   looks: number
   /** The number of polls since the last conflict. */
@@ -88,6 +93,7 @@ export class TableAffinity {
   readonly #sets = new Map<string, { readonly database: string; readonly tables: readonly string[] }>()
   #seen: ReadonlyMap<string, number> | undefined
   #nodes: readonly number[] = []
+  #regionNodes: readonly number[] = []
   readonly #loads = new Map<number, Load>()
   /** The conflicts avoided for tables that are no longer tracked. */
   #savedBefore = 0
@@ -96,15 +102,17 @@ export class TableAffinity {
   /**
    * Processes one poll. Call it once per second.
    * @param conflicts cumulative counts, which decrease only when a node restarts
-   * @param nodes the nodes that accept transactions
+   * @param nodes the nodes of this zone that accept transactions
    * @param excess the percentage by which a node may exceed its fair share of transactions
+   * @param regionNodes the same for all zones of this region
    */
-  poll(conflicts: readonly TableConflicts[], nodes: readonly number[], excess: number): void {
+  poll(conflicts: readonly TableConflicts[], nodes: readonly number[], excess: number, regionNodes = nodes): void {
     for (const [key, delta] of this.#news(conflicts)) this.#lost(key, delta)
     for (const [key, entry] of this.#entries) if (!lives(entry)) this.#letGo(key, entry)
     this.#databases.clear()
     for (const { database } of this.#entries.values()) this.#databases.add(database)
     this.#nodes = nodes
+    this.#regionNodes = regionNodes
     this.#place()
     this.#admit(excess)
   }
@@ -233,6 +241,7 @@ export class TableAffinity {
     const entry = this.#entryOf(key)
     if (entry === undefined) return
     entry.conflicts += delta
+    if (entry.home) entry.contendedPolls++
     entry.quiet = -1
   }
 
@@ -276,7 +285,13 @@ export class TableAffinity {
         parents.set(more, less)
       }
     }
-    for (const [key, entry] of homes) entry.node = chooseAffinityNode(rootOf(key), this.#nodes)
+    const crossZone = new Set(
+      homes.flatMap(([key, entry]) => (entry.contendedPolls >= crossZonePolls ? rootOf(key) : [])),
+    )
+    for (const [key, entry] of homes) {
+      const root = rootOf(key)
+      entry.node = chooseAffinityNode(root, crossZone.has(root) ? this.#regionNodes : this.#nodes)
+    }
   }
 
   #admit(excess: number): void {
@@ -323,6 +338,7 @@ const newEntry = (database: string, table: string): Entry => ({
   table,
   home: false,
   held: false,
+  contendedPolls: 0,
   node: undefined,
   looks: 0,
   quiet: -1,
@@ -337,6 +353,7 @@ const newEntry = (database: string, table: string): Entry => ({
 function lives(entry: Entry): boolean {
   entry.looks++
   entry.quiet++
+  if (entry.quiet > 0 && entry.contendedPolls < crossZonePolls) entry.contendedPolls = 0
   if (entry.home) return entry.quiet < idlePollsMax
   if (entry.looks < monitoringPolls) return true
   if (entry.conflicts < hotConflicts || entry.conflicts * rareTransactions < entry.transactions) return false
