@@ -6,6 +6,7 @@
 import type { EndpointKind } from '../proxy/index.ts'
 import { pathsOf, urlsOf, type ClusterDir } from './data-dir/cluster-dir.ts'
 import type { AgentState } from './ipc/messages.ts'
+import type { RegionStatus } from './regions/index.ts'
 
 /**
  * The state that the agent reports, or one of these:
@@ -33,6 +34,10 @@ export interface NodeStatus {
   readonly dataDir: string
   /** The node's machine, such as `m2`. Set only in a multi-machine cluster. */
   readonly machine?: string
+  /** The node's region. Set only if the cluster has several regions, as is `staleMs`. */
+  readonly region?: string
+  /** The time since the node's data was last known to be current, in ms, on this machine's clock. */
+  readonly staleMs?: number
   /** Set if a command stopped or killed the node. It stays down until it is started. */
   readonly stopped?: true
   readonly note?: string
@@ -77,6 +82,11 @@ export interface ClusterStatus {
   readonly trouble?: string
   /** Set only in a multi-machine cluster. */
   readonly machines?: readonly MachineStatus[]
+  /** This machine's region. Set only if the cluster has several regions, as is `regions`. */
+  readonly region?: string
+  readonly regions?: readonly RegionStatus[]
+  /** The RPO bound in ms, if one is set. */
+  readonly rpoMs?: number
 }
 
 export interface MachineStatus {

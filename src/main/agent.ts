@@ -12,6 +12,8 @@ import pino from 'pino'
 import { createAwsConfigSource } from '../aws/config.ts'
 import { nodeBindAddresses, readAgentConfig } from '../control/config/agent-config.ts'
 import { openChannel } from '../control/ipc/channel.ts'
+import { requestSupervisor } from '../control/ipc/control-client.ts'
+import { globalDatabaseRows } from '../control/regions/global-database.ts'
 import { findChildren } from '../control/supervisor/child.ts'
 import { configPathOf } from '../control/supervisor/helper-process.ts'
 import { deriveHttpToken } from '../control/http/http-access.ts'
@@ -40,6 +42,9 @@ const unwrittenLogBytesMax = 1024 * 1024
  * A clean stop that takes longer than this is treated as a hang. Exiting is safe, because the journal has every commit.
  */
 const stopMsMax = 20_000
+
+/** The supervisor repeats `cut_off` every 250 ms. The machine counts as cut off for this many ms after each. */
+const cutOffMs = 600
 
 const [, , path = '', socketPath] = process.argv
 let onMessage: (message: ParentMessage) => void = () => undefined
@@ -70,6 +75,7 @@ const run = async (): Promise<void> => {
   let running: RunningNode | undefined
   let sessions: Sessions | undefined
   let ending = false
+  let cutOffAtMs = -Infinity
   const awsConfig = createAwsConfigSource(join(clusterDir, 'aws.json'))
 
   const fail = (error: unknown): void => {
@@ -118,7 +124,10 @@ const run = async (): Promise<void> => {
   for (const name of ['SIGTERM', 'SIGINT'] as const) process.on(name, () => onStop(0))
   onMessage = (message) => {
     if (message.type === 'stop') onStop(message.drainMs)
-    if (message.type === 'cut_off') sessions?.abandonWaiting()
+    if (message.type === 'cut_off') {
+      cutOffAtMs = performance.now()
+      sessions?.abandonWaiting()
+    }
     if (message.type === 'drain') {
       sessions?.setDraining(message.wanted)
       status()
@@ -195,6 +204,8 @@ const run = async (): Promise<void> => {
     }),
     // Reread the file on each call, because the supervisor rewrites it when the membership changes.
     peers: () => readAgentConfig(path).peers,
+    placement: () => readAgentConfig(path),
+    isCutOff: () => performance.now() - cutOffAtMs < cutOffMs,
     addresses: () =>
       readAgentConfig(path).peers.map(({ node, listenPort }) => ({
         node,
@@ -203,6 +214,11 @@ const run = async (): Promise<void> => {
         preamble: new Uint8Array(),
       })),
     awsConfig: () => awsConfig.current(),
+    async readGlobalDatabase() {
+      const cluster = await requestSupervisor(clusterDir, 'status')
+      if (cluster === undefined) throw new AllwriteError('unavailable', 'the supervisor is not running')
+      return globalDatabaseRows(cluster, config.region)
+    },
     copyRate: config.copyRate,
     slotWalBytesMax: config.slotWal,
     keepsPast: config.backtrackWindow !== null,

@@ -39,6 +39,8 @@ export interface Conflict {
    * position left the certification window.
    */
   readonly reason: 'certification' | 'brute_force' | 'too_old'
+  /** Set if the transaction ran in a secondary region, and the winner is not known to have run there too. */
+  readonly acrossRegions?: true
 }
 
 export type Outcome =
@@ -186,6 +188,12 @@ export interface NodeApi {
   catchUp(signal: AbortSignal): Promise<void>
   /** True if this node was paused and has not caught up since. Its data is too stale to read. */
   readonly paused: boolean
+  /** True if this node is in a secondary region. */
+  readonly isSecondary: boolean
+  /** True if this node is in a secondary region that has been unable to reach the journal for several seconds. */
+  readonly isCutOff: boolean
+  /** Waits briefly for writes to these tables that are in flight from other regions (coordination/remote-writes.ts). */
+  remoteWritesSettled(tables: readonly string[]): Promise<void>
   /** Returns an LSN that precedes all WAL of any transaction that begins after this call. */
   walPassed(): bigint
   /** Returns a random nonce for one capture call, or `given`. The capture stream starts watching for it. */

@@ -14,6 +14,7 @@
 import type pg from 'pg'
 import type { AwsConfig } from '../aws/config.ts'
 import type { DatabaseId, Incarnation, NodeId, Position } from '../core/ids.ts'
+import type { Topology } from '../core/topology.ts'
 import type { WritesetRecord } from '../core/writeset.ts'
 import type { Journal } from '../journal/contract.ts'
 import type { NodeAddress } from '../login/node-login.ts'
@@ -23,6 +24,7 @@ import type { FeatureSql } from './catalog/install.ts'
 import type { HelperConnections } from './coordination/helper-connections.ts'
 import type { LeaseServices } from './coordination/lease.ts'
 import type { LockReporter } from './util/lock-reports.ts'
+import type { RemoteWritesSettled } from './coordination/remote-writes.ts'
 import type { PeerRequests } from './coordination/peer-requests.ts'
 import type { InternalTransactions } from './coordination/internal-transaction.ts'
 import type { SchemaCache } from './schema/schema-cache.ts'
@@ -64,11 +66,14 @@ export interface NodeServices {
   readonly inspector: Inspector
   readonly order: Order
   readonly journal: Journal
-  /** Returns the other current members. */
-  readonly others: () => readonly NodeId[]
+  /** Returns the other current members and their regions. */
+  readonly topology: () => Topology<NodeId>
+  readonly remoteWritesSettled: RemoteWritesSettled
   /** Returns the current client-facing addresses of the other nodes. */
   readonly addresses: () => readonly NodeAddress[]
   readonly peers: PeerRequests
+  /** Returns the rows of the global database functions (features/activity/global-database.sql). */
+  readonly readGlobalDatabase: () => Promise<object>
   /** Returns the current contents of aws.json, or undefined if the cluster has none. */
   readonly awsConfig: () => AwsConfig | undefined
   /** The number that makes the server's process IDs unique in the cluster (util/process-ids.ts). */

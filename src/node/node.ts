@@ -25,6 +25,7 @@ import {
   type NodeId,
   type Position,
 } from '../core/ids.ts'
+import { topologyOf, type Placement, type Topology } from '../core/topology.ts'
 import type { Journal } from '../journal/contract.ts'
 import type { NodeAddress } from '../login/node-login.ts'
 import { createBlockerWatch } from './apply/blockers.ts'
@@ -63,6 +64,7 @@ import { features } from './features.ts'
 import type { SessionClient } from './contract.ts'
 import type { NodeServices } from './feature.ts'
 import { createPeerRequests, type PeerRequests } from './coordination/peer-requests.ts'
+import { watchRemoteWrites } from './coordination/remote-writes.ts'
 import { pidOffsetOf } from './util/process-ids.ts'
 
 /** How long an inconsistent node reports that state before it exits to be rebuilt, in ms. */
@@ -72,6 +74,9 @@ const inconsistentMs = 2_000
  * it. That is some tens of seconds of work.
  */
 const farBehind = windowDefault
+/** How long the topology is cached, in ms. It is read from a file, and consulted for every journal entry. */
+const topologyCacheMs = 250
+
 export interface NodeOptions {
   readonly node: NodeId
   /** The highest node number. A new sequence reserves a range for each node up to it. */
@@ -91,6 +96,11 @@ export interface NodeOptions {
   readonly journal: Journal
   /** Returns the current other nodes, which can act as donors. */
   readonly peers: () => readonly Peer[]
+  /** Returns the current regions of this node and the others. */
+  readonly placement: () => Placement<NodeId>
+  /** Returns true if this machine has been unable to reach the journal for several seconds. */
+  readonly isCutOff: () => boolean
+  readonly readGlobalDatabase: NodeServices['readGlobalDatabase']
   /** Returns the client-facing addresses of the other nodes. */
   readonly addresses: () => readonly NodeAddress[]
   /** Returns the current contents of aws.json, or undefined if the cluster has none. */
@@ -144,6 +154,13 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   let state: NodeStatus['state'] = 'starting'
   let note: string | undefined
   const voucher = createDonorLock()
+
+  let cached: { readonly topology: Topology<NodeId>; readonly ms: number } | undefined
+  const topology = (): Topology<NodeId> => {
+    if (cached === undefined || options.now() - cached.ms > topologyCacheMs)
+      cached = { topology: topologyOf(options.placement()), ms: options.now() }
+    return cached.topology
+  }
 
   let failed = false
   const fatal = (error: Error): void => {
@@ -241,14 +258,16 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
 
   /** The journal's first position, as of the last poll. */
   let { first } = tail
-  const verdictsFrom = (): Position => {
+  /** Backtrack needs the results of all retained entries, and so does the report of a failover's lost transactions. */
+  const verdictsFrom = (): Position | undefined => {
+    if (options.keepsPast !== true && !topology().hasRegions) return undefined
     const poll = async (): Promise<void> => void ({ first } = await journal.tail(closing.signal))
     poll().catch(() => undefined)
     return first
   }
 
   const order = createOrder({
-    ...(options.keepsPast === true ? { verdictsFrom } : {}),
+    verdictsFrom,
     node,
     incarnation,
     journal,
@@ -275,6 +294,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     signal: closing.signal,
   })
   const clients = new Map<number, SessionClient>()
+  const peers = createPeerRequests({ ...options, after: callLater })
   const services: NodeServices = {
     node,
     incarnation,
@@ -284,10 +304,12 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     inspector,
     order,
     journal,
-    others: () => options.peers().map((peer) => peer.node),
+    topology,
+    remoteWritesSettled: watchRemoteWrites({ order, peers, topology, now: options.now, after: callLater }),
     addresses: options.addresses,
+    readGlobalDatabase: options.readGlobalDatabase,
     awsConfig: options.awsConfig,
-    peers: createPeerRequests({ ...options, after: callLater }),
+    peers,
     pidOffset,
     clients,
     lockReporters: new Set([order.lockReports]),
@@ -362,6 +384,8 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     order,
     journal,
     isServing: () => state === 'serving',
+    topology,
+    isCutOff: options.isCutOff,
     probes: await createServerProbes({
       server,
       dataDir: options.server.dataDir,
@@ -381,7 +405,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     inspector,
     pinChanges,
     slots,
-    peers: services.peers,
+    peers,
     pidOffset,
     clients,
     status: () => ({

@@ -5,6 +5,7 @@
  * @module
  */
 import { AllwriteError } from '../core/errors.ts'
+import { createRegionLock } from './join/region-lock.ts'
 import { createRetentionPin } from './join/retention-pin.ts'
 import { provisionData, replaceData, type ProvisionOptions } from './join/provision.ts'
 import { startAndCatchUp, type NodeOptions, type RunningNode } from './node.ts'
@@ -21,10 +22,11 @@ export const startNode = async (options: NodeOptions): Promise<RunningNode> => {
   const { dataDir, fsync, database, templateDir } = options.server
   // Pin the journal until the node's own housekeeping reports its position.
   using hold = createRetentionPin(options.journal, options.node)
+  await using regionLock = createRegionLock(() => options.placement().region, { ...options, database })
   const signal = new AbortController().signal
   const onProgress = (text: string): void => options.onProgress(text, true)
   const data = { dataDir, fsync, database, hasTemplate: templateDir !== null }
-  const providing: ProvisionOptions = { ...options, ...data, onProgress, hold, signal }
+  const providing: ProvisionOptions = { ...options, ...data, onProgress, hold, regionLock, signal }
   await provisionData(providing)
   for (let attempt = 1; ; attempt++) {
     const begun: { server?: LocalServer } = {}

@@ -5,6 +5,7 @@
  * @module
  */
 import { position, type Position } from '../../core/ids.ts'
+import type { Topology } from '../../core/topology.ts'
 import { timeLimit } from '../../journal/cancel.ts'
 import type { Journal } from '../../journal/contract.ts'
 import type { NodeLog } from '../status.ts'
@@ -25,6 +26,9 @@ export interface SharedNodeApiOptions {
   readonly order: Order
   readonly journal: Journal
   readonly isServing: () => boolean
+  readonly topology: () => Topology
+  /** Returns true if this machine has been unable to reach the journal for several seconds. */
+  readonly isCutOff: () => boolean
   readonly probes: readonly Probe[]
   readonly closing: AbortSignal
   readonly log: NodeLog
@@ -32,7 +36,16 @@ export interface SharedNodeApiOptions {
 
 export interface SharedNodeApi extends Pick<
   NodeApi,
-  'applied' | 'committing' | 'visible' | 'whenApplied' | 'reach' | 'catchUp' | 'paused' | 'serving'
+  | 'applied'
+  | 'committing'
+  | 'visible'
+  | 'whenApplied'
+  | 'reach'
+  | 'catchUp'
+  | 'paused'
+  | 'serving'
+  | 'isSecondary'
+  | 'isCutOff'
 > {
   readonly serverWatch: ServerWatch
   /** Sets the callback for when the server has been unresponsive for so long that its sessions are dropped. */
@@ -97,6 +110,12 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     get serving() {
       // A login would also block on an unresponsive server.
       return options.isServing() && serverWatch.silentMs < unresponsiveMs
+    },
+    get isSecondary() {
+      return !options.topology().isPrimary
+    },
+    get isCutOff() {
+      return options.isCutOff() && !options.topology().isPrimary
     },
     serverWatch,
     onHung(listener) {

@@ -26,8 +26,11 @@ type Rows = readonly Readonly<Record<string, unknown>>[]
 export type InTransaction = <Result>(run: (client: pg.Client) => Promise<Result>) => Promise<Result>
 
 export interface InternalTransactions {
-  /** Runs one statement; resolves with its rows when it is committed in the journal's order. */
-  run(sql: string, values?: readonly unknown[]): Promise<Rows>
+  /**
+   * Runs one statement; resolves with its rows when it is committed in the journal's order.
+   * @throws AllwriteError conflict if all attempts lose
+   */
+  run(sql: string, values?: readonly unknown[], attempts?: number): Promise<Rows>
   /**
    * Runs `work` in one transaction, and resolves when it has committed in journal order. Resolves with `lost` if
    * another transaction won, in which case it had no effect.
@@ -166,8 +169,8 @@ export const createInternalTransactions = (
     return result
   }
 
-  const statement = async (sql: string, values: readonly unknown[]): Promise<Rows> => {
-    for (let i = 0; i < attemptsMax; i++) {
+  const statement = async (sql: string, values: readonly unknown[], attempts: number): Promise<Rows> => {
+    for (let i = 0; i < attempts; i++) {
       const attempted = await attemptOnce((inTransactionOf) =>
         inTransactionOf((connection) => connection.query<Record<string, unknown>>(sql, [...values])),
       )
@@ -181,7 +184,7 @@ export const createInternalTransactions = (
   }
 
   return {
-    run: (sql, values = []) => oneByOne(() => statement(sql, values)),
+    run: (sql, values = [], attempts = attemptsMax) => oneByOne(() => statement(sql, values, attempts)),
     attempt: (work, conditions) => oneByOne(() => attemptOnce(work, conditions)),
     forget,
   }

@@ -1,5 +1,5 @@
 /**
- * A reservation asks all other nodes, through the journal, to prepare for a transaction on a helper connection.
+ * A reservation asks the other nodes, through the journal, to prepare for a transaction on a helper connection.
  * The request is renewed until it is released, and each node acknowledges it or reports that it is still working.
  *
  * If a node does not respond within {@link silentMs}, no request waits for it until it is heard from again. If the
@@ -20,7 +20,7 @@ export const requestExpiryMs = 4_000
 const cancelEveryMs = 10
 
 export interface RespondersOptions {
-  /** Returns the other current members. */
+  /** Returns the other members that a request waits for. */
   readonly others: () => readonly NodeId[]
   /** Returns monotonic time in ms. */
   readonly now: () => number

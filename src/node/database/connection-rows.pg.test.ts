@@ -16,7 +16,7 @@ test('a node removes the rows of its own connections once they have been closed 
   const rows = createConnectionRows({
     node: 1,
     query,
-    internal: { run: query },
+    internal: { run: (sql, values) => query(sql, values) },
     after(_ms, run) {
       fire = run
       scheduled()

@@ -118,6 +118,14 @@ const nodeApiOf = (
     get serving() {
       return nodeApi().serving
     },
+    get isSecondary() {
+      return nodeApi().isSecondary
+    },
+    get isCutOff() {
+      return nodeApi().isCutOff
+    },
+    remoteWritesSettled: (tables) =>
+      context.remoteWritesSettled(tables.flatMap((name) => schema.tableHash(name) ?? [])),
     walPassed: () => capture.passed,
     captureNonce: (given) => capture.nonce(given),
     discardNonce: (nonce) => capture.discard(nonce),
@@ -135,7 +143,7 @@ const nodeApiOf = (
 }
 
 const openSubmissions = (
-  { order, inspector, pastSince, wallClock }: SessionsContext,
+  { order, inspector, pastSince, wallClock, topology }: SessionsContext,
   { id, schema, hooks }: Owner,
   capture: Capture,
 ): Submissions => {
@@ -161,6 +169,7 @@ const openSubmissions = (
     ...(sendAhead && { sendAhead }),
     ...(delayAppend && { delayAppend }),
     stillOpen: (pid, xid) => inspector.stillOpen(pid, xid),
+    isAcrossRegions: (winner) => !topology().isPrimary && (winner === undefined || !topology().isNear(winner)),
   })
 }
 

@@ -85,6 +85,8 @@ export interface Donor extends AsyncDisposable {
   isEligible(): Promise<boolean>
   /** Returns the number of running copies and of connected clients. */
   load(): Promise<{ readonly copies: number; readonly clients: number }>
+  /** Tries to take an advisory lock on the donor's server, which lasts until this connection closes. */
+  tryLock(name: string): Promise<boolean>
   /** Returns a position up to which the donor has applied everything. */
   position(): Promise<Position>
   /** Opens a replication connection that is ready for a command. */
@@ -122,6 +124,10 @@ export const connectDonor = async (peer: Peer, options: DonorOptions): Promise<D
     async load() {
       const [row] = await query(loadSql, [agentRole])
       return { copies: Number(row?.['copies']), clients: Number(row?.['clients']) }
+    },
+    async tryLock(name) {
+      const sql = 'SELECT allwrite.raw_pg_try_advisory_lock($1, hashtext($2))::text AS locked'
+      return (await query(sql, [vouchLock[1], name]))[0]?.['locked'] === 'true'
     },
     position: () => originPosition(query),
     async replication(signal) {

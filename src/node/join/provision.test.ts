@@ -43,6 +43,8 @@ const options = (more: Partial<ProvisionOptions> = {}): ProvisionOptions => {
     hasTemplate: true,
     agentSecret: 'secret',
     peers: () => [],
+    placement: () => ({ region: 'main', primaryRegion: 'main', peers: [] }),
+    regionLock: { tryAcquire: () => Promise.resolve(true) },
     log: { info: () => undefined, warn: () => undefined },
     ...more,
   }

@@ -6,6 +6,7 @@
  * - An empty node in a new cluster starts from the template and replays the whole journal. It needs no peer.
  * - Otherwise, the node copies a live peer. If none is live, it waits for a bounded time, because all nodes start at
  *   once after a full shutdown. Without a peer, it uses the template if the journal is complete, and fails otherwise.
+ * - A node copies from another region only if its own has no live peer, and one node of a region at a time (region-lock.ts).
  *
  * @module
  */
@@ -14,9 +15,11 @@ import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeName, type NodeId } from '../../core/ids.ts'
+import { topologyOf, type Placement } from '../../core/topology.ts'
 import { stopLeftoverServer } from '../../postgres/index.ts'
 import { copyDonor, type CopyOptions } from './copy.ts'
 import { connectDonor, certificationLogFile, type Donor, type DonorOptions, type Peer } from './donor.ts'
+import type { RegionLock } from './region-lock.ts'
 import { removeUnsyncedMarker, hasRebootedUnsynced, markUnsynced } from './unsynced.ts'
 
 /** Replaying a journal this short, as in a new cluster, is faster than copying a peer. */
@@ -42,6 +45,8 @@ export interface ProvisionOptions extends CopyOptions, FindDonorOptions {
    * False on a machine that joined the cluster, because a separate initdb would create a different database cluster.
    */
   readonly hasTemplate: boolean
+  readonly placement: () => Placement
+  readonly regionLock: Pick<RegionLock, 'tryAcquire'>
   readonly log: { info(fields: object, message: string): void; warn(fields: object, message: string): void }
 }
 
@@ -96,7 +101,7 @@ const replaceUnsynced = async (options: ProvisionOptions, why: string): Promise<
   const { first } = await options.journal.tail(options.signal)
   if (first !== 1 || !options.hasTemplate)
     return replaceData(options, `${why}; the journal begins at position ${first}`)
-  await using donor = await findDonor(options)
+  await using donor = await findDonor(inOwnRegion(options))
   if (donor !== undefined) return await copyDonor(options, donor)
   onProgress('data was lost when the machine went down; rebuilding from the complete journal')
   await stopLeftoverServer(dataDir)
@@ -119,7 +124,7 @@ const fillEmpty = async (options: ProvisionOptions): Promise<void> => {
     )
   }
   if (!whole) return replaceData(options, why)
-  await using donor = await findDonor(options)
+  await using donor = await findDonor(inOwnRegion(options))
   if (donor !== undefined) await copyDonor(options, donor)
 }
 
@@ -166,11 +171,28 @@ const compareRanks = (a: readonly number[], b: readonly number[]): number => {
   return at < 0 || (a[at] ?? 0) < (b[at] ?? 0) ? -1 : 1
 }
 
+const inOwnRegion = (options: ProvisionOptions): FindDonorOptions => ({
+  ...options,
+  peers: () => options.peers().filter(({ node }) => topologyOf(options.placement()).isNear(node)),
+})
+
+/** Returns 'wait' if another node of this region is being copied from outside, and will be a donor afterwards. */
+const findNearestDonor = async (options: ProvisionOptions): Promise<Donor | 'wait' | undefined> => {
+  const near = await findDonor(inOwnRegion(options))
+  const { isNear } = topologyOf(options.placement())
+  const outside = options.peers().filter(({ node }) => !isNear(node))
+  if (near !== undefined || outside.length === 0) return near
+  if (!(await options.regionLock.tryAcquire(outside))) return 'wait'
+  // The previous holder of the lock may have become a donor since the first search.
+  return (await findDonor(inOwnRegion(options))) ?? findDonor({ ...options, peers: () => outside })
+}
+
 const waitForDonor = async (options: ProvisionOptions, why: string): Promise<Donor> => {
-  const deadline = options.now() + donorWaitMsMax
+  let deadline = options.now() + donorWaitMsMax
   for (let told = false; ; told = true) {
-    const donor = await findDonor(options)
-    if (donor !== undefined) return donor
+    const donor = await findNearestDonor(options)
+    if (donor === 'wait') deadline = options.now() + donorWaitMsMax
+    else if (donor !== undefined) return donor
     if (options.now() > deadline || options.signal.aborted) break
     if (!told) options.onProgress('waiting for a donor node')
     await delay(donorPollMs)

@@ -60,9 +60,9 @@ export interface OrderOptions
   readonly durable: boolean
   /**
    * Returns a position from which all certification results are retained, even if a restart does not need them
-   * (features/backtrack). If absent, no extra results are retained.
+   * (features/backtrack). If it is absent or returns undefined, no extra results are retained.
    */
-  readonly verdictsFrom?: () => Position
+  readonly verdictsFrom?: () => Position | undefined
   readonly onFatal: (error: Error) => void
   readonly signal: AbortSignal
 }

@@ -79,6 +79,8 @@ export interface SubmissionsOptions {
    * writeset's chunks were sent, and after a delay.
    */
   readonly stillOpen: (backendPid: number, xid: bigint) => Promise<boolean>
+  /** Decides {@link Conflict.acrossRegions}. */
+  readonly isAcrossRegions?: (winner: Conflict['winner']) => boolean
 }
 
 export interface Submissions {
@@ -139,6 +141,9 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
   const participants = new Map<number, Participant>()
   const underway = new Map<Participant, Underway>()
   const heldBack = new Set<number>()
+
+  const located = (conflict: Conflict): Conflict =>
+    options.isAcrossRegions?.(conflict.winner) === true ? { ...conflict, acrossRegions: true } : conflict
 
   const holdBack: Submissions['holdBack'] = (backendPid, wait) => {
     heldBack.add(backendPid)
@@ -306,7 +311,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
         // Brute-force aborts are counted in `abort`.
         else if (outcome.kind === 'aborted' && outcome.conflict.reason !== 'brute_force')
           counters.countConflict(outcome.conflict)
-        return outcome
+        return outcome.kind === 'aborted' ? { ...outcome, conflict: located(outcome.conflict) } : outcome
       } catch (thrown) {
         state.ahead?.withdraw()
         const error = AllwriteError.from(thrown)
@@ -343,7 +348,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
           pending.outcome.resolve({ kind: 'aborted', conflict })
         }
       }
-      return participant.abort(conflict)
+      return participant.abort(located(conflict))
     },
     isHeldBack(backendPid) {
       const participant = participants.get(backendPid)

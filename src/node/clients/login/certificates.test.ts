@@ -48,7 +48,7 @@ const start = async (rules: string, caFile?: string) => {
     port: 0,
     sessionsMax: 4,
     replicationsMax: 1,
-    nodeApi: { serving: true, applied: () => position(0), catchUp: () => Promise.resolve() },
+    nodeApi: { serving: true, applied: () => position(0), isCutOff: false, catchUp: () => Promise.resolve() },
     lookupRole: () =>
       Promise.resolve({
         verifier: verifierOfPassword('secret', Buffer.alloc(16, 1), 64),

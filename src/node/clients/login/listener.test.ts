@@ -30,7 +30,7 @@ const start = (options: Partial<ListenerOptions> = {}) =>
     port: 0,
     sessionsMax: 4,
     replicationsMax: 1,
-    nodeApi: { serving: true, applied: () => position(0), catchUp: () => Promise.resolve() },
+    nodeApi: { serving: true, applied: () => position(0), isCutOff: false, catchUp: () => Promise.resolve() },
     lookupRole: (name) => Promise.resolve(name === 'ann' ? ann : undefined),
     socketPath: '/nonexistent/.s.PGSQL.1',
     enterDatabase: (name) => Promise.resolve(name === 'postgres'),
@@ -106,7 +106,7 @@ test('a failed role lookup gives 57P03 and does not reveal the internal error', 
 
 test('a node that is not serving rejects with 57P03 before authentication, and a full node with 53300 after it', async () => {
   await using closed = await start({
-    nodeApi: { serving: false, applied: () => position(0), catchUp: () => Promise.resolve() },
+    nodeApi: { serving: false, applied: () => position(0), isCutOff: false, catchUp: () => Promise.resolve() },
   })
   await refuses(closed.port, '57P03', /not yet accepting connections/)
   await using listener = await start({ sessionsMax: 0 })

@@ -115,7 +115,7 @@ const start = (options: Partial<ListenerOptions> = {}) =>
     port: 0,
     sessionsMax: 5,
     replicationsMax: 1,
-    nodeApi: { serving: true, applied: () => position(0), catchUp: () => Promise.resolve() },
+    nodeApi: { serving: true, applied: () => position(0), isCutOff: false, catchUp: () => Promise.resolve() },
     lookupRole,
     socketPath,
     enterDatabase: (name) => Promise.resolve(name === 'postgres'),

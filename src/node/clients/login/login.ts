@@ -56,7 +56,7 @@ export interface RejectedLogin {
 }
 
 export interface LoginContext extends Admission {
-  readonly nodeApi: Pick<NodeApi, 'serving' | 'applied' | 'catchUp'>
+  readonly nodeApi: Pick<NodeApi, 'serving' | 'applied' | 'catchUp' | 'isCutOff'>
   /** Returns true if the node is draining and admits no new sessions. */
   readonly drained: () => boolean
   /** Unix socket of the local server: `<directory>/.s.PGSQL.<port>`. */

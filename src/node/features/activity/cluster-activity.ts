@@ -5,6 +5,7 @@
  * 1. Every snapshot in a result was taken after the client's request.
  * 2. If another node does not respond in time, the result names it and has only its last known rows (last-known.ts).
  * 3. Nothing is written, and nothing runs between requests.
+ * 4. Unless the request names all regions, a region that this node does not wait for (core/topology.ts) has only its last known rows.
  *
  * @module
  */
@@ -47,7 +48,11 @@ export interface ClusterActivity {
   /** Makes a database available for name lookups, until the returned function is called. */
   addDatabase(database: Database): () => void
   readLocal(): Promise<Snapshots>
-  read(detail: Detail, database: Database): Promise<Gathered<{ readonly snapshots: Snapshots }>>
+  read(
+    detail: Detail,
+    database: Database,
+    regions?: 'all regions',
+  ): Promise<Gathered<{ readonly snapshots: Snapshots }>>
   signal(request: SignalRequest): Promise<Gathered<SignalResult>>
 }
 
@@ -153,19 +158,20 @@ export const createClusterActivity = (services: NodeServices): ClusterActivity =
       return () => void databases.delete(database)
     },
     readLocal: async () => [await readHere('sessions')],
-    async read(detail, database) {
-      const others = services.others()
+    async read(detail, database, regions) {
+      const { others, awaits } = services.topology()
+      const isAsked = (other: number): boolean => regions !== undefined || awaits(other)
       for (const known of knownPids.keys()) if (!others.some((other) => other === known)) knownPids.delete(known)
       const [local, remote] = await Promise.all([
         readHere(detail),
-        Promise.all(others.map((other) => readOther(other, detail, database))),
+        Promise.all(others.map(async (other) => (isAsked(other) ? readOther(other, detail, database) : undefined))),
       ])
       const complete = others.map(async (other, index) => remote[index] ?? readLastKnown(database.query, other))
-      const missing = others.filter((_other, index) => remote[index] === undefined)
+      const missing = others.filter((other, index) => isAsked(other) && remote[index] === undefined)
       return { snapshots: [local, ...(await Promise.all(complete))], missing }
     },
     async signal(request) {
-      const all = [node, ...services.others()]
+      const all = [node, ...services.topology().others]
       const likely = clients.has(request.pid - pidOffset)
         ? [node]
         : all.filter((other) => knownPids.get(other)?.has(request.pid))

@@ -16,6 +16,7 @@ export const activity: Feature = {
     sqlFile('features/activity/object-ids.sql'),
     sqlFile('features/activity/views.sql', { pidsPerMachine }),
     sqlFile('features/activity/signals.sql', { proxyRole }),
+    sqlFile('features/activity/global-database.sql'),
   ].join(''),
   start(node) {
     const cluster = createClusterActivity(node)
@@ -28,7 +29,10 @@ export const activity: Feature = {
           upcalls: ({ pid }) => [
             createActivityUpcalls({
               dir,
-              execute: (request) => executeRequest(cluster, database, request),
+              execute: async (request) =>
+                request.about === 'global database'
+                  ? { result: await node.readGlobalDatabase() }
+                  : executeRequest(cluster, database, request),
               onWaiting: (waiting) => void (waiting ? cluster.readers.add(pid) : cluster.readers.delete(pid)),
               onUnanswered(error) {
                 node.log.warn({ err: error }, 'could not write the rows of a monitoring view; cancelling its reader')

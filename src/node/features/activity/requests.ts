@@ -31,7 +31,9 @@ export const executeRequest = async (
       return respond(restrictTo(reader, mergeProcesses(await activity.readLocal())))
     case 'sessions':
     case 'sessions and blockers': {
-      const { snapshots, missing } = await activity.read(about === 'sessions' ? 'sessions' : 'blockers', database)
+      const { snapshots, missing } = await (about === 'sessions'
+        ? activity.read('sessions', database)
+        : activity.read('blockers', database, 'all regions'))
       return respond(restrictTo(reader, mergeProcesses(snapshots)), missing)
     }
     case 'blockers': {

@@ -6,6 +6,9 @@
  * (prediction.ts), when the capture stream shows that it has changed many rows, or at COMMIT if its record conflicts with
  * all writers of a table. Reservations are advisory, and no certification result depends on them.
  *
+ * Only the nodes of the transaction's own region acknowledge a reservation. Secondary regions also obey the primary region's
+ * reservations, but do not drain first, because the transaction does not wait for them.
+ *
  * @module
  */
 import { quoteIdentifier } from '../../../core/quote.ts'
@@ -52,8 +55,9 @@ const open = (host: DatabaseHost): DatabaseHooks => {
   // A full journal rejects the message. The wait for the acknowledgements then times out.
   const send = (message: Message): void =>
     void order.note(encodeMessage({ ...message, database })).catch(() => undefined)
-  const common = { ...host, after: callLater, whenApplied: order.whenApplied, onError }
-  const requests = createRequests({ ...common, send, read: () => order.read })
+  const common = { ...host, after: callLater, whenApplied: order.whenApplied, read: () => order.read, onError }
+  const others = () => host.topology().others.filter(host.topology().isNear)
+  const requests = createRequests({ ...common, others, send })
   const reserved = new ReservedTables({
     ...common,
     // The sessions record the start of a transaction on this clock.
@@ -75,6 +79,8 @@ const open = (host: DatabaseHost): DatabaseHooks => {
     requests,
     reserved,
     owners,
+    remoteWritesSettled: (tables) =>
+      host.remoteWritesSettled(tables.flatMap((one) => schema.familyOf(one)?.hash ?? [])),
     blockersOf: (pid) => inspector.transitiveBlockersOf(pid),
   }
 
@@ -85,7 +91,10 @@ const open = (host: DatabaseHost): DatabaseHooks => {
     if (message?.database !== database) return
     const from = { node: entry.node, incarnation: entry.incarnation }
     if (message.say === 'want') {
-      if (host.listening()) reserved.request({ ...from, number: message.number }, message, position)
+      const { awaits, isNear } = host.topology()
+      const request = { ...message, drain: message.drain && isNear(from.node) }
+      if (host.listening() && awaits(from.node))
+        reserved.request({ ...from, number: message.number }, request, position)
     } else if (message.say === 'over') reserved.release({ ...from, number: message.number }, position)
     else if (message.of.node === node && message.of.incarnation === incarnation)
       requests.handleResponse(entry.node, message.of.number, message.say)

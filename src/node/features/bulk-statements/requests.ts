@@ -5,22 +5,20 @@
  * @module
  */
 import { deferred, type Deferred } from '../../../core/deferred.ts'
-import type { NodeId, Position } from '../../../core/ids.ts'
+import type { NodeId } from '../../../core/ids.ts'
 import { renewMs, Responders, type RespondersOptions, type Unacknowledged } from '../../coordination/reservation.ts'
 import type { Message, Request } from './messages.ts'
 
 export interface RequestsOptions extends RespondersOptions {
   readonly node: NodeId
   readonly send: (message: Message) => void
-  /** Returns the last journal position that this node has read. */
-  readonly read: () => Position
   readonly after: (ms: number, run: () => void) => () => void
 }
 
 export interface OwnRequest {
   readonly number: number
-  /** Resolves when no node is left to wait for. All earlier writes to the tables are at or before the position. */
-  readonly acknowledged: Promise<Position>
+  /** Resolves when no node is left to wait for. This node has then read all their earlier writes to the tables. */
+  readonly acknowledged: Promise<void>
   release(): void
 }
 
@@ -35,7 +33,7 @@ export interface Requests {
 
 interface Active {
   readonly missing: Unacknowledged
-  readonly acknowledged: Deferred<Position>
+  readonly acknowledged: Deferred<void>
   stopRenewing: () => void
 }
 
@@ -50,7 +48,7 @@ export const createRequests = (options: RequestsOptions): Requests => {
       const number = (sent += 1)
       const one: Active = { missing: responders.expected(), acknowledged: deferred(), stopRenewing: () => undefined }
       const renew = (): void => {
-        if (responders.expire(one.missing)) one.acknowledged.resolve(options.read())
+        if (responders.expire(one.missing)) one.acknowledged.resolve()
         options.send({ say: 'want', number, first: first ?? number, ...wanted })
         one.stopRenewing = options.after(renewMs, renew)
       }
@@ -62,7 +60,7 @@ export const createRequests = (options: RequestsOptions): Requests => {
         release() {
           if (!active.delete(number)) return
           one.stopRenewing()
-          one.acknowledged.resolve(options.read())
+          one.acknowledged.resolve()
           options.send({ say: 'over', number })
         },
       }
@@ -70,7 +68,7 @@ export const createRequests = (options: RequestsOptions): Requests => {
     handleResponse(node, number, say) {
       responders.heard(node)
       const one = active.get(number)
-      if (one !== undefined && responders.responded(one.missing, node, say)) one.acknowledged.resolve(options.read())
+      if (one !== undefined && responders.responded(one.missing, node, say)) one.acknowledged.resolve()
     },
     markResponsive: (node) => responders.heard(node),
     close() {

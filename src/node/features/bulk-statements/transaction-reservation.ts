@@ -22,6 +22,9 @@ export interface ReservationServices {
   readonly owners: Map<number, number>
   readonly blockersOf: (pid: number) => Promise<readonly number[]>
   readonly whenApplied: (position: Position) => Promise<void>
+  readonly remoteWritesSettled: (tables: readonly QualifiedName[]) => Promise<void>
+  /** Returns the last journal position that this node has read. */
+  readonly read: () => Position
   readonly now: () => number
   readonly after: (ms: number, run: () => void) => () => void
 }
@@ -87,7 +90,9 @@ export class TransactionReservation {
       this.#sinceMs = now()
       this.#watch()
     }
-    await whenApplied(await request.acknowledged)
+    await request.acknowledged
+    await this.#services.remoteWritesSettled(tables)
+    await whenApplied(this.#services.read())
     if (!this.#held.some((held) => held.request === request)) return
     await reserved.waitFor(this.#pid, reserved.delayingStatement({ pid: this.#pid }, tables))
   }

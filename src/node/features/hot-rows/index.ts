@@ -10,7 +10,7 @@ export const hotRows: Feature = {
       database: host.name,
       id: host.database,
       order: host.order,
-      addresses: host.addresses,
+      addresses: () => host.addresses().filter(({ node }) => host.topology().isInPrimary(node)),
       vouchKey: proxyKeys(host.agentSecret).vouchKey,
       nodeApi: host.nodeApi,
       counts: () => host.submissions.counts,

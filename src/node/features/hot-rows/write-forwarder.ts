@@ -9,6 +9,8 @@
  * 2. If forwarding fails, the statement runs locally, once it is certain that it had no effect. An unresponsive
  *    affinity node delays one statement by at most {@link timeoutMsMax}, and is then avoided for a while.
  * 3. The client sees its own change immediately, because its next read waits until the change is applied.
+ * 4. Affinity nodes are in the primary region. In a secondary region, the client gets its response only when this node has
+ *    the commit, so that the commit survives a failover to that region.
  *
  * @module
  */
@@ -22,7 +24,7 @@ import { backendRules, FrameScanner } from '../../../wire/pgwire/frames.ts'
 import type { InternalTransactions } from '../../coordination/internal-transaction.ts'
 import type { Order } from '../../order/order.ts'
 import type { Counts } from '../../order/outcome-counters.ts'
-import { errorFrame } from '../../session/protocol/errors.ts'
+import { errorFrame, noQuorumError } from '../../session/protocol/errors.ts'
 import { hiddenRoundTrip } from '../../session/backend/channel.ts'
 import type { NodeApi } from '../../contract.ts'
 import type { Core } from '../../session/core.ts'
@@ -47,14 +49,16 @@ const answerMs = 1_000
 const idleMs = 30_000
 /** How long the list of other nodes is cached, in ms. */
 const othersMs = 1_000
+/** The interval at which a waiting statement checks whether its region is cut off, in ms. */
+const cutOffPollMs = 250
 
 export interface WriteForwarderOptions {
   readonly node: number
   readonly database: string
-  /** Returns the current addresses of the other nodes. */
+  /** Returns the current addresses of the other nodes in the primary region. */
   readonly addresses: () => readonly NodeAddress[]
   readonly vouchKey: Buffer
-  readonly nodeApi: Pick<NodeApi, 'applied' | 'catchUp'>
+  readonly nodeApi: Pick<NodeApi, 'applied' | 'whenApplied' | 'catchUp' | 'isSecondary' | 'isCutOff'>
   readonly id: DatabaseId
   readonly order: Pick<Order, 'note' | 'watch'>
   readonly counts: () => Counts
@@ -106,7 +110,8 @@ export class WriteForwarder implements WriteForwarding {
       return undefined
     }
     const affinityNode = this.#affinityNodeOf(table, nowMs)
-    if (affinityNode === undefined || this.#isAway(String(affinityNode))) return undefined
+    if (affinityNode === undefined || this.#isAway(String(affinityNode)) || this.#options.nodeApi.isCutOff)
+      return undefined
     return this.#others.find((other) => other.node === affinityNode)
   }
 
@@ -117,12 +122,13 @@ export class WriteForwarder implements WriteForwarding {
   }
 
   #affinityNodeOf(table: string, nowMs: number): number | undefined {
-    const { node, database, addresses } = this.#options
+    const { node, database, addresses, nodeApi } = this.#options
     if (nowMs - this.#askedMs > othersMs) {
       this.#others = addresses()
       this.#askedMs = nowMs
     }
-    return chooseAffinityNode(`${database}\0${table}`, [node, ...this.#others.map((other) => other.node)])
+    const others = this.#others.map((other) => other.node)
+    return chooseAffinityNode(`${database}\0${table}`, nodeApi.isSecondary ? others : [node, ...others])
   }
 
   async run(
@@ -151,15 +157,31 @@ export class WriteForwarder implements WriteForwarding {
       if (result === 'answered') this.count += 1
       for (const { name } of member.statement.sharedTargets ?? [])
         this.#hot.recordForwarded(name, result === 'answered', this.#options.now())
+      const { position } = connection
       pool.release(connection)
-      return result === 'answered' ? { shared: 'answered', position: connection.position } : undefined
+      if (result === 'refused') return undefined
+      const { nodeApi } = this.#options
+      if (position === undefined || !nodeApi.isSecondary) return { shared: 'answered', position }
+      const applied = await this.#unlessCutOff(nodeApi.whenApplied(position))
+      return applied === 'cut off' ? failAsUnknown(member) : { shared: 'answered', position }
     }
     const isCancelled = result === 'cancelled'
     if (!isCancelled) this.#leave(affinityNode.node)
-    const hasHappened = await this.#resolveOutcome(member, connection, before, running)
+    const hasHappened = await this.#unlessCutOff(this.#resolveOutcome(member, connection, before, running))
+    if (hasHappened === 'cut off') connection.close()
     pool.release(connection)
+    if (hasHappened === 'cut off') return failAsUnknown(member)
     if (hasHappened) return { shared: 'answered', position: connection.position }
     return isCancelled ? { shared: 'cancelled' } : undefined
+  }
+
+  /** Waits for work that needs the journal, unless this node's region is cut off first. */
+  #unlessCutOff<Result>(work: Promise<Result>): Promise<Result | 'cut off'> {
+    let timer: NodeJS.Timeout
+    return new Promise<Result | 'cut off'>((resolve, reject) => {
+      timer = setInterval(() => this.#options.nodeApi.isCutOff && resolve('cut off'), cutOffPollMs).unref()
+      work.then(resolve, reject)
+    }).finally(() => clearInterval(timer))
   }
 
   get #timeoutMs(): number {
@@ -263,6 +285,12 @@ export class WriteForwarder implements WriteForwarding {
     const internal = await this.#transactions().catch(() => undefined)
     await internal?.run('SELECT allwrite.forget_connections($1)', [over]).catch(() => undefined)
   }
+}
+
+const failAsUnknown = (member: BatchedStatement): { readonly shared: 'answered'; readonly position: undefined } => {
+  member.begin()
+  member.fail(errorFrame(noQuorumError()))
+  return { shared: 'answered', position: undefined }
 }
 
 const unknownOutcomeError = (): AllwriteError =>

@@ -29,6 +29,7 @@ const open = (host: DatabaseHost): DatabaseHooks => {
     isWorthIt: (writeset) =>
       (writeset.together === true && sizeOf(writeset) > workerBytesMax) || host.schema.requiresSqlApply(writeset),
     after: callLater,
+    others: () => host.topology().others.filter(host.topology().awaits),
     read: () => order.read,
     note: order.note,
     acquireConnection: () => helpers.acquire(),

@@ -14,6 +14,7 @@
  *    then on and stops requesting. So does a node that could not take a range that it was given. Otherwise, slow nodes
  *    would abandon one range after another.
  * 5. A request waits at most {@link answerMsMax} for an unresponsive node.
+ * 6. A node in a secondary region allocates from its own share without a request, so that the range stays in the primary region.
  *
  * @module
  */
@@ -66,6 +67,7 @@ export interface ActiveRangesOptions extends MailboxOptions {
   /** Reports changes to {@link sequenceTable}, each of which invalidates the cached names. */
   readonly sequences: Pick<KeyChanges, 'at'>
   readonly applied: () => Position
+  readonly isSecondary: () => boolean
   /** Returns monotonic time in ms. */
   readonly now: () => number
   /** Replaces the range of a sequence that has few values left, if that range is exhausted. */
@@ -206,7 +208,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     const rows = await query(readUnprepared, [names], 'sequences_to_prepare')
     await Promise.all(
       rows.map(async ({ name, elsewhere, exhausted }) => {
-        if (elsewhere === 'true') await comes(name ?? '')
+        if (elsewhere === 'true' && !options.isSecondary()) await comes(name ?? '')
         if (exhausted === 'true') await options.replenish(name ?? '')
       }),
     )

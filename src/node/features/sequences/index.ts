@@ -48,12 +48,15 @@ const serve = async (options: ServingHost): Promise<ServingHooks> => {
     ...mail,
     sequences: options.watchTable(sequenceTable),
     applied: () => nodeApi.applied(),
+    isSecondary: () => nodeApi.isSecondary,
     replenish: (name) => leaser.replenish(name),
     onHandover: (name) => unused.countHandover(name),
     onError: (error) => warn(error, 'could not request the active range of a sequence'),
   })
   const unused: UnusedValues = createUnusedValues({
     ...mail,
+    // The alternative to waiting for another region is to fail the statement.
+    others: () => options.topology().others,
     settled: async () => void (await Promise.all([leaser.settled(), activeRanges.settled()])),
     onError: (error) => warn(error, 'could not exchange unused values of a sequence'),
   })

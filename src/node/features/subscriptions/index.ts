@@ -15,6 +15,7 @@ export const subscriptions: Feature = {
       database: host.name,
       connect: () => host.server.connect('subscription', host.name, () => host.onLost()),
       nodeApi: host.openNodeApi,
+      isPrimary: () => host.topology().isPrimary,
       cancel: (pid) => host.inspector.cancel(pid),
     })
     host.onClose(() => running.close())

@@ -1,5 +1,5 @@
 /**
- * Manages the subscriptions of one database on this node (ADR 41). Every node starts a runner for each enabled
+ * Manages the subscriptions of one database on this node (ADR 41). Every node of the primary region starts a runner for each enabled
  * subscription, and the publisher's slot admits one of them. This module also performs the publisher-side part of
  * subscription commands.
  *
@@ -42,6 +42,8 @@ export interface SubscriptionsOptions {
   readonly nodeApi: () => Promise<NodeApi>
   readonly cancel: (pid: number) => Promise<void>
   readonly catalogState: () => number
+  /** Returns true if this node is in the primary region. */
+  readonly isPrimary: () => boolean
   readonly log: { info(fields: object, message: string): void; warn(fields: object, message: string): void }
 }
 
@@ -171,7 +173,7 @@ export const createSubscriptions = (options: SubscriptionsOptions): Subscription
     for (const { facts: text } of await query(listSql)) {
       if (text == null) continue
       const facts = JSON.parse(text) as SubscriptionFacts
-      if (facts.enabled && facts.slot !== null) wanted.set(facts.id, facts)
+      if (facts.enabled && facts.slot !== null && options.isPrimary()) wanted.set(facts.id, facts)
     }
     for (const [id, { by, stop }] of running) {
       const facts = wanted.get(id)

@@ -20,6 +20,8 @@ export const tableLocks: Feature = {
     const locks = createTableLocks({
       ...host,
       after: callLater,
+      others: () => host.topology().others.filter(host.topology().awaits),
+      isAwaitedBy: (origin) => host.topology().isAwaitedBy(origin),
       // A database that has had no client has no readers to wait for.
       acquireHelper: () => (host.submissions() === undefined ? Promise.resolve(undefined) : helpers.acquire()),
       releaseHelper: (helper) => helpers.release(helper),

@@ -119,6 +119,7 @@ const startNode = (cluster: Cluster, node: NodeId): Node => {
     node,
     incarnation: incarnation(1),
     database: firstDatabase,
+    isAwaitedBy: () => true,
     others: () => [1, 2, 3].filter((other) => other !== node).map(nodeId),
     now: () => 0,
     after(ms, run) {

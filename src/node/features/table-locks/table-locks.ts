@@ -4,7 +4,8 @@
  * wait for it.
  *
  * The mechanism is advisory, and no certification result depends on it. If a node did not lock a table in time, the
- * table's users there are rolled back when the record is applied.
+ * table's users there are rolled back when the record is applied. This is always the case in a secondary region, unless
+ * the DDL ran in that region.
  *
  * - Once the statement has its local locks, it makes an upcall (schema.sql). The agent sends an advisory message to the
  *   other nodes, and responds when all have acknowledged (lock-requests.ts).
@@ -54,6 +55,8 @@ export interface TableLocksOptions
   readonly database: DatabaseId
   /** Whether the node is serving and its server responds. */
   readonly listening: () => boolean
+  /** Whether a node waits for this one. Other requests are ignored, and the record rolls back the table's users here. */
+  readonly isAwaitedBy: (origin: NodeId) => boolean
   readonly note: (bytes: Uint8Array) => Promise<Position>
   /** Returns the backends that block this backend. */
   readonly blockersOf: (pid: number) => Promise<readonly number[]>
@@ -197,7 +200,7 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
       if (message.say === 'want') requests.seen(locker, at)
       abortLaterRequests()
     } else if (message.say === 'want') {
-      if (!options.listening()) return
+      if (!options.listening() || !options.isAwaitedBy(from)) return
       remoteLocks.handleRequest(message, at)
       abortLaterRequests()
       poller.start()

@@ -21,7 +21,12 @@ export const transactionIds: Feature = {
   },
   async serve(host) {
     const leases = host.leases('transaction ids', lowWaterMarkTable)
-    const terms = createTransactionTerms({ ...leases, settled: host.conditionsSettled, now: host.now })
+    const terms = createTransactionTerms({
+      ...leases,
+      settled: host.conditionsSettled,
+      isSecondary: () => host.nodeApi.isSecondary,
+      now: host.now,
+    })
     host.onClose(() => terms.close())
     await terms.begin()
     return { upcalls: () => [terms.enter()] }

@@ -83,6 +83,10 @@ BEGIN
     EXIT WHEN has_asked AND id BETWEEN first_id AND last_id AND id >> 32 = last_id >> 32
       AND EXISTS (SELECT FROM allwrite.transaction_floor f WHERE f.node = (SELECT n.node FROM allwrite.node n) AND f.floor IS NOT NULL);
     EXIT WHEN allwrite.ask_agent('transaction ' || id);
+    IF (SELECT l.last_value FROM allwrite.drawing_last l) = 1 THEN
+      RAISE EXCEPTION 'could not allocate a transaction ID due to concurrent allocation on other nodes' USING ERRCODE = '40001',
+        HINT = 'Retry the transaction. In a secondary region, use the pinned endpoint for transactions that read their own ID.';
+    END IF;
   END LOOP;
   -- A read-only transaction has no effects that a snapshot could see.
   IF current_setting('transaction_read_only') = 'off' THEN

@@ -11,6 +11,8 @@
  * 4. A node with a floor writes a heartbeat at least once a second. If it becomes unresponsive, the other nodes expire
  *    its floor. Transactions with IDs that it allocates anyway do not commit, because their records depend on a key
  *    that the expiry changes.
+ * 5. All nodes compete for the next term, and a node in a secondary region loses for as long as a nearer one keeps taking
+ *    terms. A node that loses repeatedly fails the waiting statements with 40001, keeps its open IDs, and backs off.
  *
  * Failure cases: a lost connection stops the agent. On its next start, it clears the floor before it admits clients.
  *
@@ -47,6 +49,13 @@ const pollMsMax = 50
  */
 const missedPollsMax = 2
 
+/** The number of attempts to take a term in a secondary region, where each takes a round trip to the primary. */
+const secondaryAttemptsMax = 8
+/** The pause after a term could not be taken, in ms. */
+const backoffMs = 100
+/** The bounds with which a backend fails instead of asking again (schema.sql). They contain no ID. */
+const refusedBounds = [0, 1]
+
 const takeSql = 'SELECT allwrite.publish_term($1, $2, $3, $4)::text AS term'
 const allocateInSql = `SELECT allwrite.raw_setval('allwrite.drawing', $1, true)::text, allwrite.raw_setval('allwrite.drawing_last', $2, true)::text`
 const allocatedSql = 'SELECT last_value::text AS term FROM allwrite.drawn'
@@ -63,6 +72,7 @@ const hadFloorSql = `SELECT FROM ${lowWaterMarkTable} WHERE node = $1 AND floor 
 export interface TransactionTermsOptions extends LeaseServices {
   /** Resolves when the journal has decided all that this node's sessions have submitted under a condition. */
   readonly settled: () => Promise<unknown>
+  readonly isSecondary: () => boolean
   /** Monotonic, ms. */
   readonly now: () => number
 }
@@ -104,17 +114,23 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
    * Takes a new term, and publishes the node's open IDs.
    * @param hasFloor true if this node has published open IDs, and relies on them
    * @param plan the IDs of the new term; undefined if none are allocated in it
-   * @returns the term, or 0 if the floor has been expired
+   * @returns the term, 0 if the floor has been expired, or undefined if other nodes kept taking the term first
    */
-  const publish = async (hasFloor: boolean, plan?: TermPlan): Promise<bigint> => {
+  const publish = async (hasFloor: boolean, plan?: TermPlan): Promise<bigint | undefined> => {
     const { internal } = await open()
     const planned = formatRanges(plan ? rangesOfPlan(plan) : [])
-    const [row] = await internal.run(takeSql, [node, hasFloor, formatRanges(ids.ranges), planned])
-    return BigInt(Number(row?.['term'] ?? 0))
+    const values = [node, hasFloor, formatRanges(ids.ranges), planned]
+    try {
+      const [row] = await internal.run(takeSql, values, options.isSecondary() ? secondaryAttemptsMax : undefined)
+      return BigInt(Number(row?.['term'] ?? 0))
+    } catch (error) {
+      if (error instanceof AllwriteError && error.code === 'conflict') return undefined
+      throw error
+    }
   }
 
-  const stopAllocating = async (): Promise<void> => {
-    await query(allocateInSql, [0, 0])
+  const stopAllocating = async (bounds = [0, 0]): Promise<void> => {
+    await query(allocateInSql, bounds)
     term = 0n
     ids.close()
   }
@@ -129,6 +145,13 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
     )
     for (const upcall of asking) upcall.answer(false)
     asking.clear()
+  }
+
+  const refuseAndBackOff = async (): Promise<void> => {
+    await stopAllocating(refusedBounds)
+    for (const upcall of asking) upcall.answer(false)
+    asking.clear()
+    await new Promise<void>((resolve) => options.after(backoffMs, resolve))
   }
 
   const isNeeded = async (): Promise<boolean> =>
@@ -161,6 +184,13 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
       if (plan || formatRanges(ids.ranges) !== published) {
         published = formatRanges(ids.ranges)
         const next = await publish(hasFloor, plan)
+        if (next === undefined) {
+          await refuseAndBackOff()
+          // Without heartbeats, the other nodes expire a floor that this node cannot clear.
+          if (formatRanges(ids.ranges) === formatRanges([])) break
+          published = ''
+          continue
+        }
         if (next === 0n || (!plan && published === formatRanges([]))) break
         hasFloor = true
         publishedAt = now()

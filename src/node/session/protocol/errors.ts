@@ -21,10 +21,15 @@ export function conflictError(conflict: Conflict, committed = 0): AllwriteError 
   const transactions = committed === 1 ? 'transaction is' : `${committed} transactions are`
   return new AllwriteError('conflict', 'could not serialize access due to concurrent update on another node', {
     detail: conflictDetail(conflict) + (committed === 0 ? '' : ` The first ${transactions} committed.`),
-    hint: committed === 0 ? 'Retry the transaction.' : 'Run only the remaining transactions.',
+    hint: (committed === 0 ? 'Retry the transaction.' : 'Run only the remaining transactions.') + regionHint(conflict),
     about: splitTableName(conflict.table),
   })
 }
+
+const regionHint = ({ acrossRegions, table }: Conflict): string =>
+  acrossRegions === true && table !== 'schema'
+    ? ' This node is in a secondary region. If other regions change these rows often, write them through the pinned endpoint.'
+    : ''
 
 function conflictDetail(conflict: Conflict): string {
   if (conflict.reason === 'too_old') return 'The transaction is older than the certification window.'
@@ -101,6 +106,13 @@ export const noQuorumError = (): AllwriteError =>
     detail:
       'This machine cannot reach a majority of the cluster. The transaction will commit either on all nodes or on none.',
     hint: 'Connect to another machine and check whether its changes are present.',
+  })
+
+/** Returns the error for a read that must see all commits while its region cannot reach the journal. */
+export const cutOffError = (): AllwriteError =>
+  new AllwriteError('conflict', 'this node cannot catch up with the cluster', {
+    detail: `Its region cannot reach the primary region. Either allwrite.consistency is 'cluster', or the node was paused.`,
+    hint: `Connect to the primary region, or set allwrite.consistency to 'session' to read data that may be stale.`,
   })
 
 /** Returns the error for a transaction whose writes are not visible to logical decoding (RULES 5). */

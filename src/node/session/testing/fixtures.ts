@@ -260,6 +260,9 @@ export class FakeNodeApi implements NodeApi {
   }
 
   paused = false
+  isSecondary = false
+  isCutOff = false
+  remoteWritesSettled = (): Promise<void> => Promise.resolve()
   /** Resolves immediately by default. */
   catchUp: (signal: AbortSignal) => Promise<void> = () => Promise.resolve()
 
@@ -369,6 +372,9 @@ export async function connectThroughSession(
         get paused() {
           return options.nodeApi.paused
         },
+        isSecondary: false,
+        isCutOff: false,
+        remoteWritesSettled: () => Promise.resolve(),
         walPassed: () => options.nodeApi.walPassed(),
         captureNonce: () => options.nodeApi.captureNonce(),
         countRetry: () => undefined,

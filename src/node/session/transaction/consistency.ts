@@ -20,6 +20,7 @@ import { hiddenRoundTrip } from '../backend/channel.ts'
 import { consistencyName } from '../../statement/settings/allwrite-settings.ts'
 import type { Core } from '../core.ts'
 import { errorOf } from './non-transactional-steps.ts'
+import { cutOffError } from '../protocol/errors.ts'
 import { reportPosition } from '../protocol/pool-reports.ts'
 import type { Position } from '../../../core/ids.ts'
 
@@ -82,7 +83,11 @@ export class Consistency {
     const { nodeApi } = core.options
     const least = this.#least
     this.#least = undefined
-    if (this.#level === 'cluster' || nodeApi.paused) return this.#wait((signal) => nodeApi.catchUp(signal))
+    if (this.#level === 'cluster' || nodeApi.paused) {
+      if (!nodeApi.isCutOff) return this.#wait((signal) => nodeApi.catchUp(signal))
+      core.failure = cutOffError()
+      return
+    }
     if (least === undefined || least <= nodeApi.applied()) return
     await this.#wait(async (signal) => {
       // Report the position actually reached, so that the pool requests its own again.

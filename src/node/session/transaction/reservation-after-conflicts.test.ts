@@ -18,7 +18,7 @@ const lostBy = (table: string): Conflict => ({
 })
 
 /** Creates a fake node that grants reservations if `gives`, and logs the requests. */
-const setUp = (gives = true) => {
+const setUp = (gives = true, isSecondary = false) => {
   const log: string[] = []
   const state = { over: false, spent: false }
   const reservation: TableReservation = {
@@ -32,6 +32,7 @@ const setUp = (gives = true) => {
     release: () => void log.push('release'),
   }
   const nodeApi = {
+    isSecondary,
     reserveTables: (tables: ReadonlySet<string>) => {
       log.push(`take ${[...tables].join()}`)
       state.over = false
@@ -92,4 +93,13 @@ test('a row change requests a reservation later than DDL, a long one immediately
   equal(await long.lose('', { ...short, triedMs: longAttemptMs }), false)
   equal(await long.lose('b', { ...short, triedMs: longAttemptMs }), true)
   deepEqual(long.log, ['take b'])
+})
+
+test('a secondary region reserves tables for DDL, but never for a row change', async () => {
+  const { lose, log } = setUp(true, true)
+  for (let i = 0; i < 50; i++) equal(await lose('a', { schemaChange: false, triedMs: 60_000 }), false)
+  deepEqual(log, [])
+  const ddl = setUp(true, true)
+  await ddl.loseOften('a')
+  equal(await ddl.lose('a'), true)
 })

@@ -61,6 +61,8 @@ export class StatementReservation {
       return false
     // An empty set would reserve all tables, which is excessive for a row change.
     if (!schemaChange && this.#tables.size === 0) return false
+    // The primary region's writers never wait for a row change in a secondary region.
+    if (!schemaChange && this.#nodeApi.isSecondary) return false
     if (this.#reservation?.over === false) {
       if (isNew) this.#reservation.widen(this.#tables)
       return true

@@ -132,6 +132,7 @@ export class TransactionReservation {
       else await this.#take(cancel.signal)
       if (!this.#reservation) return cancel.signal.aborted
       const drainMs = Math.min(drainMsMax, Math.max(drainMsMin, performance.now() - start))
+      await nodeApi.remoteWritesSettled(more)
       await delay(drainMs, undefined, { signal: cancel.signal })
       await nodeApi.catchUp(cancel.signal)
     } catch (thrown) {

@@ -45,8 +45,12 @@ const ofOthers = /^(?:23503|23505|23P01|3F000|42P01|42P06|42P07|42701|42703|4270
  */
 export const mayBeStaleReadError = ({ sqlState }: ErrorFields): boolean => ofOthers.test(sqlState)
 
-/** Waits until everything committed on any node is applied, for at most one second. */
-export async function catchUpBriefly(nodeApi: Pick<NodeApi, 'catchUp'>, signal?: AbortSignal): Promise<void> {
+/** Waits until everything committed on any node is applied, for at most one second. A region that is cut off does not wait. */
+export async function catchUpBriefly(
+  nodeApi: Pick<NodeApi, 'catchUp' | 'isCutOff'>,
+  signal?: AbortSignal,
+): Promise<void> {
+  if (nodeApi.isCutOff) return
   using limit = timeLimit(signal ?? new AbortController().signal, caughtUpMsMax)
   await nodeApi.catchUp(limit.signal).catch(() => undefined)
 }
