@@ -120,6 +120,30 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has no quorum and cannot commit'
 
+      - alert: AllwriteRegionLagging
+        expr: max by (job, cluster, region) (allwrite_region_lag_seconds) > 30
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: Region {{ $labels.region }} is {{ $value | humanizeDuration }} behind
+          description: Its readers see old data, and a failover to it would lose the later commits.
+
+      - alert: AllwriteRegionUnreachable
+        expr: allwrite_region_contact_age_seconds > 15
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }} has had no contact with region {{ $labels.region }} for {{ $value | humanizeDuration }}'
+          description: 'A secondary region cannot commit without the primary. "allwrite status" shows the role of each region.'
+
+      - alert: AllwriteRpoBlocked
+        expr: allwrite_rpo_blocked == 1
+        for: 10s
+        labels: { severity: critical }
+        annotations:
+          summary: Commits are waiting because no secondary region is within the RPO bound
+          description: 'Restore a secondary region, or run "allwrite region rpo off".'
+
       - alert: AllwriteCertificateExpiring
         expr: allwrite_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 10m

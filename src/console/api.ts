@@ -105,6 +105,8 @@ export interface Overview {
   readonly endpoints: readonly EndpointInfo[]
   /** A single-machine cluster has one entry. */
   readonly machines: readonly MachineInfo[]
+  /** Present only if the cluster has several regions. */
+  readonly regions?: readonly RegionInfo[]
   readonly nodes: readonly NodeInfo[]
   readonly journal: JournalInfo
   readonly databases: readonly string[]
@@ -132,10 +134,23 @@ export interface EndpointInfo {
   readonly connections: readonly { readonly node: string; readonly count: number }[]
 }
 
+export interface RegionInfo {
+  readonly name: string
+  readonly role: 'primary' | 'secondary'
+  /** The age of the oldest journal entry that the region lacks, or null if it is unknown. */
+  readonly lagMs: number | null
+  /** The time since the last report from the region, or null if none has arrived. */
+  readonly contactAgeMs: number | null
+  /** True if commits are waiting because of the RPO bound. */
+  readonly rpoBlocked: boolean
+}
+
 export interface MachineInfo {
   readonly id: string
   readonly address: string
   readonly zone: string | null
+  /** Present only if the cluster has several regions. */
+  readonly region?: string
   readonly state: 'up' | 'away' | 'leaving'
   /** True for the machine that serves this console. */
   readonly isLocal: boolean

@@ -14,6 +14,7 @@ import type {
   NodeInfo,
   Overview,
   Point,
+  RegionInfo,
   Timeline,
 } from '../api.ts'
 
@@ -44,6 +45,7 @@ export interface ClusterSnapshot {
   readonly dir: string
   readonly endpoints: readonly EndpointInfo[]
   readonly machines: readonly MachineSnapshot[]
+  readonly regions?: readonly RegionInfo[]
   readonly nodes: readonly NodeSnapshot[]
   readonly journal: JournalInfo
   readonly quorumWarnings: readonly string[]

@@ -6,7 +6,7 @@
 import { Option } from 'commander'
 import { parseEndpoint, type EndpointSpec } from '../../proxy/endpoint-spec.ts'
 import { validatePoolSettings, type PoolSettings } from '../../proxy/pool/settings.ts'
-import { parseLag, parsePoolSettings } from '../config/options.ts'
+import { parseLag, parsePoolSettings, parseReaderStale } from '../config/options.ts'
 import { checkedOption } from './option.ts'
 
 /** `--endpoint`, which may be repeated. */
@@ -21,6 +21,14 @@ export const readerLagOption = (): Option =>
     'maximum replication lag, in journal entries, of a node that serves a reader endpoint',
     'ALLWRITE_READER_LAG',
     parseLag,
+  )
+
+export const readerStaleOption = (): Option =>
+  checkedOption(
+    '--reader-stale <time>',
+    'close reader endpoints if their data is older than this, such as 30s (default: no limit)',
+    'ALLWRITE_READER_STALE',
+    parseReaderStale,
   )
 
 export const poolOption = (): Option =>

@@ -24,7 +24,15 @@ import {
 } from '../config/options.ts'
 import { withConfigFile } from './config-file.ts'
 import { checkedOption, dataOption } from './option.ts'
-import { endpointOption, endpointsOf, readerLagOption, noPoolOption, poolOf, poolOption } from './endpoint-options.ts'
+import {
+  endpointOption,
+  endpointsOf,
+  readerLagOption,
+  readerStaleOption,
+  noPoolOption,
+  poolOf,
+  poolOption,
+} from './endpoint-options.ts'
 
 export const withRunOptions = (command: Command): Command =>
   withConfigFile(command)
@@ -167,6 +175,7 @@ export const withRunOptions = (command: Command): Command =>
     )
     .addOption(endpointOption())
     .addOption(readerLagOption())
+    .addOption(readerStaleOption())
     .addOption(poolOption())
     .addOption(noPoolOption())
     .addOption(
@@ -224,6 +233,7 @@ export function readRunOptions(fields: Readonly<Record<string, unknown>>): UpOpt
     logFormat: parseLogFormat(text('logFormat') ?? defaults.logFormat),
     endpoints: endpointsOf(fields['endpoint']),
     readerLag: number('readerLag'),
+    readerStaleMs: number('readerStale'),
     pool: poolOf(fields['pool']),
     name: text('name') ?? undefined,
     backupTo: backupTo === undefined || backupTo.startsWith('s3://') ? backupTo : resolve(backupTo),

@@ -32,7 +32,7 @@ export async function runProxy(fields: Readonly<Record<string, unknown>>): Promi
       hint: 'Specify at least one of --port, --reader-port, --pinned-port and --endpoint.',
     })
   }
-  const { readerLag, httpPort } = fields
+  const { readerLag, readerStale, httpPort } = fields
   const stop = signalled()
   await using proxy = await startProxy({
     host: listenHost,
@@ -41,6 +41,7 @@ export async function runProxy(fields: Readonly<Record<string, unknown>>): Promi
     endpoints,
     ...pooling(fields),
     ...(typeof readerLag === 'number' ? { lagMax: readerLag } : {}),
+    ...(typeof readerStale === 'number' ? { staleMsMax: readerStale } : {}),
     log: (message) => void process.stderr.write(`· ${message}\n`),
   })
   process.on('SIGHUP', () => {

@@ -54,6 +54,8 @@ export interface UpOptions {
   readonly endpoints: readonly EndpointSpec[]
   /** The maximum lag of a node that a reader endpoint uses, in journal entries. If undefined, the default applies. */
   readonly readerLag: number | undefined
+  /** The maximum age of a reader endpoint's data, in ms. */
+  readonly readerStaleMs?: number | undefined
   /** The pool settings for all endpoints except those of kind `any`. If undefined, the endpoints are pass-through. */
   readonly pool: Partial<PoolSettings> | undefined
   /** The cluster's identifier in the RDS API. */
@@ -162,6 +164,12 @@ export function parseZone(text: string): string {
 
 export function parseRegion(text: string): string {
   return /^\w[\w.-]{0,63}$/.test(text) ? text : refuse(`region: "${text}"`, 'a name of letters, digits and . _ -')
+}
+
+/** Parses `--reader-stale`. Nodes report their positions every 250 ms, so a lower limit would reject current data. */
+export function parseReaderStale(text: string): number {
+  const ms = parseDuration(text)
+  return ms >= 1_000 ? ms : refuse(`staleness limit: "${text}"`, 'a time of at least 1s')
 }
 
 /** Parses a number of journal entries. */

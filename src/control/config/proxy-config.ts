@@ -24,7 +24,7 @@ const kinds = ['cluster', 'reader', 'pinned', 'any'] as const
 /** Builds the configuration with the standard endpoints and the user's custom ones. */
 export function proxyConfig(
   cluster: Pick<ClusterDir, 'dir' | 'file' | 'secrets'>,
-  options: Pick<UpOptions, 'endpoints' | 'listen' | 'readerLag' | 'pool' | 'tlsCert' | 'tlsKey'>,
+  options: Pick<UpOptions, 'endpoints' | 'listen' | 'readerLag' | 'readerStaleMs' | 'pool' | 'tlsCert' | 'tlsKey'>,
   runtime?: RuntimeConfig,
 ): ProxyConfig {
   const ports = endpointPorts(cluster.file.basePort)
@@ -40,6 +40,7 @@ export function proxyConfig(
       ...options.endpoints,
     ],
     ...(options.readerLag === undefined ? {} : { lagMax: options.readerLag }),
+    ...(options.readerStaleMs === undefined ? {} : { staleMsMax: options.readerStaleMs }),
     ...(pooling && { pooling }),
     ...(runtime && { runtime }),
   }
@@ -93,7 +94,7 @@ function readPooling(value: unknown, path: string): Pooling {
 
 /** @throws AllwriteError configuration, naming the file */
 export function readProxyConfig(path: string): ProxyConfig {
-  const { host, api, token, endpoints, lagMax, pooling, runtime } = readJson(path) ?? {}
+  const { host, api, token, endpoints, lagMax, staleMsMax, pooling, runtime } = readJson(path) ?? {}
   if (typeof host !== 'string' || typeof api !== 'string' || !Array.isArray(endpoints)) {
     throw new AllwriteError('configuration', `"${path}" is not a valid proxy configuration file`)
   }
@@ -103,6 +104,7 @@ export function readProxyConfig(path: string): ProxyConfig {
     ...(typeof token === 'string' && { token }),
     endpoints: endpoints.map((endpoint: unknown) => readEndpoint(endpoint, path)),
     ...(typeof lagMax === 'number' ? { lagMax } : {}),
+    ...(typeof staleMsMax === 'number' ? { staleMsMax } : {}),
     ...(pooling === undefined ? {} : { pooling: readPooling(pooling, path) }),
     ...(runtime === undefined ? {} : { runtime: readRuntimeConfig(fieldsOf(runtime), path) }),
   }

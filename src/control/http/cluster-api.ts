@@ -7,6 +7,7 @@
  *     GET  /watch                     proxy/view.ts: a line of JSON on each change, and every 250 ms
  *     GET  /, /primary … /liveness    health.ts: 200 if at least one node passes the check
  *     GET  /nodes/n1/primary …        health.ts: one node, as the supervisor sees it
+ *     GET  /region/primary            200 if this machine is in the primary region and that region has a ready node
  *     POST /nodes/n1/drain, /nodes/n1/undrain, /pause, /resume
  *     POST / with a form              the RDS API (rds/index.ts)
  *     /console/…                      the web console (console/api.ts)
@@ -19,7 +20,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import { parseNodeName } from '../../core/ids.ts'
 import type { TlsSource } from '../../login/tls.ts'
 import type { ClusterView } from '../../proxy/index.ts'
-import { healthCode } from './health.ts'
+import { healthCode, isReady } from './health.ts'
 import { checkReadAccess, transportOf } from './http-access.ts'
 import { sendJson, deny, isReadRequest, send, serveWriteRequest, targetOf } from './http.ts'
 import { metricsType } from './metrics.ts'
@@ -121,6 +122,13 @@ function poll(request: IncomingMessage, response: ServerResponse, options: Clust
   if (path === '/metrics') return send(response, 200, metricsType, options.metrics())
   const status = options.status()
   if (path === '/status') return sendJson(response, 200, withoutSecrets(status))
+  if (path === '/region/primary') {
+    const { state, region, regions, nodes } = status
+    const role = regions?.find(({ name }) => name === region)?.role ?? 'primary'
+    // A primary region that has fenced itself, or has lost its quorum, has no ready node.
+    const isServing = state === 'up' && nodes.some((node) => node.region === region && isReady(node))
+    return sendJson(response, role === 'primary' && isServing ? 200 : 503, { state, region, role })
+  }
   const [, name, rest] = /^\/nodes\/([^/]+)(\/.*)?$/.exec(path) ?? []
   const nodes = name === undefined ? status.nodes : status.nodes.filter(({ id }) => id === name)
   const codes = nodes.map((node) => healthCode(name === undefined ? path : (rest ?? '/'), query, node))

@@ -56,3 +56,26 @@ test('unresponsive or partitioned nodes are chosen only if no better node exists
   deepEqual(view('isolated', 'silent', 'down'), [[2], false])
   deepEqual(view('isolated', 'down', 'isolated'), [[1, 3], true])
 })
+
+test('lag and isolation are judged within each region', () => {
+  const slot = (id: number, state: string, position: number) =>
+    ({ id, state, draining: false, word: { position, journalPosition: position, counts: [] } }) as unknown as NodeReport
+  const regions = { own: 'eu', primary: 'us', regionOfNode: (id: number) => (id === 1 ? 'us' : 'eu') }
+  const view = clusterView([slot(1, 'silent', 900), slot(2, 'isolated', 100), slot(3, 'isolated', 90)], {
+    basePort: 1,
+    pin: emptyView.pin,
+    paused: false,
+    tls: false,
+    regions,
+    staleMsOf: (position) => 1_000 - position,
+  })
+  const { isolated, nodes } = parseView(JSON.stringify(view))
+  equal(isolated, true)
+  deepEqual(
+    nodes.slice(1).map(({ serving, lag, staleMs }) => [serving, lag, staleMs]),
+    [
+      [true, 0, 900],
+      [true, 10, 910],
+    ],
+  )
+})

@@ -12,34 +12,50 @@ import type { NodeState } from '../status.ts'
 interface ViewOptions extends Omit<ClusterView, 'nodes' | 'conflicts' | 'isolated' | 'region' | 'primaryRegion'> {
   readonly basePort: number
   readonly regions?: Pick<Regions, 'own' | 'primary' | 'regionOfNode'>
+  /** Returns the age of the data at a position, in ms. */
+  readonly staleMsOf?: (position: number) => number | undefined
 }
 
-export function clusterView(slots: readonly NodeReport[], { basePort, regions, ...rest }: ViewOptions): ClusterView {
-  const states = slots.map((slot) => ({ slot, state: slot.state }))
-  const journalPosition = lastPosition(slots)
-  // If an overloaded machine makes all nodes unresponsive, a node that might respond is better than none.
+export function clusterView(
+  slots: readonly NodeReport[],
+  { basePort, regions, staleMsOf, ...rest }: ViewOptions,
+): ClusterView {
+  const nodes = slots.map((slot) => ({ slot, state: slot.state, region: regions?.regionOfNode(slot.id) }))
+  const nodesIn = (region: string | undefined) => nodes.filter((node) => node.region === region)
+  // If an overloaded machine makes all nodes of a region unresponsive, a node that might respond is better than none.
   const orders: readonly NodeState[] = ['serving', 'silent', 'isolated']
-  const chosen = orders.find((order) => states.some(({ slot, state }) => state === order && !slot.draining))
+  const servingStateIn = (region: string | undefined): NodeState | undefined =>
+    orders.find((order) => nodesIn(region).some(({ slot, state }) => state === order && !slot.draining))
+  // A secondary region lags as a whole, and no choice among its nodes can change that.
+  const endIn = (region: string | undefined): number =>
+    region === regions?.primary
+      ? lastPosition(slots)
+      : Math.max(0, ...nodesIn(region).map(({ slot, state }) => (isAlive(state) ? (slot.word?.position ?? 0) : 0)))
   return {
     ...rest,
     ...(regions && { region: regions.own, primaryRegion: regions.primary }),
     conflicts: conflictsOf(slots),
-    isolated: chosen === 'isolated',
-    nodes: states.map(({ slot, state }) => ({
-      id: slot.id,
-      host: listenHost,
-      port: nodePort(basePort, slot.id),
-      far: slot.isFar,
-      ...(regions && { region: regions.regionOfNode(slot.id) }),
-      state,
-      serving: state === chosen,
-      alive: isAlive(state),
-      draining: slot.draining,
-      lag: Math.max(journalPosition - (slot.word?.position ?? 0), 0),
-      sessions: slot.word?.sessions ?? 0,
-      pooled: slot.word?.pooled ?? 0,
-      pinnedSessions: slot.word?.pinnedSessions ?? 0,
-    })),
+    isolated: servingStateIn(regions?.own) === 'isolated',
+    nodes: nodes.map(({ slot, state, region }) => {
+      const position = slot.word?.position ?? 0
+      const staleMs = staleMsOf?.(position)
+      return {
+        id: slot.id,
+        host: listenHost,
+        port: nodePort(basePort, slot.id),
+        far: slot.isFar,
+        ...(region !== undefined && { region }),
+        state,
+        serving: state === servingStateIn(region),
+        alive: isAlive(state),
+        draining: slot.draining,
+        lag: Math.max(endIn(region) - position, 0),
+        ...(staleMs !== undefined && { staleMs }),
+        sessions: slot.word?.sessions ?? 0,
+        pooled: slot.word?.pooled ?? 0,
+        pinnedSessions: slot.word?.pinnedSessions ?? 0,
+      }
+    }),
   }
 }
 

@@ -9,6 +9,7 @@ import { voterCountFor } from '../../etcd/membership-plan.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
 import { isReady } from './health.ts'
 import type { DatabaseCounts } from '../ipc/messages.ts'
+import type { RegionStatus } from '../regions/index.ts'
 import type { MachineStatus, NodeState } from '../status.ts'
 
 export const metricsType = 'text/plain; version=0.0.4; charset=utf-8'
@@ -202,6 +203,58 @@ export function quorumMetrics(machines: readonly MachineStatus[]): string {
       'allwrite_votes_expected',
       'Voting etcd members that the cluster should have.',
       hasOwnEtcd ? expected : undefined,
+    ),
+  ].join('')
+}
+
+/** Formats the metrics of the regions, as this machine sees them. A value that is unknown is omitted. */
+export function regionMetrics(regions: readonly RegionStatus[]): string {
+  const each = (value: (region: RegionStatus) => number | null, unit = 1): Sample[] =>
+    regions.flatMap((region): Sample[] => {
+      const known = value(region)
+      return known === null ? [] : [[{ region: region.name }, known / unit]]
+    })
+  return [
+    family(
+      'allwrite_region_primary',
+      'gauge',
+      'Whether the region is the primary region.',
+      each(({ role }) => flag(role === 'primary')),
+    ),
+    family(
+      'allwrite_region_epoch',
+      'gauge',
+      'Newest epoch that the region is known to be in.',
+      each(({ epoch }) => epoch),
+    ),
+    family(
+      'allwrite_region_position',
+      'gauge',
+      'Last journal position that the region has on disk.',
+      each(({ position }) => position),
+    ),
+    family(
+      'allwrite_region_lag_seconds',
+      'gauge',
+      'Age of the oldest journal entry that the region lacks.',
+      each(({ lagMs }) => lagMs, 1000),
+    ),
+    family(
+      'allwrite_region_contact_age_seconds',
+      'gauge',
+      'Time since the last report from the region.',
+      each(({ contactAgeMs }) => contactAgeMs, 1000),
+    ),
+    family(
+      'allwrite_region_received_bytes_total',
+      'counter',
+      'Journal bytes that the region has received from other regions.',
+      each(({ receivedBytes }) => receivedBytes),
+    ),
+    gauge(
+      'allwrite_rpo_blocked',
+      'Whether commits are waiting because of the RPO bound.',
+      regions.length === 0 ? undefined : flag(regions.some(({ rpoBlocked }) => rpoBlocked)),
     ),
   ].join('')
 }

@@ -7,7 +7,7 @@ import { writeBackupState } from '../../backup/backup-state.ts'
 import { makeAuthority } from '../../trust/certificates.ts'
 import { sampleMachine } from './machine-sample.ts'
 import { issueMachineCertificate } from '../machines/credentials.ts'
-import { clusterMetrics, machineMetrics, nodeMetrics, proxyMetrics, quorumMetrics } from './metrics.ts'
+import { clusterMetrics, machineMetrics, nodeMetrics, proxyMetrics, quorumMetrics, regionMetrics } from './metrics.ts'
 import type { MachineStatus } from '../status.ts'
 
 test('the dashboard and the alert rules name only metrics that exist', () => {
@@ -15,6 +15,7 @@ test('the dashboard and the alert rules name only metrics that exist', () => {
     clusterMetrics({ journalPosition: 0, paused: false, pinned: { epoch: 0, node: 0 } }),
     machineMetrics({ certificates: [] }),
     quorumMetrics([]),
+    regionMetrics([]),
     nodeMetrics([]),
     proxyMetrics({ endpoints: [], pinnedMoves: 0, pin: { epoch: 0, node: 0 } }),
   ].join('')
@@ -78,4 +79,22 @@ test('a voting member counts as unavailable if it is down, was dropped, or has n
   deepEqual(votesOf(voter, other, other), [1, 3])
   deepEqual(votesOf({ etcd: 'down' }, { etcd: 'down' }, { etcd: 'down' }), [0, 3])
   deepEqual(votesOf({}, {}, {}), [undefined, undefined])
+})
+
+test('region metrics are in seconds, and omit what is unknown', () => {
+  const region = { epoch: 2, position: 7, receivedBytes: 0, rpoBlocked: false }
+  const text = regionMetrics([
+    { ...region, name: 'us', role: 'primary', lagMs: 0, contactAgeMs: 0, rpoBlocked: true },
+    { ...region, name: 'eu', role: 'secondary', lagMs: 1_500, contactAgeMs: null },
+  ])
+  const of = (name: string) => ['us', 'eu'].map((one) => valueOf(text, `region_${name}{region="${one}"}`))
+  deepEqual(
+    [of('primary'), of('lag_seconds'), of('contact_age_seconds')],
+    [
+      [1, 0],
+      [0, 1.5],
+      [0, undefined],
+    ],
+  )
+  deepEqual([valueOf(text, 'rpo_blocked'), valueOf(regionMetrics([]), 'rpo_blocked')], [1, undefined])
 })

@@ -52,6 +52,8 @@ export interface Machines extends AsyncDisposable {
   readonly regions: Regions
   /** The state of the RDS API, which all machines share. */
   readonly rds: RdsStore
+  /** True if this machine has a zone and is not the only one. */
+  readonly hasZone: boolean
   /** The nodes on other machines, in ascending order. */
   readonly nodes: readonly NodeReport[]
   /** Returns the name of the node's machine, if the cluster has several machines. */
@@ -316,6 +318,9 @@ export const openMachines = (options: MachinesOptions): Machines => {
     },
     get status() {
       return status()
+    },
+    get hasZone() {
+      return others.size > 0 && !registry.isRemoved && self().zone !== undefined
     },
     get etcdLeader() {
       return etcd.leader()

@@ -99,12 +99,21 @@ function snapshotOf(parts: ConsoleClusterParts): ClusterSnapshot {
     paused: status.paused,
     dir: cluster.dir,
     endpoints: endpointsOf(status, proxies),
-    machines: members.map(({ id, address, zone = null, state, vote = null, etcd }): MachineSnapshot => {
+    machines: members.map(({ id, address, zone = null, region, state, vote = null, etcd }): MachineSnapshot => {
       const { files, proxy } = details.get(id) ?? {}
       const member = journal === ownEtcd ? { up: etcd === 'up', voter: vote, leader: id === leader } : null
-      const info = { id, address, zone, state, isLocal: id === local, etcd: member }
+      const info = {
+        id,
+        address,
+        zone,
+        ...(region !== undefined && { region }),
+        state,
+        isLocal: id === local,
+        etcd: member,
+      }
       return { info, files, pools: proxy && poolCountersOf(proxy) }
     }),
+    ...(status.regions && { regions: status.regions }),
     nodes: status.nodes.map((node): NodeSnapshot => {
       const { id, state, draining, position, lag, lagBytes, machine = local, note = null } = node
       const number = Number(id.slice(1))

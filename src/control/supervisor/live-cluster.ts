@@ -20,7 +20,14 @@ import { deriveHttpToken } from '../http/http-access.ts'
 import type { JournalWatch } from './journal-watch.ts'
 import { writePrivate } from '../json.ts'
 import { readMachineFiles, sampleMachine } from '../http/machine-sample.ts'
-import { clusterMetrics, machineMetrics, nodeMetrics, proxyMetrics, quorumMetrics } from '../http/metrics.ts'
+import {
+  clusterMetrics,
+  machineMetrics,
+  nodeMetrics,
+  proxyMetrics,
+  quorumMetrics,
+  regionMetrics,
+} from '../http/metrics.ts'
 import { createCommandRouter } from '../machines/command-routing.ts'
 import type { Machines } from '../machines/machines.ts'
 import { backtrackOf, lastPosition, type MachineDetails, type NodeReport } from './node-report.ts'
@@ -32,6 +39,7 @@ import { removeSocketDir } from '../data-dir/socket-dir.ts'
 import { createRdsApi } from '../rds/index.ts'
 import { runtimeConfigOf } from '../rds/state.ts'
 import { consoleUrl, type ClusterStatus } from '../status.ts'
+import { Staleness } from './staleness.ts'
 import { stopTimeoutsMs } from './stop-timeouts.ts'
 
 /** The polling interval for detecting unresponsive nodes, in ms. */
@@ -88,7 +96,17 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   let hba: HbaSource | undefined
   let pausedHere = parts.operatorState.paused
   const isPaused = (): boolean => machines.paused ?? pausedHere
+  const { regions } = machines
+  const staleness = new Staleness()
+  const observeJournalEnd = (): void => {
+    const primary = regions.status().find(({ role }) => role === 'primary')
+    // A primary region without quorum cannot know whether other machines are committing.
+    if (primary?.contactAgeMs == null || (regions.own === primary.name && parts.journalWatch.isAway)) return
+    staleness.observe(Math.max(primary.position, lastPosition(all())), performance.now() - primary.contactAgeMs)
+  }
+  const staleMsOf = (position: number): number | undefined => staleness.of(position, performance.now())
   const timer = setInterval(() => {
+    observeJournalEnd()
     const isGivenUp = parts.journalWatch.isGivenUp && machines.others.length > 0
     for (const slot of own()) {
       slot.checkState()
@@ -105,6 +123,12 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     const journalPosition = lastPosition(nodes)
     const { epoch, node } = pin()
     const created = runtimeConfigOf(machines.rds.stored, cluster.file.basePort)?.endpoints ?? []
+    const regionStatus = regions.status()
+    const hasRegions = regionStatus.length > 1
+    const regionFieldsOf = ({ id, word }: NodeReport) => {
+      const staleMs = word && staleMsOf(word.position)
+      return hasRegions && { region: regions.regionOfNode(id), ...(staleMs !== undefined && { staleMs }) }
+    }
     return {
       state,
       dir: cluster.dir,
@@ -118,23 +142,31 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       pinned: epoch === 0 ? null : { epoch, node: `n${node}` },
       journalPosition,
       ...backtrackOf(own()),
-      nodes: nodes.map((node) => ({ ...node.status(journalPosition), ...machines.locationOf(node.id) })),
+      nodes: nodes.map((node) => ({
+        ...node.status(journalPosition),
+        ...machines.locationOf(node.id),
+        ...regionFieldsOf(node),
+      })),
       ...(parts.journalWatch.trouble !== undefined && { trouble: parts.journalWatch.trouble }),
       ...(machines.status && { machines: machines.status }),
+      ...(hasRegions && { region: regions.own, regions: regionStatus }),
+      ...(regions.rpoMs !== undefined && { rpoMs: regions.rpoMs }),
     }
   }
 
   const view = (): ClusterView =>
     clusterView(all(), {
       basePort: cluster.file.basePort,
-      regions: machines.regions,
+      regions,
+      staleMsOf,
+      hasZone: machines.hasZone,
       pin: pin(),
       paused: isPaused(),
       tls: options.tlsCert !== null,
     })
 
   const metrics = (): string => {
-    const { journalPosition, nodes } = status()
+    const { journalPosition, nodes, regions: regionStatus = [] } = status()
     const samples = all().map((slot, index) => ({
       name: slot.name,
       state: slot.state,
@@ -149,6 +181,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       clusterMetrics({ journalPosition, paused: isPaused(), pinned: pin() }),
       machineMetrics(sampleMachine(cluster, options, Date.now())),
       quorumMetrics(machines.status ?? []),
+      regionMetrics(regionStatus),
       nodeMetrics(samples),
       proxyStatus === undefined ? '' : proxyMetrics(proxyStatus),
     ].join('')

@@ -35,7 +35,7 @@ export interface OperationsOptions {
   readonly cluster: OpenClusterDir
   /** The members' slots by node number, in ascending order. `add` and `remove` modify this map. */
   readonly slots: Map<number, NodeSlot>
-  readonly machines: Pick<Machines, 'nodes' | 'allocateNodeNumber' | 'unregisterNode'>
+  readonly machines: Pick<Machines, 'nodes' | 'regions' | 'allocateNodeNumber' | 'unregisterNode'>
   readonly makeSlot: (id: number, pgBin: string | null) => NodeSlot
   readonly pgBin: string | null
   readonly runtimeDir: string
@@ -102,6 +102,11 @@ export function createOperations(options: OperationsOptions): Operations {
   }
 
   const all = (): readonly NodeReport[] => [...slots.values(), ...machines.nodes]
+  /** Returns the nodes that can take over the sessions of this machine's nodes. */
+  const inRegion = (): readonly NodeReport[] =>
+    all().filter(({ id }) => machines.regions.regionOfNode(id) === machines.regions.own)
+  const noOtherNode = (among: readonly NodeReport[]): string =>
+    `no other node${among.length < all().length ? ` of region "${machines.regions.own}"` : ''} is serving`
 
   const membersChanged = (): void => {
     for (const slot of slots.values()) slot.writeConfig()
@@ -160,9 +165,10 @@ export function createOperations(options: OperationsOptions): Operations {
 
   const remove = async (id: number, onProgress: ProgressCallback): Promise<void> => {
     const slot = slotOf(slots, id)
-    if (!isAnotherNodeServing(all(), id)) {
-      throw new AllwriteError('configuration', `cannot remove ${slot.name}: no other node is serving`, {
-        detail: 'The cluster must keep at least one copy of the data.',
+    const others = machines.regions.own === machines.regions.primary ? inRegion() : all()
+    if (!isAnotherNodeServing(others, id)) {
+      throw new AllwriteError('configuration', `cannot remove ${slot.name}: ${noOtherNode(others)}`, {
+        detail: `The ${others.length < all().length ? 'primary region' : 'cluster'} must keep at least one copy of the data.`,
         hint: 'Start or add another node first.',
       })
     }
@@ -198,9 +204,9 @@ export function createOperations(options: OperationsOptions): Operations {
         onProgress(`${slot.name} is down and was skipped`)
         continue
       }
-      // A single-node cluster has no other node to serve in the meantime, so the requested restart proceeds.
-      if (all().length > 1 && !isAnotherNodeServing(all(), id)) {
-        throw new AllwriteError('unavailable', `cannot restart ${slot.name}: no other node is serving`, {
+      // A region with a single node has no other to serve in the meantime, so the requested restart proceeds.
+      if (inRegion().length > 1 && !isAnotherNodeServing(inRegion(), id)) {
+        throw new AllwriteError('unavailable', `cannot restart ${slot.name}: ${noOtherNode(inRegion())}`, {
           hint: 'Start another node first.',
         })
       }
@@ -215,8 +221,8 @@ export function createOperations(options: OperationsOptions): Operations {
   const drain = async (id: number, onProgress: ProgressCallback): Promise<void> => {
     requireUp()
     const slot = slotOf(slots, id)
-    if (!isAnotherNodeServing(all(), id)) {
-      throw new AllwriteError('configuration', `cannot drain ${slot.name}: no other node is serving`, {
+    if (!isAnotherNodeServing(inRegion(), id)) {
+      throw new AllwriteError('configuration', `cannot drain ${slot.name}: ${noOtherNode(inRegion())}`, {
         hint: 'Start or undrain another node first.',
       })
     }

@@ -63,7 +63,7 @@ export class Monitor {
 
   overview(databases: readonly string[]): Overview {
     const snapshot = this.refresh()
-    const { state, paused, endpoints, machines, nodes, journal } = snapshot
+    const { state, paused, endpoints, machines, regions, nodes, journal } = snapshot
     const time = Date.now()
     const demo = this.#cluster.demo?.()
     return {
@@ -72,6 +72,7 @@ export class Monitor {
       paused,
       endpoints,
       machines: machines.map(({ info }) => info),
+      ...(regions && { regions }),
       nodes: nodes.map(({ info }) => {
         const rate = info.state === 'down' ? 0 : (this.#commitRates.get(info.id) ?? 0)
         return { ...info, commitsPerSecond: Math.round(rate * 10) / 10 }

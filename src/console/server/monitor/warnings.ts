@@ -11,6 +11,7 @@ const dayMs = 86_400_000
 /** These limits are those of the alerts in monitoring/prometheus-rules.yml. */
 const backupAgeMsMax = 2 * dayMs
 const archiveLagMsMax = 300_000
+const regionLagMsMax = 30_000
 const certificateMsMin = 14 * dayMs
 const journalShareMax = 0.8
 const freeBytesMin = 2 ** 30
@@ -30,6 +31,7 @@ export function warningsOf(snapshot: ClusterSnapshot, time: number): readonly Wa
   const warnings = [
     ...(state === 'up' ? nodes.flatMap(({ info }) => [...nodeWarnings(info, dir)]) : []),
     ...availabilityWarnings(snapshot),
+    ...regionWarnings(snapshot),
     ...backupWarnings(snapshot, time),
     ...machines.flatMap(({ info, files }) => (files ? [...fileWarnings(info.id, files, time)] : [])),
   ]
@@ -118,6 +120,29 @@ function* availabilityWarnings({
     title: ['The cluster has no quorum', 'The cluster has one vote'][voters] ?? 'The quorum is at risk',
     detail: sentences.join(' '),
     command: voters === 1 && machines.length < 3 ? token : status,
+  }
+}
+
+function* regionWarnings({ regions = [], dir }: ClusterSnapshot): Generator<Warning> {
+  for (const { name, lagMs, rpoBlocked } of regions) {
+    if (rpoBlocked) {
+      yield {
+        id: 'rpo-blocked',
+        severity: 'critical',
+        title: 'Commits are waiting for a secondary region',
+        detail: 'No secondary region is within the RPO bound. Restore one, or remove the bound.',
+        command: commandIn(dir, 'region rpo off'),
+      }
+    }
+    if (lagMs === null || lagMs <= regionLagMsMax) continue
+    yield {
+      id: `region-lag-${name}`,
+      severity: 'warning',
+      title: `Region ${name} is ${plural(Math.floor(lagMs / 1000), 'second')} behind`,
+      detail:
+        'Its readers see old data, and a failover to it would lose the later commits. Check the network and its disks.',
+      command: commandIn(dir, 'status'),
+    }
   }
 }
 

@@ -6,7 +6,7 @@
 import { Option, type Command } from 'commander'
 import { fieldsOf } from '../../json.ts'
 import { parsePort } from '../../config/options.ts'
-import { endpointOption, noPoolOption, poolOption, readerLagOption } from '../endpoint-options.ts'
+import { endpointOption, noPoolOption, poolOption, readerLagOption, readerStaleOption } from '../endpoint-options.ts'
 import { checkedOption, dataOption, examples } from '../option.ts'
 
 export function addProxy(program: Command): void {
@@ -34,6 +34,7 @@ export function addProxy(program: Command): void {
     )
     .addOption(endpointOption())
     .addOption(readerLagOption())
+    .addOption(readerStaleOption())
     .addOption(poolOption())
     .addOption(noPoolOption())
     .addOption(

@@ -15,6 +15,7 @@ import { requestSupervisor } from '../../ipc/control-client.ts'
 import { hidePassword, wantsColor } from '../../events.ts'
 import { fieldsOf } from '../../json.ts'
 import { quorumWarnings } from '../../machines/quorum.ts'
+import type { RegionStatus } from '../../regions/index.ts'
 import { findValidPassword, withPassword } from '../../config/password.ts'
 import { downStatus, formatNodeState, type ClusterStatus, type MachineStatus, type NodeStatus } from '../../status.ts'
 import { unattendedStatus } from '../../supervisor/unattended.ts'
@@ -102,15 +103,33 @@ const columns = (rows: readonly (readonly string[])[], isNumber: (column: number
 const machineLines = (machines: readonly MachineStatus[]): readonly string[] => {
   const vote = (has: boolean | undefined) => (has === undefined ? '?' : has ? 'yes' : 'no')
   const zone = (text: string | undefined) => (machines.some((machine) => machine.zone) ? [text ?? '-'] : [])
+  const region = (text: string | undefined) => (machines.some((machine) => machine.region) ? [text ?? '-'] : [])
   const rows = machines.map((machine) => [
     machine.id,
     machine.state,
     vote(machine.vote),
     machine.etcd ?? '-',
+    ...region(machine.region),
     ...zone(machine.zone),
     machine.address,
   ])
-  return columns([['machine', 'state', 'vote', 'etcd', ...zone('zone'), 'address'], ...rows], () => false)
+  return columns(
+    [['machine', 'state', 'vote', 'etcd', ...region('region'), ...zone('zone'), 'address'], ...rows],
+    () => false,
+  )
+}
+
+const regionLines = (regions: readonly RegionStatus[]): readonly string[] => {
+  const ms = (value: number | null): string => (value === null ? '?' : `${Math.round(value)} ms`)
+  const rows = regions.map(({ name, role, epoch, position, lagMs, contactAgeMs }) => [
+    name,
+    role,
+    String(epoch),
+    String(position),
+    ms(lagMs),
+    ms(contactAgeMs),
+  ])
+  return columns([['region', 'role', 'epoch', 'position', 'lag', 'last contact'], ...rows], (column) => column >= 2)
 }
 
 const unattendedWords =
@@ -132,6 +151,8 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
   ])
   const [title = '', ...lines] = columns([head, ...rows], (column) => column >= 2 && column <= 6)
   const [machineTitle, ...machines] = machineLines(status.machines ?? [])
+  const [regionTitle, ...regions] = regionLines(status.regions ?? [])
+  const isBlocked = status.regions?.some(({ rpoBlocked }) => rpoBlocked) === true
   const paintState = (row: string, node: NodeStatus | undefined) => {
     if (node?.state === 'serving') return row
     const isWrong = node?.state === 'inconsistent' || (node?.state === 'down' && !node.stopped)
@@ -148,6 +169,12 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
     ...(status.state === 'unattended' ? ['', paint.red(unattendedWords)] : []),
     ...(status.trouble === undefined ? [] : ['', paint.red(`journal: ${status.trouble}`)]),
     ...(machines.length === 0 ? [] : ['', paint.dim(machineTitle ?? ''), ...machines]),
+    ...(regions.length === 0 ? [] : ['', paint.dim(regionTitle ?? ''), ...regions]),
+    ...(status.rpoMs === undefined
+      ? []
+      : [
+          `RPO bound: ${status.rpoMs / 1000} s${isBlocked ? paint.red(', commits are waiting for a secondary region') : ''}`,
+        ]),
     ...quorumWarnings(status.machines ?? []).map((warning) => paint.yellow(`warning: ${warning}`)),
     '',
   ].join('\n')

@@ -1,18 +1,18 @@
 /**
- * The topology diagram: endpoints, nodes grouped by zone and machine, and the journal. The boxes are ordinary HTML, so
+ * The topology diagram: endpoints, nodes grouped by region, zone and machine, and the journal. The boxes are ordinary HTML, so
  * screen readers and narrow screens can use them. wires.tsx draws the connections behind them.
  *
  * @module
  */
 import type { VNode } from 'preact'
-import type { EndpointInfo, MachineInfo, NodeInfo, Overview } from '../../../api.ts'
+import type { EndpointInfo, MachineInfo, NodeInfo, Overview, RegionInfo } from '../../../api.ts'
 import { Badge } from '../../components/basics.tsx'
 import { showToast } from '../../components/feedback.tsx'
 import { Icon } from '../../components/icon.tsx'
 import { startNodeAction } from '../../components/node-actions.ts'
 import { isReporting, NodeStateBadge, toneOf } from '../../components/node-state.tsx'
 import { isAdmin, toApiError } from '../../data/client.ts'
-import { compareNames, formatBytes, formatCount, formatRate, plural, unknown } from '../../format.ts'
+import { compareNames, formatBytes, formatCount, formatDuration, formatRate, plural, unknown } from '../../format.ts'
 import { Wires, type Wire } from './wires.tsx'
 
 /** A cluster with more nodes than this is drawn more compactly, and with fewer idle wires. */
@@ -200,8 +200,35 @@ function wiresOf({ endpoints, nodes, journal }: Overview): Wire[] {
   })
 }
 
+function Zones({ cluster, region }: Props & { readonly region?: string }): VNode {
+  const machines = cluster.machines.filter((machine) => machine.region === region)
+  const zones = [...new Set(machines.map(({ zone }) => zone))].sort((a, b) => compareNames(a ?? '', b ?? ''))
+  return (
+    <>
+      {zones.map((zone) => (
+        <div key={zone} class="zone">
+          {zones.some((name) => name !== null) && <h3>{zone === null ? 'No zone' : `Zone ${zone}`}</h3>}
+          {machines
+            .filter((machine) => machine.zone === zone)
+            .map((machine) => (
+              <Machine key={machine.id} machine={machine} cluster={cluster} />
+            ))}
+        </div>
+      ))}
+    </>
+  )
+}
+
+/** A region that has not reported for this many ms counts as out of contact. */
+const contactMsMax = 5_000
+
+function describeRegion({ role, lagMs, contactAgeMs }: RegionInfo): string {
+  if (contactAgeMs === null) return `${role}, no contact`
+  if (contactAgeMs > contactMsMax) return `${role}, no contact for ${formatDuration(contactAgeMs)}`
+  return role === 'primary' || lagMs === null ? role : `${role}, lag ${formatDuration(lagMs)}`
+}
+
 export function Topology({ cluster }: Props): VNode {
-  const zones = [...new Set(cluster.machines.map(({ zone }) => zone))].sort((a, b) => compareNames(a ?? '', b ?? ''))
   return (
     <div class={cluster.nodes.length > denseAbove ? 'topology dense' : 'topology'}>
       <ul class="endpoints" aria-label="Endpoints">
@@ -210,16 +237,14 @@ export function Topology({ cluster }: Props): VNode {
         ))}
       </ul>
       <div class="zones">
-        {zones.map((zone) => (
-          <div key={zone} class="zone">
-            {zones.some((name) => name !== null) && <h3>{zone === null ? 'No zone' : `Zone ${zone}`}</h3>}
-            {cluster.machines
-              .filter((machine) => machine.zone === zone)
-              .map((machine) => (
-                <Machine key={machine.id} machine={machine} cluster={cluster} />
-              ))}
-          </div>
-        ))}
+        {cluster.regions?.map((region) => (
+          <section key={region.name} class="region" aria-label={`Region ${region.name}`}>
+            <h3>
+              Region {region.name} <span class="muted">{describeRegion(region)}</span>
+            </h3>
+            <Zones cluster={cluster} region={region.name} />
+          </section>
+        )) ?? <Zones cluster={cluster} />}
       </div>
       <Journal cluster={cluster} />
       <Wires wires={wiresOf(cluster)} />
