@@ -97,6 +97,13 @@ test('with a cache, only values that a session has cached can be skipped', { ski
   assert.ok(values.length >= 200 - 3 * 2, `${values.length} values`)
 })
 
+test('with a cache, explicit transactions get new ranges without a serialization failure', { skip }, async () => {
+  await bench.setUp('create sequence batches maxvalue 200 cache 5')
+  const values: number[] = []
+  for (let round = 0; round < 40; round++) values.push(...(await spread(`select nextval('batches')`)))
+  assert.equal(new Set(values).size, values.length)
+})
+
 test('one statement can insert a row for every value of a small sequence', { skip }, async () => {
   await bench.setUp('create table bulk (id int generated always as identity (maxvalue 999) primary key)')
   await (await bench.on(2)).query('insert into bulk select from generate_series(1, 999)')

@@ -22,10 +22,13 @@ REVOKE ALL ON allwrite.numbering FROM PUBLIC;
 
 -- Returns the sequences that a statement may use and that may need preparation, given the names in the statement
 -- (allocation-scan.ts). elsewhere: the active range is on another node. scarce: too few values are left to lease in
--- advance. exhausted: the same, and this node's range is used up. Follows functions, triggers and views. Uses arrays and OFFSET 0 instead of joins, which might scan whole
--- catalogs (catalog/lookups.ts).
+-- advance. exhausted: the same, and this node's range is used up. Follows functions, triggers and views. Uses arrays and
+-- OFFSET 0 instead of joins, which might scan whole catalogs (catalog/lookups.ts).
+-- retryable: the agent can retry the statement. A range then does not count as exhausted while sessions may have cached
+-- values, because a switch to an earlier range discards them.
 DROP FUNCTION IF EXISTS allwrite.numbered_elsewhere(text[]);
-CREATE OR REPLACE FUNCTION allwrite.sequences_to_prepare(names text[]) RETURNS TABLE (name text, elsewhere boolean, scarce boolean, exhausted boolean)
+DROP FUNCTION IF EXISTS allwrite.sequences_to_prepare(text[]);
+CREATE OR REPLACE FUNCTION allwrite.sequences_to_prepare(names text[], retryable boolean) RETURNS TABLE (name text, elsewhere boolean, scarce boolean, exhausted boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
   WITH RECURSIVE reached (name) AS (
     SELECT unnest(names)
@@ -52,8 +55,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = 
      WHERE d.classid = 'pg_attrdef'::regclass AND d.refclassid = 'pg_class'::regclass
        AND d.objid = ANY (ARRAY(SELECT a.oid FROM pg_attrdef a WHERE a.adrelid = ANY (ARRAY(SELECT oid FROM named)))))
   SELECT g.name, state.*, state.scarce AND coalesce((pg_sequence_last_value(g.sequence)::numeric + q.increment - g.high) * sign(q.increment) > 0, false)
-         -- A switch could discard values that sessions have cached.
-         AND (SELECT p.seqcache FROM pg_sequence_here p WHERE p.seqrelid = g.sequence) = 1
+         AND NOT (retryable AND (SELECT p.seqcache FROM pg_sequence_here p WHERE p.seqrelid = g.sequence) > 1)
     FROM allwrite.range g JOIN allwrite.sequence q ON q.name = g.name, LATERAL (
     SELECT g.runs = 'elsewhere' AND (SELECT nodes FROM allwrite.node) > 1 AS elsewhere,
            CASE WHEN q.increment > 0 THEN allwrite.first_block(q.increment, q.next, q.user_max)
@@ -63,7 +65,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = 
      AND NOT EXISTS (SELECT FROM pg_lock_status() l WHERE l.relation = g.sequence AND l.locktype = 'relation' AND l.granted
                         AND l.mode IN ('ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock'))
 $$;
-REVOKE ALL ON FUNCTION allwrite.sequences_to_prepare(text[]) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.sequences_to_prepare(text[], boolean) FROM PUBLIC;
 
 -- Blocks allocations until this transaction ends. LOCK TABLE does not accept sequences, so this uses an ALTER that
 -- changes nothing. Fails with 55P03 if an open transaction has used the sequence.

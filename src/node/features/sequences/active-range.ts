@@ -108,7 +108,7 @@ const keepApart = `UPDATE allwrite.range SET runs = 'everywhere' WHERE sequence 
   SELECT g.sequence FROM allwrite.range g JOIN ${sequenceTable} q USING (name) WHERE name = $1 AND q.epoch = $2 FOR UPDATE OF g SKIP LOCKED)`
 const keepRange = `SELECT allwrite.keep_range(name, $2, $3::numeric + CASE WHEN $4 THEN increment ELSE 0 END, $5) FROM ${sequenceTable} WHERE name = $1`
 const readUnprepared =
-  'SELECT name, elsewhere::text, scarce::text, exhausted::text FROM allwrite.sequences_to_prepare($1)'
+  'SELECT name, elsewhere::text, scarce::text, exhausted::text FROM allwrite.sequences_to_prepare($1, $2)'
 
 export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges => {
   const { query, sequences } = options
@@ -201,11 +201,11 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     return asking
   }
 
-  const bringNames = async (names: readonly string[]): Promise<void> => {
+  const bringNames = async (names: readonly string[], retryable: boolean): Promise<void> => {
     const { at } = sequences
     const before = gifts
     const isNew = options.applied() >= at
-    const rows = await query(readUnprepared, [names], 'sequences_to_prepare')
+    const rows = await query(readUnprepared, [names, retryable], 'sequences_to_prepare')
     await Promise.all(
       rows.map(async ({ name, elsewhere, exhausted }) => {
         if (elsewhere === 'true' && !options.isSecondary()) await comes(name ?? '')
@@ -276,11 +276,11 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     },
     settled: () => asking,
     wants: (statement) => findAllocatingNames(statement).some((name) => !isClear(name)),
-    async bring(statements) {
+    async bring(statements, retryable) {
       const names = statements.flatMap(findAllocatingNames).filter((name) => !isClear(name))
       if (names.length === 0 || closed) return
       const enough = new AbortController()
-      const brought = bringNames([...new Set(names)]).catch(onError)
+      const brought = bringNames([...new Set(names)], retryable).catch(onError)
       await Promise.race([brought, delay(waitMsMax, undefined, { signal: enough.signal })]).finally(() =>
         enough.abort(),
       )

@@ -76,8 +76,8 @@ const serve = async (options: ServingHost): Promise<ServingHooks> => {
   const ranges: SessionSequences = {
     wants: (statement) =>
       (jumps.inProgress && findAllocatingNames(statement).length > 0) || activeRanges.wants(statement),
-    async bring(statements) {
-      await activeRanges.bring(statements)
+    async bring(statements, retryable) {
+      await activeRanges.bring(statements, retryable)
       await jumps.waitUntilDone()
     },
     switchedMs: () => jumps.lastMs,

@@ -18,8 +18,11 @@ import type { SessionHooks } from '../../session/hooks.ts'
 export interface SessionSequences {
   /** Returns true if the statement may use a sequence whose active range is on another node or is being switched. */
   wants(statement: ClassifiedStatement | undefined): boolean
-  /** Resolves when the statements may run. Never rejects. */
-  bring(statements: readonly (ClassifiedStatement | undefined)[]): Promise<void>
+  /**
+   * Resolves when the statements may run. Never rejects.
+   * @param retryable whether the agent can retry the statements if a range runs out
+   */
+  bring(statements: readonly (ClassifiedStatement | undefined)[], retryable: boolean): Promise<void>
   /** Returns the performance.now() time of the most recent range switch. */
   switchedMs(): number
   /** Handles an exhausted range. Resolves when the node can allocate values again. @throws if it gets no new range */
@@ -51,8 +54,9 @@ export function sequenceHooks(session: SessionHandle, ranges: SessionSequences):
     // Waits for the active ranges that the statements need, and refreshes stale bounds.
     async beforeStatements(plans) {
       const statements = plans.map(({ statement }) => statement)
+      const retryable = session.state === 'idle' && statements.every((statement) => statement?.kind !== 'begin')
       for (;;) {
-        if (await waitOrCancel(session, ranges.bring(statements))) return 'cancelled'
+        if (await waitOrCancel(session, ranges.bring(statements, retryable))) return 'cancelled'
         if (!hasOldBounds(session)) return undefined
         session.work.boundsMs = performance.now()
         const answer = await session.call('see_bounds', [])
