@@ -47,12 +47,15 @@ CREATE OR REPLACE TRIGGER apply AFTER INSERT OR DELETE ON allwrite.large_object 
 ALTER TABLE allwrite.large_object ENABLE REPLICA TRIGGER apply;
 
 CREATE OR REPLACE FUNCTION allwrite.apply_large_object_pages() RETURNS trigger
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET enable_material = off
-SET plan_cache_mode = force_generic_plan SET jit = off AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET plan_cache_mode = force_generic_plan SET jit = off AS $$
+DECLARE sent record;
 BEGIN
   IF session_user <> 'allwrite' THEN RETURN NEW; END IF;
-  DELETE FROM pg_largeobject p USING unnest(NEW.objects, NEW.numbers, NEW.pages) AS s (object, number, page)
-   WHERE p.loid = s.object AND p.pageno BETWEEN s.number AND CASE WHEN s.page IS NULL THEN 2147483647 ELSE s.number END;
+  -- A join that is planned while the catalog is empty would scan the arrays once for each existing page.
+  FOR sent IN SELECT s.object, s.number AS first, CASE WHEN s.page IS NULL THEN 2147483647 ELSE s.number END AS last
+                FROM unnest(NEW.objects, NEW.numbers, NEW.pages) AS s (object, number, page) LOOP
+    DELETE FROM pg_largeobject p WHERE p.loid = sent.object AND p.pageno BETWEEN sent.first AND sent.last;
+  END LOOP;
   INSERT INTO pg_largeobject SELECT * FROM unnest(NEW.objects, NEW.numbers, NEW.pages) AS s (object, number, page) WHERE s.page IS NOT NULL;
   -- The record deletes the row next, so only its key is stored.
   NEW := (NEW.id, NULL::oid[], NULL::integer[], NULL::bytea[]);
