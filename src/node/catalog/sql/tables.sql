@@ -53,6 +53,17 @@ ALTER TABLE allwrite.notification REPLICA IDENTITY FULL;
 
 CREATE TABLE IF NOT EXISTS allwrite.secret (sha256 bytea PRIMARY KEY);
 
+-- Fails unless the caller has presented the agent's secret. It protects the SECURITY DEFINER functions that the agent
+-- calls in a client's backend, which every role must be able to execute.
+CREATE OR REPLACE FUNCTION allwrite.assert_agent(secret text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF NOT EXISTS (SELECT FROM allwrite.secret s WHERE s.sha256 = sha256(convert_to(secret, 'UTF8'))) THEN
+    RAISE EXCEPTION 'permission denied' USING ERRCODE = '42501', DETAIL = 'Only the node''s agent may call this function.';
+  END IF;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.assert_agent(text) FROM PUBLIC;
+
 -- Records which incarnation of which node used which transaction IDs in this data directory (recovery/lineage.ts). A
 -- copy includes its donor's rows.
 CREATE TABLE IF NOT EXISTS allwrite.lineage (

@@ -33,9 +33,7 @@ CREATE OR REPLACE FUNCTION allwrite.insert_concurrent(
   secret text, id uuid, kind text, statement text, schema_name text, table_name text, index_name text, settings jsonb) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  IF NOT EXISTS (SELECT FROM allwrite.secret s WHERE s.sha256 = sha256(convert_to(secret, 'UTF8'))) THEN
-    RAISE EXCEPTION 'permission denied for function insert_concurrent' USING ERRCODE = '42501';
-  END IF;
+  PERFORM allwrite.assert_agent(secret);
   INSERT INTO allwrite.concurrent VALUES (id, kind, statement, schema_name, table_name, index_name, allwrite.session_role(), settings);
 END $$;
 

@@ -91,9 +91,7 @@ DECLARE
   model text := wanted->>'template';
   me pg_roles; target pg_database; source pg_database; chosen oid;
 BEGIN
-  IF NOT EXISTS (SELECT FROM allwrite.secret s WHERE s.sha256 = sha256(convert_to(secret, 'UTF8'))) THEN
-    RAISE EXCEPTION 'permission denied for function journal_database' USING ERRCODE = '42501';
-  END IF;
+  PERFORM allwrite.assert_agent(secret);
   SELECT * INTO STRICT me FROM pg_roles WHERE rolname = allwrite.session_role();
   SELECT * INTO target FROM pg_database WHERE datname = shown;
   IF command = 'create' THEN

@@ -78,9 +78,7 @@ END $$;
 CREATE OR REPLACE FUNCTION allwrite.defer_capture(secret text, nonce text, since pg_lsn, pool text) RETURNS text
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  IF NOT EXISTS (SELECT FROM allwrite.secret s WHERE s.sha256 = sha256(convert_to(secret, 'UTF8'))) THEN
-    RAISE EXCEPTION 'permission denied for function defer_capture' USING ERRCODE = '42501';
-  END IF;
+  PERFORM allwrite.assert_agent(secret);
   RETURN allwrite.queue_capture(nonce, since, pool);
 END $$;
 

@@ -110,9 +110,7 @@ DECLARE
   made text[]; undone text[]; renamed boolean; remade boolean; told text[]; command text; number integer := 0;
 BEGIN
   PERFORM set_config('allwrite.untold', '', true);
-  IF NOT EXISTS (SELECT FROM allwrite.secret s WHERE s.sha256 = sha256(convert_to(secret, 'UTF8'))) THEN
-    RAISE EXCEPTION 'permission denied for function journal_shared' USING ERRCODE = '42501';
-  END IF;
+  PERFORM allwrite.assert_agent(secret);
   -- The transaction's snapshot is older than the committed facts, so it would mistake other sessions' additions for its
   -- own removals.
   IF current_setting('transaction_isolation') NOT IN ('read committed', 'read uncommitted') THEN RETURN NULL; END IF;

@@ -50,15 +50,6 @@ SELECT s.name AS subscription, t.schema_name, t.table_name, t.lsn AS copied_lsn,
   FROM allwrite.subscription s JOIN allwrite.subscription_table t ON t.id = s.id;
 GRANT SELECT ON allwrite.subscriptions, allwrite.subscription_tables TO PUBLIC;
 
-CREATE OR REPLACE FUNCTION allwrite.assert_agent(secret text) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-  IF NOT EXISTS (SELECT FROM allwrite.secret s WHERE s.sha256 = sha256(convert_to(secret, 'UTF8'))) THEN
-    RAISE EXCEPTION 'permission denied' USING ERRCODE = '42501';
-  END IF;
-END $$;
-REVOKE ALL ON FUNCTION allwrite.assert_agent(text) FROM PUBLIC;
-
 -- Returns the definition of a subscription in this database, for the agent. needsPassword means that the connection
 -- must authenticate with a password.
 CREATE OR REPLACE FUNCTION allwrite.subscription_facts(wanted_name text) RETURNS jsonb

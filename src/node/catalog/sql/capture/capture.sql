@@ -94,9 +94,7 @@ DECLARE
   settings jsonb := allwrite.session_settings();
 BEGIN
   PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
-  IF NOT EXISTS (SELECT FROM allwrite.secret s WHERE s.sha256 = sha256(convert_to(secret, 'UTF8'))) THEN
-    RAISE EXCEPTION 'permission denied for function journal_statement' USING ERRCODE = '42501';
-  END IF;
+  PERFORM allwrite.assert_agent(secret);
   PERFORM allwrite.account_for_statement(statement);
   IF current_setting('allwrite.shared_write_count', true) IS DISTINCT FROM 'code' THEN
     PERFORM set_config('allwrite.shared_write_count', allwrite.shared_write_count(), true);

@@ -202,9 +202,7 @@ REVOKE ALL ON FUNCTION allwrite.locks_since(pg_lsn) FROM PUBLIC;
 CREATE OR REPLACE FUNCTION allwrite.locks_held(secret text, since pg_lsn) RETURNS text
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  IF NOT EXISTS (SELECT FROM allwrite.secret s WHERE s.sha256 = sha256(convert_to(secret, 'UTF8'))) THEN
-    RAISE EXCEPTION 'permission denied for function locks_held' USING ERRCODE = '42501';
-  END IF;
+  PERFORM allwrite.assert_agent(secret);
   RETURN allwrite.locks_since(since);
 END $$;
 
