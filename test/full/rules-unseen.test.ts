@@ -299,6 +299,11 @@ test(
     assert.equal(await commit('create role plain', hidden), '0A000')
     assert.equal(await commit(hidden, 'create role plain'), '0A000')
     assert.equal(await commit('create role plain', hidden, 'alter role plain login'), '0A000')
+    await outcomes(client, ['begin isolation level repeatable read', 'create role plain', hidden])
+    await assert.rejects(client.query('commit'), {
+      message: /function or DO block made to roles or databases/,
+      hint: /READ COMMITTED/,
+    })
     const harmless = 'do $$ begin perform 1; end $$'
     assert.equal(await commit(harmless, 'create role plain', harmless, 'alter role plain login', harmless), 'ok')
     await assertSameCatalogs(bench.cluster())

@@ -4,8 +4,7 @@
  *
  * @module
  */
-import type { AllwriteError } from '../../../core/errors.ts'
-import { undecodableWriteError } from '../../session/protocol/errors.ts'
+import { AllwriteError } from '../../../core/errors.ts'
 import type { SessionHandle } from '../../session/handle.ts'
 import { errorOf } from '../../session/transaction/non-transactional-steps.ts'
 import { planOf, type Plan } from '../../statement/plan.ts'
@@ -27,27 +26,52 @@ const facts = { standardConformingStrings: true, temporaryObjects: false }
 /** Returns true if the write can be replicated as facts. @param unseen the result of `allwrite.unseen_writes()` */
 const isReplicable = (unseen: string): boolean => sharedCatalogNames.some((name) => unseen === `catalog ${name}`)
 
+const separately = 'Make the change in a separate transaction.'
+
+/** The reasons why `allwrite.journal_shared` cannot describe a transaction's changes. */
+const obstacles = {
+  isolation: {
+    detail: 'The isolation level is higher than READ COMMITTED.',
+    hint: 'Use READ COMMITTED, or make the change with a top-level command.',
+  },
+  renamed: {
+    detail: 'The transaction renames a role or database.',
+    hint: 'Run the RENAME as a top-level command in a separate transaction.',
+  },
+  recreated: {
+    detail:
+      'The transaction drops a role, creates one with the same name, and also runs DDL or creates a large object.',
+    hint: separately,
+  },
+  commands: {
+    detail: 'The transaction also has a top-level command, such as REASSIGN OWNED, that affects other objects.',
+    hint: separately,
+  },
+} as const
+
 /**
  * Journals the changes. Returns undefined on success, or an error. A command that the client may not run directly is
  * also rejected inside a function.
- * @param unseen omitted if the transaction has journaled commands of its own. If the facts cannot describe the
+ * @param undecoded false if the transaction has journaled commands of its own. If the facts cannot describe the
  * changes, those commands remain in effect, provided that no function has made other changes
  */
 const journalChanges = async (
   session: SessionHandle,
   sharedFacts: () => Promise<string>,
-  unseen?: string,
+  undecoded: boolean,
 ): Promise<AllwriteError | undefined> => {
   const { journalSecret, classify } = session.options
   const { value, error } = await session.call('journal_shared', [journalSecret, await sharedFacts()])
   if (error) return errorOf(error)
-  if (typeof value !== 'string') {
-    if (unseen !== undefined) return undecodableWriteError(unseen)
-    const wrote = await session.call('code_wrote_shared', ['f'])
-    if (wrote.error) return errorOf(wrote.error)
-    return wrote.value === 'f' ? undefined : undecodableWriteError('catalog pg_authid')
+  const result = JSON.parse(String(value)) as readonly string[] | keyof typeof obstacles
+  if (typeof result === 'string') {
+    const wrote = undecoded ? undefined : await session.call('code_wrote_shared', ['f'])
+    if (wrote?.error) return errorOf(wrote.error)
+    if (wrote?.value === 'f') return undefined
+    const message = 'cannot replicate changes that a function or DO block made to roles or databases'
+    return new AllwriteError('unsupported', message, obstacles[result])
   }
-  for (const command of JSON.parse(value) as readonly string[]) {
+  for (const command of result) {
     const [statement] = classify(command, facts).statements
     const plan = statement && planOf(statement)
     if (plan?.kind === 'refuse') return plan.error
@@ -66,8 +90,9 @@ function checkEarlierCode(session: SessionHandle, plans: readonly Plan[]): Promi
 
 export const sharedObjectHooks = (session: SessionHandle, sharedFacts: () => Promise<string>): SessionHooks => ({
   withStatements: (plans) => checkEarlierCode(session, plans),
-  beforeCommit: () => (session.work.journaled && session.work.code ? journalChanges(session, sharedFacts) : undefined),
-  onUndecodedWrite: (write) => (isReplicable(write) ? journalChanges(session, sharedFacts, write) : undefined),
+  beforeCommit: () =>
+    session.work.journaled && session.work.code ? journalChanges(session, sharedFacts, false) : undefined,
+  onUndecodedWrite: (write) => (isReplicable(write) ? journalChanges(session, sharedFacts, true) : undefined),
 })
 
 export const sharedObjects: Feature = {

@@ -96,10 +96,10 @@ BEGIN
   RETURN wrote;
 END $$;
 
--- Journals the transaction's changes to roles and databases, and returns them as a JSON array of commands. Returns NULL
--- if they cannot be determined. `committed` holds the facts that other sessions see, as JSON. New facts are ordered
--- before the transaction's other changes, which may need them. Removals are ordered after those changes, and a role is
--- dropped last.
+-- Journals the transaction's changes to roles and databases, and returns them as a JSON array of commands. If that is not
+-- possible, returns the obstacle as a JSON string (index.ts). `committed` holds the facts that other sessions see, as
+-- JSON. New facts are ordered before the transaction's other changes, which may need them. Removals are ordered after
+-- those changes, and a role is dropped last.
 CREATE OR REPLACE FUNCTION allwrite.journal_shared(secret text, committed text) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -113,7 +113,7 @@ BEGIN
   PERFORM allwrite.assert_agent(secret);
   -- The transaction's snapshot is older than the committed facts, so it would mistake other sessions' additions for its
   -- own removals.
-  IF current_setting('transaction_isolation') NOT IN ('read committed', 'read uncommitted') THEN RETURN NULL; END IF;
+  IF current_setting('transaction_isolation') NOT IN ('read committed', 'read uncommitted') THEN RETURN '"isolation"'; END IF;
   WITH present AS MATERIALIZED (SELECT * FROM allwrite.shared_facts() WITH ORDINALITY f (place, key, of, fact, undo, written, number)),
   former AS MATERIALIZED (SELECT * FROM json_to_recordset(committed::json) f (place integer, key text, of oid[], fact text, undo text)),
   -- A DROP locks the role until the transaction ends. A role that is missing without such a lock was dropped by another
@@ -133,11 +133,12 @@ BEGIN
          EXISTS (SELECT FROM new n JOIN former f USING (key) WHERE n.place <= 1), EXISTS (SELECT FROM new n JOIN gone g USING (fact) WHERE n.place = 1)
     INTO made, undone, renamed, remade;
   -- Other commands in the transaction could refer to either the old or the new object.
-  IF renamed OR remade AND NOT alone THEN RETURN NULL; END IF;
+  IF renamed THEN RETURN '"renamed"'; END IF;
+  IF remade AND NOT alone THEN RETURN '"recreated"'; END IF;
   -- The facts replace the transaction's journaled statements, but only if those affect nothing except roles and
   -- databases.
   IF EXISTS (SELECT FROM allwrite.ddl d WHERE d.xid = own AND d.kind = 'statement' AND d.statement !~*
-       '^\s*((create|alter|drop)\s+(role|user|group)\M|alter\s+database\M|(grant|revoke|comment)\s+on\s+(role|database)\M|(grant|revoke)\s[^;]*\son\s+database\M|(grant|revoke)\s(?![^;]*\son\s))') THEN RETURN NULL; END IF;
+       '^\s*((create|alter|drop)\s+(role|user|group)\M|alter\s+database\M|(grant|revoke|comment)\s+on\s+(role|database)\M|(grant|revoke)\s[^;]*\son\s+database\M|(grant|revoke)\s(?![^;]*\son\s))') THEN RETURN '"commands"'; END IF;
   DELETE FROM allwrite.ddl d WHERE d.xid = own AND d.kind = 'statement';
   -- The transaction undid its own changes, so the other nodes have nothing to do.
   IF made || undone = '{}' THEN made := ARRAY['SELECT']; END IF;
