@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { Client } from 'pg'
-import { outcomeOf } from '#testing/errors.ts'
 import { until } from '#testing/wait.ts'
 import { useSharedCluster } from '../../system/rules-cluster.ts'
 
@@ -56,8 +55,7 @@ test('under concurrent writers, each snapshot contains exactly the commits that 
         // This transaction has a local ID for several terms before it asks for a cluster-wide one.
         if (kind === 1) await client.query('select allwrite.raw_pg_current_xact_id(), pg_sleep(0.08)')
         await client.query('insert into grants values ($1)', [`${number} ${kind} ${round}`])
-        // On an overloaded machine, a node's IDs can expire, and its transactions then fail.
-        assert.match(await outcomeOf(client.query(round % 5 === 4 ? 'rollback' : 'commit')), /^(ok|40001)$/)
+        await client.query(round % 5 === 4 ? 'rollback' : 'commit')
       }
     })
   const seen: { snapshot: string; names: string[] }[] = []

@@ -25,6 +25,7 @@ export const transactionIds: Feature = {
       ...leases,
       settled: host.conditionsSettled,
       isSecondary: () => host.nodeApi.isSecondary,
+      reserveTables: (tables, signal) => host.nodeApi.reserveTables(tables, signal),
       now: host.now,
     })
     host.onClose(() => terms.close())

@@ -11,15 +11,16 @@
  * 4. A node with a floor writes a heartbeat at least once a second. If it becomes unresponsive, the other nodes expire
  *    its floor. Transactions with IDs that it allocates anyway do not commit, because their records depend on a key
  *    that the expiry changes.
- * 5. All nodes compete for the next term, and a node in a secondary region loses for as long as a nearer one keeps taking
- *    terms. A node that loses repeatedly fails the waiting statements with 40001, keeps its open IDs, and backs off.
+ * 5. All nodes compete for the next term, and a faster node would always win. A node that keeps losing goes on writing
+ *    heartbeats, and reserves the table of terms (ADR 18) unless it is in a secondary region. If it still loses, it fails
+ *    the waiting statements with 40001, keeps its open IDs, and backs off.
  *
  * Failure cases: a lost connection stops the agent. On its next start, it clears the floor before it admits clients.
  *
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
-import type { Condition } from '../../contract.ts'
+import type { Condition, NodeApi, TableReservation } from '../../contract.ts'
 import type { SessionUpcalls } from '../../session/session-options.ts'
 import { heartbeatMs, watchLeases, type LeaseServices } from '../../coordination/lease.ts'
 import {
@@ -49,12 +50,20 @@ const pollMsMax = 50
  */
 const missedPollsMax = 2
 
+/** The number of attempts to take a term. */
+const attemptsMax = 50
 /** The number of attempts to take a term in a secondary region, where each takes a round trip to the primary. */
 const secondaryAttemptsMax = 8
 /** The pause after a term could not be taken, in ms. */
 const backoffMs = 100
 /** The bounds with which a backend fails instead of asking again (schema.sql). They contain no ID. */
 const refusedBounds = [0, 1]
+/** The number of consecutive terms that a node may lose to others before it reserves the table. */
+const lossesBeforeReservation = 4
+/** The longest wait for that reservation, in ms. A schema change may have one, and the next heartbeat must not be late. */
+const reservationWaitMsMax = heartbeatMs / 2
+
+const termTables: ReadonlySet<string> = new Set(['allwrite.transaction_term'])
 
 const takeSql = 'SELECT allwrite.publish_term($1, $2, $3, $4)::text AS term'
 const allocateInSql = `SELECT allwrite.raw_setval('allwrite.drawing', $1, true)::text, allwrite.raw_setval('allwrite.drawing_last', $2, true)::text`
@@ -73,6 +82,7 @@ export interface TransactionTermsOptions extends LeaseServices {
   /** Resolves when the journal has decided all that this node's sessions have submitted under a condition. */
   readonly settled: () => Promise<unknown>
   readonly isSecondary: () => boolean
+  readonly reserveTables: NodeApi['reserveTables']
   /** Monotonic, ms. */
   readonly now: () => number
 }
@@ -95,6 +105,8 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
   let wake: (() => void) | undefined
   /** The position of the fence key's last change when the node began to allocate. */
   let since = fence.at
+  /** When the node last changed its heartbeat, in ms. */
+  let heartbeatAt = now()
   let serving = false
   let closed = false
 
@@ -110,6 +122,18 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
       options.after(ms, resolve)
     })
 
+  const writeHeartbeatAfter = async (ms: number): Promise<void> => {
+    if (now() - heartbeatAt <= ms) return
+    await (await open()).internal.run(wordSql, [node])
+    heartbeatAt = now()
+  }
+
+  const reserveTerms = (): Promise<TableReservation | undefined> => {
+    const timeout = new AbortController()
+    const cancel = options.after(reservationWaitMsMax, () => timeout.abort())
+    return options.reserveTables(termTables, timeout.signal).finally(cancel)
+  }
+
   /**
    * Takes a new term, and publishes the node's open IDs.
    * @param hasFloor true if this node has published open IDs, and relies on them
@@ -118,14 +142,27 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
    */
   const publish = async (hasFloor: boolean, plan?: TermPlan): Promise<bigint | undefined> => {
     const { internal } = await open()
-    const planned = formatRanges(plan ? rangesOfPlan(plan) : [])
-    const values = [node, hasFloor, formatRanges(ids.ranges), planned]
+    const values = [node, hasFloor, formatRanges(ids.ranges), formatRanges(plan ? rangesOfPlan(plan) : [])]
+    const isSecondary = options.isSecondary()
+    let reservation: TableReservation | undefined
     try {
-      const [row] = await internal.run(takeSql, values, options.isSecondary() ? secondaryAttemptsMax : undefined)
-      return BigInt(Number(row?.['term'] ?? 0))
-    } catch (error) {
-      if (error instanceof AllwriteError && error.code === 'conflict') return undefined
-      throw error
+      for (let losses = 0; losses < (isSecondary ? secondaryAttemptsMax : attemptsMax); losses++) {
+        if (!isSecondary && losses >= lossesBeforeReservation && reservation?.over !== false) {
+          reservation?.release()
+          reservation = await reserveTerms()
+        }
+        const attempt = await internal.attempt((inTransaction) =>
+          inTransaction((client) => client.query<{ term: string | null }>(takeSql, values)),
+        )
+        if (!attempt.lost) {
+          heartbeatAt = now()
+          return BigInt(attempt.result.rows[0]?.term ?? 0)
+        }
+        if (hasFloor) await writeHeartbeatAfter(heartbeatMs - reservationWaitMsMax)
+      }
+      return undefined
+    } finally {
+      reservation?.release()
     }
   }
 
@@ -174,7 +211,6 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
     let hasFloor = false
     let planned: bigint | undefined
     let published = ''
-    let publishedAt = now()
     for (let pollMs = pollMsMin; !closed && fence.at === since;) {
       const allocates = await isNeeded()
       if (!allocates && term > 0n) await stopAllocating()
@@ -193,15 +229,11 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
         }
         if (next === 0n || (!plan && published === formatRanges([]))) break
         hasFloor = true
-        publishedAt = now()
         if (plan) {
           published = ''
           await allocateIn(next, plan)
         }
-      } else if (now() - publishedAt > heartbeatMs) {
-        await (await open()).internal.run(wordSql, [node])
-        publishedAt = now()
-      }
+      } else await writeHeartbeatAfter(heartbeatMs)
       pollMs = plan ? pollMsMin : Math.min(pollMs * 1.5, pollMsMax)
       await pause(plan ? termMs * (1 + Number(term) / termsYoung) : pollMs)
     }
