@@ -35,7 +35,7 @@ export type RouteEvent =
    * The node's agent has exited, has been unresponsive for too long, or has left the cluster. Its connections are dead.
    */
   | { readonly type: 'down'; readonly node: number }
-  /** The node is unresponsive but may recover. Sessions that can move to another node do so. */
+  /** The node is unresponsive but may recover. Sessions move to another node if that is cheap. */
   | { readonly type: 'silent'; readonly node: number }
   /** The node is draining. It accepts no new sessions, and existing sessions move when their transaction ends. */
   | { readonly type: 'draining'; readonly node: number }

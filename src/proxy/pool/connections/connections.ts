@@ -100,7 +100,7 @@ export class Connections {
     this.#stopListening = options.routes.listen((event) => {
       if (event.type === 'available') this.#wakeHomeless()
       else if (event.type === 'down') this.#leave(event.node, () => true)
-      else if (event.type === 'silent') this.#leave(event.node, ({ movable }) => movable)
+      else if (event.type === 'silent') this.#leave(event.node, ({ failsOverEarly }) => failsOverEarly)
       else if (event.type === 'draining') this.#leave(event.node, () => false)
       else {
         for (const node of this.#nodes.keys()) if (node !== event.node) this.#leave(node, () => true)

@@ -71,8 +71,8 @@ const describedCall = expectedOf('bind', 'describe', 'execute', 'sync')
 
 /** The session that is using a connection. */
 export interface Borrower {
-  /** True if the session can continue on another connection at this point. */
-  readonly movable: boolean
+  /** True if the session leaves a node that is unresponsive but may recover. Otherwise it waits until the node is down. */
+  readonly failsOverEarly: boolean
   /** The message that tells the agent the client's address. */
   readonly addressMessage?: Buffer | undefined
   /** Receives all or part of a message that responds to the borrower's request. */

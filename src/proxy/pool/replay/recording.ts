@@ -103,6 +103,10 @@ export interface RecordedRequest {
 
 export const newRecordedRequest = (): RecordedRequest => ({ frames: [], delivered: new DeliveredResponse(), losses: 0 })
 
+/** Matches the CommandComplete of a statement that changed at least 1,000 rows. */
+// oxlint-disable-next-line no-control-regex
+const manyRowsTag = /(?:INSERT 0|UPDATE|DELETE|MERGE|COPY) \d{4,}\0/
+
 /** The requests of one transaction. The running request is the last. */
 export class Recording {
   units: RecordedRequest[] = []
@@ -114,6 +118,11 @@ export class Recording {
   /** True if a request is known that is not a set-up statement, such as BEGIN or SET. */
   hasRunStatement = false
   #bytes = 0
+
+  /** True if a short response has reported a statement that changed many rows. */
+  get changedManyRows(): boolean {
+    return this.units.some(({ delivered }) => manyRowsTag.test(delivered.answer?.toString('latin1') ?? ''))
+  }
 
   begin(): RecordedRequest {
     const unit = newRecordedRequest()

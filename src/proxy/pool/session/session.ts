@@ -34,6 +34,12 @@ export interface ParkedConnection {
   readonly pins: SessionState['pins']
 }
 
+/**
+ * The age at which a transaction counts as long, in ms. A short transaction that a node's failure has interrupted is
+ * younger when the node is reported as unresponsive.
+ */
+const longTransactionMs = 2_500
+
 export class PooledSession implements Borrower {
   readonly client: Socket
   readonly addressMessage: Buffer | undefined
@@ -138,6 +144,13 @@ export class PooledSession implements Borrower {
   get movable(): boolean {
     // Once the transaction has ended, the session state must still be read from this connection.
     return this.context.settings.replay && !this.pinned && !this.recording.lost && !this.ended
+  }
+
+  get failsOverEarly(): boolean {
+    // A long or large transaction may itself have stalled the node. Its replay would be expensive, would stall the next
+    // node too, and might fail.
+    const isLong = !this.idle && performance.now() - this.#transactionBegan > longTransactionMs
+    return this.movable && !isLong && !this.recording.changedManyRows
   }
 
   /** True if the recorded requests may already have committed a transaction, as a procedure or a long SQL string can. */
