@@ -56,6 +56,16 @@ const schema = [
   `create database second`,
 ]
 
+/** The current code creates `rds_iam` before it replays these statements. */
+const iamRoleChanges = [
+  'create role rds_iam connection limit 3',
+  'grant rds_iam to clerk',
+  'alter role rds_iam rename to staff',
+  'create role other',
+  'alter role other rename to rds_iam',
+  'drop role rds_iam',
+]
+
 /** On each node, allocates sequence values and writes to both databases. */
 const work = async (cluster: Cluster, nodes: readonly number[]): Promise<void> => {
   const sale = `with one as (insert into customer (name) values (gen_random_uuid()) returning id)
@@ -110,6 +120,7 @@ for (const { release, hasBackups, hasMachines } of releases)
       await released.command(['stop', 'n3'])
       await ask(released, 1, 'alter table customer add column checked timestamptz default now()')
       await ask(released, 1, 'create index on invoice (customer)')
+      for (const statement of iamRoleChanges) await ask(released, 1, statement)
       await ask(released, 1, `update invoice set state = 'paid' where id % 3 = 0`)
       await work(released, [1])
       await ask(released, 1, 'refresh materialized view concurrently by_state')
@@ -122,6 +133,13 @@ for (const { release, hasBackups, hasMachines } of releases)
     test('a data directory of the release opens with all its data, and all nodes accept writes', { skip }, async () => {
       await using opened = await startCluster({ nodes: 3, fsync: true, from: { dir: released.dir } })
       await assertHolds(opened, acknowledged)
+      const roles = `select rolname::text, rolconnlimit, pg_has_role('clerk', oid, 'member') from pg_roles
+                      where rolname in ('rds_iam', 'staff', 'other') order by 1`
+      for (const node of [1, 3])
+        assert.deepEqual(await ask(opened, node, roles), [
+          ['rds_iam', -1, false],
+          ['staff', 3, true],
+        ])
       const asClerk = Object.assign(new URL(opened.url), { username: 'clerk', password: 'of the release' }).href
       await withClient(asClerk, (client) => client.query('select from unpaid'))
       await ask(opened, 2, 'alter table invoice add column total int default 0')

@@ -11,6 +11,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import type { Statement } from '../../core/writeset.ts'
 import { quoteLiteral } from '../../core/quote.ts'
 import { parse } from '../parser/parser.ts'
+import { keepingIamRole } from './iam-role.ts'
 import { resolveStatement } from './resolve.ts'
 
 /** One row of `allwrite.ddl`. */
@@ -55,9 +56,11 @@ const mayChangeDefaultRole = (text: string): boolean => {
 }
 
 /** The SQL that runs one statement of another node, between {@link applyPreamble} and {@link applyEpilogue}. */
-export const statementsFor = (item: Statement): string[] => [
-  `SELECT allwrite.${mayChangeDefaultRole(item.text) ? 'apply_default' : 'apply_statement'}(${quoteLiteral(item.text)}, ${quoteLiteral(item.role)}, ${quoteLiteral(JSON.stringify(item.settings))}::pg_catalog.jsonb)`,
-]
+export const statementsFor = (item: Statement): string[] =>
+  keepingIamRole(
+    item.text,
+    `SELECT allwrite.${mayChangeDefaultRole(item.text) ? 'apply_default' : 'apply_statement'}(${quoteLiteral(item.text)}, ${quoteLiteral(item.role)}, ${quoteLiteral(JSON.stringify(item.settings))}::pg_catalog.jsonb)`,
+  )
 
 const identifier = String.raw`(?:"(?:[^"]|"")*"|[^\s".(]+)`
 const rowsPattern = new RegExp(`^INSERT INTO (${identifier}\\.${identifier}) \\(`)

@@ -5,10 +5,9 @@
  */
 import { iamRole } from '../../../login/iam/token-login.ts'
 import { proxyRole } from '../../../login/proxy-token.ts'
+import { removesIamRole } from '../../catalog/iam-role.ts'
 import { sqlFile } from '../../catalog/sql-file.ts'
 import type { Feature } from '../../feature.ts'
-import type { ParsedStatement } from '../../parser/parser.ts'
-import { some } from '../../parser/parser.ts'
 import { refuse } from '../../statement/unsupported.ts'
 
 const accessKeysMax = 1_000
@@ -28,8 +27,3 @@ export const iam: Feature = {
         : undefined,
   },
 }
-
-const removesIamRole = ({ type, body }: ParsedStatement): boolean =>
-  type === 'DropRoleStmt'
-    ? some(body, (node) => node['rolename'] === iamRole)
-    : type === 'RenameStmt' && body['renameType'] === 'OBJECT_ROLE' && body['subname'] === iamRole
