@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { createHash, createHmac } from 'node:crypto'
 import { once } from 'node:events'
-import { mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
+import { chmodSync, mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { createServer, type IncomingMessage } from 'node:http'
 import { request } from 'node:https'
 import { tmpdir } from 'node:os'
@@ -11,6 +11,7 @@ import { after, before, mock, test } from 'node:test'
 import { Signer } from '@aws-sdk/rds-signer'
 import pg from 'pg'
 import { awsCli, awsEnv, needsPackages, runAws, tlsArguments, type TestKey } from '#testing/aws-clients.ts'
+import { withClient } from '#testing/client.ts'
 import { allwriteBin, needsCluster as skip, startCluster, type Cluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { errorOf, outcomeOf } from '#testing/errors.ts'
@@ -18,7 +19,9 @@ import { condaForgeBinDir, libpqEnv, run } from '#testing/tools.ts'
 import { until } from '#testing/wait.ts'
 
 const root = mkdtempSync(join(tmpdir(), 'allwrite-iam-'))
+chmodSync(root, 0o755)
 let cluster: Cluster
+let tlsArgs: readonly string[]
 let admin: pg.Client
 let status: { readonly reader: string; readonly http: string; readonly aws: TestKey & { readonly resourceId: string } }
 let key: TestKey
@@ -118,7 +121,8 @@ before(async () => {
   stsUrl = `http://127.0.0.1:${address.port}`
   // The cluster inherits these variables.
   Object.assign(process.env, awsEnv(stsUrl))
-  cluster = await startCluster({ nodes: 2, args: await tlsArguments(root) })
+  tlsArgs = await tlsArguments(root)
+  cluster = await startCluster({ nodes: 2, args: tlsArgs })
   status = JSON.parse(await cluster.command(['status', '--json']))
   secrets.add(status.aws.secretAccessKey)
   admin = await cluster.connect(1)
@@ -353,6 +357,48 @@ test('only superusers manage keys, and an invalid key is rejected with its reaso
   assert.match((await create('a', [])).detail, /Statement/)
   assert.equal((await create('everyone', { Statement: statement })).code, '42710')
   assert.equal((await create('a b', { Statement: statement })).code, '22023')
+})
+
+test('a restored backup accepts the keys and tokens of the original', { skip }, async () => {
+  const [archive, dir] = [join(root, 'archive'), join(root, 'restored')]
+  await cluster.command(['backup', '--to', archive])
+  const { code, stderr } = await run(allwriteBin, ['restore', '--from', archive, '--to', dir, '--nodes', '1'])
+  assert.equal(code, 0, stderr)
+  await using restored = await startCluster({ nodes: 1, from: { dir }, args: tlsArgs })
+  for (const url of [restored.urlOf(1), restored.url]) await logIn(url, 'ann', await tokenOf('ann'))
+})
+
+test('dumped members of rds_iam log in to another cluster, with its keys only', { skip }, async () => {
+  const programs = condaForgeBinDir() ?? assert.fail('the PostgreSQL programs are missing')
+  await admin.query('create role dumped login; grant rds_iam to dumped granted by allwrite')
+  await logIn(cluster.urlOf(2), 'dumped', await tokenOf('dumped'))
+  const file = join(root, 'roles.sql')
+  const dump = await run(join(programs, 'pg_dumpall'), ['--roles-only', '-f', file], {
+    env: libpqEnv(cluster.urlOf(1)),
+  })
+  assert.equal(dump.code, 0, dump.stderr)
+  // The manual says to leave out the cluster's own roles. The test keeps rds_iam, as a dump from Aurora does.
+  const lines = readFileSync(file, 'utf8').split('\n')
+  writeFileSync(file, lines.filter((line) => !/^\w+ ROLE (?:allwrite|postgres)|TO allwrite/.test(line)).join('\n'))
+  await using other = await startCluster({ nodes: 1, args: tlsArgs })
+  const { stderr } = await run(join(programs, 'psql'), ['-X', '-f', file], { env: libpqEnv(other.url) })
+  assert.deepEqual(stderr.match(/ERROR: .*/g), ['ERROR:  role "rds_iam" already exists'])
+  // Only a superuser may name the agent's role as the grantor. Any other grantor needs ADMIN, even postgres.
+  const maker = await connect(other.url, 'maker', 'secret')
+  assert.equal(await outcomeOf(maker.query('grant rds_iam to plain granted by allwrite')), '42501')
+  await maker.end()
+  assert.equal(
+    await outcomeOf(withClient(other.url, (client) => client.query('grant rds_iam to plain granted by postgres'))),
+    '42501',
+  )
+
+  const policy = JSON.stringify({ Statement: { Effect: 'Allow', Action: 'rds-db:connect', Resource: '*' } })
+  const created = JSON.parse(await other.command(['key', 'create', 'everyone', '--json', '--policy', policy]))
+  const otherKey = { accessKeyId: created.AccessKeyId, secretAccessKey: created.SecretAccessKey }
+  for (const url of [other.urlOf(1), other.url]) {
+    for (const user of ['dumped', 'worker']) await logIn(url, user, await tokenOf(user, otherKey))
+    assert.equal(await outcomeOf(logIn(url, 'dumped', await tokenOf('dumped'))), '28P01')
+  }
 })
 
 test('a pooled token session survives the loss of its node, and keys survive a restart', { skip }, async () => {

@@ -49,9 +49,11 @@ test('the agent’s role is detected anywhere in a role statement', () => {
     `alter role allwrite set lock_timeout = 1`,
     'drop role a, allwrite',
     'grant allwrite to a',
+    'grant a to allwrite granted by allwrite',
     'reassign owned by allwrite to a',
     'drop owned by allwrite',
   ])
     assert(namesOwnRole(nodeOf(sql)), sql)
   assert(!namesOwnRole(nodeOf('alter role clerk rename to seller')))
+  assert(!namesOwnRole(nodeOf('grant a to b with inherit true granted by allwrite')))
 })

@@ -9,7 +9,7 @@
 import { proxyRole } from '../../login/proxy-token.ts'
 import type { CatalogFacts } from './contract.ts'
 import { some, type ParsedStatement } from '../parser/parser.ts'
-import { isTree, list, text, tree } from '../parser/tree.ts'
+import { isTree, list, text, tree, unwrap } from '../parser/tree.ts'
 import type { Tree } from '../parser/tree.ts'
 
 const ownSchemas = new Set(['pg_catalog', 'pg_toast', 'information_schema', 'allwrite'])
@@ -75,11 +75,13 @@ export const ownRoles: ReadonlySet<unknown> = new Set([agentRole, proxyRole])
 
 /**
  * Returns true if a role statement names one of Allwrite's roles. The agents on other nodes are logged in with that
- * role and could not repeat the statement.
+ * role and could not repeat the statement. GRANTED BY does not count: PostgreSQL records the agent's role as the grantor of
+ * every membership that a superuser grants, and pg_dumpall writes that clause.
  */
 export function namesOwnRole(statement: Tree): boolean {
+  const { type, body } = unwrap(statement)
   return some(
-    statement,
+    type === 'GrantRoleStmt' ? { ...body, grantor: undefined } : statement,
     (node) => ownRoles.has(node['rolename']) || ownRoles.has(node['priv_name']) || ownRoles.has(node['subname']),
   )
 }
