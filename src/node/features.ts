@@ -8,6 +8,7 @@ import type { Feature } from './feature.ts'
 import { activity } from './features/activity/index.ts'
 import { advisoryLocks } from './features/advisory-locks/index.ts'
 import { backtrack } from './features/backtrack/index.ts'
+import { bulkLoads } from './features/bulk-loads/index.ts'
 import { bulkStatements } from './features/bulk-statements/index.ts'
 import { concurrentIndexes } from './features/concurrent-indexes/index.ts'
 import { databases } from './features/databases/index.ts'
@@ -59,6 +60,7 @@ export const features: readonly Feature[] = [
   concurrentIndexes,
   largeTransactions,
   bulkStatements,
+  bulkLoads,
   databases,
   maintenance,
   uniqueViolations,

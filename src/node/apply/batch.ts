@@ -55,7 +55,7 @@ const recordWriter = (out: FrameWriter, names: RelationNames): ((message: Buffer
       case MessageType.author:
         return
       default:
-        assert(false, 'a statement never goes through the apply worker')
+        assert(false, 'a statement or a bulk load never goes through the apply worker')
     }
   }
 }

@@ -6,6 +6,7 @@
  */
 import type { WritesetRecord } from '../../core/writeset.ts'
 import {
+  isForSql,
   isRemark,
   MessageType,
   parseRelation,
@@ -48,7 +49,7 @@ export const findSingleChangedRow = (
   forEachMessage(record.changes.bytes, (message) => {
     if (message[0] === MessageType.relation) {
       relations[message.readUInt32BE(1)] = parseRelation(message.subarray(5))
-    } else if (message[0] === MessageType.truncate || message[0] === MessageType.statement) others += 1
+    } else if (message[0] === MessageType.truncate || isForSql(message[0])) others += 1
     else if (!isRemark(message[0])) {
       const relation = relations[message.readUInt32BE(1)]
       const row = relation && named(relation, parseRowChange(message), keyNamesOf(relation))

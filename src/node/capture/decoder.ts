@@ -109,6 +109,10 @@ export const isNotificationTable = (relation: Relation): boolean =>
 export const isMessageTable = (relation: Relation): boolean =>
   relation.schema === 'allwrite' && relation.name === 'message'
 
+/** Whether this is the table whose rows announce the files of a large COPY (features/bulk-loads/schema.sql). */
+export const isLoadTable = (relation: Relation): boolean =>
+  relation.schema === 'allwrite' && relation.name === 'bulk_load'
+
 /** Whether this is the table with one row for each large object (features/large-objects/schema.sql). */
 export const isLargeObjectTable = (relation: Relation): boolean =>
   relation.schema === 'allwrite' && relation.name === 'large_object'

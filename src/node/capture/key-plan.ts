@@ -83,7 +83,7 @@ const utf8 = new TextEncoder()
  */
 export const nameHash = (
   database: DatabaseId,
-  kind: 'table' | 'tables' | 'moves' | 'row' | 'index' | 'schema' | 'schemas',
+  kind: 'table' | 'tables' | 'moves' | 'loads' | 'row' | 'index' | 'schema' | 'schemas',
   { schema, name }: QualifiedName,
 ): HashWords => {
   const out = hashWords()
@@ -91,6 +91,9 @@ export const nameHash = (
   hash64(bytes, 0, bytes.length, database, 0, out)
   return out
 }
+
+/** Returns the hash of the marker key of a record that has the rows of a large COPY. */
+export const loadMarkerHash = (database: DatabaseId): HashWords => nameHash(database, 'loads', { schema: '', name: '' })
 
 const indexId = ({ schema, name }: QualifiedName): string => `${schema}\0${name}`
 

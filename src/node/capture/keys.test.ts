@@ -385,6 +385,26 @@ test('row keys beyond the limit become a table key, which still conflicts with e
   assert.ok(!conflict(many, insert('log', 'a', '1', '{}')))
 })
 
+test('a bulk load whose rows are not read conflicts with every writer that one of them could conflict with', () => {
+  const load =
+    (name: string): Feed =>
+    (record) =>
+      assert.equal(record.load(stream(name), rowKeysMax + 1), false)
+  assert.ok(conflict(load('account'), insert('account', '1', 'a', '0')))
+  assert.ok(conflict(insert('account', '1', 'a', '0'), load('account')))
+  assert.ok(conflict(load('part_1'), load('part_1')))
+  assert.ok(conflict((record) => record.truncate(stream('log')), load('log')))
+  assert.ok(!conflict(load('log'), load('log')), 'a table without a unique index')
+  assert.ok(!conflict(load('account'), load('member')))
+})
+
+test('the rows of a bulk load are read if they are few or have a foreign key', () => {
+  pack((record) => {
+    assert.ok(record.load(stream('account'), rowKeysMax))
+    assert.ok(record.load(stream('payment'), rowKeysMax + 1))
+  })
+})
+
 test('a key is packed once, with its strongest mode', () => {
   const step = update('account', ann, richAnn)
   assert.equal(pack(both(step, step)).length, pack(step).length)

@@ -30,6 +30,8 @@
  * 8. A dropped database: its schema key, as in rule 7.
  * 9. A row that moves to another partition, which the stream shows as a delete and an insert: a marker key in KEY SHARE
  *    mode. It conflicts with nothing, and lets other nodes recognize the move (apply/moved-rows.ts).
+ * 10. A bulk load by COPY: the keys of its inserts. If they would exceed the limit of rule 6 and the table has no foreign
+ *    key, the rows are not read. A marker key, as in rule 9, tells other nodes to apply the record by SQL.
  *
  * All keys except those of roles belong to one database, so the same names in another database have different keys. A
  * coarse index has one key for all values. Keys of DEFERRABLE indexes have the `early` flag, because apply does not
@@ -48,8 +50,8 @@ import { keyBytes, KeyFlag, LockMode } from '../../core/writeset.ts'
 import type { Relation as StreamRelation, RowChange, Value } from '../../wire/pgoutput/messages.ts'
 import type { QualifiedName, RelationCatalog } from '../catalog/relations.ts'
 import type { ConflictScope } from '../catalog/lock-protected-ddl.ts'
-import { KeySet } from './key-set.ts'
-import { createPlans, nameHash } from './key-plan.ts'
+import { KeySet, rowKeysMax } from './key-set.ts'
+import { createPlans, loadMarkerHash, nameHash } from './key-plan.ts'
 import { dependenciesOf, type SchemaNames } from './schema-names.ts'
 import type { IndexPlan, Layout, Plans, TablePlan } from './key-plan.ts'
 import { hashIndex, hashRow } from './key-hash.ts'
@@ -68,6 +70,8 @@ const everySchema: TablePlan = { hash: nameHash(firstDatabase, 'schemas', namele
 /** Collects the keys of one record. Pass each change in order, then call `pack`. */
 export interface RecordKeys {
   row(relation: StreamRelation, change: RowChange): void
+  /** Adds a bulk load of this many rows. If it returns true, the caller must also pass each of them to `row`. */
+  load(relation: StreamRelation, rows: number): boolean
   /** Adds one relation of a TRUNCATE. A partition has the same key as its root table. */
   truncate(relation: QualifiedName): void
   /**
@@ -146,6 +150,7 @@ export const createKeyExtractor = (catalog: RelationCatalog, database: DatabaseI
     names: { hash: nameHash(database, 'schemas', { schema: 'names', name: '' }), display: 'schema' },
     code: { hash: nameHash(database, 'schemas', { schema: 'code', name: '' }), display: 'schema' },
     coming: { hash: nameHash(database, 'schemas', { schema: 'coming', name: '' }), display: 'schema' },
+    loadMarker: { hash: loadMarkerHash(database), display: 'schema' },
   }
   return {
     begin: (kind) => new CollectedKeys(own, kind, new KeySet()),
@@ -185,6 +190,7 @@ interface Own {
    * holds no lock that the DDL needs.
    */
   readonly coming: TablePlan
+  readonly loadMarker: TablePlan
 }
 
 /** Returns the key at `index` in a record's packed keys, in the form that {@link KeyExtractor.describe} accepts. */
@@ -235,6 +241,26 @@ class CollectedKeys implements RecordKeys {
       changeKeys(this.#sink, this.#own.everyTable, layout, change)
       this.#moved(layout, change)
     }
+    this.#written(relation)
+  }
+
+  load(relation: StreamRelation, rows: number): boolean {
+    const { plans, loadMarker, everyTable } = this.#own
+    this.#sink.table(loadMarker, LockMode.keyShare)
+    const layout = plans.layout(relation)
+    if (layout === undefined) this.#unknown(relation)
+    else if (rows <= rowKeysMax || layout.foreignKeys.length > 0) return true
+    else {
+      this.#sink.table(layout.table, LockMode.keyShare)
+      this.#sink.table(everyTable, LockMode.keyShare)
+      for (const { table, deferrable } of layout.indexes)
+        this.#sink.table(table, LockMode.update | (deferrable ? KeyFlag.early : 0))
+    }
+    this.#written(relation)
+    return false
+  }
+
+  #written(relation: StreamRelation): void {
     // Concurrent DDL on the table could invalidate the classification of the statement that wrote to it.
     if (!this.#schemaChange || relation.schema === 'allwrite') return
     this.#usesRows = true

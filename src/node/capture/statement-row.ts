@@ -6,6 +6,7 @@
  */
 import { assert } from '../../core/errors.ts'
 import type { Relation, RowChange } from '../../wire/pgoutput/messages.ts'
+import type { ExportedRows } from '../catalog/bulk-loads.ts'
 import { readEntries } from '../catalog/ddl.ts'
 import type { QualifiedName } from '../catalog/relations.ts'
 import type { JournaledChange } from './schema-names.ts'
@@ -13,6 +14,8 @@ import type { JournaledChange } from './schema-names.ts'
 export interface CapturedStatement extends JournaledChange {
   /** The statement's LSN. Changes at or after it follow the statement. */
   readonly at: number
+  /** Present if this is a bulk load instead of a statement. */
+  readonly exported?: ExportedRows
 }
 
 const qualified = (table: string): QualifiedName => {

@@ -5,7 +5,8 @@
  *
  * Rows of `allwrite.statements` become statement messages, each at its position among the changes. The statement is
  * replicated, but the table stays local. Rows that carry a notification or a logical message are replicated as they are
- * and have no keys, because they conflict with nothing (ADR 20, ADR 70).
+ * and have no keys, because they conflict with nothing (ADR 20, ADR 70). A bulk load is copied from its file, at the position of
+ * the statement or the row that announces it (ADR 73).
  *
  * @module
  */
@@ -27,6 +28,7 @@ import {
   isConcurrentTable,
   isDatabaseTable,
   isLargeObjectTable,
+  isLoadTable,
   isMessageTable,
   isNotificationTable,
   isStatementTable,
@@ -34,6 +36,15 @@ import {
 } from './decoder.ts'
 import { createHoistFinder, type Hoists } from './hoist.ts'
 import { widestScope, conflictScopeOf, type ConflictScope } from '../catalog/lock-protected-ddl.ts'
+import {
+  linesOf,
+  loadMessage,
+  readDataMessages,
+  relationOf,
+  type ExportedRows,
+  type Load,
+} from '../catalog/bulk-loads.ts'
+import { parseCopyRows } from '../catalog/copy-text.ts'
 import { mayRename } from '../catalog/renames.ts'
 import type { RecordKeys } from './keys.ts'
 import { roleNames, schemaNames } from './schema-names.ts'
@@ -72,6 +83,8 @@ export interface Writeset {
   readonly truncates?: boolean
   /** Whether the rows come in long runs per table, which SQL can apply quickly. Set only for a chunked writeset. */
   readonly together?: boolean
+  /** The bulk loads by COPY. Set only for a chunked writeset. */
+  readonly loads?: readonly Load[]
   /**
    * Whether nothing is left to replicate, because all changes were rolled back to a savepoint or are not replicated.
    */
@@ -154,6 +167,14 @@ const statementMessage = (statement: Statement): Buffer =>
 const sessionMessage = (type: number, value: readonly string[] | Readonly<Record<string, string>>): Buffer =>
   Buffer.concat([Buffer.from([type]), Buffer.from(JSON.stringify(value))])
 
+const checkSize = (bytes: number): void => {
+  if (bytes <= writesetBytesMax) return
+  throw new AllwriteError('too_large', 'transaction exceeds the maximum writeset size', {
+    detail: `Its writeset has ${bytes} bytes; the limit is ${writesetBytesMax}.`,
+    hint: 'Split it into several transactions.',
+  })
+}
+
 /**
  * Translates the messages of one transaction. Derives keys from rows, inserts statements at their positions, and copies
  * everything else.
@@ -183,6 +204,11 @@ class Translator implements FrameReader {
   /** Indexed by the relation's number in the record. */
   readonly #narrowed: (NarrowedRelation | undefined)[] = []
   readonly #narrow: ((relation: Relation) => NarrowedRelation | undefined) | undefined
+  /** The bulk load that is being copied. `keyed` is its table, if each row needs keys. */
+  #loading: { readonly messages: Iterator<Buffer, undefined>; readonly keyed: Relation | undefined } | undefined
+  /** The size of the change log and of the bulk loads so far. */
+  #bytes: number
+  readonly loads: Load[] = []
   schemaChange = false
   notifies = false
   truncates = false
@@ -194,6 +220,8 @@ class Translator implements FrameReader {
     this.#out = out
     this.#statements = statements
     this.#next = statements.next()
+    this.#bytes = transaction.log.byteLength + statements.loadBytes
+    checkSize(this.#bytes)
     // After DDL, the transaction's tables may differ from the cached catalog.
     this.#narrow = transaction.statements ? undefined : options.past?.narrowed
     const { searchPath, settings } = transaction
@@ -218,8 +246,12 @@ class Translator implements FrameReader {
     } else this.#row(message, at)
   }
 
-  /** Places the next statement if it precedes this WAL position, and returns whether it did. */
+  /**
+   * Places the next piece of a bulk load, or else the next statement if it precedes this WAL position. Returns false if
+   * there is neither.
+   */
   placeStatement(before: number): boolean {
+    if (this.#loading !== undefined && this.#continueLoad()) return true
     if (this.#next === undefined || this.#next.at > before) return false
     this.#journaled(this.#next)
     this.#next = this.#statements.next()
@@ -256,6 +288,7 @@ class Translator implements FrameReader {
     const relation = this.#relationAt(local)
     if (isNotificationTable(relation) || isMessageTable(relation)) return this.#event(relation, message)
     if (isStatementTable(relation)) return
+    if (isLoadTable(relation)) return this.#copied(relation, parseRowChange(message))
     const { replaced } = this.#statements.hoists
     if (replaced.size > 0 && at < (replaced.get(local) ?? 0)) return
     const change = parseRowChange(message)
@@ -278,6 +311,38 @@ class Translator implements FrameReader {
     this.#count(narrowed.relation, told.change)
     if (told.past !== undefined) this.#out.add(told.past)
     this.#out.add(told.message)
+  }
+
+  /** Handles the row that announces the rows of a large COPY. The row is deleted immediately. */
+  #copied(table: Relation, change: RowChange): void {
+    if (change.kind !== 'insert') return
+    const exported = JSON.parse(columnText(table, change.new, 'exported')) as ExportedRows
+    checkSize((this.#bytes += exported.bytes))
+    this.#keyed = this.#writesUserTables = true
+    this.empty = false
+    this.loads.push(exported.load)
+    const relation = relationOf(exported.load)
+    this.#beginLoad(exported, this.#options.keys.load(relation, exported.rows) ? relation : undefined)
+  }
+
+  #beginLoad(exported: ExportedRows, keyed?: Relation): void {
+    this.#out.add(loadMessage(exported.load))
+    this.#loading = { messages: readDataMessages(exported), keyed }
+  }
+
+  /** Copies one piece of the current load. Returns false if the load has ended. */
+  #continueLoad(): boolean {
+    const keyed = this.#loading?.keyed
+    const message = this.#loading?.messages.next().value
+    if (message === undefined) {
+      this.#loading = undefined
+      return false
+    }
+    this.#out.add(message)
+    if (keyed === undefined) return true
+    for (const row of parseCopyRows(linesOf(message), keyed.columns.length))
+      this.#options.keys.row(keyed, { kind: 'insert', old: undefined, oldIsKey: false, new: row })
+    return true
   }
 
   #count(relation: Relation, change: RowChange): void {
@@ -310,11 +375,11 @@ class Translator implements FrameReader {
     )
   }
 
-  #journaled({ statement, tables, kind, objects }: CapturedStatement): void {
+  #journaled({ statement, tables, kind, objects, exported }: CapturedStatement): void {
     this.#keyed = true
     this.schemaChange = true
     this.empty = false
-    // The rows of a rewritten table refer to no schema objects, and their text may be large.
+    // The rows of a rewritten table refer to no schema objects.
     if (kind !== 'rows') {
       const scope = conflictScopeOf(kind, statement.text)
       this.#renamesUnknown ||= scope === 'all' && mayRename(statement.text)
@@ -324,19 +389,22 @@ class Translator implements FrameReader {
     // A concurrent write to these tables could make the statement fail or change its result.
     for (const table of tables) keys.truncate(table)
     keys.schema(schemaNames({ statement, kind, objects, tables }))
-    if (!this.#statements.hoists.moved.has(this.#placed)) this.#out.add(statementMessage(statement))
+    if (exported !== undefined) this.#beginLoad(exported)
+    else if (!this.#statements.hoists.moved.has(this.#placed)) this.#out.add(statementMessage(statement))
     this.#placed += 1
   }
 }
 
 /** A transaction's statements, and which of them must be moved. */
 interface Statements {
-  /** Returns the next statement. They are read one by one, because they may hold all rows of a table. */
+  /** Returns the next statement. They are read one by one, because a restored dump has thousands. */
   readonly next: () => CapturedStatement | undefined
   readonly hoists: Hoists
+  /** The total size of the bulk loads among them. */
+  readonly loadBytes: number
 }
 
-const noStatements: Statements = { next: () => undefined, hoists: createHoistFinder().found }
+const noStatements: Statements = { next: () => undefined, hoists: createHoistFinder().found, loadBytes: 0 }
 
 /** Finds the statements in a separate pass over a transaction that has any. */
 class StatementFinder {
@@ -348,6 +416,7 @@ class StatementFinder {
   #reported = 0
   /** The offset in the log of the first frame that holds statements. */
   #first: number | undefined
+  #loadBytes = 0
 
   constructor(transaction: StreamedTransaction, options: WritesetOptions) {
     this.#transaction = transaction
@@ -376,12 +445,13 @@ class StatementFinder {
       this.#hoists.relation(local, this.#transaction.announced[local]!)
     }
     this.#hoists.statement(captured)
+    this.#loadBytes += captured.exported?.bytes ?? 0
   }
 
   found(): Statements {
     if (this.#first === undefined) return noStatements
     const statements = this.#readFrom(this.#first)
-    return { next: () => statements.next().value, hoists: this.#hoists.found }
+    return { next: () => statements.next().value, hoists: this.#hoists.found, loadBytes: this.#loadBytes }
   }
 
   *#readFrom(offset: number): Generator<CapturedStatement, undefined> {
@@ -400,9 +470,8 @@ const findInlineStatements = (transaction: StreamedTransaction, options: Writese
   return finder.found()
 }
 
-const buildInline = (transaction: StreamedTransaction, options: WritesetOptions): Writeset => {
-  const out = new Payload(transaction.log.byteLength)
-  const statements = transaction.statements ? findInlineStatements(transaction, options) : noStatements
+const buildInline = (transaction: StreamedTransaction, options: WritesetOptions, statements: Statements): Writeset => {
+  const out = new Payload(transaction.log.byteLength + statements.loadBytes)
   const translator = new Translator(transaction, options, out, statements)
   transaction.log.forEach(translator)
   while (translator.placeStatement(Infinity));
@@ -465,6 +534,7 @@ const buildChunked = async (transaction: StreamedTransaction, options: WritesetO
     notifies: translator.notifies,
     truncates: translator.truncates,
     together: translator.together,
+    loads: translator.loads,
     empty: translator.empty,
   }
 }
@@ -487,12 +557,10 @@ export const buildLockOnlyWriteset = (keys: RecordKeys, dependencies: Dependenci
 export const buildWriteset = async (transaction: StreamedTransaction, options: WritesetOptions): Promise<Writeset> => {
   const { byteLength, spooled, failure } = transaction.log
   if (failure !== undefined) throw failure
-  if (byteLength > writesetBytesMax) {
-    throw new AllwriteError('too_large', 'transaction exceeds the maximum writeset size', {
-      detail: `Its writeset has ${byteLength} bytes; the limit is ${writesetBytesMax}.`,
-      hint: 'Split it into several transactions.',
-    })
+  checkSize(byteLength)
+  if (!spooled && byteLength <= inlineBytesMax && !transaction.announced.some(isLoadTable)) {
+    const statements = transaction.statements ? findInlineStatements(transaction, options) : noStatements
+    if (byteLength + statements.loadBytes <= inlineBytesMax) return buildInline(transaction, options, statements)
   }
-  if (!spooled && byteLength <= inlineBytesMax) return buildInline(transaction, options)
   return buildChunked(transaction, options)
 }

@@ -104,7 +104,8 @@ PL/pgSQL function q'')', n); END $$`,
         'SELECT 1 AS i INTO b',
         `DO 'DECLARE v int := 3; BEGIN CREATE TABLE c AS SELECT v AS w; END'`,
       ],
-      count: 3,
+      // Three commands, and a bulk load for each of the two at the top level.
+      count: 5,
     },
     'nothing for temporary tables and no-ops': {
       statements: [

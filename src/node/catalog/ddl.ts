@@ -11,6 +11,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import type { Statement } from '../../core/writeset.ts'
 import { quoteLiteral } from '../../core/quote.ts'
 import { parse } from '../parser/parser.ts'
+import type { ExportedRows } from './bulk-loads.ts'
 import { keepingIamRole } from './iam-role.ts'
 import { resolveStatement } from './resolve.ts'
 
@@ -25,6 +26,8 @@ export interface JournaledStatement {
   readonly kind: string
   /** The objects that the command changed, as SQL names with their schemas. */
   readonly objects: readonly string[]
+  /** Present if the entry stands for a bulk load. Its statement is then empty. */
+  readonly exported?: ExportedRows
 }
 
 /**
@@ -66,8 +69,8 @@ const identifier = String.raw`(?:"(?:[^"]|"")*"|[^\s".(]+)`
 const rowsPattern = new RegExp(`^INSERT INTO (${identifier}\\.${identifier}) \\(`)
 
 /**
- * Returns the quoted name of the table if the statement inserts the rows of a rewritten table (sql/ddl/rewrites.sql), and
- * otherwise undefined.
+ * Returns the quoted name of the table if the statement inserts the rows of a rewritten table, and otherwise undefined.
+ * Only journal entries of earlier releases have such statements.
  */
 export const tableOfRows = ({ text }: Statement): string | undefined => rowsPattern.exec(text)?.[1]
 
@@ -102,6 +105,8 @@ const entryOf = (entry: Readonly<Record<string, unknown>>): JournaledStatement =
     isTexts(objects)
   ) {
     const named = { tables: Object.values(tables), objects: Object.values(objects) }
+    const { exported } = (facts ?? {}) as Pick<JournaledStatement, 'exported'>
+    if (exported !== undefined) return { at, statement: { text: statement, role, settings }, kind, ...named, exported }
     const text = resolveStatement(statement, kind, facts ?? {})
     return { at, statement: { text, role, settings }, kind, ...named }
   }

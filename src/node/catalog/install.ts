@@ -16,6 +16,7 @@
  * @module
  */
 import { createHash } from 'node:crypto'
+import { exportDirectory, exportPrefix } from './bulk-loads.ts'
 import { releaseMembersSql } from './extension-members.ts'
 import { sqlFile } from './sql-file.ts'
 import { rawBuiltinsSql, moveBuiltinSql } from './sql/builtins.ts'
@@ -117,7 +118,13 @@ export const installSchema = async (
       exact: JSON.stringify(losslessSettings),
     }),
     sqlFile('catalog/sql/ddl/origin-only.sql', { clockTypes }),
-    sqlFile('catalog/sql/ddl/rewrites.sql', { setExact: losslessSetClauses, exact: JSON.stringify(losslessSettings) }),
+    sqlFile('catalog/sql/capture/bulk-rows.sql', {
+      setExact: losslessSetClauses,
+      exact: JSON.stringify(losslessSettings),
+      exportDirectory,
+      exportPrefix,
+    }),
+    sqlFile('catalog/sql/ddl/rewrites.sql'),
     ddlSql,
     sqlFile('catalog/sql/capture/capture.sql', { currentSettings, usualSettings: defaultRowSettings, sharedCatalogs }),
     moveBuiltinSql('setseed', 'double precision') + sqlFile('catalog/sql/session/seed.sql'),

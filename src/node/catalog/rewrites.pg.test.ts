@@ -99,7 +99,8 @@ describe('a rewritten table has the origin’s rows on every node', () => {
     await everywhere('ALTER TABLE t DROP gone')
     const journal = await everywhere('ALTER TABLE t ADD u uuid DEFAULT gen_random_uuid()')
     assert.equal((await same('t')).length, 1801)
-    assert.ok(journal.length > 10 && journal.length < 200, `${journal.length} statements`)
+    assert.equal(journal.filter((statement) => statement === '').length, 1, 'the rows are one bulk load')
+    assert.ok(journal.join('').length < 1000, 'no statement holds rows')
   })
 
   test('each partition and child gets its own rows, and an empty one is skipped', async () => {

@@ -175,6 +175,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
       },
       keyNamesOf: schema.keyNamesOf,
       rootOf: schema.rootOf,
+      schemaVersion: () => schema.version,
       onRetry: (position, error) =>
         log.warn(
           { err: error, position },

@@ -19,6 +19,8 @@ import {
   type Relation,
   type Value,
 } from '../../wire/pgoutput/messages.ts'
+import { linesOf, parseLoad, relationOf } from '../catalog/bulk-loads.ts'
+import { parseCopyRows } from '../catalog/copy-text.ts'
 import { createMessageJoiner, forEachMessage, slicesOf } from '../catalog/frames.ts'
 import type { Order } from './order.ts'
 import { isLargeObjectTable } from '../capture/decoder.ts'
@@ -84,6 +86,8 @@ const recordReader = (
   let past: readonly Value[] | undefined
   /** The record's number for the table of large objects. */
   let largeObjects: number | undefined
+  /** The table of the current bulk load, if its rows are new and wanted. */
+  let loaded: Relation | undefined
   return (message) => {
     switch (message[0]) {
       case MessageType.relation: {
@@ -107,6 +111,17 @@ const recordReader = (
         return
       case MessageType.statement:
         visitor.statement(transaction, JSON.parse(message.toString('utf8', 1)) as Statement, record)
+        return
+      case MessageType.load: {
+        const load = parseLoad(message)
+        const relation = relationOf(load)
+        loaded = !load.existing && visitor.wants(relation) ? relation : undefined
+        return
+      }
+      case MessageType.loadData:
+        if (loaded === undefined) return
+        for (const row of parseCopyRows(linesOf(message), loaded.columns.length))
+          visitor.change(transaction, loaded, { kind: 'insert', new: row })
         return
       case MessageType.insert:
       case MessageType.update:

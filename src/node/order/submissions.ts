@@ -198,6 +198,8 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     changes: StreamedTransaction | undefined,
   ): Promise<boolean> => {
     if (writeset.changes.kind === 'inline' || writeset.schemaChange || writeset.truncates === true) return false
+    // Loading generated values changes catalog rows, which a speculative apply must not keep locked.
+    if (writeset.loads?.some(({ generated }) => generated) === true) return false
     const ahead = (state.ahead = options.sendAhead?.(writeset, early))
     if (ahead === undefined) return false
     if (changes !== undefined) changes.onAborted = () => ahead.withdraw()

@@ -8,6 +8,7 @@ import type { DatabaseId } from '../../core/ids.ts'
 import type { WrittenTables } from '../../core/writeset.ts'
 import type { Relation as StreamRelation, RowChange } from '../../wire/pgoutput/messages.ts'
 import {
+  isForSql,
   isOfSession,
   isRemark,
   MessageType,
@@ -22,12 +23,12 @@ import { isReorderable } from '../apply/sql-applier/bulk-changes.ts'
 import { createRepeatedScanDetector } from '../apply/repeated-scans.ts'
 import { createMovedRowDetector } from '../apply/moved-rows.ts'
 import { specialTablesSql } from '../apply/special-tables.ts'
-import { packedHash, tableName, tableSetOf, writesTo } from '../apply/table-set.ts'
+import { hasAnyKeyHash, hashText, packedHash, tableName, tableSetOf, writesTo } from '../apply/table-set.ts'
 import { userCodeSql } from '../apply/user-code.ts'
 import { narrowToPrimaryKey, type NarrowedRelation } from '../capture/old-values.ts'
 import { addDependencyKeys, type Dependencies } from '../capture/dependencies.ts'
 import { createKeyExtractor, keyAt, type KeyDescription, type KeyExtractor, type RecordKeys } from '../capture/keys.ts'
-import { nameHash } from '../capture/key-plan.ts'
+import { loadMarkerHash, nameHash } from '../capture/key-plan.ts'
 import { affectedTables, allChanged, type SchemaChanges } from '../catalog/schema-changes.ts'
 import { createQueryBatcher } from '../catalog/query-batcher.ts'
 import { createRelationReader, isPartition, type QualifiedName, type Relation } from '../catalog/relations.ts'
@@ -44,6 +45,8 @@ export interface SchemaCache {
    * reloaded. It then returns to its previous value if statements would still be classified the same way.
    */
   readonly epoch: number
+  /** Unlike `epoch`, never returns to an earlier value. Undefined while a schema change is being committed. */
+  readonly version: number | undefined
   /** A schema change is about to be committed; `reload` follows. */
   changing(): void
   /** Reloads the parts that the schema change affected. */
@@ -64,8 +67,8 @@ export interface SchemaCache {
   /** Whether SQL can apply the change together with others of its table (apply/sql-applier/bulk-changes.ts). */
   readonly isAnyOrder: (relation: StreamRelation, change: RowChange) => boolean
   /**
-   * Returns true if the record must be applied through SQL. That is the case if it moves rows between partitions, or
-   * changes a table for which the apply worker lacks the owner's permission, might match the wrong rows, would search
+   * Returns true if the record must be applied through SQL. That is the case if it has a bulk load, moves rows
+   * between partitions, or changes a table for which the apply worker lacks the owner's permission, might match the wrong rows, would search
    * too long, or would store other values than the origin node.
    */
   readonly requiresSqlApply: (record: WrittenTables) => boolean
@@ -92,7 +95,7 @@ const feedRecord = (bytes: Uint8Array, keys: RecordKeys): void => {
         const relation = relations[local]
         if (relation !== undefined) keys.truncate(relation)
       }
-    } else if (message[0] !== MessageType.statement && !isRemark(message[0])) {
+    } else if (!isForSql(message[0]) && !isRemark(message[0])) {
       const relation = relations[message.readUInt32BE(1)]
       if (relation !== undefined) keys.row(relation, parseRowChange(message))
     }
@@ -179,6 +182,8 @@ export const createSchemaCache = async (
   }
   let state = await load(allChanged)
   let epoch = 0
+  let reloads = 0
+  const loadMarker = new Set([hashText(packedHash(loadMarkerHash(database)))])
   /** Built on first use, because a migration reloads the catalog many times in a row. */
   let byName: ReadonlyMap<string, readonly Relation[]> | undefined
   /** Caches the result for the most recent table, which may have many changed rows. */
@@ -188,6 +193,9 @@ export const createSchemaCache = async (
     get epoch() {
       return epoch
     },
+    get version() {
+      return epoch % 2 === 0 ? reloads : undefined
+    },
     changing() {
       epoch |= 1
     },
@@ -196,6 +204,7 @@ export const createSchemaCache = async (
       const before = state
       state = await load(changes)
       byName = undefined
+      reloads += 1
       epoch += state.alike && state.deferrable === before.deferrable ? -1 : 1
     },
     get keys() {
@@ -229,6 +238,7 @@ export const createSchemaCache = async (
       return asked.isStored && isReorderable(relation, change)
     },
     requiresSqlApply(record) {
+      if (record.changes.kind === 'chunked' && hasAnyKeyHash(record.keys, loadMarker)) return true
       if (writesTo(record, state.equalRows, true) || writesTo(record, state.computed)) return true
       if (writesTo(record, state.coded) && mayHaveSettings(record)) return true
       if (state.manyScans(record) || state.movedRows(record)) return true

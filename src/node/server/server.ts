@@ -30,6 +30,7 @@ import {
 } from '../../postgres/index.ts'
 import type { Query } from '../util/query.ts'
 import { databasesMax, subscriptionsMax, userSlotsMax } from '../util/limits.ts'
+import { quietOrigins } from '../catalog/sql/ddl/decoding-exclusion.ts'
 
 /** The name of the agent's superuser role, and also of its schema, publication, slot and subscription. */
 export const agentRole = 'allwrite'
@@ -125,8 +126,8 @@ const settingsOf = (options: ServerOptions): Record<string, string> => ({
   max_wal_senders: String(databasesMax + 8 + userSlotsMax),
   // Twice the user limit, because SQL functions can briefly create more slots (replication/slots.ts).
   max_replication_slots: String(databasesMax + 8 + 2 * userSlotsMax),
-  // Two per database, for the subscription and the SQL applier, and one per helper connection.
-  max_active_replication_origins: String(2 * databasesMax + helperConnectionsMax + 8),
+  // Two per database, for the subscription and the SQL applier, one per helper connection, and those for excluded commands.
+  max_active_replication_origins: String(2 * databasesMax + helperConnectionsMax + quietOrigins + 7),
   max_logical_replication_workers: String(databasesMax + 4),
   max_worker_processes: String(databasesMax + 16),
   // A prepared transaction can be committed by name from any session, which would bypass the agent (RULES 4).

@@ -438,6 +438,11 @@ export class Core implements Participant, SessionHandle {
     if (this.schemaChange || this.work.unseen) this.#mayBeQuiet = true
   }
 
+  /** Call it before excluding the backend's writes from decoding. However the request ends, `restoreGuard` then follows. */
+  expectDecodingExclusion(): void {
+    this.#mayBeQuiet = true
+  }
+
   /**
    * Restores the read-only guard if it was turned off (RULES 4), and makes the backend's writes visible to decoding
    * again. Must run before any other statement.

@@ -20,6 +20,21 @@ export type Remedy = () => Promise<boolean>
 /** Handles one upcall of a running COMMIT. Resolves to true if the backend may continue. */
 export type CommitStepHandler = (words: readonly string[]) => Promise<boolean>
 
+/** The calls that turn a statement into a bulk load (protocol/bulk-load.ts). */
+export interface BulkLoad {
+  /** Present for COPY … FROM STDIN: valid input that has no rows. */
+  readonly emptyData: Buffer | undefined
+  /**
+   * Resolves to the number of bytes of client data from which the statement is a bulk load, to undefined if it is none, or
+   * to the result of a call that failed.
+   */
+  threshold(): Promise<number | undefined | RoundTripResult>
+  /** Runs before the statement. If its value is `yes`, `end` must follow a statement that succeeds. */
+  begin(): Promise<RoundTripResult>
+  /** @param rows the number in the statement's command tag */
+  end(rows: string): Promise<RoundTripResult>
+}
+
 export interface SessionHooks {
   /** Returns true if `beforeStatements` has work for this statement, which then takes no fast path. */
   readonly delays?: (statement: ClassifiedStatement | undefined) => boolean
@@ -30,6 +45,8 @@ export interface SessionHooks {
   readonly beforeStatements?: (plans: readonly Plan[]) => Promise<RoundTripResult | 'cancelled' | undefined>
   /** Sends a call in the same write as the statements, ahead of them. */
   readonly withStatements?: (plans: readonly Plan[]) => Promise<unknown> | undefined
+  /** Runs just before a statement of the simple protocol is sent. Returns a result if it may be a bulk load. */
+  readonly planLoad?: (statement: ClassifiedStatement) => BulkLoad | undefined
   /** Runs a command that is not allowed in a transaction block, and sends its response unless it fails. */
   readonly runCommand?: (statement: ConcurrentStatement) => Promise<AllwriteError | undefined> | undefined
   /** Returns the plan for a FunctionCall message, if the feature knows the function with this OID. */
@@ -61,6 +78,7 @@ export const groupSessionHooks = (features: readonly SessionHooks[]): HookLists<
     delays: [],
     beforeStatements: [],
     withStatements: [],
+    planLoad: [],
     runCommand: [],
     planOfCall: [],
     beforeCommit: [],

@@ -305,6 +305,18 @@ export const mutants: readonly Mutant[] = [
     caughtBy: { kind: 'workload', workload: suite['foreign-key'], anomalies: ['two winners', 'orphan'] },
   },
   {
+    name: 'a large bulk load has no key for its unique indexes',
+    file: 'node/capture/keys.js',
+    original: 'this.#sink.table(table, LockMode.update | (deferrable ? KeyFlag.early : 0));',
+    replacement: ';',
+    caughtBy: {
+      kind: 'test',
+      file: 'node/capture/keys.test.js',
+      test: 'a bulk load whose rows are not read conflicts with every writer that one of them could conflict with',
+      says: /ERR_ASSERTION/,
+    },
+  },
+  {
     name: 'all nodes draw from one share of a new sequence',
     file: 'node/features/sequences/ranges.sql',
     // Start at the sequence's minimum. The origin node's share is large, and a short load does not exhaust it.

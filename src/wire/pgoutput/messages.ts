@@ -36,6 +36,9 @@ export const MessageType = {
   /** The old row that the next row change replaces (node/capture/old-values.ts). */
   past: 0x50, // P
   author: 0x57, // W
+  /** The start of a bulk load, and its rows in COPY text format (node/catalog/bulk-loads.ts). */
+  load: 0x4c, // L
+  loadData: 0x64, // d
 } as const
 
 /** Returns whether a message in a record describes session state rather than rows. */
@@ -45,6 +48,10 @@ export const isOfSession = (type: number | undefined): boolean =>
 /** Returns whether a message in a record is metadata rather than a change to apply. */
 export const isRemark = (type: number | undefined): boolean =>
   isOfSession(type) || type === MessageType.past || type === MessageType.author
+
+/** Returns whether a message in a record is a statement or part of a bulk load, which only the SQL applier can apply. */
+export const isForSql = (type: number | undefined): boolean =>
+  type === MessageType.statement || type === MessageType.load || type === MessageType.loadData
 
 /** Tuple markers inside insert, update and delete. */
 export const TupleMark = { key: 0x4b, old: 0x4f, new: 0x4e } as const

@@ -1,16 +1,19 @@
 /**
- * Applies the contents of records by SQL, in order: statements, and the rows before, between and after them.
+ * Applies the contents of records by SQL, in order: statements, bulk loads, and the rows before, between and after them.
  *
  * @module
  */
 import type pg from 'pg'
+import { assert } from '../../../core/errors.ts'
 import type { Statement } from '../../../core/writeset.ts'
 import type { Relation } from '../../../wire/pgoutput/messages.ts'
+import type { Load } from '../../catalog/bulk-loads.ts'
 import { statementsFor, tableOfRows } from '../../catalog/ddl.ts'
 import type { ApplySession } from './apply-session.ts'
 import { createAsOwner } from './as-owner.ts'
 import { createCheckBypass, type WaivedChecks } from './check-bypass.ts'
 import { createMessageJoiner, forEachMessage, slicesOf } from '../../catalog/frames.ts'
+import { openLoad, type OpenLoad } from './load-steps.ts'
 import { createRowSteps, agentSchema, type StepPosition } from './row-steps.ts'
 import { tableOf } from './row-sql.ts'
 import {
@@ -55,13 +58,42 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
   /** The tables that have been settled since the last statement. */
   const settled = new Set<string>()
   let overrides: Settings = {}
+  /** The tables that have been truncated since the last statement. COPY FREEZE is allowed for them. */
+  const truncated = new Set<string>()
+  /** The load whose data the next steps may continue. */
+  let loading: OpenLoad | undefined
+  const { schemaVersion = () => 0 } = options
+  /** The schema version from before the transaction's snapshot. */
+  let version: number | undefined
 
-  /** Inserts the rows of a rewritten table, as the table's owner. */
+  /** Inserts the rows of a bulk load, as the table's owner. */
   const fill = async (table: string, { text, settings }: Statement): Promise<void> => {
     for (const [name, value] of Object.entries(settings))
       await client.query('SELECT pg_catalog.set_config($1, $2, true)', [name, value])
+    session.taint()
     await (await asOwner.of(table)).change({ text, values: [] })
     await session.untaint()
+  }
+
+  const beginLoad = async (load: Load, waived: ReadonlySet<WaivedChecks>): Promise<void> => {
+    const table = tableOf(load)
+    await rows.done()
+    // Rows that were already in the table need no checks, and generated columns take the origin's values.
+    await bypass.begin(table, load.existing || load.generated ? new Set<WaivedChecks>(waived).add('checks') : waived)
+    session.taint()
+    loading = await openLoad(client, load, {
+      freeze: load.freeze && truncated.has(table),
+      isCatalogCurrent: () => version !== undefined && version === schemaVersion(),
+      insert: (statement) => fill(table, statement),
+    })
+  }
+
+  const endLoad = async (): Promise<void> => {
+    if (loading === undefined) return
+    await loading.end()
+    loading = undefined
+    await bypass.end()
+    rows.forget()
   }
 
   const runStatement = async (statement: Statement, waived: ReadonlySet<WaivedChecks>): Promise<void> => {
@@ -69,6 +101,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     session.taint()
     unsettled = true
     settled.clear()
+    truncated.clear()
     if (filled !== undefined) {
       // These rows were already in the table, so they need no checks.
       await bypass.begin(filled, new Set<WaivedChecks>(waived).add('checks'))
@@ -82,7 +115,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
   }
 
   const runOther = async (
-    step: Exclude<Step, InsertStep | ChangeStep>,
+    step: Exclude<Step, InsertStep | ChangeStep | { kind: 'loadData' }>,
     waived: ReadonlySet<WaivedChecks>,
   ): Promise<void> => {
     await session.joinByIndex(false)
@@ -90,8 +123,12 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
       case 'session':
         return session.follow(step.session)
       case 'event':
-      case 'truncate':
         return void (await client.query(step.sql.text, [...step.sql.values]))
+      case 'truncate':
+        for (const table of step.tables) truncated.add(table)
+        return void (await client.query(step.sql.text, [...step.sql.values]))
+      case 'load':
+        return beginLoad(step.load, waived)
       case 'statement':
         return runStatement(step.statement, waived)
     }
@@ -113,6 +150,12 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
 
   /** @returns the number of steps applied */
   const runStep = async (at: StepPosition, step: Step, waived: ReadonlySet<WaivedChecks>): Promise<number> => {
+    if (step.kind === 'loadData') {
+      assert(loading !== undefined, 'the data of a load follows its start')
+      await loading.write(step.lines)
+      return 1
+    }
+    if (loading !== undefined) await endLoad()
     if (step.kind !== 'insert' && step.kind !== 'change') {
       await runOther(step, waived)
       return 1
@@ -125,6 +168,8 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     rows.forget()
     unsettled = false
     settled.clear()
+    truncated.clear()
+    version = schemaVersion()
     let bytes = 0
     let statements = false
     const search = rows.newSearch()
@@ -154,6 +199,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
       joiner.end()
     }
     await drain()
+    await endLoad()
     await rows.done()
     await bypass.end()
     await asOwner.end()
@@ -166,6 +212,8 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
       try {
         return await run(records, waived)
       } catch (error) {
+        await loading?.abort()
+        loading = undefined
         // If pipelined row changes failed, everything after them failed too. Report their error instead.
         await rows.done()
         throw error

@@ -18,6 +18,7 @@ import {
   type Value,
 } from '../../../wire/pgoutput/messages.ts'
 import { isMessageTable, isNotificationTable } from '../../capture/decoder.ts'
+import { linesOf, parseLoad, type Load } from '../../catalog/bulk-loads.ts'
 import type { QualifiedName } from '../../catalog/relations.ts'
 import { buildRowSearchKey, type RowSearchKey } from './row-search.ts'
 import { tableOf, truncateSql, type SqlStatement } from './row-sql.ts'
@@ -60,7 +61,10 @@ export interface ChangeStep {
 export type Step =
   | InsertStep
   | ChangeStep
-  | { readonly kind: 'truncate'; readonly sql: SqlStatement }
+  | { readonly kind: 'truncate'; readonly sql: SqlStatement; readonly tables: readonly string[] }
+  /** The start of a bulk load, and the rows that follow it. */
+  | { readonly kind: 'load'; readonly load: Load }
+  | { readonly kind: 'loadData'; readonly lines: Buffer }
   /** A notification or a logical message. */
   | { readonly kind: 'event'; readonly sql: SqlStatement }
   | { readonly kind: 'statement'; readonly statement: Statement }
@@ -113,6 +117,8 @@ export interface TableMetadata {
   readonly keyNamesOf: (relation: Relation) => ReadonlySet<string> | undefined
   /** Returns the topmost partitioned table of a partition. */
   readonly rootOf: (relation: Relation) => QualifiedName | undefined
+  /** Returns `SchemaCache.version`. If absent, no DDL commits during an apply. */
+  readonly schemaVersion?: () => number | undefined
 }
 
 export interface StepReader {
@@ -232,9 +238,14 @@ export const createStepReader = ({ keyNamesOf, rootOf }: TableMetadata): StepRea
         case MessageType.relation:
           relations[message.readUInt32BE(1)] = define(message)
           return
-        case MessageType.truncate:
-          push({ kind: 'truncate', sql: truncateSql(parseTruncate(message).relations.map(relationAt)) })
-          return
+        case MessageType.truncate: {
+          const truncated = parseTruncate(message).relations.map(relationAt)
+          return push({ kind: 'truncate', sql: truncateSql(truncated), tables: truncated.map(tableOf) })
+        }
+        case MessageType.load:
+          return push({ kind: 'load', load: parseLoad(message) })
+        case MessageType.loadData:
+          return push({ kind: 'loadData', lines: linesOf(message) })
         case MessageType.statement:
           push({ kind: 'statement', statement: JSON.parse(message.toString('utf8', 1)) as Statement })
           return

@@ -19,15 +19,11 @@ import {
   startPostgres,
 } from '../../../postgres/index.ts'
 import { ageDataDir, type Age } from '../../../postgres/testing/age-data-dir.ts'
+import { openLoad } from '../../apply/sql-applier/load-steps.ts'
+import { tableOf } from '../../apply/sql-applier/row-sql.ts'
+import { linesOf, readDataMessages } from '../bulk-loads.ts'
 import { createCheckBypass } from '../../apply/sql-applier/check-bypass.ts'
-import {
-  applyEpilogue,
-  applyPreamble,
-  parseEntries,
-  statementsFor,
-  tableOfRows,
-  type JournaledStatement,
-} from '../ddl.ts'
+import { applyEpilogue, applyPreamble, parseEntries, statementsFor, type JournaledStatement } from '../ddl.ts'
 import { disableUpcallsSql } from '../../coordination/testing/no-upcalls.ts'
 import { installSchema } from '../install.ts'
 import { RangeSwitches } from '../../features/sequences/range-switches.ts'
@@ -171,12 +167,23 @@ export const replicateTransaction = async (from: TestNode, xid: string | null, t
   await to.agent.query('BEGIN')
   try {
     for (const sql of applyPreamble) await to.agent.query(sql)
-    for (const { statement } of journaledStatements) {
-      const filled = tableOfRows(statement)
-      await (filled === undefined ? bypass.end() : bypass.begin(filled, new Set(['checks'])))
-      for (const sql of statementsFor(statement)) await to.agent.query(sql)
+    for (const { statement, exported } of journaledStatements) {
+      if (exported === undefined) {
+        for (const sql of statementsFor(statement)) await to.agent.query(sql)
+        continue
+      }
+      await bypass.begin(tableOf(exported.load), new Set(['checks']))
+      const load = await openLoad(to.agent, exported.load, {
+        freeze: false,
+        isCatalogCurrent: () => true,
+        async insert(insert) {
+          for (const sql of statementsFor(insert)) await to.agent.query(sql)
+        },
+      })
+      for (const message of readDataMessages(exported)) await load.write(linesOf(message))
+      await load.end()
+      await bypass.end()
     }
-    await bypass.end()
     await replicateSequenceRows(from, to)
     await to.agent.query(applyEpilogue)
     await to.agent.query('COMMIT')

@@ -13,6 +13,7 @@
  */
 import { quoteIdentifier } from '../../../core/quote.ts'
 import type { StreamedTransaction } from '../../capture/decoder.ts'
+import type { Writeset } from '../../capture/writeset.ts'
 import type { QualifiedName } from '../../catalog/relations.ts'
 import { sqlFile } from '../../catalog/sql-file.ts'
 import type { DatabaseHooks, DatabaseHost, Feature } from '../../feature.ts'
@@ -138,12 +139,14 @@ const open = (host: DatabaseHost): DatabaseHooks => {
   /** With too many rows for row keys, a record loses to any write to the table that is appended just before it. */
   const reserveAtCommit = (
     pid: number,
-    keys: Uint8Array,
+    { keys, loads = [] }: Writeset,
     transaction: StreamedTransaction,
   ): Promise<void> | undefined => {
     const own = sessions.get(pid)?.own
-    if (own?.committing !== true) return undefined
-    const tables = largeTables(transaction, transaction.writtenRows).filter((table) => {
+    // The node cannot retry a COPY, so a bulk load gets a reservation in autocommit mode too.
+    if (own === undefined || !(own.committing || loads.length > 0)) return undefined
+    const loaded = loads.map((load) => ({ schema: load.schema, name: load.name }))
+    const tables = [...largeTables(transaction, transaction.writtenRows), ...loaded].filter((table) => {
       const family = schema.familyOf(table)
       return family !== undefined && locksWholeTable(keys, family.hash) && !own.covers(table)
     })
@@ -159,9 +162,10 @@ const open = (host: DatabaseHost): DatabaseHooks => {
       },
       close: () => undefined,
     }),
-    delayAppend(pid, { keys, schemaChange }, transaction) {
-      const done =
-        transaction !== undefined && transaction.rows >= bulkRowsMin && reserveAtCommit(pid, keys, transaction)
+    delayAppend(pid, writeset, transaction) {
+      const { keys, schemaChange, loads } = writeset
+      const isLarge = transaction !== undefined && (transaction.rows >= bulkRowsMin || (loads?.length ?? 0) > 0)
+      const done = isLarge && reserveAtCommit(pid, writeset, transaction)
       if (done) return { forOthers: false, done }
       // DDL may hold a table reservation or remote table locks, for which the reservation's owner would wait.
       const reservations = reserved.isEmpty || schemaChange ? [] : reserved.delayingCommit(pid, keys)

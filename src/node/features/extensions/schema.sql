@@ -16,7 +16,7 @@ BEGIN
                    AND c.relkind = 'r' AND c.relpersistence = 'p' AND n.nspname <> 'allwrite' AND allwrite.changes_of(c.oid) > 0 LOOP
     PERFORM allwrite.journal(format('SELECT allwrite.empty_table(%L)', format('%I.%I', filled.nspname, filled.relname)), 'allwrite', '{"search_path": "pg_catalog"}',
                              ARRAY[concat(filled.nspname, '.', filled.relname)], '@replacedKind@');
-    PERFORM allwrite.journal_rows(filled.oid, filled.nspname, filled.relname, path);
+    PERFORM allwrite.journal_rows(filled.oid, path);
   END LOOP;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.journal_extension_rows(text) FROM PUBLIC;

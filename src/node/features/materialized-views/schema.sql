@@ -1,8 +1,8 @@
 /**
  * Materialized views (ADR 64). Only the origin node runs a view's query, so the query may depend on anything.
  *
- * Logical decoding does not show the result. The record therefore carries it like the rows of a rewritten table
- * (catalog/sql/ddl/rewrites.sql), between calls of begin_refresh() and end_refresh(). The other nodes load the rows into
+ * Logical decoding does not show the result. The record therefore carries it as a bulk load
+ * (catalog/sql/capture/bulk-rows.sql), between calls of begin_refresh() and end_refresh(). The other nodes load the rows into
  * a staging table, and run PostgreSQL's own REFRESH with a query that reads this table. Locks, visibility and index
  * maintenance are thus those of the origin's command.
  *
@@ -14,30 +14,6 @@ DROP FUNCTION IF EXISTS allwrite.tree_hazard(text, boolean), allwrite.materializ
   allwrite.materialized_view_query(oid), allwrite.materialized_view_text(text, oid);
 
 -- ### On the origin
-
--- Estimates whether the command calls a function that writes rows, and must therefore be decoded
--- (catalog/sql/ddl/decoding-exclusion.sql). It follows the names in the command and in function bodies, and the
--- dependencies of views and policies.
-CREATE OR REPLACE FUNCTION allwrite.may_call_writer(statement text) RETURNS boolean
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-BEGIN
-  RETURN EXISTS (
-    WITH RECURSIVE used (class, object) AS (
-      SELECT 0::oid, 0::oid
-      UNION SELECT found.* FROM used u,
-        LATERAL (SELECT coalesce((SELECT p.prosrc FROM pg_proc p WHERE u.class = 'pg_proc'::regclass AND p.oid = u.object), CASE WHEN u.class = 0 THEN statement END) AS text OFFSET 0) source,
-        LATERAL (SELECT allwrite.names_in(source.text) AS list OFFSET 0) names,
-        LATERAL (
-          SELECT 'pg_class'::regclass::oid, c.oid FROM pg_class c WHERE c.relname = ANY (names.list) AND c.oid >= 16384
-          UNION ALL SELECT 'pg_proc'::regclass, p.oid FROM pg_proc p WHERE p.proname = ANY (names.list) AND p.oid >= 16384
-          UNION ALL SELECT 'pg_proc'::regclass, o.oprcode FROM pg_operator o WHERE o.oid >= 16384 AND strpos(source.text, o.oprname) > 0
-          UNION ALL SELECT 'pg_rewrite'::regclass, r.oid FROM pg_rewrite r WHERE u.class = 'pg_class'::regclass AND r.ev_class = u.object AND r.ev_type = '1'
-          UNION ALL SELECT 'pg_policy'::regclass, y.oid FROM pg_policy y WHERE u.class = 'pg_class'::regclass AND y.polrelid = u.object
-          UNION ALL SELECT d.refclassid, d.refobjid FROM pg_depend d
-                     WHERE d.classid = u.class AND d.objid = u.object AND d.refclassid IN ('pg_class'::regclass, 'pg_proc'::regclass, 'pg_operator'::regclass)) found)
-    SELECT FROM used u JOIN pg_proc p ON p.oid = u.object JOIN pg_language l ON l.oid = p.prolang
-     WHERE u.class = 'pg_proc'::regclass AND p.provolatile = 'v' AND l.lanname NOT IN ('c', 'internal'));
-END $$;
 
 -- Builds the command that creates the view without running its query. Its constants mean the same under any date or
 -- interval style, but its names require search_path = pg_catalog.
@@ -76,7 +52,7 @@ BEGIN
     INTO STRICT target FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = view;
   IF target.relispopulated THEN
     PERFORM allwrite.journal(format('SELECT allwrite.begin_refresh(%L)', target.name), 'allwrite', '{"search_path": "pg_catalog"}', target.keys, 'rows');
-    PERFORM allwrite.journal_rows(view, target.nspname, target.relname, 'pg_catalog', 'allwrite.refreshed_rows');
+    PERFORM allwrite.journal_rows(view, 'pg_catalog', '{"existing": true, "schema": "allwrite", "name": "refreshed_rows"}');
     command := format('SELECT allwrite.end_refresh(%L, %L, %L, %L)', target.name, view <> ALL (allwrite.locked_relations('AccessExclusiveLock')),
       allwrite.reserve_staging_oids(view),
       (SELECT string_agg(t.oid::regtype::text, ', ') FROM pg_type t WHERE t.oid >= 16384

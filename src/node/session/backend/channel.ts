@@ -57,6 +57,8 @@ export interface RoundTripOptions {
   readonly track?: (type: number, shown: boolean) => Buffer | undefined
   /** CopyInResponse arrived: the backend reads CopyData now. */
   readonly copyIn?: () => void
+  /** Drop the CopyInResponse, because the client is already sending its data. */
+  readonly hidesCopyIn?: boolean
   /**
    * Receives results, command tags and notices that are not meant for this connection's client. A row may arrive in
    * parts. Errors and ReadyForQuery are reported in the answer.
@@ -314,6 +316,7 @@ export class Channel {
       }
       case backendType.copyIn:
         roundTrip?.options.copyIn?.()
+        if (roundTrip?.options.hidesCopyIn) return
         break
       default:
         break

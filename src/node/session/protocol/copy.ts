@@ -6,6 +6,7 @@
 import { typeByte } from '../../../wire/pgwire/frames.ts'
 import { copyFail, sync } from '../../../wire/pgwire/messages.ts'
 import type { RoundTripResult, RoundTripOptions } from '../backend/channel.ts'
+import { exchangeSingle } from '../backend/single-statement.ts'
 import type { Core } from '../core.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 
@@ -25,6 +26,22 @@ const type = {
   sync: typeByte('S'),
   bye: typeByte('X'),
 } as const
+
+/** How long data is buffered at most, in ms. A slow stream of rows must reach the server, whose clock its defaults may read. */
+const bufferMsMax = 1_000
+
+/** Runs a COPY of the simple protocol. @param feed sends its data */
+export async function runCopy(
+  core: Core,
+  query: Buffer,
+  options: RoundTripOptions,
+  feed: (watch: CopyWatch) => Promise<void>,
+): Promise<RoundTripResult> {
+  const watch = new CopyWatch(core)
+  const answer = exchangeSingle(core, query, watch.options(options)).finally(() => watch.finish())
+  const [result] = await Promise.all([answer, feed(watch)])
+  return result
+}
 
 /** Watches one round trip for a COPY that it may start. */
 export class CopyWatch {
@@ -69,16 +86,55 @@ export class CopyWatch {
     const core = this.#core
     core.bruteForce.onAbort = () => this.#wake()
     try {
-      // Keep waiting after an abort: if the cancel came too early, the COPY still starts and the agent must end it.
-      while (!this.#started && !this.#over && !core.channel.lost) {
-        await new Promise<void>((resolve) => {
-          this.#changed = resolve
-        })
-      }
-      if (this.#started) await this.#pump(early)
+      if (await this.#start()) await this.#pump(early)
     } finally {
       core.bruteForce.onAbort = undefined
     }
+  }
+
+  /**
+   * Moves the client's data into `frames` without sending it. Resolves to true if `bytes` have arrived. Otherwise the
+   * data has ended or is slow, or the COPY has failed, and `relay` must follow.
+   */
+  async buffer(frames: ClientFrame[], bytes: number): Promise<boolean> {
+    const core = this.#core
+    let timer: NodeJS.Timeout | undefined
+    let slow = false
+    const giveUp = (): void => {
+      slow = true
+      this.#wake()
+    }
+    core.bruteForce.onAbort = () => this.#wake()
+    try {
+      if (!(await this.#start())) return false
+      for (let buffered = 0; !(slow || this.#over || core.aborting || core.channel.lost || core.input.exhausted);) {
+        if (buffered >= bytes) return true
+        const next = core.input.peek(0)
+        if (next !== undefined && next.type !== type.data) return false
+        const frame = core.input.take()
+        if (frame === undefined) await core.input.wait()
+        else {
+          frames.push(frame)
+          buffered += frame.bytes.length
+          timer ??= setTimeout(giveUp, bufferMsMax)
+        }
+      }
+      return false
+    } finally {
+      clearTimeout(timer)
+      core.bruteForce.onAbort = undefined
+    }
+  }
+
+  /** Resolves to true when the COPY has started, or to false if it never will. */
+  async #start(): Promise<boolean> {
+    // Keep waiting after an abort: if the cancel came too early, the COPY still starts and the agent must end it.
+    while (!this.#started && !this.#over && !this.#core.channel.lost) {
+      await new Promise<void>((resolve) => {
+        this.#changed = resolve
+      })
+    }
+    return this.#started
   }
 
   /** Runs a COPY in the extended protocol, and sends Sync after all data. @param early as in relay */

@@ -12,7 +12,9 @@ import type { ClientFrame } from '../../../login/client-input.ts'
 import { backendType } from '../../../wire/pgwire/frames.ts'
 import { parse, query, readQuery, sync } from '../../../wire/pgwire/messages.ts'
 import { withoutNotice, type RoundTripResult, type RoundTripOptions } from '../backend/channel.ts'
-import { CopyWatch } from './copy.ts'
+import { firstResult } from '../../util/hooks.ts'
+import { runBulkLoad } from './bulk-load.ts'
+import { runCopy } from './copy.ts'
 import type { Core } from '../core.ts'
 import { sendPlans, Execution, reportPendingError, type Step, type Steps } from '../transaction/executor.ts'
 import { waitForLockPosition } from '../transaction/locking-statements.ts'
@@ -203,18 +205,14 @@ class QueryRequest extends Execution {
         if (kind === backendType.row || kind === backendType.complete) locking?.()
         return shows ? rewriteResponse(core, plan, kind) : undefined
       }
-    return plan.kind === 'copy' ? this.#copy(bytes, options) : exchangeSingle(core, bytes, options)
+    const load = firstResult(core.hooks.planLoad, statement)
+    if (load) return runBulkLoad(core, bytes, options, load)
+    if (plan.kind === 'copy') return runCopy(core, bytes, options, (watch) => watch.relay())
+    return exchangeSingle(core, bytes, options)
   }
 
   #textOf(statement: ClassifiedStatement): string {
     return this.alone ? this.#whole : statement.text
-  }
-
-  async #copy(bytes: Buffer, options: RoundTripOptions): Promise<RoundTripResult> {
-    const watch = new CopyWatch(this.core)
-    const answer = exchangeSingle(this.core, bytes, watch.options(options)).finally(() => watch.finish())
-    const [result] = await Promise.all([answer, watch.relay()])
-    return result
   }
 
   /**

@@ -52,11 +52,8 @@ $$;
 
 CREATE OR REPLACE FUNCTION allwrite.column_digest(target regclass, attribute text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp @setExact@ AS $$
-DECLARE scan refcursor := allwrite.open_scan(target, allwrite.digest_query(target, attribute)); digest text;
 BEGIN
-  FETCH scan INTO digest;
-  CLOSE scan;
-  RETURN digest;
+  RETURN allwrite.run_scan(target, allwrite.digest_query(target, attribute));
 END $$;
 REVOKE ALL ON FUNCTION allwrite.column_digest(regclass, text) FROM PUBLIC;
 

@@ -118,7 +118,7 @@ BEGIN
     IF coalesce(current_setting('allwrite.code', true), '') = '' THEN PERFORM set_config('allwrite.code', 'none', true); END IF;
   ELSE
     PERFORM set_config('allwrite.code', 'some', true);
-    IF strpos(context, E'\n') = 0 AND tg_tag IN ('CREATE MATERIALIZED VIEW', 'REFRESH MATERIALIZED VIEW') AND NOT allwrite.may_call_writer(current_query()) THEN
+    IF strpos(context, E'\n') = 0 AND allwrite.only_fills(tg_tag, current_query()) THEN
       PERFORM allwrite.begin_quiet(true);
     END IF;
   END IF;
@@ -167,8 +167,9 @@ CREATE OR REPLACE FUNCTION allwrite.on_ddl(tag text, actor text, context text, s
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   command record; relation record; statement text; permanent boolean := false; created oid[] := '{}'; made oid[] := '{}'; tables text[]; objects text[] := '{}'; relations oid[]; nonempty boolean; temporary text; origin_only jsonb;
+  undecoded boolean := false;
 BEGIN
-  IF strpos(context, E'\n') = 0 THEN PERFORM allwrite.check_quiet_command(tag); END IF;
+  IF strpos(context, E'\n') = 0 THEN undecoded := allwrite.verify_quiet_command(tag); END IF;
   PERFORM allwrite.restore_row_types();
   -- Their queries may call any function, also if the table is temporary.
   IF tag ~ '(TABLE AS|SELECT INTO|^(CREATE|REFRESH) MATERIALIZED VIEW)$' THEN PERFORM allwrite.reject_catalog_dml(); END IF;
@@ -203,7 +204,7 @@ BEGIN
   END IF;
   IF tag IN ('CREATE TABLE AS', 'SELECT INTO') THEN
     -- The command has written rows, and the next steps change the table.
-    PERFORM allwrite.await_decoding();
+    IF NOT undecoded THEN PERFORM allwrite.await_decoding(); END IF;
     SELECT c.oid, c.relpersistence, c.oid::regclass AS name INTO STRICT relation FROM pg_class c WHERE c.oid = created[1];
     IF relation.relpersistence = 'u' THEN
       EXECUTE format('SELECT EXISTS (SELECT FROM ONLY %s)', relation.name) INTO nonempty;
@@ -305,7 +306,8 @@ BEGIN
     objects := objects || allwrite.unreported_names(tag, statement, relations, made);
   END IF;
   origin_only := allwrite.plan_origin_only(tag, statement, made, relations);
-  PERFORM allwrite.journal(statement, actor, settings || allwrite.first_oid(), tables, lower(tag), objects, facts || coalesce(origin_only, '{}'));
+  -- If the rows follow as a bulk load, the statement must not be moved before decoded rows (capture/hoist.ts).
+  PERFORM allwrite.journal(statement, actor, settings || allwrite.first_oid(), tables, CASE WHEN undecoded AND created <> '{}' THEN 'create table' ELSE lower(tag) END, objects, facts || coalesce(origin_only, '{}'));
   -- The recorded OID applies only to this command.
   IF current_setting('allwrite.led_oid', true) <> '' THEN PERFORM set_config('allwrite.led_oid', '0', true); END IF;
   IF allwrite.may_rename(tag, statement) THEN PERFORM allwrite.lock_for_rename(statement); END IF;
@@ -313,6 +315,7 @@ BEGIN
   IF tag = 'ALTER TABLE' THEN PERFORM allwrite.journal_missing(relations); END IF;
   IF origin_only @> '{"suspended": true}' THEN PERFORM allwrite.journal('SELECT allwrite.resume_evaluation()', 'allwrite', settings, '{}', 'value'); END IF;
   PERFORM allwrite.journal_rewritten(settings ->> 'search_path');
+  IF undecoded AND created <> '{}' THEN PERFORM allwrite.journal_rows(created[1], settings ->> 'search_path', '{}'); END IF;
   IF tag IN ('CREATE EXTENSION', 'ALTER EXTENSION') THEN PERFORM allwrite.journal_extension_rows(settings ->> 'search_path'); END IF;
   IF tag IN ('CREATE MATERIALIZED VIEW', 'CREATE EXTENSION', 'ALTER EXTENSION') THEN PERFORM allwrite.journal_populated_views(relations, settings); END IF;
   IF tag = 'ALTER TABLE' THEN PERFORM allwrite.declare_identity(statement, made); END IF;

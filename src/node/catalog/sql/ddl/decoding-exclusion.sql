@@ -10,13 +10,17 @@
  * between would silently fail to replicate, so:
  *
  * - Only top-level commands qualify, and most only if they call no user code (`is_quiet`).
- * - A command that populates a materialized view qualifies if it is unlikely to write a table, because each of its rows
- *   would cost as much to decode as a catalog change. It fails at its end if it did write one (`check_quiet_command`).
+ * - A command that fills a new table or a materialized view qualifies if it is unlikely to write another table
+ *   (`only_fills`). Its rows are replicated as a bulk load. It fails at its end if it did write another table
+ *   (`verify_quiet_command`). A large COPY or INSERT is treated similarly (features/bulk-loads).
  * - PostgreSQL fires no trigger at the end of a failed command. The session then resets the origin before anything else
  *   runs (session/core.ts, restoreGuard), and the capture rejects the transaction if it has not.
  */
 
-SELECT pg_replication_origin_create('allwrite_quiet') WHERE NOT EXISTS (SELECT FROM pg_replication_origin WHERE roname = 'allwrite_quiet');
+-- Only one session can use an origin at a time, and a parallel restore runs several loads.
+CREATE OR REPLACE FUNCTION allwrite.quiet_origins() RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN ARRAY(SELECT concat('allwrite_quiet', '_' || nullif(n, 1)::text) FROM generate_series(1, @quietOrigins@) n);
+SELECT pg_replication_origin_create(name) FROM unnest(allwrite.quiet_origins()) name WHERE name NOT IN (SELECT roname FROM pg_replication_origin);
 -- Every role that captures a transaction calls this function.
 GRANT EXECUTE ON FUNCTION pg_replication_origin_session_is_setup() TO PUBLIC;
 -- Record the grant as an initial privilege, which pg_dump omits.
@@ -35,11 +39,49 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
                       WHERE k.contypid > 0 AND d.refclassid = 'pg_proc'::regclass)
 $$;
 
+-- Estimates whether the command calls a function that writes rows, and must therefore be decoded. It follows the names
+-- in the command and in function bodies, and the dependencies of views and policies.
+-- cautious: STABLE and IMMUTABLE functions count too, although they can write only through another function. So do the
+-- VOLATILE functions of all casts and domains, which a command can call without naming them.
+DROP FUNCTION IF EXISTS allwrite.may_call_writer(text);
+CREATE OR REPLACE FUNCTION allwrite.may_call_writer(statement text, cautious boolean) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+BEGIN
+  RETURN EXISTS (
+    WITH RECURSIVE used (class, object) AS (
+      SELECT 0::oid, 0::oid
+      UNION SELECT found.* FROM used u,
+        LATERAL (SELECT coalesce((SELECT p.prosrc FROM pg_proc p WHERE u.class = 'pg_proc'::regclass AND p.oid = u.object), CASE WHEN u.class = 0 THEN statement END) AS text OFFSET 0) source,
+        LATERAL (SELECT allwrite.names_in(source.text) AS list OFFSET 0) names,
+        LATERAL (
+          SELECT 'pg_class'::regclass::oid, c.oid FROM pg_class c WHERE c.relname = ANY (names.list) AND c.oid >= 16384
+          UNION ALL SELECT 'pg_proc'::regclass, p.oid FROM pg_proc p WHERE p.proname = ANY (names.list) AND p.oid >= 16384
+          UNION ALL SELECT 'pg_proc'::regclass, p.oid FROM pg_proc p WHERE cautious AND u.class = 0 AND p.provolatile = 'v' AND p.oid = ANY (ARRAY(
+                      SELECT k.castfunc FROM pg_cast k WHERE k.oid >= 16384
+                      UNION ALL SELECT d.refobjid FROM pg_constraint k, LATERAL (SELECT * FROM pg_depend WHERE classid = 'pg_constraint'::regclass AND objid = k.oid OFFSET 0) d
+                                 WHERE k.contypid > 0 AND d.refclassid = 'pg_proc'::regclass))
+          UNION ALL SELECT 'pg_proc'::regclass, o.oprcode FROM pg_operator o WHERE o.oid >= 16384 AND strpos(source.text, o.oprname) > 0
+          UNION ALL SELECT 'pg_rewrite'::regclass, r.oid FROM pg_rewrite r WHERE u.class = 'pg_class'::regclass AND r.ev_class = u.object AND r.ev_type = '1'
+          UNION ALL SELECT 'pg_policy'::regclass, y.oid FROM pg_policy y WHERE u.class = 'pg_class'::regclass AND y.polrelid = u.object
+          UNION ALL SELECT d.refclassid, d.refobjid FROM pg_depend d
+                     WHERE d.classid = u.class AND d.objid = u.object AND d.refclassid IN ('pg_class'::regclass, 'pg_proc'::regclass, 'pg_operator'::regclass)) found)
+    SELECT FROM used u JOIN pg_proc p ON p.oid = u.object JOIN pg_language l ON l.oid = p.prolang
+     WHERE u.class = 'pg_proc'::regclass AND (cautious OR p.provolatile = 'v') AND l.lanname NOT IN ('c', 'internal'));
+END $$;
+
+-- Returns whether the command fills a new table or a materialized view, and is unlikely to write any other table.
+CREATE OR REPLACE FUNCTION allwrite.only_fills(tag text, statement text) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT CASE WHEN tag IN ('CREATE MATERIALIZED VIEW', 'REFRESH MATERIALIZED VIEW') THEN NOT allwrite.may_call_writer(statement, false)
+              WHEN tag NOT IN ('CREATE TABLE AS', 'SELECT INTO') OR statement ~* '\m(insert|update|delete|merge|execute|temp|temporary)\M' THEN false
+              ELSE NOT allwrite.may_call_writer(statement, true) END
+$$;
+
 -- The WAL position up to which the transaction has no rows left to decode.
 CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.quiet_until (xid xid8 PRIMARY KEY, at pg_lsn NOT NULL);
 REVOKE ALL ON allwrite.quiet_until FROM PUBLIC;
 
--- Has a row while a command that may call user code is excluded from decoding. writes: table_writes() before it.
+-- Has a row while a command that may call user code is excluded from decoding. writes: writes_by_table() before it.
 CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.quiet_command (xid xid8 PRIMARY KEY, writes text NOT NULL);
 REVOKE ALL ON allwrite.quiet_command FROM PUBLIC;
 
@@ -48,37 +90,47 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
   SELECT EXISTS (SELECT FROM allwrite.quiet_command q WHERE q.xid = allwrite.raw_pg_current_xact_id_if_assigned())
 $$;
 
--- Returns a value that changes whenever this transaction writes or truncates a replicated table.
-CREATE OR REPLACE FUNCTION allwrite.table_writes() RETURNS text
+DROP FUNCTION IF EXISTS allwrite.table_writes(), allwrite.check_quiet_command(text);
+
+-- Maps the OID of each replicated table that this transaction may have written or truncated to [file, number of row changes].
+CREATE OR REPLACE FUNCTION allwrite.writes_by_table() RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE locked oid[] := allwrite.locked_relations('RowExclusiveLock') || allwrite.locked_relations('AccessExclusiveLock');
 BEGIN
-  RETURN ARRAY(SELECT concat_ws(' ', c.oid, c.relfilenode, allwrite.changes_of(c.oid)) FROM pg_class c
-                WHERE c.oid = ANY (locked) AND c.oid >= 16384 AND c.relkind = 'r' AND c.relpersistence = 'p' ORDER BY c.oid);
+  RETURN (SELECT coalesce(jsonb_object_agg(c.oid, jsonb_build_array(c.relfilenode, allwrite.changes_of(c.oid))), '{}') FROM pg_class c
+           WHERE c.oid = ANY (locked) AND c.oid >= 16384 AND c.relkind = 'r' AND c.relpersistence = 'p');
 END $$;
-REVOKE ALL ON FUNCTION allwrite.table_writes() FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.writes_by_table() FROM PUBLIC;
 
--- Called at the end of each top-level command.
-CREATE OR REPLACE FUNCTION allwrite.check_quiet_command(tag text) RETURNS void
+-- Called at the end of each top-level command. Returns true if the rows that it wrote were excluded from decoding.
+CREATE OR REPLACE FUNCTION allwrite.verify_quiet_command(tag text) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE before text;
+DECLARE before jsonb;
 BEGIN
-  IF NOT allwrite.in_quiet_command() THEN RETURN; END IF;
+  IF NOT allwrite.in_quiet_command() THEN RETURN false; END IF;
   DELETE FROM allwrite.quiet_command q WHERE q.xid = allwrite.raw_pg_current_xact_id_if_assigned() RETURNING q.writes INTO before;
-  IF before <> allwrite.table_writes() THEN
+  IF before <> allwrite.writes_by_table() - ARRAY(SELECT c.objid::text FROM pg_event_trigger_ddl_commands() c WHERE c.object_type = 'table')
+     OR NOT pg_replication_origin_session_is_setup() THEN
     RAISE EXCEPTION '% that writes to a table through a function that is not VOLATILE is not supported in a cluster', tag USING ERRCODE = '0A000',
-      HINT = 'Call a VOLATILE function from the query of the view, or run the command in a DO block.';
+      HINT = 'Call a VOLATILE function from the query, or run the command in a DO block.';
   END IF;
+  RETURN true;
 END $$;
-REVOKE ALL ON FUNCTION allwrite.check_quiet_command(text) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.verify_quiet_command(text) FROM PUBLIC;
 
--- Returns false if another session is using the origin. The command is then decoded as usual.
+-- Returns false if other sessions are using all origins. The command is then decoded as usual.
 CREATE OR REPLACE FUNCTION allwrite.try_quiet() RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE origin text;
 BEGIN
-  PERFORM pg_replication_origin_session_setup('allwrite_quiet');
-  RETURN true;
-EXCEPTION WHEN object_in_use OR configuration_limit_exceeded THEN RETURN false;
+  FOREACH origin IN ARRAY allwrite.quiet_origins() LOOP
+    BEGIN
+      PERFORM pg_replication_origin_session_setup(origin);
+      RETURN true;
+    EXCEPTION WHEN object_in_use OR configuration_limit_exceeded THEN NULL;
+    END;
+  END LOOP;
+  RETURN false;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.try_quiet() FROM PUBLIC;
 
@@ -96,7 +148,7 @@ BEGIN
     RAISE EXCEPTION 'permission denied for function begin_quiet' USING ERRCODE = '42501';
   END IF;
   IF NOT allwrite.try_quiet() THEN RETURN false; END IF;
-  IF checked THEN INSERT INTO allwrite.quiet_command VALUES (allwrite.raw_pg_current_xact_id(), allwrite.table_writes()); END IF;
+  IF checked THEN INSERT INTO allwrite.quiet_command VALUES (allwrite.raw_pg_current_xact_id(), allwrite.writes_by_table()); END IF;
   RETURN true;
 END $$;
 

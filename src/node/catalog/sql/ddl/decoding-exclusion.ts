@@ -1,6 +1,9 @@
 /** Patterns for the commands that can be excluded from decoding (decoding-exclusion.sql). */
 import { sqlFile } from '../../sql-file.ts'
 
+/** The number of sessions on a server that can be excluded from decoding at the same time. */
+export const quietOrigins = 8
+
 const name = String.raw`(?:"(?:[^"]|"")*"|[\w$]+)`
 const table = String.raw`(?:${name}\s*\.\s*)?${name}`
 const columns = String.raw`\([^()]*\)`
@@ -17,4 +20,8 @@ const type = String.raw`(?:bool(?:ean)?|(?:small|big)?int|int(?:eger|[248])|real
 const plainAlter = String.raw`^\s*alter\s+table\s+(?:only\s+)?${table}\s+(?:add\s+(?:column\s+)?${name}\s+${type}|alter\s+(?:column\s+)?${name}\s+(?:set|drop)\s+not\s+null|add\s+(?:constraint\s+${name}\s+)?(?:foreign\s+key|primary\s+key|unique)\s*${columns}(?:\s*references\s+${table}\s*${columns})?[^(),]*|owner\s+to\s+${name}|alter\s+(?:column\s+)?${name}\s+set\s+default\s[^,]*);?\s*$`
 const plainIndex = String.raw`^\s*create\s+(?:unique\s+)?index\s[^()]*${columns}\s*;?\s*$`
 
-export const decodingExclusionSql = sqlFile('catalog/sql/ddl/decoding-exclusion.sql', { plainAlter, plainIndex })
+export const decodingExclusionSql = sqlFile('catalog/sql/ddl/decoding-exclusion.sql', {
+  plainAlter,
+  plainIndex,
+  quietOrigins,
+})

@@ -3,7 +3,7 @@
  * type. A rewrite is not visible to logical decoding.
  *
  * If the result could differ between nodes, the rows are replicated (ADR 42). The origin's record has a statement
- * before the command that empties the table, and statements after it that insert all rows as they are on the origin.
+ * before the command that empties the table, and a bulk load after it with all rows as they are on the origin.
  * The other nodes thus run the command on an empty table, so they evaluate no default, allocate no sequence value and
  * have no row that could violate a constraint.
  *
@@ -11,9 +11,6 @@
  *
  * The table_rewrite event identifies a table before its rows change, and its contents are read when the command has
  * ended. In between, `allwrite.rewritten` holds the table, where functions that the rewrite calls cannot change it.
- *
- * Each INSERT holds about 65,536 characters of rows, which makes its own overhead negligible. A replicated row is
- * limited to 64 MB, because it is copied several times on the origin and on the other nodes.
  */
 
 -- Returns the number of row changes that this transaction has made to a table so far.
@@ -91,89 +88,13 @@ BEGIN
   IF NOT EXISTS (SELECT FROM allwrite.rewritten) THEN RETURN; END IF;
   FOR changed IN SELECT c.oid, n.nspname, c.relname, r.travels, r.compared
                    FROM allwrite.rewritten r JOIN pg_class c ON c.oid = r.relation JOIN pg_namespace n ON n.oid = c.relnamespace LOOP
-    IF changed.travels THEN PERFORM allwrite.journal_rows(changed.oid, changed.nspname, changed.relname, path);
+    IF changed.travels THEN PERFORM allwrite.journal_rows(changed.oid, path);
     ELSIF changed.compared THEN PERFORM allwrite.journal_digests(changed.oid, changed.nspname, changed.relname);
     END IF;
   END LOOP;
   DELETE FROM allwrite.rewritten;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.journal_rewritten(text) FROM PUBLIC;
-
--- Opens a cursor for a query that reads all rows of a user's table, which this transaction has locked against writers.
--- The planner calls the IMMUTABLE functions in a table's indexes, statistics and CHECKs with the current role's
--- privileges, which are the agent's here. These objects are therefore hidden from it.
-CREATE OR REPLACE FUNCTION allwrite.open_scan(target oid, query text) RETURNS refcursor
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET constraint_exclusion = off AS $$
-DECLARE
-  scan refcursor; indexed boolean;
-  statistics oid[] := ARRAY(SELECT s.oid FROM pg_statistic_ext s WHERE s.stxrelid = target AND s.stxexprs IS NOT NULL);
-BEGIN
-  IF statistics <> '{}' THEN UPDATE pg_statistic_ext SET stxrelid = 0 WHERE oid = ANY (statistics); END IF;
-  IF statistics <> '{}' OR EXISTS (SELECT FROM pg_index i WHERE i.indrelid = target AND num_nonnulls(i.indexprs, i.indpred) > 0) THEN
-    UPDATE pg_class SET relhasindex = false WHERE oid = target RETURNING old.relhasindex INTO indexed;
-  END IF;
-  OPEN scan NO SCROLL FOR EXECUTE query;
-  IF statistics <> '{}' THEN UPDATE pg_statistic_ext SET stxrelid = target WHERE oid = ANY (statistics); END IF;
-  IF indexed IS NOT NULL THEN UPDATE pg_class SET relhasindex = indexed WHERE oid = target; END IF;
-  RETURN scan;
-END $$;
-REVOKE ALL ON FUNCTION allwrite.open_scan(oid, text) FROM PUBLIC;
-
--- Builds an expression for the text of a column of row t, in a form that every node can parse. An object identifier is
--- sent as a number unless it has the unambiguous name of a user's permanent object.
-CREATE OR REPLACE FUNCTION allwrite.column_text(name name, type oid) RETURNS text
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT format(CASE WHEN pg_basetype(type) IN ('regproc', 'regoper') THEN 't.%1$I::oid::text'
-                     WHEN pg_basetype(type) IN ('regclass', 'regtype', 'regprocedure')
-                       THEN $f$CASE WHEN concat(t.%1$I) ~ '^"?pg_|^[^.]*$' THEN t.%1$I::oid::text ELSE concat(t.%1$I) END$f$
-                     WHEN pg_basetype(type) = 'regnamespace'::regtype
-                       THEN $f$CASE WHEN concat(t.%1$I) ~ '^"?pg_' THEN t.%1$I::oid::text ELSE concat(t.%1$I) END$f$
-                     ELSE 'concat(t.%1$I)' END, name)
-$$;
-
--- Journals all rows of a table or materialized view as INSERT statements.
--- destination: the quoted name of the table that receives them on the other nodes, if it is a different one.
-DROP FUNCTION IF EXISTS allwrite.journal_rows(oid, name, name, text);
-CREATE OR REPLACE FUNCTION allwrite.journal_rows(target oid, schema_name name, table_name name, path text, destination text DEFAULT NULL) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp @setExact@ AS $$
-DECLARE
-  source text := format('%I.%I', schema_name, table_name); keys text[] := ARRAY[concat(schema_name, '.', table_name)];
-  names text; texts text; head text; settings jsonb; scan refcursor; piece text; pieces text[] := '{}'; size integer := 0;
-BEGIN
-  SELECT string_agg(quote_ident(a.attname), ', ' ORDER BY a.attnum),
-         string_agg(format('quote_nullable(CASE WHEN num_nulls(t.%I) = 0 THEN %s END)', a.attname, allwrite.column_text(a.attname, a.atttypid)), ', ' ORDER BY a.attnum)
-    INTO names, texts
-    -- Stored generated values are replicated too. Other nodes temporarily treat those columns as ordinary ones
-    -- (apply/sql-applier/check-bypass.ts).
-    FROM pg_attribute a WHERE a.attrelid = target AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated <> 'v';
-  settings := '@exact@'::jsonb
-    || jsonb_build_object('search_path', path, 'array_nulls', 'on', 'lc_monetary', current_setting('lc_monetary'));
-  IF names IS NULL THEN
-    -- VALUES cannot express a row without columns.
-    head := format('INSERT INTO %s (SELECT FROM pg_catalog.generate_series(1, ', coalesce(destination, source));
-    scan := allwrite.open_scan(target, format('SELECT concat(count(*), ''))'') FROM ONLY %s', source));
-  ELSE
-    head := format('INSERT INTO %s (%s) OVERRIDING SYSTEM VALUE VALUES ', coalesce(destination, source), names);
-    scan := allwrite.open_scan(target, format('SELECT concat(''('', array_to_string(ARRAY[%s], '', ''), '')'') FROM ONLY %s t', texts, source));
-  END IF;
-  LOOP
-    FETCH scan INTO piece;
-    IF length(piece) > 67108864 THEN
-      RAISE EXCEPTION 'a row of table %.% is too large for this command in a cluster', schema_name, table_name USING ERRCODE = '54000',
-        DETAIL = format('Its text representation has %s characters; the limit is 67108864.', length(piece)),
-        HINT = CASE WHEN destination IS NULL THEN 'Add the column without a default, UPDATE the rows, then SET DEFAULT.' ELSE 'Store the rows in a table instead.' END;
-    END IF;
-    IF size > 0 AND (piece IS NULL OR size + length(piece) > 65536) THEN
-      PERFORM allwrite.journal(head || array_to_string(pieces, ', '), 'allwrite', settings, keys, 'rows');
-      pieces := '{}'; size := 0;
-    END IF;
-    EXIT WHEN piece IS NULL;
-    pieces := pieces || piece;
-    size := size + length(piece);
-  END LOOP;
-  CLOSE scan;
-END $$;
-REVOKE ALL ON FUNCTION allwrite.journal_rows(oid, name, name, text, text) FROM PUBLIC;
 
 -- Each node computes a deterministic type change itself. As a safety net it compares a digest with the origin's, and is rebuilt if they differ.
 CREATE OR REPLACE FUNCTION allwrite.journal_digests(target oid, schema_name name, table_name name) RETURNS void

@@ -5,7 +5,7 @@
  */
 import type { Socket } from 'node:net'
 import type pg from 'pg'
-import { waitForDrain } from '../../util/drained.ts'
+import { waitForDrain } from './drained.ts'
 
 /** The connection that node-postgres passes to a custom query object (see its lib/query.js). */
 interface Connection {
