@@ -11,10 +11,13 @@ export class Staleness {
   /** The times at which the journal was first seen to end at each position, in ascending order. */
   #samples: { readonly position: number; readonly ms: number }[] = []
   #confirmedMs: number | undefined
+  /** The lowest end that has been observed. Data before it may have any age. */
+  #earliest = Infinity
 
   /** Records that the journal ended at `position` at the time `ms`. */
   observe(position: number, ms: number): void {
     this.#confirmedMs = Math.max(this.#confirmedMs ?? ms, ms)
+    this.#earliest = Math.min(this.#earliest, position)
     // A failover can move the journal's end backwards.
     while ((this.#samples.at(-1)?.position ?? 0) > position) this.#samples.pop()
     if (this.#samples.at(-1)?.position !== position) this.#samples.push({ position, ms })
@@ -26,9 +29,10 @@ export class Staleness {
 
   /**
    * Returns the time since data at `position` was last known to be current, in ms. Returns undefined if the journal's end
-   * has never been seen.
+   * has never been seen at or before that position.
    */
   of(position: number, nowMs: number): number | undefined {
+    if (position < this.#earliest) return undefined
     const since = this.#samples.find((sample) => sample.position > position)?.ms ?? this.#confirmedMs
     return since === undefined ? undefined : Math.max(0, Math.round(nowMs - since))
   }
