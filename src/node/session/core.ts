@@ -58,6 +58,7 @@ import {
   type TransactionEffects,
 } from './transaction/state.ts'
 import type { SessionHandle } from './handle.ts'
+import { admitExternalCall } from './transaction/external-calls.ts'
 import { RequestedReadOnly } from './transaction/read-only-setting.ts'
 import { type HookLists } from '../util/hooks.ts'
 import { groupSessionHooks, type SessionHooks } from './hooks.ts'
@@ -133,6 +134,8 @@ export class Core implements Participant, SessionHandle {
   /** `schemaChange`: the current request contains DDL. `hasLost`: it is being retried after a lost conflict. */
   schemaChange = false
   hasLost = false
+  /** True if a pool is replaying the current request after it lost a connection. */
+  isReplay = false
   /** Resolves when the backend connection has closed. */
   readonly gone: Promise<void>
   #resolveGone: () => void = () => undefined
@@ -319,6 +322,8 @@ export class Core implements Participant, SessionHandle {
   endRequest(): void {
     this.schemaCheck.end(this.work)
     this.channel.requestEnded()
+    this.out.mayBuffer = true
+    this.isReplay = false
     for (const hook of this.hooks.onRequestEnd) hook(this.state !== 'idle')
     this.onAnswered?.()
   }
@@ -405,6 +410,10 @@ export class Core implements Participant, SessionHandle {
     this.settings.invalidate()
     this.prepared.forget()
     if (this.pooled !== undefined) this.out.pushFact(parameterStatus('allwrite.session', what))
+  }
+
+  admitExternalCall(call: string, repeatable: boolean): AllwriteError | undefined {
+    return admitExternalCall(this, call, repeatable)
   }
 
   /** Sends a ParameterStatus for the requested read-only setting if the client does not have its current value. */

@@ -141,6 +141,8 @@ export interface Session {
   reportOldDefaults(): void
   /** Records that the running statement has changed session state that matters to a pool. */
   touched(): void
+  /** Records a call to an external service, or returns the error that forbids it (transaction/external-calls.ts). */
+  admitExternalCall(call: string, repeatable: boolean): AllwriteError | undefined
   /** Ends the session with 57P01 as soon as no transaction waits for its outcome; an open one is rolled back. */
   end(): void
 }

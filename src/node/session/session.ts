@@ -82,6 +82,7 @@ const type = {
   copyFail: typeByte('f'),
   atLeast: typeByte('w'),
   clientAddress: typeByte('a'),
+  replayMark: typeByte('r'),
 } as const
 
 /**
@@ -229,6 +230,10 @@ export function runSession(
         consistency.atLeast(position(readMinPosition(frame.bytes)))
         continue
       }
+      if (frame.type === type.replayMark) {
+        core.isReplay = true
+        continue
+      }
       if (frame.type === type.clientAddress) {
         if (options.client) options.client.address = readClientAddress(frame.bytes)
         continue
@@ -309,6 +314,7 @@ export function runSession(
     },
     reportOldDefaults,
     touched: () => core.reportSessionChange('code'),
+    admitExternalCall: (call, repeatable) => core.admitExternalCall(call, repeatable),
     end: () => {
       core.ended = true
       // Interrupt a wait before a retry, and a request that is waiting for more client input. Either could last

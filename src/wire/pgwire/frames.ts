@@ -76,10 +76,10 @@ function rulesOf(limits: Readonly<Record<string, number>>, streamed: string, oth
 export const frontendRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEHSXcf: frontendSmallMax }, 'd')
 
 /**
- * The rules for messages from a pool to an agent: those of a client, plus Allwrite's own for a position (messages.ts) and for a
- * client's address (client-address.ts).
+ * The rules for messages from a pool to an agent: those of a client, plus Allwrite's own for a position (messages.ts), a
+ * client's address (client-address.ts) and a replay (external-calls.ts).
  */
-export const poolRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEHSXacfw: frontendSmallMax }, 'd')
+export const poolRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEHSXacfrw: frontendSmallMax }, 'd')
 
 /**
  * The rules for backend messages. Rows, row and parameter descriptions, and copy data are streamed; all others are

@@ -19,6 +19,7 @@ import type { TLSSocket } from 'node:tls'
 import { AllwriteError, InvariantError } from '../../../core/errors.ts'
 import type { Binding } from '../../../core/preamble.ts'
 import { errorResponse, fieldsOfError } from '../../../wire/pgwire/errors.ts'
+import { acceptsReplayMarkName } from '../../../wire/pgwire/external-calls.ts'
 import { acceptsClientAddressName } from '../../../wire/pgwire/client-address.ts'
 import {
   backendKeyData,
@@ -242,7 +243,10 @@ const startSession = async (
 
     const parameters = reported(backend, requestedReadOnly)
     if (pooled !== undefined)
-      parameters.set(positionName, String(context.nodeApi.applied())).set(acceptsClientAddressName, 'on')
+      parameters
+        .set(positionName, String(context.nodeApi.applied()))
+        .set(acceptsClientAddressName, 'on')
+        .set(acceptsReplayMarkName, 'on')
     channel.socket.write(
       Buffer.concat([
         backend.notices,

@@ -163,6 +163,7 @@ export class BatchTransaction {
     if (committing > nodeApi.applied()) await nodeApi.whenApplied(committing)
     core.beginRequest()
     core.work = initialEffects('BEGIN READ WRITE')
+    core.work.batched = true
     core.recordEarlyPosition()
     core.follow('wrapped')
     for (const member of this.#members) member.begin()

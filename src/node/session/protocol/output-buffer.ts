@@ -18,13 +18,15 @@ export class BufferedOutput extends ClientOutput {
    * outcome.
    */
   #facts: Buffer[] = []
+  /** False from `stopBuffering` until the end of the request. */
+  mayBuffer = true
 
   /** The messages that wait for the next output. */
   #postponed: readonly Buffer[] | undefined
 
   /** Starts buffering output until `release`. `drop` discards it. */
   hold(): void {
-    if (this.#held) return
+    if (this.#held || !this.mayBuffer) return
     this.endRun()
     this.#held = []
     this.#heldBytes = 0
@@ -41,6 +43,12 @@ export class BufferedOutput extends ClientOutput {
     this.#held = undefined
     if (held) for (const slice of held) super.add(slice)
     this.#facts = []
+  }
+
+  /** Releases the buffered output and buffers no more of this request, so that it cannot be retried. */
+  stopBuffering(): void {
+    this.release()
+    this.mayBuffer = false
   }
 
   /** Discards the buffered results and continues buffering. */

@@ -123,7 +123,10 @@ async function runAgain(
       if (again !== true) {
         core.out.release()
         if (again !== false) core.out.push(errorFrame(again))
-        else if (result.kind === 'conflict') core.out.push(errorFrame(conflictError(result.conflict)))
+        else if (result.kind === 'conflict') {
+          const call = core.out.mayBuffer ? undefined : core.work.externalCall
+          core.out.push(errorFrame(conflictError(result.conflict, 0, call)))
+        }
         return unanswered
       }
       core.channel.undefer()

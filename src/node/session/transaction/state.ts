@@ -128,6 +128,10 @@ export interface TransactionEffects {
   sessionState: boolean
   /** True if the client is a pool and the transaction may have allocated sequence values. */
   allocates: boolean
+  /** True if the transaction runs a batch of autocommit statements (batching/run.ts). */
+  batched: boolean
+  /** The target of the transaction's last call to an external service (external-calls.ts). */
+  externalCall: string | undefined
   /** The names of the open savepoints. */
   savepoints: readonly string[]
   /** The statement that began the transaction. It also opens the failed transaction after a conflict. */
@@ -160,6 +164,8 @@ export const initialEffects = (begin: string): TransactionEffects => ({
   ddl: false,
   sessionState: false,
   allocates: false,
+  batched: false,
+  externalCall: undefined,
   savepoints: [],
   begin,
 })

@@ -12,6 +12,8 @@ const values: ReadonlyMap<string, readonly string[]> = new Map([
   [consistencyName, ['session', 'cluster', 'eventual']],
   // features/advisory-locks/schema.sql
   ['allwrite.advisory_locks', ['cluster', 'node']],
+  // features/aws/request.sql
+  ['allwrite.repeat_calls', ['on', 'off', 'true', 'false']],
   // features/pid-registry/schema.sql
   ['allwrite.process_ids', ['cluster', 'node']],
   // features/transaction-ids/schema.sql

@@ -16,6 +16,7 @@ import { createHash } from 'node:crypto'
 import { BackendStream } from '../../../wire/pgwire/backend-stream.ts'
 import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
 import { backendType as type, Part } from '../../../wire/pgwire/frames.ts'
+import { acceptsReplayMarkName, externalCallReport, replayMarkMessage } from '../../../wire/pgwire/external-calls.ts'
 import { acceptsClientAddressName } from '../../../wire/pgwire/client-address.ts'
 import { positionName, sequenceValuesName, terminatedName } from '../../../wire/pgwire/login-messages.ts'
 import {
@@ -83,7 +84,7 @@ export interface Borrower {
   fact(frame: Buffer): void
   /**
    * Receives the agent's report that session state may have changed: `setting NAME`, `prepare`, `discard WHAT`, `code`
-   * or `incidental`.
+   * or `incidental`. The report `effect` announces a call to an external service.
    */
   touched(what: string): void
   /** Receives the agent's report on the session's sequence values (session/sequence-values.ts). */
@@ -147,6 +148,7 @@ export class ServerConnection {
   /** True if a user has terminated the connection's backend, as with pg_terminate_backend(). */
   terminated = false
   readonly #acceptsAddress: boolean
+  readonly #acceptsReplayMark: boolean
   /** The address that the agent has last been sent. */
   #addressMessage: Buffer | undefined
   readonly #node: BackendStream
@@ -188,6 +190,7 @@ export class ServerConnection {
     this.sight = options.sight
     this.reported = new Map(options.parameters)
     this.#acceptsAddress = this.reported.delete(acceptsClientAddressName)
+    this.#acceptsReplayMark = this.reported.delete(acceptsReplayMarkName)
     this.#onClosed = options.onClosed
     this.#onInTheWay = options.onInTheWay ?? (() => undefined)
     this.#onOldDefaults = options.onOldDefaults
@@ -262,6 +265,11 @@ export class ServerConnection {
   forwardCall(bytes: Buffer, describes: boolean): void {
     this.#node.add(bytes)
     for (const expected of describes ? describedCall : plainCall) this.#expect(expected)
+  }
+
+  /** Tells the agent that the next request may already have run on a lost connection. */
+  markReplay(): void {
+    if (this.#acceptsReplayMark) this.#node.add(replayMarkMessage)
   }
 
   /** Called when the client has ended its CopyData, after which the server responds to Sync again. */
@@ -507,7 +515,8 @@ export class ServerConnection {
   #parameter(frame: Buffer): void {
     const [name, value] = readParameter(frame)
     if (name === sessionChangeParameter) {
-      if (this.#current?.hidden) return
+      // The report of an external call can overtake the responses to earlier, hidden messages.
+      if (this.#current?.hidden && value !== externalCallReport) return
       this.mayBeSeeded = true
       this.borrower?.touched(value)
     } else if (name === sequenceValuesName) {

@@ -71,6 +71,12 @@ const tooLargeError = (): AllwriteError =>
     hint: 'Retry the transaction.',
   })
 
+const externalCallError = (): AllwriteError =>
+  new AllwriteError('conflict', 'could not continue the transaction on another node', {
+    detail: 'The connection to its node was lost, and a replay would repeat a call to an external service.',
+    hint: 'Retry the transaction if the call is safe to repeat.',
+  })
+
 const suspectError = (): AllwriteError =>
   new AllwriteError('unavailable', 'lost connection to several nodes in a row during the transaction', {
     sqlState: '57P02',
@@ -136,7 +142,7 @@ async function decide(
     reportCommitted(session, unit, isKnown)
     return 'told'
   }
-  if (recording.lost) return tooLargeError()
+  if (recording.lost) return recording.hasExternalCall ? externalCallError() : tooLargeError()
   if (session.losses > lossesMax || (unit && unit.losses > lossesOfUnitMax)) return suspectError()
   session.touches.clear()
   session.state.sequences.rewind()
@@ -374,6 +380,8 @@ export const failMismatchedReplay = (session: PooledSession): Promise<void> =>
  */
 async function sendAgain(session: PooledSession, unit: RecordedRequest, open: boolean): Promise<void> {
   const answered = (): boolean => session.comparison?.ready !== undefined || session.conflicts.ended !== undefined
+  // The report of an external call may have been lost with the connection.
+  if (session.losses > 0) session.server?.markReplay()
   for (const frame of unit.frames) {
     if (isCopy(frame.type))
       await until(session, () => session.server?.copyIn === true || answered() || session.server?.readyDue === 0)

@@ -117,6 +117,8 @@ export class Recording {
   lost = false
   /** True if a request is known that is not a set-up statement, such as BEGIN or SET. */
   hasRunStatement = false
+  /** True if the transaction cannot be replayed because it has called an external service (ADR 80). */
+  hasExternalCall = false
   #bytes = 0
 
   /** True if a short response has reported a statement that changed many rows. */
@@ -144,11 +146,17 @@ export class Recording {
     for (const one of this.units) one.frames.length = 0
   }
 
+  recordExternalCall(): void {
+    this.lost = true
+    this.hasExternalCall = true
+  }
+
   clear(): void {
     this.units = []
     this.#bytes = 0
     this.lost = false
     this.hasRunStatement = false
+    this.hasExternalCall = false
   }
 }
 

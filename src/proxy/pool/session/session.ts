@@ -7,6 +7,7 @@
 import type { Socket } from 'node:net'
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import { clientAddressMessage, clientAddressOf } from '../../../wire/pgwire/client-address.ts'
+import { externalCallReport } from '../../../wire/pgwire/external-calls.ts'
 import { backendType, Part } from '../../../wire/pgwire/frames.ts'
 import { readParameter, Status } from '../../../wire/pgwire/messages.ts'
 import type { Target } from '../../contract.ts'
@@ -224,7 +225,8 @@ export class PooledSession implements Borrower {
   }
 
   touched(what: string): void {
-    this.touches.add(what)
+    if (what === externalCallReport) this.recording.recordExternalCall()
+    else this.touches.add(what)
     if (what === 'discard sequences') this.state.sequences.forget()
   }
 

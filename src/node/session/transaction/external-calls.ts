@@ -1,0 +1,47 @@
+/**
+ * Ensures that the cluster never repeats a call to an external service, such as a Lambda invocation (ADR 80). A rollback
+ * cannot undo such a call, so neither the agent nor a pool may run its request again.
+ *
+ * @module
+ */
+import { AllwriteError } from '../../../core/errors.ts'
+import { externalCallReport } from '../../../wire/pgwire/external-calls.ts'
+import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
+import type { BufferedOutput } from '../protocol/output-buffer.ts'
+import type { TransactionEffects, TransactionState } from './state.ts'
+
+/** The parts of a session's core that this module uses. */
+interface Caller {
+  readonly state: TransactionState
+  readonly work: TransactionEffects
+  readonly out: BufferedOutput
+  readonly pooled: string | undefined
+  readonly aborting: boolean
+  readonly isReplay: boolean
+}
+
+const rejection = (call: string, detail: string): AllwriteError =>
+  new AllwriteError('conflict', `cannot call ${call} in this transaction`, { detail, hint: 'Retry the transaction.' })
+
+/**
+ * Records that the running statement is about to make a call. Returns an error if it must not make the call.
+ * The caller must be handling an upcall, so that the client's output is at a message boundary.
+ * @param call names the target in error messages
+ * @param repeatable true if the user allows the call to be repeated
+ */
+export function admitExternalCall(core: Caller, call: string, repeatable: boolean): AllwriteError | undefined {
+  // After a serialization failure in a batch, each of its statements runs alone on its client's node.
+  if (core.work.batched && core.state === 'wrap')
+    return rejection(call, 'The transaction contains statements of other clients.')
+  if (core.aborting) return rejection(call, 'The transaction has lost a conflict with another node.')
+  if (repeatable) return undefined
+  // The agent retries a request only while all of its output is buffered (retry.ts).
+  core.out.stopBuffering()
+  if (core.pooled !== undefined) core.out.pass(parameterStatus('allwrite.session', externalCallReport))
+  core.work.externalCall = call
+  if (!core.isReplay) return undefined
+  return rejection(
+    call,
+    'The connection to another node was lost during this statement, which may already have made the call.',
+  )
+}
