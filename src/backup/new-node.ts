@@ -25,7 +25,7 @@ import { startAndCatchUp, type RunningNode } from '../node/node.ts'
 import type { LocalServer } from '../node/server/server.ts'
 import { runtimeDir, fsyncDirectory } from '../postgres/index.ts'
 import type { BackupManifest } from './archive/catalog.ts'
-import { disableSubscriptions } from './disable-subscriptions.ts'
+import { disableSubscriptions, holdLambdaEvents } from './external-work.ts'
 import { backtrackDatabases } from './backtrack.ts'
 import { initialAdmissions } from './initial-admissions.ts'
 
@@ -97,6 +97,8 @@ const settle = async (
   for (const name of await disableSubscriptions(running)) {
     onProgress(`subscription "${name}" is disabled: its slot on the publisher belongs to the original cluster`)
   }
+  const held = await holdLambdaEvents(running)
+  if (held > 0) onProgress(`held ${held} undelivered Lambda event(s): the original cluster may deliver them`)
 }
 
 /**

@@ -13,6 +13,7 @@
  */
 import type pg from 'pg'
 import type { AwsConfig } from '../aws/config.ts'
+import type { EventQueueCounts } from '../core/event-queue.ts'
 import type { DatabaseId, Incarnation, NodeId, Position } from '../core/ids.ts'
 import type { Topology } from '../core/topology.ts'
 import type { WritesetRecord } from '../core/writeset.ts'
@@ -35,7 +36,7 @@ import type { Inspector } from './server/inspector.ts'
 import type { LocalServer } from './server/server.ts'
 import type { NodeApi, Participant, SessionClient } from './contract.ts'
 import type { Core } from './session/core.ts'
-import type { BuildResult, SessionUpcalls } from './session/session-options.ts'
+import type { BuildResult, Session, SessionUpcalls } from './session/session-options.ts'
 import type { SessionHandle } from './session/handle.ts'
 import type { SessionHooks } from './session/hooks.ts'
 import type { ProcedureRunner } from './session/procedure-runner.ts'
@@ -46,10 +47,12 @@ import type { Query } from './util/query.ts'
 
 export interface Feature extends FeatureSql {
   readonly statements?: StatementRule
+  /** The control files and scripts of the extensions that the feature provides, by file name. */
+  readonly extensionFiles?: Readonly<Record<string, string>>
   /** Starts the feature's periodic work for the whole node. */
   readonly monitor?: (node: NodeServices) => NodeMonitor
-  /** For a feature whose state spans databases. Runs once, before any database opens, and returns the hook that shares that state. */
-  readonly start?: (node: NodeServices) => Pick<Feature, 'serve'>
+  /** For a feature whose state spans databases. Runs once, before any database opens, and returns the hooks that share that state. */
+  readonly start?: (node: NodeServices) => Pick<Feature, 'open' | 'serve'>
   readonly open?: (host: DatabaseHost) => DatabaseHooks
   /** For a feature that needs no `open`. See {@link DatabaseHooks.serve}. */
   readonly serve?: DatabaseHooks['serve']
@@ -59,6 +62,8 @@ export interface Feature extends FeatureSql {
 export interface NodeServices {
   readonly node: NodeId
   readonly incarnation: Incarnation
+  /** The directory that contains the server's data directory. */
+  readonly nodeDir: string
   readonly server: LocalServer
   readonly agentSecret: string
   /** Runs a query in the first database. */
@@ -206,6 +211,8 @@ export interface ServingHooks {
     readonly count: number
     readonly affinities: readonly { readonly table: string; readonly node: number }[]
   }
+  /** Returns the size of the database's queue of Lambda events, or undefined if the cluster has no aws.json. */
+  readonly eventQueue?: () => EventQueueCounts | undefined
 }
 
 export interface UpcallSource {
@@ -214,6 +221,7 @@ export interface UpcallSource {
   readonly end: () => void
   /** Reports a change to session state that matters to a pool. */
   readonly touched: () => void
+  readonly admitExternalCall: Session['admitExternalCall']
 }
 
 /** The node's services that span databases and sessions. */

@@ -7,6 +7,7 @@
 import type { Feature } from './feature.ts'
 import { activity } from './features/activity/index.ts'
 import { advisoryLocks } from './features/advisory-locks/index.ts'
+import { aws } from './features/aws/index.ts'
 import { backtrack } from './features/backtrack/index.ts'
 import { bulkLoads } from './features/bulk-loads/index.ts'
 import { bulkStatements } from './features/bulk-statements/index.ts'
@@ -54,6 +55,7 @@ export const features: readonly Feature[] = [
   subscriptions,
   extensions,
   iam,
+  aws,
   // The replica role must be left before changes to shared objects are journaled.
   replicaRole,
   sharedObjects,

@@ -31,6 +31,7 @@ import type { NodeAddress } from '../login/node-login.ts'
 import { createBlockerWatch } from './apply/blockers.ts'
 import { ensureOwned, processActivity, processRunMarker, serverIdentity } from '../postgres/index.ts'
 import { startHousekeeping } from './monitor/housekeeping.ts'
+import { writeExtensionFiles } from './server/extension-files.ts'
 import { createInspector, type Inspector } from './server/inspector.ts'
 import { adoptCopy } from './join/adopt.ts'
 import { createDonorLock, certificationLogFile, type Peer } from './join/donor.ts'
@@ -214,7 +215,11 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   const pidOffset = pidOffsetOf(options.machine)
   const server = await startServer({
     ...serverOptions,
-    settings: { ...options.server.settings, 'allwrite.pid_offset': String(pidOffset) },
+    settings: {
+      ...options.server.settings,
+      'allwrite.pid_offset': String(pidOffset),
+      extension_control_path: writeExtensionFiles(features, nodeDir, runtimeDir),
+    },
     onExit: () => fatal(new AllwriteError('unavailable', 'PostgreSQL exited')),
   })
   begun.server = server
@@ -298,6 +303,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   const services: NodeServices = {
     node,
     incarnation,
+    nodeDir,
     server,
     agentSecret: options.agentSecret,
     query: adminQuery,

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import type { EventQueueCounts } from '../../core/event-queue.ts'
 import { latencyBoundsMs } from '../../core/latency.ts'
 import { voterCountFor } from '../../etcd/membership-plan.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
@@ -102,6 +103,25 @@ export function nodeMetrics(nodes: readonly NodeSample[]): string {
         ),
       ),
     ),
+    eventQueues(nodes),
+  ].join('')
+}
+
+/** Every node reports the same replicated queue. */
+function eventQueues(nodes: readonly NodeSample[]): string {
+  const queue = (name: string, help: string, field: keyof EventQueueCounts): string =>
+    family(
+      name,
+      'gauge',
+      help,
+      nodes.flatMap(({ name: node, counts }) =>
+        counts.flatMap(({ database, events }): Sample[] => (events ? [[{ node, database }, events[field]]] : [])),
+      ),
+    )
+  return [
+    queue('allwrite_lambda_events_waiting', 'Committed Lambda events that are waiting for delivery.', 'waiting'),
+    queue('allwrite_lambda_events_held', 'Lambda events that are held until an operator retries them.', 'held'),
+    queue('allwrite_lambda_events_oldest_seconds', 'Age of the oldest waiting Lambda event.', 'oldestSeconds'),
   ].join('')
 }
 

@@ -4,6 +4,7 @@
  * @module
  */
 import type { DatabaseCounters } from '../../console/server/cluster.ts'
+import type { EventQueueCounts } from '../../core/event-queue.ts'
 import type { Pin, PoolStatus, ProxyStatus } from '../../proxy/index.ts'
 import { fieldsOf, type Fields } from '../json.ts'
 
@@ -51,6 +52,8 @@ export interface Earliest {
 export interface DatabaseCounts extends DatabaseCounters {
   /** The number of autocommit statements that were forwarded to their affinity node. */
   readonly visits: number
+  /** Present if the cluster has an aws.json. */
+  readonly events?: EventQueueCounts
 }
 
 /** Child → supervisor. The journal and the proxy send `ready` only, without `postgresPid`. */

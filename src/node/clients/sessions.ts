@@ -5,6 +5,7 @@
  */
 import type { Socket } from 'node:net'
 import type { AwsConfig } from '../../aws/config.ts'
+import type { EventQueueCounts } from '../../core/event-queue.ts'
 import type { NodeId } from '../../core/ids.ts'
 import { xid as toXid } from '../../core/ids.ts'
 import { assert } from '../../core/errors.ts'
@@ -67,6 +68,7 @@ export interface Sessions {
   readonly counts: readonly ({
     readonly database: string
     readonly visits: number
+    readonly events?: EventQueueCounts
     readonly affinities: readonly { readonly table: string; readonly node: number }[]
   } & Counts)[]
   /**
@@ -210,6 +212,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
           pid: start.backendPid,
           end: () => session.end(),
           touched: () => session.touched(),
+          admitExternalCall: (call, repeatable) => session.admitExternalCall(call, repeatable),
         }),
         log,
       },
@@ -294,7 +297,8 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
       return running.databases.all.flatMap(({ name, openSessions: opened }) => {
         if (opened === undefined) return []
         const { count = 0, affinities = [] } = opened.services?.forwarding ?? {}
-        return [{ database: name, visits: count, affinities, ...opened.submissions.counts }]
+        const events = opened.services?.hooks.find(({ eventQueue }) => eventQueue)?.eventQueue?.()
+        return [{ database: name, visits: count, affinities, ...(events && { events }), ...opened.submissions.counts }]
       })
     },
     get draining() {

@@ -124,6 +124,20 @@ BEGIN
   END IF;
 END $$;
 
+-- Keeps one letter for each level of nested DDL: 'r' if other nodes replay the command, and 'o' if its query runs on the
+-- origin node only. Call it before enter_command() increments the depth.
+CREATE OR REPLACE FUNCTION allwrite.record_command_kind(tag text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  PERFORM set_config('allwrite.ddl_kinds', allwrite.running_command_kinds() || CASE WHEN tag IN ('CREATE TABLE AS', 'SELECT INTO') THEN 'o' ELSE 'r' END, true);
+END $$;
+
+CREATE OR REPLACE FUNCTION allwrite.running_command_kinds() RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  RETURN coalesce(left(current_setting('allwrite.ddl_kinds', true), nullif(current_setting('allwrite.ddl_depth', true), '')::integer), '');
+END $$;
+
 -- The part of ddl_start() that needs the agent's privileges.
 CREATE OR REPLACE FUNCTION allwrite.before_command(tag text, context text) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -132,6 +146,7 @@ BEGIN
   -- Raises 39P03 unless an event trigger is the caller.
   PERFORM count(*) FROM pg_event_trigger_ddl_commands();
   PERFORM allwrite.prepare_row_types(tag, statement);
+  PERFORM allwrite.record_command_kind(tag);
   PERFORM allwrite.enter_command(statement);
   IF counted IS NOT NULL AND NOT current_setting('transaction_read_only')::boolean THEN
     INSERT INTO allwrite.command_count AS c VALUES (allwrite.raw_pg_current_xact_id(), counted, 1) ON CONFLICT (xid, source) DO UPDATE SET started = c.started + 1;

@@ -1,0 +1,27 @@
+/** The limits of calls to S3 and Lambda. docs/aws.md lists those that users can reach. */
+
+const mebibyte = 1024 * 1024
+
+/** The number of sessions per node that may transfer data to or from S3 at a time. Others wait. */
+export const transfersMax = 4
+/** The number of synchronous invocations per node at a time. Others wait. */
+export const invocationsMax = 64
+/** The number of unfinished exports per session. An export's query may itself export. */
+export const nestedExportsMax = 4
+
+/** The size of an imported object after decompression, which is also the limit of a writeset. */
+export const importBytesMax = 4096 * mebibyte
+/** The amount of row data that a backend collects before it sends it to the agent. */
+export const exportBatchBytes = mebibyte
+/** The agent holds a whole row in memory to format it. */
+export const exportRowBytesMax = 256 * mebibyte
+/** The size at which an export continues in a new object, as in Aurora. */
+export const exportFileBytes = 6 * 1024 * mebibyte
+/** The part size of a multipart upload. S3 requires at least 5 MiB. */
+export const uploadPartBytes = 8 * mebibyte
+
+/** Lambda's own limits for a synchronous request or response, and for an event. */
+export const payloadBytesMax = 6 * mebibyte
+export const eventBytesMax = mebibyte
+/** The number of undelivered events per database beyond which new ones are rejected. */
+export const eventsMax = 1_000_000

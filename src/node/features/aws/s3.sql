@@ -1,0 +1,179 @@
+/**
+ * Implements the extension aws_s3.
+ *
+ * aws_import() and aws_export() run with the caller's privileges and search_path, because they run the caller's query,
+ * defaults and triggers. They reach the privileged steps through aws_s3._privileged(). A role that may execute that
+ * function can pass it any arguments, so the steps trust none of them.
+ */
+
+-- ### Privileged steps
+
+-- Returns the column type for the staging table, whose input function runs as a superuser and so must run no user code.
+-- A domain is replaced by its base type. A type that contains a domain, a composite type (whose owner could add a
+-- domain at any time) or an object name is replaced by text, and cast_to is then the type to convert it to.
+CREATE OR REPLACE FUNCTION allwrite.aws_staging_type(INOUT type_id oid, INOUT type_modifier integer, OUT cast_to text)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  WHILE EXISTS (SELECT FROM pg_type t WHERE t.oid = type_id AND t.typtype = 'd') LOOP
+    SELECT t.typbasetype, t.typtypmod INTO type_id, type_modifier FROM pg_type t WHERE t.oid = type_id;
+  END LOOP;
+  IF EXISTS (SELECT FROM pg_type t WHERE t.oid = ANY (allwrite.contained_types(ARRAY[type_id]))
+                AND (t.typtype IN ('d', 'c') OR t.typnamespace = 'pg_catalog'::regnamespace AND t.typname ~ '^reg')) THEN
+    cast_to := format_type(type_id, -1);
+    type_id := 'text'::regtype;
+    type_modifier := -1;
+  END IF;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.aws_staging_type(oid, integer) FROM PUBLIC;
+
+-- Downloads an object and copies it into a new temporary table, which then belongs to the role `owner`. Returns the
+-- table's name, the select list that reads it, and the object's size.
+CREATE OR REPLACE FUNCTION allwrite.aws_stage_import(target regclass, columns name[], owner name, request jsonb) RETURNS jsonb
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  staging text := 'pg_temp.allwrite_import_' || replace(gen_random_uuid()::text, '-', '');
+  definitions text; select_list text; types oid[]; text_column name; download jsonb;
+BEGIN
+  SELECT string_agg(format('%I %s', c.name, format_type(s.type_id, s.type_modifier)), ', ' ORDER BY c.number),
+         string_agg(quote_ident(c.name) || coalesce('::' || s.cast_to, ''), ', ' ORDER BY c.number),
+         array_agg(s.type_id ORDER BY c.number), min(c.name::text) FILTER (WHERE s.cast_to IS NOT NULL)
+    INTO definitions, select_list, types, text_column
+    FROM unnest(columns) WITH ORDINALITY c (name, number) JOIN pg_attribute a ON a.attrelid = target AND a.attname = c.name,
+         allwrite.aws_staging_type(a.atttypid, a.atttypmod) s;
+  EXECUTE format('CREATE TEMPORARY TABLE %s (%s) USING heap', staging, definitions);
+  -- The command looked the types up by name, and a type's owner can rename it.
+  IF types IS DISTINCT FROM ARRAY(SELECT a.atttypid FROM pg_attribute a WHERE a.attrelid = staging::regclass AND a.attnum > 0 ORDER BY a.attnum) THEN
+    RAISE EXCEPTION 'could not serialize access due to a concurrent change of a column type' USING ERRCODE = '40001';
+  END IF;
+  download := allwrite.aws_request('import', request || jsonb_build_object('textColumn', text_column));
+  -- The mark is invisible in COPY's error message, and in a text column it causes no error at all.
+  IF download ? 'byteOrderMark' THEN
+    RAISE WARNING 'the object starts with a % byte order mark, which COPY reads as data', download ->> 'byteOrderMark'
+      USING HINT = 'Save the file as UTF-8 without a byte order mark.';
+  END IF;
+  EXECUTE format('COPY %s FROM %L %s', staging, download ->> 'file', download ->> 'options');
+  EXECUTE format('ALTER TABLE %s OWNER TO %I', staging, owner);
+  RETURN jsonb_build_object('table', staging, 'selectList', select_list, 'bytes', download -> 'bytes');
+END $$;
+REVOKE ALL ON FUNCTION allwrite.aws_stage_import(regclass, name[], name, jsonb) FROM PUBLIC;
+
+CREATE OR REPLACE FUNCTION allwrite.aws_s3_step(step text, arguments jsonb, data bytea) RETURNS jsonb
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE response jsonb;
+BEGIN
+  CASE step
+    WHEN 'hide_statement' THEN
+      -- The statement may contain credentials, and the server would log it, or the calling function's statement, after
+      -- any error in the transaction.
+      PERFORM set_config('log_min_error_statement', 'panic', true), set_config('log_error_verbosity', 'terse', true);
+    WHEN 'import' THEN
+      response := allwrite.aws_stage_import((arguments ->> 'table')::oid, ARRAY(SELECT jsonb_array_elements_text(arguments -> 'columns')),
+                                            arguments ->> 'owner', arguments -> 'request');
+    WHEN 'export_check' THEN
+      response := allwrite.aws_request(step, arguments);
+      -- Let PostgreSQL validate the options.
+      EXECUTE 'COPY (SELECT WHERE false) TO ''/dev/null'' ' || (response ->> 'options');
+    WHEN 'export_write', 'export_finish', 'export_abort' THEN
+      response := allwrite.aws_request(step, arguments, data);
+  END CASE;
+  RETURN response;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.aws_s3_step(text, jsonb, bytea) FROM PUBLIC;
+
+-- ### Import
+
+-- Parses a column list as COPY does. An empty list means all columns that are not generated.
+CREATE OR REPLACE FUNCTION allwrite.aws_import_columns(target regclass, column_list text) RETURNS name[]
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE item CONSTANT text := '(?:"[^"]*"|[^,".])+';
+BEGIN
+  IF coalesce(column_list, '') ~ '^\s*$' THEN
+    RETURN ARRAY(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = target AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = '' ORDER BY a.attnum);
+  END IF;
+  IF column_list !~ format('^%1$s(,%1$s)*$', item) THEN
+    RAISE EXCEPTION 'invalid column list "%"', column_list USING ERRCODE = '42601', HINT = 'Separate the column names with commas.';
+  END IF;
+  RETURN ARRAY(SELECT (parse_ident(m[1]))[1]::name FROM regexp_matches(column_list, item, 'g') m);
+END $$;
+
+CREATE OR REPLACE FUNCTION allwrite.aws_import(table_name text, column_list text, options text, bucket text, file_path text, region text,
+                                               access_key text, secret_key text, session_token text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE target pg_catalog.regclass; columns pg_catalog.name[]; insert_into pg_catalog.text; staged pg_catalog.jsonb; imported pg_catalog.int8;
+BEGIN
+  IF pg_catalog.num_nonnulls(access_key, secret_key, session_token) > 0 THEN PERFORM aws_s3._privileged('hide_statement', '{}'); END IF;
+  IF table_name IS NULL THEN RAISE EXCEPTION 'the table name must not be null' USING ERRCODE = '22023'; END IF;
+  target := table_name;
+  columns := allwrite.aws_import_columns(target, column_list);
+  IF pg_catalog.cardinality(columns) = 0 THEN RAISE EXCEPTION 'relation "%" has no columns to import', table_name USING ERRCODE = '22023'; END IF;
+  insert_into := pg_catalog.format('INSERT INTO %s (%s) OVERRIDING SYSTEM VALUE SELECT ', target,
+    pg_catalog.array_to_string(ARRAY(SELECT pg_catalog.quote_ident(c) FROM pg_catalog.unnest(columns) c), ', '));
+  -- Checks the columns and the privileges before the download, and fires no trigger.
+  EXECUTE pg_catalog.concat('EXPLAIN ', insert_into, 'NULL', pg_catalog.repeat(', NULL', pg_catalog.cardinality(columns) - 1), ' WHERE false');
+  staged := aws_s3._privileged('import', pg_catalog.jsonb_build_object('table', target::pg_catalog.oid, 'columns', columns, 'owner', current_user,
+    'request', pg_catalog.jsonb_build_object('bucket', bucket, 'path', file_path, 'region', region, 'options', options,
+                                             'accessKey', access_key, 'secretKey', secret_key, 'sessionToken', session_token)));
+  EXECUTE pg_catalog.concat(insert_into, staged ->> 'selectList', ' FROM ', staged ->> 'table');
+  GET DIAGNOSTICS imported = ROW_COUNT;
+  EXECUTE pg_catalog.concat('DROP TABLE ', staged ->> 'table');
+  -- Applications parse this text.
+  RETURN pg_catalog.format('%s rows imported into relation "%s" from file %s of %s bytes', imported, table_name, file_path, staged ->> 'bytes');
+END $$;
+
+-- ### Export
+
+-- Describes the columns of an export, with all text in the export's encoding. sample: any row of the query.
+CREATE OR REPLACE FUNCTION allwrite.aws_export_layout(sample json, null_string text, encoding name) RETURNS jsonb
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT jsonb_build_object('encoding', pg_encoding_to_char(pg_char_to_encoding(encoding)), 'nullBase64', encode(convert_to(null_string, encoding), 'base64'),
+    'columns', ARRAY(SELECT jsonb_build_object('name', c, 'base64', encode(convert_to(c, encoding), 'base64'))
+                       -- A json column may contain escapes that the json functions reject.
+                       FROM json_object_keys(regexp_replace(sample::text, E'\\\\u(0000|[dD][89a-fA-F]..)', E'\\\\u0020', 'g')::json) c))
+$$;
+
+-- Sends rows to the agent, each preceded by its length, which is how array_send() writes them after its 20-byte header.
+-- A long row takes several upcalls.
+CREATE OR REPLACE FUNCTION allwrite.aws_export_rows(request jsonb, batch bytea[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE data bytea := array_send(batch); slice_bytes CONSTANT integer := 2 * @batchBytes@;
+BEGIN
+  FOR start IN 21 .. length(data) BY slice_bytes LOOP
+    PERFORM aws_s3._privileged('export_write', request, substr(data, start, slice_bytes));
+  END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION allwrite.aws_export(query text, bucket text, file_path text, region text, options text, kms_key text,
+                                               OUT rows_uploaded bigint, OUT files_uploaded bigint, OUT bytes_uploaded bigint)
+LANGUAGE plpgsql AS $$
+DECLARE
+  request pg_catalog.jsonb := pg_catalog.jsonb_build_object('export', pg_catalog.gen_random_uuid(), 'bucket', bucket, 'path', file_path, 'region', region,
+                                                            'options', options, 'kmsKey', kms_key);
+  plan pg_catalog.jsonb := aws_s3._privileged('export_check', request);
+  is_binary boolean := plan ->> 'format' = 'binary';
+  encoding pg_catalog.name := coalesce(plan ->> 'encoding', pg_catalog.pg_client_encoding());
+  exported record; batch pg_catalog.bytea[] := '{}'; encoded pg_catalog.bytea; batch_bytes pg_catalog.int8 := 0; result pg_catalog.jsonb;
+BEGIN
+  BEGIN
+    FOR exported IN EXECUTE query LOOP
+      encoded := CASE WHEN is_binary THEN pg_catalog.record_send(exported) ELSE pg_catalog.convert_to(exported::pg_catalog.text, encoding) END;
+      batch := pg_catalog.array_append(batch, encoded);
+      batch_bytes := batch_bytes + 4 + pg_catalog.length(encoded);
+      CONTINUE WHEN batch_bytes < @batchBytes@;
+      IF NOT request ? 'columns' THEN request := request || allwrite.aws_export_layout(pg_catalog.row_to_json(exported), plan ->> 'null', encoding); END IF;
+      PERFORM allwrite.aws_export_rows(request, batch);
+      batch := '{}';
+      batch_bytes := 0;
+    END LOOP;
+    -- If the query returned no rows, the record has its columns, all NULL.
+    IF NOT request ? 'columns' THEN request := request || allwrite.aws_export_layout(pg_catalog.row_to_json(exported), plan ->> 'null', encoding); END IF;
+    PERFORM allwrite.aws_export_rows(request, batch);
+    result := aws_s3._privileged('export_finish', request);
+  EXCEPTION WHEN OTHERS OR query_canceled OR assert_failure THEN
+    -- The caller may catch the error and continue, so the upload cannot be left to the end of the statement.
+    IF request ? 'columns' THEN PERFORM aws_s3._privileged('export_abort', request); END IF;
+    RAISE;
+  END;
+  rows_uploaded := result ->> 'rows';
+  files_uploaded := result ->> 'files';
+  bytes_uploaded := result ->> 'bytes';
+END $$;
