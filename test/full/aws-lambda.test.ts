@@ -207,7 +207,7 @@ test('an HTTP function gets a POST, is not redirected, and its URL stays secret'
   const view = await until(
     'the event has failed',
     async () =>
-      String((await query(1, 'select e::text from allwrite.lambda_events e where attempts > 0')) ?? '') || undefined,
+      (await query(1, 'select e::text from allwrite.lambda_events e where attempts > 0')) as string | undefined,
   )
   const id = await query(1, 'select id from allwrite.lambda_events')
   const dump = await dumpOf(cluster.urlOf(2))

@@ -265,7 +265,7 @@ function parseEarliest({ position, ms }: Fields): { readonly earliest?: Earliest
 }
 
 function parseCounts(value: unknown): DatabaseCounts {
-  const { database, committed, visits, conflicts, ...details } = fieldsOf(value)
+  const { database, committed, visits, conflicts, events, ...details } = fieldsOf(value)
   return {
     database: String(database),
     committed: wholeNumber(committed) ?? 0,
@@ -274,9 +274,16 @@ function parseCounts(value: unknown): DatabaseCounts {
       const { table, reason, count } = fieldsOf(conflict)
       return { table: String(table), reason: String(reason), count: wholeNumber(count) ?? 0 }
     }),
+    ...(events === undefined ? {} : { events: parseEventQueue(fieldsOf(events)) }),
     ...(details['latency'] === undefined ? {} : parseCountDetails(details)),
   }
 }
+
+const parseEventQueue = ({ waiting, held, oldestSeconds }: Fields): EventQueueCounts => ({
+  waiting: wholeNumber(waiting) ?? 0,
+  held: wholeNumber(held) ?? 0,
+  oldestSeconds: wholeNumber(oldestSeconds) ?? 0,
+})
 
 function parseCountDetails({ latency, winners, retried, recent, affinities }: Fields): Partial<DatabaseCounts> {
   const { buckets, sumMs } = fieldsOf(latency)
