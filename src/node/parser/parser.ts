@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { loadModule, parseSync, scanSync, SqlError } from 'libpg-query'
+import { loadModule, parsePlPgSQLSync, parseSync, scanSync, SqlError } from 'libpg-query'
 import { isTree, list, tree, unwrap } from './tree.ts'
 import type { Tree } from './tree.ts'
 
@@ -52,6 +52,19 @@ export function parse(source: string): Parsed {
     return { kind: 'statements', pieces: [piece(only, source, 0)] }
   }
   return { kind: 'statements', pieces: slices(statements, source) }
+}
+
+/**
+ * Parses a CREATE FUNCTION in PL/pgSQL. Returns undefined if that fails. The parser has no catalog, so it also rejects
+ * some valid uses of user-defined types.
+ */
+export function parseProcedural(definition: string): Tree | undefined {
+  try {
+    const functions = list(tree(parsePlPgSQLSync(definition))['plpgsql_funcs'])
+    return functions.length === 1 ? tree(functions[0]) : undefined
+  } catch {
+    return undefined
+  }
 }
 
 function piece(statement: Tree, source: string, offset: number): ParsedStatement {

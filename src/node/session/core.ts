@@ -42,6 +42,7 @@ import { SettingsCache } from './backend/settings-cache.ts'
 import { StatementNames } from './protocol/names.ts'
 import { AgentPreparedStatements } from './backend/prepared.ts'
 import type { SessionOptions } from './session-options.ts'
+import { ProvenCode } from './transaction/proven-code.ts'
 import { SchemaVersionCheck } from './transaction/schema-version-check.ts'
 import { guardName } from '../statement/settings/read-only-guard.ts'
 import type { Plan } from '../statement/plan.ts'
@@ -121,6 +122,7 @@ export class Core implements Participant, SessionHandle {
   readonly ending: TransactionEnd
   readonly settings: SettingsCache
   readonly schemaCheck: SchemaVersionCheck
+  readonly provenCode: ProvenCode = new ProvenCode(this)
   /** The agent's own prepared statements on the backend. */
   readonly prepared: AgentPreparedStatements
   /** The table reservation of an explicit transaction that runs DDL. */
@@ -316,6 +318,8 @@ export class Core implements Participant, SessionHandle {
   /** Called before the client's next message is classified. */
   beginRequest(): void {
     this.schemaCheck.begin(this.work)
+    // The request may be a ROLLBACK, which does not undo all session state.
+    if (this.state !== 'idle') this.provenCode.recheck()
   }
 
   /** Called after a request. A transaction that stays open records whether the schema changed meanwhile. */
@@ -574,6 +578,7 @@ export class Core implements Participant, SessionHandle {
   /** Rolls back the implicit transaction. */
   async rollbackImplicit(): Promise<void> {
     assert(this.state === 'wrap', 'an implicit transaction must be open')
+    this.provenCode.recheck()
     if (this.aborting) throw new TransactionAborted()
     await this.rollback()
     if (this.aborting) throw new TransactionAborted()

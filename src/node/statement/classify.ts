@@ -246,15 +246,18 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
   if (inside !== undefined) return inside
   const isQuery = queryTypes.has(type)
   const selectInto = type === 'SelectStmt' && isTree(body['intoClause'])
-  const opaque = isOpaque(piece, deps)
+  const runsCode = isOpaque(piece, deps)
+  const effects = isQuery && !deps.facts.temporaryObjects ? deps.harmless.effectsOf?.(piece.node) : undefined
+  const opaque = runsCode && effects === undefined
   const hold = type === 'DeclareCursorStmt' && (Number(body['options'] ?? 0) & holdOption) !== 0
   const notice = logged === source ? undefined : unloggedNotice[type === 'AlterTableStmt' ? 'alter' : 'create']
   const tables = schemaTables(type, body)
   const rowAccess = rowAccessOf(type, body, piece.node)
-  const retryable = (hold || !neverRetried.has(type)) && !actsOutside(piece, opaque, deps)
+  const retryable = (hold || !neverRetried.has(type)) && !actsOutside(piece, runsCode, deps)
   // The capture call for statements that may lock rows also looks for cursors that COMMIT is going to run.
-  const locks = hold || mayLock(piece, opaque && isOpaque(piece, withLargeObjectsKnown(deps)))
-  const shared = retryable && !opaque && logged === source ? batchTargets(type, piece.node) : undefined
+  const locks =
+    hold || effects?.mayLock === true || mayLock(piece, opaque && isOpaque(piece, withLargeObjectsKnown(deps)))
+  const shared = retryable && !runsCode && logged === source ? batchTargets(type, piece.node) : undefined
   return {
     kind: 'write',
     text: logged,
@@ -266,7 +269,7 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
     mayLock: locks,
     locksOnly:
       type === 'LockStmt' ||
-      (type === 'SelectStmt' && !opaque && locksRows(piece.node) && targetsOf(piece.node).length === 0) ||
+      (type === 'SelectStmt' && !runsCode && locksRows(piece.node) && targetsOf(piece.node).length === 0) ||
       deps.rules.some(({ locksOnly }) => locksOnly?.(piece, deps.harmless)),
     catalogState: deps.catalogState,
     returnsRows: returnsRows(type, body, selectInto),
@@ -275,6 +278,8 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
     truncateRestart: type === 'TruncateStmt' && body['restart_seqs'] === true,
     createsTemp: createsNames.has(type) || some(piece.node, (node) => node['relpersistence'] === 't'),
     holdCursor: hold,
+    ...(runsCode && !opaque ? { provenCode: true as const } : {}),
+    ...(effects?.sequences === undefined ? {} : { sequences: effects.sequences }),
     ...(tables === undefined ? {} : { schemaTables: tables }),
     ...(rowAccess === undefined ? {} : { rowAccess }),
     ...(endsTransactions(type, body, deps) ? { endsTransactions: true as const } : {}),

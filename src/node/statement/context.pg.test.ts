@@ -291,6 +291,77 @@ test('a table is a plain target only if neither it nor any table written with it
   await client.query('drop schema targets, hiding cascade')
 })
 
+test('code is proven only if nothing that it can reach does more than access rows', async () => {
+  await client.query(`
+    drop domain if exists dom cascade; create schema proofs; create schema elsewhere; set search_path = proofs;
+    create table item (id int primary key);
+    create function tame() returns int language sql as 'select id from item';
+    create function wild() returns int language sql as $$ select length(set_config('a.b', '', false)) $$;
+    create function recursive(n int) returns int language plpgsql as 'begin return recursive(n - 1) + tame(); end';
+    create function nested() returns int language plpgsql as 'begin return wild(); end';
+    create function standard() returns int return wild();
+    create function defaulted(n int default wild()) returns int language sql as 'select n';
+    create function setting() returns int language sql set work_mem = 1000 as 'select 1';
+    create function field(item) returns int language sql as 'select wild()';
+    create function overloaded(int) returns int language sql as 'select 1';
+    create function elsewhere.overloaded(text) returns int language sql as 'select proofs.wild()';
+    create function tame_trigger() returns trigger language plpgsql as 'begin perform tame(); return new; end';
+    create function wild_trigger() returns trigger language plpgsql as 'begin perform wild(); return new; end';
+    create table tamed (id int default tame());
+    create trigger fired before insert on tamed for each row execute function tame_trigger();
+    create table triggered (id int references item on delete cascade);
+    create trigger fired after delete on triggered for each row execute function wild_trigger();
+    create table deferring (id int);
+    create constraint trigger fired after insert on deferring deferrable for each row execute function tame_trigger();
+    create table defaulting (id int default wild());
+    create table checking (id int check (id > wild()));
+    create table ruled (id int); create rule r as on insert to ruled do also select wild();
+    create table secured (id int); alter table secured enable row level security;
+    create view viewed as select wild();
+    create function reads_secured() returns int language sql as 'select id from secured';
+    create function reads_view() returns int return (select 1 from viewed);
+    create function writes_ruled() returns void language sql as 'insert into ruled values (1)';
+    create schema if not exists allwrite; create table allwrite.bookkeeping (id int);
+    create function writes_own() returns void language sql as 'delete from allwrite.bookkeeping';
+    create function finds_own() returns void language sql set search_path = allwrite as 'delete from bookkeeping';
+    reset search_path`)
+  const proven = async (texts: readonly string[]): Promise<readonly string[]> => {
+    const classifier = createStatementClassifier({
+      rules: statementRules,
+      harmless: await loadContext(),
+      cacheBytesMax: 1 << 20,
+    })
+    return texts.filter((text) =>
+      classifier.classify(text).statements.some((one) => one.kind !== 'write' || !one.opaque),
+    )
+  }
+  const tame = [
+    'select tame()',
+    'select recursive(1)',
+    'select proofs.overloaded(1)',
+    'insert into tamed default values',
+  ]
+  const wild = [
+    ...'wild nested standard defaulted setting overloaded reads_secured reads_view writes_ruled writes_own finds_own'
+      .split(' ')
+      .map((name) => `select ${name}()`),
+    ...'deferring defaulting checking ruled secured'.split(' ').map((name) => `insert into ${name} default values`),
+    'select i.field from item i',
+    'delete from proofs.item',
+  ]
+  assert.deepEqual(await proven([...tame, ...wild]), tame)
+  for (const everywhere of [
+    'create operator proofs.=== (rightarg = proofs.item, function = proofs.field)',
+    'create cast (proofs.item as int) with function proofs.field',
+    'create domain proofs.coded as int check (value > proofs.wild())',
+  ]) {
+    await client.query(`begin; ${everywhere}`)
+    assert.deepEqual(await proven(tame), [], everywhere)
+    await client.query('rollback')
+  }
+  await client.query('drop schema proofs, elsewhere cascade; drop table allwrite.bookkeeping')
+})
+
 test('journaled statements fire no event trigger, but DROP OWNED does', async () => {
   await client.query(`
     create table fired (tag text);

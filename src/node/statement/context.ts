@@ -10,6 +10,8 @@
 import { isDeepStrictEqual } from 'node:util'
 import { allChanged, type SchemaChanges } from '../catalog/schema-changes.ts'
 import { createTableQueryCache } from '../catalog/table-query-cache.ts'
+import { createEffectsProver } from './code/effects.ts'
+import { createFunctionIndexer, definitionsSql, type UserFunctions } from './code/functions.ts'
 import type { CatalogFacts } from './contract.ts'
 import { createNamedRelations, relationsSql } from './named-relations.ts'
 import {
@@ -253,11 +255,14 @@ export function createContextReader(
     ([oid]) => Number(oid),
   )
   const relations = createNamedRelations()
+  const indexFunctions = createFunctionIndexer()
+  let functions: UserFunctions = indexFunctions([])
   let known: Surroundings | undefined
   return async (changes) => {
     const before = known
     known = undefined
     const around = before !== undefined && !changes.surroundings ? before : await loadSurroundings(query, builtins)
+    if (around !== before) functions = indexFunctions(await query(definitionsSql))
     const toRead = before === undefined ? 'all' : changes.relations
     const rows = await readRelations(toRead)
     const changed = toRead === 'all' ? relations.differing(rows) : toRead
@@ -268,7 +273,7 @@ export function createContextReader(
         [name, array].some((type) => before?.isPlainType(undefined, type ?? '')),
       )
     known = around
-    return {
+    const facts: ReadContext = {
       ...around.functions,
       ...around.flags,
       alike: alike && before !== undefined && isAlike(before, around) && ![...changed].some(hides),
@@ -277,6 +282,15 @@ export function createContextReader(
       isSystemRelation: (name) => relations.isSystem(name),
       isPlainType: (schema, name) => !relations.hasType(schema, name) && around.isPlainType(schema, name),
     }
+    // Any variable, argument or column of such a domain would run its code.
+    if (around.hasCodedDomains) return facts
+    const effectsOf = createEffectsProver({
+      facts,
+      functions,
+      isVolatileBuiltin: (name) => builtins.volatile.get(name) === true || writingThough.test(name),
+      targets: (schema, name) => relations.targets(schema, name),
+    })
+    return { ...facts, effectsOf }
   }
 }
 

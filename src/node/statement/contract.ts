@@ -4,6 +4,15 @@
  * @module
  */
 import type { ObjectName } from '../catalog/renames.ts'
+import type { Tree } from '../parser/tree.ts'
+
+/** What a query can do besides reading and writing rows, including through its functions and triggers. */
+export interface QueryEffects {
+  /** It may lock rows that it does not write. */
+  readonly mayLock: boolean
+  /** The OIDs of the sequences from which it may allocate values, or undefined if they are unknown. */
+  readonly sequences: readonly number[] | undefined
+}
 
 /**
  * Catalog facts, loaded by `loadCatalogFacts`. If in doubt, every answer must be the conservative one: not plain,
@@ -37,6 +46,11 @@ export interface CatalogFacts {
   isNonVolatileBuiltin(name: string): boolean
   /** Returns true if a procedure of this name ends transactions (COMMIT, ROLLBACK), directly or through a call. */
   endsTransactions(name: string): boolean
+  /**
+   * Returns the effects of a SELECT, INSERT, UPDATE, DELETE or MERGE in a session without temporary objects. Returns
+   * undefined if it may run opaque code.
+   */
+  effectsOf?(query: Tree): QueryEffects | undefined
   /** Some operator or operator class runs a function that is neither C nor built in. */
   readonly hasUserOperators: boolean
   /** Some cast runs a function that is neither C nor built in. */
@@ -326,10 +340,17 @@ export interface WriteStatement extends Common {
   readonly ddl: boolean
   /**
    * The statement may run unknown or volatile code: it calls such a function, is DO, CALL or EXECUTE, or writes to a
-   * table with triggers, policies, or functions in defaults or CHECKs. It may therefore make writes that are not
+   * table with such triggers, defaults or CHECKs, or with policies. It may therefore make writes that are not
    * visible to logical decoding.
    */
   readonly opaque: boolean
+  /**
+   * The statement is not opaque, but may run user functions or triggers that provably do no more than plain statements
+   * (code/effects.ts). They may read and write tables that the statement does not name.
+   */
+  readonly provenCode?: true
+  /** See {@link QueryEffects.sequences}. */
+  readonly sequences?: readonly number[]
   /**
    * The statement may lock tables, or rows that it does not write: through a locking clause such as FOR UPDATE, LOCK
    * TABLE, user code or triggers.

@@ -4,12 +4,19 @@
  * @module
  */
 import { isDeepStrictEqual } from 'node:util'
-import { dependencies, dependents, rowOf } from '../catalog/lookups.ts'
+import { dependencies, dependents, rowOf, rowsOf } from '../catalog/lookups.ts'
 import type { TableRows, RelationFilter } from '../catalog/table-query-cache.ts'
+
+/** Matches a call of nextval() in a stored expression. */
+const nextval = ':funcid 1574 '
+
+const columnOf = (relation: string, number: string): string =>
+  rowsOf('pg_attribute', 'attrelid', `${relation} AND attnum = ${number}`)
 
 /**
  * Returns a query with these columns for each relation: OID, schema, name, whether it is plain to read, whether it is
- * plain to write (if applicable), the relations that are written with it, and the name of its array type.
+ * plain to write apart from user functions (if applicable), the relations that are written with it, the name of its array
+ * type, and the functions and sequences of {@link NamedRelation} as JSON.
  *
  * Plain to read: a table, materialized view, sequence or TOAST table without row security and without a foreign table
  * among its partitions or children. Also a view created by initdb, or the agent's replacement for one
@@ -34,20 +41,38 @@ export const relationsSql = (running: string, which: RelationFilter): string => 
     SELECT 'pg_catalog.pg_attrdef'::pg_catalog.regclass::oid AS class, oid, adrelid AS relation, adbin::text AS tree FROM pg_catalog.pg_attrdef WHERE ${which('adrelid')}
     UNION ALL SELECT 'pg_catalog.pg_constraint'::pg_catalog.regclass, oid, conrelid, conbin::text FROM pg_catalog.pg_constraint WHERE conrelid <> 0 AND ${which('conrelid')}
     UNION ALL SELECT 'pg_catalog.pg_class'::pg_catalog.regclass, indexrelid, indrelid, NULL FROM pg_catalog.pg_index WHERE ${which('indrelid')}
-    UNION ALL SELECT 'pg_catalog.pg_class'::pg_catalog.regclass, partrelid, partrelid, NULL FROM pg_catalog.pg_partitioned_table WHERE ${which('partrelid')}),
+    UNION ALL SELECT 'pg_catalog.pg_class'::pg_catalog.regclass, partrelid, partrelid, NULL FROM pg_catalog.pg_partitioned_table WHERE ${which('partrelid')}
+    UNION ALL SELECT 'pg_catalog.pg_trigger'::pg_catalog.regclass, oid, tgrelid, tgqual::text FROM pg_catalog.pg_trigger WHERE NOT tgisinternal AND ${which('tgrelid')}),
+  domain_default AS (
+    SELECT a.attrelid AS relation, a.attname, t.typdefaultbin::text AS tree FROM pg_catalog.pg_type t, ${dependents("'pg_catalog.pg_type'::pg_catalog.regclass", 't.oid')} d
+      JOIN pg_catalog.pg_attribute a ON a.attrelid = d.objid AND a.attnum = d.objsubid
+      WHERE t.oid >= 16384 AND t.typdefaultbin IS NOT NULL AND d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND ${which('a.attrelid')}),
   coded AS (
-    SELECT t.tgrelid AS oid FROM pg_catalog.pg_trigger t WHERE NOT t.tgisinternal AND ${which('t.tgrelid')}
+    SELECT t.tgrelid AS oid FROM pg_catalog.pg_trigger t WHERE NOT t.tgisinternal AND (t.tgfoid < 16384 OR t.tgdeferrable) AND ${which('t.tgrelid')}
     UNION SELECT w.ev_class FROM pg_catalog.pg_rewrite w WHERE ${which('w.ev_class')}
     UNION SELECT l.polrelid FROM pg_catalog.pg_policy l WHERE ${which('l.polrelid')}
     -- A column without a default has its domain's.
-    UNION SELECT a.attrelid FROM pg_catalog.pg_type t, ${dependents("'pg_catalog.pg_type'::pg_catalog.regclass", 't.oid')} d
-      JOIN pg_catalog.pg_attribute a ON a.attrelid = d.objid AND a.attnum = d.objsubid
-      WHERE t.oid >= 16384 AND t.typdefaultbin IS NOT NULL AND d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND ${which('a.attrelid')}
-        AND EXISTS (SELECT FROM pg_catalog.regexp_matches(t.typdefaultbin::text, ':(?:op)?funcid (\\d+)', 'g') m
-                     WHERE m[1]::oid >= 16384 OR m[1] ~ '^(${running})$')
-    UNION SELECT e.relation FROM part e WHERE e.tree ~ ':funcid (${running}) '
-    UNION SELECT e.relation FROM part e, ${dependencies('e.class', 'e.oid')} d
-      WHERE d.refclassid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND d.refobjid >= 16384),
+    UNION SELECT e.relation FROM domain_default e
+      WHERE EXISTS (SELECT FROM pg_catalog.regexp_matches(e.tree, ':(?:op)?funcid (\\d+)', 'g') m WHERE m[1]::oid >= 16384 OR m[1] ~ '^(${running})$')
+    UNION SELECT e.relation FROM part e WHERE e.tree ~ ':funcid (${running}) '),
+  calls AS (
+    SELECT e.relation, pg_catalog.json_agg(DISTINCT d.refobjid::int8)::text AS list FROM part e, ${dependencies('e.class', 'e.oid')} d
+      WHERE d.refclassid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND d.refobjid >= 16384 GROUP BY e.relation),
+  allocated (relation, attname, sequence) AS (
+    SELECT f.adrelid, a.attname, d.refobjid FROM pg_catalog.pg_attrdef f, ${dependencies("'pg_catalog.pg_attrdef'::pg_catalog.regclass", 'f.oid')} d,
+      ${columnOf('f.adrelid', 'f.adnum')} a
+      WHERE ${which('f.adrelid')} AND f.adbin::text ~ '${nextval}' AND d.refclassid = 'pg_catalog.pg_class'::pg_catalog.regclass AND d.refobjid <> f.adrelid
+    UNION SELECT t.oid, a.attname, d.objid FROM pg_catalog.pg_class t, ${dependents("'pg_catalog.pg_class'::pg_catalog.regclass", 't.oid')} d,
+      ${columnOf('t.oid', 'd.refobjsubid')} a
+      WHERE ${which('t.oid')} AND t.relkind IN ('r', 'p') AND d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND d.deptype = 'i' AND a.attidentity <> ''
+    -- A partition uses the identity sequence of its root.
+    UNION SELECT t.oid, a.attname, 0 FROM pg_catalog.pg_class t, ${rowsOf('pg_attribute', 'attrelid', 't.oid')} a
+      WHERE ${which('t.oid')} AND t.relispartition AND a.attidentity <> ''
+    UNION SELECT e.relation, e.attname, 0 FROM domain_default e WHERE e.tree ~ '${nextval}'
+    -- The argument of nextval() is computed, or the call is not in a default.
+    UNION SELECT e.relation, NULL, 0 FROM part e
+      WHERE e.tree ~ '${nextval}' AND (e.class <> 'pg_catalog.pg_attrdef'::pg_catalog.regclass OR e.tree ~ '${nextval}[^{]*[{](?!CONST)')),
+  allocations AS (SELECT relation, pg_catalog.json_agg(pg_catalog.json_build_array(attname, sequence::int8) ORDER BY attname, sequence)::text AS list FROM allocated GROUP BY relation),
   edge (written, also) AS (
     SELECT inhparent, inhrelid FROM pg_catalog.pg_inherits WHERE ${which('inhparent')}
     UNION SELECT k.confrelid, k.conrelid FROM pg_catalog.pg_class t, ${dependents("'pg_catalog.pg_class'::pg_catalog.regclass", 't.oid')} d,
@@ -62,24 +87,28 @@ export const relationsSql = (running: string, which: RelationFilter): string => 
               AND c.oid NOT IN (SELECT a.oid FROM above_foreign a) END)::text AS readable,
     CASE WHEN c.relkind NOT IN ('t', 'S')
          THEN (c.oid >= 16384 AND c.relkind IN ('r', 'p') AND NOT c.relrowsecurity AND c.oid NOT IN (SELECT oid FROM coded))::text END AS writable,
-    e.also, a.typname
+    e.also, a.typname, calls.list AS functions, allocations.list AS sequences
   FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-  LEFT JOIN edges e ON e.written = c.oid
+  LEFT JOIN edges e ON e.written = c.oid LEFT JOIN calls ON calls.relation = c.oid LEFT JOIN allocations ON allocations.relation = c.oid
   LEFT JOIN pg_catalog.pg_type t ON t.oid = c.reltype AND c.oid >= 16384 LEFT JOIN pg_catalog.pg_type a ON a.oid = t.typarray
   WHERE c.relkind NOT IN ('i', 'I', 'c') AND ${which('c.oid')}`
 
-interface NamedRelation {
+export interface NamedRelation {
   readonly oid: number
   readonly schema: string
   readonly name: string
   readonly readable: boolean
-  /** Undefined if statements cannot write to the relation by name. */
+  /** True if a write runs no user code except `functions`. Undefined if statements cannot write to the relation by name. */
   readonly writable: boolean | undefined
   readonly also: readonly number[]
   readonly arrayType: string | undefined
+  /** The OIDs of the user functions in its triggers, defaults, CHECKs, indexes and partition key. */
+  readonly functions: readonly number[]
+  /** The sequences of its defaults. The column is null if any write may allocate a value, and the OID is 0 if it is unknown. */
+  readonly sequences: readonly (readonly [column: string | null, oid: number])[]
 }
 
-const relationOf = ([oid, schema, name, readable, writable, also, arrayType]: readonly (
+const relationOf = ([oid, schema, name, readable, writable, also, arrayType, functions, sequences]: readonly (
   string | null
 )[]): NamedRelation => ({
   oid: Number(oid),
@@ -89,6 +118,8 @@ const relationOf = ([oid, schema, name, readable, writable, also, arrayType]: re
   writable: writable == null ? undefined : writable === 'true',
   also: also == null ? [] : also.split(' ').map(Number),
   arrayType: arrayType ?? undefined,
+  functions: JSON.parse(functions ?? '[]') as NamedRelation['functions'],
+  sequences: JSON.parse(sequences ?? '[]') as NamedRelation['sequences'],
 })
 
 /** Creates an index of relations by name. A lookup without a schema considers every relation of that name. */
@@ -118,7 +149,7 @@ export function createNamedRelations() {
     [...(byName.get(name) ?? [])].filter((relation) => schema === undefined || relation.schema === schema)
 
   const isWritten = (relation: NamedRelation, seen: Set<number>): boolean => {
-    if (relation.writable !== true) return false
+    if (relation.writable !== true || relation.functions.length > 0) return false
     seen.add(relation.oid)
     return relation.also.every((oid) => {
       const also = byOid.get(oid)
@@ -175,6 +206,18 @@ export function createNamedRelations() {
     isWritable(schema: string | undefined, name: string): boolean {
       const bearers = bearersOf(schema, name).filter(({ writable }) => writable !== undefined)
       return bearers.length > 0 && bearers.every((relation) => isWritten(relation, new Set()))
+    },
+    /**
+     * Returns the tables that a write to this name may reach without user code. Returns undefined if one of them may run
+     * code other than its `functions`.
+     */
+    targets(schema: string | undefined, name: string): readonly NamedRelation[] | undefined {
+      const reached = new Set(bearersOf(schema, name).filter(({ writable }) => writable !== undefined))
+      for (const relation of reached) {
+        if (relation.writable !== true) return undefined
+        for (const also of relation.also.flatMap((oid) => byOid.get(oid) ?? [])) reached.add(also)
+      }
+      return reached.size === 0 ? undefined : [...reached]
     },
     isSystem: (name: string): boolean => bearersOf('pg_catalog', name).length > 0,
     /** Returns true if the name is a relation's row type or its array type. */

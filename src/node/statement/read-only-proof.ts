@@ -35,7 +35,11 @@ interface Walk {
   readonly context: CatalogFacts
   readonly temporaryObjects: boolean
   readonly modifies: boolean
+  readonly mayCall?: MayCall | undefined
 }
+
+/** Returns true if the caller takes over the proof for the user functions of this name (code/effects.ts). */
+type MayCall = (schema: string | undefined, name: string) => boolean
 
 type Names = ReadonlySet<string>
 const noNames: Names = new Set()
@@ -48,9 +52,14 @@ export function isProvablyReadOnly(query: unknown, context: CatalogFacts, tempor
 }
 
 /** True only if a data-modifying statement runs nothing but built-in, non-volatile code besides its own writes and triggers. */
-export function runsOnlyBuiltins(query: unknown, context: CatalogFacts, temporaryObjects: boolean): boolean {
+export function runsOnlyBuiltins(
+  query: unknown,
+  context: CatalogFacts,
+  temporaryObjects: boolean,
+  mayCall?: MayCall,
+): boolean {
   if (context.hasUserCasts || context.hasUserOperators) return false
-  return passes(query, { context, temporaryObjects, modifies: true }, noNames, 0)
+  return passes(query, { context, temporaryObjects, modifies: true, mayCall }, noNames, 0)
 }
 
 function passes(value: unknown, walk: Walk, outer: Names, depth: number): boolean {
@@ -105,13 +114,16 @@ function nodePasses(type: string, body: Tree, walk: Walk, scope: Names, depth: n
       return relationPasses(body, walk, scope)
     case 'FuncCall': {
       const path = names(body['funcname'])
-      const known = functionPasses(path, walk.context) || (walk.modifies && isNotify(path, walk.context))
+      const known =
+        functionPasses(path, walk.context) ||
+        (walk.modifies && isNotify(path, walk.context)) ||
+        (path.length <= 2 && walk.mayCall?.(path.at(-2), path.at(-1) ?? '') === true)
       return known && passes(omit(body, 'funcname'), walk, scope, depth + 1)
     }
     case 'ColumnRef':
-      return columnPasses(list(body['fields']), walk.context)
+      return columnPasses(list(body['fields']), walk)
     case 'A_Indirection': {
-      const calls = names(body['indirection']).some((name) => name !== '' && walk.context.isUserFunctionName(name))
+      const calls = names(body['indirection']).some((name) => name !== '' && mayCallOpaque(name, walk))
       return !calls && passes(body, walk, scope, depth + 1)
     }
     case 'A_Expr':
@@ -189,11 +201,14 @@ const isNotify = (path: readonly string[], context: CatalogFacts): boolean =>
  * built-ins that can be called this way are some pg_… functions that accept any type (pg_restore_relation_stats). A
  * test verifies this against the catalog.
  */
-function columnPasses(fields: readonly unknown[], context: CatalogFacts): boolean {
+function columnPasses(fields: readonly unknown[], walk: Walk): boolean {
   if (fields.length < 2) return true
   const last = text(tree(tree(fields.at(-1))['String'])['sval'])
-  return last === undefined || !(context.isUserFunctionName(last) || last.startsWith('pg_'))
+  return last === undefined || !(mayCallOpaque(last, walk) || last.startsWith('pg_'))
 }
+
+const mayCallOpaque = (field: string, { context, mayCall }: Walk): boolean =>
+  context.isUserFunctionName(field) && mayCall?.(undefined, field) !== true
 
 function operatorPasses(path: unknown): boolean {
   const parts = names(path)

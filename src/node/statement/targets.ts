@@ -12,7 +12,8 @@ import { some, type ParsedStatement } from '../parser/parser.ts'
 import { isTree, list, text, tree, unwrap } from '../parser/tree.ts'
 import type { Tree } from '../parser/tree.ts'
 
-const ownSchemas = new Set(['pg_catalog', 'pg_toast', 'information_schema', 'allwrite'])
+/** The schemas whose rows are not replicated. */
+export const ownSchemas: ReadonlySet<string> = new Set(['pg_catalog', 'pg_toast', 'information_schema', 'allwrite'])
 
 /** Node types that write rows. Each names its table in `relation`, except TRUNCATE, which uses `relations`. */
 const writers = ['InsertStmt', 'UpdateStmt', 'DeleteStmt', 'MergeStmt', 'TruncateStmt', 'CopyStmt']

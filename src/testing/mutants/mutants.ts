@@ -56,6 +56,20 @@ const model = (says: RegExp): CaughtByTest => ({
 
 const brokenModel = model(/Property failed/)
 
+const unprovenCode: CaughtByTest = {
+  kind: 'test',
+  file: 'node/statement/context.pg.test.js',
+  test: 'code is proven only if nothing that it can reach does more than access rows',
+  says: /Expected values to be strictly deep-equal/,
+}
+
+const outdatedProof = (test: string): CaughtByTest => ({
+  kind: 'test',
+  file: 'test/full/proven-code.test.js',
+  test,
+  says: /ERR_ASSERTION/,
+})
+
 /** Few keys make conflicts frequent, so a run of a few seconds is enough. */
 const fewKeys = { liveKeys: 4 }
 
@@ -289,6 +303,62 @@ export const mutants: readonly Mutant[] = [
       test: 'a pause is detected on the first check after it, and ends when the node has caught up',
       says: /Expected values to be strictly (?:deep-)?equal/,
     },
+  },
+  {
+    name: 'a proof ignores the functions that a function calls',
+    file: 'node/statement/code/effects.js',
+    original: 'all.calls.add(called);',
+    replacement: ';',
+    caughtBy: unprovenCode,
+  },
+  {
+    name: 'a proof accepts writes to the agent’s tables',
+    file: 'node/statement/code/effects.js',
+    original: 'ownSchemas.has(schema)',
+    replacement: 'false',
+    caughtBy: unprovenCode,
+  },
+  {
+    name: 'a proof considers only one function of a name',
+    file: 'node/statement/code/effects.js',
+    original: 'of bearers ?? []',
+    replacement: 'of bearers?.slice(0, 1) ?? []',
+    caughtBy: unprovenCode,
+  },
+  {
+    name: 'a proof ignores the triggers and defaults of a written table',
+    file: 'node/statement/code/effects.js',
+    original: 'of table.functions',
+    replacement: 'of []',
+    caughtBy: unprovenCode,
+  },
+  {
+    name: 'a proof ignores the row locks of a function',
+    file: 'node/statement/code/effects.js',
+    original: 'all.mayLock ||= more.mayLock;',
+    replacement: '',
+    caughtBy: outdatedProof('rows that proven code locks without writing them are certified'),
+  },
+  {
+    name: 'a proof survives a schema change during its transaction',
+    file: 'node/session/transaction/proven-code.js',
+    original: 'this.#core.work.provenCode && this.isOutdated',
+    replacement: 'false',
+    caughtBy: outdatedProof('a function that is replaced while its caller runs gets all checks'),
+  },
+  {
+    name: 'a proof is used although opaque code may have created a temporary object',
+    file: 'node/session/transaction/proven-code.js',
+    original: 'if (this.mayBeShadowed)',
+    replacement: 'if (false)',
+    caughtBy: outdatedProof('a temporary view that shadows a function’s table voids the proof'),
+  },
+  {
+    name: 'a proof omits the sequences of a function',
+    file: 'node/statement/code/effects.js',
+    original: 'all.sequences.add(sequence);',
+    replacement: ';',
+    caughtBy: outdatedProof('the values of a trigger’s sequence follow the session to another connection'),
   },
   {
     name: 'a secondary unique index gives no key',

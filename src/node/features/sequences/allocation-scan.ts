@@ -62,10 +62,11 @@ export const findAllocatingNames = (statement: ClassifiedStatement | undefined):
   if (statement?.kind !== 'write' && statement?.kind !== 'copy_in') return none
   let names = known.get(statement)
   if (names === undefined) {
-    // A statement that runs no opaque code allocates values only if its own text shows it.
+    // A statement that runs no user code allocates values only if its own text shows it.
     const may =
       statement.kind === 'copy_in' ||
       (statement.opaque && !statement.ddl) ||
+      (statement.provenCode === true && statement.sequences?.length !== 0) ||
       inserting.test(statement.text.slice(0, charactersMax))
     known.set(statement, (names = may ? read(statement.text) : none))
   }

@@ -19,7 +19,9 @@ export class TemporaryObjects {
 
   /** True if it is unknown whether the session has temporary objects, and the server can be queried now. */
   get due(): boolean {
-    return this.#core.temporaryObjects && !this.#known && this.#core.state === 'idle'
+    const { temporaryObjects, provenCode, state } = this.#core
+    if (state !== 'idle') return false
+    return !this.#known && (temporaryObjects || (provenCode.mayBeShadowed && provenCode.isUsed))
   }
 
   /** @throws BackendLost */
@@ -27,7 +29,7 @@ export class TemporaryObjects {
     const core = this.#core
     const { value } = await core.raw(core.callMessage('pg_my_temp_schema', []), hiddenRoundTrip)
     // If a cancel prevented the result, query again later.
-    if (value === '0') core.temporaryObjects = false
+    if (value === '0') core.temporaryObjects = core.provenCode.mayBeShadowed = false
     else this.#known = typeof value === 'string'
   }
 }

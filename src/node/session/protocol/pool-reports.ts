@@ -6,13 +6,21 @@
  */
 import type { Position } from '../../../core/ids.ts'
 import { parameterStatus, positionName, sequenceValuesName } from '../../../wire/pgwire/login-messages.ts'
-import type { Core } from '../core.ts'
+import type { SessionOptions } from '../session-options.ts'
+import type { BufferedOutput } from './output-buffer.ts'
+
+/** The parts of a session's core that this module uses. */
+export interface ReportingSession {
+  readonly options: SessionOptions
+  readonly out: BufferedOutput
+  readonly pooled: string | undefined
+}
 
 /**
  * Reports a commit: the transaction count by which any node can confirm it, and the position from which other nodes see
  * it.
  */
-export function reportCommit(core: Core, count: string | undefined): void {
+export function reportCommit(core: ReportingSession, count: string | undefined): void {
   if (core.pooled === undefined) return
   if (count !== undefined) core.out.pushFact(parameterStatus('allwrite.transactions', count))
   const { nodeApi } = core.options
@@ -25,16 +33,16 @@ export function reportCommit(core: Core, count: string | undefined): void {
  * Reports the session's values of currval() and lastval() (catalog/sql/session/sequence-values.sql).
  * @param values an empty string if the next statement may change them
  */
-export const reportSequenceValues = (core: Core, values: string): void =>
+export const reportSequenceValues = (core: ReportingSession, values: string): void =>
   core.out.pushFact(parameterStatus(sequenceValuesName, values))
 
 /**
  * Reports the visible position before a notification, because the client may look for the notified change on any node.
  */
-export function reportNotifyPosition(core: Core): void {
+export function reportNotifyPosition(core: ReportingSession): void {
   if (core.pooled !== undefined) reportPosition(core, core.options.nodeApi.visible())
 }
 
 /** Reports the journal position that the connection has seen. */
-export const reportPosition = (core: Core, position: Position): void =>
+export const reportPosition = (core: ReportingSession, position: Position): void =>
   core.out.pushFact(parameterStatus(positionName, String(position)))

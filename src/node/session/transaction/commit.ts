@@ -99,7 +99,7 @@ export class TransactionCommitter {
   #state: RoundTripResult['value']
   /** The result of `count_transaction()`. It is reported to the pool after the commit. */
   #count: RoundTripResult['value']
-  /** The call of `sequence_values()` that was sent with the latest capture call. */
+  /** The call for the sequence values that was sent with the latest capture call. */
   #sequenceValues: Promise<RoundTripResult> | undefined
   #ended: Promise<boolean> | undefined
   /** Set while a transaction ends whose COMMIT is sent before the capture. */
@@ -215,6 +215,7 @@ export class TransactionCommitter {
     let nonce: string | undefined
     try {
       await core.restoreGuard()
+      core.provenCode.recheck()
       for (const hook of core.hooks.beforeCommit) {
         const pending = hook()
         const refusal = pending && (await pending)
@@ -240,7 +241,10 @@ export class TransactionCommitter {
       const [capture, count, state, unseen] = checks
       this.#state = state?.value
       this.#count = count?.value
-      const values = core.work.allocates ? await this.#sequenceValues : undefined
+      // A default that was added meanwhile may have used another sequence.
+      const isOutdated = core.pooled !== undefined && core.work.sequences !== undefined && core.provenCode.isOutdated
+      if (isOutdated) this.#readSequenceValues()
+      const values = core.work.allocates || isOutdated ? await this.#sequenceValues : undefined
       if (core.aborting) throw new TransactionAborted()
       if (typeof values?.value === 'string') reportSequenceValues(core, values.value)
       const failed = [capture, count, values, ...checks.slice(2)].findLast((answer) => answer?.error)
@@ -300,11 +304,12 @@ export class TransactionCommitter {
       this.#carefulUnits -= 1
       return
     }
+    // Whether a proof was still current is known only after the statement, and decides which checks precede the capture.
+    if (core.work.provenCode) return
     if (core.work.unseen || core.settings.mayBeReplica || this.#mayDefer || nodeApi.committing() > nodeApi.applied())
       return
     const nonce = nodeApi.captureNonce()
     const late = nodeApi.applied()
-    this.#readSequenceValues()
     const count = this.#callCount()
     const answer = this.#callCapture(nonce)
     // If the statement fails, these calls fail too and their results are never awaited.
@@ -337,27 +342,32 @@ export class TransactionCommitter {
     const { ddl, sessionState } = core.work
     const state = ddl && !sessionState ? core.call('session_state', []) : undefined
     this.#late = nodeApi.applied()
-    this.#readSequenceValues()
     const count = counted ?? this.#callCount()
     const capture = this.#callCapture(nonce)
     core.channel.uncork()
     return Promise.all([capture, count, state, unseen, constraints])
   }
 
-  /** Sends the call that reads the transaction's sequence values for the pool. */
+  /** Sends the call that finds the transaction's sequences and reads their values for the pool. */
   #readSequenceValues(): void {
-    const core = this.#core
-    if (!core.work.allocates) return
-    this.#sequenceValues = core.call('sequence_values', ['{}'])
+    this.#sequenceValues = this.#core.call('sequence_values', ['{}'])
     this.#sequenceValues.catch(() => undefined)
   }
 
   /**
    * Counts a pooled connection's transaction in a dedicated row, so that any node can determine its outcome (ADR 29).
+   * Also reads its sequence values, in the same call if the sequences are known.
    */
   #callCount(): Promise<RoundTripResult> | undefined {
     const core = this.#core
-    return core.pooled ? core.call('count_transaction', [core.pooled]) : undefined
+    const { allocates, sequences } = core.work
+    if (allocates && (!core.pooled || sequences === undefined)) this.#readSequenceValues()
+    if (!core.pooled) return undefined
+    if (!allocates || sequences === undefined) return core.call('count_transaction', [core.pooled])
+    const both = core.call('count_with_sequences', [core.pooled, `{${sequences.join(',')}}`])
+    this.#sequenceValues = both.then((answer) => ({ ...answer, value: answer.value?.replace(/^\d* /, '') ?? null }))
+    this.#sequenceValues.catch(() => undefined)
+    return both.then((answer) => ({ ...answer, value: /^\d+/.exec(answer.value ?? '')?.[0] ?? null }))
   }
 
   /**

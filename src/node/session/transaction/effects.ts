@@ -13,7 +13,7 @@ import type {
 } from '../../statement/contract.ts'
 import type { Changes, Plan } from '../../statement/plan.ts'
 import { reclassify } from '../protocol/decode-sql.ts'
-import { reportSequenceValues } from '../protocol/pool-reports.ts'
+import { recordAllocation } from './proven-code.ts'
 
 const cursorCommands: ReadonlySet<string> = new Set(['FETCH', 'MOVE', 'CLOSE CURSOR', 'CLOSE CURSOR ALL'])
 
@@ -33,21 +33,23 @@ export function recordEffects(core: Core, plan: Plan): void {
   if (changes !== undefined) noteChanges(core, changes)
   // A rollback does not undo these for a cursor of an earlier transaction, so the pool must not replay them.
   if (statement?.kind === 'write' && cursorCommands.has(statement.tag)) core.reportSessionChange('cursor')
-  if (core.pooled !== undefined && mayAllocate(plan)) {
-    core.work.allocates = true
-    reportSequenceValues(core, '')
-  }
+  if (statement === undefined || statement.kind === 'copy_in') recordAllocation(core, undefined)
 }
 
-/** Returns true if the plan may allocate sequence values. Without opaque code, only a column default can do so. */
-function mayAllocate({ statement }: Plan): boolean {
-  if (statement?.kind !== 'write') return statement === undefined || statement.kind === 'copy_in'
-  return statement.opaque || statement.ddl || /\b(?:insert|default)\b/i.test(statement.text)
+/** Returns the sequences from which a statement may allocate values, or undefined if they are unknown. */
+function sequencesOf({ work, provenCode }: Core, statement: WriteStatement): readonly number[] | undefined {
+  if (statement.opaque || statement.ddl) return undefined
+  // The cached catalog shows neither temporary tables nor the transaction's own DDL.
+  if (statement.sequences !== undefined && !work.unseen && !provenCode.mayBeShadowed) return statement.sequences
+  return statement.provenCode || /\b(?:insert|default)\b/i.test(statement.text) ? undefined : []
 }
 
 /** Parse and Bind can run user code even if no Execute follows: the planner evaluates stable functions, and input functions check domains. */
 export function recordPlanningEffects(core: Core, statement: ClassifiedStatement | undefined): void {
-  if (statement?.kind === 'write' && statement.opaque) core.reportSessionChange('incidental')
+  if (statement?.kind !== 'write') return
+  const isOpaqueNow = (now: ClassifiedStatement): boolean => now.kind === 'write' && now.opaque
+  if (statement.opaque || (statement.provenCode && reclassify(core, statement).some(isOpaqueNow)))
+    core.reportSessionChange('incidental')
 }
 
 /**
@@ -62,6 +64,7 @@ function savepointsBehind(open: readonly string[], { kind, name }: SavepointStat
 function noteChanges(core: Core, changes: Changes): void {
   const { work } = core
   work.unseen ||= changes.unseen === true
+  core.provenCode.mayBeShadowed ||= changes.unseen === true
   work.mayLock ||= changes.mayLock === true
   work.ddl ||= changes.ddl === true
   work.sessionState ||= changes.sessionState === true
@@ -78,16 +81,24 @@ function noteChanges(core: Core, changes: Changes): void {
 }
 
 function noteCode(core: Core, statement: WriteStatement | ReadOnlyStatement): void {
-  const { work } = core
-  if (statement.kind === 'write') {
-    work.unseen ||= statement.opaque
-    work.code ||= statement.opaque
-    work.mayLock ||= statement.mayLock
-  }
-  for (const classified of reclassify(core, statement)) {
+  const current = reclassify(core, statement)
+  if (statement.kind === 'write') noteWrite(core, statement, current.length === 0)
+  for (const classified of current) {
     if (classified.kind === 'harmless') continue
     if (classified.kind !== 'write' || classified.opaque) core.reportSessionChange('code')
-    work.unseen ||= classified.kind !== 'write' || classified.opaque
-    work.mayLock ||= classified.kind !== 'write' || classified.mayLock
+    if (classified.kind === 'write') noteWrite(core, classified, true)
+    else core.work.unseen = core.work.mayLock = true
   }
+}
+
+/** @param isCurrent false if the statement has been classified again since */
+function noteWrite(core: Core, statement: WriteStatement, isCurrent: boolean): void {
+  const { work, provenCode } = core
+  work.unseen ||= statement.opaque
+  work.code ||= statement.opaque
+  work.mayLock ||= statement.mayLock
+  provenCode.mayBeShadowed ||= statement.opaque
+  if (!isCurrent) return
+  if (!statement.opaque) provenCode.record(statement)
+  if (core.pooled !== undefined) recordAllocation(core, sequencesOf(core, statement))
 }

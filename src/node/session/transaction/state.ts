@@ -103,8 +103,12 @@ export interface TransactionEffects {
   since: bigint
   /** True if code or a command ran whose writes may not be visible to logical decoding. */
   unseen: boolean
-  /** Like `unseen`, but set only by opaque code and not by commands. */
+  /** True if opaque or proven code ran. */
   code: boolean
+  /** True if the transaction relies on a proof about its functions or triggers (proven-code.ts). */
+  provenCode: boolean
+  /** The catalog state of its first write that is not opaque. */
+  catalogState: number | undefined
   /**
    * True if a role or database command was journaled. `unseen_writes()` then cannot detect additional changes that code
    * makes to them.
@@ -128,6 +132,8 @@ export interface TransactionEffects {
   sessionState: boolean
   /** True if the client is a pool and the transaction may have allocated sequence values. */
   allocates: boolean
+  /** The OIDs of those sequences, or undefined if they are unknown. */
+  sequences: readonly number[] | undefined
   /** True if the transaction runs a batch of autocommit statements (batching/run.ts). */
   batched: boolean
   /** The target of the transaction's last call to an external service (external-calls.ts). */
@@ -157,6 +163,8 @@ export const initialEffects = (begin: string): TransactionEffects => ({
   since: 0n,
   unseen: false,
   code: false,
+  provenCode: false,
+  catalogState: undefined,
   journaled: false,
   mayLock: false,
   unsteady: false,
@@ -164,6 +172,7 @@ export const initialEffects = (begin: string): TransactionEffects => ({
   ddl: false,
   sessionState: false,
   allocates: false,
+  sequences: [],
   batched: false,
   externalCall: undefined,
   savepoints: [],

@@ -35,22 +35,40 @@ CREATE OR REPLACE FUNCTION pg_catalog.lastval() RETURNS bigint LANGUAGE sql VOLA
     THEN allwrite.restored_sequence_value(NULL) ELSE allwrite.raw_lastval() END
 $$;
 
--- Returns the backend's values of lastval(), of the sequences that the open transaction has used, and of the sequences
--- in `also`. An undefined value is omitted. A value that cannot be read is null, and the pool then forgets its copy.
+-- Returns the backend's values of lastval() and of these sequences. An undefined value is omitted. A value that cannot
+-- be read is null, and the pool then forgets its copy.
+CREATE OR REPLACE FUNCTION allwrite.current_values(sequences oid[]) RETURNS text
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '1ms' AS $$
+DECLARE
+  sequence oid;
+  result jsonb := '{}';
+BEGIN
+  -- The NULL element stands for lastval().
+  FOREACH sequence IN ARRAY array_append(sequences, NULL) LOOP
+    BEGIN
+      result := result || jsonb_build_object(coalesce(sequence::text, 'last'),
+        (CASE WHEN sequence IS NULL THEN allwrite.raw_lastval() ELSE allwrite.raw_currval(sequence) END)::text);
+    EXCEPTION
+      WHEN object_not_in_prerequisite_state THEN NULL;
+      WHEN OTHERS THEN result := result || jsonb_build_object(coalesce(sequence::text, 'last'), NULL);
+    END;
+  END LOOP;
+  RETURN result;
+END $$;
+
+-- Like current_values(), for the sequences that the open transaction has used and those in `also`.
 --
 -- The transaction holds a lock on each sequence that it has used, but reading the server's locks takes 0.3 ms. The
 -- backend's unflushed block counters take 0.4 us for each sequence of the database, so they are used if there are few
 -- sequences. The counters miss values that come from a sequence's cache. They also show sequences of recent
 -- transactions, which another session may have locked since.
 CREATE OR REPLACE FUNCTION allwrite.sequence_values(also oid[]) RETURNS text
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '1ms' SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   -- About 700 sequences.
   scanned_bytes_max CONSTANT integer := 65536;
   use_locks boolean := pg_relation_size('pg_sequence_here') > scanned_bytes_max OR current_setting('track_counts') = 'off';
   used oid[];
-  sequence oid;
-  result jsonb := '{}';
 BEGIN
   IF NOT use_locks THEN
     SELECT array_agg(s.seqrelid), bool_or(s.seqcache > 1) INTO used, use_locks FROM pg_sequence_here s
@@ -61,15 +79,12 @@ BEGIN
                    WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.mode = 'RowExclusiveLock'
                      AND EXISTS (SELECT FROM pg_sequence_here s WHERE s.seqrelid = l.relation OFFSET 0));
   END IF;
-  -- The NULL element stands for lastval().
-  FOREACH sequence IN ARRAY array_append(used || also, NULL) LOOP
-    BEGIN
-      result := result || jsonb_build_object(coalesce(sequence::text, 'last'),
-        (CASE WHEN sequence IS NULL THEN allwrite.raw_lastval() ELSE allwrite.raw_currval(sequence) END)::text);
-    EXCEPTION
-      WHEN object_not_in_prerequisite_state THEN NULL;
-      WHEN OTHERS THEN result := result || jsonb_build_object(coalesce(sequence::text, 'last'), NULL);
-    END;
-  END LOOP;
-  RETURN result;
+  RETURN allwrite.current_values(used || also);
+END $$;
+
+-- Counts a transaction whose sequences the agent knows (outcome.sql). Returns the count, a space and their values.
+CREATE OR REPLACE FUNCTION allwrite.count_with_sequences(id text, sequences oid[]) RETURNS text
+LANGUAGE plpgsql VOLATILE AS $$
+BEGIN
+  RETURN pg_catalog.concat(allwrite.count_transaction(id), ' ', allwrite.current_values(sequences));
 END $$;
