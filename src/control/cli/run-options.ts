@@ -139,7 +139,7 @@ export const withRunOptions = (command: Command): Command =>
     .addOption(
       checkedOption(
         '--region <name>',
-        'name of the region; all machines of a cluster must be in one (default: "main" for a new cluster)',
+        'region of this machine (default: "main" for a new cluster, and the primary region for a machine that joins)',
         'ALLWRITE_REGION',
         parseRegion,
       ),

@@ -1,7 +1,7 @@
 import { deepEqual, equal, ok, throws } from 'node:assert/strict'
 import { test } from 'node:test'
 import { fingerprintOf, makeAuthority } from '../../trust/certificates.ts'
-import { admitMachine, requireClusterRegion } from './admission.ts'
+import { admitMachine } from './admission.ts'
 import { removedMachines, withoutMachine, type Registry } from './registry.ts'
 import { parseTokenFingerprint, checkToken, makeToken, tokenLifetimeMs } from './token.ts'
 
@@ -25,11 +25,6 @@ test('a joining machine gets numbers that were never used, and the same ones if 
   const removed = { ...two, machines: alone.machines, members: alone.members }
   deepEqual(admitMachine(removed, { ...asked, id: 'c', nodes: 1 }).members[1], { node: 4, machine: 3 })
   throws(() => admitMachine(two, { ...asked, id: 'c', nodes: 14 }), /the maximum is 16/)
-})
-
-test("a machine can join only in the cluster's region", () => {
-  for (const region of [undefined, 'main']) requireClusterRegion(alone, region)
-  throws(() => requireClusterRegion(alone, 'eu'), /cannot join in region "eu": the cluster is in region "main"/)
 })
 
 test('a token is valid for one day and one cluster, and identifies the CA that the cluster must present', async () => {

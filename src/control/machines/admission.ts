@@ -53,16 +53,6 @@ export interface Admission {
   readonly files: Readonly<Record<string, string>>
 }
 
-/** @throws AllwriteError configuration if a machine asks to join in another region than the cluster's */
-export const requireClusterRegion = (registry: Registry, region: string | undefined): void => {
-  const primary = currentEpoch(registry).region
-  if (region === undefined || region === primary) return
-  throw new AllwriteError('configuration', `cannot join in region "${region}": the cluster is in region "${primary}"`, {
-    detail: 'A cluster with several regions is not supported.',
-    hint: 'Omit --region. The machine then votes like the others, so every commit can wait for it.',
-  })
-}
-
 /**
  * Assigns a machine number and node numbers. A machine that is already registered keeps its numbers.
  * @throws AllwriteError configuration if the cluster is full

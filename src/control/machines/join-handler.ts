@@ -9,13 +9,7 @@ import { parseRegion } from '../config/options.ts'
 import { ownEtcd, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { fieldsOf, type Fields } from '../json.ts'
-import {
-  admitMachine,
-  requireClusterRegion,
-  portableJournal,
-  readUserConfigFiles,
-  type Admission,
-} from './admission.ts'
+import { admitMachine, portableJournal, readUserConfigFiles, type Admission } from './admission.ts'
 import { readAuthority } from './credentials.ts'
 import type { RegistryCache } from './registry-cache.ts'
 import type { ManagedEtcd } from './managed-etcd.ts'
@@ -76,7 +70,6 @@ export const createJoinHandler = ({ cluster, registry, etcd, renewJournal }: Joi
     const isNamed = typeof zone === 'string'
     const named = { ...(isNamed && { zone }), ...(typeof region === 'string' && { region: parseRegion(region) }) }
     const asked = { id, host, port: Number(port), ...named, nodes: Number(nodes), etcd: ports }
-    requireClusterRegion(registry.now(), asked.region)
     if (!cluster.file.fsync) {
       throw new AllwriteError('configuration', 'cannot add a machine to a cluster that runs with "--fsync off"', {
         detail:

@@ -19,7 +19,9 @@ export const isGlobal = ({ host }: RdsRequest): boolean => host.machines.regions
 /** @throws RdsError */
 export function requireGlobalCluster(request: RdsRequest, id: string): void {
   if (id === request.clusterName && isGlobal(request)) return
-  const hint = isGlobal(request) ? `It is called "${request.clusterName}".` : 'This cluster has one region.'
+  const hint = isGlobal(request)
+    ? `It is called "${request.clusterName}".`
+    : 'Add a region with "allwrite join --region".'
   throw new RdsError('GlobalClusterNotFoundFault', `Global cluster ${id} not found. ${hint}`)
 }
 
