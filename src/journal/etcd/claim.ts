@@ -88,6 +88,8 @@ export interface Claimant {
    * directory.
    */
   readonly move: boolean
+  /** If true, the directory may hold a follower's copy of the journal that is in etcd. */
+  readonly hasRegions?: boolean
 }
 
 /**
@@ -97,7 +99,7 @@ export interface Claimant {
  */
 export const claimJournal = async (
   members: Members,
-  { machine, directory, store, move }: Claimant,
+  { machine, directory, store, move, hasRegions = false }: Claimant,
   signal: AbortSignal,
 ): Promise<ClaimResult> => {
   const ownClaim = newClaim(directory)
@@ -107,10 +109,13 @@ export const claimJournal = async (
   let memory = known ?? { claims: [], place: { position: last, version: 0, revision: 0 } }
   for (;;) {
     const { format, claimed, others } = await poll(members, machine, signal)
-    if (known === undefined && last > 0 && (format !== undefined || !move)) {
+    if (known === undefined && last > 0 && (format === undefined ? !move : !hasRegions)) {
       refuse('the journal of this cluster is in a local directory, not in etcd')
     }
     if (format === undefined) requireBeginning(memory, others)
+    // A region gets a new etcd, at the same addresses, each time it becomes the primary.
+    if (hasRegions && claimed === undefined && !isNew(memory))
+      throw new AllwriteError('unavailable', 'this etcd belongs to a later epoch than this machine')
     const there = format === undefined ? own : requireSame(format, own, last === 0 && memory.place.position === 0)
     const done = async (revision: number): Promise<ClaimResult> => {
       const beginning = { position: there.position, version: 0, revision: format?.modified ?? revision }

@@ -119,6 +119,8 @@ const askDonor = async (socketPath: string, identity: Buffer, signal: AbortSigna
   const { place, header } = await donor.origin(signal).catch((error: unknown) => {
     throw signal.aborted ? new AllwriteError('unavailable', `${socketPath} is not responding`, { cause: error }) : error
   })
+  // A follower has no point in the log from which the relay could continue.
+  if (place.revision === 0) throw new AllwriteError('unavailable', `${socketPath} does not follow etcd yet`)
   const decoded = decodeHeader(header)
   if (decoded === undefined) throw new AllwriteError('journal_corrupt', `${socketPath} has a damaged segment`)
   if (!decoded.header.identity.equals(identity)) {

@@ -18,7 +18,7 @@ import { nodeDisk } from '../file/disk.ts'
 import { openFileJournal } from '../file/local.ts'
 import { listSegments, readHeader } from '../file/segment.ts'
 import { writeSuccessor } from '../file/successor.ts'
-import { readLocalState } from './local-state.ts'
+import { isStoppedCleanly, readLocalState } from './local-state.ts'
 
 /** No entry is trimmed: nodes still have to read them. */
 const whole = { capBytes: Infinity }
@@ -39,6 +39,8 @@ export interface LeaveOptions {
   readonly aside: string
   /** The nodes that remain. All others are fenced. */
   readonly members: readonly number[]
+  /** True if the directory may belong to a follower. */
+  readonly hasRegions?: boolean
   /** Called if the journal process did not stop cleanly, with the copy's last position. */
   readonly onUncleanStop: (last: Position) => Promise<SurvivorProgress>
 }
@@ -63,19 +65,17 @@ export const leaveEtcd = async (directory: string, options: LeaveOptions): Promi
 export const openCopy = (directory: string): Promise<Journal> =>
   openFileJournal({ directory, copiedBehind: readLocalState(directory)?.place.position ?? 0, ...whole })
 
-const wasStoppedCleanly = (directory: string): boolean => {
-  const memory = readLocalState(directory)
-  return memory?.stoppedClaim !== undefined && memory.stoppedClaim === memory.claims.at(-1)
-}
-
-const rewrite = async (from: string, to: string, { members, onUncleanStop }: LeaveOptions): Promise<Position> => {
+const rewrite = async (from: string, to: string, options: LeaveOptions): Promise<Position> => {
+  const { members, onUncleanStop, hasRegions = false } = options
   const [oldest] = listSegments(nodeDisk, from)
   if (oldest === undefined) throw new AllwriteError('configuration', `"${from}" holds no journal`)
   const file = nodeDisk.open(oldest, 'read')
   const { header } = await readHeader(file, oldest).finally(() => file.close())
   await using copy = await openCopy(from)
   const { last } = await copy.tail()
-  const lost = wasStoppedCleanly(from) ? undefined : await onUncleanStop(last)
+  // A follower syncs each entry before a node can read it.
+  const isComplete = isStoppedCleanly(from) || (hasRegions && readLocalState(from) === undefined)
+  const lost = isComplete ? undefined : await onUncleanStop(last)
   const before = Admissions.restore(header.nodes)
   let { first } = header
   // A node without data may replay a journal that starts at position 1, and would then lack the commits of the lost end.

@@ -38,6 +38,12 @@ export const readLocalState = (directory: string): LocalState | undefined => {
   }
 }
 
+/** Returns true if the last journal process stopped cleanly, so that every entry that a node has read is on disk. */
+export const isStoppedCleanly = (directory: string): boolean => {
+  const memory = readLocalState(directory)
+  return memory?.stoppedClaim !== undefined && memory.stoppedClaim === memory.claims.at(-1)
+}
+
 /** Replaces the file atomically. It is durable when this resolves. */
 export const writeLocalState = async (directory: string, memory: LocalState): Promise<void> => {
   const path = join(directory, memoryName)
@@ -52,7 +58,7 @@ export const writeLocalState = async (directory: string, memory: LocalState): Pr
   nodeDisk.syncDirectory(directory)
 }
 
-/** Deletes the file. Use it only if the directory never took part in a journal in etcd. */
+/** Deletes the file. Use it only if the directory does not take part in a journal in etcd. */
 export const deleteLocalState = (directory: string): void => {
   nodeDisk.unlink(join(directory, memoryName))
   nodeDisk.syncDirectory(directory)

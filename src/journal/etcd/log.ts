@@ -7,7 +7,7 @@
  * | `format` | the version of this layout, and the journal's identity |
  * | `log` | one version per batch of entries (batch.ts): u8 part count, then the batch if that is 0, otherwise u16 m |
  * | `claim/<m>` | the directory that may append as that machine (claim.ts) |
- * | `last/<m>` | the name of the machine's last batch |
+ * | `last/<m>` | the name of the machine's last batch, or `sealed` once a switchover has ended this log |
  * | `alive/<m>` | the claim holder's heartbeat, once a second: how much of the log it has on disk (relay.ts compacts by it) |
  * | `part/<m>/<i>` | 1 MiB of a larger batch. It is read at the batch's revision, so the next large batch may overwrite it |
  *
@@ -22,12 +22,14 @@
  * 3. A process cannot append once a newer claim has replaced its own.
  * 4. Every result and every batch is on the disks of a quorum before it is returned, whichever version etcd runs
  *    (durability.ts).
+ * 5. After {@link sealOperations}, no batch is stored. An append then waits until the process closes the log.
  *
  * The caller must run only one append at a time.
  *
  * @module
  */
 import { AllwriteError, assert } from '../../core/errors.ts'
+import { whenAborted } from '../cancel.ts'
 import { decodeBatch, encodeBatch } from './batch.ts'
 import type { Item } from './batch.ts'
 import { EtcdError } from './member.ts'
@@ -45,6 +47,12 @@ export const keys = {
   alive: (machine: number): string => `${prefix}alive/${machine}`,
   part: (machine: number, at: number): string => `${prefix}part/${machine}/${at}`,
 }
+
+const sealed = 'sealed'
+
+/** Returns the operations that end the log. Each append compares its machine's `last` key, so the seal costs it nothing. */
+export const sealOperations = (machines: readonly number[]): Transaction['then'] =>
+  machines.map((machine) => put(keys.last(machine), sealed))
 
 /** Reads all machines' heartbeats in one request. "0" is the character after "/". */
 const allAlive = get(`${prefix}alive/`, { end: `${prefix}alive0` })
@@ -123,6 +131,8 @@ export class EtcdLog {
       const [[claim] = [], [last] = []] = found
       if (claim?.modified !== this.#claimed) throw lostClaim()
       assert(last !== undefined && last.modified !== this.#last, 'a failed comparison returns a different revision')
+      // Neither outcome may be reported, because an earlier attempt may have been stored before the seal.
+      if (last.value.toString() === sealed) await new Promise((_, reject) => whenAborted(this.#signal, reject))
       this.#last = last.modified
       // An earlier attempt succeeded after all.
       if (last.value.toString() === name) return last.modified
@@ -153,6 +163,13 @@ export class EtcdLog {
   async end(): Promise<LogPoint> {
     const { found, revision } = await this.transact({ when: [], then: [get(keys.log, { keysOnly: true })] })
     return { version: found[0]?.[0]?.version ?? 0, revision }
+  }
+
+  /** Works like {@link end}, and also returns whether the log is sealed. */
+  async tail(): Promise<{ readonly version: number; readonly isSealed: boolean }> {
+    const then = [get(keys.log, { keysOnly: true }), get(keys.last(this.#machine))]
+    const [[log] = [], [last] = []] = (await this.transact({ when: [], then })).found
+    return { version: log?.version ?? 0, isSealed: last?.value.toString() === sealed }
   }
 
   /**

@@ -8,7 +8,7 @@ import { Admissions } from '../admission.ts'
 import { nodeDisk } from '../file/disk.ts'
 import { lockJournalDirectory } from '../file/lock.ts'
 import type { Log } from '../file/recover.ts'
-import { serveJournal } from '../file/server.ts'
+import { serveJournal, type ServerOptions } from '../file/server.ts'
 import { recreateStore, openStore } from '../file/store.ts'
 import type { StoreOptions } from '../file/store.ts'
 import { claimJournal } from './claim.ts'
@@ -34,6 +34,10 @@ export interface EtcdJournalOptions
   readonly socketPath: string
   /** If true and etcd is empty, the directory's standalone journal becomes the start of the journal in etcd. */
   readonly move?: boolean
+  /** If true, the directory may hold a follower's copy of the journal. */
+  readonly hasRegions?: boolean
+  /** Replaces `serveJournal`. */
+  readonly serve?: (options: ServerOptions) => Promise<AsyncDisposable>
   /**
    * Unix sockets forwarded to other machines' journal processes. They supply missing entries that etcd has compacted.
    */
@@ -61,7 +65,7 @@ export const openEtcdJournal = async (options: EtcdJournalOptions): Promise<Asyn
     donors = [],
     progress = () => undefined,
   } = options
-  const { onTrouble = () => undefined } = options
+  const { onTrouble = () => undefined, hasRegions = false, serve = serveJournal } = options
   nodeDisk.makeDirectory(directory)
   const opened: AsyncDisposable[] = []
   const close = async (): Promise<void> => {
@@ -76,7 +80,7 @@ export const openEtcdJournal = async (options: EtcdJournalOptions): Promise<Asyn
     opened.push({ [Symbol.asyncDispose]: () => (held?.store ?? store)[Symbol.asyncDispose]() })
     const claim = await withStartupTimeout(members, async (signal) => {
       await members.checkVersions(signal)
-      return claimJournal(members, { machine, directory, store, move }, signal)
+      return claimJournal(members, { machine, directory, store, move, hasRegions }, signal)
     })
     held = { store, claim }
     const { identity } = claim
@@ -86,7 +90,7 @@ export const openEtcdJournal = async (options: EtcdJournalOptions): Promise<Asyn
     }
     const appender = await follow(held, { members, donors, storeOptions, log, progress }, { ...options, onTrouble })
     opened.push(appender)
-    opened.push(await serveJournal({ store: held.store, appender, socketPath, log }))
+    opened.push(await serve({ store: held.store, appender, socketPath, log }))
     return { [Symbol.asyncDispose]: close }
   } catch (error) {
     await close()

@@ -86,6 +86,7 @@ export class Relay implements Appender, AsyncDisposable {
   readonly #waiting = new Set<() => void>()
   #queue: Request[] = []
   #isSending = false
+  #isSealed = false
   #memory: LocalState
   /** The point up to which the store has the log. */
   #place: CopyCheckpoint
@@ -141,6 +142,10 @@ export class Relay implements Appender, AsyncDisposable {
     return this.#place
   }
 
+  get isSealed(): boolean {
+    return this.#isSealed
+  }
+
   append(id: AppendId, payload: Uint8Array, done: (outcome: AppendOutcome) => void): void {
     this.#queue.push({ id, payload, done })
     if (this.#isSending) return
@@ -152,8 +157,11 @@ export class Relay implements Appender, AsyncDisposable {
 
   askTail(answer: (tail: JournalTail) => void): void {
     const ask = async (): Promise<void> => {
-      await this.#reached((await this.#etcd.end()).version)
-      answer(this.#store.tail())
+      const { version, isSealed } = await this.#etcd.tail()
+      await this.#reached(version)
+      // Another region may already have later entries, so the end of a sealed log is not the journal's tail.
+      if (isSealed) this.#isSealed = true
+      else answer(this.#store.tail())
     }
     void this.#guard(ask())
   }

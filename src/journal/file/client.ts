@@ -21,8 +21,16 @@ import { repeatWindow } from '../admission.ts'
 import { whenAborted } from '../cancel.ts'
 import { payloadBytesMax } from '../contract.ts'
 import type { Journal, JournalTail, StoredEntry } from '../contract.ts'
-import { appendHead, creditFrame, decodeReply, FrameReader, helloFrame, MalformedFrame } from './frames.ts'
-import { originFrame, protocolVersion, reportFrame, tailFrame, unsubscribeFrame } from './frames.ts'
+import {
+  appendHead,
+  confirmFrame,
+  creditFrame,
+  decodeReply,
+  FrameReader,
+  helloFrame,
+  MalformedFrame,
+} from './frames.ts'
+import { followFrame, originFrame, protocolVersion, reportFrame, tailFrame, unsubscribeFrame } from './frames.ts'
 import type { Origin, Reply } from './frames.ts'
 import type { Log } from './recover.ts'
 import { ReadStream } from './read-stream.ts'
@@ -32,6 +40,12 @@ export interface ClientOptions {
   readonly log?: Log
   /** Returns a number in [0, 1), used as jitter so that agents do not all reconnect at once. */
   readonly random?: () => number
+  /** The identity that the journal must have. By default, the client accepts that of its first connection. */
+  readonly identity?: Buffer
+  /** The read-ahead of each stream. A long round trip needs more than the default. */
+  readonly windowBytes?: number
+  /** True if the client copies the journal to another machine. The RPO bound does not hold back its streams. */
+  readonly isFollower?: boolean
 }
 
 /** The delay before the first reconnect, in ms. */
@@ -51,7 +65,7 @@ interface Pending {
   readonly reject: (error: AllwriteError) => void
 }
 
-/** A pending `tail` or `origin` request. It is resent on each new connection. */
+/** A pending `tail`, `origin` or `confirm` request. It is resent on each new connection. */
 interface PendingRequest {
   readonly frame: Buffer
   readonly resolve: (reply: Reply) => void
@@ -61,9 +75,14 @@ interface PendingRequest {
 export interface FileJournal extends Journal {
   /**
    * Returns the starting point for a copy of the journal's newest entries.
-   * @throws AllwriteError protocol (the journal is not backed by etcd) | cancelled
+   * @throws AllwriteError protocol (a standalone journal of a cluster without regions) | cancelled
    */
   origin(signal?: AbortSignal): Promise<Origin>
+  /**
+   * Returns the last position that a follower has on disk.
+   * @throws AllwriteError unavailable (the journal is not following a primary) | cancelled
+   */
+  confirm(signal?: AbortSignal): Promise<number>
 }
 
 /** Creates a client of the journal process. It starts connecting immediately, in the background. */
@@ -94,6 +113,7 @@ class FileJournalClient implements FileJournal {
 
   constructor(options: ClientOptions) {
     this.#options = options
+    this.#identity = options.identity
     this.#log = options.log ?? (() => {})
     this.#connect()
   }
@@ -136,6 +156,12 @@ class FileJournalClient implements FileJournal {
     return reply
   }
 
+  async confirm(signal?: AbortSignal): Promise<number> {
+    const reply = await this.#ask(confirmFrame, signal)
+    assert(reply.kind === 'confirmed', 'the reply kind matches the request')
+    return reply.position
+  }
+
   #ask(frameOf: (request: number) => Buffer, signal: AbortSignal | undefined): Promise<Reply> {
     return new Promise((resolve, reject) => {
       if (this.#failure !== undefined) return reject(this.#failure)
@@ -165,9 +191,10 @@ class FileJournalClient implements FileJournal {
     if (to !== undefined && to < from) return
     if (this.#failure !== undefined) throw this.#failure
     const id = this.#request()
-    const stream = new ReadStream(id, Math.max(from, 1), to ?? 0, (credit) => {
+    const grant = (credit: number): void => {
       if (this.#open) this.#send(creditFrame(id, credit))
-    })
+    }
+    const stream = new ReadStream(id, Math.max(from, 1), to ?? 0, grant, this.#options.windowBytes)
     this.#streams.set(id, stream)
     if (this.#open) this.#send(stream.subscribe())
     const stop = whenAborted(signal, (error) => stream.cancel(error))
@@ -262,6 +289,7 @@ class FileJournalClient implements FileJournal {
         this.#seen = Math.max(this.#seen, reply.tail.last)
         this.#requests.get(reply.request)?.resolve(reply)
         return
+      case 'confirmed':
       case 'originIs':
         this.#requests.get(reply.request)?.resolve(reply)
         return
@@ -282,6 +310,7 @@ class FileJournalClient implements FileJournal {
     this.#identity = identity
     this.#open = true
     this.#backoffMs = backoffMsMin
+    if (this.#options.isFollower === true) this.#send(followFrame())
     for (const [node, safe] of this.#reports) this.#send(reportFrame(node, safe))
     for (const stream of this.#streams.values()) if (!stream.over) this.#send(stream.subscribe())
     for (const [request, { id, payload }] of this.#sent) this.#send(appendHead(request, id, payload.length), payload)

@@ -13,7 +13,7 @@ import type { Socket } from 'node:net'
 import { AllwriteError } from '../../core/errors.ts'
 import type { Cursor } from './cursor.ts'
 import { appendedFrame, decodeRequest, endedFrame, entriesHead, FrameReader, MalformedFrame } from './frames.ts'
-import { originIsFrame, protocolVersion, refusedFrame, tailIsFrame, welcomeFrame } from './frames.ts'
+import { confirmedFrame, originIsFrame, protocolVersion, refusedFrame, tailIsFrame, welcomeFrame } from './frames.ts'
 import type { Request } from './frames.ts'
 import { batchMs, DeliveryPacing } from './pacing.ts'
 import type { Log } from './recover.ts'
@@ -57,6 +57,7 @@ export class Connection {
   /** Set while new entries wait to be delivered as one batch. */
   #batchTimer: NodeJS.Timeout | undefined
   #welcomed = false
+  #isFollower = false
   #unansweredBytes = 0
   #corked = false
 
@@ -137,6 +138,11 @@ export class Connection {
         return this.#appender.askTail((tail) => this.#send(tailIsFrame(request.request, tail)))
       case 'report':
         return this.#store.report(request.node, request.safe)
+      case 'follow':
+        this.#isFollower = true
+        return
+      case 'confirm':
+        return this.#confirm(request.request)
       case 'origin':
         return void this.#tellOrigin(request.request)
     }
@@ -166,6 +172,12 @@ export class Connection {
     })
   }
 
+  #confirm(request: number): void {
+    const position = this.#appender.confirm?.()
+    if (position !== undefined) return this.#send(confirmedFrame(request, position))
+    this.#send(refusedFrame(request, new AllwriteError('unavailable', 'this journal is not following a primary')))
+  }
+
   async #tellOrigin(request: number): Promise<void> {
     const { place } = this.#appender
     try {
@@ -187,6 +199,7 @@ export class Connection {
   }
 
   #pump(stream: Stream): void {
+    if (!this.#isFollower && this.#appender.isBlocked?.() === true) return
     const { cursor } = stream
     while (!stream.closed && stream.credit > 0 && cursor.position <= stream.to && !cursor.atTail) {
       const run = cursor.fromMemory(stream.to, entriesBytesMax)

@@ -33,6 +33,8 @@ export const FrameKind = {
   tail: 6,
   report: 7,
   origin: 8,
+  confirm: 9,
+  follow: 10,
   welcome: 65,
   appended: 66,
   refused: 67,
@@ -40,6 +42,7 @@ export const FrameKind = {
   tailIs: 69,
   ended: 70,
   originIs: 71,
+  confirmed: 72,
 } as const
 
 /** A journal position that a store has copied, with the point in the etcd log from which copying continues. */
@@ -77,6 +80,8 @@ export type Request =
   | { readonly kind: 'tail'; readonly request: number }
   | { readonly kind: 'report'; readonly node: NodeId; readonly safe: Position }
   | { readonly kind: 'origin'; readonly request: number }
+  | { readonly kind: 'confirm'; readonly request: number }
+  | { readonly kind: 'follow' }
 
 /** A message from the server. `entries` contains whole records in their on-disk format. */
 export type Reply =
@@ -86,6 +91,7 @@ export type Reply =
   | { readonly kind: 'entries'; readonly stream: number; readonly first: number; readonly records: Buffer }
   | { readonly kind: 'tailIs'; readonly request: number; readonly tail: JournalTail }
   | { readonly kind: 'ended'; readonly stream: number }
+  | { readonly kind: 'confirmed'; readonly request: number; readonly position: number }
   | ({ readonly kind: 'originIs'; readonly request: number } & Origin)
 
 /** Thrown for bytes that are not a valid frame of this protocol. */
@@ -195,6 +201,8 @@ const numberFrame = (kind: number, value: number): Buffer => {
 export const unsubscribeFrame = (stream: number): Buffer => numberFrame(FrameKind.unsubscribe, stream)
 export const tailFrame = (request: number): Buffer => numberFrame(FrameKind.tail, request)
 export const originFrame = (request: number): Buffer => numberFrame(FrameKind.origin, request)
+export const confirmFrame = (request: number): Buffer => numberFrame(FrameKind.confirm, request)
+export const followFrame = (): Buffer => frame(FrameKind.follow, 0)
 export const endedFrame = (stream: number): Buffer => numberFrame(FrameKind.ended, stream)
 
 export const reportFrame = (node: NodeId, safe: Position): Buffer => {
@@ -212,12 +220,17 @@ export const welcomeFrame = (identity: Buffer, last: number): Buffer => {
   return bytes
 }
 
-export const appendedFrame = (request: number, position: Position): Buffer => {
-  const bytes = frame(FrameKind.appended, 10)
+const positionFrame = (kind: number, request: number, position: number): Buffer => {
+  const bytes = frame(kind, 10)
   bytes.writeUInt32BE(request, 5)
   writeU48(bytes, position, 9)
   return bytes
 }
+
+export const appendedFrame = (request: number, position: Position): Buffer =>
+  positionFrame(FrameKind.appended, request, position)
+export const confirmedFrame = (request: number, position: number): Buffer =>
+  positionFrame(FrameKind.confirmed, request, position)
 
 /**
  * Encodes the start of an entries frame. The caller then sends `recordBytes` bytes of whole records, starting at
@@ -312,6 +325,12 @@ export const decodeRequest = strictly((bytes: Buffer): Request => {
     case FrameKind.report:
       need(bytes, 8)
       return { kind: 'report', node: asNode(bytes.readUInt16BE(1)), safe: asPosition(readU48(bytes, 3)) }
+    case FrameKind.confirm:
+      need(bytes, 4)
+      return { kind: 'confirm', request: bytes.readUInt32BE(1) }
+    case FrameKind.follow:
+      need(bytes, 0)
+      return { kind: 'follow' }
     case FrameKind.origin:
       need(bytes, 4)
       return { kind: 'origin', request: bytes.readUInt32BE(1) }
@@ -331,6 +350,9 @@ export const decodeReply = strictly((bytes: Buffer): Reply => {
     case FrameKind.appended:
       need(bytes, 10)
       return { kind: 'appended', request: bytes.readUInt32BE(1), position: asPosition(readU48(bytes, 5)) }
+    case FrameKind.confirmed:
+      need(bytes, 10)
+      return { kind: 'confirmed', request: bytes.readUInt32BE(1), position: readU48(bytes, 5) }
     case FrameKind.refused:
       need(bytes, 4, false)
       return { kind: 'refused', request: bytes.readUInt32BE(1), error: decodeError(bytes.subarray(5)) }

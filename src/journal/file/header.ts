@@ -6,7 +6,7 @@
  * |---|---|
  * | 0 | "AWJSEG01" |
  * | 8 | u32 header length in bytes |
- * | 12 | 16-byte journal identity, the same in all of the journal's segments |
+ * | 12 | 16-byte journal identity. A regional failover changes its second half, and the newest segment has the current one |
  * | 28 | u32 salt for the record checksums |
  * | 32 | u48 first position; u48 first position of the previous segment, or 0 if there is none |
  * | 44 | u32 number of nodes, then for each: u16 node, u32 incarnation, u48 number, u16 n, n × u48 position |
@@ -27,6 +27,12 @@ const nodeBytes = 14
 
 /** The size of a journal's identity, in bytes. */
 export const identityBytes = 16
+
+/** The first bytes of an identity, which are the same in all segments of a journal. */
+export const lineageBytes = 8
+
+export const haveSameLineage = (one: Buffer, other: Buffer): boolean =>
+  one.subarray(0, lineageBytes).equals(other.subarray(0, lineageBytes))
 
 export interface SegmentHeader {
   readonly identity: Buffer

@@ -24,6 +24,7 @@ interface Batch {
 export class ReadStream {
   readonly #id: number
   readonly #to: number
+  readonly #windowBytes: number
   readonly #grant: (bytes: number) => void
   readonly #batches: Batch[] = []
   /** The next position expected from the server. */
@@ -38,7 +39,8 @@ export class ReadStream {
   over = false
 
   /** If `to` is 0, the stream never ends. `grant` sends credit to the server if the client is connected. */
-  constructor(id: number, from: number, to: number, grant: (bytes: number) => void) {
+  constructor(id: number, from: number, to: number, grant: (bytes: number) => void, window = windowBytes) {
+    this.#windowBytes = window
     this.#id = id
     this.#next = from
     this.#to = to
@@ -48,7 +50,7 @@ export class ReadStream {
   /** Returns the frame that starts or resumes the stream on a new connection. */
   subscribe(): Buffer {
     this.#takenBytes = 0
-    return subscribeFrame(this.#id, this.#next, this.#to, Math.max(windowBytes - this.#queuedBytes, 1))
+    return subscribeFrame(this.#id, this.#next, this.#to, Math.max(this.#windowBytes - this.#queuedBytes, 1))
   }
 
   /**
@@ -96,7 +98,7 @@ export class ReadStream {
         this.#takenBytes += batch.bytes
         // Return credit in bulk. Sending a frame and waking the server for every commit would cost more than the
         // commit.
-        if (this.#takenBytes >= windowBytes / 4 && !this.over) {
+        if (this.#takenBytes >= this.#windowBytes / 4 && !this.over) {
           this.#grant(this.#takenBytes)
           this.#takenBytes = 0
         }

@@ -14,6 +14,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import { position as asPosition } from '../../core/ids.ts'
 import { Admissions } from '../admission.ts'
 import type { Disk, DiskFile } from './disk.ts'
+import { haveSameLineage } from './header.ts'
 import {
   recordBytesMax,
   recordEnd,
@@ -155,7 +156,7 @@ export const recover = async (
         if (header.previousFirst !== before.first) throw corrupt(header.previousFirst, path, 'a segment is missing')
         before.last = header.first - 1
       }
-      if (identity?.equals(header.identity) === false)
+      if (identity !== undefined && !haveSameLineage(identity, header.identity))
         throw corrupt(header.first, path, 'it belongs to another journal')
       identity = header.identity
       admissions = Admissions.restore(header.nodes)

@@ -24,6 +24,11 @@ export interface ServerOptions {
   readonly log?: Log
 }
 
+export interface JournalServer extends AsyncDisposable {
+  /** Resumes the streams that {@link Appender.isBlocked} has held back. */
+  pump(): void
+}
+
 /**
  * The maximum number of concurrent clients (agents, joiners, tools), so that a client in a reconnect loop cannot
  * exhaust resources.
@@ -39,7 +44,7 @@ export const serveJournal = async ({
   appender = store,
   socketPath,
   log = () => {},
-}: ServerOptions): Promise<AsyncDisposable> => {
+}: ServerOptions): Promise<JournalServer> => {
   const connections = new Set<Connection>()
   const server = createServer((socket) => {
     const connection = new Connection(socket, store, appender, log)
@@ -70,6 +75,9 @@ export const serveJournal = async ({
   })
   chmodSync(socketPath, 0o600)
   return {
+    pump() {
+      for (const connection of connections) connection.pump()
+    },
     async [Symbol.asyncDispose]() {
       forget()
       const closed = new Promise<void>((resolve) => server.close(() => resolve()))

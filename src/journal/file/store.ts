@@ -32,7 +32,7 @@ import type { Disk, DiskFile } from './disk.ts'
 import type { CopyCheckpoint } from './frames.ts'
 import { admitGroup, fitsSegment, recordBytes } from './group.ts'
 import type { AppendOutcome, Group, Request } from './group.ts'
-import { identityBytes } from './header.ts'
+import { decodeHeader, encodeHeader, haveSameLineage, identityBytes } from './header.ts'
 import { recover } from './recover.ts'
 import type { Log } from './recover.ts'
 import { capBytesDefault, planTrim, Reporters, retainBytesDefault } from './retention.ts'
@@ -40,7 +40,7 @@ import type { RetentionLimits } from './retention.ts'
 import { RecordRing, ringBytesDefault } from './ring.ts'
 import type { RecordRun } from './ring.ts'
 import { isFull, SpareSegment, startSegment } from './rollover.ts'
-import { fillZeros, headerBefore, listSegments, segmentBytesDefault, spareName } from './segment.ts'
+import { fillZeros, headerBefore, listSegments, readHeader, segmentBytesDefault, spareName } from './segment.ts'
 import type { Segment } from './segment.ts'
 
 export interface StoreOptions {
@@ -93,7 +93,13 @@ export interface Appender {
   /** Calls `answer` with a tail that includes every append acknowledged before this call. */
   askTail(answer: (tail: JournalTail) => void): void
   /** How far the store has copied the external log, if there is one. */
-  readonly place?: CopyCheckpoint
+  readonly place?: CopyCheckpoint | undefined
+  /** True if the external log accepts no more entries, and the store has all of them. */
+  readonly isSealed?: boolean
+  /** Returns true while only followers may receive entries. */
+  isBlocked?(): boolean
+  /** Returns the position that the store has on disk, or undefined if it is not following a primary. */
+  confirm?(): number | undefined
 }
 
 /**
@@ -214,6 +220,28 @@ export class Store implements Appender, AsyncDisposable {
     return done
   }
 
+  /** The last durable position. */
+  get last(): number {
+    return this.#durable
+  }
+
+  /**
+   * Starts a segment with another identity of the same lineage. The store must be idle, and must be closed afterwards.
+   */
+  async changeIdentity(identity: Buffer): Promise<void> {
+    assert(haveSameLineage(identity, this.identity), 'a journal keeps its lineage')
+    const before = this.#active
+    this.#file.truncateNow(before.end)
+    this.#file.datasyncNow()
+    // An empty segment has the same file name as the new one, which replaces it.
+    const isEmpty = before.last < before.first
+    const previousFirst = isEmpty ? (await readHeader(this.#file, before.path)).header.previousFirst : before.first
+    const file = await this.#spare.take()
+    const start = { identity, first: this.#durable + 1, previousFirst, admissions: this.#admissions }
+    startSegment(this.#disk, this.#directory, file, start)
+    file.close()
+  }
+
   /** Returns the current durable extent of the journal. */
   tail(): JournalTail {
     const first = this.#segments[0]?.first ?? 1
@@ -236,8 +264,11 @@ export class Store implements Appender, AsyncDisposable {
   }
 
   /** Returns the segment header from which a copy of the newest entries starts. */
-  header(): Promise<Buffer> {
-    return headerBefore(this.#disk, this.#segments, this.#durable - copiedPositions)
+  async header(): Promise<Buffer> {
+    const bytes = await headerBefore(this.#disk, this.#segments, this.#durable - copiedPositions)
+    const header = decodeHeader(bytes)?.header
+    // A segment from before a failover has an earlier identity.
+    return header === undefined ? bytes : encodeHeader({ ...header, identity: this.identity })
   }
 
   /**
