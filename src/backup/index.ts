@@ -4,6 +4,8 @@
  *
  * @module
  */
+export { certificationLogFile } from '../node/join/donor.ts'
+export { markForRebuild } from '../node/join/provision.ts'
 export { journalIdentity, missingFiles, readBackupFile, type StoredBackup } from './archive/catalog.ts'
 export {
   chooseBackup,

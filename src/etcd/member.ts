@@ -252,8 +252,11 @@ const ownFolder = (dir: string): string => {
   }
 }
 
-/** Stops a member that has outlived its supervisor. */
-export const stopEtcdMember = async (dir: string): Promise<void> => {
+/**
+ * Stops a member that no supervisor keeps running.
+ * @param withinMs the time after which it is killed
+ */
+export const stopEtcdMember = async (dir: string, withinMs?: number): Promise<void> => {
   const running = existsSync(dir) ? findEtcdProcess(dataDirOf(realpathSync(dir))) : undefined
-  if (running !== undefined) await stopEtcdProcess(running)
+  if (running !== undefined) await stopEtcdProcess(running, withinMs)
 }

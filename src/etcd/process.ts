@@ -44,4 +44,5 @@ export const launchEtcd = (
  * Stops the process cleanly, or kills it after a timeout. Resolves when it has exited.
  * @throws AllwriteError unavailable if it does not exit
  */
-export const stopEtcdProcess = (running: FoundProcess): Promise<void> => terminateProcess('etcd', running, stopMsMax)
+export const stopEtcdProcess = (running: FoundProcess, withinMs = stopMsMax): Promise<void> =>
+  terminateProcess('etcd', running, withinMs)

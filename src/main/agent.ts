@@ -228,6 +228,14 @@ const run = async (): Promise<void> => {
     now: () => performance.now(),
     wallClock: Date.now,
   })
+  if (readAgentConfig(path).mustDisableSubscriptions) {
+    const { disableSubscriptions } = await import('../backup/disable-subscriptions.ts')
+    for (const name of await disableSubscriptions(running)) {
+      const text = `subscription "${name}" is disabled: its slot may have passed changes that the failover lost`
+      log.warn({}, text)
+      send({ type: 'progress', text, joining: false })
+    }
+  }
   const take = async (epoch: number): Promise<Pin> => {
     if (sessions === undefined || ending || sessions.draining)
       throw new AllwriteError('unavailable', 'the node is not serving')

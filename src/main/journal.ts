@@ -1,9 +1,10 @@
 /**
  * The journal process. It locks one journal directory and serves it on a Unix socket. The directory is either the
- * journal itself or this machine's copy of a journal in etcd.
+ * journal itself, this machine's copy of a journal in etcd, or a follower's copy of the journal on another machine.
  *
  * Contract: argv[2] names a JSON file `{dir, socketPath, retainBytes?, retainMs?, capBytes?, segmentBytes?}`. For a
- * journal in etcd, the file also has `{etcd, machine?, move?, isWitness?, donors?}`. argv[3] is the socket on which the
+ * journal in etcd, the file also has `{etcd, machine?, move?, isWitness?, donors?}`, and in a cluster with
+ * regions `{regions}`. argv[3] is the socket on which the
  * process reports (control/ipc/channel.ts). It exits with status 0 on SIGTERM or SIGINT, and with 1 after any failure. It
  * never continues after a failed write or sync. It may be killed at any time, because every append that it has
  * acknowledged is on disk.
@@ -11,6 +12,7 @@
  * It sends `ready` when it is listening, `progress` during a long start, and `trouble` with the current etcd problem,
  * or null once that is resolved. It receives `etcd` when the etcd membership has changed, and `reopen` when its
  * configuration has changed.
+ * With regions, it also sends `region` and receives `reconfigure`.
  *
  * @module
  */
@@ -27,8 +29,11 @@ import { machineMax, openEtcdJournal } from '../journal/etcd/open.ts'
 import { lockJournalDirectory } from '../journal/file/lock.ts'
 import { nodeDisk } from '../journal/file/disk.ts'
 import type { Log } from '../journal/file/recover.ts'
-import { serveJournal } from '../journal/file/server.ts'
 import { openStore } from '../journal/file/store.ts'
+import { readIdentity } from '../journal/regions/history.ts'
+import { openFollowerJournal, type FollowerJournal } from '../journal/regions/open.ts'
+import { RegionService, type RegionSettings } from '../journal/regions/service.ts'
+import type { Upstreams } from '../journal/regions/follower.ts'
 import { logBytesMax, startLogRotation } from '../postgres/index.ts'
 
 interface JournalConfig {
@@ -44,6 +49,7 @@ interface JournalConfig {
   readonly donors: readonly string[]
   /** True if this machine has no nodes. */
   readonly isWitness: boolean
+  readonly regions?: RegionSettings
   readonly retainBytes?: number
   readonly retainMs?: number
   readonly capBytes?: number
@@ -52,7 +58,8 @@ interface JournalConfig {
 
 const readConfig = (path: string | undefined): JournalConfig => {
   if (path === undefined) throw new AllwriteError('configuration', 'usage: journal CONFIG.json')
-  const value: unknown = JSON.parse(readFileSync(path, 'utf8'))
+  // Only a supervisor writes the region settings.
+  const value: { readonly regions?: RegionSettings } | null = JSON.parse(readFileSync(path, 'utf8'))
   const fields: Record<string, unknown> = typeof value === 'object' && value !== null ? { ...value } : {}
   const { dir, socketPath, etcd, machine = 1, move = false, isWitness = false, donors = [] } = fields
   if (typeof dir !== 'string' || typeof socketPath !== 'string') {
@@ -75,6 +82,7 @@ const readConfig = (path: string | undefined): JournalConfig => {
     isWitness,
     donors,
     ...(typeof etcd === 'string' ? { etcd } : {}),
+    ...(value?.regions !== undefined && { regions: value.regions }),
     ...limit(fields, 'retainBytes'),
     ...limit(fields, 'retainMs'),
     ...limit(fields, 'capBytes'),
@@ -122,6 +130,11 @@ const describe = (thrown: unknown): string =>
 
 const isAway = (thrown: unknown): boolean => thrown instanceof AllwriteError && thrown.code === 'unavailable'
 
+const onTrouble: ProblemListener = (text, isAway) => send({ type: 'trouble', text, isAway })
+const onFatal = (): never => process.exit(1)
+const service = new RegionService({ onStatus: (status) => send({ type: 'region', status }), onTrouble })
+const { serve } = service
+
 /** Opens the directory as a standalone file journal. */
 const openOwn = async ({ dir, socketPath, ...limits }: JournalConfig): Promise<AsyncDisposable> => {
   nodeDisk.makeDirectory(dir)
@@ -132,8 +145,8 @@ const openOwn = async ({ dir, socketPath, ...limits }: JournalConfig): Promise<A
     )
   }
   const lock = await lockJournalDirectory(dir)
-  const store = await openStore({ directory: dir, ...limits, log, onFatal: () => process.exit(1) })
-  const server = await serveJournal({ store, socketPath, log })
+  const store = await openStore({ directory: dir, ...limits, log, onFatal })
+  const server = await serve({ store, socketPath, log })
   return {
     async [Symbol.asyncDispose]() {
       await store[Symbol.asyncDispose]()
@@ -145,23 +158,78 @@ const openOwn = async ({ dir, socketPath, ...limits }: JournalConfig): Promise<A
 
 const openInEtcd = (config: JournalConfig, members: Members): Promise<AsyncDisposable> => {
   replaceMembers = (address) => members.replace(parseEtcdAddress(address))
-  const onTrouble: ProblemListener = (text, isAway) => send({ type: 'trouble', text, isAway })
-  const onFatal = (): never => process.exit(1)
-  return openEtcdJournal({ ...config, directory: config.dir, members, log: logLine, progress, onTrouble, onFatal })
+  const callbacks = { log: logLine, progress, onTrouble, onFatal, serve }
+  const hasRegions = config.regions !== undefined
+  return openEtcdJournal({ ...config, ...callbacks, directory: config.dir, members, hasRegions })
 }
 
-let journal: AsyncDisposable | undefined
+const openFollower = (
+  config: JournalConfig,
+  identity: string,
+  upstreams: Upstreams,
+  restart: boolean,
+): Promise<FollowerJournal> =>
+  openFollowerJournal({
+    ...config,
+    directory: config.dir,
+    identity: Buffer.from(identity, 'hex'),
+    upstreams,
+    restart,
+    log: logLine,
+    serve,
+    onFatal,
+    onReceived: (bytes) => (service.receivedBytes += bytes),
+    onTrimmed() {
+      logLine('warn', 'journal: the primary region has trimmed entries that this machine lacks; its nodes are rebuilt')
+      enqueue(() => open(true))
+    },
+  })
 
-const open = async (): Promise<void> => {
+let journal: AsyncDisposable | undefined
+/** The same as `journal` if that is a follower. */
+let follower: FollowerJournal | undefined
+let openedKind = ''
+
+const kindOf = ({ etcd, regions }: JournalConfig): string =>
+  regions?.upstreams !== undefined ? 'follower' : etcd === undefined ? 'file' : 'etcd'
+
+/** @param restart if true, a follower discards its store */
+const open = async (restart = false): Promise<void> => {
   const config = readConfig(configPath)
+  const { regions } = config
   const members = config.etcd === undefined ? undefined : new Members(parseEtcdAddress(config.etcd))
   // Agents wait once the old journal is closed, so find the leader and open the connection first.
   if (journal !== undefined) await members?.findLeader(AbortSignal.timeout(leaderMsMax))
   const before = journal
-  journal = undefined
+  journal = follower = undefined
   await before?.[Symbol.asyncDispose]()
-  journal = await (members === undefined ? openOwn(config) : openInEtcd(config, members))
+  if (regions !== undefined) await requireIdentity(config, regions)
+  service.configure(regions)
+  if (regions?.upstreams === undefined)
+    journal = await (members === undefined ? openOwn(config) : openInEtcd(config, members))
+  else journal = follower = await openFollower(config, regions.identity, regions.upstreams, restart)
+  openedKind = kindOf(config)
   send({ type: 'ready', postgresPid: null })
+}
+
+/** After a failover, the supervisor converts the directory. Only a copy may start from an empty one. */
+const requireIdentity = async (config: JournalConfig, { identity }: RegionSettings): Promise<void> => {
+  const stored = await readIdentity(config.dir)
+  if (stored === identity || (stored === undefined && kindOf(config) !== 'file')) return
+  throw new AllwriteError('unavailable', `"${config.dir}" does not contain the journal of the current epoch`)
+}
+
+const reconfigure = async (): Promise<void> => {
+  const config = readConfig(configPath)
+  if (kindOf(config) !== openedKind) return open()
+  if (config.regions?.upstreams !== undefined) await follower?.follow(config.regions.upstreams)
+  service.configure(config.regions)
+}
+
+let queue = Promise.resolve()
+/** Runs one change at a time. After a failure, the process exits and no further change runs. */
+const enqueue = (change: () => Promise<void>): void => {
+  queue = queue.then(change).catch((error: unknown) => new Promise<void>(() => fail(error)))
 }
 
 const fail = (error: unknown): void => {
@@ -189,7 +257,8 @@ const listen = (): void => {
   process.on('SIGTERM', end)
   process.on('SIGINT', end)
   onMessage = (message) => {
-    if (message.type === 'reopen') open().catch(fail)
+    if (message.type === 'reopen') enqueue(open)
+    if (message.type === 'reconfigure') enqueue(reconfigure)
     if (message.type !== 'etcd') return
     try {
       replaceMembers(message.address)
@@ -207,4 +276,4 @@ if (configPath !== undefined) {
   startLogRotation(join(dirname(configPath), 'etcd', 'etcd.log'), 1.25 * logBytesMax)
 }
 listen()
-open().catch(fail)
+enqueue(open)

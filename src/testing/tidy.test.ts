@@ -58,7 +58,21 @@ const tiers: Readonly<Record<string, readonly string[]>> = {
     'console',
   ],
   testing: ['core', 'wire', 'trust', 'journal', 'postgres', 'etcd', 'backup'],
-  main: ['core', 'wire', 'aws', 'trust', 'link', 'journal', 'postgres', 'etcd', 'login', 'node', 'proxy', 'control'],
+  main: [
+    'core',
+    'wire',
+    'aws',
+    'trust',
+    'link',
+    'journal',
+    'postgres',
+    'etcd',
+    'login',
+    'node',
+    'backup',
+    'proxy',
+    'control',
+  ],
 }
 
 const withoutComments = (text: string): string =>

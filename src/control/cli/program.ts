@@ -22,6 +22,7 @@ import { examples } from './option.ts'
 import { addPause } from './commands/pause.ts'
 import { addProxy } from './commands/proxy.ts'
 import { addPsql } from './commands/psql.ts'
+import { addRegionChanges } from './region-changes.ts'
 import { addRecover } from './commands/recover.ts'
 import { addReload } from './commands/reload.ts'
 import { addRemove } from './commands/remove.ts'
@@ -69,6 +70,7 @@ export async function runCli(argv: readonly string[], programs: Programs, versio
   addStart(program)
   addAdd(program)
   addRecover(program)
+  addRegionChanges(program.command('region').description('manage regions'))
   addReload(program)
   addRemove(program)
   addRestart(program)

@@ -22,6 +22,8 @@ export interface AgentConfig {
   readonly region: string
   /** The region that holds the journal. The supervisor rewrites the file when it changes. */
   readonly primaryRegion: string
+  /** True after a failover: the agent disables all subscriptions before it serves. */
+  readonly mustDisableSubscriptions: boolean
   /** The agent's directory, `DIR/n<i>`, which holds its logs, certification results and incarnation. */
   readonly nodeDir: string
   /** The server's data directory. If it is missing, it is copied from `templateDir`, or from a peer if that is null. */
@@ -93,6 +95,7 @@ export function readAgentConfig(path: string): AgentConfig {
     machine: fields['machine'] == null ? 1 : reader.number('machine'),
     region: reader.textOrNull('region') ?? defaultRegion,
     primaryRegion: reader.textOrNull('primaryRegion') ?? defaultRegion,
+    mustDisableSubscriptions: fields['mustDisableSubscriptions'] === true,
     nodeDir: reader.text('nodeDir'),
     pgDataDir: reader.text('pgDataDir'),
     templateDir: reader.textOrNull('templateDir'),

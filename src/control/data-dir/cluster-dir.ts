@@ -7,6 +7,7 @@
  *     DIR/pg_hba.conf, DIR/root.crt   optional user files: client authentication rules and trusted CAs
  *     DIR/postgresql.conf             optional user file: initial settings for all servers
  *     DIR/aws.json                    optional user file: policies for S3, Lambda and AWS identities
+ *     DIR/region.json    the epoch that this machine is in (regions/local-state.ts)
  *     DIR/lost/          journal entries that a regional failover lost (regions/lost-directory.ts)
  *     DIR/removed/       directories of removed nodes: never read again, and the user may delete them
  *

@@ -20,9 +20,9 @@ const answerWithinMsMax = 180_000
  * database.
  */
 const startWithinMsMax = 24 * 3_600_000
-/** `allwrite reload` must also finish if the supervisor hangs. */
-const reloadWithinMsMax = 10_000
-const long: ReadonlySet<Command> = new Set(['start', 'add', 'remove', 'restart', 'drain'])
+/** `allwrite reload` must also finish if the supervisor hangs, and a registry change if the network is partitioned. */
+const shortWithinMsMax: Partial<Record<Command, number>> = { reload: 10_000, registry: 25_000 }
+const long: ReadonlySet<Command> = new Set(['start', 'add', 'remove', 'restart', 'drain', 'region'])
 
 /**
  * Runs one command on the supervisor of `dir`.
@@ -74,7 +74,7 @@ export async function sendControlRequest(
   onProgress: ProgressCallback = () => undefined,
 ): Promise<Extract<ControlResult, { ok: true }> | undefined> {
   const { command } = request
-  const withinMs = long.has(command) ? startWithinMsMax : command === 'reload' ? reloadWithinMsMax : answerWithinMsMax
+  const withinMs = long.has(command) ? startWithinMsMax : (shortWithinMsMax[command] ?? answerWithinMsMax)
   const result = await exchange(path, `${JSON.stringify(request)}\n`, withinMs, onProgress)
   if (result === undefined || result.ok) return result
   const { message, ...details } = result.error

@@ -9,6 +9,9 @@ import { AllwriteError } from '../../core/errors.ts'
 import { parseNodeName } from '../../core/ids.ts'
 import type { Fields } from '../json.ts'
 import { serveLines, type LineClient, type LineError } from './line-server.ts'
+import type { SwapResult } from '../machines/registry-cache.ts'
+import type { Registry } from '../machines/registry.ts'
+import { parseRegionChange, type RegionChange } from '../regions/requests.ts'
 import type { MachineReport } from '../supervisor/node-report.ts'
 import type { ClusterStatus } from '../status.ts'
 
@@ -52,6 +55,10 @@ export interface ControlTarget {
   createConsoleLink(): string
   /** Makes the console use the current pg_hba.conf. */
   reloadRules(): Promise<void>
+  /** Runs a switchover or a failover and resolves when the new primary region commits, or sets the RPO bound. */
+  changeRegions(change: RegionChange, onProgress: ProgressCallback): Promise<void>
+  /** Changes the registry on behalf of a machine that does not hold it. */
+  swapRegistry(base: Registry, next: Registry): Promise<SwapResult>
   /** Returns the report that this machine sends to the other machines. */
   report(): MachineReport
 }
@@ -76,6 +83,8 @@ export const commands = [
   'follow',
   'console',
   'reload',
+  'region',
+  'registry',
 ] as const
 export type Command = (typeof commands)[number]
 
@@ -92,6 +101,10 @@ export interface ControlRequest {
   readonly pgBin?: string
   /** For `token`: the address at which other machines reach this one. */
   readonly address?: string
+  /** For `region`. */
+  readonly change?: RegionChange
+  /** For `registry`: the expected version and its replacement. */
+  readonly swap?: { readonly base: Registry; readonly next: Registry }
 }
 
 /** One response line. Any number of progress lines, or reports for `follow`, precede the final line with `ok`. */
@@ -105,8 +118,12 @@ export type ControlResult =
       readonly token?: string
       /** For `console`: the one-time link. */
       readonly link?: string
+      /** For `registry`. */
+      readonly swapped?: SwapResult
     }
   | { readonly ok: false; readonly error: LineError }
+
+export type ControlSuccess = Extract<ControlResult, { ok: true }>
 
 /** How often a `follow` client receives the state of the nodes, in ms. */
 const reportEveryMs = 250
@@ -120,6 +137,11 @@ export const serveControl = (path: string, controlled: ControlTarget): Promise<A
       return { status: controlled.status(), token }
     }
     if (request['command'] === 'console') return { status: controlled.status(), link: controlled.createConsoleLink() }
+    if (request['command'] === 'registry') {
+      // Only another supervisor of the cluster sends this request.
+      const { base, next }: NonNullable<ControlRequest['swap']> = JSON.parse(JSON.stringify(request['swap']))
+      return { swapped: await controlled.swapRegistry(base, next), status: controlled.status() }
+    }
     if (request['command'] === 'follow') await follow(controlled, client)
     else await run(request, controlled, (progress) => client.send({ progress }))
     return { status: controlled.status() }
@@ -171,6 +193,9 @@ async function run(request: Fields, controlled: ControlTarget, onProgress: Progr
     }
     case 'reload':
       return controlled.reloadRules()
+    case 'region':
+      return controlled.changeRegions(parseRegionChange(request['change']), onProgress)
+    case 'registry':
     case 'console':
     case 'token':
     case 'follow':

@@ -25,8 +25,8 @@ export interface LineClient {
 /** Handles a request. Returns the fields that the last line contains in addition to `ok: true`. */
 export type LineHandler = (request: Fields, client: LineClient) => Promise<object>
 
-/** The maximum size of a request. Valid requests are very short. */
-const requestBytesMax = 4096
+/** The maximum size of a request. The longest valid request contains two copies of the registry. */
+const requestBytesMax = 256 * 1024
 /** If a client has this many unread bytes, the server drops intermediate lines instead of waiting. */
 const unreadBytesMax = 1024 * 1024
 

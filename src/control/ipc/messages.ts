@@ -5,6 +5,7 @@
  */
 import type { DatabaseCounters } from '../../console/server/cluster.ts'
 import type { EventQueueCounts } from '../../core/event-queue.ts'
+import type { RegionJournalStatus } from '../../journal/regions/service.ts'
 import type { Pin, PoolStatus, ProxyStatus } from '../../proxy/index.ts'
 import { fieldsOf, type Fields } from '../json.ts'
 
@@ -71,6 +72,8 @@ export type ChildMessage =
    * Sent by the journal: the current problem with its etcd, if any. If `isAway` is true, commits are waiting for etcd.
    */
   | { readonly type: 'trouble'; readonly text: string | null; readonly isAway: boolean }
+  /** Sent by the journal every 100 ms if the cluster has regions. */
+  | { readonly type: 'region'; readonly status: RegionJournalStatus }
   /**
    * An error that the user must see, after which the process exits. If `mayPass` is true, the process needs other
    * machines, which may still come up.
@@ -103,6 +106,11 @@ export interface ReopenMessage {
   readonly type: 'reopen'
 }
 
+/** Supervisor → journal: the region settings have changed. The journal reopens only if its kind has changed. */
+export interface ReconfigureMessage {
+  readonly type: 'reconfigure'
+}
+
 /** Supervisor → agent: this machine has been without quorum for some time. Repeated for as long as that lasts. */
 export interface CutOffMessage {
   readonly type: 'cut_off'
@@ -123,7 +131,7 @@ export interface ConfigureMessage {
 
 /** Supervisor → child. */
 export type ParentMessage =
-  StopMessage | DrainMessage | EtcdMessage | ReopenMessage | CutOffMessage | LeaveMessage | ConfigureMessage
+  StopMessage | DrainMessage | EtcdMessage | ReopenMessage | ReconfigureMessage | CutOffMessage | LeaveMessage | ConfigureMessage
 
 export const statusEveryMs = 250
 
@@ -175,6 +183,8 @@ export function parseChildMessage(value: unknown): ChildMessage | undefined {
         ...(typeof fields['uptimeMs'] === 'number' ? { uptimeMs: fields['uptimeMs'] } : {}),
       }
     }
+    case 'region':
+      return { type: 'region', status: parseRegionStatus(fieldsOf(fields['status'])) }
     case 'proxy':
       return { type: 'proxy', status: parseProxyStatus(fieldsOf(fields['status'])) }
     default:
@@ -194,11 +204,25 @@ export function parseParentMessage(value: unknown): ParentMessage | undefined {
       return { type, address: String(address) }
     case 'reopen':
     case 'configure':
+    case 'reconfigure':
     case 'cut_off':
     case 'leave':
       return { type }
     default:
       return undefined
+  }
+}
+
+function parseRegionStatus(fields: Fields): RegionJournalStatus {
+  return {
+    stamp: String(fields['stamp']),
+    position: wholeNumber(fields['position']) ?? 0,
+    contactAgeMs: wholeNumber(fields['contactAgeMs']) ?? null,
+    confirmedAgeMs: wholeNumber(fields['confirmedAgeMs']) ?? 0,
+    isSealed: fields['isSealed'] === true,
+    isReplicated: fields['isReplicated'] === true,
+    isRpoBlocked: fields['isRpoBlocked'] === true,
+    receivedBytes: wholeNumber(fields['receivedBytes']) ?? 0,
   }
 }
 

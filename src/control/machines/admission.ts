@@ -24,7 +24,7 @@ import type { ProgressCallback } from '../ipc/control-server.ts'
 import { readJson, writeJson, writePrivate } from '../json.ts'
 import type { LineError } from '../ipc/line-server.ts'
 import { defaults, machinePorts, nodesMax } from '../config/options.ts'
-import { currentEpoch, defaultRegion, epochsOf, regionOf } from '../regions/epochs.ts'
+import { currentEpoch, defaultRegion, regionOf } from '../regions/epochs.ts'
 import { issueMachineCertificate } from './credentials.ts'
 import { serviceNames } from './link-config.ts'
 import { writeRegistry, type MachineEntry, type Registry } from './registry.ts'
@@ -45,7 +45,7 @@ export interface Admission {
   readonly basePort: number
   /**
    * The address of the journal's etcd, or `own` if the machines run it. `journalFiles` holds the contents of its TLS
-   * files.
+   * files. It is empty if the machine starts as a follower.
    */
   readonly journal: string
   readonly journalFiles: Readonly<Record<string, string>>
@@ -74,7 +74,6 @@ export const admitMachine = (registry: Registry, request: Omit<JoinRequest, 'tok
   const region = asked.region ?? primary
   return {
     ...registry,
-    ...(region !== primary && { epochs: epochsOf(registry) }),
     machines: [...machines, { machine, ...asked, ...(region !== defaultRegion && { region }) }],
     members: [...members, ...added],
     nextMachine: machine + 1,
@@ -165,8 +164,10 @@ const settle = async (
     nextNode: registry.nextNode,
     basePort: own.basePort,
     fsync: true,
-    journal:
-      journal === ownEtcd ? journal : formatEtcdAddress(parseEtcdAddress(journal), (name) => join(dir, 'tls', name)),
+    ...(journal !== '' && {
+      journal:
+        journal === ownEtcd ? journal : formatEtcdAddress(parseEtcdAddress(journal), (name) => join(dir, 'tls', name)),
+    }),
     machine,
     ...(region !== undefined && { region }),
   }
@@ -176,7 +177,7 @@ const settle = async (
 /** Packages the address of an external etcd with its TLS files, because the file paths differ on another machine. */
 export const portableJournal = (address: string): Pick<Admission, 'journal' | 'journalFiles'> => {
   const journalFiles: Record<string, string> = {}
-  if (address === ownEtcd) return { journal: address, journalFiles }
+  if (address === ownEtcd || address === '') return { journal: address, journalFiles }
   const journal = formatEtcdAddress(parseEtcdAddress(address), (path) => {
     const name = `etcd-${Object.keys(journalFiles).length}.pem`
     journalFiles[name] = readFileSync(path, 'utf8')

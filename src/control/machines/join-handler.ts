@@ -1,27 +1,26 @@
 /**
  * The join handler. A machine that presents a valid token receives its numbers and everything that a machine of the
- * cluster needs. When the first machine joins, the journal moves to etcd.
+ * cluster needs. When a second machine joins the primary region, the journal moves to etcd.
  *
  * @module
  */
 import { AllwriteError } from '../../core/errors.ts'
+import { readIdentity } from '../../journal/regions/history.ts'
 import { parseRegion } from '../config/options.ts'
-import { ownEtcd, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
+import { ownEtcd, pathsOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { fieldsOf, type Fields } from '../json.ts'
+import { currentEpoch } from '../regions/epochs.ts'
 import { admitMachine, portableJournal, readUserConfigFiles, type Admission } from './admission.ts'
 import { readAuthority } from './credentials.ts'
 import type { RegistryCache } from './registry-cache.ts'
-import type { ManagedEtcd } from './managed-etcd.ts'
 import { removedMachines, type Registry } from './registry.ts'
 import { checkToken } from './token.ts'
 
 export interface JoinHandlerOptions {
   readonly cluster: OpenClusterDir
   readonly registry: RegistryCache
-  readonly etcd: ManagedEtcd
-  /** Reopens the journal with the current configuration. */
-  readonly renewJournal: () => Promise<void>
+  readonly moveJournalToEtcd: (onProgress: ProgressCallback) => Promise<void>
 }
 
 /**
@@ -30,29 +29,9 @@ export interface JoinHandlerOptions {
  */
 export type JoinHandler = (request: Fields, onProgress: ProgressCallback) => Promise<Admission>
 
-export const createJoinHandler = ({ cluster, registry, etcd, renewJournal }: JoinHandlerOptions): JoinHandler => {
+export const createJoinHandler = ({ cluster, registry, moveJournalToEtcd }: JoinHandlerOptions): JoinHandler => {
   const { dir, secrets } = cluster
   let sharing: Promise<void> | undefined
-  /** Moves the journal to etcd, so that other machines can use it. */
-  const shareJournal = async (onProgress: ProgressCallback): Promise<void> => {
-    onProgress('starting etcd for the journal')
-    await etcd.begin()
-    // After a crash from this point on, the next start completes the move.
-    cluster.change({ journal: ownEtcd })
-    try {
-      await renewJournal()
-    } catch (thrown) {
-      // Fall back to the file journal. If the journal did move after all, reopening it as a file journal fails, and it
-      // continues in etcd.
-      cluster.change({ journal: undefined })
-      await renewJournal().catch(async () => {
-        cluster.change({ journal: ownEtcd })
-        await renewJournal()
-      })
-      if (cluster.file.journal === undefined) throw thrown
-    }
-    etcd.run()
-  }
 
   return async (request, onProgress) => {
     const requireToken = (against: Registry): void =>
@@ -76,12 +55,19 @@ export const createJoinHandler = ({ cluster, registry, etcd, renewJournal }: Joi
           'After a power failure, its nodes are rebuilt from the start of the journal, which a cluster of several machines does not retain.',
       })
     }
-    if (cluster.file.journal === undefined)
-      await (sharing ??= shareJournal(onProgress).finally(() => (sharing = undefined)))
+    const isPrimary = (named.region ?? currentEpoch(registry.now()).region) === currentEpoch(registry.now()).region
+    // With regions, a machine starts as a follower, and the primary region starts etcd by itself (regions/controller.ts).
+    if (isPrimary && cluster.file.journal === undefined && registry.now().epochs === undefined)
+      sharing ??= moveJournalToEtcd(onProgress).finally(() => (sharing = undefined))
+    await sharing
+    const { journal } = cluster.file
+    if (isPrimary && journal === undefined && registry.now().etcd === 'external')
+      throw new AllwriteError('configuration', 'to join the primary region, use a token from a machine of that region')
+    const identity = isPrimary ? undefined : await readIdentity(pathsOf(dir).journal)
     const next = await registry.change((before) => {
       // This machine's copy of the registry may have missed a removal.
       requireToken(before)
-      return admitMachine(before, asked)
+      return admitMachine(isPrimary ? before : withRegions(before, identity, journal), asked)
     })
     const entry = next.machines.find((machine) => machine.id === id)
     if (entry === undefined) throw new AllwriteError('unavailable', 'the machine was removed while it was joining')
@@ -91,8 +77,21 @@ export const createJoinHandler = ({ cluster, registry, etcd, renewJournal }: Joi
       authority: readAuthority(dir),
       secrets,
       basePort: cluster.file.basePort,
-      ...portableJournal(cluster.file.journal ?? ''),
+      ...portableJournal(isPrimary ? (journal ?? '') : ''),
       files: readUserConfigFiles(dir),
     }
+  }
+}
+
+/** Records the first epoch, unless the cluster already has regions. */
+const withRegions = (registry: Registry, identity: string | undefined, journal: string | undefined): Registry => {
+  if (registry.epochs !== undefined) return registry
+  if (identity === undefined) throw new AllwriteError('unavailable', 'this machine has not copied the journal yet')
+  return {
+    ...registry,
+    version: 2,
+    epochs: [{ ...currentEpoch(registry), identity }],
+    holders: registry.machines.map(({ machine }) => machine),
+    ...(journal !== undefined && { etcd: journal === ownEtcd ? 'own' : 'external' }),
   }
 }

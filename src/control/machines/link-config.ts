@@ -47,9 +47,12 @@ export interface LinkPlan {
   readonly port: number
   readonly machine: number
   readonly registry: Registry
+  /** The history to which this machine's nodes belong (regions/epochs.ts). */
+  readonly history: string
 }
 
-export const linkConfig = ({ dir, runtimeDir, basePort, host, port, machine, registry }: LinkPlan): LinkConfig => {
+export const linkConfig = (plan: LinkPlan): LinkConfig => {
+  const { dir, runtimeDir, basePort, host, port, machine, registry, history } = plan
   const sockets = socketsIn(runtimeDir)
   const offers: Record<string, LinkService> = {
     [serviceNames.supervisor]: { socket: sockets.machine },
@@ -64,7 +67,9 @@ export const linkConfig = ({ dir, runtimeDir, basePort, host, port, machine, reg
     tunnels.push({ at: { socket: sockets.journalOf(entry.machine) }, machine: to, name: serviceNames.journal })
   }
   for (const { node, machine: owner } of registry.members) {
-    const names = { server: `server n${node}`, clients: `clients n${node}`, verdicts: `verdicts n${node}` }
+    // After a failover, a node of the old history must be neither a donor nor the target of a client.
+    const name = history === '' ? `n${node}` : `n${node} ${history}`
+    const names = { server: `server ${name}`, clients: `clients ${name}`, verdicts: `verdicts ${name}` }
     const directory = sockets.node(node)
     const port = nodePort(basePort, node)
     const entry = registry.machines.find((other) => other.machine === owner)

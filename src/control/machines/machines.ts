@@ -5,38 +5,41 @@
  * 1. Each supervisor runs its own machine's nodes. It receives the state of the other machines' nodes
  *    (remote-machine.ts) and forwards commands to them (command-routing.ts).
  * 2. The registry lists the cluster's members. A change reaches all machines within a second or two.
- * 3. The link starts when the first join token is issued, and etcd starts when the second machine joins. Until then the
+ * 3. The link starts when the first join token is issued, and etcd starts when a second machine joins the same region. Until then the
  *    cluster behaves as a single-machine cluster.
  * 4. A removed machine does not start, and stops if it is running (revocation.ts).
  *
  * @module
  */
 import { randomUUID } from 'node:crypto'
-import { rmSync } from 'node:fs'
+import { existsSync, mkdirSync, renameSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
 import { networkInterfaces, type NetworkInterfaceInfo } from 'node:os'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import { fingerprintOf, makeAuthority } from '../../trust/certificates.ts'
 import type { Child } from '../supervisor/child.ts'
-import { ownEtcd, urlsOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
+import { ownEtcd, pathsOf, urlsOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { serveLines } from '../ipc/line-server.ts'
 import type { NodeReport } from '../supervisor/node-report.ts'
 import { listenHost, machinePorts } from '../config/options.ts'
 import { requireFreePorts } from '../config/ports.ts'
 import { socketsIn } from '../data-dir/socket-dir.ts'
-import { currentEpoch, regionNames, regionOf, type Regions } from '../regions/index.ts'
 import { createRdsStore, type RdsStore } from '../rds/store.ts'
+import type { LocalProcesses } from '../regions/controller.ts'
+import { regionNames, regionOf } from '../regions/index.ts'
+import { openRegions, type OpenRegions } from '../regions/open.ts'
 import type { MachineStatus } from '../status.ts'
 import { stopTimeoutsMs } from '../supervisor/stop-timeouts.ts'
 import { issueMachineCertificate, machineName, readAuthority } from './credentials.ts'
 import { createJoinHandler } from './join-handler.ts'
-import { createRegistryCache } from './registry-cache.ts'
+import { createRegistryCache, type RegistryCache } from './registry-cache.ts'
 import { linkConfig } from './link-config.ts'
 import { followMachine, type RemoteMachine } from './remote-machine.ts'
-import { createManagedEtcd } from './managed-etcd.ts'
+import { createManagedEtcd, type ManagedEtcd } from './managed-etcd.ts'
 import { missingQuorum } from './quorum.ts'
-import { removedMachines, withoutMachine } from './registry.ts'
+import { holdersOf, removedMachines, withoutMachine } from './registry.ts'
 import { removeMachine } from './removal.ts'
 import { isRevokedByAny, removedError } from './revocation.ts'
 import { makeToken } from './token.ts'
@@ -49,11 +52,12 @@ export interface Machines extends AsyncDisposable {
   readonly status: readonly MachineStatus[] | undefined
   /** The machine that hosts the leader of the cluster's own etcd, if there is one. */
   readonly etcdLeader: number | undefined
-  readonly regions: Regions
   /** The state of the RDS API, which all machines share. */
   readonly rds: RdsStore
   /** True if this machine has a zone and is not the only one. */
   readonly hasZone: boolean
+  readonly regions: OpenRegions
+  readonly swapRegistry: RegistryCache['swap']
   /** The nodes on other machines, in ascending order. */
   readonly nodes: readonly NodeReport[]
   /** Returns the name of the node's machine, if the cluster has several machines. */
@@ -70,7 +74,7 @@ export interface Machines extends AsyncDisposable {
    * @throws AllwriteError configuration if this machine was removed
    */
   start(): Promise<void>
-  /** Returns the etcd-related part of the journal process's configuration. */
+  /** Returns the etcd- and region-related part of the journal process's configuration. */
   journal(): object
   /** Returns the command line with which another machine joins. */
   makeToken(address: string | undefined): Promise<string>
@@ -85,6 +89,7 @@ export interface Machines extends AsyncDisposable {
 }
 
 export interface MachinesOptions {
+  readonly processes: LocalProcesses
   readonly cluster: OpenClusterDir
   readonly runtimeDir: string
   /** The listen address for clients. Unless it is the default loopback address, other machines connect to it too. */
@@ -124,9 +129,12 @@ export const openMachines = (options: MachinesOptions): Machines => {
   const others = new Map<number, RemoteMachine>()
   let guests: AsyncDisposable | undefined
 
-  const registry = createRegistryCache({
+  const registry: RegistryCache = createRegistryCache({
     ...options,
     etcdAddress: () => etcdAddress(),
+    hasEntered: () => controller.hasEntered,
+    sendSwap: async (base, next) =>
+      (await liveHolder()?.request({ command: 'registry', swap: { base, next } }))?.swapped,
     onChange: () => (registry.isRemoved ? options.onRemoved() : apply()),
   })
   const { self } = registry
@@ -135,38 +143,52 @@ export const openMachines = (options: MachinesOptions): Machines => {
   const machineOf = (node: number): number | undefined =>
     others.size === 0 ? undefined : registry.now().members.find((member) => member.node === node)?.machine
 
-  const known = () => (cluster.file.machine === undefined ? undefined : registry.now())
-  const regions: Regions = {
-    own: regionOf(cluster.file),
-    get primary() {
-      const now = known()
-      return now === undefined ? regions.own : currentEpoch(now).region
-    },
-    get rpoMs() {
-      return known()?.rpoMs
-    },
-    regionOfNode: (node) => regionOf(others.get(machineOf(node) ?? 0)?.entry ?? cluster.file),
-    status() {
-      const now = known()
-      return (now === undefined ? [regions.own] : regionNames(now)).map((name) => ({
-        name,
-        role: name === regions.primary ? 'primary' : 'secondary',
-        epoch: now === undefined ? 1 : currentEpoch(now).number,
-        position: 0,
-        lagMs: name === regions.primary ? 0 : null,
-        contactAgeMs: name === regions.own ? 0 : null,
-        receivedBytes: 0,
-        rpoBlocked: false,
-      }))
-    },
+  const liveHolder = (): RemoteMachine | undefined =>
+    holdersOf(registry.now())
+      .flatMap(({ machine }) => others.get(machine) ?? [])
+      .find(({ isLive, region }) => isLive && region?.report.journal !== undefined)
+
+  const remoteNodes = (): readonly NodeReport[] => {
+    if (others.size === 0) return []
+    return registry
+      .now()
+      .members.flatMap(({ node, machine }) => others.get(machine)?.report(node) ?? [])
+      .toSorted((one, other) => one.id - other.id)
   }
+
+  const regions: OpenRegions = openRegions({
+    ...options,
+    registry,
+    remoteNodes,
+    others: () => [...others.values()],
+    journalSocketOf: sockets.journalOf,
+    moveJournalToEtcd: () => moveJournalToEtcd(options.onProgress),
+    discardEtcd: (keep) => discardEtcd(keep),
+    onEntered: () => apply(),
+  })
+  const { controller } = regions
+  /** Returns true if this machine has a member or a claim in the etcd of the current epoch, or is to get one. */
+  const usesEtcd = (): boolean =>
+    cluster.file.journal !== undefined &&
+    controller.hasEntered &&
+    holdersOf(registry.now()).some(({ machine }) => machine === cluster.file.machine)
 
   const linkNow = (): object => {
     // A link that an earlier supervisor left running must still be adopted, so that it can be stopped.
     if (registry.isRemoved) return {}
     const { machine, host, port } = self()
     const { basePort } = cluster.file
-    return linkConfig({ dir, runtimeDir, basePort, host: listenAt(host), port, machine, registry: registry.now() })
+    const { history } = controller
+    return linkConfig({
+      dir,
+      runtimeDir,
+      basePort,
+      host: listenAt(host),
+      port,
+      machine,
+      registry: registry.now(),
+      history,
+    })
   }
   /** Binds to the advertised address if it is local. A host name or a router's address may lead to any interface. */
   const listenAt = (host: string): string => {
@@ -174,30 +196,71 @@ export const openMachines = (options: MachinesOptions): Machines => {
     return ownAddresses().some(({ address }) => address === host) ? host : '0.0.0.0'
   }
   const link = options.makeLink(linkNow)
-  const etcd = createManagedEtcd({
-    dir,
-    bin: options.etcdBin,
-    self,
-    listenAt,
-    registry: registry.now,
-    refreshRegistry: registry.refresh,
-    onPoll: () => reportQuorum(),
-    isLive: (machine) => others.get(machine)?.isLive ?? false,
-    onProgress: options.onProgress,
-  })
+  const createEtcd = (): ManagedEtcd =>
+    createManagedEtcd({
+      dir,
+      bin: options.etcdBin,
+      self,
+      listenAt,
+      registry: registry.now,
+      refreshRegistry: registry.refresh,
+      onPoll: () => reportQuorum(),
+      isLive: (machine) => others.get(machine)?.isLive ?? false,
+      onProgress: options.onProgress,
+    })
+  let etcd = createEtcd()
   const etcdAddress = (): string => {
     const { journal = '' } = cluster.file
     return journal === ownEtcd ? etcd.address() : journal
   }
 
-  const admit = createJoinHandler({ cluster, registry, etcd, renewJournal: options.renewJournal })
+  /** Moves the journal to a new etcd, so that other machines can use it. */
+  const moveJournalToEtcd = async (onProgress: ProgressCallback): Promise<void> => {
+    const { renewJournal } = options
+    const moving = etcd
+    onProgress('starting etcd for the journal')
+    await moving.begin()
+    if (moving !== etcd || controller.role !== 'holder')
+      throw new AllwriteError('cancelled', 'the primary region has changed')
+    // After a crash from this point on, the next start completes the move.
+    cluster.change({ journal: ownEtcd })
+    try {
+      await renewJournal()
+    } catch (thrown) {
+      // Fall back to the file journal. If the journal did move after all, reopening it as a file journal fails, and it
+      // continues in etcd.
+      cluster.change({ journal: undefined })
+      await renewJournal().catch(async () => {
+        cluster.change({ journal: ownEtcd })
+        await renewJournal()
+      })
+      if (cluster.file.journal === undefined) throw thrown
+    }
+    moving.run()
+  }
+
+  const discardEtcd = async (keep: boolean): Promise<void> => {
+    await etcd.kill()
+    etcd = createEtcd()
+    registry.closeEtcd()
+    toldAddress = ''
+    if (cluster.file.journal !== undefined) cluster.change({ journal: undefined })
+    const [path, { removed }] = [join(dir, 'etcd'), pathsOf(dir)]
+    if (!keep || !existsSync(path)) return rmSync(path, { recursive: true, force: true })
+    mkdirSync(removed, { recursive: true, mode: 0o700 })
+    renameSync(path, join(removed, `etcd-${new Date().toISOString().replaceAll(/[-:.]/g, '')}`))
+  }
+
+  const admit = createJoinHandler({ cluster, registry, moveJournalToEtcd })
 
   let toldAddress = ''
+  let isStarted = false
   /** Applies the current registry to the journal, the link, etcd and the list of followed machines. */
   const apply = (): void => {
-    const address = etcdAddress()
-    if (toldAddress !== '' && address !== toldAddress) options.moveJournal(address)
+    const address = usesEtcd() ? etcdAddress() : ''
+    if (toldAddress !== '' && address !== '' && address !== toldAddress) options.moveJournal(address)
     toldAddress = address
+    if (isStarted && usesEtcd() && cluster.file.journal === ownEtcd) etcd.run()
 
     link.reload()
     etcd.revokeRemoved().catch((thrown: unknown) => {
@@ -214,7 +277,17 @@ export const openMachines = (options: MachinesOptions): Machines => {
       const socketPath = sockets.supervisorOf(entry.machine)
       const { onChange } = options
       const isFar = entry.zone === undefined || entry.zone !== self().zone || regionOf(entry) !== regions.own
-      others.set(entry.machine, followMachine({ entry, socketPath, urlOf: urlsOf(cluster).node, isFar, onChange }))
+      others.set(
+        entry.machine,
+        followMachine({
+          entry,
+          socketPath,
+          urlOf: urlsOf(cluster).node,
+          isFar,
+          onChange,
+          history: () => controller.history,
+        }),
+      )
     }
     options.onMembers()
   }
@@ -274,7 +347,10 @@ export const openMachines = (options: MachinesOptions): Machines => {
     guests ??= await serveLines(sockets.join, (request, { send }) => admit(request, (progress) => send({ progress })))
     apply()
     await link.start()
-    if (cluster.file.journal === ownEtcd) etcd.run()
+    await controller.start()
+    if (registry.isRemoved) throw removedError(cluster)
+    isStarted = true
+    if (usesEtcd() && cluster.file.journal === ownEtcd) etcd.run()
     void registry.watch(closing.signal).catch(() => undefined)
     void watchRevocation(cluster.file.machine).catch(() => undefined)
   }
@@ -307,7 +383,12 @@ export const openMachines = (options: MachinesOptions): Machines => {
     link,
     regions,
     rds,
+    async swapRegistry(base, next) {
+      const mustWait = next.handover !== undefined && controller.isMovingJournal
+      return mustWait ? { isSwapped: false, registry: registry.now() } : registry.swap(base, next)
+    },
     release() {
+      void controller.stop()
       closing.abort()
       link.release()
       etcd.release()
@@ -329,11 +410,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
       return registry.isRemoved ? removedError(cluster) : undefined
     },
     get nodes() {
-      if (others.size === 0) return []
-      return registry
-        .now()
-        .members.flatMap(({ node, machine }) => others.get(machine)?.report(node) ?? [])
-        .toSorted((one, other) => one.id - other.id)
+      return remoteNodes()
     },
     locationOf(node) {
       const machine = machineOf(node)
@@ -349,14 +426,17 @@ export const openMachines = (options: MachinesOptions): Machines => {
     start,
     journal() {
       const { machine, journal } = cluster.file
-      if (journal === undefined) return {}
-      if (machine === undefined) return { etcd: journal, move: true }
-      const donors = registry
-        .now()
-        .machines.flatMap((entry) => (entry.machine === machine ? [] : [sockets.journalOf(entry.machine)]))
-      // A machine that moves its journal to etcd keeps its existing entries. The log in etcd starts after them.
+      if (machine === undefined) return journal === undefined ? {} : { etcd: journal, move: true }
+      const settings = controller.journalSettings()
       const isWitness = cluster.file.members.length === 0
-      return { etcd: etcdAddress(), machine, donors, move: journal === ownEtcd, ...(isWitness && { isWitness }) }
+      const common = { ...(isWitness && { isWitness }), ...(settings && { regions: settings }) }
+      if (journal === undefined || controller.role !== 'holder') return common
+      const donors = holdersOf(registry.now()).flatMap((entry) =>
+        entry.machine === machine ? [] : [sockets.journalOf(entry.machine)],
+      )
+      // A machine that moves its journal to etcd keeps its existing entries. The log in etcd starts after them.
+      const move = journal === ownEtcd && (settings === undefined || registry.now().etcd === undefined)
+      return { etcd: etcdAddress(), machine, donors, move, ...common }
     },
     async makeToken(address) {
       if (cluster.file.machine === undefined) await open(address)
@@ -368,20 +448,24 @@ export const openMachines = (options: MachinesOptions): Machines => {
       return `allwrite join ${host}:${port} --token ${token}`
     },
     async remove(machine, onProgress) {
+      // Only a holder can reach etcd.
+      const holder = controller.role === 'holder' ? undefined : liveHolder()
+      if (holder !== undefined && holder.entry.machine !== machine)
+        return holder.sendRequest({ command: 'remove', node: machineName(machine) }, onProgress)
       await removeMachine({
         machine,
         others: [...others.values()],
         registry: registry.now,
         change: registry.change,
-        etcdAddress: etcdAddress(),
+        etcdAddress,
         isOwnEtcd: cluster.file.journal === ownEtcd,
         journalSocket: sockets.journal,
         onProgress,
       })
     },
     async allocateNodeNumber() {
-      const { machine, journal } = cluster.file
-      if (machine === undefined || journal === undefined) return undefined
+      const { machine } = cluster.file
+      if (machine === undefined || !registry.isShared) return undefined
       let taken = 0
       await registry.change((before) => {
         taken = before.nextNode
@@ -398,9 +482,11 @@ export const openMachines = (options: MachinesOptions): Machines => {
     },
     async [Symbol.asyncDispose]() {
       closing.abort()
+      const stopping = controller.stop()
       await link.stop(stopTimeoutsMs.link)
       await etcd.stop()
       forget()
+      await stopping
       await guests?.[Symbol.asyncDispose]()
       rmSync(sockets.join, { force: true })
     },

@@ -34,7 +34,7 @@ import type { ProgressCallback } from '../ipc/control-server.ts'
 import type { MachineStatus } from '../status.ts'
 import { credentialFiles, machineName, writeRevocationList } from './credentials.ts'
 import { findBetterLeader } from './leader-placement.ts'
-import { removedMachines, type MachineEntry, type Registry } from './registry.ts'
+import { holdersOf, removedMachines, type MachineEntry, type Registry } from './registry.ts'
 
 export interface ManagedEtcdOptions {
   readonly dir: string
@@ -75,6 +75,8 @@ export interface ManagedEtcd {
    */
   run(): void
   stop(): Promise<void>
+  /** Works like `stop`, but does not wait for a transfer of leadership. */
+  kill(): Promise<void>
   /** Leaves the member running for the next supervisor. */
   release(): void
 }
@@ -90,7 +92,7 @@ const probeMsMax = 3_000
 
 export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
   const { dir, self, registry, onProgress } = options
-  const machines = () => registry().machines
+  const machines = () => holdersOf(registry())
   const closing = new AbortController()
   let member: LocalEtcdMember | undefined
   let running: Promise<unknown> | undefined
@@ -204,7 +206,7 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     const { address, members } = polled
     if (hasStarted) rejoinIfDropped(members)
     const signal = AbortSignal.any([closing.signal, AbortSignal.timeout(answerMsMax)])
-    const { machines: all } = await options.refreshRegistry(signal)
+    const all = holdersOf(await options.refreshRegistry(signal))
     const first = all.find(({ machine }) => machine === self().machine || options.isLive(machine))
     if (first?.machine !== self().machine) return
     const change = planMemberChange(
@@ -266,11 +268,21 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     }
   }
 
+  const stop = async (): Promise<void> => {
+    closing.abort()
+    await running
+    // If the start failed early, a member that an earlier supervisor left running was never adopted.
+    await (member?.stop() ?? stopEtcdMember(join(dir, 'etcd')))
+  }
+
   return {
-    stateOf: (machine) => ({
-      ...(voters && { vote: voters.has(machineName(machine)) }),
-      ...(responding && { etcd: responding.has(machine) ? 'up' : 'down' }),
-    }),
+    stateOf: (machine) =>
+      !machines().some((entry) => entry.machine === machine)
+        ? {}
+        : {
+            ...(voters && { vote: voters.has(machineName(machine)) }),
+            ...(responding && { etcd: responding.has(machine) ? 'up' : 'down' }),
+          },
     leader: () => leaderMachine,
     revokeRemoved,
     address: () => formatEtcdAddress(addressOf(machines()), (path) => path),
@@ -287,11 +299,12 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
       closing.abort()
       member?.release()
     },
-    async stop() {
+    stop,
+    async kill() {
       closing.abort()
-      await running
-      // If the start failed early, a member that an earlier supervisor left running was never adopted.
-      await (member?.stop() ?? stopEtcdMember(join(dir, 'etcd')))
+      member?.release()
+      await stopEtcdMember(join(dir, 'etcd'), 0)
+      await stop()
     },
   }
 }

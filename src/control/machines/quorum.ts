@@ -7,7 +7,8 @@ import { voterCountFor } from '../../etcd/membership-plan.ts'
 import type { MachineStatus } from '../status.ts'
 
 /** Returns why this machine has no quorum. Returns undefined if it has one, or if the etcd is external or has not been polled yet. */
-export const missingQuorum = (machines: readonly MachineStatus[]): string | undefined => {
+export const missingQuorum = (all: readonly MachineStatus[]): string | undefined => {
+  const machines = inRegionOfEtcd(all)
   if (machines.every(({ etcd }) => etcd === undefined) || machines.some(({ vote }) => vote !== undefined))
     return undefined
   const away = machines.filter(({ state }) => state !== 'up').map(({ id, address }) => `${id} (${address})`)
@@ -22,7 +23,8 @@ export const missingQuorum = (machines: readonly MachineStatus[]): string | unde
  * Returns warnings about the cluster's fault tolerance. The list is empty if the cluster has three or more machines and
  * is as fault-tolerant as they allow.
  */
-export const quorumWarnings = (machines: readonly MachineStatus[]): readonly string[] => {
+export const quorumWarnings = (all: readonly MachineStatus[]): readonly string[] => {
+  const machines = inRegionOfEtcd(all)
   const missing = missingQuorum(machines)
   if (missing !== undefined) return [missing]
   const voters = machines.filter(({ vote }) => vote === true)
@@ -47,6 +49,12 @@ export const removalWarning = (remaining: number): string | undefined =>
   voterCountFor(remaining) > 1
     ? undefined
     : `the cluster is left with one voting member. If that machine fails, commits stop. ${addThirdMachine}`
+
+/** The machines of secondary regions never vote. */
+const inRegionOfEtcd = (machines: readonly MachineStatus[]): readonly MachineStatus[] => {
+  const member = machines.find(({ vote, etcd }) => vote !== undefined || etcd !== undefined)
+  return machines.filter(({ region }) => region === member?.region)
+}
 
 const addThirdMachine = 'To tolerate the failure of any machine, join machines or witnesses until there are three.'
 

@@ -19,6 +19,7 @@ import { makeClusterDir, openClusterDir, pathsOf, type ClusterDir } from '../dat
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { readJson } from '../json.ts'
 import { lockCluster } from '../data-dir/lock.ts'
+import { deleteRegionState } from '../regions/local-state.ts'
 import { agentConfigPath } from '../supervisor/node-slot.ts'
 import { database } from '../config/options.ts'
 import { findRunningProcesses } from '../supervisor/unattended.ts'
@@ -45,7 +46,8 @@ export const recoverSingleMachine = (directory: string, onProgress: ProgressCall
     const registry = readRegistry(dir)
     const { machine, journal, members } = cluster.file
     const self = registry?.machines.find((entry) => entry.machine === machine)
-    if (registry === undefined || self === undefined || journal === undefined) {
+    const hasRegions = registry?.epochs !== undefined
+    if (registry === undefined || self === undefined || (journal === undefined && !hasRegions)) {
       throw new AllwriteError('configuration', 'cannot recover a single-machine cluster: it has no quorum to lose')
     }
     if (members.length === 0) {
@@ -61,11 +63,15 @@ export const recoverSingleMachine = (directory: string, onProgress: ProgressCall
     const last = await leaveEtcd(journalDir, {
       aside: join(removed, `journal-${stamp}`),
       members,
+      hasRegions,
       onUncleanStop: (copied) => reconcileNodes(cluster, copied, onProgress),
     })
     await issueMachineCertificate(dir, self.machine, self.host, await makeAuthority('allwrite'))
     const left = members.map((node) => ({ node, machine: self.machine }))
-    writeRegistry(dir, { ...registry, machines: [self], members: left })
+    const { nextMachine, nextNode, paused, preferZone } = registry
+    const settings = { ...(paused !== undefined && { paused }), ...(preferZone !== undefined && { preferZone }) }
+    deleteRegionState(dir)
+    writeRegistry(dir, { version: 1, machines: [self], members: left, nextMachine, nextNode, ...settings })
     if (existsSync(join(dir, 'etcd'))) renameSync(join(dir, 'etcd'), join(removed, `etcd-${stamp}`))
     cluster.change({ journal: undefined })
     await fsyncDirectory(dir)

@@ -2,19 +2,25 @@
  * This supervisor's copy of the registry. It is stored in the cluster directory, and also in etcd once the cluster has
  * one. This module polls the copy in etcd, and publishes the zone options that this machine was started with.
  *
+ * With regions, a machine that does not hold the journal sends each change to one that does, as a compare-and-swap.
+ *
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import type { OpenClusterDir } from '../data-dir/cluster-dir.ts'
+import { handoverError } from '../regions/commands.ts'
+import { currentEpoch, isNewer, isSameEpoch } from '../regions/epochs.ts'
 import { isRemoved, removedError } from './revocation.ts'
-import { openRegistry, readRegistry, writeRegistry } from './registry.ts'
+import { openRegistry, readRegistry, withoutMachine, writeRegistry } from './registry.ts'
 import type { MachineEntry, Registry, RegistryStore } from './registry.ts'
 
 /** The polling interval for the registry, in ms. */
 const pollEveryMs = 1_000
 /** The timeout for a registry change in etcd, in ms. */
 const changeWithinMsMax = 20_000
+/** The delay before a change is tried again if no holder has accepted it, in ms. */
+const retryMs = 100
 
 export interface RegistryCacheOptions {
   readonly cluster: OpenClusterDir
@@ -23,8 +29,18 @@ export interface RegistryCacheOptions {
   readonly preferZone: string | undefined
   /** Returns the address of the journal's etcd. */
   readonly etcdAddress: () => string
+  /** Returns false while this machine has not finished entering the registry's epoch. */
+  readonly hasEntered: () => boolean
+  /** Calls {@link RegistryCache.swap} on a machine that holds the journal. Returns undefined if none responds. */
+  readonly sendSwap: (base: Registry, next: Registry) => Promise<SwapResult | undefined>
   /** Called when the registry has changed. */
   readonly onChange: () => void
+}
+
+export interface SwapResult {
+  readonly isSwapped: boolean
+  /** The holder's registry after the request. */
+  readonly registry: Registry
 }
 
 export interface RegistryCache extends Disposable {
@@ -38,7 +54,7 @@ export interface RegistryCache extends Disposable {
    * @throws AllwriteError configuration if the machine was removed
    */
   readonly self: () => MachineEntry
-  /** True if the registry is in etcd, where all machines share it. */
+  /** True if other machines share the registry. */
   readonly isShared: boolean
   /** True if the registry no longer lists this machine. */
   readonly isRemoved: boolean
@@ -46,11 +62,17 @@ export interface RegistryCache extends Disposable {
   write(registry?: Registry): void
   /**
    * Changes the registry for all machines.
-   * @throws AllwriteError if the cluster has no etcd, or etcd does not respond
+   * @throws AllwriteError if etcd or the primary region does not respond, or a switchover is in progress
    */
   readonly change: (edit: (registry: Registry) => Registry) => Promise<Registry>
   /** Returns the registry as of a linearizable read. @throws AllwriteError cancelled: etcd did not respond before `signal` */
   readonly refresh: (signal: AbortSignal) => Promise<Registry>
+  /** Replaces the registry with `next` if this machine holds it and it is still at the version of `base`. */
+  readonly swap: (base: Registry, next: Registry) => Promise<SwapResult>
+  /** Stores a registry with regions that another machine has sent or that starts an epoch, unless it is outdated. */
+  readonly adopt: (next: Registry) => void
+  /** Closes the connection to an etcd that no longer holds the registry. */
+  closeEtcd(): void
   /** Polls the registry in etcd until `signal` aborts. */
   watch(signal: AbortSignal): Promise<void>
 }
@@ -60,13 +82,14 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
   const { dir } = cluster
   let registry = readRegistry(dir)
   let store: RegistryStore | undefined
+  let isClosed = false
 
   /** While the journal is still local, `cluster.json` is authoritative for this machine's nodes. */
   const now = (): Registry => {
     const { machine } = cluster.file
     if (registry === undefined || machine === undefined)
       throw new AllwriteError('internal', 'the machine registry is not initialized')
-    if (cluster.file.journal !== undefined) return registry
+    if (cluster.file.journal !== undefined || registry.epochs !== undefined) return registry
     const { members, nextNode } = cluster.file
     return { ...registry, members: members.map((node) => ({ node, machine })), nextNode }
   }
@@ -86,21 +109,30 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
     return { ...before, machines, ...(preferZone !== undefined && { preferZone }) }
   }
 
-  const isShared = (): boolean => cluster.file.machine !== undefined && cluster.file.journal !== undefined
-  /** Returns the store in etcd, or undefined if the cluster has no etcd yet. */
+  const hasRegions = (): boolean => registry?.epochs !== undefined
+  const isShared = (): boolean =>
+    cluster.file.machine !== undefined && (cluster.file.journal !== undefined || hasRegions())
+  const isHolder = (): boolean =>
+    !hasRegions() || (now().holders?.includes(self().machine) === true && options.hasEntered())
+  /** Returns the store in etcd, or undefined if this machine does not use one. */
   const shared = (): RegistryStore | undefined => {
-    if (!isShared()) return undefined
-    if (store === undefined) store = openRegistry(dir, now(), etcdAddress())
+    if (cluster.file.machine === undefined || cluster.file.journal === undefined || !isHolder()) return undefined
+    if (store === undefined) store = openRegistry(now(), etcdAddress())
     else store.useAddress(etcdAddress())
     return store
   }
 
   const hasBeenRemoved = (): boolean => isRemoved(registry, cluster.file.machine)
 
-  const adopt = ({ now: next }: RegistryStore): void => {
+  const adopt = (next: Registry): void => {
     // Removal is permanent, whatever a late response says.
-    if (next === registry || hasBeenRemoved()) return
-    registry = next
+    if (next === registry || hasBeenRemoved() || (hasRegions() && !isNewer(next, now()))) return
+    // If a failover has lost this machine's registration, another machine may have its number.
+    const { machine, id } = self()
+    const isReplaced = next.machines.some((entry) => entry.machine === machine && entry.id !== id)
+    const adopted = isReplaced ? withoutMachine(next, machine) : next
+    writeRegistry(dir, adopted)
+    registry = adopted
     options.onChange()
   }
 
@@ -108,17 +140,76 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
     const registered = shared()
     if (registered !== undefined) {
       await registered.refresh(signal)
-      adopt(registered)
+      adopt(registered.now)
     }
     return now()
   }
 
-  const change = async (edit: (registry: Registry) => Registry): Promise<Registry> => {
+  /** Wraps an edit so that it counts the revision, and never changes a sealed registry. */
+  const revising =
+    (edit: (registry: Registry) => Registry) =>
+    (before: Registry): Registry => {
+      if (before.handover !== undefined) return before
+      const next = edit(before)
+      return next.epochs === undefined || next === before ? next : { ...next, revision: (before.revision ?? 0) + 1 }
+    }
+
+  /** Applies an edit on this machine, which holds the registry. Returns undefined if the registry is sealed. */
+  const changeHere = async (edit: (registry: Registry) => Registry): Promise<Registry | undefined> => {
+    const epoch = currentEpoch(now())
+    let isApplied = false
+    const apply = revising((before) => {
+      isApplied = true
+      return edit(before)
+    })
+    const applyToNewest = (stored: Registry): Registry => {
+      // etcd lacks the changes that this machine made before it moved the journal there.
+      const before = isNewer(now(), stored) ? now() : stored
+      if (hasRegions() && epoch.identity !== '' && !isSameEpoch(currentEpoch(before), epoch))
+        throw new AllwriteError('unavailable', 'the primary region has changed')
+      isApplied = false
+      return apply(before)
+    }
     const registered = shared()
-    if (registered === undefined) throw new AllwriteError('internal', 'the cluster has no etcd')
-    const next = await registered.change(edit, AbortSignal.timeout(changeWithinMsMax))
-    adopt(registered)
-    return next
+    const next = registered
+      ? await registered.change(applyToNewest, AbortSignal.timeout(changeWithinMsMax))
+      : apply(now())
+    adopt(registered?.now ?? next)
+    return isApplied ? next : undefined
+  }
+
+  const changeThere = async (edit: (registry: Registry) => Registry): Promise<Registry | undefined> => {
+    const base = now()
+    const result = base.handover === undefined ? await options.sendSwap(base, edit(base)) : undefined
+    if (result !== undefined) adopt(result.registry)
+    return result?.isSwapped === true ? result.registry : undefined
+  }
+
+  const change = async (edit: (registry: Registry) => Registry): Promise<Registry> => {
+    for (const deadline = performance.now() + changeWithinMsMax; ; await delay(retryMs)) {
+      const next = await (isHolder() ? changeHere(edit) : changeThere(edit))
+      if (next !== undefined) return next
+      if (performance.now() < deadline && !isClosed) continue
+      if (now().handover !== undefined) throw handoverError(now())
+      throw new AllwriteError('unavailable', `the primary region "${currentEpoch(now()).region}" is not responding`, {
+        hint: 'If it is lost, run "allwrite region failover" first.',
+      })
+    }
+  }
+
+  const swap = async (base: Registry, next: Registry): Promise<SwapResult> => {
+    let isSwapped = false
+    const replace = (before: Registry): Registry => {
+      isSwapped = !isNewer(before, base) && !isNewer(base, before)
+      return isSwapped ? next : before
+    }
+    const result = isHolder() ? await changeHere(replace) : undefined
+    return { isSwapped: result !== undefined && isSwapped, registry: result ?? now() }
+  }
+
+  const closeEtcd = (): void => {
+    store?.[Symbol.dispose]()
+    store = undefined
   }
 
   let isSaid = false
@@ -137,12 +228,16 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
     get isRemoved() {
       return hasBeenRemoved()
     },
-    write(next = withWishes(now())) {
+    // With regions, only a holder may change the registry, so `watch` publishes the options.
+    write(next = hasRegions() ? now() : withWishes(now())) {
       registry = next
       writeRegistry(dir, next)
     },
     change,
     refresh,
+    swap,
+    adopt,
+    closeEtcd,
     async watch(signal) {
       while (!signal.aborted) {
         await delay(pollEveryMs, undefined, { signal })
@@ -152,6 +247,9 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
         if (isShared() && !isSaid && !signal.aborted) isSaid = await send().catch(() => false)
       }
     },
-    [Symbol.dispose]: () => store?.[Symbol.dispose](),
+    [Symbol.dispose]() {
+      isClosed = true
+      closeEtcd()
+    },
   }
 }

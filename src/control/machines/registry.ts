@@ -3,14 +3,18 @@
  * compare-and-swap so that each number is assigned only once. Each machine caches it in `DIR/machines.json`, so that
  * the machine can start while etcd is unreachable.
  *
+ * With regions, the machines that hold the journal also hold the registry: in etcd, or in that file if there is only one.
+ * The other machines receive it with the supervisors' reports (registry-cache.ts).
+ *
  * @module
  */
 import { join } from 'node:path'
 import { AllwriteError } from '../../core/errors.ts'
 import { parseEtcdAddress } from '../../journal/etcd/address.ts'
-import { prefix, transact } from '../../journal/etcd/log.ts'
+import { prefix, sealOperations, transact } from '../../journal/etcd/log.ts'
 import { Members } from '../../journal/etcd/members.ts'
 import { get, put, unchanged } from '../../journal/etcd/messages.ts'
+import { nodeDisk } from '../../journal/file/disk.ts'
 import { readJson, writeJson } from '../json.ts'
 import type { RdsState } from '../rds/state.ts'
 import type { Epoch } from '../regions/epochs.ts'
@@ -33,7 +37,8 @@ export interface MachineEntry {
 }
 
 export interface Registry {
-  readonly version: 1
+  /** 2 if the cluster has regions. An older release then rejects the file instead of starting a separate journal. */
+  readonly version: 1 | 2
   readonly machines: readonly MachineEntry[]
   readonly members: readonly { readonly node: number; readonly machine: number }[]
   /** Higher than every number assigned so far, as is `nextNode`. */
@@ -43,12 +48,23 @@ export interface Registry {
   readonly paused?: boolean
   /** The zone that should host the etcd leader and so get the lowest commit latency. */
   readonly preferZone?: string
-  /** All epochs, oldest first. The last one names the primary region. Absent until a machine joins in a second region. */
+  /** The last epoch names the primary region. Absent, as are all later fields, until a machine joins in a second region. */
   readonly epochs?: readonly Epoch[]
+  readonly revision?: number
+  /** The machines that hold the journal in this epoch. All others are followers. */
+  readonly holders?: readonly number[]
+  /** The etcd that stores the journal in this epoch. If absent, the only holder has it in its files. */
+  readonly etcd?: 'own' | 'external'
+  /** Set by a switchover: the journal is sealed, and this machine starts the next epoch. No other change may follow. */
+  readonly handover?: { readonly region: string; readonly machine: number }
   /** The RPO bound: commits wait if no secondary region has confirmed the journal for this many ms. */
   readonly rpoMs?: number
   /** The state of the RDS API. Absent until the API has changed something. */
   readonly rds?: RdsState
+  /** Set by a failover, until a secondary region follows again. */
+  readonly isRpoSuspended?: boolean
+  /** Set by a failover, until a node has disabled the subscriptions. Their slots may have passed commits that were lost. */
+  readonly mustDisableSubscriptions?: boolean
 }
 
 export interface RegistryStore extends Disposable {
@@ -73,7 +89,12 @@ export const withoutMachine = (registry: Registry, machine: number): Registry =>
   ...registry,
   machines: registry.machines.filter((entry) => entry.machine !== machine),
   members: registry.members.filter((member) => member.machine !== machine),
+  ...(registry.holders && { holders: registry.holders.filter((holder) => holder !== machine) }),
 })
+
+/** Returns the machines that hold the journal, in the order in which they became holders. */
+export const holdersOf = ({ machines, holders }: Registry): readonly MachineEntry[] =>
+  holders?.flatMap((holder) => machines.filter(({ machine }) => machine === holder)) ?? machines
 
 const key = `${prefix}machines`
 
@@ -85,27 +106,28 @@ export const readRegistry = (dir: string): Registry | undefined => {
   return fields === undefined ? undefined : checked(fields, pathOf(dir))
 }
 
-export const writeRegistry = (dir: string, registry: Registry): void => writeJson(pathOf(dir), registry)
+export const writeRegistry = (dir: string, registry: Registry): void => {
+  writeJson(pathOf(dir), registry)
+  // A seal or a new epoch must survive a power failure.
+  if (registry.epochs !== undefined) nodeDisk.syncDirectory(dir)
+}
 
 /** Checks only the version, which determines the shape, because only Allwrite writes the registry. */
 const checked = (value: object, where: string): Registry => {
   const registry: Registry = JSON.parse(JSON.stringify(value))
-  if (registry.version === 1) return registry
+  if (registry.version === 1 || registry.version === 2) return registry
   throw new AllwriteError('configuration', `${where} was written by a newer version of Allwrite`)
 }
 
 /** @param address the address of the journal's etcd */
-export const openRegistry = (dir: string, first: Registry, address: string): RegistryStore => {
+export const openRegistry = (first: Registry, address: string): RegistryStore => {
   const members = new Members(parseEtcdAddress(address))
   let now = first
   let newestRevision = 0
   const keep = (next: Registry, revision: number): void => {
     // Responses to concurrent requests can arrive out of order.
     if (revision < newestRevision) return
-    if (JSON.stringify(next) !== JSON.stringify(now)) {
-      writeRegistry(dir, next)
-      now = next
-    }
+    if (JSON.stringify(next) !== JSON.stringify(now)) now = next
     newestRevision = revision
   }
   const read = async (signal: AbortSignal): Promise<{ registry: Registry | undefined; modified: number }> => {
@@ -128,7 +150,8 @@ export const openRegistry = (dir: string, first: Registry, address: string): Reg
         const { registry, modified } = await read(signal)
         // etcd contains no registry until the second machine joins.
         const next = edit(registry ?? now)
-        const change = { when: [unchanged(key, modified)], then: [put(key, JSON.stringify(next))] }
+        const seal = sealOperations(next.handover === undefined ? [] : (next.holders ?? []))
+        const change = { when: [unchanged(key, modified)], then: [put(key, JSON.stringify(next)), ...seal] }
         const { held, revision } = await transact(members, change, signal)
         // The comparison also fails if an earlier attempt succeeded but its response was lost. `edit` then sees its own
         // result on the next read.

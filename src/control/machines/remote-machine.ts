@@ -8,9 +8,10 @@ import { connect, type Socket } from 'node:net'
 import { createInterface } from 'node:readline'
 import { AllwriteError } from '../../core/errors.ts'
 import { sendControlRequest } from '../ipc/control-client.ts'
-import type { ControlResponse, ControlRequest, ProgressCallback } from '../ipc/control-server.ts'
+import type { ControlResponse, ControlRequest, ControlSuccess, ProgressCallback } from '../ipc/control-server.ts'
 import { hungMsMax, silentMsMax } from '../ipc/messages.ts'
 import { wouldServe, type MachineDetails, type MachineReport, type NodeReport } from '../supervisor/node-report.ts'
+import { historyOf } from '../regions/epochs.ts'
 import type { NodeState, NodeStatus } from '../status.ts'
 import { machineName } from './credentials.ts'
 import type { MachineEntry } from './registry.ts'
@@ -21,8 +22,12 @@ export interface RemoteMachine extends Disposable {
   readonly isLive: boolean
   /** From the latest report, however old it is. */
   readonly details: MachineDetails | undefined
+  /** The region part of the latest report, and that report's age. */
+  readonly region: { readonly report: NonNullable<MachineReport['region']>; readonly ageMs: number } | undefined
   /** Returns the state of a node on that machine. */
   report(node: number): NodeReport
+  /** Works like {@link sendRequest}, and returns the result. */
+  request(request: ControlRequest, onProgress?: ProgressCallback): Promise<ControlSuccess>
   /**
    * Runs a command on that machine.
    * @throws AllwriteError unavailable with the machine's error text, or if it does not respond
@@ -37,6 +42,8 @@ export interface RemoteMachineOptions {
   readonly urlOf: (node: number) => string
   /** True if the machine is in a different zone from this one. */
   readonly isFar: boolean
+  /** Returns the history of this machine's nodes. The nodes of a machine with another history count as down. */
+  readonly history: () => string
   /** Called when the state of one of the machine's nodes has changed. */
   readonly onChange: () => void
 }
@@ -82,8 +89,10 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     })
   }
 
+  const isOfOtherHistory = (): boolean => historyOf(last?.report.region?.local.epochs ?? []) !== options.history()
+  const reportOf = (node: number) => (isOfOtherHistory() ? undefined : last?.report.nodes.find(({ id }) => id === node))
   const stateOf = (node: number): NodeState => {
-    const reported = last?.report.nodes.find(({ id }) => id === node)
+    const reported = reportOf(node)
     const silentMs = last === undefined ? Infinity : performance.now() - last.at
     if (reported === undefined || silentMs > hungMsMax) return 'down'
     return silentMs > silentMsMax && wouldServe(reported.state) ? 'silent' : reported.state
@@ -100,6 +109,11 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     if (performance.now() - Math.max(openedAt, last?.at ?? 0) > hungMsMax) socket?.destroy()
   }, againMs)
   open()
+  const request: RemoteMachine['request'] = async (sent, onProgress) => {
+    const result = await sendControlRequest(socketPath, sent, onProgress)
+    if (result !== undefined) return result
+    throw new AllwriteError('unavailable', `${name} at ${entry.host}:${entry.port} is not responding`)
+  }
 
   return {
     entry,
@@ -109,8 +123,11 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     get details() {
       return last?.report.details
     },
+    get region() {
+      return last?.report.region && { report: last.report.region, ageMs: performance.now() - last.at }
+    },
     report(id) {
-      const reported = last?.report.nodes.find((node) => node.id === id)
+      const reported = reportOf(id)
       const state = stateOf(id)
       const isAway = state === 'down' && reported?.state !== 'down'
       const note = isAway ? `${name} at ${entry.host}:${entry.port} is not responding` : reported?.status.note
@@ -134,10 +151,8 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
         },
       }
     },
-    async sendRequest(request, onProgress) {
-      if ((await sendControlRequest(socketPath, request, onProgress)) !== undefined) return
-      throw new AllwriteError('unavailable', `${name} at ${entry.host}:${entry.port} is not responding`)
-    },
+    request,
+    sendRequest: async (sent, onProgress) => void (await request(sent, onProgress)),
     [Symbol.dispose]: () => {
       isOver = true
       clearTimeout(again)

@@ -10,19 +10,20 @@ import { listMembers } from '../../etcd/index.ts'
 import { parseEtcdAddress } from '../../journal/etcd/address.ts'
 import { removeMachine as endAppends } from '../../journal/etcd/claim.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
+import { currentEpoch, regionOf } from '../regions/epochs.ts'
 import { fence } from '../supervisor/fence.ts'
 import { machineName } from './credentials.ts'
 import { silentMsMax } from '../ipc/messages.ts'
 import type { RemoteMachine } from './remote-machine.ts'
 import { removalWarning } from './quorum.ts'
-import { withoutMachine, type Registry } from './registry.ts'
+import { holdersOf, withoutMachine, type Registry } from './registry.ts'
 
 export interface RemovalOptions {
   readonly machine: number
   readonly others: readonly RemoteMachine[]
   readonly registry: () => Registry
   readonly change: (edit: (registry: Registry) => Registry) => Promise<Registry>
-  readonly etcdAddress: string
+  readonly etcdAddress: () => string
   /** True if the cluster's own machines run etcd. */
   readonly isOwnEtcd: boolean
   readonly journalSocket: string
@@ -54,25 +55,49 @@ export const removeMachine = async (options: RemovalOptions): Promise<void> => {
       hint: `Run "allwrite stop" on that machine first. To remove a single node from a running machine, pass the node name to "allwrite remove".`,
     })
   }
-  await change((registry) => ({
+  requireRemovable(options.registry(), machine)
+  const leaving = await change((registry) => ({
     ...registry,
     machines: registry.machines.map((entry) => (entry.machine === machine ? { ...entry, leaving: true } : entry)),
   }))
   onProgress(`fencing ${name} off from the journal`)
-  await endAppends(etcdAddress, machine)
+  // A follower has neither a claim nor a member in etcd.
+  const isHolder = holdersOf(leaving).some((entry) => entry.machine === machine)
+  if (isHolder) await endAppends(etcdAddress(), machine)
   const nodes = options.registry().members.filter((member) => member.machine === machine)
   for (const { node } of nodes) await fence(options.journalSocket, node)
-  if (options.isOwnEtcd) {
+  if (isHolder && options.isOwnEtcd) {
     onProgress(`removing the etcd member of ${name}`)
-    await memberIsGone(etcdAddress, name)
+    await memberIsGone(etcdAddress(), name)
   }
-  const { machines } = await change((registry) => withoutMachine(registry, machine))
+  const remaining = await change((registry) => withoutMachine(registry, machine))
   const list = nodes.map(({ node }) => `n${node}`).join(', ')
   onProgress(
     `removed ${name}${list === '' ? '' : ` and its nodes (${list})`}; its certificate and all existing join tokens are revoked`,
   )
-  const warning = options.isOwnEtcd ? removalWarning(machines.length) : undefined
+  const warning = isHolder && options.isOwnEtcd ? removalWarning(holdersOf(remaining).length) : undefined
   if (warning !== undefined) onProgress(`warning: ${warning}`)
+}
+
+const requireRemovable = (registry: Registry, machine: number): void => {
+  if (registry.holders?.every((holder) => holder === machine) === true) {
+    throw new AllwriteError('configuration', `cannot remove ${machineName(machine)}: it holds the journal`, {
+      hint: 'If it is lost, run "allwrite region failover" first.',
+    })
+  }
+  const { region } = currentEpoch(registry)
+  if (
+    registry.rpoMs !== undefined &&
+    registry.machines.every((one) => one.machine === machine || regionOf(one) === region)
+  ) {
+    throw new AllwriteError(
+      'configuration',
+      `cannot remove ${machineName(machine)}: the RPO bound needs a secondary region`,
+      {
+        hint: 'Run "allwrite region rpo off" first.',
+      },
+    )
+  }
 }
 
 /**

@@ -5,6 +5,7 @@
  * @module
  */
 export { currentEpoch, defaultRegion, epochsOf, regionNames, regionOf, type Epoch } from './epochs.ts'
+export type { RegionChange } from './requests.ts'
 export { lostPaths, lostRoot, type LostManifest } from './lost-directory.ts'
 
 export interface RegionStatus {
@@ -34,6 +35,8 @@ export interface Regions {
   readonly primary: string
   /** The RPO bound in ms, or undefined if there is none. */
   readonly rpoMs: number | undefined
+  /** True after a failover, until a node of the new primary region has disabled all subscriptions. */
+  readonly mustDisableSubscriptions: boolean
   /** Returns the region of a node on any machine. */
   regionOfNode(node: number): string
   /** Returns the state of all regions. A cluster without regions has one, which is the primary. */

@@ -2,9 +2,11 @@
  * The layout of `DIR/lost/<epoch>/`. A machine creates this directory if it returns after a failover and has journal
  * entries that the new primary region lacks. `<epoch>` is the number of the epoch that the machine was in.
  *
- *     lost.json       a {@link LostManifest}. It is written last: a directory without it is incomplete.
+ *     lost.json       a {@link LostManifest}.
  *     journal/        the machine's journal segments. Open them as a copy (`copiedBehind: 0`, `capBytes: Infinity`).
  *     n<i>/verdicts   the certification results of each of the machine's nodes, if the node had any
+ *
+ * The directory is assembled as `DIR/lost/partial` and then renamed.
  *
  * Allwrite never deletes these directories. The operator may delete them.
  *

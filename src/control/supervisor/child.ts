@@ -85,6 +85,12 @@ export interface Child {
   stop(withinMs: number, drainMs?: number): Promise<void>
   /** Sends SIGKILL. The process is not restarted. */
   kill(): Promise<void>
+  /**
+   * Stops the process and keeps it down until `resume`. Unlike `stop`, it does not cancel a pending `start`.
+   * @param withinMs the time after which SIGKILL follows SIGTERM. If it is 0, only SIGKILL is sent.
+   */
+  suspend(withinMs: number): Promise<void>
+  resume(): void
   /** Leaves the process running for the next supervisor to adopt. */
   release(): void
   send(message: ParentMessage): void
@@ -115,6 +121,7 @@ export function createChild(options: ChildOptions): Child {
   let wanted = false
   let isReady = false
   let isOutdated = false
+  let isSuspended = false
   let pauseMs: number = backoffMs.first
   let restart: NodeJS.Timeout | undefined
   let reopened: (() => void) | undefined
@@ -122,13 +129,13 @@ export function createChild(options: ChildOptions): Child {
 
   /** Handles an exit or a failed spawn: reports it and, if the process is still wanted, schedules a restart. */
   const onDown = (how: string, fatal: string | undefined, readyAt: number | undefined, mayPass = false) => {
-    const expected = !wanted
+    const expected = !wanted || isSuspended
     if (!expected) {
       if (readyAt !== undefined && performance.now() - readyAt > steadyAfterMs) pauseMs = backoffMs.first
       if (!mayPass) failedStart(how, fatal)
     }
     options.onEnd?.(how, expected)
-    if (wanted) {
+    if (wanted && !isSuspended) {
       restart = setTimeout(spawnOnce, pauseMs)
       pauseMs = Math.min(pauseMs * 2, backoffMs.max)
     }
@@ -167,6 +174,7 @@ export function createChild(options: ChildOptions): Child {
   }
 
   const spawnOnce = () => {
+    if (isSuspended) return
     assert(running === undefined, 'at most one process runs at a time')
     let started: Running
     try {
@@ -243,7 +251,7 @@ export function createChild(options: ChildOptions): Child {
     },
     start() {
       // An adopted process is already marked as wanted.
-      assert(!wanted || running !== undefined, 'start() is not called while a restart is pending')
+      assert(!wanted || running !== undefined || isSuspended, 'start() is not called while a restart is pending')
       if (wanted && isReady) return Promise.resolve()
       return new Promise((resolve, reject) => {
         waiter = { resolve, reject, failures: 0 }
@@ -272,6 +280,23 @@ export function createChild(options: ChildOptions): Child {
       clearTimeout(timer)
     },
     kill,
+    async suspend(withinMs) {
+      isSuspended = true
+      isReady = false
+      clearTimeout(restart)
+      const stopped = running
+      if (!stopped) return
+      if (withinMs > 0) signalProcess(stopped, 'SIGTERM')
+      const timer = setTimeout(() => signalProcess(stopped, 'SIGKILL'), withinMs)
+      await ended
+      clearTimeout(timer)
+    },
+    resume() {
+      if (!isSuspended) return
+      isSuspended = false
+      pauseMs = backoffMs.first
+      if (wanted) spawnOnce()
+    },
     release() {
       running = undefined
       giveUp()

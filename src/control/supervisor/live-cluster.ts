@@ -106,6 +106,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   }
   const staleMsOf = (position: number): number | undefined => staleness.of(position, performance.now())
   const timer = setInterval(() => {
+    regions.observe()
     observeJournalEnd()
     const isGivenUp = parts.journalWatch.isGivenUp && machines.others.length > 0
     for (const slot of own()) {
@@ -129,6 +130,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       const staleMs = word && staleMsOf(word.position)
       return hasRegions && { region: regions.regionOfNode(id), ...(staleMs !== undefined && { staleMs }) }
     }
+    const trouble = regions.trouble ?? parts.journalWatch.trouble
     return {
       state,
       dir: cluster.dir,
@@ -147,7 +149,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
         ...machines.locationOf(node.id),
         ...regionFieldsOf(node),
       })),
-      ...(parts.journalWatch.trouble !== undefined && { trouble: parts.journalWatch.trouble }),
+      ...(trouble !== undefined && { trouble }),
       ...(machines.status && { machines: machines.status }),
       ...(hasRegions && { region: regions.own, regions: regionStatus }),
       ...(regions.rpoMs !== undefined && { rpoMs: regions.rpoMs }),
@@ -286,7 +288,10 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       return consoleUrl(urls.http, options.tlsCert !== null) + webConsole.createLinkFragment()
     },
     reloadRules: async () => void (await Promise.all([hba?.reload(), rds.reload()])),
+    changeRegions: (change, onProgress) => regions.change(change, onProgress),
+    swapRegistry: (base, next) => machines.swapRegistry(base, next),
     report: () => ({
+      region: regions.controller.report(),
       details: details(),
       nodes: own().map((slot) => {
         const { id, state, draining, word = null } = slot

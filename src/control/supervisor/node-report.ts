@@ -6,6 +6,7 @@
 import type { MachineFiles } from '../../console/server/cluster.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
 import type { AgentStatus } from '../ipc/messages.ts'
+import type { RegionReport } from '../regions/protocol.ts'
 import type { ClusterStatus, NodeState, NodeStatus } from '../status.ts'
 
 export interface NodeReport {
@@ -39,6 +40,8 @@ export interface MachineReport {
   }[]
   /** Absent if the machine runs an earlier release. */
   readonly details?: MachineDetails
+  /** Absent if the cluster has no regions. */
+  readonly region?: (RegionReport & { readonly isJournalUp: boolean }) | undefined
 }
 
 /** Returns true if a node in this state accepts clients now or soon, unless something else is wrong. */

@@ -41,6 +41,8 @@ export interface NodeSlot extends NodeReport {
   restart(withinMs: number, drainMs: number, pgBin?: string): Promise<void>
   /** Immediately sends SIGKILL to the agent and its server. */
   kill(stays?: boolean): Promise<void>
+  /** Kills the agent and its server, and keeps them down until `child.resume`. */
+  suspend(): Promise<void>
   /** Starts or stops draining the node. The setting survives a restart of the agent. */
   setDraining(wanted: boolean): void
   /** Reports the node's state if it has changed since the last report. */
@@ -64,7 +66,7 @@ export interface NodeSlotOptions {
   readonly pgBin: string | null
   /** Returns the numbers of the nodes on other machines. */
   readonly elsewhere: () => readonly number[]
-  readonly regions: Pick<Regions, 'own' | 'primary' | 'regionOfNode'>
+  readonly regions: Pick<Regions, 'own' | 'primary' | 'regionOfNode' | 'mustDisableSubscriptions'>
   /** Returns true if this machine is without quorum. */
   readonly isCutOff: () => boolean
   /** Called when the node's state has changed in a way that affects routing. */
@@ -242,6 +244,10 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
       await child.kill()
       await stopLeftoverServer(paths.pgData(id), { kill: true })
     },
+    async suspend() {
+      await child.suspend(0)
+      await stopLeftoverServer(paths.pgData(id), { kill: true })
+    },
     writeConfig() {
       makeNodeDir(cluster.dir, id)
       child.writeConfig()
@@ -312,6 +318,7 @@ function agentConfig(
     machine: cluster.file.machine ?? 1,
     region: regions.own,
     primaryRegion: regions.primary,
+    mustDisableSubscriptions: regions.mustDisableSubscriptions && regions.own === regions.primary,
     nodeDir,
     pgDataDir: paths.pgData(id),
     templateDir: hasTemplate(cluster.file) ? paths.template : null,

@@ -30,7 +30,7 @@ import type { ChildMessage } from '../ipc/messages.ts'
 import { createJournalWatch } from './journal-watch.ts'
 import { createLiveCluster, type LiveCluster, type Supervisor } from './live-cluster.ts'
 import { lockCluster } from '../data-dir/lock.ts'
-import { openMachines } from '../machines/machines.ts'
+import { openMachines, type Machines } from '../machines/machines.ts'
 import { createNodeSlot, type NodeSlot } from './node-slot.ts'
 import { createOperations } from './operations.ts'
 import type { UpOptions } from '../config/options.ts'
@@ -135,7 +135,10 @@ async function startLocked(
       ...(options.journalCapBytes === undefined ? {} : { capBytes: options.journalCapBytes }),
       ...(options.journalSegmentBytes === undefined ? {} : { segmentBytes: options.journalSegmentBytes }),
     }),
-    (message) => journalWatch.handleMessage(message),
+    (message) => {
+      if (message.type === 'region') machines.regions.controller.onJournalStatus(message.status)
+      else journalWatch.handleMessage(message)
+    },
   )
   const slots = new Map<number, NodeSlot>()
   const watchers = new Set<() => void>()
@@ -165,7 +168,22 @@ async function startLocked(
     proxy.send({ type: 'configure' })
     sentRuntimeConfig = JSON.stringify(runtimeConfig())
   }
-  const machines = openMachines({
+  const machines: Machines = openMachines({
+    processes: {
+      journal,
+      nodes: () => [...slots.values()],
+      suspendNodes: async () => void (await Promise.all([...slots.values()].map((slot) => slot.suspend()))),
+      resumeNodes: () => slots.forEach(({ child }) => child.resume()),
+      async dropNode(id) {
+        await slots.get(id)?.kill()
+        const kept = cluster.removeMember(id)
+        slots.delete(id)
+        report({
+          event: 'progress',
+          text: `the failover lost the registration of n${id}; its directory is in "${kept}"`,
+        })
+      },
+    },
     cluster,
     listen: options.listen,
     runtimeDir: runtime,

@@ -1,0 +1,81 @@
+/**
+ * Assembles the region support of one supervisor.
+ *
+ * @module
+ */
+import type { ProgressCallback } from '../ipc/control-server.ts'
+import type { NodeReport } from '../supervisor/node-report.ts'
+import { changeRegions } from './commands.ts'
+import { RegionController, type ControllerOptions } from './controller.ts'
+import { currentEpoch, regionOf } from './epochs.ts'
+import type { Regions } from './index.ts'
+import { RegionMonitor, type TimedReport } from './region-status.ts'
+import type { RegionChange } from './requests.ts'
+
+export interface OpenRegions extends Regions {
+  readonly controller: RegionController
+  /** Describes a switchover or a failover for which commits are waiting. */
+  readonly trouble: string | undefined
+  /** Samples the regions' positions, from which the lags are derived. */
+  observe(): void
+  change(change: RegionChange, onProgress: ProgressCallback): Promise<void>
+}
+
+export const openRegions = (
+  options: ControllerOptions & { readonly remoteNodes: () => readonly NodeReport[] },
+): OpenRegions => {
+  const { cluster, registry, others } = options
+  const controller = new RegionController(options)
+  const monitor = new RegionMonitor()
+  const own = regionOf(cluster.file)
+  const reports = (): readonly TimedReport[] => {
+    const report = controller.report()
+    if (report === undefined) return []
+    const heard = others().flatMap(({ entry, region }) => (region ? [{ machine: entry.machine, ...region }] : []))
+    return [{ machine: cluster.file.machine ?? 1, report, ageMs: 0 }, ...heard]
+  }
+  const nodes = (): readonly NodeReport[] => [...options.processes.nodes(), ...options.remoteNodes()]
+  return {
+    controller,
+    own,
+    get primary() {
+      const { state } = controller
+      return state === undefined ? own : currentEpoch(state.registry).region
+    },
+    get rpoMs() {
+      return controller.state?.registry.rpoMs
+    },
+    get mustDisableSubscriptions() {
+      return controller.state?.registry.mustDisableSubscriptions === true
+    },
+    get trouble() {
+      const { registry: { handover } = {}, local: { promise } = {} } = controller.state ?? {}
+      if (promise !== undefined) return `commits are waiting for the failover that m${promise.machine} has started`
+      return handover && `commits are waiting for the switchover to m${handover.machine} in region "${handover.region}"`
+    },
+    regionOfNode(node) {
+      const { machines = [], members = [] } = controller.state?.registry ?? {}
+      const machine = members.find((member) => member.node === node)?.machine
+      return regionOf(machines.find((entry) => entry.machine === machine) ?? cluster.file)
+    },
+    observe: () => monitor.observe(reports(), performance.now()),
+    status() {
+      const [first, ...rest] = reports()
+      if (first !== undefined) return monitor.status([first, ...rest], performance.now())
+      return [
+        {
+          name: own,
+          role: 'primary',
+          epoch: 1,
+          position: 0,
+          lagMs: 0,
+          contactAgeMs: 0,
+          receivedBytes: 0,
+          rpoBlocked: false,
+        },
+      ]
+    },
+    change: (change, onProgress) =>
+      changeRegions({ cluster, registry, controller, monitor, reports, others, nodes }, change, onProgress),
+  }
+}
