@@ -264,6 +264,25 @@ test('machines: machines join, one is removed, and the last survivor is recovere
   await up.end()
 })
 
+test('regions: a machine joins in a second region', options, async () => {
+  const fresh = { ALLWRITE_DATA: 'regions' }
+  const first = await begin('allwrite up --region us --listen 0.0.0.0', isUp, { ...fresh, ALLWRITE_NODES: '1' })
+  const [token = ''] = /aw1\.\S+/.exec(await type('allwrite token --address db1.example.com', fresh)) ?? []
+  own.set('aw1.…', token)
+  const second = await others[0]?.begin(
+    'allwrite join db1.example.com:15441 --token aw1.… --region eu --listen 0.0.0.0',
+    isUp,
+    fresh,
+  )
+  const { machines } = JSON.parse(await type('allwrite status --json', fresh))
+  assert.deepEqual(
+    machines.map(({ region }: { region: string }) => region),
+    ['us', 'eu'],
+  )
+  await second?.end()
+  await first.end()
+})
+
 test('install, security: custom PostgreSQL binaries, node counts and certificates work', options, async () => {
   own.set('/var/lib/allwrite', join(root, 'db1', 'three'))
   const three = await begin('allwrite up --data /var/lib/allwrite --nodes 3 --base-port 15432', isUp)
