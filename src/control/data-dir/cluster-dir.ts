@@ -37,6 +37,7 @@ import {
   portMax,
 } from '../config/options.ts'
 import { encodePassword } from '../config/url-password.ts'
+import { readRegistry } from '../machines/registry.ts'
 import { defaultRegion, regionOf } from '../regions/epochs.ts'
 
 export interface ClusterFile {
@@ -181,10 +182,14 @@ export function openClusterDir(dir: string, requested: RequestedSettings): OpenC
   const paths = pathsOf(dir)
   const stored = readClusterFile(dir)
   const first = nodeNumbers(requested.nodes ?? defaults.nodes)
-  if (stored?.journal === ownEtcd && requested.journal !== undefined) {
+  // After a switchover or a failover, a service file may still name the external etcd that held the journal before.
+  const registry = stored?.machine === undefined ? undefined : readRegistry(dir)
+  const isExternal = stored?.journal !== undefined && stored.journal !== ownEtcd
+  const external = registry?.epochs === undefined || isExternal ? requested.journal : undefined
+  if (stored?.journal === ownEtcd && external !== undefined) {
     throw new AllwriteError('configuration', 'cannot use --journal with a cluster that runs its own etcd')
   }
-  const journal = requested.journal ?? stored?.journal
+  const journal = external ?? stored?.journal
   const machine = stored?.machine
   const region = requested.region ?? stored?.region
   if (machine !== undefined && (region ?? defaultRegion) !== regionOf(stored)) {
