@@ -54,9 +54,9 @@ test(
   async () => {
     const writes = write()
     await waitForWrites(writes)
-  // On a busy host, a writer's first login can time out.
-  const loginErrors = describeErrors(writes)
-  for (const at of [ap!, us2!]) {
+    // On a busy host, a writer's first login can time out.
+    const loginErrors = describeErrors(writes)
+    for (const at of [ap!, us2!]) {
       await waitForWrites(writes)
       await at.cluster.command(['region', 'switchover', 'eu'])
       await waitForWrites(writes)

@@ -127,6 +127,8 @@ test(
       1,
     ))
     await waitForWrites(writes)
+    // On a busy host, a writer's first login can time out.
+    const loginErrors = describeErrors(writes)
     const began = performance.now()
     for (let round = 0; round < 10; round++) {
       const [, target] = roles()

@@ -26,7 +26,7 @@ export interface LineClient {
 export type LineHandler = (request: Fields, client: LineClient) => Promise<object>
 
 /** The maximum size of a request. The longest valid request contains two copies of the registry. */
-const requestBytesMax = 256 * 1024
+const requestBytesMax = 1024 * 1024
 /** If a client has this many unread bytes, the server drops intermediate lines instead of waiting. */
 const unreadBytesMax = 1024 * 1024
 

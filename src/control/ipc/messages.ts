@@ -131,7 +131,14 @@ export interface ConfigureMessage {
 
 /** Supervisor → child. */
 export type ParentMessage =
-  StopMessage | DrainMessage | EtcdMessage | ReopenMessage | ReconfigureMessage | CutOffMessage | LeaveMessage | ConfigureMessage
+  | StopMessage
+  | DrainMessage
+  | EtcdMessage
+  | ReopenMessage
+  | ReconfigureMessage
+  | CutOffMessage
+  | LeaveMessage
+  | ConfigureMessage
 
 export const statusEveryMs = 250
 

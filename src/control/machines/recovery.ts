@@ -24,7 +24,7 @@ import { agentConfigPath } from '../supervisor/node-slot.ts'
 import { database } from '../config/options.ts'
 import { findRunningProcesses } from '../supervisor/unattended.ts'
 import { issueMachineCertificate, machineName } from './credentials.ts'
-import { readRegistry, writeRegistry } from './registry.ts'
+import { readRegistry, withoutRegions, writeRegistry } from './registry.ts'
 
 /**
  * Returns the last position in this machine's copy of the journal.
@@ -68,10 +68,8 @@ export const recoverSingleMachine = (directory: string, onProgress: ProgressCall
     })
     await issueMachineCertificate(dir, self.machine, self.host, await makeAuthority('allwrite'))
     const left = members.map((node) => ({ node, machine: self.machine }))
-    const { nextMachine, nextNode, paused, preferZone } = registry
-    const settings = { ...(paused !== undefined && { paused }), ...(preferZone !== undefined && { preferZone }) }
     deleteRegionState(dir)
-    writeRegistry(dir, { version: 1, machines: [self], members: left, nextMachine, nextNode, ...settings })
+    writeRegistry(dir, { ...withoutRegions(registry), machines: [self], members: left })
     if (existsSync(join(dir, 'etcd'))) renameSync(join(dir, 'etcd'), join(removed, `etcd-${stamp}`))
     cluster.change({ journal: undefined })
     await fsyncDirectory(dir)

@@ -48,6 +48,8 @@ export interface Registry {
   readonly paused?: boolean
   /** The zone that should host the etcd leader and so get the lowest commit latency. */
   readonly preferZone?: string
+  /** The state of the RDS API. Absent until the API has changed something. */
+  readonly rds?: RdsState
   /** The last epoch names the primary region. Absent, as are all later fields, until a machine joins in a second region. */
   readonly epochs?: readonly Epoch[]
   readonly revision?: number
@@ -59,8 +61,6 @@ export interface Registry {
   readonly handover?: { readonly region: string; readonly machine: number }
   /** The RPO bound: commits wait if no secondary region has confirmed the journal for this many ms. */
   readonly rpoMs?: number
-  /** The state of the RDS API. Absent until the API has changed something. */
-  readonly rds?: RdsState
   /** Set by a failover, until a secondary region follows again. */
   readonly isRpoSuspended?: boolean
   /** Set by a failover, until a node has disabled the subscriptions. Their slots may have passed commits that were lost. */
@@ -91,6 +91,20 @@ export const withoutMachine = (registry: Registry, machine: number): Registry =>
   members: registry.members.filter((member) => member.machine !== machine),
   ...(registry.holders && { holders: registry.holders.filter((holder) => holder !== machine) }),
 })
+
+/** Returns the registry without the fields that only a cluster with regions has. */
+export const withoutRegions = (registry: Registry): Registry => {
+  const {
+    epochs: _epochs,
+    revision: _revision,
+    holders: _holders,
+    etcd: _etcd,
+    handover: _handover,
+    ...rest
+  } = registry
+  const { rpoMs: _rpoMs, isRpoSuspended: _isSuspended, mustDisableSubscriptions: _mustDisable, ...common } = rest
+  return { ...common, version: 1 }
+}
 
 /** Returns the machines that hold the journal, in the order in which they became holders. */
 export const holdersOf = ({ machines, holders }: Registry): readonly MachineEntry[] =>

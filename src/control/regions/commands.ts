@@ -18,6 +18,7 @@ import type { RemoteMachine } from '../machines/remote-machine.ts'
 import type { NodeReport } from '../supervisor/node-report.ts'
 import { stepEveryMs, type RegionController } from './controller.ts'
 import { currentEpoch, isFailover, regionNames, regionOf } from './epochs.ts'
+import { handoverError } from './handover-error.ts'
 import { hasEntered, roleOf } from './protocol.ts'
 import type { RegionMonitor, TimedReport } from './region-status.ts'
 import type { RegionChange } from './requests.ts'
@@ -123,7 +124,10 @@ const hasMoved = (context: CommandContext, region: string): boolean => {
 const setRpo = async ({ registry }: CommandContext, ms: number | null, onProgress: ProgressCallback): Promise<void> => {
   if (ms !== null && ms < rpoMsMin)
     throw new AllwriteError('configuration', `the RPO bound must be at least ${rpoMsMin / 1000} s`)
-  await registry.change(({ rpoMs: _, isRpoSuspended: __, ...rest }) => ({ ...rest, ...(ms !== null && { rpoMs: ms }) }))
+  await registry.change(({ rpoMs: _rpoMs, isRpoSuspended: _isSuspended, ...rest }) => ({
+    ...rest,
+    ...(ms !== null && { rpoMs: ms }),
+  }))
   onProgress(
     ms === null
       ? 'the RPO bound is off'
@@ -189,18 +193,6 @@ const switchOver = async (context: CommandContext, region: string, onProgress: P
     throw handoverError(registry.now())
   const epoch = currentEpoch(registry.now())
   onProgress(`region "${region}" is ${isIdle ? 'already ' : ''}the primary region (epoch ${epoch.number})`)
-}
-
-/** Returns the error for a switchover that has not finished. */
-export const handoverError = (registry: Registry): AllwriteError => {
-  const { region: primary, machine } = currentEpoch(registry)
-  const { handover } = registry
-  if (handover === undefined)
-    return new AllwriteError('unavailable', `m${machine} has taken over the journal, but is not available yet`)
-  return new AllwriteError('unavailable', `the switchover to region "${handover.region}" has not finished`, {
-    detail: `Commits wait until m${handover.machine} has the end of the sealed journal.`,
-    hint: `The switchover finishes when both regions are up. If m${handover.machine} is lost, run "allwrite region failover ${primary} --allow-data-loss".`,
-  })
 }
 
 const failOver = async (

@@ -359,9 +359,10 @@ export class RegionController {
       })
       return
     }
-    if (isRpoSuspended === true && own.journal.isReplicated) await change(({ isRpoSuspended: _, ...rest }) => rest)
+    if (isRpoSuspended === true && own.journal.isReplicated)
+      await change(({ isRpoSuspended: _isSuspended, ...rest }) => rest)
     else if (mustDisableSubscriptions === true && processes.nodes().some(({ state }) => state === 'serving'))
-      await change(({ mustDisableSubscriptions: _, ...rest }) => rest)
+      await change(({ mustDisableSubscriptions: _mustDisable, ...rest }) => rest)
     else if (etcd === undefined) {
       const hasSecondMachine = others().some(({ entry, isLive }) => isLive && regionOf(entry) === region)
       if (!hasSecondMachine && cluster.file.journal === undefined) return

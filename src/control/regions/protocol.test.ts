@@ -137,6 +137,9 @@ const simulate = (random: Random, hasFailovers: boolean, seen: Set<string>): voi
     if (mayCopy && from.process && from.identity === one.identity && connected(one.machine, from.machine))
       one.entries.push(...from.entries.slice(one.entries.length, one.entries.length + 3))
   }
+  const append = (one: Machine): void => {
+    if (one.process?.role === 'holder') one.entries.push(++written)
+  }
   const hear = (one: Machine, from: Machine): void => {
     if (one !== from && connected(one.machine, from.machine)) one.supervisor.heard.set(from.machine, reportOf(from))
   }
@@ -168,7 +171,7 @@ const simulate = (random: Random, hasFailovers: boolean, seen: Set<string>): voi
     else if (action < 125) configure(one)
     else if (action < 145) sendStatus(one)
     else if (action < 180) copy(one, other)
-    else if (action < 196) one.process?.role === 'holder' && one.entries.push(++written)
+    else if (action < 196) append(one)
     else if (action < 199) command(one, other)
     else isolated = new Set(machines.flatMap(({ machine }) => (random.chance(0.25) ? machine : [])))
     if (tick % 50 === 0) assertOneHistoryPerIdentity()

@@ -102,7 +102,8 @@ export const roleOf = (machine: number, state: Pick<RegionReport, 'registry' | '
 /** Returns the end of the sealed journal, if this machine held it and has all of it. */
 const sealedAt = ({ machine, report }: Peer): number | undefined => {
   const { registry, journal } = report
-  if (registry.handover === undefined || registry.holders?.includes(machine) !== true || !hasEntered(report)) return
+  if (registry.handover === undefined || registry.holders?.includes(machine) !== true || !hasEntered(report))
+    return undefined
   return registry.etcd === undefined || journal?.isSealed === true ? journal?.position : undefined
 }
 
