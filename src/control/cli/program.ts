@@ -23,6 +23,7 @@ import { addPause } from './commands/pause.ts'
 import { addProxy } from './commands/proxy.ts'
 import { addPsql } from './commands/psql.ts'
 import { addRegionChanges } from './region-changes.ts'
+import { addRegionLost } from './region-lost.ts'
 import { addRecover } from './commands/recover.ts'
 import { addReload } from './commands/reload.ts'
 import { addRemove } from './commands/remove.ts'
@@ -70,7 +71,9 @@ export async function runCli(argv: readonly string[], programs: Programs, versio
   addStart(program)
   addAdd(program)
   addRecover(program)
-  addRegionChanges(program.command('region').description('manage regions'))
+  const region = program.command('region').description('manage regions')
+  addRegionChanges(region)
+  addRegionLost(region)
   addReload(program)
   addRemove(program)
   addRestart(program)

@@ -1,0 +1,178 @@
+/**
+ * Reads the transactions that a regional failover lost, from the journal that the old region set aside.
+ *
+ * The journal alone does not say which records committed. The results come from a node's certification log, and are
+ * computed again from the log's last record on, because the node may not have read the journal to its end.
+ *
+ * @module
+ */
+import { copyFileSync, existsSync, mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { decodeEntry } from '../../core/entry.ts'
+import { AllwriteError } from '../../core/errors.ts'
+import { position as toPosition, type DatabaseId, type Position } from '../../core/ids.ts'
+import type { Statement } from '../../core/writeset.ts'
+import type { Journal } from '../../journal/contract.ts'
+import { seedCertifier } from '../../node/order/certification-loop.ts'
+import { readChunksOf } from '../../node/order/chunk-tracker.ts'
+import { readCommittedChanges, type HistoryReader, type Transaction } from '../../node/order/committed-changes.ts'
+import { openCertificationLog, type StoredResults } from '../../node/recovery/certification-log.ts'
+import type { Relation, Value } from '../../wire/pgoutput/messages.ts'
+
+/** Column values in text form. A column that the journal does not have is absent. */
+export type Row = Readonly<Record<string, string | null>>
+
+export interface TableName {
+  readonly schema: string
+  readonly table: string
+}
+
+/** `key` identifies the row before the change. If `wholeRow` is set, the table has no key and other rows may be equal. */
+export type LostChange =
+  | ({ readonly kind: 'insert'; readonly new: Row } & TableName)
+  | ({
+      readonly kind: 'update'
+      readonly key: Row
+      readonly wholeRow: boolean
+      readonly old?: Row
+      readonly new: Row
+    } & TableName)
+  | ({ readonly kind: 'delete'; readonly key: Row; readonly wholeRow: boolean; readonly old?: Row } & TableName)
+  | ({ readonly kind: 'truncate' } & TableName)
+  | ({ readonly kind: 'statement'; readonly transactional: boolean } & Statement)
+  | { readonly kind: 'large object'; readonly action: 'insert' | 'update' | 'delete' }
+
+/** Receives the changes in commit order. Transactions that changed only Allwrite's own tables are skipped. */
+export interface LostVisitor {
+  begin(transaction: Transaction, database: DatabaseId): void
+  change(change: LostChange): void
+  end(): void
+}
+
+export interface LostSource {
+  readonly journal: Pick<Journal, 'read' | 'tail'>
+  /** The paths of the nodes' certification logs. They are not modified. */
+  readonly certificationLogs: readonly string[]
+  /** The last position that the cluster kept. */
+  readonly after: number
+}
+
+const lastLogged = ({ aborted, fences }: StoredResults): number =>
+  [...aborted.keys(), ...[...fences.values()].flat().map(({ position }) => position)].reduce(
+    (a, b) => Math.max(a, b),
+    0,
+  )
+
+const loadResults = (path: string): StoredResults => {
+  const dir = mkdtempSync(join(tmpdir(), 'allwrite-lost-'))
+  try {
+    copyFileSync(path, join(dir, 'log'))
+    const log = openCertificationLog(join(dir, 'log'), () => toPosition(0))
+    log.close()
+    return log.remembered
+  } finally {
+    rmSync(dir, { recursive: true, force: true })
+  }
+}
+
+/** Returns the indexes of the aborted records, by position. */
+const findAborted = async ({ journal, certificationLogs }: LostSource): Promise<StoredResults['aborted']> => {
+  const { first, last } = await journal.tail()
+  const logs = certificationLogs.filter((path) => existsSync(path)).map(loadResults)
+  const [stored] = logs.toSorted((one, other) => lastLogged(other) - lastLogged(one))
+  if (stored === undefined && first > 1) {
+    throw new AllwriteError('configuration', 'this machine has no certification results for the lost entries', {
+      hint: 'Run the command on a machine of the same region that had a node.',
+    })
+  }
+  const remembered = stored ?? { aborted: new Map(), fences: new Map() }
+  const aborted = new Map(remembered.aborted)
+  const applied = toPosition(Math.max(0, Math.min(last, lastLogged(remembered) - 1)))
+  const certifier = seedCertifier({ applied, first, verdicts: { remembered } })
+  for await (const batch of journal.read(toPosition(certifier.position + 1), { to: last })) {
+    for (const { id, position, payload } of batch) {
+      const entry = decodeEntry(id, payload)
+      const needsTrimmed = entry.kind === 'group' && entry.records.some(({ early }) => early < first - 1)
+      if (position <= applied || needsTrimmed) certifier.restore(position, entry, aborted.get(position) ?? [])
+      else {
+        const indexes = certifier.certify(position, entry).flatMap(({ kind }, index) => (kind === 'abort' ? index : []))
+        if (indexes.length > 0) aborted.set(position, indexes)
+      }
+    }
+  }
+  return aborted
+}
+
+const rowOf = ({ columns }: Relation, values: readonly Value[], onlyKey = false): Row =>
+  Object.fromEntries(
+    columns.flatMap(({ name, key }, index) => {
+      const value = values[index]
+      return value === undefined || (onlyKey && !key) ? [] : [[name, value && Buffer.from(value).toString()]]
+    }),
+  )
+
+const nameOf = ({ schema, name }: Relation): TableName => ({ schema, table: name })
+
+/** The tables whose rows start a command that cannot run in a transaction. */
+const commandTables: ReadonlySet<string> = new Set(['concurrent', 'database_command'])
+
+/** @throws AllwriteError configuration if the results of the records are unknown; the journal's errors */
+export const readLostTransactions = async (source: LostSource, visitor: LostVisitor): Promise<void> => {
+  const { journal, after } = source
+  const { first, last } = await journal.tail()
+  const aborted = await findAborted(source)
+  const { signal } = new AbortController()
+  const reader: HistoryReader = {
+    journal,
+    database: 'all',
+    signal,
+    order: {
+      abortedAt: (position: Position) => aborted.get(position) ?? [],
+      readChunksOf: (origin, changes) =>
+        readChunksOf(journal, origin, changes, ({ id, payload }) => decodeEntry(id, payload.slice()), signal),
+    },
+  }
+  let database: DatabaseId
+  let isOpen = false
+  const end = (): void => {
+    if (isOpen) visitor.end()
+    isOpen = false
+  }
+  const report = (transaction: Transaction, change: LostChange): void => {
+    if (!isOpen) visitor.begin(transaction, database)
+    isOpen = true
+    visitor.change(change)
+  }
+  await readCommittedChanges(reader, toPosition(Math.max(after, first - 1)), last, {
+    wants: () => true,
+    wantsOwn: ({ name }) => commandTables.has(name),
+    record(id) {
+      end()
+      database = id
+    },
+    change(transaction, relation, change, identity) {
+      if (relation.schema === 'allwrite') {
+        const { statement, role, settings } = change.kind === 'insert' ? rowOf(relation, change.new) : ({} as Row)
+        if (statement == null || statement === '') return
+        const command = { text: statement, role: role ?? '', settings: JSON.parse(settings ?? '{}') }
+        return report(transaction, { kind: 'statement', transactional: false, ...command })
+      }
+      const table = nameOf(relation)
+      if (change.kind === 'insert')
+        return report(transaction, { kind: 'insert', ...table, new: rowOf(relation, change.new) })
+      const before = {
+        key: rowOf(relation, identity ?? (change.kind === 'update' ? change.new : []), true),
+        wholeRow: relation.identity === 'f',
+        ...(change.old !== null && { old: rowOf(relation, change.old) }),
+      }
+      if (change.kind === 'delete') return report(transaction, { kind: 'delete', ...table, ...before })
+      report(transaction, { kind: 'update', ...table, ...before, new: rowOf(relation, change.new) })
+    },
+    truncate: (transaction, relation) => report(transaction, { kind: 'truncate', ...nameOf(relation) }),
+    statement: (transaction, { text, role, settings }) =>
+      report(transaction, { kind: 'statement', transactional: true, text, role, settings }),
+    largeObject: (transaction, action) => report(transaction, { kind: 'large object', action }),
+  })
+  end()
+}
