@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { goTo, needsBrowser, startBrowser } from '#testing/browser.ts'
-import { serveSyntheticConsole } from './console-synthetic.ts'
+import { largeCluster, serveSyntheticConsole } from './console-synthetic.ts'
 
 /** Above this, a page that is redrawn every second becomes sluggish. */
 const elementsMax = 2_000
@@ -81,3 +81,27 @@ test(
     assert.equal(await page.getByRole('alert').count(), 0)
   },
 )
+
+test('the topology groups machines by region, and shows the role and lag of each', { skip: needsBrowser }, async () => {
+  await using server = await serveSyntheticConsole()
+  const cluster = largeCluster()
+  const secondary = { role: 'secondary', rpoBlocked: false } as const
+  const overview = {
+    ...cluster,
+    machines: cluster.machines.map((machine, at) => ({ ...machine, region: ['us', 'us', 'us', 'eu', 'asia'][at]! })),
+    regions: [
+      { name: 'us', role: 'primary', lagMs: 0, contactAgeMs: 0, rpoBlocked: false },
+      { ...secondary, name: 'eu', lagMs: 120, contactAgeMs: 200 },
+      { ...secondary, name: 'asia', lagMs: 45_000, contactAgeMs: 45_000 },
+    ] as const,
+  }
+  server.responses.overview = () => overview
+  await using browser = await startBrowser()
+  await using tab = await browser.open(server.url, { viewport: { width: 390, height: 900 } })
+  for (const [name, text, machine] of [['us', 'primary', 'm3'], ['eu', 'lag 120', 'm4'], ['asia', 'no contact for 45', 'm5']] as const) {
+    const region = tab.page.getByRole('region', { name: `Region ${name}` })
+    await region.getByRole('heading', { name: text }).waitFor()
+    await region.getByText(machine).first().waitFor()
+  }
+  assert.equal(await tab.page.evaluate('document.documentElement.scrollWidth'), 390)
+})

@@ -33,7 +33,7 @@ export const startTwoRegions = async (
   const [one, two] = bed.hosts
   assert(one && two)
   const optionsOf = (region: string): string[] => ['--base-port', String(basePort), '--region', region, ...args]
-  const delay = await addNetworkLatency(bed, 0, [basePort + 9], (from, to) => from === two || to === two)
+  const delay = await addNetworkLatency(bed, 0, [basePort + 9], (from, to) => from === one || to === one)
   const us = await startMachine(one, 1, undefined, optionsOf('us'))
   const eu = await startMachine(two, 2, us, optionsOf('eu'))
   await withClient(us.cluster.url, (client) => client.query(loadTableWithoutKey))
