@@ -95,12 +95,19 @@ const visibilityMs = async (writer, reader) => {
   return timed(() => until('the commit is visible', isVisible, { everyMs: 5, msMax: 180_000 }))
 }
 const withProbe = (use) =>
-  withClient(us.cluster.url, (writer) => withClient(readerUrlOf(eu), (reader) => use(() => visibilityMs(writer, reader))))
+  withClient(us.cluster.url, (writer) =>
+    withClient(readerUrlOf(eu), (reader) => use(() => visibilityMs(writer, reader))),
+  )
 const caughtUp = () => withProbe((probe) => probe())
 
 const parts = {
   async primary() {
-    const one = await startCluster({ host: bed.hosts[3], nodes: 2, fsync: true, args: ['--endpoint', 'first=cluster@15500:n1'] })
+    const one = await startCluster({
+      host: bed.hosts[3],
+      nodes: 2,
+      fsync: true,
+      args: ['--endpoint', 'first=cluster@15500:n1'],
+    })
     try {
       const baseline = Object.assign(new URL(one.url), { port: '15500' }).href
       await query(baseline, loadTableWithoutKey)
@@ -117,7 +124,12 @@ const parts = {
       topRate = two.rate
       const [slower, share] = [two.p50 / near.p50, two.rate / near.rate]
       report('primary latency', `${ms(two.p50)} against ${ms(near.p50)}, ${times(slower)}`, '≤ 1.1×', slower <= 1.1)
-      report('primary rate', `${two.rate.toFixed(0)}/s against ${near.rate.toFixed(0)}/s, ${times(share)}`, '≥ 0.9×', share >= 0.9)
+      report(
+        'primary rate',
+        `${two.rate.toFixed(0)}/s against ${near.rate.toFixed(0)}/s, ${times(share)}`,
+        '≥ 0.9×',
+        share >= 0.9,
+      )
     } finally {
       await one[Symbol.asyncDispose]()
     }
@@ -138,7 +150,12 @@ const parts = {
       delay.set(r / 2)
       const far = (await measure(eu.cluster.url, statements, clients)).p50
       const added = (far - near) / r
-      report(`secondary ${name}`, `${ms(far)} against ${ms(near)}, + ${added.toFixed(2)} r`, `≤ + ${target} r`, added <= target)
+      report(
+        `secondary ${name}`,
+        `${ms(far)} against ${ms(near)}, + ${added.toFixed(2)} r`,
+        `≤ + ${target} r`,
+        added <= target,
+      )
     }
   },
 
@@ -151,11 +168,19 @@ const parts = {
     )
     const sorted = taken.toSorted((one, other) => one - other)
     const [p50, p99] = [0.5, 0.99].map((share) => percentile(sorted, share))
-    report('visibility', `p50 ${ms(p50)}, p99 ${ms(p99)} of ${taken.length}`, '150 ms, 1000 ms', p50 <= 150 && p99 <= 1000)
+    report(
+      'visibility',
+      `p50 ${ms(p50)}, p99 ${ms(p99)} of ${taken.length}`,
+      '150 ms, 1000 ms',
+      p50 <= 150 && p99 <= 1000,
+    )
   },
 
   async cut() {
-    const locking = { TRUNCATE: ['truncate emptied'], 'FOR UPDATE': ['begin', 'select from locked for update', 'commit'] }
+    const locking = {
+      TRUNCATE: ['truncate emptied'],
+      'FOR UPDATE': ['begin', 'select from locked for update', 'commit'],
+    }
     const measureLocks = async () => {
       const results = []
       for (const statements of Object.values(locking)) results.push((await measure(us.cluster.url, statements)).p50)
@@ -164,7 +189,12 @@ const parts = {
     const healthy = await measureLocks()
     const compareLocks = async (condition) => {
       for (const [at, p50] of (await measureLocks()).entries())
-        report(`${Object.keys(locking)[at]} while the secondary ${condition}`, `${ms(p50)} against ${ms(healthy[at])}`, '≤ 1.2×', p50 <= 1.2 * healthy[at])
+        report(
+          `${Object.keys(locking)[at]} while the secondary ${condition}`,
+          `${ms(p50)} against ${ms(healthy[at])}`,
+          '≤ 1.2×',
+          p50 <= 1.2 * healthy[at],
+        )
     }
     await caughtUp()
     await withClient(eu.nodeUrl, async (reader) => {
@@ -200,19 +230,29 @@ const parts = {
   async switchover() {
     await query(us.cluster.url, 'truncate load')
     await caughtUp()
-    const load = startLoad([us, eu].flatMap(({ cluster }) => [cluster.url, cluster.pinnedUrl]), 1)
+    const load = startLoad(
+      [us, eu].flatMap(({ cluster }) => [cluster.url, cluster.pinnedUrl]),
+      1,
+    )
     const pauses = []
     for (let count = 0; count < 2 * Math.ceil(Number(options.switchovers) / 2); count++) {
       const from = performance.now()
       await us.cluster.command(['region', 'switchover', count % 2 === 0 ? 'eu' : 'us'])
       const doneMs = performance.now()
-      await until('all endpoints write', () => [1, 2, 3, 4].every((url) => load.acknowledged.findLast(({ node }) => node === url)?.at > doneMs + 500))
+      await until('all endpoints write', () =>
+        [1, 2, 3, 4].every((url) => load.acknowledged.findLast(({ node }) => node === url)?.at > doneMs + 500),
+      )
       pauses.push(Math.max(...[1, 2, 3, 4].map((url) => longestGap(load, [url], from, performance.now()))))
     }
     await load.stop()
     await assertWrittenExactlyOnce([us, eu], load)
     const longest = Math.max(...pauses)
-    report(`pause at any endpoint in ${pauses.length} switchovers`, `median ${ms(median(pauses))}, longest ${ms(longest)}`, '≤ 5 s', longest <= 5_000)
+    report(
+      `pause at any endpoint in ${pauses.length} switchovers`,
+      `median ${ms(median(pauses))}, longest ${ms(longest)}`,
+      '≤ 5 s',
+      longest <= 5_000,
+    )
     report('errors during switchovers', describeErrors(load), 'none', load.errors.size === 0)
   },
 
@@ -236,7 +276,10 @@ const parts = {
     const spanMs = (lostAt.at(-1) ?? 0) - (lostAt[0] ?? 0)
     report(`span of the ${lost.size} lost commits with an RPO bound of 5 s`, ms(spanMs), '≤ 6 s', spanMs <= 6_000)
     await eu.cluster.command(['region', 'rpo', 'off'])
-    await until('the old primary is back', () => us.cluster.command(['region', 'switchover', 'us']), { msMax: 180_000, everyMs: 2_000 })
+    await until('the old primary is back', () => us.cluster.command(['region', 'switchover', 'us']), {
+      msMax: 180_000,
+      everyMs: 2_000,
+    })
   },
 
   async wan() {
@@ -244,14 +287,20 @@ const parts = {
     try {
       await waitForAllMachinesServing([us, eu, second])
       const nft = (rule) => execFileSync('nft', [rule], { encoding: 'utf8' })
-      nft(`add rule bridge bed cuts ip saddr ${us.host.address} ip daddr { ${eu.host.address}, ${second.host.address} } counter`)
+      nft(
+        `add rule bridge bed cuts ip saddr ${us.host.address} ip daddr { ${eu.host.address}, ${second.host.address} } counter`,
+      )
       const [rows, rowBytes] = [1_000, 20_000]
       await withClient(us.cluster.url, async (client) => {
         for (let row = 0; row < rows; row++)
           await client.query('insert into load values ($1, -1)', [randomBytes(rowBytes / 2).toString('hex')])
       })
       for (const { nodeUrl } of [eu, second])
-        await until('the rows arrive', async () => (await query(nodeUrl, 'select from load where node = -1')).rowCount === rows, { everyMs: 500 })
+        await until(
+          'the rows arrive',
+          async () => (await query(nodeUrl, 'select from load where node = -1')).rowCount === rows,
+          { everyMs: 500 },
+        )
       const ratio = Number(/bytes (\d+)/.exec(nft('list chain bridge bed cuts'))[1]) / (rows * rowBytes)
       report('WAN bytes into a region of two machines, per byte of row data', times(ratio), '≤ 1.2×', ratio <= 1.2)
     } finally {
@@ -267,7 +316,10 @@ const bed = createTestBed(4)
 const regions = await startTwoRegions(bed, r / 2)
 const { us, eu, delay } = regions
 try {
-  await query(us.cluster.url, 'create table probe (id text primary key); create table emptied (id int); create table locked as select 1 as id; alter table locked add primary key (id)')
+  await query(
+    us.cluster.url,
+    'create table probe (id text primary key); create table emptied (id int); create table locked as select 1 as id; alter table locked add primary key (id)',
+  )
   await until('the tables are replicated', () => query(eu.cluster.url, 'table locked'))
   for (const name of chosen) {
     await waitForAllMachinesServing([us, eu])

@@ -98,7 +98,11 @@ test('the topology groups machines by region, and shows the role and lag of each
   server.responses.overview = () => overview
   await using browser = await startBrowser()
   await using tab = await browser.open(server.url, { viewport: { width: 390, height: 900 } })
-  for (const [name, text, machine] of [['us', 'primary', 'm3'], ['eu', 'lag 120', 'm4'], ['asia', 'no contact for 45', 'm5']] as const) {
+  for (const [name, text, machine] of [
+    ['us', 'primary', 'm3'],
+    ['eu', 'lag 120', 'm4'],
+    ['asia', 'no contact for 45', 'm5'],
+  ] as const) {
     const region = tab.page.getByRole('region', { name: `Region ${name}` })
     await region.getByRole('heading', { name: text }).waitFor()
     await region.getByText(machine).first().waitFor()

@@ -46,62 +46,80 @@ interface Report {
   }[]
 }
 
-test('the report has exactly the lost commits, and its SQL export repeats them', { skip: needsCluster || missing('psql'), timeout: 240_000 }, async (t) => {
-  await using cluster = await startCluster({ nodes: 2 })
-  assert.match(await cluster.command(['region', 'lost']), /no lost transactions/)
-  const [one, two] = await Promise.all([cluster.connect(1), cluster.connect(2)])
-  for (const client of [one, two]) client.on('error', () => undefined)
-  t.after(() => Promise.all([one.end(), two.end()]))
-  const settledPosition = async (): Promise<number> => {
+test(
+  'the report has exactly the lost commits, and its SQL export repeats them',
+  { skip: needsCluster || missing('psql'), timeout: 240_000 },
+  async (t) => {
+    await using cluster = await startCluster({ nodes: 2 })
+    assert.match(await cluster.command(['region', 'lost']), /no lost transactions/)
+    const [one, two] = await Promise.all([cluster.connect(1), cluster.connect(2)])
+    for (const client of [one, two]) client.on('error', () => undefined)
+    t.after(() => Promise.all([one.end(), two.end()]))
+    const settledPosition = async (): Promise<number> => {
+      await assertAllEqual(cluster)
+      return JSON.parse(await cluster.command(['status', '--json'])).journalPosition
+    }
+    await one.query(schema)
+    await one.query('create table race (id int primary key, who text)')
+    const after = await settledPosition()
+
+    for (const sql of lost) await one.query(sql)
+    // Each pair of inserts has one winner. The loser's record may be in the journal too.
+    const winners: string[] = []
+    for (let id = 0; id < 10; id++) {
+      for (const [at, client] of [one, two].entries())
+        await client.query(`begin; insert into race values (${id}, 'n${at + 1}')`)
+      const outcomes = await Promise.all([one, two].map((client) => outcomeOf(client.query('commit'))))
+      winners.push(`${id} n${outcomes.indexOf('ok') + 1}`)
+    }
+    await two.query(`insert into race values (10, 'n2')`)
+    const last = await settledPosition()
+    const expected = (await one.query(contentsSql)).rows
+
+    const root = join(cluster.dir, 'lost', '1')
+    cpSync(join(cluster.dir, 'journal'), join(root, 'journal'), { recursive: true })
+    mkdirSync(join(root, 'n1'))
+    if (existsSync(join(cluster.dir, 'n1/verdicts')))
+      cpSync(join(cluster.dir, 'n1/verdicts'), join(root, 'n1/verdicts'))
+    const manifest = {
+      version: 1,
+      epoch: 1,
+      region: 'us',
+      after,
+      last,
+      survivingNodes: [2],
+      time: new Date().toISOString(),
+    }
+    writeFileSync(join(root, 'lost.json'), JSON.stringify(manifest))
+
+    const list = await cluster.command(['region', 'lost'])
+    assert.match(list, /insert app.account: 2 rows/)
+    assert.match(list, /insert app.emptied: 60000 rows/)
+    assert.match(list, new RegExp(`^${lost.length + 11} lost transactions$`, 'm'))
+    const { epochs }: Report = JSON.parse(await cluster.command(['region', 'lost', '--json']))
+    const races = epochs[0]!.transactions.slice(lost.length)
+    assert.deepEqual(
+      races.map(({ node, neverAcknowledged, changes }) => ({ node, neverAcknowledged, changes })),
+      [...winners, '10 n2'].map((winner) => {
+        const [id, who] = winner.split(' ')
+        const changes = [{ kind: 'insert', schema: 'public', table: 'race', new: { id, who } }]
+        return { node: who, neverAcknowledged: who === 'n2', changes }
+      }),
+    )
+
+    const script = join(cluster.dir, 'lost.sql')
+    writeFileSync(script, await cluster.command(['region', 'lost', '--sql']))
+    await one.query('drop schema app cascade; truncate race')
+    await one.query(schema)
+    const { code, stderr } = await run('psql', ['-X', '-f', script, cluster.urlOf(1)])
+    assert.equal(code, 0, stderr)
+    assert.deepEqual((await one.query(contentsSql)).rows, expected)
+    const { rows } = await one.query(`select id || ' ' || who as winner from race order by id`)
+    assert.deepEqual(
+      rows.map(({ winner }) => winner),
+      winners.filter((winner) => winner.endsWith('n1')),
+      'unacknowledged commits are not repeated',
+    )
     await assertAllEqual(cluster)
-    return JSON.parse(await cluster.command(['status', '--json'])).journalPosition
-  }
-  await one.query(schema)
-  await one.query('create table race (id int primary key, who text)')
-  const after = await settledPosition()
-
-  for (const sql of lost) await one.query(sql)
-  // Each pair of inserts has one winner. The loser's record may be in the journal too.
-  const winners: string[] = []
-  for (let id = 0; id < 10; id++) {
-    for (const [at, client] of [one, two].entries()) await client.query(`begin; insert into race values (${id}, 'n${at + 1}')`)
-    const outcomes = await Promise.all([one, two].map((client) => outcomeOf(client.query('commit'))))
-    winners.push(`${id} n${outcomes.indexOf('ok') + 1}`)
-  }
-  await two.query(`insert into race values (10, 'n2')`)
-  const last = await settledPosition()
-  const expected = (await one.query(contentsSql)).rows
-
-  const root = join(cluster.dir, 'lost', '1')
-  cpSync(join(cluster.dir, 'journal'), join(root, 'journal'), { recursive: true })
-  mkdirSync(join(root, 'n1'))
-  if (existsSync(join(cluster.dir, 'n1/verdicts'))) cpSync(join(cluster.dir, 'n1/verdicts'), join(root, 'n1/verdicts'))
-  const manifest = { version: 1, epoch: 1, region: 'us', after, last, survivingNodes: [2], time: new Date().toISOString() }
-  writeFileSync(join(root, 'lost.json'), JSON.stringify(manifest))
-
-  const list = await cluster.command(['region', 'lost'])
-  assert.match(list, /insert app.account: 2 rows/)
-  assert.match(list, /insert app.emptied: 60000 rows/)
-  assert.match(list, new RegExp(`^${lost.length + 11} lost transactions$`, 'm'))
-  const { epochs }: Report = JSON.parse(await cluster.command(['region', 'lost', '--json']))
-  const races = epochs[0]!.transactions.slice(lost.length)
-  assert.deepEqual(
-    races.map(({ node, neverAcknowledged, changes }) => ({ node, neverAcknowledged, changes })),
-    [...winners, '10 n2'].map((winner) => {
-      const [id, who] = winner.split(' ')
-      const changes = [{ kind: 'insert', schema: 'public', table: 'race', new: { id, who } }]
-      return { node: who, neverAcknowledged: who === 'n2', changes }
-    }),
-  )
-
-  const script = join(cluster.dir, 'lost.sql')
-  writeFileSync(script, await cluster.command(['region', 'lost', '--sql']))
-  await one.query('drop schema app cascade; truncate race')
-  await one.query(schema)
-  const { code, stderr } = await run('psql', ['-X', '-f', script, cluster.urlOf(1)])
-  assert.equal(code, 0, stderr)
-  assert.deepEqual((await one.query(contentsSql)).rows, expected)
-  const { rows } = await one.query(`select id || ' ' || who as winner from race order by id`)
-  assert.deepEqual(rows.map(({ winner }) => winner), winners.filter((winner) => winner.endsWith('n1')), 'unacknowledged commits are not repeated')
-  await assertAllEqual(cluster)
-})
+  },
+)
