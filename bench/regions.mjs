@@ -1,6 +1,6 @@
 #!/usr/bin/env node
 /**
- * Measures two regions with one node each and a round-trip time r of 80 ms (src/testing/test-bed/two-regions.ts), and prints
+ * Measures two regions with one node each and a round-trip time r of 80 ms (src/testing/test-bed/regions.ts), and prints
  * each result beside its target. Requires root, iproute2 and nftables. A default run takes about five minutes.
  *
  *   npm run build && node bench/regions.mjs --parts primary,commit --rounds 5
@@ -23,7 +23,7 @@ import {
   waitForAllMachinesServing,
 } from '../dist/testing/test-bed/machines.js'
 import { createTestBed, enterTestBed, needsTestBed } from '../dist/testing/test-bed/network-namespaces.js'
-import { readerUrlOf, startTwoRegions } from '../dist/testing/test-bed/two-regions.js'
+import { readerUrlOf, startRegions } from '../dist/testing/test-bed/regions.js'
 import { runFor, until } from '../dist/testing/wait.js'
 import { median } from './median.mjs'
 
@@ -145,9 +145,9 @@ const parts = {
       ['read', ['table locked'], 1, 0.05],
     ]
     for (const [name, statements, clients, target] of cases) {
-      delay.set(0)
+      regions.latency.set(0)
       const near = (await measure(eu.cluster.url, statements, clients)).p50
-      delay.set(r / 2)
+      regions.latency.set(r / 2)
       const far = (await measure(eu.cluster.url, statements, clients)).p50
       const added = (far - near) / r
       report(
@@ -313,8 +313,8 @@ const chosen = options.parts.split(',')
 for (const name of chosen) if (!(name in parts)) throw new Error(`unknown part "${name}"`)
 let topRate
 const bed = createTestBed(4)
-const regions = await startTwoRegions(bed, r / 2)
-const { us, eu, delay } = regions
+const regions = await startRegions(bed, ['us', 'eu'])
+const [us, eu] = regions.machines
 try {
   await query(
     us.cluster.url,

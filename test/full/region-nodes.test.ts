@@ -11,7 +11,7 @@ import { assertAllEqual } from '#testing/equality.ts'
 import { errorOf, fieldsOf, outcomeOf } from '#testing/errors.ts'
 import { comparableCluster, waitForAllMachinesServing, type Machine } from '#testing/test-bed/machines.ts'
 import { createTestBed, enterTestBed, needsTestBed, type TestBed } from '#testing/test-bed/network-namespaces.ts'
-import { readerUrlOf, startTwoRegions, type TwoRegions } from '#testing/test-bed/two-regions.ts'
+import { readerUrlOf, startRegions, type RegionsCluster } from '#testing/test-bed/regions.ts'
 import { until } from '#testing/wait.ts'
 
 const skip = needsCluster || needsTestBed
@@ -19,15 +19,16 @@ if (skip === false) enterTestBed()
 const options = { skip, timeout: 240_000 }
 
 let bed: TestBed
-let regions: TwoRegions
+let regions: RegionsCluster
 let us: Machine
 let eu: Machine
 
 before(async () => {
   if (skip !== false) return
   bed = createTestBed(2)
-  regions = await startTwoRegions(bed, 40, ['--reader-stale', '30s'])
-  ;({ us, eu } = regions)
+  regions = await startRegions(bed, ['us', 'eu'], ['--reader-stale', '30s'])
+  us = regions.machines[0]!
+  eu = regions.machines[1]!
 })
 after(() => regions?.[Symbol.asyncDispose]())
 

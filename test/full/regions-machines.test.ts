@@ -102,6 +102,29 @@ test('a failover keeps the commits of a third region that is ahead of its target
   assert.deepEqual(machines.map(primaryOf), ['ap', 'ap', 'ap', 'ap'])
 })
 
+test(
+  'with the RPO bound, a failover is rejected while another secondary may follow the old primary',
+  options,
+  async () => {
+    await until('the last failover has finished', () => registryOf(eu!).isRpoSuspended === undefined)
+    await eu!.cluster.command(['region', 'rpo', '5s'])
+    const writes = write()
+    await waitForWrites(writes)
+    regions.cutOff('eu')
+    await assert.rejects(
+      eu!.cluster.command(['region', 'failover', 'eu', '--allow-data-loss']),
+      /RPO bound may not stop region "ap"[^]*no response from m1, m2[^]*--allow-split-brain/,
+    )
+    await waitForWrites(writes, [us1!.node, ap!.node])
+    bed.heal()
+    await waitForWrites(writes)
+    await writes.stop()
+    await eu!.cluster.command(['region', 'rpo', 'off'])
+    await assertWrittenExactlyOnce(machines, writes)
+    assert.deepEqual(machines.map(primaryOf), ['ap', 'ap', 'ap', 'ap'])
+  },
+)
+
 test('a secondary machine removes a lost machine of another secondary region', options, async () => {
   await eu!.cluster.stop()
   await us2!.cluster.command(['remove', `m${eu!.node}`, '--for-good'])

@@ -13,6 +13,7 @@ import { allwriteBin, needsCluster, startCluster, type Cluster } from '#testing/
 import { assertAllEqual } from '#testing/equality.ts'
 import { needsEtcd } from '#testing/etcd.ts'
 import { waitForAllServing } from '#testing/convergence.ts'
+import { run } from '#testing/tools.ts'
 import { root as checkout, runSuccessfully } from '../system/installed.ts'
 
 const releases = [
@@ -174,20 +175,36 @@ for (const { release, hasBackups, hasMachines } of releases)
     })
 
     if (hasMachines)
-      test('the directories of several machines open with all their data', { skip: skip || needsEtcd }, async () => {
-        await using first = await startCluster({ nodes: 1, room: 1, fsync: true, bin })
-        await using second = await startCluster({ nodes: 1, room: 1, joins: first, bin })
-        await ask(first, 1, 'create table sale (id serial primary key)')
-        await ask(first, 1, 'insert into sale default values')
-        await ask(second, 2, 'insert into sale default values')
-        for (const machine of [second, first]) await machine.killEverything()
-        await Promise.all([first.upgrade(), second.upgrade()])
-        await ask(second, 2, 'insert into sale default values')
-        await waitForAllServing(first)
-        await first.reload()
-        await assertAllEqual(first)
-        assert.deepEqual(await ask(first, 1, 'select count(*)::int from sale'), [[3]])
-      })
+      test(
+        'the directories of several machines open with all their data, and accept a second region',
+        { skip: skip || needsEtcd },
+        async () => {
+          await using first = await startCluster({ nodes: 1, room: 1, fsync: true, bin })
+          await using second = await startCluster({ nodes: 1, room: 1, joins: first, bin })
+          await ask(first, 1, 'create table sale (id serial primary key)')
+          await ask(first, 1, 'insert into sale default values')
+          await ask(second, 2, 'insert into sale default values')
+          for (const machine of [second, first]) await machine.killEverything()
+          await Promise.all([first.upgrade(), second.upgrade()])
+          await ask(second, 2, 'insert into sale default values')
+          await waitForAllServing(first)
+          await first.reload()
+          await assertAllEqual(first)
+          assert.deepEqual(await ask(first, 1, 'select count(*)::int from sale'), [[3]])
+
+          // The first secondary region converts the registry, and the release then rejects the directory.
+          await using far = await startCluster({ nodes: 1, room: 1, joins: first, args: ['--region', 'eu'] })
+          await waitForAllServing(far)
+          await far.command(['region', 'switchover', 'eu'])
+          await ask(far, 3, 'insert into sale default values')
+          await ask(second, 2, 'insert into sale default values')
+          assert.deepEqual(await ask(second, 2, 'select count(*)::int from sale'), [[5]])
+          await first.stop()
+          const { code, stderr } = await run(bin, ['up', '--data', first.dir], { msMax: 60_000 })
+          assert.notEqual(code, 0)
+          assert.match(stderr, /machines\.json/)
+        },
+      )
 
     if (hasBackups)
       test('a backup that the release wrote can be verified and restored', { skip }, async () => {

@@ -30,12 +30,12 @@ export function addRegionChanges(region: Command): void {
     .description('make another region the primary region after the loss of the current one')
     .argument('<region>', 'the new primary region')
     .option('--allow-data-loss', 'confirm that commits which have not reached a surviving region are lost')
-    .option('--no-wait', 'do not wait until the RPO bound has stopped the old primary region')
+    .option('--allow-split-brain', 'do not make sure that the RPO bound has stopped the old primary region')
     .addOption(dataOption())
     .addHelpText('after', examples('allwrite region failover eu', 'allwrite region failover eu --allow-data-loss'))
     .action((name: string, options: unknown) => {
-      const { allowDataLoss, wait } = fieldsOf(options)
-      const flags = { allowDataLoss: allowDataLoss === true, wait: wait !== false }
+      const { allowDataLoss, allowSplitBrain } = fieldsOf(options)
+      const flags = { allowDataLoss: allowDataLoss === true, allowSplitBrain: allowSplitBrain === true }
       return request(options, { action: 'failover', region: parseRegion(name), ...flags })
     })
   region

@@ -19,7 +19,7 @@ import type { NodeReport } from '../supervisor/node-report.ts'
 import { stepEveryMs, type RegionController } from './controller.ts'
 import { currentEpoch, isFailover, regionNames, regionOf } from './epochs.ts'
 import { handoverError } from './handover-error.ts'
-import { hasEntered, roleOf } from './protocol.ts'
+import { hasEntered, leaseRenewers, roleOf } from './protocol.ts'
 import type { RegionMonitor, TimedReport } from './region-status.ts'
 import type { RegionChange } from './requests.ts'
 
@@ -142,6 +142,7 @@ const switchoverObstacle = (context: CommandContext, region: string): string | u
   const { holders = [], etcd } = registry
   if (!holders.some((holder) => contacts.includes(holder)))
     return `the primary region "${currentEpoch(registry).region}" is not available`
+  if (registry.mustDisableSubscriptions === true) return 'the last failover has not finished'
   const targets = machinesIn(registry, region).map(({ machine }) => machine)
   const away = targets.filter((machine) => !contacts.includes(machine))
   if (away.length > 0)
@@ -228,15 +229,17 @@ const failOver = async (
     await requireUnavailablePrimary(context, region)
     // A machine that has just been lost still counts as responding, and its position would hide the loss.
     await waitFor(context, () => recentReports(context).every(({ ageMs }) => ageMs < silentMsMax), hungMsMax)
-    const risk = describeRisk(context)
+    const awaitsLease = change.allowSplitBrain !== true
+    const risk = describeRisk(context, awaitsLease)
     if (!change.allowDataLoss) {
       throw new AllwriteError('configuration', '"allwrite region failover" needs --allow-data-loss', {
         detail: risk.join(' '),
         hint: 'Nothing was changed. If the primary region can come back soon, wait for it instead, and nothing is lost.',
       })
     }
+    if (awaitsLease) requireExpiringLease(context)
     for (const line of risk) onProgress(line)
-    await coordinate(context, change.wait !== false, onProgress)
+    await coordinate(context, awaitsLease, onProgress)
   }
   const isServing = (): boolean =>
     hasMoved(context, region) && nodesOn(context, candidates).some(({ state }) => state === 'serving')
@@ -288,8 +291,32 @@ const requireUnavailablePrimary = async (context: CommandContext, region: string
     throw new AllwriteError('configuration', 'cannot fail over: all nodes that respond are still copying their data')
 }
 
+const silentRenewers = (context: CommandContext): readonly number[] => {
+  const reachable = context.controller.peers.flatMap(({ machine, isReachable }) => (isReachable ? machine : []))
+  return leaseRenewers(context.registry.now(), [context.cluster.file.machine ?? 1, ...reachable]).map(
+    ({ machine }) => machine,
+  )
+}
+
+const requireExpiringLease = (context: CommandContext): void => {
+  const silent = silentRenewers(context)
+  if (silent.length === 0) return
+  const registry = context.registry.now()
+  throw new AllwriteError(
+    'configuration',
+    `cannot fail over: the RPO bound may not stop region "${currentEpoch(registry).region}"`,
+    {
+      detail:
+        registry.isRpoSuspended === true
+          ? `The bound has been suspended since the last failover, and there is no response from ${names(silent)}.`
+          : `There is no response from ${names(silent)}. A secondary machine that still follows the old primary lets it continue to commit.`,
+      hint: 'Nothing was changed. Restore the connection, or make sure that those machines are down and add --allow-split-brain.',
+    },
+  )
+}
+
 /** Returns sentences that tell the operator what a failover may lose. */
-const describeRisk = (context: CommandContext): readonly string[] => {
+const describeRisk = (context: CommandContext, awaitsLease: boolean): readonly string[] => {
   const registry = context.registry.now()
   const { region: primary } = currentEpoch(registry)
   const responding = recentReports(context)
@@ -304,10 +331,7 @@ const describeRisk = (context: CommandContext): readonly string[] => {
       ? 'not been available since this machine started'
       : `not been available since ${new Date(Date.now() - contactMs).toISOString()} (${seconds(contactMs)} ago)`
   const silent = registry.machines.filter(({ machine }) => !responding.some((one) => one.machine === machine))
-  const isLeased =
-    registry.rpoMs !== undefined &&
-    registry.isRpoSuspended !== true &&
-    silent.every((entry) => regionOf(entry) === primary)
+  const isLeased = awaitsLease && registry.rpoMs !== undefined && silentRenewers(context).length === 0
   return [
     `The primary region "${primary}" has ${contact}.`,
     `The machines that respond have the journal up to position ${kept}. All later commits will be lost${known > kept ? `; the journal had reached at least position ${known}` : ''}.`,
@@ -350,6 +374,7 @@ const coordinate = async (
     const hasProgress = (): boolean =>
       isDone() || controller.leaseMs !== undefined || controller.journalStatus?.position !== position
     if (!(await waitFor(context, hasProgress, stepMsMax))) {
+      if (awaitsLease) requireExpiringLease(context)
       const missing = controller.peers.flatMap((peer) =>
         peer.isReachable && peer.report.local.promise?.machine !== machine ? peer.machine : [],
       )

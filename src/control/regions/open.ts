@@ -14,7 +14,7 @@ import type { RegionChange } from './requests.ts'
 
 export interface OpenRegions extends Regions {
   readonly controller: RegionController
-  /** Describes a switchover or a failover for which commits are waiting. */
+  /** Describes a switchover, a failover or a divergence because of which commits are waiting. */
   readonly trouble: string | undefined
   /** Samples the regions' positions, from which the lags are derived. */
   observe(): void
@@ -51,7 +51,13 @@ export const openRegions = (
     get trouble() {
       const { registry: { handover } = {}, local: { promise } = {} } = controller.state ?? {}
       if (promise !== undefined) return `commits are waiting for the failover that m${promise.machine} has started`
-      return handover && `commits are waiting for the switchover to m${handover.machine} in region "${handover.region}"`
+      if (handover !== undefined)
+        return `commits are waiting for the switchover to m${handover.machine} in region "${handover.region}"`
+      const diverged = reports().find(({ report }) => report.journal?.divergence !== undefined)
+      return (
+        diverged &&
+        `m${diverged.machine} has stopped following: ${diverged.report.journal?.divergence}. One of them may have been restored from a snapshot; see docs/regions.md`
+      )
     },
     regionOfNode(node) {
       const { machines = [], members = [] } = controller.state?.registry ?? {}

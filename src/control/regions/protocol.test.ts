@@ -216,6 +216,22 @@ test('switchovers lose no entry and end with one primary, whichever step a crash
   assert.deepEqual(run(false), ['adopt', 'copy', 'enter', 'switchover'])
 })
 
+test('with the RPO bound, a failover needs every secondary machine, and waits until the lease has expired', () => {
+  const stepOf = (registry: Registry, reachable: readonly number[], confirmedAgeMs: number, awaitsLease = true) => {
+    const local = { epochs: epochsOf(first), promise: { machine: 2, id: 'attempt' } }
+    const report = { registry, local, journal: { ...idle, stamp: '', position: 1, confirmedAgeMs } }
+    const peers = [1, 3, 4].map((machine) => ({ machine, report, isReachable: reachable.includes(machine) }))
+    return nextStep({ machine: 2, own: { ...report, attempt: 'attempt' }, peers, source: undefined, awaitsLease })?.kind
+  }
+  const bound = { ...first, rpoMs: 5_000 }
+  assert.equal(stepOf(bound, [3, 4], 5_500), 'await lease')
+  assert.equal(stepOf(bound, [3, 4], 6_000), 'failover')
+  for (const reachable of [[3], [4], [1, 3]]) assert.equal(stepOf(bound, reachable, 60_000), undefined)
+  assert.equal(stepOf({ ...bound, isRpoSuspended: true }, [3, 4], 60_000), undefined)
+  assert.equal(stepOf(bound, [], 0, false), 'failover')
+  assert.equal(stepOf(first, [], 0), 'failover')
+})
+
 test('rival failovers end with one history, and each entry is in it or set aside, whichever step a crash follows', () => {
   assert.deepEqual(run(true), ['adopt', 'copy', 'enter', 'failover', 'promise', 'switchover'])
 })

@@ -13,7 +13,8 @@
  * Failover
  * 1. The coordinator, a machine of the target region, reports an attempt. It keeps the attempt only in memory.
  * 2. Each machine that sees the attempt promises durably to stop its journal, and reports the journal's end.
- * 3. The coordinator copies the longest of those journals, and records the next epoch with a new identity.
+ * 3. The coordinator copies the longest of those journals, and records the next epoch with a new identity. If the RPO bound
+ *    is on, it first needs the promises of all secondary machines, and waits until the old primary's lease has expired.
  * 4. If the attempt disappears from the coordinator's reports without a new epoch, the machines release their promises.
  *
  * Invariant: all journals with the same identity are prefixes of one history.
@@ -21,7 +22,7 @@
  * @module
  */
 import type { RegionJournalStatus } from '../../journal/regions/service.ts'
-import type { Registry } from '../machines/registry.ts'
+import type { MachineEntry, Registry } from '../machines/registry.ts'
 import { currentEpoch, epochsOf, isFailover, isNewer, isSameEpoch, regionOf, type Epoch } from './epochs.ts'
 
 /** One run of the failover command. */
@@ -63,7 +64,7 @@ export interface View {
   readonly peers: readonly Peer[]
   /** The machine from whose stopped journal this one is copying. */
   readonly source: number | undefined
-  /** If true, a failover waits until the old primary's RPO lease has expired. */
+  /** If true and the RPO bound is on, a failover waits until the old primary's lease has provably expired. */
   readonly awaitsLease: boolean
 }
 
@@ -156,6 +157,17 @@ const switchoverStep = (view: View): Step | undefined => {
   return copyUpTo(view, { machine: peer.machine, position }, { kind: 'switchover', after: position })
 }
 
+/**
+ * Returns the machines that could keep the old primary region writing in spite of the RPO bound, unless they are among the
+ * `stopped` ones. Any secondary machine renews the lease. While the bound is suspended, the primary needs no lease.
+ */
+export const leaseRenewers = (registry: Registry, stopped: readonly number[]): readonly MachineEntry[] => {
+  const { rpoMs, isRpoSuspended = false, machines } = registry
+  const { region } = currentEpoch(registry)
+  if (rpoMs === undefined) return []
+  return machines.filter((entry) => !stopped.includes(entry.machine) && (isRpoSuspended || regionOf(entry) !== region))
+}
+
 const failoverStep = (view: View, attempt: Attempt): Step | undefined => {
   const { machine, own, peers, awaitsLease } = view
   const ends: (RegionJournalStatus & { readonly machine: number })[] = []
@@ -164,11 +176,13 @@ const failoverStep = (view: View, attempt: Attempt): Step | undefined => {
     if (!hasPromised || report.journal === undefined) return undefined
     ends.push({ ...report.journal, machine: other })
   }
+  const stopped = ends.map((end) => end.machine)
+  if (awaitsLease && leaseRenewers(own.registry, stopped).length > 0) return undefined
   const longest = ends.reduce((best, end) => (end.position > best.position ? end : best))
   const { rpoMs, holders = [] } = own.registry
   const leaseMs = (rpoMs ?? -Infinity) + leaseMarginMs - Math.min(...ends.map(({ confirmedAgeMs }) => confirmedAgeMs))
   // A holder's nodes may have acknowledged entries that only etcd has.
-  const survivors = ends.map((end) => end.machine).filter((survivor) => !holders.includes(survivor))
+  const survivors = stopped.filter((survivor) => !holders.includes(survivor))
   const done: Step =
     awaitsLease && leaseMs > 0
       ? { kind: 'await lease', ms: leaseMs }

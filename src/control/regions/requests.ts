@@ -12,18 +12,24 @@ export type RegionChange =
   | { readonly action: 'switchover'; readonly region: string }
   /**
    * Makes `region` the primary region while the current one cannot commit. Without `allowDataLoss`, it fails with a
-   * description of what may be lost. Unless `wait` is false, it waits until the old primary's RPO bound has expired.
+   * description of what may be lost. Unless `allowSplitBrain` is set, it waits until the RPO bound, if there is one, has
+   * stopped the old primary, and fails if it cannot be sure of that.
    */
-  | { readonly action: 'failover'; readonly region: string; readonly allowDataLoss: boolean; readonly wait?: boolean }
+  | {
+      readonly action: 'failover'
+      readonly region: string
+      readonly allowDataLoss: boolean
+      readonly allowSplitBrain?: boolean
+    }
   /** Sets the RPO bound, or removes it if `ms` is null. */
   | { readonly action: 'rpo'; readonly ms: number | null }
 
 /** @throws AllwriteError protocol */
 export const parseRegionChange = (value: unknown): RegionChange => {
-  const { action, region, allowDataLoss, wait, ms } = fieldsOf(value)
+  const { action, region, allowDataLoss, allowSplitBrain, ms } = fieldsOf(value)
   if (action === 'switchover' && typeof region === 'string') return { action, region }
   if (action === 'failover' && typeof region === 'string')
-    return { action, region, allowDataLoss: allowDataLoss === true, wait: wait !== false }
+    return { action, region, allowDataLoss: allowDataLoss === true, allowSplitBrain: allowSplitBrain === true }
   if (action === 'rpo' && (ms === null || (typeof ms === 'number' && Number.isSafeInteger(ms)))) return { action, ms }
   throw new AllwriteError('protocol', 'invalid region command')
 }

@@ -96,6 +96,8 @@ export interface Appender {
   readonly place?: CopyCheckpoint | undefined
   /** True if the external log accepts no more entries, and the store has all of them. */
   readonly isSealed?: boolean
+  /** Describes how the journal that the store copies differs from the store. Nothing is copied meanwhile. */
+  readonly divergence?: string | undefined
   /** Returns true while only followers may receive entries. */
   isBlocked?(): boolean
   /** Returns the position that the store has on disk, or undefined if it is not following a primary. */

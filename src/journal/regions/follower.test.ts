@@ -1,5 +1,6 @@
 // test:full only: runs the compliance suite through two more journal servers
 import assert from 'node:assert/strict'
+import { cpSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -30,8 +31,8 @@ const createBed = () => {
       const service = new RegionService({ onStatus: () => undefined, onTrouble: () => undefined })
       const identity = store.identity.toString('hex')
       service.configure({ stamp: 'first', identity, secondaries: [] })
-      keep(await service.serve({ store, socketPath: socketOf('primary') }))
-      return { store, service, identity }
+      const server = keep(await service.serve({ store, socketPath: socketOf('primary') }))
+      return { store, service, server, identity }
     },
     async follower(
       name: string,
@@ -124,6 +125,38 @@ test('a follower that the primary has trimmed starts again at its newest entries
   await follower[Symbol.asyncDispose]()
   await bed.follower('far', identity, upstreams, { restart: true })
   assert.deepEqual(await bed.client('far').tail(), store.tail())
+})
+
+test('a follower detects a primary that was restored from a snapshot, and exchanges no entries with it', async () => {
+  await using bed = createBed()
+  const { identity, store, server } = await bed.primary()
+  const upstreams = { near: [], far: [bed.socketOf('primary')] }
+  let divergence: string | undefined
+  const service = new RegionService({
+    onStatus: (status) => (divergence = status.divergence),
+    onTrouble: () => undefined,
+  })
+  service.configure({ stamp: 'first', identity, upstreams, secondaries: [] })
+  const follower = await bed.follower('far', identity, upstreams, { serve: service.serve })
+  const far = bed.client('far')
+  await append(far, 0)
+  cpSync(bed.pathOf('primary'), bed.pathOf('snapshot'), { recursive: true })
+  await append(far, 1)
+  await follower.follow({ near: [], far: [] })
+  await server[Symbol.asyncDispose]()
+  await store[Symbol.asyncDispose]()
+
+  const restored = await bed.primary({ directory: bed.pathOf('snapshot') })
+  append(far, 2).catch(() => undefined)
+  await follower.follow(upstreams)
+  await until(() => /ends at position 1,/.test(divergence ?? ''), 'the follower notices the missing entry')
+  // The restored journal grows past the follower's, and reuses the ID of the entry that it has lost.
+  for (const number of [1, 2, 3]) await append(bed.client('primary'), number, 7)
+  await until(() => /different entry at position 2/.test(divergence ?? ''), 'the follower notices the other entry')
+  await assert.rejects(far.confirm(), /not following/)
+  assert.equal(restored.store.last, 4)
+  await follower[Symbol.asyncDispose]()
+  assert.equal(await readLastPosition(bed.pathOf('far')), 2)
 })
 
 test('beyond the RPO bound, appends wait and agents receive nothing, until a follower confirms the journal', async () => {

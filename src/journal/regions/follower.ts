@@ -8,6 +8,7 @@
  * 3. Without an upstream, appends and `tail` wait. They are sent again, with the same ids, to each new upstream.
  * 4. `journal_full` is never passed on; the append waits instead. The agent would reuse the number of a rejected append,
  *    although a copy that went to an earlier upstream may still be stored.
+ * 5. If an upstream does not continue the store (divergence.ts), nothing is copied from it, forwarded to it or confirmed.
  *
  * @module
  */
@@ -21,8 +22,9 @@ import { creditBytesMax } from '../file/connection.ts'
 import type { AppendOutcome, Request } from '../file/group.ts'
 import type { Log } from '../file/recover.ts'
 import type { Appender, Store } from '../file/store.ts'
+import { findDivergence } from './divergence.ts'
 import { aborted, connectUpstream, findUpstream, pause, upstreamRetryMs, upstreamSilentMs } from './upstream.ts'
-import type { Upstream } from './upstream.ts'
+import { slowestBytesPerMs, type Upstream } from './upstream.ts'
 
 /** The journal sockets of the machines that a follower may use. If it has none, its store does not change. */
 export interface Upstreams {
@@ -47,8 +49,8 @@ export interface FollowerOptions {
 
 /** The interval between two `tail` requests that test the upstream, in ms. */
 const heartbeatMs = 500
-/** The slowest uplink that is assumed, in bytes per ms. A heartbeat waits for the appends that were sent before it. */
-const uplinkBytesPerMs = 256
+/** The delay before an upstream that has diverged is compared again, in ms. */
+const divergedRetryMs = 2_000
 /** The number of waiting `tail` requests. During a long partition, the oldest are dropped; their clients have given up. */
 const tailsMax = 65_536
 /** For how long only the primary journal is used after a near machine lacked the next entry, in ms. */
@@ -78,6 +80,7 @@ export class Follower implements Appender, AsyncDisposable {
   #running = Promise.resolve()
   #avoidNearUntilMs = 0
   #logged = ''
+  #divergence: string | undefined
 
   constructor(options: FollowerOptions) {
     this.#options = options
@@ -107,6 +110,14 @@ export class Follower implements Appender, AsyncDisposable {
     if (this.#session !== undefined) this.#forwardTail(this.#session, asked)
   }
 
+  get divergence(): string | undefined {
+    return this.#divergence
+  }
+
+  confirm(): number | undefined {
+    return this.#session && this.#store.last
+  }
+
   async #run({ near, far, stopped }: Upstreams, signal: AbortSignal): Promise<void> {
     let next: Upstream | undefined
     while (!signal.aborted) {
@@ -118,7 +129,12 @@ export class Follower implements Appender, AsyncDisposable {
       next = undefined
       if (upstream === undefined) return
       const isNear = near.includes(upstream.socketPath)
-      const ended = await this.#use(upstream, { isNear, better: isNear ? [] : preferred }, signal)
+      const rejection = await this.#verify(upstream, signal)
+      const ended =
+        rejection === undefined
+          ? await this.#use(upstream, { isNear, better: isNear ? [] : preferred }, signal)
+          : { error: rejection, better: undefined }
+      if (signal.aborted && rejection !== undefined) return
       next = ended.better
       if (ended.error?.code === 'position_trimmed' && stopped === undefined) {
         if (isNear) this.#avoidNearUntilMs = performance.now() + avoidNearMs
@@ -130,9 +146,26 @@ export class Follower implements Appender, AsyncDisposable {
       if (ended.error === undefined) continue
       if (ended.error.message !== this.#logged) this.#options.log('warn', `journal: ${ended.error.message}`)
       this.#logged = ended.error.message
-      await pause(upstreamRetryMs, signal)
+      await pause(this.#divergence === undefined ? upstreamRetryMs : divergedRetryMs, signal)
     }
     await next?.client[Symbol.asyncDispose]()
+  }
+
+  /** Returns why the upstream cannot be used, and then closes its client. */
+  async #verify(upstream: Upstream, signal: AbortSignal): Promise<AllwriteError | undefined> {
+    let error: AllwriteError | undefined
+    try {
+      const difference = await findDivergence(this.#store, upstream, signal)
+      this.#divergence = difference && `the primary region's journal has diverged from this copy: ${difference}`
+    } catch (thrown) {
+      error = AllwriteError.from(thrown)
+      // If the upstream has also trimmed the next entry, copying reports that.
+      if (error.code === 'position_trimmed') error = undefined
+    }
+    // A store that has diverged holds the only copy of some commits, so it is kept even if the upstream trims.
+    if (this.#divergence !== undefined) error = new AllwriteError('journal_corrupt', this.#divergence)
+    if (error !== undefined) await upstream.client[Symbol.asyncDispose]()
+    return error
   }
 
   /** Uses one upstream until it fails, one of the `better` machines answers, or `stopping` aborts. */
@@ -174,7 +207,8 @@ export class Follower implements Appender, AsyncDisposable {
   #checkUpstream(session: Session, isForwarding: boolean): void {
     let unsentBytes = 0
     for (const { payload } of this.#appends) unsentBytes += payload.length
-    if (performance.now() - session.heardMs > upstreamSilentMs + unsentBytes / uplinkBytesPerMs)
+    // A heartbeat waits for the appends that were sent before it.
+    if (performance.now() - session.heardMs > upstreamSilentMs + unsentBytes / slowestBytesPerMs)
       return session.end(new AllwriteError('unavailable', 'the upstream machine stopped responding'))
     if (isForwarding) session.client.tail().then(() => (session.heardMs = performance.now()), session.end)
   }

@@ -46,6 +46,8 @@ export interface RegionJournalStatus {
   readonly isReplicated: boolean
   readonly isRpoBlocked: boolean
   readonly receivedBytes: number
+  /** Set if the primary's journal does not continue this machine's (divergence.ts). */
+  readonly divergence?: string
 }
 
 export interface RegionServiceOptions {
@@ -134,8 +136,9 @@ export class RegionService {
       confirm: () => {
         // A follower that has stopped for a failover must let the old primary's lease expire.
         if ((this.#settings?.upstreams?.far.length ?? 0) === 0) return undefined
-        this.#confirmedMs = performance.now()
-        return store.last
+        const position = appender.confirm?.()
+        if (position !== undefined) this.#confirmedMs = performance.now()
+        return position
       },
     }
   }
@@ -166,6 +169,7 @@ export class RegionService {
   async #reportStatus(served: Served, { stamp, upstreams }: RegionSettings, signal: AbortSignal): Promise<void> {
     for (; !signal.aborted; await pause(statusEveryMs, signal)) {
       const now = performance.now()
+      const { divergence } = served.appender
       this.#options.onStatus({
         stamp,
         position: served.store.last,
@@ -175,6 +179,7 @@ export class RegionService {
         isReplicated: served.confirmations.isWithin(rpoMsMin, now),
         isRpoBlocked: this.#isBlocked(served),
         receivedBytes: this.receivedBytes,
+        ...(divergence !== undefined && { divergence }),
       })
       const isAway = upstreams !== undefined && now - (served.contactMs ?? served.openedMs) > awayMs
       if (isAway !== this.#isAway)

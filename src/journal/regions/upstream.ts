@@ -12,6 +12,8 @@ import { creditBytesMax } from '../file/connection.ts'
 export const upstreamSilentMs = 3_000
 /** The delay before a machine that failed is tried again, in ms. */
 export const upstreamRetryMs = 250
+/** The slowest network that is assumed, in bytes per ms. */
+export const slowestBytesPerMs = 256
 
 export interface Upstream {
   readonly socketPath: string

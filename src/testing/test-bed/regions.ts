@@ -6,7 +6,7 @@
 import assert from 'node:assert/strict'
 import { withClient } from '../client.ts'
 import { until } from '../wait.ts'
-import { addNetworkLatency } from './latency.ts'
+import { addNetworkLatency, type NetworkLatency } from './latency.ts'
 import { loadTableWithoutKey, startMachine, waitForAllMachinesServing, type Machine } from './machines.ts'
 import type { TestBed } from './network-namespaces.ts'
 
@@ -18,17 +18,18 @@ export interface RegionsStatus {
 export interface RegionsCluster extends AsyncDisposable {
   /** The machines, in the order of the region names. */
   readonly machines: readonly Machine[]
+  readonly latency: NetworkLatency
   /** Drops all traffic between the region and the others, until `bed.heal()`. */
   cutOff(region: string): void
 }
 
 /** Each host has its own network namespace, so fixed ports cannot collide. */
 const basePort = 15_432
-const linkPort = basePort + 7
+const linkPort = basePort + 9
 const oneWayMs = 40
 
 /**
- * @param regions the region of each host of the test bed. The first is the primary region.
+ * @param regions the region of each machine. The first is the primary region. Unused hosts count as the last region.
  * @param args extra command-line arguments for every machine
  */
 export const startRegions = async (
@@ -36,7 +37,8 @@ export const startRegions = async (
   regions: readonly string[],
   args: readonly string[] = [],
 ): Promise<RegionsCluster> => {
-  const regionOf = ({ number }: { readonly number: number }): string | undefined => regions[number - 1]
+  const regionOf = ({ number }: { readonly number: number }): string | undefined =>
+    regions[number - 1] ?? regions.at(-1)
   const latency = await addNetworkLatency(bed, oneWayMs, [linkPort], (from, to) => regionOf(from) !== regionOf(to))
   const machines: Machine[] = []
   const dispose = async (): Promise<void> => {
@@ -74,6 +76,7 @@ export const startRegions = async (
   }
   return {
     machines,
+    latency,
     cutOff(region) {
       for (const inside of bed.hosts.filter((host) => regionOf(host) === region)) {
         for (const outside of bed.hosts.filter((host) => regionOf(host) !== region)) {
@@ -85,6 +88,9 @@ export const startRegions = async (
     [Symbol.asyncDispose]: dispose,
   }
 }
+
+/** Returns the URL of a machine's reader endpoint. */
+export const readerUrlOf = ({ cluster }: Machine): string => cluster.url.replace(`:${basePort}/`, `:${basePort + 1}/`)
 
 export const readRegionsStatus = async ({ cluster }: Machine): Promise<RegionsStatus> =>
   JSON.parse(await cluster.command(['status', '--json']))
