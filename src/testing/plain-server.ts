@@ -22,8 +22,12 @@ export interface PlainServer extends AsyncDisposable {
  * Starts a server in a temporary directory, with `trust` authentication on loopback and fsync off.
  *
  * @param settings extra server settings
+ * @param network another network whose clients are trusted, if `listen_addresses` lets them connect
  */
-export const startPlainServer = async (settings: Readonly<Record<string, string>> = {}): Promise<PlainServer> => {
+export const startPlainServer = async (
+  settings: Readonly<Record<string, string>> = {},
+  network?: string,
+): Promise<PlainServer> => {
   await installPostgres((text) => void process.stderr.write(`${text}\n`))
   const binaries = await locateBinaries()
   const dir = mkdtempSync(join(tmpdir(), 'plain-'))
@@ -45,7 +49,7 @@ export const startPlainServer = async (settings: Readonly<Record<string, string>
         shared_buffers: '128MB',
         ...settings,
       },
-      hba: ['host all all 127.0.0.1/32 trust'],
+      hba: ['127.0.0.1/32', ...(network === undefined ? [] : [network])].map((from) => `host all all ${from} trust`),
       logFile: join(dir, 'log'),
     })
     try {

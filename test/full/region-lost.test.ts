@@ -32,12 +32,17 @@ const lost = [
   `alter table app.heap add column tag text default 'x'; insert into app.heap values ('[]', 4, 'y')`,
   'create index concurrently late on app.heap (n)',
   `insert into app.emptied select generate_series(1, 60000)`,
+  // Bulk loads.
+  'create table app.loaded (id int); insert into app.loaded select generate_series(1, 100000)',
+  'create table app.copied as select id, name from app.account',
+  'create materialized view app.summary as select count(*) from app.copied',
 ]
 
 const contentsSql = `select
   (select json_agg(t order by id) from app.account t) as accounts,
   (select json_agg(t order by id) from app."Entry ""x""" t) as entries,
   (select json_agg(t order by n) from app.heap t) as heap,
+  (select count(*) from app.loaded) as loaded, (select count(*) from app.copied) as copied, (table app.summary) as summary,
   (select sum(id) from app.emptied) as sum, to_regclass('app.late') is not null as has_index`
 
 interface Report {
