@@ -28,11 +28,20 @@ export interface RegionStatus {
   readonly rpoBlocked: boolean
 }
 
+/** A switchover or a failover that is in progress. */
+export interface RegionMove {
+  readonly from: string
+  readonly to: string
+  readonly isFailover: boolean
+}
+
 export interface Regions {
   /** This machine's region. */
   readonly own: string
   /** The primary region, as far as this machine knows. */
   readonly primary: string
+  /** The move for which commits are waiting, as far as this machine knows. */
+  readonly move: RegionMove | undefined
   /** The RPO bound in ms, or undefined if there is none. */
   readonly rpoMs: number | undefined
   /** True after a failover, until a node of the new primary region has disabled all subscriptions. */

@@ -42,6 +42,19 @@ export const openRegions = (
       const { state } = controller
       return state === undefined ? own : currentEpoch(state.registry).region
     },
+    get move() {
+      if (controller.state === undefined) return undefined
+      const {
+        registry,
+        local: { promise },
+      } = controller.state
+      const to = promise
+        ? regionOf(registry.machines.find(({ machine }) => machine === promise.machine))
+        : registry.handover?.region
+      return to === undefined
+        ? undefined
+        : { from: currentEpoch(registry).region, to, isFailover: promise !== undefined }
+    },
     get rpoMs() {
       return controller.state?.registry.rpoMs
     },

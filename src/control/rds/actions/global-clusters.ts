@@ -4,15 +4,27 @@
  *
  * @module
  */
-import { RdsError } from '../protocol/errors.ts'
+import { setTimeout as delay } from 'node:timers/promises'
+import type { RegionMove } from '../../regions/index.ts'
+import type { RdsHost } from '../host.ts'
+import { errorText, RdsError } from '../protocol/errors.ts'
 import { listingParameters, pageOf } from '../protocol/listing.ts'
 import { NamedList, type XmlFields } from '../protocol/xml.ts'
-import { engine, type Actions, type RdsRequest } from '../request.ts'
+import { engine, type Actions, type RdsRequest, type ResourceName } from '../request.ts'
 import { tagListOf } from './attributes.ts'
 import { engineVersionOf } from './topology.ts'
 
 /** A secondary region that has not reported for this long is not shown as connected, in ms. */
 const contactAgeMsMax = 10_000
+
+/** How long a request waits for the preconditions of a move, in ms. The AWS CLI repeats a request after 60 s. */
+const preconditionsMsMax = 45_000
+
+/**
+ * The move that a supervisor has accepted, until the new primary region is ready. Moves do not use the queue, because a
+ * failover runs while the registry is unavailable.
+ */
+const acceptedMoves = new WeakMap<RdsHost, RegionMove>()
 
 export const isGlobal = ({ host }: RdsRequest): boolean => host.machines.regions.status().length > 1
 
@@ -38,11 +50,19 @@ function describe(request: RdsRequest): XmlFields {
     GlobalWriteForwardingStatus: role === 'primary' ? undefined : 'enabled',
     SynchronizationStatus: (contactAgeMs ?? Infinity) <= contactAgeMsMax ? 'connected' : 'pending-resync',
   }))
+  const move = request.host.machines.regions.move ?? acceptedMoves.get(request.host)
+  const Status = move === undefined ? 'available' : move.isFailover ? 'failing-over' : 'switching-over'
   return {
     GlobalClusterIdentifier: clusterName,
     GlobalClusterArn: request.arn('global-cluster', clusterName),
     GlobalClusterResourceId: request.clusterResourceId,
-    Status: 'available',
+    Status,
+    FailoverState: move && {
+      Status,
+      FromDbClusterArn: memberArn(request, move.from),
+      ToDbClusterArn: memberArn(request, move.to),
+      IsDataLossAllowed: move.isFailover,
+    },
     Engine: engine,
     EngineVersion: engineVersionOf(request),
     StorageEncrypted: false,
@@ -51,7 +71,66 @@ function describe(request: RdsRequest): XmlFields {
   }
 }
 
+/** Returns the region that TargetDbClusterIdentifier names. @throws RdsError */
+function targetRegionOf(request: RdsRequest): string {
+  requireGlobalCluster(request, request.parameters.identifier('GlobalClusterIdentifier'))
+  const wanted = request.parameters.required('TargetDbClusterIdentifier')
+  const regions = request.host.machines.regions.status().map(({ name }) => name)
+  const region = regions.find((name) => memberArn(request, name) === wanted)
+  if (region !== undefined) return region
+  const members = regions.map((name) => memberArn(request, name)).join(', ')
+  throw new RdsError('DBClusterNotFoundFault', `DBCluster ${wanted} not found. The members are ${members}.`)
+}
+
+/** Starts a move, and responds as soon as its preconditions hold. A region command reports no progress before that. */
+async function movePrimary(request: RdsRequest, isFailover: boolean): Promise<XmlFields> {
+  const { host } = request
+  const move = { from: host.machines.regions.primary, to: targetRegionOf(request), isFailover }
+  const action = isFailover ? 'failover' : 'switchover'
+  const log = (text: string): void => host.log(`RDS API: ${action} ${move.to}: ${text}`)
+  const accepted = new Promise<void>((resolve, reject) => {
+    const onProgress = (text: string): void => {
+      log(text)
+      if (move.from !== move.to) acceptedMoves.set(host, move)
+      resolve()
+    }
+    host.commands
+      .changeRegions({ action, region: move.to, allowDataLoss: isFailover }, onProgress)
+      .finally(() => acceptedMoves.get(host) === move && acceptedMoves.delete(host))
+      .then(resolve, (thrown: unknown) => {
+        log(`failed: ${errorText(thrown)}`)
+        reject(new RdsError('InvalidGlobalClusterStateFault', errorText(thrown)))
+      })
+  })
+  const timeout = delay(preconditionsMsMax, false, { ref: false })
+  if (await Promise.race([accepted.then(() => true), timeout])) return { GlobalCluster: describe(request) }
+  throw new RdsError('ServiceUnavailable', `The ${action} has not started yet, but it still may. Repeat the request.`)
+}
+
+const moveParameters = ['GlobalClusterIdentifier', 'TargetDbClusterIdentifier']
+
+const onGlobalCluster = ({ parameters }: RdsRequest): [ResourceName, ResourceName] => [
+  ['global-cluster', parameters.identifier('GlobalClusterIdentifier')],
+  ['cluster', parameters.identifier('TargetDbClusterIdentifier')],
+]
+
 export const globalClusterActions: Actions = {
+  SwitchoverGlobalCluster: {
+    parameters: moveParameters,
+    resources: onGlobalCluster,
+    run: (request) => movePrimary(request, false),
+  },
+  FailoverGlobalCluster: {
+    parameters: [...moveParameters, 'AllowDataLoss', 'Switchover'],
+    resources: onGlobalCluster,
+    run(request) {
+      const allowsDataLoss = request.parameters.flag('AllowDataLoss') === true
+      if (allowsDataLoss && request.parameters.flag('Switchover'))
+        throw new RdsError('InvalidParameterCombination', 'Specify either AllowDataLoss or Switchover.')
+      // As in Aurora, a failover that may lose no data is a switchover.
+      return movePrimary(request, allowsDataLoss)
+    },
+  },
   DescribeGlobalClusters: {
     parameters: ['GlobalClusterIdentifier', ...listingParameters],
     resources: ({ clusterName }) => [['global-cluster', clusterName]],

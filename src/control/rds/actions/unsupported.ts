@@ -16,7 +16,6 @@ const alternatives: readonly (readonly [RegExp, string])[] = [
   [/^Restore.*FromS3$/, 'Load a dump with pg_restore.'],
   [/^Restore/, 'Use "allwrite restore".'],
   [/^(?:Start|Stop)DBInstance$/, 'Use "allwrite start" or "allwrite stop" with the name of the node.'],
-  [/^(?:Switchover|Failover)GlobalCluster$/, 'Use "allwrite region".'],
   [/GlobalCluster/, 'Add a region with "allwrite join --region", and remove its machines with "allwrite remove".'],
   [/ReadReplica/, 'Every instance accepts reads and writes. Use CreateDBInstance.'],
   [/ProxyEndpoint/, 'Use CreateDBProxy or CreateDBClusterEndpoint.'],
