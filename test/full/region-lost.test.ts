@@ -34,6 +34,7 @@ const lost = [
   `insert into app.emptied select generate_series(1, 60000)`,
   // Bulk loads.
   'create table app.loaded (id int); insert into app.loaded select generate_series(1, 100000)',
+  'alter table app.loaded add column token uuid default gen_random_uuid()',
   'create table app.copied as select id, name from app.account',
   'create materialized view app.summary as select count(*) from app.copied',
 ]
@@ -42,7 +43,7 @@ const contentsSql = `select
   (select json_agg(t order by id) from app.account t) as accounts,
   (select json_agg(t order by id) from app."Entry ""x""" t) as entries,
   (select json_agg(t order by n) from app.heap t) as heap,
-  (select count(*) from app.loaded) as loaded, (select count(*) from app.copied) as copied, (table app.summary) as summary,
+  (select count(token) from app.loaded) as loaded, (select count(*) from app.copied) as copied, (table app.summary) as summary,
   (select sum(id) from app.emptied) as sum, to_regclass('app.late') is not null as has_index`
 
 interface Report {

@@ -169,7 +169,9 @@ const changeSql = (
   if (change.kind === 'large object')
     return [`-- A large object was changed (${change.action}). Its data is not exported.`]
   if (change.kind === 'statement') {
-    const before = ['RESET ALL;', ...settingsSql(change.settings), `SET ROLE ${quoteIdentifier(change.role)};`]
+    // The agent's own statements run as the role that runs the script.
+    const role = change.role === 'allwrite' ? [] : [`SET ROLE ${quoteIdentifier(change.role)};`]
+    const before = ['RESET ALL;', ...settingsSql(change.settings), ...role]
     return [...before, `${change.text}\n;`, 'RESET ROLE;', 'RESET ALL;', ...rowSettingsSql]
   }
   if (change.kind === 'delete') return [`DELETE FROM ${tableSql(change)} WHERE ${whereSql(change)};`]

@@ -117,6 +117,19 @@ const nameOf = ({ schema, name }: Relation): TableName => ({ schema, table: name
 /** The tables whose rows start a command that cannot run in a transaction. */
 const commandTables: ReadonlySet<string> = new Set(['concurrent', 'database_command'])
 
+/**
+ * Returns the statement that a client can run, or undefined for a helper call that only makes other nodes copy the origin's
+ * result. The rows of a table rewrite or a refresh are not reported, so their helpers would leave the relation empty.
+ */
+const clientStatementOf = ({ text, role, settings }: Statement): Statement | undefined => {
+  const own = Object.fromEntries(Object.entries(settings).filter(([name]) => !name.startsWith('allwrite.')))
+  if (role !== 'allwrite' || !text.startsWith('SELECT ')) return { text, role, settings: own }
+  const [, prefix, literal] = /^SELECT allwrite\.end_refresh\((E?)'((?:[^']|'')*)'/.exec(text) ?? []
+  if (literal === undefined) return undefined
+  const view = (prefix === 'E' ? literal.replaceAll('\\\\', '\\') : literal).replaceAll("''", "'")
+  return { text: `REFRESH MATERIALIZED VIEW ${view}`, role, settings: own }
+}
+
 /** @throws AllwriteError configuration if the results of the records are unknown; the journal's errors */
 export const readLostTransactions = async (source: LostSource, visitor: LostVisitor): Promise<void> => {
   const { journal, after } = source
@@ -170,8 +183,10 @@ export const readLostTransactions = async (source: LostSource, visitor: LostVisi
       report(transaction, { kind: 'update', ...table, ...before, new: rowOf(relation, change.new) })
     },
     truncate: (transaction, relation) => report(transaction, { kind: 'truncate', ...nameOf(relation) }),
-    statement: (transaction, { text, role, settings }) =>
-      report(transaction, { kind: 'statement', transactional: true, text, role, settings }),
+    statement(transaction, journaled) {
+      const statement = clientStatementOf(journaled)
+      if (statement !== undefined) report(transaction, { kind: 'statement', transactional: true, ...statement })
+    },
     largeObject: (transaction, action) => report(transaction, { kind: 'large object', action }),
   })
   end()
