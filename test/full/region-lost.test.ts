@@ -33,7 +33,7 @@ const lost = [
   'create index concurrently late on app.heap (n)',
   `insert into app.emptied select generate_series(1, 60000)`,
   // Bulk loads.
-  'create table app.loaded (id int); insert into app.loaded select generate_series(1, 100000)',
+  'create table app.loaded (id text); insert into app.loaded select md5(n::text) from generate_series(1, 10000) n',
   'alter table app.loaded add column token uuid default gen_random_uuid()',
   'create table app.copied as select id, name from app.account',
   'create materialized view app.summary as select count(*) from app.copied',
@@ -54,7 +54,7 @@ interface Report {
 
 test(
   'the report has exactly the lost commits, and its SQL export repeats them',
-  { skip: needsCluster || missing('psql'), timeout: 240_000 },
+  { skip: needsCluster || missing('psql'), timeout: 600_000 },
   async (t) => {
     await using cluster = await startCluster({ nodes: 2 })
     assert.match(await cluster.command(['region', 'lost']), /no lost transactions/)

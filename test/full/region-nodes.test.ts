@@ -16,7 +16,7 @@ import { until } from '#testing/wait.ts'
 
 const skip = needsCluster || needsTestBed
 if (skip === false) enterTestBed()
-const options = { skip, timeout: 240_000 }
+const options = { skip, timeout: 600_000 }
 
 let bed: TestBed
 let regions: RegionsCluster

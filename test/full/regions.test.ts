@@ -24,6 +24,8 @@ import { waitForWrites, waitUntilSettled } from './regions-checks.ts'
 const skip = needsCluster || needsTestBed
 if (skip === false) enterTestBed()
 const options = { skip, timeout: 900_000 }
+/** For tests that restart a machine once for each step. */
+const slow = { skip, timeout: 2_400_000 }
 
 let bed: TestBed
 let regions: RegionsCluster
@@ -203,33 +205,35 @@ test('with the RPO bound, the old primary stops before the new one acknowledges 
   await waitUntilSettled(machines)
 })
 
-test('a switchover finishes without loss if either machine is killed at any step', options, async () => {
+test('a switchover finishes without loss if either machine is killed at any step', slow, async (context) => {
   const steps: Record<string, (from: Machine, to: Machine, next: number) => boolean> = {
     'the journal is sealed': (from, _, next) =>
       registryOf(from).handover !== undefined || epochOf(registryOf(from)) === next,
     'the target has recorded the epoch': (_, to, next) => epochOf(registryOf(to)) === next,
     'the old primary has learned the epoch': (from, _, next) => epochOf(registryOf(from)) === next,
   }
-  const writes = write()
   for (const [step, hasHappened] of Object.entries(steps)) {
-    for (const side of [0, 1] as const) {
-      await waitForWrites(writes)
-      const [from, to] = roles()
-      const [victim, next] = [roles()[side], epochOf(registryOf(from)) + 1]
-      const interrupted = switchOver(victim, to).catch(() => undefined)
-      await killWhen(victim, step, () => hasHappened(from, to, next))
-      await interrupted
-      await victim.cluster.restart()
-      await switchOver(victim, to)
-      await waitUntilSettled(machines)
-      assert.deepEqual([primaryOf(from), epochOf(registryOf(from))], [regionOf(to), next], step)
-    }
+    for (const side of [0, 1] as const)
+      await context.test(`the ${side === 0 ? 'old primary' : 'target'} is killed when ${step}`, async () => {
+        const writes = write()
+        await waitForWrites(writes)
+        const [from, to] = roles()
+        const [victim, next] = [roles()[side], epochOf(registryOf(from)) + 1]
+        const interrupted = switchOver(victim, to).catch(() => undefined)
+        await killWhen(victim, step, () => hasHappened(from, to, next))
+        await interrupted
+        await victim.cluster.restart()
+        await switchOver(victim, to)
+        await waitUntilSettled(machines)
+        assert.deepEqual([primaryOf(from), epochOf(registryOf(from))], [regionOf(to), next])
+        await waitForWrites(writes)
+        await writes.stop()
+        await assertWrittenExactlyOnce(machines, writes)
+      })
   }
-  await writes.stop()
-  await assertWrittenExactlyOnce(machines, writes)
 })
 
-test('a failover ends correctly if either machine is killed at any step', options, async () => {
+test('a failover ends correctly if either machine is killed at any step', slow, async (context) => {
   const steps: readonly (readonly [string, 'target' | 'old primary', (machine: Machine, next: number) => boolean])[] = [
     [
       'has promised',
@@ -245,42 +249,43 @@ test('a failover ends correctly if either machine is killed at any step', option
       ({ cluster }, next) => existsSync(join(cluster.dir, 'lost', String(next - 1))),
     ],
   ]
-  for (const [step, who, hasHappened] of steps) {
-    const [primary, target] = roles()
-    const next = epochOf(registryOf(primary)) + 1
-    const writes = write()
-    await waitForWrites(writes)
-    regions.cutOff(regionOf(primary))
-    await waitForWrites(writes, [primary.node])
-    await withClient(primary.nodeUrl, (client) => client.query('select 1'))
-    const victim = who === 'target' ? target : primary
-    const first = failOver(target).catch(() => undefined)
-    if (who === 'old primary') {
+  for (const [step, who, hasHappened] of steps)
+    await context.test(`the ${who} is killed when it ${step}`, async () => {
+      const [primary, target] = roles()
+      const next = epochOf(registryOf(primary)) + 1
+      const writes = write()
+      await waitForWrites(writes)
+      regions.cutOff(regionOf(primary))
+      await waitForWrites(writes, [primary.node])
+      await withClient(primary.nodeUrl, (client) => client.query('select 1'))
+      const victim = who === 'target' ? target : primary
+      const first = failOver(target).catch(() => undefined)
+      if (who === 'old primary') {
+        await first
+        bed.heal()
+      }
+      await killWhen(victim, `the ${who} ${step}`, () => hasHappened(victim, next))
       await first
+      // Until the failover is repeated, the target's node may be unable to start.
+      const restarted = victim.cluster.restart()
+      await until(
+        'the failover is repeated',
+        () =>
+          failOver(target).then(
+            () => true,
+            () => false,
+          ),
+        { msMax: 120_000, everyMs: 500 },
+      )
       bed.heal()
-    }
-    await killWhen(victim, `the ${who} ${step}`, () => hasHappened(victim, next))
-    await first
-    // Until the failover is repeated, the target's node may be unable to start.
-    const restarted = victim.cluster.restart()
-    await until(
-      'the failover is repeated',
-      () =>
-        failOver(target).then(
-          () => true,
-          () => false,
-        ),
-      { msMax: 120_000, everyMs: 500 },
-    )
-    bed.heal()
-    await restarted
-    await waitUntilSettled(machines)
-    await waitForWrites(writes)
-    await writes.stop()
-    const lost = await assertPresentOrReported(machines, writes)
-    assert.deepEqual([...new Set(lost.map(({ node }) => node))], [primary.node], `the ${who} ${step}`)
-    assert.deepEqual([primaryOf(primary), epochOf(registryOf(primary))], [regionOf(target), next])
-  }
+      await restarted
+      await waitUntilSettled(machines)
+      await waitForWrites(writes)
+      await writes.stop()
+      const lost = await assertPresentOrReported(machines, writes)
+      assert.deepEqual([...new Set(lost.map(({ node }) => node))], [primary.node])
+      assert.deepEqual([primaryOf(primary), epochOf(registryOf(primary))], [regionOf(target), next])
+    })
 })
 
 for (const name of ['list-append', 'bank'] as const) {

@@ -162,8 +162,34 @@ const settingsSql = (settings: Readonly<Record<string, string>>): string[] =>
 /** The journal already has the rows that triggers and foreign keys changed, so they must not fire again. */
 const rowSettingsSql = settingsSql({ ...losslessSettings, session_replication_role: 'replica' })
 
+/** Consecutive inserts into one table share a statement of up to this many characters. */
+const insertLengthMax = 64 * 1024
+
+const writableColumns = (change: TableName & { readonly new: Row }, generated: ReadonlySet<string> | undefined) =>
+  Object.entries(change.new).filter(([name]) => !generated?.has(JSON.stringify([change.schema, change.table, name])))
+
+/** A statement that lists several items, such as the tables of a TRUNCATE or the rows of an INSERT. */
+interface ListStatement {
+  /** If empty, `items` is the whole statement. */
+  readonly head: string
+  readonly items: string
+}
+
+const insertSql = (
+  change: TableName & { readonly new: Row },
+  generated: ReadonlySet<string> | undefined,
+): ListStatement => {
+  const columns = writableColumns(change, generated)
+  if (columns.length === 0) return { head: '', items: `INSERT INTO ${tableSql(change)} DEFAULT VALUES` }
+  const [names, values] = [columns.map(([name]) => quoteIdentifier(name)), columns.map(([, value]) => literal(value))]
+  return {
+    head: `INSERT INTO ${tableSql(change)} (${names.join(', ')}) OVERRIDING SYSTEM VALUE VALUES\n  `,
+    items: `(${values.join(', ')})`,
+  }
+}
+
 const changeSql = (
-  change: Exclude<LostChange, { kind: 'truncate' }>,
+  change: Exclude<LostChange, { kind: 'truncate' | 'insert' }>,
   generated: ReadonlySet<string> | undefined,
 ): string[] => {
   if (change.kind === 'large object')
@@ -175,17 +201,7 @@ const changeSql = (
     return [...before, `${change.text}\n;`, 'RESET ROLE;', 'RESET ALL;', ...rowSettingsSql]
   }
   if (change.kind === 'delete') return [`DELETE FROM ${tableSql(change)} WHERE ${whereSql(change)};`]
-  const columns = Object.entries(change.new).filter(
-    ([name]) => !generated?.has(JSON.stringify([change.schema, change.table, name])),
-  )
-  if (change.kind === 'insert') {
-    const [names, values] = [columns.map(([name]) => quoteIdentifier(name)), columns.map(([, value]) => literal(value))]
-    const source =
-      names.length === 0
-        ? 'DEFAULT VALUES'
-        : `(${names.join(', ')}) OVERRIDING SYSTEM VALUE VALUES (${values.join(', ')})`
-    return [`INSERT INTO ${tableSql(change)} ${source};`]
-  }
+  const columns = writableColumns(change, generated)
   // With old values, the journal omits those that did not change.
   const isChanged = ([name, value]: readonly [string, string | null]): boolean =>
     Object.hasOwn(change.key, name)
@@ -219,16 +235,19 @@ export const sqlFormat: CreateFormat = (write, catalog) => {
       for (const line of describeEpoch(epoch)) write(`\n-- ${line}\n`)
       let head: Head
       let inTransaction = false
-      /** Tables that refer to each other must be truncated by one statement. */
-      let truncated: string[] = []
+      let pending: ListStatement | undefined
       /** A pool may have replayed a transaction that was never acknowledged, so such a transaction is commented out. */
       const emit = (lines: readonly string[]): void => {
         for (const line of lines)
           write(head.neverAcknowledged ? `-- ${line.replaceAll(/[\r\n]/g, '\n-- ')}\n` : `${line}\n`)
       }
-      const flushTruncate = (): void => {
-        if (truncated.length > 0) emit([`TRUNCATE ${truncated.join(', ')};`])
-        truncated = []
+      const flush = (): void => {
+        if (pending !== undefined) emit([`${pending.head}${pending.items};`])
+        pending = undefined
+      }
+      const add = (next: ListStatement, lengthMax: number): void => {
+        if (next.head === '' || pending?.head !== next.head || pending.items.length > lengthMax) flush()
+        pending = pending === undefined ? next : { ...next, items: `${pending.items},\n  ${next.items}` }
       }
       return {
         begin(transaction, database) {
@@ -241,12 +260,15 @@ export const sqlFormat: CreateFormat = (write, catalog) => {
             emit(['BEGIN;'])
             inTransaction = true
           }
-          if (change.kind === 'truncate') return void truncated.push(tableSql(change))
-          flushTruncate()
-          emit(changeSql(change, catalog.get(head.databaseId)?.generatedColumns))
+          const generated = catalog.get(head.databaseId)?.generatedColumns
+          // Tables that refer to each other must be truncated by one statement.
+          if (change.kind === 'truncate') return add({ head: 'TRUNCATE ', items: tableSql(change) }, Infinity)
+          if (change.kind === 'insert') return add(insertSql(change, generated), insertLengthMax)
+          flush()
+          emit(changeSql(change, generated))
         },
         end() {
-          flushTruncate()
+          flush()
           if (inTransaction) emit(['COMMIT;'])
           inTransaction = false
         },
