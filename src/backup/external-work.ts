@@ -1,6 +1,7 @@
 /**
- * Stops a restored or cloned cluster from continuing the original cluster's work with other systems. Call these functions
- * before the node starts serving, because until then it does no such work. Their changes are journaled.
+ * Stops a restored or cloned cluster from continuing the original cluster's work with other systems. A regional failover
+ * disables the subscriptions too. Call these functions before the node starts serving, because until then it does no
+ * such work. Their changes are journaled.
  *
  * @module
  */

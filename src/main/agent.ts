@@ -229,7 +229,7 @@ const run = async (): Promise<void> => {
     wallClock: Date.now,
   })
   if (readAgentConfig(path).mustDisableSubscriptions) {
-    const { disableSubscriptions } = await import('../backup/disable-subscriptions.ts')
+    const { disableSubscriptions } = await import('../backup/external-work.ts')
     for (const name of await disableSubscriptions(running)) {
       const text = `subscription "${name}" is disabled: its slot may have passed changes that the failover lost`
       log.warn({}, text)
