@@ -151,9 +151,9 @@ const parts = {
       const far = (await measure(eu.cluster.url, statements, clients)).p50
       const added = (far - near) / r
       report(
-        `secondary ${name}`,
+        `secondary ${String(name)}`,
         `${ms(far)} against ${ms(near)}, + ${added.toFixed(2)} r`,
-        `≤ + ${target} r`,
+        `≤ + ${Number(target)} r`,
         added <= target,
       )
     }

@@ -38,7 +38,11 @@ export const readCatalog = async ({
   const run = async (socketDir: string, name: string, sql: string): ReturnType<Query> => {
     const connection = { socketDir, database: name, agentPassword: agentSecret, answerMsMax }
     const client = await connectAsAgent({ ...connection, name: 'lost transactions', onLost: () => undefined })
-    return queryOf(client)(sql).finally(() => client.end())
+    try {
+      return await queryOf(client)(sql)
+    } finally {
+      await client.end()
+    }
   }
   for (const socketDir of socketDirs) {
     try {
