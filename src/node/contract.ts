@@ -136,6 +136,8 @@ export interface TableReservation {
   readonly over: boolean
   /** True if the reservation reached its time limit. The DDL takes too long, and another reservation would not help. */
   readonly spent: boolean
+  /** True if a standing reservation covers every table of the database, so no remote write is in flight (ADR 76). */
+  readonly isStanding?: boolean
   /** Extends the reservation to more tables. */
   widen(tables: ReadonlySet<string>): void
   /** Idempotent. */
@@ -147,6 +149,8 @@ export interface ReservationOptions {
   readonly pid?: number
   /** Replaces the usual time limit. Such a reservation does not queue behind those of this node's other sessions. */
   readonly msMax?: number
+  /** Set for an explicit transaction, which may be one of a run of migrations that share a standing reservation. */
+  readonly mayStand?: true
 }
 
 /** What the node knows about a session's client. The session and the monitoring functions (features/activity) share it. */

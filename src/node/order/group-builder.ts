@@ -70,7 +70,7 @@ export interface GroupBuilderOptions {
   readonly signal: AbortSignal
   readonly onFatal: (error: Error) => void
   /** Returns whether a record must wait for another node's schema change. */
-  readonly isHeld: (record: WritesetRecord) => boolean
+  readonly isHeld: (record: WritesetRecord, pending: Pending) => boolean
 }
 
 export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder => {
@@ -174,7 +174,7 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
    */
   const sortOut = (): void => {
     const all = held.length === 0 ? ready : [...held, ...ready]
-    held = all.filter(({ record }) => options.isHeld(record))
+    held = all.filter((pending) => options.isHeld(pending.record, pending))
     ready = held.length === 0 ? all : all.filter((pending) => !held.includes(pending))
     for (const pending of held) pending.onHeldBack?.()
   }

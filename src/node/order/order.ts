@@ -144,7 +144,7 @@ export const createOrder = (options: OrderOptions): Order => {
     incarnation,
     signal,
     onFatal,
-    isHeld: (record) => manager.isHeld(record),
+    isHeld: (record, pending) => manager.isHeld(record, pending),
   })
   const manager = createTableReservations({
     ...options,

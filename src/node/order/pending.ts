@@ -12,6 +12,8 @@ export interface Pending {
   /** The transaction's database; absent for the first database. */
   readonly database?: DatabaseId
   readonly participant: Participant
+  /** Absent for the node's own transactions. */
+  readonly hasClient?: true
   readonly record: WritesetRecord
   readonly outcome: Deferred<Outcome>
   /**

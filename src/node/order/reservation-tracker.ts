@@ -13,11 +13,13 @@
  *   node's clock). A schema change from the owner does not end it, because that may come from another session that
  *   needed no reservation.
  * - The owner's own records for the reserved tables never wait, because its schema change waits for their locks.
+ * - A request may also name a whole database (standing-reservation.ts). Each such request restarts the reservation's
+ *   age. Without a renewal, the database is released after {@link standingExpiryMs}, and the tables as usual.
  * - Requests that are read before the node serves clients (`listening`) are ignored.
  *
  * @module
  */
-import type { NodeId, Position } from '../../core/ids.ts'
+import { databaseId, type DatabaseId, type NodeId, type Position } from '../../core/ids.ts'
 import type { ReservationScope, WritesetRecord } from '../../core/writeset.ts'
 import { hashBytes, keyBytes, KeyFlag, LockMode } from '../../core/writeset.ts'
 import type { CertifiedEntry } from './certification-loop.ts'
@@ -39,6 +41,26 @@ const longLeaseMsMax = 60_000
  * overlap, and a long one does not block all others.
  */
 export const exclusivePeriodMs = 3_000
+/** A standing reservation delays all writers of a database, so it expires sooner: after this many ms. */
+export const standingExpiryMs = 1_000
+
+/** In a scope, these four bytes and a database's ID stand for that database. Older releases take them for a table. */
+const standingPrefix = 0xff_53_54_44
+
+/** Returns the first element of a scope that includes a standing reservation. */
+export const standingHash = (database: DatabaseId): Uint8Array => {
+  const hash = Buffer.alloc(hashBytes)
+  hash.writeUInt32BE(standingPrefix)
+  hash.writeUInt32BE(database, 4)
+  return hash
+}
+
+/** Returns the database of the standing reservation in a scope, if it includes one. */
+export const standingDatabaseOf = (scope: ReservationScope): DatabaseId | undefined => {
+  if (typeof scope === 'string' || scope.length < hashBytes) return undefined
+  const view = new DataView(scope.buffer, scope.byteOffset)
+  return view.getUint32(0) === standingPrefix ? databaseId(view.getUint32(4)) : undefined
+}
 
 export interface ReservationTrackerOptions {
   readonly node: NodeId
@@ -62,6 +84,8 @@ export interface ReservationTracker {
   isHeld(record: WritesetRecord): boolean
   /** Returns the nodes whose reservations cover a table of this record. */
   ownersFor(record: WritesetRecord): readonly NodeId[]
+  /** Returns the other node that has a standing reservation for this database, if there is one. */
+  standingOwner(database: DatabaseId): NodeId | undefined
   /** Returns the nodes whose reservations keep a reservation for `scope` from beginning. */
   ownersAgainst(scope: RequestedScope): readonly NodeId[]
   /** Returns whether other nodes' reservations would allow a reservation for `scope` to begin. */
@@ -78,11 +102,14 @@ type Tables = ReadonlySet<string> | undefined
 interface Hold {
   readonly node: NodeId
   tables: Tables
+  /** The database of its standing reservation. */
+  standing?: DatabaseId | undefined
   state: 'waiting' | 'alone' | 'long'
   /** When it began. */
   since?: number
   stopEnding?: () => void
   stopAging?: () => void
+  stopStanding?: () => void
 }
 
 const hasBegun = ({ state }: Hold): boolean => state !== 'waiting'
@@ -91,6 +118,7 @@ const keepsOff = (hold: Hold, tables: Tables): boolean => hold.state === 'alone'
 const stopClocks = (hold: Hold): void => {
   hold.stopEnding?.()
   hold.stopAging?.()
+  hold.stopStanding?.()
 }
 
 export const createReservationTracker = (options: ReservationTrackerOptions): ReservationTracker => {
@@ -108,6 +136,23 @@ export const createReservationTracker = (options: ReservationTrackerOptions): Re
     const ageMs = options.now() - (hold.since ??= options.now())
     const leaseMs = Math.min(longLeaseMsMax, Math.max(reservationExpiryMs, ageMs * leaseShareOfAge))
     hold.stopEnding = options.after(leaseMs, () => end(hold.node))
+    hold.stopStanding?.()
+    if (hold.standing === undefined) return
+    hold.stopStanding = options.after(standingExpiryMs, () => {
+      hold.standing = undefined
+      advance(hold)
+    })
+  }
+
+  const begin = (hold: Hold): void => {
+    hold.state = 'alone'
+    hold.since = options.now()
+    prolong(hold)
+    hold.stopAging?.()
+    hold.stopAging = options.after(exclusivePeriodMs, () => {
+      hold.state = 'long'
+      advance(hold)
+    })
   }
 
   const mayBegin = (hold: Hold, at: number): boolean =>
@@ -116,14 +161,7 @@ export const createReservationTracker = (options: ReservationTrackerOptions): Re
   /** Called after `changed` has changed. Starts the next eligible reservation and notifies the listener. */
   const advance = (changed: Hold): void => {
     const next = queue.find(mayBegin)
-    if (next !== undefined) {
-      next.state = 'alone'
-      prolong(next)
-      next.stopAging = options.after(exclusivePeriodMs, () => {
-        next.state = 'long'
-        advance(next)
-      })
-    }
+    if (next !== undefined) begin(next)
     if (next !== undefined || hasBegun(changed)) options.onChange(owners(), seen)
   }
 
@@ -139,7 +177,9 @@ export const createReservationTracker = (options: ReservationTrackerOptions): Re
     let asked = queue.find((hold) => hold.node === node)
     if (asked === undefined) queue.push((asked = { node, tables: undefined, state: 'waiting' }))
     asked.tables = tablesOf(scope)
-    if (hasBegun(asked)) prolong(asked)
+    asked.standing = standingDatabaseOf(scope)
+    if (hasBegun(asked) && asked.standing !== undefined) begin(asked)
+    else if (hasBegun(asked)) prolong(asked)
     advance(asked)
   }
 
@@ -164,6 +204,8 @@ export const createReservationTracker = (options: ReservationTrackerOptions): Re
       return about.length > 0 && !about.includes(options.node)
     },
     ownersFor,
+    standingOwner: (database) =>
+      queue.find((hold) => hold.standing === database && hold.node !== options.node && hasBegun(hold))?.node,
     ownersAgainst: (scope) => owners((hold) => keepsOff(hold, tablesOf(scope))),
     isFree: (scope) => !queue.some((hold) => hold.node !== options.node && keepsOff(hold, tablesOf(scope))),
     get owners() {

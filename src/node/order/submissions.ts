@@ -272,6 +272,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const pending: Pending = {
       ...(options.database === undefined ? {} : { database: options.database }),
       participant: submission.participant,
+      ...(submission.user === undefined ? {} : { hasClient: true as const }),
       record: renewed.record,
       outcome: deferred(),
       describeKey,

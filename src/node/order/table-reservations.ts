@@ -7,19 +7,21 @@
  * @module
  */
 import { deferred } from '../../core/deferred.ts'
-import { databaseId, type DatabaseId, type NodeId, type Position } from '../../core/ids.ts'
-import { hashBytes, type ReservationScope, type WritesetRecord } from '../../core/writeset.ts'
+import { databaseId, firstDatabase, type DatabaseId, type NodeId, type Position } from '../../core/ids.ts'
+import type { ReservationScope, WritesetRecord } from '../../core/writeset.ts'
 import { whenAborted } from '../../journal/cancel.ts'
 import {
   exclusivePeriodMs,
   createReservationTracker,
   reservationExpiryMs,
   scopesOverlap,
+  standingHash,
   type ReservationTracker,
   type RequestedScope,
 } from './reservation-tracker.ts'
 import type { CertifiedEntry } from './certification-loop.ts'
 import type { Pending } from './pending.ts'
+import { StandingReservation, writesUserTables } from './standing-reservation.ts'
 import type { ReservationOptions, TableReservation } from '../contract.ts'
 import type { LockReport } from '../util/lock-reports.ts'
 
@@ -55,17 +57,24 @@ export interface ReservationManager {
   /**
    * Resolves when this node has the reservation and has applied all earlier entries. Resolves to undefined if it was
    * not granted in time.
+   * @param database the tables' database, if a standing reservation may serve the request
    */
   take(
     tables: ReadonlySet<string>,
     signal: AbortSignal,
     options?: ReservationOptions,
+    database?: DatabaseId,
   ): Promise<TableReservation | undefined>
+  readonly standing: Pick<StandingReservation, 'see' | 'close'>
+  /** Appends the node's current scope, even if it is empty. */
+  publish(): void
   /** Lists the sessions that have a reservation or wait for one. */
   lockReports(ownersAgainst: ReservationTracker['ownersAgainst']): LockReport[]
   /** Receives the current reservation owners, as derived from the journal (reservation-tracker.ts). */
   changed(owners: readonly NodeId[], at: Position): void
 }
+
+type RecordOrigin = Pick<Pending, 'database' | 'hasClient'>
 
 /** Combines both sides of table reservations: tracking those in the journal, and acquiring this node's own. */
 export interface TableReservations {
@@ -78,7 +87,8 @@ export interface TableReservations {
   ): Promise<TableReservation | undefined>
   /** Processes a certified entry. Must be called for each one, in order. */
   see(certified: CertifiedEntry): void
-  isHeld(record: WritesetRecord): boolean
+  /** Returns whether a local record must wait. If it waits for a standing reservation, asks the owner to end that. */
+  isHeld(record: WritesetRecord, origin?: RecordOrigin): boolean
   /** Lists the sessions that have a reservation or wait for one, and the sessions of the delayed transactions. */
   lockReports(delayed: readonly Pending[]): LockReport[]
   /**
@@ -128,16 +138,35 @@ export const createTableReservations = (options: TableReservationsOptions): Tabl
     },
   })
   const locking = new Set<DatabaseId>()
+  /** True if this node has asked for the end of a standing reservation since its last renewal. */
+  let hasAsked = false
+  const isOwner = (): boolean => holds.owners.includes(options.node)
+  /** A client's record conflicts with DDL even if it only locks rows. The agent's bookkeeping does not. */
+  const standingOwnerFor = (record: WritesetRecord, origin: RecordOrigin): NodeId | undefined => {
+    const owner = holds.standingOwner(origin.database ?? firstDatabase)
+    return owner !== undefined && (origin.hasClient || writesUserTables(record)) ? owner : undefined
+  }
   return {
-    see: (certified) => holds.see(certified),
-    isHeld: (record) => locking.size === 0 && holds.isHeld(record),
+    see(certified) {
+      const { entry } = certified
+      if (entry.kind === 'hold' && entry.node !== options.node) hasAsked = false
+      holds.see(certified)
+      manager.standing.see(entry, isOwner)
+    },
+    isHeld(record, origin = {}) {
+      if (locking.size > 0) return false
+      if (standingOwnerFor(record, origin) === undefined) return holds.isHeld(record)
+      if (!hasAsked) manager.publish()
+      hasAsked = true
+      return true
+    },
     lockReports: (delayed) => [
       ...manager.lockReports((scope) => holds.ownersAgainst(scope)),
-      ...delayed.map(({ participant, record }): LockReport => ({
-        kind: 'reservation wait',
-        pid: participant.backendPid,
-        nodes: holds.ownersFor(record),
-      })),
+      ...delayed.map((pending): LockReport => {
+        const standing = standingOwnerFor(pending.record, pending)
+        const nodes = standing === undefined ? holds.ownersFor(pending.record) : [standing]
+        return { kind: 'reservation wait', pid: pending.participant.backendPid, nodes }
+      }),
     ],
     tablesLocked(database, locked) {
       if (locked === locking.has(database)) return
@@ -150,7 +179,7 @@ export const createTableReservations = (options: TableReservationsOptions): Tabl
     async take(database, tables, signal, how) {
       const named = (some: ReadonlySet<string>): ReadonlySet<string> =>
         new Set([...some].map((table) => nameIn(database, table)))
-      const reservation = await manager.take(named(tables), signal, how)
+      const reservation = await manager.take(named(tables), signal, how, how?.mayStand && database)
       if (reservation === undefined) return undefined
       return {
         get over() {
@@ -159,11 +188,17 @@ export const createTableReservations = (options: TableReservationsOptions): Tabl
         get spent() {
           return reservation.spent
         },
+        get isStanding() {
+          return reservation.isStanding === true
+        },
         widen: (more) => reservation.widen(named(more)),
         release: () => reservation.release(),
       }
     },
-    close: () => holds.close(),
+    close() {
+      holds.close()
+      manager.standing.close()
+    },
   }
 }
 
@@ -175,6 +210,8 @@ interface Asked {
   /** The reservation's maximum duration, in ms. */
   readonly msMax: number
   readonly pid: number | undefined
+  /** Set if a standing reservation for this database may serve the request. */
+  readonly database: DatabaseId | undefined
 }
 
 /**
@@ -200,18 +237,23 @@ export const createReservationManager = (options: ReservationManagerOptions): Re
     const each = wanted.map(({ tables }) => [...tables].flatMap((name) => options.tableHash(name) ?? []))
     const hashes = each.flat()
     if (each.some(({ length }) => length === 0) || hashes.length > tablesMax) return 'all'
-    const packed = new Uint8Array(hashes.length * hashBytes)
-    for (const [i, hash] of hashes.entries()) packed.set(hash, i * hashBytes)
-    return packed
+    return pack(hashes)
   }
 
-  const append = (wanted = unspent()): Promise<Position> =>
-    options.append(wanted.length === 0 ? 'none' : scopeOf(...wanted))
+  /** The scope of the latest request. */
+  let requested: ReservationScope = 'none'
+  const append = (wanted = unspent()): Promise<Position> => {
+    const { database } = standing
+    requested = wanted.length === 0 && database === undefined ? 'none' : scopeOf(...wanted)
+    if (database !== undefined && typeof requested !== 'string') requested = pack([standingHash(database), requested])
+    return options.append(requested)
+  }
   /**
    * Appends the current scope without waiting. If the journal is full, the request fails and no reservation is granted.
    * Any other failure stops the agent.
    */
   const publish = (): void => void append().catch(() => undefined)
+  const standing: StandingReservation = new StandingReservation({ ...options, publish })
 
   /**
    * Returns whether a session may send its request now. A session that joins the node's existing reservation bypasses
@@ -226,8 +268,9 @@ export const createReservationManager = (options: ReservationManagerOptions): Re
 
   const leave = (asked: Asked): boolean => {
     if (!sessions.delete(asked)) return false
-    // Send the update even if the reservation has expired, because a renewal may be in flight.
-    publish()
+    // Send the update even if the reservation has expired, because a renewal may be in flight. A standing reservation
+    // is renewed soon anyway, but 'all' would delay other databases until then.
+    if (!standing.covers(asked.database) || requested === 'all') publish()
     wake()
     return true
   }
@@ -248,8 +291,12 @@ export const createReservationManager = (options: ReservationManagerOptions): Re
       get spent() {
         return ageOf(asked) > asked.msMax
       },
+      get isStanding() {
+        return standing.covers(asked.database)
+      },
       widen(more) {
         asked.tables = new Set([...asked.tables, ...more])
+        if (asked.database !== undefined) standing.extendRun(asked.database)
         publish()
       },
       release() {
@@ -260,8 +307,10 @@ export const createReservationManager = (options: ReservationManagerOptions): Re
   }
 
   return {
-    async take(tables, signal, { msMax, pid } = {}) {
-      const asked: Asked = { tables, since: Infinity, msMax: msMax ?? reservationMsMax, pid }
+    standing,
+    publish,
+    async take(tables, signal, { msMax, pid } = {}, database) {
+      const asked: Asked = { tables, since: Infinity, msMax: msMax ?? reservationMsMax, pid, database }
       waiting.add(asked)
       const limit = new AbortController()
       const giveUp = (): void => limit.abort()
@@ -273,7 +322,13 @@ export const createReservationManager = (options: ReservationManagerOptions): Re
         // (session/transaction/reservation-after-conflicts.ts).
         if (msMax === undefined) while (!mayAsk(asked)) await unless(limit.signal, change.promise)
         limit.signal.throwIfAborted()
+        if (database !== undefined) standing.extendRun(database)
         sessions.add(asked)
+        if (standing.covers(database)) {
+          // The tables are still named, so that they stay reserved if the standing reservation expires.
+          publish()
+          return hold(asked)
+        }
         const askedAt = await unless(limit.signal, append())
         while (oursAt === undefined || oursAt < askedAt) await unless(limit.signal, change.promise)
         await options.whenApplied(oursAt, limit.signal)
@@ -300,6 +355,8 @@ export const createReservationManager = (options: ReservationManagerOptions): Re
     },
   }
 }
+
+const pack = (hashes: readonly Uint8Array[]): Uint8Array => Uint8Array.from(Buffer.concat(hashes))
 
 /** Returns the result of `wanted`, or rejects if the signal aborts first. */
 const unless = <T>(signal: AbortSignal, wanted: Promise<T>): Promise<T> =>

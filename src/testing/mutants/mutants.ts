@@ -305,6 +305,18 @@ export const mutants: readonly Mutant[] = [
     },
   },
   {
+    name: 'a delayed writer does not ask for the end of a standing reservation',
+    file: 'node/order/table-reservations.js',
+    original: 'if (!hasAsked)',
+    replacement: 'if (false)',
+    caughtBy: {
+      kind: 'test',
+      file: 'node/order/standing-reservation.test.js',
+      test: 'a write on another node ends the standing reservation without waiting for any timer',
+      says: /Expected values to be strictly deep-equal/,
+    },
+  },
+  {
     name: 'a proof ignores the functions that a function calls',
     file: 'node/statement/code/effects.js',
     original: 'all.calls.add(called);',

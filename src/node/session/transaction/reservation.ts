@@ -133,8 +133,10 @@ export class TransactionReservation {
       if (!this.#reservation) return cancel.signal.aborted
       const drainMs = Math.min(drainMsMax, Math.max(drainMsMin, performance.now() - start))
       await nodeApi.remoteWritesSettled(more)
-      await delay(drainMs, undefined, { signal: cancel.signal })
-      await nodeApi.catchUp(cancel.signal)
+      if (this.#reservation?.isStanding !== true) {
+        await delay(drainMs, undefined, { signal: cancel.signal })
+        await nodeApi.catchUp(cancel.signal)
+      }
     } catch (thrown) {
       if (!cancel.signal.aborted) throw thrown
     } finally {
@@ -155,6 +157,7 @@ export class TransactionReservation {
     if (!this.#spent)
       this.#reservation = await this.#core.options.nodeApi.reserveTables(this.#tables, signal, {
         pid: this.#core.backendPid,
+        mayStand: true,
       })
   }
 }
