@@ -123,6 +123,16 @@ test('session state counts as unchanged after commands that call no user code, a
   assert.notEqual(await stateBehind('CREATE TABLE plain AS SELECT 1 AS id'), 'same')
   assert.notEqual(await stateBehind('CREATE TABLE plain (id int)', 'ALTER TABLE plain ADD CHECK (id > 0)'), 'same')
   assert.notEqual(await stateBehind(`DO $$ BEGIN CREATE TABLE plain (id int); END $$`), 'same')
+  const define = `CREATE FUNCTION defined() RETURNS int LANGUAGE sql AS 'SELECT 1'`
+  assert.equal(
+    await stateBehind(define, 'CREATE TABLE plain (id int)', 'DROP TABLE plain', 'DROP FUNCTION defined'),
+    'same',
+  )
+  const fill = `CREATE TABLE plain AS SELECT set_config('a.b', 'c', false)`
+  assert.equal(await stateBehind(fill, 'DROP TABLE plain', define), null)
+  await transact(home.user, [`CREATE DOMAIN setting AS text CHECK (set_config('a.b', VALUE, false) <> '')`])
+  assert.equal(await stateBehind(`CREATE FUNCTION defined() RETURNS setting[] RETURN '{c}'::setting[]`), null)
+  await transact(home.user, ['DROP DOMAIN setting'])
   await transact(home.user, [`CREATE FUNCTION heard() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END'`])
   const listen = 'CREATE EVENT TRIGGER heard ON ddl_command_end EXECUTE FUNCTION heard()'
   assert.notEqual(

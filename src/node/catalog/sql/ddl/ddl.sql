@@ -82,6 +82,7 @@ CREATE OR REPLACE FUNCTION allwrite.ddl_start() RETURNS event_trigger
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   context text;
+  quiet boolean;
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
   PERFORM allwrite.assert_heard();
@@ -112,15 +113,17 @@ BEGIN
   PERFORM allwrite.before_command(tg_tag, context);
   IF tg_tag IN ('ALTER SEQUENCE', 'ALTER TABLE') THEN PERFORM allwrite.before_alter(tg_tag, context || current_query()); END IF;
   IF (tg_tag ~ '^CREATE ' AND current_query() !~* '\mtemp(orary)?\M') OR tg_tag IN ('ALTER TABLE', 'SELECT INTO', 'IMPORT FOREIGN SCHEMA') THEN PERFORM allwrite.lead_oids(); END IF;
+  quiet := strpos(context, E'\n') = 0 AND allwrite.is_quiet(tg_tag, current_query());
   -- Any other command may call user code, which may change the session's state (session-state.sql).
-  IF strpos(context, E'\n') = 0 AND allwrite.is_quiet(tg_tag, current_query()) THEN
-    PERFORM allwrite.begin_quiet();
-    IF coalesce(current_setting('allwrite.code', true), '') = '' THEN PERFORM set_config('allwrite.code', 'none', true); END IF;
-  ELSE
+  IF NOT quiet AND (strpos(context, E'\n') > 0 OR NOT allwrite.evaluates_nothing(tg_tag)) THEN
     PERFORM set_config('allwrite.code', 'some', true);
-    IF strpos(context, E'\n') = 0 AND allwrite.only_fills(tg_tag, current_query()) THEN
-      PERFORM allwrite.begin_quiet(true);
-    END IF;
+  ELSIF coalesce(current_setting('allwrite.code', true), '') = '' THEN
+    PERFORM set_config('allwrite.code', 'none', true);
+  END IF;
+  IF quiet THEN
+    PERFORM allwrite.begin_quiet();
+  ELSIF strpos(context, E'\n') = 0 AND allwrite.only_fills(tg_tag, current_query()) THEN
+    PERFORM allwrite.begin_quiet(true);
   END IF;
 END $$;
 

@@ -39,6 +39,18 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
                       WHERE k.contypid > 0 AND d.refclassid = 'pg_proc'::regclass)
 $$;
 
+-- Returns whether a command that is not quiet calls no user code either. Parsing a function can run a domain's CHECK,
+-- and the validators of other languages can run parts of the body.
+CREATE OR REPLACE FUNCTION allwrite.evaluates_nothing(tag text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF tag NOT IN ('CREATE FUNCTION', 'CREATE PROCEDURE') THEN
+    RETURN tag IN ('DROP TABLE', 'DROP INDEX', 'DROP VIEW', 'DROP SEQUENCE', 'DROP TRIGGER', 'DROP TYPE', 'DROP FUNCTION', 'DROP PROCEDURE');
+  END IF;
+  RETURN NOT EXISTS (SELECT FROM pg_language l WHERE l.lanispl AND l.lanname <> 'plpgsql')
+     AND NOT EXISTS (SELECT FROM pg_constraint k WHERE k.contypid >= 16384 AND k.contype = 'c');
+END $$;
+
 -- Estimates whether the command calls a function that writes rows, and must therefore be decoded. It follows the names
 -- in the command and in function bodies, and the dependencies of views and policies.
 -- cautious: STABLE and IMMUTABLE functions count too, although they can write only through another function. So do the

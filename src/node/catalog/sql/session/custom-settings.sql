@@ -34,9 +34,10 @@ BEGIN
         setting := pg_catalog.set_config(setting, NULL, true);
       END IF;
     END LOOP;
-    -- One statement takes both measurements, so that its own allocations are the same in both.
+    -- One statement takes both measurements, so that its own allocations are the same in both. The context is among the
+    -- first of thousands of rows.
     FOR pass IN 1..2 LOOP
-      used[pass] := (SELECT m.used_bytes FROM pg_catalog.pg_get_backend_memory_contexts() m WHERE m.name OPERATOR(pg_catalog.=) 'TopTransactionContext');
+      used[pass] := (SELECT m.used_bytes FROM pg_catalog.pg_get_backend_memory_contexts() m WHERE m.name OPERATOR(pg_catalog.=) 'TopTransactionContext' LIMIT 1);
       RESET ALL;
     END LOOP;
     RAISE SQLSTATE 'AW0RB';
