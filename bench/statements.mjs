@@ -1,12 +1,13 @@
 #!/usr/bin/env node
 /**
  * Measures a single client's latency for typical application statements in a database with many tables. Compares one
- * PostgreSQL with the cluster endpoint.
+ * PostgreSQL with the cluster endpoint and, with --than, with the cluster endpoint of another build.
  *
- *   npm run build && node bench/statements.mjs --tables 1000 --times 300
+ *   npm run build && node bench/statements.mjs --tables 1000 --times 300 [--rounds 3 --than ../other/bin/allwrite]
  */
 import { parseArgs } from 'node:util'
 import { withClient } from '../dist/testing/client.js'
+import { startCluster } from '../dist/testing/cluster.js'
 import { startPair } from '../dist/testing/pair.js'
 import { median } from './median.mjs'
 
@@ -15,6 +16,8 @@ const { values: options } = parseArgs({
     nodes: { type: 'string', default: '3' },
     tables: { type: 'string', default: '1000' },
     times: { type: 'string', default: '300' },
+    rounds: { type: 'string', default: '1' },
+    than: { type: 'string' },
   },
 })
 const times = Number(options.times)
@@ -62,20 +65,25 @@ const measure = async (client, textsOf) => {
   return median(ms)
 }
 
-const pair = await startPair({ nodes: Number(options.nodes) })
+const nodes = Number(options.nodes)
+const pair = await startPair({ nodes })
+let other
 try {
-  const urls = [pair.bare.url, pair.cluster.url]
+  if (options.than !== undefined) other = await startCluster({ nodes, bin: options.than })
+  const urls = [pair.bare.url, pair.cluster.url, ...(other === undefined ? [] : [other.url])]
   for (const url of urls) await withClient(url, prepare)
-  console.log('medians, ms: PostgreSQL, Allwrite, ratio')
-  // The first round only warms up V8.
-  for (const counts of [false, true]) {
-    for (const [name, textsOf] of Object.entries(workloads)) {
-      const ms = []
-      for (const url of urls) ms.push(await withClient(url, (client) => measure(client, textsOf)))
-      const [bare, ours] = ms
-      if (counts) console.log(`${name.padEnd(36)}${bare.toFixed(2)}\t${ours.toFixed(2)}\t${(ours / bare).toFixed(1)}`)
-    }
+  const results = Object.entries(workloads).map(([name, textsOf]) => ({ name, textsOf, ms: urls.map(() => []) }))
+  for (let round = 0; round <= Number(options.rounds); round++) {
+    for (const { textsOf, ms } of results)
+      for (const [i, url] of urls.entries()) ms[i].push(await withClient(url, (client) => measure(client, textsOf)))
+  }
+  console.log(`medians, ms: PostgreSQL, Allwrite, ratio${other === undefined ? '' : ', other build, ratio to it'}`)
+  for (const { name, ms } of results) {
+    // The first round only warms up V8.
+    const [bare, ours, theirs] = ms.map((rounds) => median(rounds.slice(1)))
+    const figures = [bare, ours, ours / bare, ...(theirs === undefined ? [] : [theirs, ours / theirs])]
+    console.log(name.padEnd(36) + figures.map((figure) => figure.toFixed(2)).join('\t'))
   }
 } finally {
-  await pair[Symbol.asyncDispose]()
+  await Promise.all([other?.[Symbol.asyncDispose](), pair[Symbol.asyncDispose]()])
 }
