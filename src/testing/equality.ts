@@ -112,9 +112,10 @@ const catalogQueries: Readonly<Record<string, string>> = {
     from pg_class c join pg_namespace n on n.oid = c.relnamespace where c.relkind in ('v', 'm') and ${userSchemas}`,
   schemas: `select concat_ws(' ', format('%I', n.nspname), pg_get_userbyid(n.nspowner), array(select unnest(n.nspacl)::text order by 1)) as line from pg_namespace n where ${userSchemas}`,
   extensions: `select format('%I %s', extname, extversion) as line from pg_extension`,
+  // A plain server lacks the role rds_iam, so it is listed only if it has been changed.
   roles: `select concat_ws(' ', format('%I', rolname), rolsuper, rolcanlogin, rolinherit, rolcreaterole, rolcreatedb, rolreplication, rolbypassrls,
       rolconnlimit, rolvaliduntil, shobj_description(oid, 'pg_authid')) as line
-    from pg_roles where rolname !~ '^(pg_|allwrite)'`,
+    from pg_roles where rolname !~ '^(pg_|allwrite)' except select 'rds_iam f f t f f f f -1'`,
   foreign: `select concat_ws(' ', 'wrapper', fdwname, fdwoptions::text, fdwacl::text) as line from pg_foreign_data_wrapper
     union all select concat_ws(' ', 'server', srvname, srvoptions::text, srvacl::text) from pg_foreign_server
     union all select concat_ws(' ', 'mapping', srvname, usename, umoptions::text) from pg_user_mappings
