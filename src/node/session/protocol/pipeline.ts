@@ -40,7 +40,14 @@ import { withoutNotice, type RoundTripResult, type RoundTripOptions } from '../b
 import type { Conflict } from '../../contract.ts'
 import { CopyWatch } from './copy.ts'
 import type { Core } from '../core.ts'
-import { sendPlans, Execution, reportPendingError, type Step, type Steps } from '../transaction/executor.ts'
+import {
+  sendPlans,
+  Execution,
+  isOnlyLagging,
+  reportPendingError,
+  type Step,
+  type Steps,
+} from '../transaction/executor.ts'
 import { LeftoverStatements } from './leftover-statements.ts'
 import { waitForLockPosition } from '../transaction/locking-statements.ts'
 import { recordPlanningEffects } from '../transaction/effects.ts'
@@ -140,7 +147,7 @@ class BatchRequest extends Execution {
   /** Reports a pending conflict or failure if this message executes something. Returns a result if it did. */
   async #owing(frame: ClientFrame): Promise<Step> {
     const ran = statementKindOf(this.core, frame)
-    if (ran === 'nothing') return undefined
+    if (ran === 'nothing' || (ran === 'setting' && isOnlyLagging(this.core))) return undefined
     // A ROLLBACK gets no error. Send the preceding Parse messages first, while they can still succeed.
     if (ran === 'rollback') return this.#segment.empty || !this.#segment.onlyPrepares ? undefined : this.#send(false)
     return (await reportPendingError(this.core, ran === 'commit' ? ran : undefined)) ? this.skip() : undefined

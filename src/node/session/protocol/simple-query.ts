@@ -16,7 +16,14 @@ import { firstResult } from '../../util/hooks.ts'
 import { runBulkLoad } from './bulk-load.ts'
 import { runCopy } from './copy.ts'
 import type { Core } from '../core.ts'
-import { sendPlans, Execution, reportPendingError, type Step, type Steps } from '../transaction/executor.ts'
+import {
+  sendPlans,
+  Execution,
+  isOnlyLagging,
+  reportPendingError,
+  type Step,
+  type Steps,
+} from '../transaction/executor.ts'
 import { waitForLockPosition } from '../transaction/locking-statements.ts'
 import { recordEffects } from '../transaction/effects.ts'
 import { decodeAndClassify } from './decode-sql.ts'
@@ -84,6 +91,8 @@ class QueryRequest extends Execution {
   async attempt(): Promise<RequestResult> {
     const { core } = this
     this.#complete = undefined
+    if (isOnlyLagging(core) && this.#plans.every(({ statement }) => statement?.kind === 'setting'))
+      core.failure = undefined
     if ((core.pendingConflict ?? core.failure) && (await reportPendingError(core, ends(this.#plans[0]))))
       return unanswered
     for (this.#index = 0; this.#index < this.#plans.length; this.#index++) {

@@ -373,7 +373,9 @@ export async function connectThroughSession(
           return options.nodeApi.paused
         },
         isSecondary: false,
-        isCutOff: false,
+        get isCutOff() {
+          return options.nodeApi.isCutOff
+        },
         remoteWritesSettled: () => Promise.resolve(),
         walPassed: () => options.nodeApi.walPassed(),
         captureNonce: () => options.nodeApi.captureNonce(),

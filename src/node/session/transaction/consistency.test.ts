@@ -40,3 +40,15 @@ describe('a cancel that hits the query for the consistency level', () => {
       assert.deepEqual(fake.errors, [])
     })
 })
+
+test('a session on a node that is cut off cannot read at the level cluster, but can lower the level', async () => {
+  const nodeApi = new FakeNodeApi()
+  await using fake = await fakeSession({ nodeApi })
+  fake.backend.script = (request, backend) => (request === 'call' ? backend.returned('cluster') : undefined)
+  await fake.client.query("set allwrite.consistency = 'cluster'")
+  nodeApi.isCutOff = true
+  for (const sql of ['select 1', "set allwrite.consistency = 'session'; select 1"])
+    assert.match((await fake.client.query(sql))[0] ?? '', /^E C40001/)
+  assert.ok(!fake.backend.requests.includes('select 1'))
+  assert.match((await fake.client.query("set allwrite.consistency = 'session'"))[0] ?? '', /^C /)
+})

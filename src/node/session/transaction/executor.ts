@@ -362,6 +362,13 @@ function sendNow(
 }
 
 /**
+ * Returns true if the only pending error is that the node could not catch up. SET, RESET and SHOW read no data and run
+ * despite it. Otherwise a session could not lower `allwrite.consistency`, and a pool could not reset it.
+ */
+export const isOnlyLagging = ({ failure, pendingConflict }: Core): boolean =>
+  failure?.code === 'conflict' && pendingConflict === undefined
+
+/**
  * Reports a pending error, such as an abort between two statements. Every statement except ROLLBACK receives it. COMMIT
  * fails and ends the transaction. Returns true if an error was sent, which ends the request.
  * @param runs the statement about to run; undefined for any other code
