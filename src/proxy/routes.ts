@@ -134,6 +134,9 @@ export function createRoutes(options: RoutesOptions): Routes {
     get paused() {
       return view.paused
     },
+    get isCutOff() {
+      return view.isolated && !topology.isPrimary
+    },
     update(next) {
       const before = view
       const couldTake = before.paused ? [] : before.nodes.filter(mayTake).map(({ id }) => id)

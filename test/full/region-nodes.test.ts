@@ -193,6 +193,9 @@ test(
       )
       await reader.query(`set allwrite.consistency = 'cluster'`)
       assert.equal(await outcomeOf(reader.query('table counter')), '40001')
+      assert.equal(await valueOf(readerUrlOf(eu), 'select n from counter'), 10, 'another session is not affected')
+      await reader.query({ name: 'extended', text: `set allwrite.consistency = 'session'` })
+      assert.equal(await outcomeOf(reader.query('table counter')), 'ok')
       await until(
         'the reader endpoint closes',
         async () => /older than its limit/.test(await refusalOf(readerUrlOf(eu))),

@@ -5,6 +5,7 @@
  *
  * @module
  */
+import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../../core/errors.ts'
 import { quoteString } from '../../../core/quote.ts'
 import { roleOf, roleRecordSql, type RoleRecord } from '../../../login/authenticate.ts'
@@ -42,6 +43,21 @@ export interface ControlConnectionOptions {
   readonly keys: ProxyKeys
   /** @default {@link forgetMsDefault} */
   readonly forgetMs?: number
+}
+
+type Query = (connection: ServerConnection) => Promise<InternalResponse>
+
+const requireAllCommits = "SET allwrite.consistency TO 'cluster'"
+
+/** Runs a query without waiting for the node to catch up. The statements are sent together, so no other query is affected. */
+async function runLocally(connection: ServerConnection, sql: string): Promise<InternalResponse> {
+  const [, answer, restored] = await Promise.all([
+    connection.queueInternal("SET allwrite.consistency TO 'session'"),
+    connection.queueInternal(sql),
+    connection.runInternal(requireAllCommits),
+  ])
+  if (restored.error !== undefined) throw new ConnectionLost()
+  return answer
 }
 
 interface Link {
@@ -89,9 +105,15 @@ export class ControlConnection {
     return roleOf(await this.lookup(roleRecordSql(quoteString(name))))
   }
 
-  /** Runs a query that a login needs, and returns its single value. @throws AllwriteError unavailable */
+  /**
+   * Runs a query that a login needs, and returns its single value. A region that is cut off still admits readers, so it
+   * uses the roles that its nodes have.
+   * @throws AllwriteError unavailable
+   */
   async lookup(sql: string): Promise<string | null | undefined> {
-    return (await this.#ask(sql, roleMsMax)).rows[0]?.[0]
+    const { routes } = this.#options
+    const run: Query = (connection) => (routes.isCutOff ? runLocally(connection, sql) : connection.runInternal(sql))
+    return (await this.#ask(run, roleMsMax)).rows[0]?.[0]
   }
 
   /**
@@ -116,7 +138,7 @@ export class ControlConnection {
       const ids = lost.map(({ connectionId }) => connectionId).join(',')
       const left = Math.max(...lost.map(({ giveUp }) => giveUp)) - performance.now()
       const sql = `SELECT id, counted FROM allwrite.close_connections('{${ids}}')`
-      const rows = await this.#ask(sql, left).then(
+      const rows = await this.#ask((connection) => connection.runInternal(sql), left).then(
         (answer) => answer.rows,
         () => [],
       )
@@ -144,7 +166,7 @@ export class ControlConnection {
     if (this.#overLonger.length > 0) this.#forgetLater()
     // A row that is not deleted only wastes a few bytes.
     const sql = `SELECT allwrite.forget_connections('{${ids.join(',')}}')`
-    if (ids.length > 0) await this.#ask(sql, answerMsMax).catch(() => undefined)
+    if (ids.length > 0) await this.#ask((connection) => connection.runInternal(sql), answerMsMax).catch(() => undefined)
   }
 
   close(): void {
@@ -155,13 +177,13 @@ export class ControlConnection {
   }
 
   /** @throws AllwriteError unavailable */
-  #ask(sql: string, withinMs: number): Promise<InternalResponse> {
+  #ask(run: Query, withinMs: number): Promise<InternalResponse> {
     this.#asking++
-    return this.#askSerially(sql, withinMs).finally(() => this.#asking--)
+    return this.#askSerially(run, withinMs).finally(() => this.#asking--)
   }
 
   /** Tries one node after another until one answers, all serving nodes have refused, or the time is up. */
-  async #askSerially(sql: string, withinMs: number): Promise<InternalResponse> {
+  async #askSerially(run: Query, withinMs: number): Promise<InternalResponse> {
     const giveUp = performance.now() + withinMs
     const refusing = new Set<number>()
     let last: unknown
@@ -171,18 +193,20 @@ export class ControlConnection {
       try {
         if (link === undefined) throw new AllwriteError('unavailable', 'no node is serving')
         const connection = await link.connection
-        const answer = await within(connection.runInternal(sql), answerMsMax)
+        const answer = await within(run(connection), answerMsMax)
         if (this.#links.length === 1) this.#open()
         if (answer.error === undefined) return answer
         last = answer.error.message
         // Other errors, such as a conflict or a node that is lagging or shutting down, are worth a retry.
         if (isLasting.test(answer.error.sqlState)) break
+        // A node that is cut off fails each query at once.
+        if (this.#options.routes.isCutOff) await delay(retryMs)
       } catch (thrown) {
         last = thrown
         if (link) this.#drop(link)
         if (link && isRefusal(thrown)) refusing.add(link.node)
         if (this.#links.length > 0) continue
-        await new Promise((resolve) => setTimeout(resolve, retryMs))
+        await delay(retryMs)
       }
     }
     throw new AllwriteError('unavailable', 'could not query any node', { cause: last })
@@ -218,7 +242,7 @@ export class ControlConnection {
         onClosed,
       })
       // Queries must see the connections registered on other nodes, even if this node is lagging.
-      await connection.runInternal("SET allwrite.consistency TO 'cluster'")
+      await connection.runInternal(requireAllCommits)
       if (this.#closed) connection.destroy()
       return connection
     } catch (thrown) {

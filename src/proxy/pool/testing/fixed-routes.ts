@@ -54,5 +54,6 @@ export function fixedRoutes(nodes: readonly FixedNode[]): EndpointRoutes {
     // There are no events. A failure is noticed only when a connection breaks.
     listen: () => () => undefined,
     paused: false,
+    isCutOff: false,
   }
 }
