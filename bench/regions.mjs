@@ -106,7 +106,7 @@ const parts = {
       host: bed.hosts[3],
       nodes: 2,
       fsync: true,
-      args: ['--endpoint', 'first=cluster@15500:n1'],
+      args: ['--endpoint', 'first=writer@15500:n1'],
     })
     try {
       const baseline = Object.assign(new URL(one.url), { port: '15500' }).href

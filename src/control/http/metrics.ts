@@ -7,6 +7,7 @@
 import type { EventQueueCounts } from '../../core/event-queue.ts'
 import { latencyBoundsMs } from '../../core/latency.ts'
 import { voterCountFor } from '../../etcd/membership-plan.ts'
+import { inRegionOfEtcd } from '../machines/quorum.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
 import { isReady } from './health.ts'
 import type { DatabaseCounts } from '../ipc/messages.ts'
@@ -206,7 +207,8 @@ export function quorumMetrics(machines: readonly MachineStatus[]): string {
   // Without a quorum the member list is unavailable, so no vote counts as available.
   const voters = machines.filter(({ vote }) => vote === true)
   const available = voters.filter(({ state, etcd }) => (etcd === undefined ? state !== 'away' : etcd === 'up'))
-  const expected = Math.max(voters.length, voterCountFor(machines.filter(({ state }) => state !== 'leaving').length))
+  const staying = inRegionOfEtcd(machines).filter(({ state }) => state !== 'leaving')
+  const expected = Math.max(voters.length, voterCountFor(staying.length))
   return [
     family(
       'allwrite_machine_up',

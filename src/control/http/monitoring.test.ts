@@ -79,6 +79,7 @@ test('a voting member counts as unavailable if it is down, was dropped, or has n
   deepEqual(votesOf(voter, other, other), [1, 3])
   deepEqual(votesOf({ etcd: 'down' }, { etcd: 'down' }, { etcd: 'down' }), [0, 3])
   deepEqual(votesOf({}, {}, {}), [undefined, undefined])
+  deepEqual(votesOf({ ...voter, region: 'us' }, { region: 'eu' }, { region: 'eu' }), [1, 1])
 })
 
 test('region metrics are in seconds, and omit what is unknown', () => {

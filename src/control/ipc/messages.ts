@@ -230,6 +230,7 @@ function parseRegionStatus(fields: Fields): RegionJournalStatus {
     isReplicated: fields['isReplicated'] === true,
     isRpoBlocked: fields['isRpoBlocked'] === true,
     receivedBytes: wholeNumber(fields['receivedBytes']) ?? 0,
+    ...(typeof fields['divergence'] === 'string' && { divergence: fields['divergence'] }),
   }
 }
 

@@ -51,7 +51,7 @@ export const removalWarning = (remaining: number): string | undefined =>
     : `the cluster is left with one voting member. If that machine fails, commits stop. ${addThirdMachine}`
 
 /** The machines of secondary regions never vote. */
-const inRegionOfEtcd = (machines: readonly MachineStatus[]): readonly MachineStatus[] => {
+export const inRegionOfEtcd = (machines: readonly MachineStatus[]): readonly MachineStatus[] => {
   const member = machines.find(({ vote, etcd }) => vote !== undefined || etcd !== undefined)
   return machines.filter(({ region }) => region === member?.region)
 }

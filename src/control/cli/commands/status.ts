@@ -100,14 +100,20 @@ const columns = (rows: readonly (readonly string[])[], isNumber: (column: number
   )
 }
 
-const machineLines = (machines: readonly MachineStatus[]): readonly string[] => {
-  const vote = (has: boolean | undefined) => (has === undefined ? '?' : has ? 'yes' : 'no')
+const machineLines = ({ machines = [], regions = [] }: ClusterStatus): readonly string[] => {
+  const vote = ({ vote: has, region: name }: MachineStatus): string => {
+    if (has !== undefined) return has ? 'yes' : 'no'
+    const role = regions.find((one) => one.name === name)?.role
+    if (role === 'secondary') return 'no'
+    // A primary region of one machine needs no etcd.
+    return role === 'primary' && machines.filter((one) => one.region === name).length === 1 ? '-' : '?'
+  }
   const zone = (text: string | undefined) => (machines.some((machine) => machine.zone) ? [text ?? '-'] : [])
   const region = (text: string | undefined) => (machines.some((machine) => machine.region) ? [text ?? '-'] : [])
   const rows = machines.map((machine) => [
     machine.id,
     machine.state,
-    vote(machine.vote),
+    vote(machine),
     machine.etcd ?? '-',
     ...region(machine.region),
     ...zone(machine.zone),
@@ -150,7 +156,7 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
       : `${hidePassword(node.url).replace(/^.*@/, '')}  ${node.machine}`,
   ])
   const [title = '', ...lines] = columns([head, ...rows], (column) => column >= 2 && column <= 6)
-  const [machineTitle, ...machines] = machineLines(status.machines ?? [])
+  const [machineTitle, ...machines] = machineLines(status)
   const [regionTitle, ...regions] = regionLines(status.regions ?? [])
   const isBlocked = status.regions?.some(({ rpoBlocked }) => rpoBlocked) === true
   const paintState = (row: string, node: NodeStatus | undefined) => {
