@@ -17,7 +17,7 @@ import { WritePredictor } from './write-predictor.ts'
 import type { SessionState, Statement } from '../session/state.ts'
 import type { PoolSettings } from '../settings.ts'
 import { TableAffinity } from './table-affinity.ts'
-import { locksFirst, shapeOf, writtenTables } from './written-tables.ts'
+import { beginsTransaction, locksFirst, shapeOf, writtenTables } from './written-tables.ts'
 
 /** The balancing statistics that a pool reports. */
 export interface BalancingStatus {
@@ -114,7 +114,7 @@ export class AffinityRouter {
     this.#shape = reading.shape
     const guessed =
       this.#guesses.predict(this.#shape) ?? this.#balancing.predictorFor(this.#kind).predict(this.#shape) ?? []
-    const wanted = homes.affinityNodeOf(database, [...reading.tables, ...guessed])
+    const wanted = homes.affinityNodeOf(database, [...reading.tables, ...guessed], !reading.begins)
     if (wanted !== undefined && homes.admits(wanted, this.#lot)) return (this.#sentTo = wanted)
     if (current === undefined || current !== this.#sentTo) return undefined
     // A preference for another node that cannot be met counts as no preference.
@@ -193,12 +193,15 @@ interface Reading {
   readonly tables: readonly string[]
   /** True if the statement locks the tables or their rows before writing. */
   readonly locks: boolean
+  /** True if the SQL opens a transaction block. */
+  readonly begins: boolean
 }
 
 const read = (text: string): Reading => ({
   shape: shapeOf(text),
   tables: writtenTables(text),
   locks: locksFirst(text),
+  begins: beginsTransaction(text),
 })
 
 /** Caches of analyzed SQL. Prepared statements run many times, and SQL strings repeat too. */

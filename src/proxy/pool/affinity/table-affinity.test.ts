@@ -2,6 +2,7 @@ import { deepEqual, equal, notEqual, ok } from 'node:assert/strict'
 import { test } from 'node:test'
 import {
   crossZonePolls,
+  frequentTransactions,
   hotConflicts,
   idlePollsMax,
   rareTransactions,
@@ -257,4 +258,26 @@ test('the affinity node is in the zone of the proxy, and all zones agree on one 
   poll(10, 0)
   const [one, other] = zones.map(({ homes }) => homeOf(homes, 'hot'))
   ok(one !== undefined && one === other)
+})
+
+test('an autocommit statement is routed only after frequent conflicts or an explicit lock', () => {
+  const { homes, conflicts, look } = looking()
+  const run = (table: string, transactionsPerConflict: number): void => {
+    for (let poll = 0; poll < 2 * monitoringPolls; poll++) {
+      conflicts(table, hotConflicts)
+      look()
+      for (let n = 0; n < hotConflicts * transactionsPerConflict; n++) homes.ended('shop', new Set([table]), 1)
+    }
+  }
+  const isRouted = (table: string): boolean => homes.affinityNodeOf('shop', [table], true) !== undefined
+  look()
+  for (const table of ['locked', 'busy']) {
+    run(table, 2 * frequentTransactions)
+    notEqual(homeOf(homes, table), undefined)
+    equal(isRouted(table), false)
+  }
+  homes.assignImmediately('shop', ['locked'])
+  run('busy', frequentTransactions / 2)
+  look(4 * monitoringPolls)
+  deepEqual(['locked', 'busy'].map(isRouted), [true, true])
 })

@@ -15,6 +15,8 @@
  *    to it.
  * 4. The affinity node is in the proxy's zone. If conflicts continue for {@link crossZonePolls} polls, other zones must be writing
  *    the table too. The node is then chosen from the whole region, so that the proxies of all zones agree.
+ * 5. An autocommit statement is routed only if the table was assigned immediately, or if more than one in
+ *    {@link frequentTransactions} transactions has conflicted. Its node retries it, which costs less than moving the session.
  *
  * @module
  */
@@ -30,6 +32,10 @@ export const hotConflicts = 5
 export const crossZonePolls = 3
 /** If fewer than one in this many transactions conflict, spreading them over the nodes is better. */
 export const rareTransactions = 100
+/** If more than one in this many transactions conflicts, moving a session for one statement is worth the cost. */
+export const frequentTransactions = 10
+/** The decay factor per poll of a table's recent counts, which therefore reflect about {@link monitoringPolls} polls. */
+const recentKeep = 1 - 1 / monitoringPolls
 /** The maximum number of tracked tables, across all databases. */
 export const tablesMax = 1_024
 /** The maximum number of remembered sets of tables that are written together. */
@@ -61,6 +67,9 @@ interface Entry {
   home: boolean
   /** True if transactions lock the table or its rows before they write. */
   held: boolean
+  /** True once conflicts have been frequent. It stays, because routing then prevents them. */
+  isFrequent: boolean
+  readonly recent: { conflicts: number; transactions: number }
   /** The number of consecutive polls with conflicts despite an affinity node. It stays once it reaches {@link crossZonePolls}. */
   contendedPolls: number
   node: number | undefined
@@ -147,11 +156,11 @@ export class TableAffinity {
     return this.#databases.has(database)
   }
 
-  /** Returns the affinity node of the first table that has one. */
-  affinityNodeOf(database: string, tables: readonly string[]): number | undefined {
+  /** Returns the affinity node of the first table that has one for this kind of transaction. */
+  affinityNodeOf(database: string, tables: readonly string[], isAutocommit = false): number | undefined {
     for (const table of tables) {
-      const node = this.#entries.get(keyOf(database, table))?.node
-      if (node !== undefined) return node
+      const entry = this.#entries.get(keyOf(database, table))
+      if (entry?.node !== undefined && (!isAutocommit || entry.held || entry.isFrequent)) return entry.node
     }
     return undefined
   }
@@ -190,6 +199,7 @@ export class TableAffinity {
       if (entry === undefined) continue
       followed.push(table)
       entry.transactions++
+      entry.recent.transactions++
       if (entry.held) entry.quiet = -1
       if (entry.node !== node) continue
       entry.atHome++
@@ -241,6 +251,7 @@ export class TableAffinity {
     const entry = this.#entryOf(key)
     if (entry === undefined) return
     entry.conflicts += delta
+    entry.recent.conflicts += delta
     if (entry.home) entry.contendedPolls++
     entry.quiet = -1
   }
@@ -338,6 +349,8 @@ const newEntry = (database: string, table: string): Entry => ({
   table,
   home: false,
   held: false,
+  isFrequent: false,
+  recent: { conflicts: 0, transactions: 0 },
   contendedPolls: 0,
   node: undefined,
   looks: 0,
@@ -353,6 +366,11 @@ const newEntry = (database: string, table: string): Entry => ({
 function lives(entry: Entry): boolean {
   entry.looks++
   entry.quiet++
+  const { recent } = entry
+  // A table's first conflicts are counted before its transactions are.
+  if (entry.looks >= monitoringPolls) entry.isFrequent ||= recent.conflicts * frequentTransactions > recent.transactions
+  recent.conflicts *= recentKeep
+  recent.transactions *= recentKeep
   if (entry.quiet > 0 && entry.contendedPolls < crossZonePolls) entry.contendedPolls = 0
   if (entry.home) return entry.quiet < idlePollsMax
   if (entry.looks < monitoringPolls) return true

@@ -104,6 +104,9 @@ export function writtenTables(text: string): readonly string[] {
 export const locksFirst = (text: string): boolean =>
   /\bfor\s+(?:no\s+key\s+)?update\b|^\s*lock\b(?!.*\baccess\s+share\b)/is.test(text)
 
+/** Returns true if the SQL starts with BEGIN or START TRANSACTION. */
+export const beginsTransaction = (text: string): boolean => /^(?:begin|start)$/.test(tokensOf(text)[0]?.text ?? '')
+
 /** Normalizes a transaction's first statement by removing the literals that change between calls. */
 export const shapeOf = (text: string): string =>
   text
