@@ -61,6 +61,7 @@ export const cleanUp = (url: string): Promise<void> =>
       `select quote_ident(nspname) as name from pg_namespace where nspname !~ '^pg_' and nspname not in ('information_schema', 'allwrite')`,
     )
     for (const { name } of rows) await client.query(`drop schema ${name} cascade`)
+    await client.query('select lo_unlink(oid) from pg_largeobject_metadata')
     await client.query('create schema public; grant usage on schema public to public')
   })
 
