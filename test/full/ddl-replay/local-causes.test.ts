@@ -1,15 +1,12 @@
 /** A replay that fails for a reason local to one node is remedied there, and the node is not rebuilt (G7). */
 import assert from 'node:assert/strict'
-import { after, before, test } from 'node:test'
+import { test } from 'node:test'
 import { needsCluster as skip } from '#testing/cluster.ts'
 import { assertSameCatalogs } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
 import { useCluster } from '../../system/rules-cluster.ts'
 
 const bench = useCluster({ nodes: 2 })
-let changesBefore = 0
-before(() => void (changesBefore = skip ? 0 : bench.cluster().changes.length))
-after(() => assert.deepEqual(skip ? [] : bench.cluster().changes.slice(changesBefore), []))
 
 const blockers: Record<string, readonly [create: string, temporary: string, change: string]> = {
   'DROP TABLE': ['CREATE TABLE a (i int)', 'CREATE TEMP VIEW v AS TABLE a', 'DROP TABLE a'],
@@ -21,6 +18,7 @@ const blockers: Record<string, readonly [create: string, temporary: string, chan
 
 for (const [name, [create, temporary, change]] of Object.entries(blockers))
   test(`${name} ends the session on another node whose temporary object is in its way`, { skip }, async () => {
+    const changesBefore = bench.cluster().changes.length
     await bench.setUp(create)
     await bench.withClient(2, async (bystander) => {
       await bench.withClient(2, async (owner) => {
@@ -31,4 +29,5 @@ for (const [name, [create, temporary, change]] of Object.entries(blockers))
       assert.equal(await outcomeOf(bystander.query('SELECT 1')), 'ok')
     })
     await assertSameCatalogs(bench.cluster())
+    assert.deepEqual(bench.cluster().changes.slice(changesBefore), [])
   })
