@@ -309,3 +309,47 @@ test(
     await assertSameCatalogs(bench.cluster())
   },
 )
+
+/** Sends the statements as one batch of the extended protocol, as JDBC's executeBatch() does. */
+const sendBatch = (client: pg.Client, statements: readonly string[]): Promise<unknown> =>
+  new Promise((resolve, reject) => {
+    client.query({
+      submit(connection: pg.Connection) {
+        for (const text of statements) {
+          connection.parse({ name: '', text, types: [] }, true)
+          connection.bind({}, true)
+          connection.execute({}, true)
+        }
+        connection.sync()
+      },
+      handleCommandComplete: () => undefined,
+      handleError: reject,
+      handleReadyForQuery: resolve,
+    })
+  })
+
+test('a top-level command without an event trigger does not hide an earlier catalog write', { skip }, async () => {
+  await bench.setUp(
+    'create role giver',
+    'create role taker',
+    'create role idle',
+    'create schema given authorization giver',
+    'create table renamed ()',
+  )
+  const command = 'reassign owned by idle to taker'
+  const writes = [
+    'do $$ begin reassign owned by giver to taker; end $$',
+    `update pg_class set relname = 'other' where relname = 'renamed'`,
+  ]
+  for (const send of [sendBatch, (client: pg.Client, all: readonly string[]) => client.query(all.join('; '))]) {
+    await bench.withClient(2, async (client) => {
+      for (const write of writes) {
+        for (const before of [[], ['comment on table renamed is null']])
+          assert.equal(await outcomeOf(send(client, [...before, write, command])), '0A000', write)
+      }
+      const harmless = ['do $$ begin end $$', 'comment on table renamed is null', command, command]
+      assert.equal(await outcomeOf(send(client, harmless)), 'ok')
+    })
+  }
+  await assertSameCatalogs(bench.cluster())
+})

@@ -351,3 +351,6 @@ function planOfGuard(statement: GuardSettingStatement): Plan {
   const error = new AllwriteError('protocol', message, { sqlState: '22023' })
   return { kind: 'refuse', statement, ...once, changes, readOnlyEffect: undefined, error, harmless: true }
 }
+
+/** Returns true if the agent journals the statement's SQL, because it fires no event trigger. */
+export const isJournaled = (plan: Plan | undefined): boolean => plan?.kind === 'run' && plan.followUp === 'journal'

@@ -7,7 +7,7 @@
 import { AllwriteError } from '../../../core/errors.ts'
 import type { SessionHandle } from '../../session/handle.ts'
 import { errorOf } from '../../session/transaction/non-transactional-steps.ts'
-import { planOf, type Plan } from '../../statement/plan.ts'
+import { isJournaled, planOf, type Plan } from '../../statement/plan.ts'
 import type { Query } from '../../util/query.ts'
 import { sharedCatalogs, sharedCatalogNames } from '../../catalog/sql/ddl/ddl.ts'
 import type { SessionHooks } from '../../session/hooks.ts'
@@ -65,7 +65,7 @@ const journalChanges = async (
   if (error) return errorOf(error)
   const result = JSON.parse(String(value)) as readonly string[] | keyof typeof obstacles
   if (typeof result === 'string') {
-    const wrote = undecoded ? undefined : await session.call('code_wrote_shared', ['f'])
+    const wrote = undecoded ? undefined : await session.call('code_wrote_shared', [])
     if (wrote?.error) return errorOf(wrote.error)
     if (wrote?.value === 'f') return undefined
     const message = 'cannot replicate changes that a function or DO block made to roles or databases'
@@ -81,11 +81,8 @@ const journalChanges = async (
 
 /** Before a journaled statement, records whether user code has changed roles or databases. */
 function checkEarlierCode(session: SessionHandle, plans: readonly Plan[]): Promise<unknown> | undefined {
-  const last = plans.at(-1)
-  if (last?.kind !== 'run' || last.followUp !== 'journal') return undefined
-  if (session.state !== 'wrap' && session.state !== 'client') return undefined
-  const sentWithCode = plans.some(({ statement }) => statement?.kind === 'write' && statement.opaque)
-  return sentWithCode || session.work.code ? session.call('code_wrote_shared', [sentWithCode ? 't' : 'f']) : undefined
+  if (!isJournaled(plans.at(-1)) || (session.state !== 'wrap' && session.state !== 'client')) return undefined
+  return session.work.code ? session.call('code_wrote_shared', []) : undefined
 }
 
 export const sharedObjectHooks = (session: SessionHandle, sharedFacts: () => Promise<string>): SessionHooks => ({

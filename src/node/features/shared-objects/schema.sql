@@ -79,12 +79,11 @@ $$;
 
 -- Returns true if something other than the journaled statements may have written the shared catalogs. The agent calls it
 -- before each such statement that follows user code, and journal_statement() stores the count afterwards.
--- unknown: true if user code runs between this call and the statement.
-CREATE OR REPLACE FUNCTION allwrite.code_wrote_shared(unknown boolean) RETURNS boolean
+CREATE OR REPLACE FUNCTION allwrite.code_wrote_shared() RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE counted CONSTANT text := coalesce(current_setting('allwrite.shared_write_count', true), ''); wrote boolean;
 BEGIN
-  IF unknown OR counted = 'code' THEN wrote := true;
+  IF counted = 'code' THEN wrote := true;
   ELSIF counted <> '' THEN wrote := counted <> allwrite.shared_write_count() OR NOT current_setting('track_counts')::boolean;
   ELSE
     -- GRANT releases its lock on pg_database early.

@@ -56,7 +56,7 @@ import { answered, runRequest, unanswered, type RequestResult } from '../transac
 import { prepareWithPendingError, Segment } from './segment.ts'
 import { rewriteNoticeOf, errorForClient, sendRewriteNotice, wantsNotices } from './response-rewriting.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
-import { planOf, type EndPlan, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
+import { isJournaled, planOf, type EndPlan, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
 import { sentText } from '../../statement/sent-text.ts'
 import { TransactionAborted } from '../transaction/state.ts'
 import type { ProcedureRunner } from '../procedure-runner.ts'
@@ -253,10 +253,11 @@ class BatchRequest extends Execution {
 
   #executeNow(bytes: Buffer): Steps {
     const { core } = this
-    // Each statement may need a different session_replication_role.
-    if (core.settings.mayBeReplica && this.#segment.runs.length > 0)
-      return this.#send(false).then((stop) => stop ?? this.#executeNow(bytes))
     const plan = planOf(core.names.portal(readExecute(bytes)))
+    // Each statement may need a different session_replication_role. Before a journaled one, the agent checks what the
+    // earlier ones have written.
+    if ((core.settings.mayBeReplica || isJournaled(plan)) && this.#segment.runs.length > 0)
+      return this.#send(false).then((stop) => stop ?? this.#executeNow(bytes))
     this.#segment.usesPortal = true
     this.#bytes = bytes
     if (!plan.repeatable) this.#neverRepeat()

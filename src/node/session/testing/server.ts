@@ -111,6 +111,7 @@ ${sqlFile('catalog/sql/ddl/reservation-tables.sql')}
 CREATE FUNCTION allwrite.journal_statement(secret text, statement text, tables text) RETURNS void LANGUAGE plpgsql AS $$
   BEGIN IF secret <> 'secret' THEN RAISE EXCEPTION 'no'; END IF; INSERT INTO journaled VALUES (statement); END $$;
 CREATE TABLE journaled (statement text);
+CREATE FUNCTION allwrite.find_earlier_writes() RETURNS void LANGUAGE sql AS '';
 CREATE FUNCTION allwrite.truncate_restarted() RETURNS void LANGUAGE plpgsql AS $$
   BEGIN INSERT INTO journaled SELECT format('restarted, %s left', count(*)) FROM truncated; END $$;
 CREATE PROCEDURE allwrite.notify(text, text) LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_notify($1, $2); END $$;

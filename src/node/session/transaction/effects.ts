@@ -11,7 +11,7 @@ import type {
   SavepointStatement,
   WriteStatement,
 } from '../../statement/contract.ts'
-import type { Changes, Plan } from '../../statement/plan.ts'
+import { isJournaled, type Changes, type Plan } from '../../statement/plan.ts'
 import { reclassify } from '../protocol/decode-sql.ts'
 import { recordAllocation } from './proven-code.ts'
 
@@ -21,7 +21,7 @@ export function recordEffects(core: Core, plan: Plan): void {
   const { changes, statement } = plan
   const { client } = core.options
   if (client) client.implicitStatement = core.state === 'wrap' ? statement?.text : undefined
-  if (plan.kind === 'run' && plan.followUp === 'journal') core.work.journaled = true
+  if (isJournaled(plan)) core.work.journaled = true
   if (plan.kind === 'savepoint') core.work.savepoints = savepointsBehind(core.work.savepoints, plan.statement)
   // A failed statement may have paused the transaction's streaming, which `unseen_writes()` resumes.
   if (statement?.kind === 'rollback_to') core.work.unseen = true

@@ -22,6 +22,7 @@ import { recordEffects } from './effects.ts'
 import { answered, catchUpBriefly, retriesMax, mayBeStaleReadError, type RequestResult } from './retry.ts'
 import { isWithheld, withheldError } from '../protocol/response-rewriting.ts'
 import {
+  isJournaled,
   isMaintenance,
   type BeginPlan,
   type EndPlan,
@@ -336,6 +337,12 @@ const asksForGuard = ({ readOnlyEffect }: Plan): boolean =>
  */
 type Send = (locking: (() => void) | undefined) => Promise<RoundTripResult>
 
+/** A journaled statement may write catalogs. That must not hide what earlier code has written to them. */
+const findEarlierWrites = (core: Core, plans: readonly Plan[]): Promise<unknown> | undefined =>
+  core.work.unseen && (core.state === 'wrap' || core.state === 'client') && isJournaled(plans.at(-1))
+    ? core.call('find_earlier_writes', [])
+    : undefined
+
 function sendNow(
   core: Core,
   plans: readonly Plan[],
@@ -347,7 +354,7 @@ function sendNow(
   if (holds && (opensImplicit || plans.some(({ statement }) => isMaintenance(statement)))) core.out.hold()
   const begun = opensImplicit ? core.sendImplicitBegin() : undefined
   const lifted = plans.some(asksForGuard) ? core.liftGuard() : undefined
-  let sentWith: Promise<unknown> | undefined
+  let sentWith: Promise<unknown> | undefined = findEarlierWrites(core, plans)
   for (const hook of core.hooks.withStatements) {
     const sent = hook(plans)
     if (sent) sentWith = Promise.all([sentWith, sent])

@@ -232,11 +232,24 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.reject_catalog_dml() FROM PUBLIC;
 
--- Called after a top-level statement that fires no event trigger. REASSIGN OWNED and commands about event triggers change watched catalogs.
+-- The agent calls this before a top-level statement that fires no event trigger. Afterwards, the writes of earlier code
+-- could not be told from those of the statement. account_for_statement() reports the result.
+CREATE OR REPLACE FUNCTION allwrite.find_earlier_writes() RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF allwrite.raw_pg_current_xact_id_if_assigned() IS NULL THEN RETURN; END IF;
+  PERFORM set_config('allwrite.earlier_write', coalesce(
+    allwrite.untracked_large_object(pg_stat_get_xact_tuples_inserted('allwrite.large_object'::regclass)),
+    'catalog ' || (allwrite.directly_written_catalogs())[1],
+    CASE WHEN allwrite.last_checkpoint() < 0 THEN allwrite.untracked_objects(allwrite.locked_relations('AccessExclusiveLock')) END, ''), true);
+END $$;
+
+-- Called after such a statement. REASSIGN OWNED and commands about event triggers change watched catalogs.
 CREATE OR REPLACE FUNCTION allwrite.account_for_statement(statement text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   IF statement !~* '\mreassign\M.*\mowned\M|\mevent\M.*\mtrigger\M' THEN RETURN; END IF;
+  PERFORM allwrite.reject_catalog_write(nullif(current_setting('allwrite.earlier_write', true), ''));
   PERFORM allwrite.reject_catalog_write('catalog ' || c) FROM unnest(allwrite.directly_written_catalogs()) c
    WHERE c <> ALL ('{pg_depend, pg_description, pg_event_trigger, pg_init_privs}'::regclass[])
      AND NOT (statement ~* '\mreassign\M' AND EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = c AND a.attname ~ '(owner|acl)$'));
