@@ -96,13 +96,14 @@ test(
       return (await prometheus.ask<{ readonly result: readonly unknown[] }>(path)).result.length === 0
     }
     let empty = queries
-    await until('every panel shows something', async () => {
+    const failure = await until('every panel shows something', async () => {
       await conflict(cluster)
       const answers = await Promise.all(empty.map(isEmpty))
       empty = empty.filter((_, index) => answers[index])
       return empty.length === 0
-    }).catch(() => undefined)
+    }).catch((error: Error) => error)
     await application.end()
+    if (failure instanceof Error) assert.ifError(failure.cause)
     assert.deepEqual(empty, [])
 
     await cluster.command(['kill', 'n2'])
