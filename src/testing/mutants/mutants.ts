@@ -370,7 +370,10 @@ export const mutants: readonly Mutant[] = [
     file: 'node/statement/code/effects.js',
     original: 'all.sequences.add(sequence);',
     replacement: ';',
-    caughtBy: outdatedProof('the values of a trigger’s sequence follow the session to another connection'),
+    caughtBy: {
+      ...outdatedProof('the values of a trigger’s sequence follow the session to another connection'),
+      says: /is not yet defined in this session/,
+    },
   },
   {
     name: 'a secondary unique index gives no key',
