@@ -56,6 +56,7 @@ export class ConflictMasker {
   exporter: number | undefined
   #frame: Buffer | undefined
   #count = 0
+  #hint: string | undefined
 
   /**
    * Returns true if the message is a conflict error to hide from the client. An error ends its request, so only a
@@ -75,6 +76,7 @@ export class ConflictMasker {
     else if (fields.sqlState !== '40001' || !replay || !masksConflicts(maskConflicts, kind.user, kind.database))
       return false
     this.#frame = Buffer.from(frame)
+    if (fields.sqlState === '40001') this.#hint = fields.hint
     this.#count++
     return true
   }
@@ -99,17 +101,20 @@ export class ConflictMasker {
     return this.#count > 0
   }
 
+  /** Returns the error for a replay that produced different results. It keeps the hidden conflict's advice. */
+  mismatchError(): AllwriteError {
+    const hint = 'Retry the transaction.'
+    return new AllwriteError('conflict', 'could not serialize access due to concurrent update', {
+      detail: 'The transaction was replayed, and its statements returned different results.',
+      hint: this.#hint?.startsWith(hint) === true ? this.#hint : hint,
+    })
+  }
+
   clear(): void {
     this.ended = undefined
     this.exporter = undefined
     this.#frame = undefined
     this.#count = 0
+    this.#hint = undefined
   }
 }
-
-/** The error that the client receives if the replay produced different results. */
-export const conflictReplayMismatchError = (): AllwriteError =>
-  new AllwriteError('conflict', 'could not serialize access due to concurrent update', {
-    detail: 'The transaction was replayed, and its statements returned different results.',
-    hint: 'Retry the transaction.',
-  })

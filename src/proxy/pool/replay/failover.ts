@@ -33,7 +33,6 @@ import { borrowConnection, whileWaiting } from '../session/borrow.ts'
 import { sqlOfFrame } from '../affinity/conflict-balancing.ts'
 import type { CurrentNode } from '../connections/connections.ts'
 import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
-import { conflictReplayMismatchError } from './conflict.ts'
 import { frontend, isCopy, isRollback, lastTypeOf } from '../session/forward.ts'
 import { ReplayComparison, type RecordedRequest } from './recording.ts'
 import { originalIntegers, restoreRows } from './restore-rows.ts'
@@ -372,7 +371,7 @@ async function restored(session: PooledSession, unit: RecordedRequest, was: Buff
 
 /** Fails the transaction because its replay produced different results. */
 export const failMismatchedReplay = (session: PooledSession): Promise<void> =>
-  lose(session, session.conflicts.any ? conflictReplayMismatchError() : differsError())
+  lose(session, session.conflicts.any ? session.conflicts.mismatchError() : differsError())
 
 /**
  * Resends a request's messages. If the request had completed before, waits for the end of its response. @throws
