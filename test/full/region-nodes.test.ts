@@ -166,7 +166,7 @@ test(
   options,
   async () => {
     await assert.rejects(eu.cluster.command(['drain', 'n2']), /no other node of region "eu" is serving/)
-    await assert.rejects(us.cluster.command(['remove', 'n1']), /no other node of region "us" is serving/)
+    await assert.rejects(us.cluster.command(['remove', 'n1', '--for-good']), /no other node of region "us" is serving/)
   },
 )
 

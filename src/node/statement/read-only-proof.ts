@@ -173,6 +173,10 @@ function relationPasses(body: Tree, walk: Walk, scope: Names): boolean {
 /** The pool calls these after a transaction. They change nothing, and only the agent creates functions in its schema. */
 const poolFunctions: ReadonlySet<string> = new Set(['left_in_session', 'find_settings', 'sequence_values'])
 
+/** Returns true for the SQL with which the pool calls one of those functions. It reads only the session's own state. */
+export const isPoolQuery = (sql: string): boolean =>
+  poolFunctions.has(/^SELECT (?:\* FROM )?allwrite\.(\w+)\(/.exec(sql)?.[1] ?? '')
+
 /** An unqualified name must be free of user functions: search_path may put any schema before pg_catalog. */
 function functionPasses(path: readonly string[], context: CatalogFacts): boolean {
   const name = path.at(-1) ?? ''

@@ -40,6 +40,7 @@ import type { SessionBatching } from '../batching/session.ts'
 import { exchangeSingle } from '../backend/single-statement.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
 import { planOf, type BeginPlan, type EndPlan, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
+import { isPoolQuery } from '../../statement/read-only-proof.ts'
 import { beginText, sentText } from '../../statement/sent-text.ts'
 import type { ProcedureRunner } from '../procedure-runner.ts'
 
@@ -91,8 +92,7 @@ class QueryRequest extends Execution {
   async attempt(): Promise<RequestResult> {
     const { core } = this
     this.#complete = undefined
-    if (isOnlyLagging(core) && this.#plans.every(({ statement }) => statement?.kind === 'setting'))
-      core.failure = undefined
+    if (isOnlyLagging(core) && this.#plans.every(readsNoData)) core.failure = undefined
     if ((core.pendingConflict ?? core.failure) && (await reportPendingError(core, ends(this.#plans[0]))))
       return unanswered
     for (this.#index = 0; this.#index < this.#plans.length; this.#index++) {
@@ -289,6 +289,9 @@ const answersItself = ({ kind, readOnlyEffect }: Plan): boolean =>
   (kind === 'run' || kind === 'savepoint' || kind === 'procedure') && readOnlyEffect === undefined
 
 const isRepeatable = ({ repeatable }: Plan): boolean => repeatable
+
+const readsNoData = ({ statement }: Plan): boolean =>
+  statement?.kind === 'setting' || (statement?.kind === 'harmless' && isPoolQuery(statement.text))
 
 /** Returns how a plan ends the transaction, for `reportPendingError`. */
 const ends = (plan: Plan | undefined): 'commit' | 'rollback' | undefined =>

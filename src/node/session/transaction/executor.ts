@@ -369,8 +369,8 @@ function sendNow(
 }
 
 /**
- * Returns true if the only pending error is that the node could not catch up. SET, RESET and SHOW read no data and run
- * despite it. Otherwise a session could not lower `allwrite.consistency`, and a pool could not reset it.
+ * Returns true if the only pending error is that the node could not catch up. Statements that read no data, such as SET,
+ * run despite it. Otherwise a session could not lower `allwrite.consistency`, and a pool could not read or reset it.
  */
 export const isOnlyLagging = ({ failure, pendingConflict }: Core): boolean =>
   failure?.code === 'conflict' && pendingConflict === undefined
