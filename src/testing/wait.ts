@@ -33,7 +33,11 @@ export const until = async <T>(
     } catch (error) {
       cause = error
     }
-    if (performance.now() > deadline) throw new Error(`not within ${msMax} ms: ${what}`, { cause })
+    if (performance.now() > deadline) {
+      // The TAP reporter does not print an error's cause.
+      const why = cause instanceof Error ? `; last error: ${cause.message}` : ''
+      throw new Error(`not within ${msMax} ms: ${what}${why}`, { cause })
+    }
     await delay(everyMs)
   }
 }
