@@ -149,6 +149,8 @@ test(
     await assert.rejects(target.cluster.command(['backup', '--to', archive]), /another/)
     await target.cluster.command(['backup', '--to', join(root, 'after-failover')])
 
+    // The pool would replay the transaction on the rebuilt node, where the first login to each other database waits for it.
+    await unfinished.end()
     bed.heal()
     await waitUntilSettled(regions.machines)
     await assertEqualNodes()
