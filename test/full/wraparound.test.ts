@@ -1,5 +1,7 @@
 /** A cluster whose transaction ids, multixacts and OIDs wrap around while it serves clients. */
 import assert from 'node:assert/strict'
+import { appendFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { after, before, describe, test } from 'node:test'
 import type pg from 'pg'
 import { ageCluster } from '#testing/age.ts'
@@ -94,6 +96,8 @@ describe('an old cluster', { skip: needsCluster }, () => {
     await disconnect()
     await cluster.stop()
     await ageCluster(cluster, { xid: wrap - 5000, multixact: wrap - 5, multixactOffset: wrap - 7, oid: wrap - 100_000 })
+    // An automatic ANALYZE takes OIDs for its TOAST values, which shifts those of a concurrent DDL command on that server.
+    appendFileSync(join(cluster.dir, 'postgresql.conf'), 'autovacuum_analyze_threshold = 1000000000\n')
     await cluster.restart()
     await connect()
   })
