@@ -200,11 +200,12 @@ test(
     const samples = new Map<string, number>()
     let type = ''
     for (const line of metrics.trimEnd().split('\n')) {
-      const [, name, kind] = /^# TYPE (\w+) (counter|gauge)$/.exec(line) ?? []
+      const [, name, kind] = /^# TYPE (\w+) (counter|gauge|histogram)$/.exec(line) ?? []
       if (name !== undefined && kind !== undefined) type = name
       if (line.startsWith('#')) continue
-      const [, sample, labels, value] = /^([a-z_]+)(\{(?:[a-z]+="(?:[^"\\]|\\.)*",?)+\})? (\d+)$/.exec(line) ?? []
-      assert.equal(sample, type, line)
+      const [, sample, labels, value] =
+        /^([a-z_]+)(\{(?:[a-z]+="(?:[^"\\]|\\.)*",?)+\})? (\d[\d.e-]*)$/.exec(line) ?? []
+      assert.match(sample ?? '', new RegExp(`^${type}(?:_bucket|_sum|_count)?$`), line)
       samples.set(`${sample}${labels ?? ''}`, Number(value))
     }
     assert.equal(samples.get('allwrite_node_ready{node="n2"}'), 1)
