@@ -368,7 +368,8 @@ function lives(entry: Entry): boolean {
   entry.quiet++
   const { recent } = entry
   // A table's first conflicts are counted before its transactions are.
-  if (entry.looks >= monitoringPolls) entry.isFrequent ||= recent.conflicts * frequentTransactions > recent.transactions
+  if (entry.looks >= monitoringPolls && recent.conflicts >= hotConflicts / 2)
+    entry.isFrequent ||= recent.conflicts * frequentTransactions > recent.transactions
   recent.conflicts *= recentKeep
   recent.transactions *= recentKeep
   if (entry.quiet > 0 && entry.contendedPolls < crossZonePolls) entry.contendedPolls = 0
