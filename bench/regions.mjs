@@ -208,7 +208,10 @@ const parts = {
     const gapMs = await atHalfRate(async () => {
       bed.partition(eu.host)
       for (const end = performance.now() + Number(options.cut) * 1000; performance.now() < end; reads++) {
-        await query(readerUrlOf(eu), 'table locked').catch(() => refusals++)
+        await query(readerUrlOf(eu), 'table locked').catch((error) => {
+          refusals++
+          console.error(`the reader endpoint refused a client: ${error.message}`)
+        })
         await runFor(500)
       }
       bed.heal()

@@ -96,6 +96,8 @@ export interface EndpointRoutes {
   listen(listener: (event: RouteEvent) => void): () => void
   /** True during a pause (PAUSE). A client that wants to start a transaction waits for `available`. */
   readonly paused: boolean
-  /** True if this machine is in a secondary region that cannot reach the primary region. Its nodes cannot catch up. */
+  /** True if this machine is in a secondary region. */
+  readonly isSecondary: boolean
+  /** True if that region is known to be cut off from the primary region. Its nodes cannot catch up. */
   readonly isCutOff: boolean
 }

@@ -134,6 +134,9 @@ export function createRoutes(options: RoutesOptions): Routes {
     get paused() {
       return view.paused
     },
+    get isSecondary() {
+      return !topology.isPrimary
+    },
     get isCutOff() {
       return view.isolated && !topology.isPrimary
     },

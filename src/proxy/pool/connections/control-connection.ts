@@ -45,18 +45,19 @@ export interface ControlConnectionOptions {
   readonly forgetMs?: number
 }
 
+/** A value of `allwrite.consistency`. At `cluster`, a query sees all commits, even if its node is lagging. */
+type Level = 'cluster' | 'session'
 type Query = (connection: ServerConnection) => Promise<InternalResponse>
 
-const requireAllCommits = "SET allwrite.consistency TO 'cluster'"
+const levels = new WeakMap<ServerConnection, Level>()
+const setLevel = (level: Level): string => `SET allwrite.consistency TO '${level}'`
 
-/** Runs a query without waiting for the node to catch up. The statements are sent together, so no other query is affected. */
-async function runLocally(connection: ServerConnection, sql: string): Promise<InternalResponse> {
-  const [, answer, restored] = await Promise.all([
-    connection.queueInternal("SET allwrite.consistency TO 'session'"),
-    connection.queueInternal(sql),
-    connection.runInternal(requireAllCommits),
-  ])
-  if (restored.error !== undefined) throw new ConnectionLost()
+/** Runs a query at a consistency level. A change of level is sent with it, so no other query comes between. */
+async function runAt(level: Level, connection: ServerConnection, sql: string): Promise<InternalResponse> {
+  if (levels.get(connection) === level) return connection.runInternal(sql)
+  levels.set(connection, level)
+  const [changed, answer] = await Promise.all([connection.queueInternal(setLevel(level)), connection.runInternal(sql)])
+  if (changed.error !== undefined) throw new ConnectionLost()
   return answer
 }
 
@@ -106,14 +107,17 @@ export class ControlConnection {
   }
 
   /**
-   * Runs a query that a login needs, and returns its single value. A region that is cut off still admits readers, so it
-   * uses the roles that its nodes have.
+   * Runs a query that a login needs, and returns its single value. A secondary region admits readers even if it is cut
+   * off, so their logins use the roles that its nodes have.
    * @throws AllwriteError unavailable
    */
   async lookup(sql: string): Promise<string | null | undefined> {
+    return (await this.#ask((connection) => runAt(this.#lookupLevel, connection, sql), roleMsMax)).rows[0]?.[0]
+  }
+
+  get #lookupLevel(): Level {
     const { routes } = this.#options
-    const run: Query = (connection) => (routes.isCutOff ? runLocally(connection, sql) : connection.runInternal(sql))
-    return (await this.#ask(run, roleMsMax)).rows[0]?.[0]
+    return routes.isCutOff || (routes.isSecondary && routes.kind === 'reader') ? 'session' : 'cluster'
   }
 
   /**
@@ -138,7 +142,7 @@ export class ControlConnection {
       const ids = lost.map(({ connectionId }) => connectionId).join(',')
       const left = Math.max(...lost.map(({ giveUp }) => giveUp)) - performance.now()
       const sql = `SELECT id, counted FROM allwrite.close_connections('{${ids}}')`
-      const rows = await this.#ask((connection) => connection.runInternal(sql), left).then(
+      const rows = await this.#ask((connection) => runAt('cluster', connection, sql), left).then(
         (answer) => answer.rows,
         () => [],
       )
@@ -166,7 +170,8 @@ export class ControlConnection {
     if (this.#overLonger.length > 0) this.#forgetLater()
     // A row that is not deleted only wastes a few bytes.
     const sql = `SELECT allwrite.forget_connections('{${ids.join(',')}}')`
-    if (ids.length > 0) await this.#ask((connection) => connection.runInternal(sql), answerMsMax).catch(() => undefined)
+    if (ids.length > 0)
+      await this.#ask((connection) => runAt('cluster', connection, sql), answerMsMax).catch(() => undefined)
   }
 
   close(): void {
@@ -241,8 +246,8 @@ export class ControlConnection {
         database,
         onClosed,
       })
-      // Queries must see the connections registered on other nodes, even if this node is lagging.
-      await connection.runInternal(requireAllCommits)
+      const level = this.#lookupLevel
+      if ((await connection.runInternal(setLevel(level))).error === undefined) levels.set(connection, level)
       if (this.#closed) connection.destroy()
       return connection
     } catch (thrown) {

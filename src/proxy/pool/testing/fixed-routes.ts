@@ -54,6 +54,7 @@ export function fixedRoutes(nodes: readonly FixedNode[]): EndpointRoutes {
     // There are no events. A failure is noticed only when a connection breaks.
     listen: () => () => undefined,
     paused: false,
+    isSecondary: false,
     isCutOff: false,
   }
 }
