@@ -47,7 +47,6 @@ export interface ControlConnectionOptions {
 
 /** A value of `allwrite.consistency`. At `cluster`, a query sees all commits, even if its node is lagging. */
 type Level = 'cluster' | 'session'
-type Query = (connection: ServerConnection) => Promise<InternalResponse>
 
 const levels = new WeakMap<ServerConnection, Level>()
 const setLevel = (level: Level): string => `SET allwrite.consistency TO '${level}'`
@@ -112,7 +111,7 @@ export class ControlConnection {
    * @throws AllwriteError unavailable
    */
   async lookup(sql: string): Promise<string | null | undefined> {
-    return (await this.#ask((connection) => runAt(this.#lookupLevel, connection, sql), roleMsMax)).rows[0]?.[0]
+    return (await this.#ask(sql, roleMsMax, () => this.#lookupLevel)).rows[0]?.[0]
   }
 
   get #lookupLevel(): Level {
@@ -142,7 +141,7 @@ export class ControlConnection {
       const ids = lost.map(({ connectionId }) => connectionId).join(',')
       const left = Math.max(...lost.map(({ giveUp }) => giveUp)) - performance.now()
       const sql = `SELECT id, counted FROM allwrite.close_connections('{${ids}}')`
-      const rows = await this.#ask((connection) => runAt('cluster', connection, sql), left).then(
+      const rows = await this.#ask(sql, left).then(
         (answer) => answer.rows,
         () => [],
       )
@@ -170,8 +169,7 @@ export class ControlConnection {
     if (this.#overLonger.length > 0) this.#forgetLater()
     // A row that is not deleted only wastes a few bytes.
     const sql = `SELECT allwrite.forget_connections('{${ids.join(',')}}')`
-    if (ids.length > 0)
-      await this.#ask((connection) => runAt('cluster', connection, sql), answerMsMax).catch(() => undefined)
+    if (ids.length > 0) await this.#ask(sql, answerMsMax).catch(() => undefined)
   }
 
   close(): void {
@@ -181,14 +179,17 @@ export class ControlConnection {
     for (const link of this.#links) this.#drop(link)
   }
 
-  /** @throws AllwriteError unavailable */
-  #ask(run: Query, withinMs: number): Promise<InternalResponse> {
+  /**
+   * @param level is called for each attempt, because the region can be cut off meanwhile
+   * @throws AllwriteError unavailable
+   */
+  #ask(sql: string, withinMs: number, level = (): Level => 'cluster'): Promise<InternalResponse> {
     this.#asking++
-    return this.#askSerially(run, withinMs).finally(() => this.#asking--)
+    return this.#askSerially(sql, withinMs, level).finally(() => this.#asking--)
   }
 
   /** Tries one node after another until one answers, all serving nodes have refused, or the time is up. */
-  async #askSerially(run: Query, withinMs: number): Promise<InternalResponse> {
+  async #askSerially(sql: string, withinMs: number, level: () => Level): Promise<InternalResponse> {
     const giveUp = performance.now() + withinMs
     const refusing = new Set<number>()
     let last: unknown
@@ -198,7 +199,7 @@ export class ControlConnection {
       try {
         if (link === undefined) throw new AllwriteError('unavailable', 'no node is serving')
         const connection = await link.connection
-        const answer = await within(run(connection), answerMsMax)
+        const answer = await within(runAt(level(), connection, sql), answerMsMax)
         if (this.#links.length === 1) this.#open()
         if (answer.error === undefined) return answer
         last = answer.error.message
