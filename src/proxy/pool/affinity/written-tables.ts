@@ -23,12 +23,13 @@ interface Token {
   readonly isQuoted: boolean
 }
 
-function tokensOf(text: string): Token[] {
+function tokensOf(text: string, countMax = Infinity): Token[] {
   const found: Token[] = []
   for (const [, , quoted, word, sign] of text.slice(0, textMax).matchAll(tokens)) {
     if (quoted !== undefined) found.push({ text: quoted.replaceAll('""', '"'), isName: true, isQuoted: true })
     else if (word !== undefined) found.push({ text: word.toLowerCase(), isName: true, isQuoted: false })
     else if (sign !== undefined) found.push({ text: sign, isName: false, isQuoted: false })
+    if (found.length === countMax) break
   }
   return found
 }
@@ -105,7 +106,7 @@ export const locksFirst = (text: string): boolean =>
   /\bfor\s+(?:no\s+key\s+)?update\b|^\s*lock\b(?!.*\baccess\s+share\b)/is.test(text)
 
 /** Returns true if the SQL starts with BEGIN or START TRANSACTION. */
-export const beginsTransaction = (text: string): boolean => /^(?:begin|start)$/.test(tokensOf(text)[0]?.text ?? '')
+export const beginsTransaction = (text: string): boolean => /^(?:begin|start)$/.test(tokensOf(text, 1)[0]?.text ?? '')
 
 /** Normalizes a transaction's first statement by removing the literals that change between calls. */
 export const shapeOf = (text: string): string =>
