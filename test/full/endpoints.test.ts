@@ -198,14 +198,16 @@ test(
     }
     const metrics = await (await fetch(`${urls.http}/metrics`)).text()
     const samples = new Map<string, number>()
-    let type = ''
+    let pattern = /^$/
     for (const line of metrics.trimEnd().split('\n')) {
       const [, name, kind] = /^# TYPE (\w+) (counter|gauge|histogram)$/.exec(line) ?? []
-      if (name !== undefined && kind !== undefined) type = name
+      if (name !== undefined)
+        pattern = new RegExp(kind === 'histogram' ? `^${name}_(?:bucket|sum|count)$` : `^${name}$`)
       if (line.startsWith('#')) continue
       const [, sample, labels, value] =
         /^([a-z_]+)(\{(?:[a-z]+="(?:[^"\\]|\\.)*",?)+\})? (\d[\d.e-]*)$/.exec(line) ?? []
-      assert.match(sample ?? '', new RegExp(`^${type}(?:_bucket|_sum|_count)?$`), line)
+      assert.match(sample ?? '', pattern, line)
+      assert(Number.isInteger(Number(value)) || /_seconds(?:_sum)?$/.test(sample ?? ''), line)
       samples.set(`${sample}${labels ?? ''}`, Number(value))
     }
     assert.equal(samples.get('allwrite_node_ready{node="n2"}'), 1)
