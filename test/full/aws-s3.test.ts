@@ -12,6 +12,7 @@ import { gunzipSync, gzipSync } from 'node:zlib'
 import { GetObjectCommand, ListMultipartUploadsCommand, PutObjectCommand, type S3Client } from '@aws-sdk/client-s3'
 import type { Client } from 'pg'
 import { from as copyFrom, to as copyTo } from 'pg-copy-streams'
+import { countBulkLoads } from '#testing/bulk-loads.ts'
 import { withClient } from '#testing/client.ts'
 import { cancel, connectTo } from '#testing/cluster-client.ts'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
@@ -159,6 +160,60 @@ test('an import reads what an export wrote, and replicates it', { skip }, () =>
     await load(client, 'public."Mixed"', 'data/mixed', `DELIMITER ';' CSV`, 'ID, "P", r')
     assert.deepEqual(await rowsOf(client, '"Mixed"'), ['(7,"(1,x)",samples,default,14)'])
     await assertAllEqual(cluster)
+  }),
+)
+
+const largeFile = Array.from({ length: 20_000 }, (_, id) => `${id},${'x'.repeat(100)}\n`).join('')
+const largeImport = (table: string): string =>
+  `aws_s3.table_import_from_s3('${table}', 'id, name', 'csv', '${Bucket}', 'data/bulk', '')`
+
+test('a large import is a bulk load, unless it runs in a function or fires a trigger', { skip }, () =>
+  on(1, async (client) => {
+    await put('data/bulk', largeFile)
+    await client.query(`create table bulk (id int primary key, name text, serial serial, token uuid default gen_random_uuid());
+      grant all on bulk, bulk_serial_seq to clerk; create table audit (id int primary key)`)
+    const loadsOf = async (work: () => Promise<unknown>): Promise<number> => {
+      await client.query('truncate bulk')
+      const loads = await countBulkLoads(cluster, client, work)
+      assert.equal(await on(2, (other) => valueOf(other, 'select count(*) from bulk')), '20000')
+      return loads
+    }
+    const asClerk = async () => {
+      await client.query('set local role clerk')
+      assert.match(String(await load(client, 'bulk', 'data/bulk', 'csv', 'id, name')), /^20000 rows imported/)
+      await client.query(`update bulk set name = 'changed' where id = 7`)
+    }
+    assert.equal(await loadsOf(asClerk), 1)
+    const betweenWrites = `insert into audit select n from generate_series(-3, -1) n where n <> -2 or length(${largeImport('bulk')} || n) > 0`
+    assert.equal(await loadsOf(() => client.query(betweenWrites)), 1)
+    assert.equal(await loadsOf(() => client.query(`do $$ begin perform ${largeImport('bulk')}; end $$`)), 0)
+    await client.query(`create function record_row() returns trigger language plpgsql as $$ begin
+        if new.id = 5 then insert into audit values (new.id); end if; return new; end $$;
+      create trigger record_row before insert on bulk for each row execute function record_row()`)
+    assert.equal(await loadsOf(() => client.query(`select ${largeImport('bulk')}`)), 0)
+    assert.equal(await on(2, (other) => valueOf(other, 'select count(*) from audit')), '4')
+  }),
+)
+
+test('writes after a large import that failed or was rolled back reach every node', { skip }, () =>
+  on(1, async (client) => {
+    await put('data/bulk', largeFile)
+    await client.query(`create table taken (id int primary key, name text); insert into taken values (19999);
+      create table discarded (like taken)`)
+    assert.equal(await outcomeOf(client.query(`select ${largeImport('taken')}`)), '23505')
+    await client.query('insert into taken values (-1)')
+    await countBulkLoads(cluster, client, async () => {
+      await client.query('savepoint s')
+      assert.equal(await outcomeOf(load(client, 'taken', 'data/bulk')), '23505')
+      await client.query('rollback to s; insert into taken values (-2); savepoint t')
+      await load(client, 'discarded', 'data/bulk')
+      await client.query(`rollback to t; do $$ begin perform ${largeImport('taken')};
+        exception when unique_violation then insert into taken values (-3); end $$`)
+    })
+    assert.deepEqual(await on(2, (other) => rowsOf(other, 'taken')), ['(-1,)', '(-2,)', '(-3,)', '(19999,)'])
+    assert.equal(await on(2, (other) => rowsOf(other, 'discarded')), null)
+    assert.equal(await valueOf(client, `select allwrite.aws_load_step('taken', '{id}', null)`), false)
+    assert.equal(await outcomeOf(client.query(`select allwrite.aws_load_step('taken', '{id}', 0)`)), '42501')
   }),
 )
 

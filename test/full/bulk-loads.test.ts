@@ -1,6 +1,6 @@
 /** Bulk loads are excluded from decoding and replicated as COPY data. All nodes must store the origin's rows (ADR 73). */
 import assert from 'node:assert/strict'
-import { mkdtempSync, readdirSync, rmSync } from 'node:fs'
+import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Readable } from 'node:stream'
@@ -8,9 +8,9 @@ import { pipeline } from 'node:stream/promises'
 import { test } from 'node:test'
 import type pg from 'pg'
 import { from as copyFrom } from 'pg-copy-streams'
+import { bulkLoadFiles, countBulkLoads } from '#testing/bulk-loads.ts'
 import { withClient } from '#testing/client.ts'
 import { needsCluster } from '#testing/cluster.ts'
-import { servingPids } from '#testing/convergence.ts'
 import { assertAllEqual, assertSameCatalogs, checksums } from '#testing/equality.ts'
 import { errorOf, outcomeOf } from '#testing/errors.ts'
 import { signal } from '#testing/processes.ts'
@@ -46,24 +46,8 @@ const valueOf = async (client: pg.Client, query: string): Promise<string> =>
 /** pg_dump must have the server's version. */
 const binary = (name: string): string => join(condaForgeBinDir() ?? '', name)
 
-const exportedFiles = (): string[] =>
-  readdirSync(join(bench.cluster().nodes[0]!.dataDir, 'pg_stat_tmp')).filter((file) => file.startsWith('allwrite_rows'))
-
-/** Runs `work` in a transaction on n1, and checks that the nodes are equal afterwards. Returns the number of its bulk loads. */
-const countLoads = async (work: (client: pg.Client) => Promise<unknown>): Promise<number> => {
-  const pids = await servingPids(bench.cluster())
-  const count = await bench.withClient(1, async (client) => {
-    const before = new Set(exportedFiles())
-    await client.query('begin')
-    await work(client)
-    const added = exportedFiles().filter((file) => !before.has(file))
-    assert.equal(await commitOutcome(client), 'commit')
-    return added.length
-  })
-  await assertAllEqual(bench.cluster())
-  assert.deepEqual(await servingPids(bench.cluster()), pids, 'no node was rebuilt')
-  return count
-}
+const countLoads = (work: (client: pg.Client) => Promise<unknown>): Promise<number> =>
+  bench.withClient(1, (client) => countBulkLoads(bench.cluster(), client, () => work(client)))
 
 test('all nodes store the values that the origin stored, not the bytes that the client sent', { skip }, async () => {
   await bench.setUp(
@@ -451,7 +435,7 @@ test(
     await bench.serving()
     await assertAllEqual(cluster)
     assert.equal(await bench.everywhere('select count(*) from durable'), '5000')
-    await until('the files of finished loads are removed', () => exportedFiles().length === 0)
+    await until('the files of finished loads are removed', () => bulkLoadFiles(bench.cluster()).length === 0)
     await assertReplayEqual(cluster)
   },
 )

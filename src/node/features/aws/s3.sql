@@ -96,10 +96,32 @@ BEGIN
   RETURN ARRAY(SELECT (parse_ident(m[1]))[1]::name FROM regexp_matches(column_list, item, 'g') m);
 END $$;
 
+-- Begins the bulk load of an import (features/bulk-loads) if `imported` is NULL, and otherwise ends it. Returns false if the
+-- import is no bulk load.
+-- Only aws_import() may call this, and only if no function that could catch its errors has called it. Such a function could continue
+-- while its writes are excluded from decoding. The whole context is compared, because part of a context can be forged.
+CREATE OR REPLACE FUNCTION allwrite.aws_load_step(target regclass, columns name[], imported bigint) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE context text; is_top_level boolean;
+BEGIN
+  GET DIAGNOSTICS context = PG_CONTEXT;
+  is_top_level := context ~ concat('^[^\n]*\nSQL statement "SELECT WHERE allwrite\.aws_load_step\(target, columns, imported\)"',
+    '\nPL/pgSQL function allwrite\.aws_import\([a-z,]+\) line \d+ at PERFORM(\nSQL function "table_import_from_s3" statement 1)?$');
+  IF imported IS NULL THEN
+    IF NOT is_top_level OR allwrite.in_quiet_command() OR allwrite.running_command_kinds() <> '' THEN RETURN false; END IF;
+    RETURN allwrite.exclude_load(target, to_jsonb(columns));
+  END IF;
+  IF NOT is_top_level THEN RAISE EXCEPTION 'permission denied for function aws_load_step' USING ERRCODE = '42501'; END IF;
+  PERFORM allwrite.export_load(target, imported, false);
+  RETURN true;
+END $$;
+
 CREATE OR REPLACE FUNCTION allwrite.aws_import(table_name text, column_list text, options text, bucket text, file_path text, region text,
                                                access_key text, secret_key text, session_token text) RETURNS text
 LANGUAGE plpgsql AS $$
-DECLARE target pg_catalog.regclass; columns pg_catalog.name[]; insert_into pg_catalog.text; staged pg_catalog.jsonb; imported pg_catalog.int8;
+DECLARE
+  target pg_catalog.regclass; columns pg_catalog.name[]; insert_into pg_catalog.text; staged pg_catalog.jsonb; imported pg_catalog.int8;
+  is_load boolean := false;
 BEGIN
   IF pg_catalog.num_nonnulls(access_key, secret_key, session_token) > 0 THEN PERFORM aws_s3._privileged('hide_statement', '{}'); END IF;
   IF table_name IS NULL THEN RAISE EXCEPTION 'the table name must not be null' USING ERRCODE = '22023'; END IF;
@@ -113,8 +135,14 @@ BEGIN
   staged := aws_s3._privileged('import', pg_catalog.jsonb_build_object('table', target::pg_catalog.oid, 'columns', columns, 'owner', current_user,
     'request', pg_catalog.jsonb_build_object('bucket', bucket, 'path', file_path, 'region', region, 'options', options,
                                              'accessKey', access_key, 'secretKey', secret_key, 'sessionToken', session_token)));
-  EXECUTE pg_catalog.concat(insert_into, staged ->> 'selectList', ' FROM ', staged ->> 'table');
+  insert_into := pg_catalog.concat(insert_into, staged ->> 'selectList', ' FROM ', staged ->> 'table');
+  IF allwrite.load_threshold(pg_catalog.concat(target), insert_into) IS NOT NULL THEN
+    PERFORM WHERE allwrite.aws_load_step(target, columns, imported);
+    is_load := FOUND;
+  END IF;
+  EXECUTE insert_into;
   GET DIAGNOSTICS imported = ROW_COUNT;
+  IF is_load THEN PERFORM WHERE allwrite.aws_load_step(target, columns, imported); END IF;
   EXECUTE pg_catalog.concat('DROP TABLE ', staged ->> 'table');
   -- Applications parse this text.
   RETURN pg_catalog.format('%s rows imported into relation "%s" from file %s of %s bytes', imported, table_name, file_path, staged ->> 'bytes');

@@ -5,6 +5,8 @@
  * In between, the backend's changes are excluded from decoding (catalog/sql/ddl/decoding-exclusion.sql), so the statement
  * must write nothing but its own rows. end_load() verifies that, finds those rows by their transaction and command IDs,
  * and exports them (catalog/sql/capture/bulk-rows.sql).
+ *
+ * An import from S3 runs its INSERT between the same steps (features/aws/s3.sql).
  */
 
 -- Carries the result of export_rows() into the capture stream, in order with the transaction's other changes and subject to
@@ -97,35 +99,34 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.is_plain_load(oid, jsonb) FROM PUBLIC;
 
--- Excludes the next statement from decoding, if that is safe. Returns 'yes' if it did. given: as for is_plain_load(), or an empty string for NULL.
-CREATE OR REPLACE FUNCTION allwrite.begin_load(secret text, target text, given text) RETURNS text
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+-- Excludes the next statement from decoding, if that is safe, and returns whether it did. given: as for is_plain_load().
+CREATE OR REPLACE FUNCTION allwrite.exclude_load(target oid, given jsonb) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE partition regclass;
 BEGIN
-  PERFORM allwrite.assert_agent(secret);
   PERFORM allwrite.assert_heard();
   -- A statement locks a partition only when it routes a row to it, which would be too late for the check.
   BEGIN
-    FOR partition IN SELECT c.oid FROM pg_class c WHERE c.oid = ANY (allwrite.load_targets(target::oid)) AND c.relkind IN ('r', 'p') LOOP
+    FOR partition IN SELECT c.oid FROM pg_class c WHERE c.oid = ANY (allwrite.load_targets(target)) AND c.relkind IN ('r', 'p') LOOP
       EXECUTE format('LOCK TABLE ONLY %s IN ROW EXCLUSIVE MODE NOWAIT', partition);
     END LOOP;
-  EXCEPTION WHEN lock_not_available THEN RETURN 'no';
+  EXCEPTION WHEN lock_not_available THEN RETURN false;
   END;
-  IF NOT current_setting('track_counts')::boolean OR NOT allwrite.is_plain_load(target::oid, nullif(given, '')::jsonb) THEN RETURN 'no'; END IF;
-  IF NOT allwrite.try_quiet() THEN RETURN 'no'; END IF;
+  IF NOT current_setting('track_counts')::boolean OR NOT allwrite.is_plain_load(target, given) THEN RETURN false; END IF;
+  IF NOT allwrite.try_quiet() THEN RETURN false; END IF;
   -- This must be the last write, because the statement is identified as the next command.
   INSERT INTO allwrite.quiet_command VALUES (allwrite.raw_pg_current_xact_id(), allwrite.writes_by_table());
-  RETURN 'yes';
+  RETURN true;
 END $$;
+REVOKE ALL ON FUNCTION allwrite.exclude_load(oid, jsonb) FROM PUBLIC;
 
 -- Ends the exclusion from decoding, and exports the rows of the statement. copied: the number of rows in its command tag.
-CREATE OR REPLACE FUNCTION allwrite.end_load(secret text, target text, copied text, frozen text) RETURNS text
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+CREATE OR REPLACE FUNCTION allwrite.export_load(target oid, copied bigint, frozen boolean) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  start record; written record; exported jsonb; place tid; total bigint := 0; targets oid[] := allwrite.load_targets(target::oid);
+  start record; written record; exported jsonb; place tid; total bigint := 0; targets oid[] := allwrite.load_targets(target);
   exact boolean := pg_replication_origin_session_is_setup();
 BEGIN
-  PERFORM allwrite.assert_agent(secret);
   PERFORM allwrite.end_quiet();
   SELECT q.xmin AS xid, q.cmin::text::bigint + 1 AS command, q.writes::jsonb INTO STRICT start
     FROM allwrite.quiet_command q WHERE q.xid = allwrite.raw_pg_current_xact_id();
@@ -136,15 +137,32 @@ BEGIN
     EXIT WHEN NOT exact;
     -- After a delete or update that was rolled back, cmin is a combo command ID, and xmax names the aborted subtransaction.
     exported := allwrite.export_rows(written.oid, format('t.xmin = %1$L::xid AND t.cmin = %2$L::cid AND (t.xmax = ''0''::xid OR t.xmax = %1$L::xid)', start.xid, start.command),
-                                     'pg_catalog, public', jsonb_build_object('freeze', frozen::boolean));
+                                     'pg_catalog, public', jsonb_build_object('freeze', frozen));
     exact := (exported -> 'rows')::bigint = written.rows;
     total := total + written.rows;
     INSERT INTO allwrite.bulk_load VALUES (exported) RETURNING ctid INTO place;
     DELETE FROM allwrite.bulk_load b WHERE b.ctid = place;
   END LOOP;
-  IF NOT exact OR total <> copied::bigint THEN
-    RAISE EXCEPTION 'a bulk load into table % that also writes other rows is not supported in a cluster', target::oid::regclass USING ERRCODE = '0A000',
+  IF NOT exact OR total <> copied THEN
+    RAISE EXCEPTION 'a bulk load into table % that also writes other rows is not supported in a cluster', target::regclass USING ERRCODE = '0A000',
       HINT = 'Add WHERE true to a COPY, or ON CONFLICT DO NOTHING to an INSERT. Its rows are then replicated one by one.';
   END IF;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.export_load(oid, bigint, boolean) FROM PUBLIC;
+
+-- The agent's call of exclude_load(). Returns 'yes' if the statement is a bulk load. An empty `given` means NULL.
+CREATE OR REPLACE FUNCTION allwrite.begin_load(secret text, target text, given text) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  PERFORM allwrite.assert_agent(secret);
+  RETURN CASE WHEN allwrite.exclude_load(target::oid, nullif(given, '')::jsonb) THEN 'yes' ELSE 'no' END;
+END $$;
+
+-- The agent's call of export_load().
+CREATE OR REPLACE FUNCTION allwrite.end_load(secret text, target text, copied text, frozen text) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  PERFORM allwrite.assert_agent(secret);
+  PERFORM allwrite.export_load(target::oid, copied::bigint, frozen::boolean);
   RETURN NULL;
 END $$;
