@@ -50,6 +50,7 @@ const stateSql = `SELECT (SELECT string_agg(t::text, ' ' ORDER BY id) FROM app.t
   ARRAY(SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = 'app.t'::regclass ORDER BY adnum) AS defaults,
   ARRAY(SELECT concat_ws(' ', relname, relowner::regrole, relacl) FROM pg_class WHERE relnamespace = 'app'::regnamespace ORDER BY 1) AS relations,
   ARRAY(SELECT concat_ws(' ', indisvalid, indcheckxmin) FROM pg_index WHERE indrelid = 'app.t'::regclass ORDER BY 1) AS indexes,
+  ARRAY(SELECT concat_ws(' ', typname, typdefault, pg_get_expr(typdefaultbin, 0)) FROM pg_type WHERE typnamespace = 'app'::regnamespace ORDER BY 1) AS types,
   pg_get_functiondef('app.plus'::regproc) AS function`
 
 const stateOf = async ({ agent }: TestNode) => (await agent.query<{ rows: string }>(stateSql)).rows[0]
@@ -81,6 +82,25 @@ describe('the other node ends up like the origin', () => {
     'a CHECK of a domain': ['ALTER DOMAIN amount ADD CHECK ((plus(VALUE) > 100) IS TRUE)'],
     'a default that is computed once': ['ALTER TABLE t ADD n int NOT NULL DEFAULT plus(1) CHECK (n = 101)'],
     'a default that the same command replaces': ['ALTER TABLE t ADD r float8 DEFAULT random(), ALTER r SET DEFAULT 0'],
+    'a default of the column’s domain': [
+      `CREATE DOMAIN mine AS int DEFAULT 1 / (session_user = 'postgres')::int`,
+      'ALTER TABLE t ADD n mine NOT NULL',
+    ],
+    'a volatile default of a domain': [
+      'CREATE DOMAIN mine AS uuid DEFAULT uuidv4()',
+      'ALTER TABLE t ADD n mine UNIQUE',
+    ],
+    'a default of a domain with a CHECK': [
+      `CREATE DOMAIN mine AS int DEFAULT 1 / (session_user = 'postgres')::int NOT NULL CHECK (VALUE > 0)`,
+      'ALTER TABLE t ADD n mine',
+    ],
+    'a default of a domain in a new attribute of a typed table': [
+      'CREATE TYPE item AS (id int, a amount, who text)',
+      'ALTER TABLE t OF item',
+      `CREATE DOMAIN mine AS int DEFAULT 1 / (session_user = 'postgres')::int`,
+      'CREATE DOMAIN moment AS timestamptz DEFAULT now()',
+      'ALTER TYPE item ADD ATTRIBUTE n mine CASCADE, ADD ATTRIBUTE at moment CASCADE',
+    ],
     'a stored generated column': ['ALTER TABLE t ADD g int GENERATED ALWAYS AS (plus(id)) STORED'],
     'a generated column of a new table': ['CREATE TABLE g (i int, j int GENERATED ALWAYS AS (plus(i)) STORED)'],
     'SESSION_USER as owner and grantee': [

@@ -144,7 +144,10 @@ BEGIN
   EXECUTE 'SELECT allwrite.as_role($1)' USING statement;
 EXCEPTION WHEN OTHERS THEN
   -- If the origin has suspended evaluation already, it is not the cause.
-  IF NOT allwrite.is_data_error(SQLSTATE) OR EXISTS (SELECT FROM allwrite.hidden_table) OR EXISTS (SELECT FROM allwrite.stubbed_function) THEN RAISE; END IF;
+  IF NOT allwrite.is_data_error(SQLSTATE) OR EXISTS (SELECT FROM allwrite.hidden_table) OR EXISTS (SELECT FROM allwrite.stubbed_function)
+     OR EXISTS (SELECT FROM allwrite.stubbed_domain) THEN
+    RAISE;
+  END IF;
   IF NOT allwrite.apply_unevaluated(target, statement) THEN RAISE; END IF;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.apply_indexing(regclass, text) FROM PUBLIC;

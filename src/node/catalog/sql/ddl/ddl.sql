@@ -330,7 +330,7 @@ BEGIN
   IF current_setting('allwrite.led_oid', true) <> '' THEN PERFORM set_config('allwrite.led_oid', '0', true); END IF;
   IF allwrite.may_rename(tag, statement) THEN PERFORM allwrite.lock_for_rename(statement); END IF;
   PERFORM allwrite.journal_defaults(statement, actor, relations, ARRAY(SELECT jsonb_array_elements_text(origin_only -> 'nullDefaults')), settings);
-  IF tag = 'ALTER TABLE' THEN PERFORM allwrite.journal_missing(relations); END IF;
+  IF tag IN ('ALTER TABLE', 'ALTER TYPE') THEN PERFORM allwrite.journal_missing(relations); END IF;
   IF origin_only @> '{"suspended": true}' THEN PERFORM allwrite.journal('SELECT allwrite.resume_evaluation()', 'allwrite', settings, '{}', 'value'); END IF;
   PERFORM allwrite.journal_rewritten(settings ->> 'search_path');
   IF undecoded AND created <> '{}' THEN PERFORM allwrite.journal_rows(created[1], settings ->> 'search_path', '{}'); END IF;

@@ -6,6 +6,7 @@
  * - A table that the command rewrote is emptied first, and receives the origin's rows afterwards (rewrites.sql).
  * - A table that the command only scanned, to validate a constraint or a partition bound, has its rows hidden during the command.
  * - USING and the DEFAULT of a new column are replaced by NULL in the text (catalog/resolve.ts). The origin's default and value follow the command.
+ * - A new column may take its default from its domain, so that domain has no default during the command.
  * - The planner inlines and folds functions even for an empty table, so the user's functions return NULL during the command.
  *
  * All of this is undone within the replay's transaction, so no other session sees it.
@@ -132,6 +133,14 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.functions_to_stub(oid[]) FROM PUBLIC;
 
+-- The domains whose nondeterministic default the replay could evaluate for a new column.
+CREATE OR REPLACE FUNCTION allwrite.domains_to_stub(relations oid[]) RETURNS text[]
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  SELECT ARRAY(SELECT t.oid::regtype::text FROM pg_type t
+                WHERE t.oid = ANY (ARRAY(SELECT c.type FROM allwrite.changed_columns(relations) c)) AND NOT allwrite.is_deterministic_tree(t.typdefaultbin::text))
+$$;
+REVOKE ALL ON FUNCTION allwrite.domains_to_stub(oid[]) FROM PUBLIC;
+
 -- Journals what the other nodes must do before the command. Returns NULL if they can evaluate it themselves, otherwise the facts for catalog/resolve.ts:
 --   nullUsing     replace each USING by NULL
 --   nullDefaults  the new columns whose DEFAULT is replaced by NULL
@@ -139,7 +148,7 @@ REVOKE ALL ON FUNCTION allwrite.functions_to_stub(oid[]) FROM PUBLIC;
 -- altered: the relations that the command names. relations: all that it may have changed or scanned.
 CREATE OR REPLACE FUNCTION allwrite.plan_origin_only(tag text, statement text, altered oid[], relations oid[]) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE converts boolean := false; defaults name[] := '{}'; hidden oid[]; stubbed text[]; since bigint;
+DECLARE converts boolean := false; defaults name[] := '{}'; hidden oid[]; functions text[]; domains text[]; suspended boolean; since bigint;
 BEGIN
   IF tag = 'ALTER DOMAIN' THEN relations := relations || 0::oid; END IF;
   IF NOT (EXISTS (SELECT FROM allwrite.rewritten r WHERE r.travels)
@@ -159,6 +168,10 @@ BEGIN
       WHERE statement ~* '\madd\M' AND NOT c.generated AND (allwrite.replaces_new_default(statement) OR c.new_expression
         AND NOT allwrite.is_deterministic_tree(c.expression) AND NOT (
           SELECT coalesce(bool_and(p.oid < 16384) AND bool_or(p.provolatile = 'v'), false) FROM allwrite.tree_functions(c.expression) f JOIN pg_proc p ON p.oid = f)));
+  END IF;
+  -- ALTER TYPE ... CASCADE adds columns to typed tables, which it does not name.
+  IF tag = 'ALTER TYPE' THEN altered := relations; END IF;
+  IF tag IN ('ALTER TABLE', 'ALTER TYPE') THEN
     -- The value of a default that PostgreSQL computed once is replicated by journal_missing(), unless reading it could run code of the type's owner.
     PERFORM allwrite.note_rewritten(c.oid, true, false) FROM pg_class c
      WHERE c.relkind = 'r' AND c.relpersistence <> 't' AND c.oid = ANY (ARRAY(
@@ -175,11 +188,13 @@ BEGIN
     WHERE c.oid = ANY (relations || ARRAY(SELECT k.conrelid FROM pg_constraint k WHERE k.contype = 'f' AND allwrite.written_after(k.xmin, k.cmin, since)))
       AND c.relkind IN ('r', 'm') AND c.relpersistence <> 't' AND c.relnamespace <> 'allwrite'::regnamespace
       AND c.oid NOT IN (SELECT relation FROM allwrite.rewritten) AND pg_relation_size(c.oid) > 0);
-  stubbed := allwrite.functions_to_stub(relations);
-  IF hidden <> '{}' OR stubbed <> '{}' THEN
-    PERFORM allwrite.journal(format('SELECT allwrite.suspend_evaluation(%L, %L)', hidden::regclass[]::text[], stubbed), 'allwrite', '{"search_path": "pg_catalog"}', '{}', 'value');
+  functions := allwrite.functions_to_stub(relations);
+  domains := allwrite.domains_to_stub(relations);
+  suspended := hidden <> '{}' OR functions <> '{}' OR domains <> '{}';
+  IF suspended THEN
+    PERFORM allwrite.journal(format('SELECT allwrite.suspend_evaluation(%L, %L, %L)', hidden::regclass[]::text[], functions, domains), 'allwrite', '{"search_path": "pg_catalog"}', '{}', 'value');
   END IF;
-  RETURN jsonb_build_object('nullUsing', converts, 'nullDefaults', defaults, 'suspended', hidden <> '{}' OR stubbed <> '{}');
+  RETURN jsonb_build_object('nullUsing', converts, 'nullDefaults', defaults, 'suspended', suspended);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.plan_origin_only(text, text, oid[], oid[]) FROM PUBLIC;
 
@@ -200,9 +215,10 @@ CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.hidden_table (
   relation oid PRIMARY KEY, relfilenode oid, reltablespace oid, relpages integer, reltuples real, relallvisible integer, relallfrozen integer,
   indexes oid[], checked_indexes oid[]);
 CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.stubbed_function (function oid PRIMARY KEY, prolang oid, prosrc text, provolatile "char");
-REVOKE ALL ON allwrite.hidden_table, allwrite.stubbed_function FROM PUBLIC;
+CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.stubbed_domain (type oid PRIMARY KEY, typdefaultbin pg_node_tree, typdefault text);
+REVOKE ALL ON allwrite.hidden_table, allwrite.stubbed_function, allwrite.stubbed_domain FROM PUBLIC;
 
-DROP FUNCTION IF EXISTS allwrite.hide_rows(regclass), allwrite.show_rows(jsonb);
+DROP FUNCTION IF EXISTS allwrite.hide_rows(regclass), allwrite.show_rows(jsonb), allwrite.suspend_evaluation(text[], text[]);
 
 -- Until show_rows() the tables appear empty to this transaction, because they point to the file of an empty table.
 CREATE OR REPLACE FUNCTION allwrite.hide_rows(tables oid[]) RETURNS void
@@ -270,7 +286,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
                   AND NOT EXISTS (SELECT FROM pg_namespace n WHERE n.oid = p.pronamespace AND n.nspname ~ '^pg_temp_'))
 $$;
 
-CREATE OR REPLACE FUNCTION allwrite.suspend_evaluation(tables text[], functions text[]) RETURNS void
+CREATE OR REPLACE FUNCTION allwrite.suspend_evaluation(tables text[], functions text[], domains text[] DEFAULT '{}') RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   PERFORM allwrite.hide_rows(tables::regclass[]::oid[]);
@@ -278,8 +294,10 @@ BEGIN
   -- A volatile stub would cause a rewrite that the origin avoided by inlining the function.
   UPDATE pg_proc p SET prolang = l.oid, prosrc = 'BEGIN RETURN NULL; END', provolatile = CASE p.provolatile WHEN 'v' THEN 's' ELSE p.provolatile END
     FROM pg_language l WHERE l.lanname = 'plpgsql' AND p.oid = ANY (functions::regprocedure[]::oid[]);
+  INSERT INTO allwrite.stubbed_domain SELECT t.oid, t.typdefaultbin, t.typdefault FROM pg_type t WHERE t.oid = ANY (domains::regtype[]::oid[]);
+  UPDATE pg_type SET typdefaultbin = NULL, typdefault = NULL WHERE oid = ANY (domains::regtype[]::oid[]);
 END $$;
-REVOKE ALL ON FUNCTION allwrite.suspend_evaluation(text[], text[]) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.suspend_evaluation(text[], text[], text[]) FROM PUBLIC;
 
 -- Undoes suspend_evaluation(). The argument and the result are those of show_rows().
 CREATE OR REPLACE FUNCTION allwrite.resume_evaluation(evaluate boolean DEFAULT true) RETURNS boolean
@@ -287,6 +305,8 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   WITH restored AS (DELETE FROM allwrite.stubbed_function RETURNING *)
   UPDATE pg_proc p SET prolang = r.prolang, prosrc = r.prosrc, provolatile = r.provolatile FROM restored r WHERE p.oid = r.function;
+  WITH restored AS (DELETE FROM allwrite.stubbed_domain RETURNING *)
+  UPDATE pg_type t SET typdefaultbin = r.typdefaultbin, typdefault = r.typdefault FROM restored r WHERE t.oid = r.type;
   RETURN allwrite.show_rows(evaluate);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.resume_evaluation(boolean) FROM PUBLIC;
