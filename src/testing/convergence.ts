@@ -17,7 +17,12 @@ const healMsMax = 120_000
 export const waitForAllServing = async (cluster: Pick<Cluster, 'status'>): Promise<void> => {
   await until(
     'all nodes are serving',
-    async () => (await cluster.status()).every(({ state }) => state === 'serving') && (true as const),
+    async () => {
+      const others = (await cluster.status()).filter(({ state }) => state !== 'serving')
+      // The timeout error quotes the last failure. The cluster's logs are gone by the time anyone reads it.
+      assert(others.length === 0, JSON.stringify(others))
+      return true
+    },
     { msMax: healMsMax, everyMs: 100 },
   )
 }
