@@ -22,8 +22,26 @@ const isFree = (port: number): Promise<boolean> =>
     server.listen(port, '127.0.0.1', () => server.close(() => resolve(true)))
   })
 
+/** The ports that this process has reserved. */
+const reserved = new Set<number>()
+
 /**
- * Returns the first of `count` consecutive ports that are currently free.
+ * Reserves a port against other test processes until this one exits, by listening on an abstract socket that is named
+ * after it. Otherwise they could take the port while its server is starting, or while a test has killed it.
+ */
+const reserve = (port: number): Promise<boolean> =>
+  new Promise((resolve) => {
+    if (reserved.has(port)) return resolve(true)
+    const server = createServer().unref()
+    server.once('error', () => resolve(false))
+    server.listen(`\0allwrite-test-port-${port}`, () => {
+      reserved.add(port)
+      resolve(true)
+    })
+  })
+
+/**
+ * Returns the first of `count` consecutive ports that are free, and that no other test process uses.
  *
  * @throws Error after 100 failed attempts
  */
@@ -31,7 +49,7 @@ export const freePorts = async (count: number): Promise<number> => {
   for (let attempt = 0; attempt < 100; attempt++) {
     const base = randomInt(lowest, highest - count)
     let free = true
-    for (let port = base; free && port < base + count; port++) free = await isFree(port)
+    for (let port = base; free && port < base + count; port++) free = (await reserve(port)) && (await isFree(port))
     if (free) return base
   }
   throw new Error(`no ${count} consecutive free ports between ${lowest} and ${highest}`)
