@@ -39,8 +39,10 @@ export const killNode = (cluster: Cluster): ApplicationFault & { readonly told: 
     run: async (database, lines) => {
       await until('the work is under way', () => lines() >= linesBefore)
       const [first = new Set(), second = new Set()] = (await placesOf(cluster, database)).values()
-      const victim = cluster.nodes.find(({ id }) => first.has(id) && [...second].some((other) => other !== id))
-      assert(victim, `its processes are at different nodes: ${[...first].join(' ')}; ${[...second].join(' ')}`)
+      const inUse = cluster.nodes.filter(({ id }) => first.has(id))
+      // Prefer a node whose failure spares the second process. Table affinity may have moved both to the same node.
+      const victim = inUse.find(({ id }) => [...second].some((other) => other !== id)) ?? inUse[0]
+      assert(victim, 'the first process has a session on a node')
       const before = lines()
       const began = performance.now()
       signal(victim.agentPid, 'SIGKILL')
