@@ -181,6 +181,7 @@ describe('a direct catalog write is detected beside DDL', () => {
   const writes: Record<string, string> = {
     'a delete': `DELETE FROM pg_enum WHERE enumlabel = 'paid'`,
     'an update of a catalog that the event triggers lock too': `UPDATE pg_class SET relrowsecurity = true WHERE oid = 't'::regclass`,
+    'an update of an index’s row there': `UPDATE pg_class SET reloptions = '{fillfactor=50}' WHERE oid = 't_pkey'::regclass`,
     'a delete from such a catalog': `DELETE FROM pg_trigger WHERE tgrelid = 'child'::regclass`,
     'an insert': `INSERT INTO pg_description VALUES ('t'::regclass, 'pg_class'::regclass, 0, 'x')`,
     'another column of pg_constraint': `UPDATE pg_constraint SET condeferrable = true WHERE conname = 'up'`,
@@ -202,6 +203,11 @@ describe('a direct catalog write is detected beside DDL', () => {
         [write, ddl],
         [ddl, write],
         [ddl, write, 'COMMENT ON TABLE u IS NULL'],
+        [ddl, write, 'TRUNCATE t, child'],
+        [ddl, 'TRUNCATE t, child', write],
+        [ddl, 'TRUNCATE t, child', write, 'TRUNCATE t, child'],
+        ['TRUNCATE t, child', ddl, write],
+        [ddl, 'ALTER TABLE t ALTER id TYPE bigint', write],
       ])
         await assert.rejects(transact(origin.user, statements), isRejected, statements.join('; '))
     })
@@ -211,7 +217,14 @@ test('commands without an event trigger, and DDL that was rolled back, are not m
   const reassign = 'REASSIGN OWNED BY bob TO postgres'
   for (const between of [
     ['TRUNCATE t, child, u'],
+    ['TRUNCATE t, child, u', 'SAVEPOINT s', 'TRUNCATE t, child', 'TRUNCATE child'],
+    ['SAVEPOINT s', 'DROP TABLE child', 'ROLLBACK TO s', 'TRUNCATE t, child'],
     ['CLUSTER t USING t_pkey'],
+    ['TRUNCATE t, child', 'COMMENT ON TABLE u IS NULL', 'SAVEPOINT s', 'TRUNCATE t, child', 'ROLLBACK TO s'],
+    ['CLUSTER t USING t_pkey', 'TRUNCATE t, child'],
+    ['TRUNCATE t, child, u RESTART IDENTITY', 'CLUSTER t USING t_pkey', 'ANALYZE t'],
+    ['TRUNCATE t, child', 'GRANT SELECT ON t TO bob', 'TRUNCATE t, child'],
+    ['SET LOCAL session_replication_role = replica', 'TRUNCATE t, child', 'RESET session_replication_role'],
     ['ANALYZE t'],
     [`SELECT pg_restore_relation_stats('schemaname', 'app', 'relname', 't', 'relpages', 9)`],
     ['SAVEPOINT s', 'DROP TABLE u, child', 'ROLLBACK TO s'],

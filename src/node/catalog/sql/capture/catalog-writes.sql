@@ -16,6 +16,8 @@
 -- writes, deletes: the counters of watched_catalogs(), in its order. attempts: the insert counter of this table.
 CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.catalog_checkpoint (
   xid xid8, attempts bigint, writes bigint[] NOT NULL, deletes bigint[] NOT NULL, PRIMARY KEY (xid, attempts));
+-- The position of the OID counter. A file that was created after the checkpoint has a later number.
+ALTER TABLE allwrite.catalog_checkpoint ADD COLUMN IF NOT EXISTS last_oid bigint;
 REVOKE ALL ON allwrite.catalog_checkpoint FROM PUBLIC;
 
 -- The catalogs of this database, except planner statistics, which are local to a node, and those that only the agent's functions change.
@@ -42,9 +44,11 @@ BEGIN
     RAISE EXCEPTION 'DDL is not supported while track_counts is off' USING ERRCODE = '0A000',
       DETAIL = 'Allwrite uses the counters to detect direct writes to system catalogs.', HINT = 'Set track_counts to on.';
   END IF;
-  INSERT INTO allwrite.catalog_checkpoint
+  PERFORM set_config('allwrite.truncated_rows', '', true);
+  INSERT INTO allwrite.catalog_checkpoint (xid, attempts, writes, deletes, last_oid)
   SELECT allwrite.raw_pg_current_xact_id_if_assigned(), pg_stat_get_xact_tuples_inserted('allwrite.catalog_checkpoint'::regclass) + 1,
-         array_agg(pg_stat_get_xact_tuples_inserted(c) + pg_stat_get_xact_tuples_updated(c)), array_agg(pg_stat_get_xact_tuples_deleted(c))
+         array_agg(pg_stat_get_xact_tuples_inserted(c) + pg_stat_get_xact_tuples_updated(c)), array_agg(pg_stat_get_xact_tuples_deleted(c)),
+         allwrite.consume_oids(1)
     FROM unnest(allwrite.watched_catalogs()) c;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.take_catalog_checkpoint() FROM PUBLIC;
@@ -77,6 +81,19 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
    WHERE written OR deleted
 $$;
 
+-- A hash of the columns of a pg_class row that TRUNCATE, CLUSTER and ANALYZE leave unchanged.
+CREATE OR REPLACE FUNCTION allwrite.class_hash(c pg_class) RETURNS integer
+LANGUAGE sql STABLE RETURN hash_record(ROW(
+  c.relname, c.relnamespace, c.reltype, c.reloftype, c.relowner, c.relam, c.reltablespace, c.relpersistence, c.relkind, c.relnatts, c.relchecks,
+  c.relhasrules, c.relhastriggers, c.relrowsecurity, c.relforcerowsecurity, c.relispopulated, c.relreplident, c.relispartition, c.relacl,
+  c.reloptions, c.relpartbound::text));
+
+-- Returns whether one of those columns has changed since note_truncation() recorded the row.
+CREATE OR REPLACE FUNCTION allwrite.changed_since_truncation(c pg_class) RETURNS boolean
+LANGUAGE sql STABLE RETURN coalesce(
+  strpos(current_setting('allwrite.truncated_rows', true), format(' %s=', c.oid)) > 0
+  AND strpos(current_setting('allwrite.truncated_rows', true), format(' %s=%s;', c.oid, allwrite.class_hash(c))) = 0, false);
+
 -- The watched catalogs that were written outside of DDL commands since the last checkpoint, or since the transaction began.
 -- locked: the relations with a RowExclusiveLock, if the caller has read them.
 CREATE OR REPLACE FUNCTION allwrite.directly_written_catalogs(locked oid[] DEFAULT NULL) RETURNS regclass[]
@@ -103,12 +120,13 @@ BEGIN
       exclusive := allwrite.locked_relations('AccessExclusiveLock');
       analyzed := allwrite.locked_relations('ShareUpdateExclusiveLock');
       next_oid := allwrite.consume_oids(1);
-      SELECT unexplained OR coalesce(bool_or(NOT (c.relpersistence = 't' OR c.new_file
-               OR c.oid = ANY (analyzed))), false),
+      SELECT unexplained OR coalesce(bool_or(c.relpersistence <> 't' AND (c.changed OR NOT (c.new_file OR c.oid = ANY (analyzed)))), false),
              coalesce(bool_or(c.relpersistence = 't' OR dropped AND c.new_file), false)
         INTO unexplained, clustered
-        FROM (SELECT *, relfilenode <> 0 AND (relfilenode <> oid OR relnamespace = 'pg_toast'::regnamespace) AND oid = ANY (exclusive)
-                        AND allwrite.oid_distance(relfilenode::bigint, next_oid) < 100000 AS new_file
+        FROM (SELECT oid, relpersistence, allwrite.changed_since_truncation(pg_class) AS changed,
+                     relfilenode <> 0 AND (relfilenode <> oid OR relnamespace = 'pg_toast'::regnamespace) AND oid = ANY (exclusive)
+                       -- After a TRUNCATE that was rolled back, an older row may seem new, because its cmin is a combo command id.
+                       AND (allwrite.oid_distance(relfilenode::bigint, next_oid) < allwrite.oid_distance(checkpoint.last_oid, next_oid) OR xmax <> 0) AS new_file
                 FROM pg_class WHERE allwrite.written_after(xmin, cmin, since) AND NOT (rolled_back AND xmax <> 0) OFFSET 0) c;
     ELSIF changed.written AND NOT unexplained
        AND NOT (clustered AND changed.catalog = ANY ('{pg_attribute, pg_depend, pg_index, pg_namespace, pg_type}'::regclass[])) THEN
@@ -256,3 +274,22 @@ BEGIN
   PERFORM allwrite.take_catalog_checkpoint();
 END $$;
 REVOKE ALL ON FUNCTION allwrite.account_for_statement(text) FROM PUBLIC;
+
+-- Called before TRUNCATE gives new files to a table, its TOAST table and its indexes. A new file explains a change to a row of pg_class,
+-- so this rejects an earlier direct write to those rows, and records them so that a later one is found.
+CREATE OR REPLACE FUNCTION allwrite.note_truncation(relation oid) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
+DECLARE since bigint := allwrite.last_checkpoint(); recorded text := coalesce(current_setting('allwrite.truncated_rows', true), ''); tables oid[]; hashes text; written boolean;
+BEGIN
+  -- Before the first checkpoint, the lock on pg_class remains as evidence. Inside a DDL command, the writes are the command's.
+  IF since < 0 OR current_setting('allwrite.ddl_depth', true) NOT IN ('', '0') OR strpos(recorded, format(' %s=', relation)) > 0 THEN RETURN; END IF;
+  tables := (SELECT ARRAY[c.oid, c.reltoastrelid] FROM pg_class c WHERE c.oid = relation);
+  SELECT string_agg(format(' %s=%s;', c.oid, allwrite.class_hash(c)), ''), bool_or(allwrite.written_after(c.xmin, c.cmin, since)) INTO hashes, written
+    FROM pg_class c WHERE c.oid = ANY (tables || ARRAY(SELECT i.indexrelid FROM pg_index i WHERE i.indrelid = ANY (tables)));
+  -- The full check scans pg_class, which would be too slow for each of many tables.
+  IF written THEN
+    PERFORM allwrite.reject_catalog_write('catalog ' || c) FROM unnest(allwrite.directly_written_catalogs()) c WHERE c = 'pg_class'::regclass;
+  END IF;
+  PERFORM set_config('allwrite.truncated_rows', recorded || hashes, true);
+END $$;
+REVOKE ALL ON FUNCTION allwrite.note_truncation(oid) FROM PUBLIC;
