@@ -16,8 +16,6 @@
 -- writes, deletes: the counters of watched_catalogs(), in its order. attempts: the insert counter of this table.
 CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.catalog_checkpoint (
   xid xid8, attempts bigint, writes bigint[] NOT NULL, deletes bigint[] NOT NULL, PRIMARY KEY (xid, attempts));
--- The position of the OID counter. A file that was created after the checkpoint has a later number.
-ALTER TABLE allwrite.catalog_checkpoint ADD COLUMN IF NOT EXISTS last_oid bigint;
 REVOKE ALL ON allwrite.catalog_checkpoint FROM PUBLIC;
 
 -- The catalogs of this database, except planner statistics, which are local to a node, and those that only the agent's functions change.
@@ -45,10 +43,9 @@ BEGIN
       DETAIL = 'Allwrite uses the counters to detect direct writes to system catalogs.', HINT = 'Set track_counts to on.';
   END IF;
   PERFORM set_config('allwrite.truncated_rows', '', true);
-  INSERT INTO allwrite.catalog_checkpoint (xid, attempts, writes, deletes, last_oid)
+  INSERT INTO allwrite.catalog_checkpoint
   SELECT allwrite.raw_pg_current_xact_id_if_assigned(), pg_stat_get_xact_tuples_inserted('allwrite.catalog_checkpoint'::regclass) + 1,
-         array_agg(pg_stat_get_xact_tuples_inserted(c) + pg_stat_get_xact_tuples_updated(c)), array_agg(pg_stat_get_xact_tuples_deleted(c)),
-         allwrite.consume_oids(1)
+         array_agg(pg_stat_get_xact_tuples_inserted(c) + pg_stat_get_xact_tuples_updated(c)), array_agg(pg_stat_get_xact_tuples_deleted(c))
     FROM unnest(allwrite.watched_catalogs()) c;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.take_catalog_checkpoint() FROM PUBLIC;
@@ -101,7 +98,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   since bigint := allwrite.last_checkpoint();
   checkpoint allwrite.catalog_checkpoint; changed record; result regclass[] := '{}';
-  rolled_back boolean; dropped boolean; clustered boolean := false; unexplained boolean; exclusive oid[]; analyzed oid[]; next_oid bigint;
+  rolled_back boolean; dropped boolean; clustered boolean := false; unexplained boolean; exclusive oid[]; analyzed oid[]; next_oid bigint; recent_oids bigint;
 BEGIN
   IF since < 0 OR NOT current_setting('track_counts')::boolean THEN
     RETURN ARRAY(SELECT unnest(coalesce(locked, allwrite.locked_relations('RowExclusiveLock'))) INTERSECT SELECT unnest(allwrite.watched_catalogs()));
@@ -120,13 +117,15 @@ BEGIN
       exclusive := allwrite.locked_relations('AccessExclusiveLock');
       analyzed := allwrite.locked_relations('ShareUpdateExclusiveLock');
       next_oid := allwrite.consume_oids(1);
+      -- A new file is numbered after the last CREATE or ALTER TABLE. A checkpoint cannot read the counter, because that would advance it on this node only.
+      recent_oids := coalesce(allwrite.oid_distance(nullif(current_setting('allwrite.last_oid', true), '')::bigint, next_oid), 100000);
       SELECT unexplained OR coalesce(bool_or(c.relpersistence <> 't' AND (c.changed OR NOT (c.new_file OR c.oid = ANY (analyzed)))), false),
              coalesce(bool_or(c.relpersistence = 't' OR dropped AND c.new_file), false)
         INTO unexplained, clustered
         FROM (SELECT oid, relpersistence, allwrite.changed_since_truncation(pg_class) AS changed,
                      relfilenode <> 0 AND (relfilenode <> oid OR relnamespace = 'pg_toast'::regnamespace) AND oid = ANY (exclusive)
                        -- After a TRUNCATE that was rolled back, an older row may seem new, because its cmin is a combo command id.
-                       AND (allwrite.oid_distance(relfilenode::bigint, next_oid) < allwrite.oid_distance(checkpoint.last_oid, next_oid) OR xmax <> 0) AS new_file
+                       AND (allwrite.oid_distance(relfilenode::bigint, next_oid) < recent_oids OR xmax <> 0) AS new_file
                 FROM pg_class WHERE allwrite.written_after(xmin, cmin, since) AND NOT (rolled_back AND xmax <> 0) OFFSET 0) c;
     ELSIF changed.written AND NOT unexplained
        AND NOT (clustered AND changed.catalog = ANY ('{pg_attribute, pg_depend, pg_index, pg_namespace, pg_type}'::regclass[])) THEN

@@ -104,6 +104,8 @@ DECLARE led bigint := nullif(nullif(current_setting('allwrite.led_oid', true), '
 BEGIN
   IF led IS NULL THEN RETURN '{}'; END IF;
   stop := allwrite.consume_oids(1);
+  -- Read by directly_written_catalogs().
+  PERFORM set_config('allwrite.last_oid', stop::text, true);
   SELECT o INTO first FROM pg_event_trigger_ddl_commands() c,
          unnest(c.objid || (SELECT ARRAY[t.typarray, t.typrelid] FROM pg_type t WHERE c.classid = 'pg_type'::regclass AND t.oid = c.objid)) o,
          allwrite.oid_ranges(led, stop) r
