@@ -52,7 +52,10 @@ for (const application of applications) {
     async (context) => {
       const { bare, cluster } = pair
       await waitForAllServing(cluster)
-      const expected = await exerciseApplication(application, bare.url)
+      const baseline = exerciseApplication(application, bare.url)
+      // Each run takes minutes. The subtest prints a result between them, so the runner does not take them for a hang.
+      await context.test('no request fails on the bare server', async () => assert.equal((await baseline).again, 0))
+      const expected = await baseline
       const strike = killNode(cluster)
       const toldBefore = await toldToRepeat(cluster)
       const seen = await exerciseApplication(application, cluster.url, strike)
@@ -65,7 +68,6 @@ for (const application of applications) {
       context.diagnostic(
         `requests sent again: ${seen.again}, for ${told} transactions that the pool could not go on with`,
       )
-      assert.equal(expected.again, 0)
       assert(seen.again <= told, 'nothing fails but what the pool can not hide')
       assert.deepEqual(seen.lines, expected.lines)
       await waitForAllServing(cluster)
