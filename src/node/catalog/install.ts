@@ -107,6 +107,7 @@ export const installSchema = async (
     slotChangesSql,
     sqlFile('catalog/sql/apply/runners.sql'),
     sqlFile('catalog/sql/apply/owners.sql'),
+    sqlFile('catalog/sql/apply/writing-checks.sql'),
     sqlFile('catalog/sql/ddl/oids.sql'),
     decodingExclusionSql,
     sqlFile('catalog/sql/apply/apply.sql', { setExact: losslessSetClauses }),

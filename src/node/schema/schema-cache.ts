@@ -20,6 +20,7 @@ import {
 import { equalRowsSql } from '../apply/equal-rows.ts'
 import { forEachMessage } from '../catalog/frames.ts'
 import { isReorderable } from '../apply/sql-applier/bulk-changes.ts'
+import { writingChecksSql } from '../apply/sql-applier/check-bypass.ts'
 import { createRepeatedScanDetector } from '../apply/repeated-scans.ts'
 import { createMovedRowDetector } from '../apply/moved-rows.ts'
 import { specialTablesSql } from '../apply/special-tables.ts'
@@ -69,7 +70,7 @@ export interface SchemaCache {
   /**
    * Returns true if the record must be applied through SQL. That is the case if it has a bulk load, moves rows
    * between partitions, or changes a table for which the apply worker lacks the owner's permission, might match the wrong rows, would search
-   * too long, or would store other values than the origin node.
+   * too long, would store other values than the origin node, or would repeat the writes of a CHECK constraint.
    */
   readonly requiresSqlApply: (record: WrittenTables) => boolean
   /**
@@ -154,12 +155,13 @@ export const createSchemaCache = async (
   const [readSpecial, readEqualRows, readCode] = [rowsOf(specialTablesSql), rowsOf(equalRowsSql), rowsOf(userCodeSql)]
 
   const load = async (changes: SchemaChanges) => {
-    const [relations, harmless, special, equal, code] = await Promise.all([
+    const [relations, harmless, special, equal, code, writingChecks] = await Promise.all([
       readRelations(changes.relations),
       readContext(changes),
       readSpecial(changes),
       readEqualRows(changes),
       readCode(changes),
+      ask(writingChecksSql),
     ])
     classifier.setContext(harmless)
     return {
@@ -173,6 +175,7 @@ export const createSchemaCache = async (
         special.filter((row) => row['refused'] === 'true').map((row) => tableName(row['schema'], row['name'])),
       ),
       equalRows: tableSetOf(equal, database),
+      writingChecks: tableSetOf(writingChecks, database),
       coded: tableSetOf(code, database),
       computed: tableSetOf(
         code.filter((row) => row['computed'] === 'true'),
@@ -240,6 +243,7 @@ export const createSchemaCache = async (
     requiresSqlApply(record) {
       if (record.changes.kind === 'chunked' && hasAnyKeyHash(record.keys, loadMarker)) return true
       if (writesTo(record, state.equalRows, true) || writesTo(record, state.computed)) return true
+      if (writesTo(record, state.writingChecks)) return true
       if (writesTo(record, state.coded) && mayHaveSettings(record)) return true
       if (state.manyScans(record) || state.movedRows(record)) return true
       const { changes } = record

@@ -34,6 +34,9 @@ export interface CheckBypass {
   forget(): void
 }
 
+/** Selects the tables whose checks must always be waived, because they may write (catalog/sql/apply/writing-checks.sql). */
+export const writingChecksSql = 'SELECT * FROM allwrite.tables_with_writing_checks()'
+
 /** The `contype` of a disabled domain CHECK. PostgreSQL does not use this letter. */
 const suspendedType = 'z'
 

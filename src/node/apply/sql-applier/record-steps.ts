@@ -11,7 +11,7 @@ import type { Load } from '../../catalog/bulk-loads.ts'
 import { statementsFor, tableOfRows } from '../../catalog/ddl.ts'
 import type { ApplySession } from './apply-session.ts'
 import { createAsOwner } from './as-owner.ts'
-import { createCheckBypass, type WaivedChecks } from './check-bypass.ts'
+import { createCheckBypass, writingChecksSql, type WaivedChecks } from './check-bypass.ts'
 import { createMessageJoiner, forEachMessage, slicesOf } from '../../catalog/frames.ts'
 import { openLoad, type OpenLoad } from './load-steps.ts'
 import { createRowSteps, agentSchema, type StepPosition } from './row-steps.ts'
@@ -46,6 +46,8 @@ export interface RecordSteps {
   forget(): void
 }
 
+const withoutChecks = (waived: ReadonlySet<WaivedChecks>): ReadonlySet<WaivedChecks> => new Set(waived).add('checks')
+
 export const createRecordSteps = (client: pg.Client, session: ApplySession, options: TableMetadata): RecordSteps => {
   const bypass = createCheckBypass(client)
   const asOwner = createAsOwner(client)
@@ -65,6 +67,13 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
   const { schemaVersion = () => 0 } = options
   /** The schema version from before the transaction's snapshot. */
   let version: number | undefined
+  /** The tables with a CHECK constraint that may write. A statement can change them, so they are read again after each. */
+  let writingChecks: ReadonlySet<string> | undefined
+
+  const readWritingChecks = async (): Promise<ReadonlySet<string>> => {
+    const found = await client.query<Pick<Relation, 'schema' | 'name'>>(writingChecksSql)
+    return new Set(found.rows.map(tableOf))
+  }
 
   /** Inserts the rows of a bulk load, as the table's owner. */
   const fill = async (table: string, { text, settings }: Statement): Promise<void> => {
@@ -78,8 +87,10 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
   const beginLoad = async (load: Load, waived: ReadonlySet<WaivedChecks>): Promise<void> => {
     const table = tableOf(load)
     await rows.done()
+    writingChecks ??= await readWritingChecks()
     // Rows that were already in the table need no checks, and generated columns take the origin's values.
-    await bypass.begin(table, load.existing || load.generated ? new Set<WaivedChecks>(waived).add('checks') : waived)
+    const isUnchecked = load.existing || load.generated || writingChecks.has(table)
+    await bypass.begin(table, isUnchecked ? withoutChecks(waived) : waived)
     session.taint()
     loading = await openLoad(client, load, {
       freeze: load.freeze && truncated.has(table),
@@ -104,12 +115,13 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     truncated.clear()
     if (filled !== undefined) {
       // These rows were already in the table, so they need no checks.
-      await bypass.begin(filled, new Set<WaivedChecks>(waived).add('checks'))
+      await bypass.begin(filled, withoutChecks(waived))
       return fill(filled, statement)
     }
     await bypass.end()
     await asOwner.end()
     rows.forget()
+    writingChecks = undefined
     for (const sql of statementsFor({ ...statement, settings: { ...statement.settings, ...overrides } }))
       await client.query(sql)
   }
@@ -160,8 +172,10 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
       await runOther(step, waived)
       return 1
     }
-    if (unsettled && step.kind === 'change' && step.relation.schema !== agentSchema) await settle(step.relation)
-    return rows.run(at, step, waived)
+    if (step.relation.schema === agentSchema) return rows.run(at, step, waived)
+    if (unsettled && step.kind === 'change') await settle(step.relation)
+    writingChecks ??= await readWritingChecks()
+    return rows.run(at, step, writingChecks.has(step.table) ? withoutChecks(waived) : waived)
   }
 
   const run = async (records: readonly Changes[], waived: ReadonlySet<WaivedChecks>): Promise<boolean> => {
@@ -170,6 +184,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     settled.clear()
     truncated.clear()
     version = schemaVersion()
+    writingChecks = undefined
     let bytes = 0
     let statements = false
     const search = rows.newSearch()
