@@ -54,7 +54,8 @@ export const startLoad = (urls: readonly string[], writersPerNode = 2): Load => 
   const prefix = `${loads}`
   const count = (error: unknown): void => {
     const { code, message } = fieldsOf(error)
-    const name = code === '' ? message : code
+    // 08007 has several causes, which only the message distinguishes.
+    const name = code === '' ? message : code === '08007' ? `${code} (${message})` : code
     errors.set(name, (errors.get(name) ?? 0) + 1)
   }
   const connect = async (url: string): Promise<Client> => {

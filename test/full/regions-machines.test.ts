@@ -8,7 +8,7 @@ import { after, afterEach, before, test } from 'node:test'
 import { withClient } from '#testing/client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { needsEtcd } from '#testing/etcd.ts'
-import { describeErrors, startLoad, type Load } from '#testing/load.ts'
+import { describeErrors, longestGap, startLoad, type Load } from '#testing/load.ts'
 import { assertWrittenExactlyOnce, waitForEtcdLeader, type Machine } from '#testing/test-bed/machines.ts'
 import { createTestBed, enterTestBed, needsTestBed, type TestBed } from '#testing/test-bed/network-namespaces.ts'
 import { readRegionsStatus, startRegions, type RegionsCluster } from '#testing/test-bed/regions.ts'
@@ -51,9 +51,10 @@ const waitForEtcd = async (): Promise<void> => {
 test(
   'a switchover seals etcd, and a region of several machines starts a new one when it takes over',
   options,
-  async () => {
+  async (context) => {
     const writes = write()
     await waitForWrites(writes)
+    const began = performance.now()
     // On a busy host, a writer's first login can time out.
     const loginErrors = describeErrors(writes)
     for (const at of [ap!, us2!]) {
@@ -65,6 +66,8 @@ test(
       await waitForEtcd()
     }
     await waitForWrites(writes)
+    const pauses = machines.map((_, index) => Math.round(longestGap(writes, [index + 1], began, performance.now())))
+    context.diagnostic(`longest pause on each machine: ${pauses.join(', ')} ms`)
     await writes.stop()
     assert.equal(describeErrors(writes), loginErrors)
     assert.deepEqual(machines.filter(hasEtcd), [us1, us2])
