@@ -191,8 +191,11 @@ class PoolListener implements Pool {
       clientKinds: () => Array.from(this.#sessions.keys(), ({ kind }) => kind),
       settings: this.#settings,
       balancing: this.#balancing,
-      outcome: ({ id, database }) =>
-        id === undefined ? Promise.resolve(0) : this.#controlConnectionOf(database).outcome(id, outcomeMsMax),
+      outcome: (connection) => {
+        const { id, database } = connection
+        if (id === undefined) return Promise.resolve(0)
+        return (connection.outcome ??= this.#controlConnectionOf(database).outcome(id, outcomeMsMax))
+      },
       counts: { lost: 0, replayed: 0, differed: 0, committed: 0, masked: 0, unknown: 0 },
       log: options.log,
     }

@@ -316,8 +316,12 @@ export class Connections {
    * Moves sessions off a node. @param takesFrom selects the borrowers whose connections are closed while in use; other
    * connections are closed once free
    */
+  /** Moves sessions off a node. @param takesFrom selects the borrowers that do not finish their transaction there */
   #leave(number: number, takesFrom: (borrower: Borrower) => boolean): void {
-    this.#nodes.get(number)?.leave(takesFrom)
+    for (const connection of this.#nodes.get(number)?.leave() ?? []) {
+      const { borrower } = connection
+      if (borrower && takesFrom(borrower)) borrower.abandon(connection)
+    }
   }
 
   #changed(): void {

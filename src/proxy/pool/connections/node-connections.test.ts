@@ -140,7 +140,7 @@ test('prepare returns false if the connection fails or sessions are moved off th
   await fail(new AllwriteError('unavailable', 'no room'))
   equal(await refused, false)
   const left = prepare()
-  node.leave(() => true)
+  node.leave()
   await open()
   equal(await left, false)
 })
@@ -168,7 +168,7 @@ test('a connection that is being opened when sessions are moved off the node is 
   const { node, wait, open } = nodeOf()
   const before = wait('app')
   const { generation } = node
-  node.leave(() => true)
+  node.leave()
   equal(await before, undefined)
   ok(node.generation > generation)
   const after = wait('app')
@@ -183,7 +183,7 @@ test('a connection that is in use when sessions are moved off the node is closed
   await Promise.all(waits)
   used.borrower = borrower
   node.putBack(free)
-  node.leave(() => false)
+  node.leave()
   deepEqual([used.lost, free.lost], [false, true])
   const late = wait('app')
   used.borrower = undefined

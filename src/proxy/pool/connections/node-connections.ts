@@ -186,15 +186,18 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   }
 
   /**
-   * Moves sessions off the node. @param takesFrom selects the borrowers whose connections are closed while in use;
-   * other connections are closed once free
+   * Moves sessions off the node. Free connections are closed now, and the others when they are released.
+   * @returns the connections that are in use
    */
-  leave(takesFrom: (borrower: Borrower) => boolean): void {
+  leave(): Connection[] {
     this.#generation++
     this.redirectWaiters(() => true)
+    const inUse: Connection[] = []
     for (const connection of this.#kinds.keys())
-      if (connection.borrower === undefined || takesFrom(connection.borrower)) connection.destroy()
-      else this.#left.add(connection)
+      if (connection.borrower === undefined) connection.destroy()
+      else inUse.push(connection)
+    for (const connection of inUse) this.#left.add(connection)
+    return inUse
   }
 
   #grow(): void {

@@ -76,6 +76,8 @@ export interface Borrower {
   readonly failsOverEarly: boolean
   /** The message that tells the agent the client's address. */
   readonly addressMessage?: Buffer | undefined
+  /** Closes the connection because the pool is leaving its node. It may take until the connection has been fenced. */
+  abandon(connection: ServerConnection): void
   /** Receives all or part of a message that responds to the borrower's request. */
   visible(type: number, buffer: Buffer, start: number, end: number, part: number): void
   /** Receives a ReadyForQuery, which lies between `start` and `end`. */
@@ -142,9 +144,11 @@ export class ServerConnection {
   counted = 0
   /**
    * The rest of the running request's response, up to its ReadyForQuery, as it will be if the transaction commits (ADR
-   * 29).
+   * 29). It is cleared when the response itself begins to arrive.
    */
   announced: CommitAnnouncement | undefined
+  /** The result of fencing the connection, once the pool has started that. See `SessionContext.outcome`. */
+  outcome: Promise<number | undefined> | undefined
   /** True if a user has terminated the connection's backend, as with pg_terminate_backend(). */
   terminated = false
   readonly #acceptsAddress: boolean
@@ -164,6 +168,8 @@ export class ServerConnection {
   #partShown = false
   #rowParts: Buffer[] = []
   #readyDue = 0
+  #clientBlocked = false
+  #fencing = false
 
   constructor(options: {
     readonly socket: Socket
@@ -242,7 +248,14 @@ export class ServerConnection {
 
   /** Pauses reading while the borrower's client is not reading. */
   setPaused(paused: boolean): void {
-    this.#node.setPaused(paused)
+    this.#clientBlocked = paused
+    this.#node.setPaused(this.#clientBlocked || this.#fencing)
+  }
+
+  /** Pauses reading while the pool is fencing the connection. */
+  setFencing(fencing: boolean): void {
+    this.#fencing = fencing
+    this.#node.setPaused(this.#clientBlocked || this.#fencing)
   }
 
   /** Sets the borrower. If it has changed, its address is sent with the next write. */
@@ -404,6 +417,7 @@ export class ServerConnection {
     const current = this.#current
     const hidden = current?.hidden
     this.#partShown = hidden === undefined && current !== undefined
+    if (this.#partShown) this.announced = undefined
     if (hidden) this.#keep(hidden, kind, buffer.subarray(start, end), part)
     else if (current) this.borrower?.visible(kind, buffer, start, end, part)
     if (current) this.#advance(current, kind, buffer, start, end)

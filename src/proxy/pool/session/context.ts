@@ -26,8 +26,8 @@ export interface SessionContext {
   readonly settings: PoolSettings
   readonly balancing: ConflictBalancing
   /**
-   * Returns the number of write transactions that a lost connection committed, and prevents it from committing any
-   * more. Returns undefined if no node could answer in time (ADR 29).
+   * Fences a connection, so that it can commit nothing more, and returns the number of write transactions that it
+   * committed. Returns undefined if no node could answer in time (ADR 29). A repeated call gives the same result.
    */
   readonly outcome: (connection: ServerConnection) => Promise<number | undefined>
   readonly counts: FailoverCounts

@@ -15,6 +15,7 @@ import { sendCancelRequest } from '../cancels.ts'
 import { ClientInput, singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
 import { ClientOutput } from '../../../login/client-output.ts'
 import type { CurrentNode, PoolKey } from '../connections/connections.ts'
+import { abandonConnection } from '../replay/abandon.ts'
 import { ConflictMasker } from '../replay/conflict.ts'
 import { AffinityRouter, sqlOfFrame } from '../affinity/conflict-balancing.ts'
 import { errorFrame, readyFrame, restoreStateError, stateLostError } from '../errors.ts'
@@ -192,6 +193,10 @@ export class PooledSession implements Borrower {
     // Otherwise the node would run the statement to completion.
     if (this.server?.busy) void sendCancelRequest(this.server)
     this.server?.destroy()
+  }
+
+  abandon(server: ServerConnection): void {
+    void abandonConnection(this, server)
   }
 
   // --- messages from the server connection ---

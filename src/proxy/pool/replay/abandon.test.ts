@@ -1,0 +1,107 @@
+import { deepEqual, equal, rejects } from 'node:assert/strict'
+import { test } from 'node:test'
+import { Client } from 'pg'
+import { encodeAnnouncement } from '../../../login/outcome.ts'
+import { commandComplete, dataRow } from '../../../wire/pgwire/messages.ts'
+import type { EndpointRoutes, RouteEvent } from '../../contract.ts'
+import { openPool } from '../pool.ts'
+import { fakeCluster, fakePool, password, type FakeSession, type Script } from '../testing/fake-node.ts'
+
+/** Connects a client to node 1. When that node receives `text`, the pool gets `event`, and `script` runs. */
+async function leaveDuring(text: string, event: RouteEvent, script: Script = () => undefined) {
+  const fakes = await fakeCluster(2)
+  const listeners: Parameters<EndpointRoutes['listen']>[0][] = []
+  let left = 0
+  const pool = await openPool({
+    ...fakePool(),
+    routes: {
+      ...fakes.routes,
+      pick: (avoid) => fakes.routes.pick(new Set([...avoid, left])),
+      any: (avoid) => fakes.routes.pick(new Set([...avoid, left])),
+      listen: (listener) => {
+        listeners.push(listener)
+        return () => undefined
+      },
+    },
+    settings: {},
+    log: { info: () => undefined, warn: () => undefined },
+  })
+  fakes.node(1).script = (received, session) => {
+    if (received !== text) return undefined
+    left = 1
+    for (const listener of listeners) listener(event)
+    return script(received, session)
+  }
+  const client = new Client({ host: '127.0.0.1', port: pool.port, user: 'app', password, database: 'postgres' })
+  await client.connect()
+  return {
+    fakes,
+    client,
+    [Symbol.asyncDispose]: async () => {
+      await client.end()
+      await pool[Symbol.asyncDispose]()
+      await fakes[Symbol.asyncDispose]()
+    },
+  }
+}
+
+/** Counts a commit for the session's connection, without sending anything. */
+function commit({ node, parameters }: FakeSession): void {
+  node.cluster.connections.set(parameters.get('allwrite.connection') ?? '', 1)
+}
+
+const silent: RouteEvent = { type: 'silent', node: 1 }
+
+for (const event of [silent, { type: 'down', node: 1 }, { type: 'pinned', node: 2, epoch: 2 }] as const) {
+  test(`a write that commits after the pool has begun to leave its node gets its response (${event.type})`, async () => {
+    await using run = await leaveDuring('INSERT x', event)
+    equal((await run.client.query('INSERT x')).command, 'INSERT')
+    await run.client.query('INSERT y')
+    deepEqual(run.fakes.cluster.ledger, ['x', 'y'])
+    equal(run.fakes.node(2).texts.includes('INSERT y'), true)
+  })
+}
+
+test('a write that an unresponsive node has not committed runs on another node', async () => {
+  await using run = await leaveDuring('INSERT x', silent, () => 'hang')
+  equal((await run.client.query('INSERT x')).command, 'INSERT')
+  deepEqual(run.fakes.cluster.ledger, ['x'])
+})
+
+test('if a node announces a response, commits and then hangs, the client gets the announced response', async () => {
+  await using run = await leaveDuring('INSERT x', silent, (_text, session) => {
+    session.send(encodeAnnouncement('1', [commandComplete('INSERT 0 7')]))
+    commit(session)
+    return 'hang'
+  })
+  equal((await run.client.query('INSERT x')).rowCount, 7)
+})
+
+test('if a node commits and never responds, the client is told that the write has committed', async () => {
+  await using run = await leaveDuring('INSERT x', silent, (_text, session) => {
+    commit(session)
+    return 'hang'
+  })
+  await rejects(run.client.query('INSERT x'), { code: '08007', detail: 'The transaction is committed.' })
+  equal(run.fakes.node(2).texts.includes('INSERT x'), false)
+})
+
+test('if a node hangs in the middle of an announced response, no row is sent twice', async () => {
+  await using run = await leaveDuring('INSERT x', silent, (_text, session) => {
+    const start = [session.description, dataRow(['1'])]
+    session.send(encodeAnnouncement('1', [...start, commandComplete('INSERT 0 1')]), ...start)
+    commit(session)
+    return 'hang'
+  })
+  await rejects(run.client.query('INSERT x'), { code: '08007', detail: 'The transaction is committed.' })
+})
+
+test('a session does not become pinned to a node that the pool is leaving', async () => {
+  await using run = await leaveDuring('PIN LISTEN', silent)
+  // The fence succeeds only after many round trips, so node 1 responds first.
+  let attempts = 0
+  run.fakes.node(2).ownScript = (text) => (/close_connections/.test(text) && attempts++ < 20 ? 'conflict' : undefined)
+  await run.client.query('PIN LISTEN')
+  await run.client.query('INSERT x')
+  equal(run.fakes.node(2).texts.includes('INSERT x'), true)
+})

@@ -1,0 +1,26 @@
+/**
+ * Closes a session's connection to a node that the pool is leaving (ADR 29).
+ *
+ * The node may still be running, and may commit the current request at any time until the connection is fenced. If the
+ * pool closed the connection first, it would lose the response to that request. It therefore fences first.
+ *
+ * @module
+ */
+import type { ServerConnection } from '../connections/server-connection.ts'
+import type { PooledSession } from '../session/session.ts'
+
+/** How long to wait for the response to a request that has committed, in ms. */
+const responseMsMax = 1_000
+
+/** Closes the connection as soon as no response can be lost. The session then recovers as from any lost connection. */
+export async function abandonConnection(session: PooledSession, server: ServerConnection): Promise<void> {
+  if (session.unit === undefined || session.ended || session.pinned || !server.busy) return server.destroy()
+  // If the session continued now, it could create state that cannot be moved to another node.
+  server.setFencing(true)
+  const count = await session.context.outcome(server)
+  const hasCommitted = count !== undefined && count > session.countedBefore
+  if (!hasCommitted || server.announced?.count === count) return server.destroy()
+  // If the response arrives, the session releases the connection, and the pool closes it.
+  server.setFencing(false)
+  setTimeout(() => server.destroy(), responseMsMax).unref()
+}
