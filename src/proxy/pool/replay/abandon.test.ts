@@ -77,6 +77,16 @@ test('if a node announces a response, commits and then hangs, the client gets th
   equal((await run.client.query('INSERT x')).rowCount, 7)
 })
 
+test('the pool acknowledges a COMMIT without waiting for the response of an unresponsive node', async () => {
+  await using run = await leaveDuring('COMMIT', silent, (_text, session) => {
+    commit(session)
+    // The client would see this tag if the pool read the response.
+    return commandComplete('LATE')
+  })
+  await run.client.query('BEGIN')
+  equal((await run.client.query('COMMIT')).command, 'COMMIT')
+})
+
 test('if a node commits and never responds, the client is told that the write has committed', async () => {
   await using run = await leaveDuring('INSERT x', silent, (_text, session) => {
     commit(session)

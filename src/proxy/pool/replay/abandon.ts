@@ -8,13 +8,17 @@
  */
 import type { ServerConnection } from '../connections/server-connection.ts'
 import type { PooledSession } from '../session/session.ts'
+import { answersOfCommit } from './failover.ts'
 
 /** How long to wait for the response to a request that has committed, in ms. */
 const responseMsMax = 1_000
 
 /** Closes the connection as soon as no response can be lost. The session then recovers as from any lost connection. */
 export async function abandonConnection(session: PooledSession, server: ServerConnection): Promise<void> {
-  if (session.unit === undefined || session.ended || session.pinned || !server.busy) return server.destroy()
+  const { unit } = session
+  if (unit === undefined || session.ended || session.pinned || !server.busy) return server.destroy()
+  // The pool can build the response to a COMMIT itself, so waiting for it would only delay the failover.
+  if (answersOfCommit(unit, session) !== undefined) return server.destroy()
   // If the session continued now, it could create state that cannot be moved to another node.
   server.setFencing(true)
   const count = await session.context.outcome(server)

@@ -194,7 +194,7 @@ function showRest(session: PooledSession, answer: Buffer, comparison: ReplayComp
  * ReadyForQuery
  */
 function reportCommitted(session: PooledSession, unit: RecordedRequest, isShown: boolean): void {
-  const commit = answersOfCommit(unit.frames.flatMap(singleFramesOf), session)
+  const commit = answersOfCommit(unit, session)
   if (isShown) session.finishWithResponses([readyForQuery(Status.idle)])
   else if (commit && showRest(session, commit, new ReplayComparison(unit.delivered, true)))
     session.finishWithResponses([])
@@ -206,11 +206,11 @@ function reportCommitted(session: PooledSession, unit: RecordedRequest, isShown:
 }
 
 /** Returns the response to a request that consists only of a COMMIT, or undefined for any other request. */
-function answersOfCommit(frames: readonly ClientFrame[], session: PooledSession): Buffer | undefined {
+export function answersOfCommit({ frames }: RecordedRequest, session: PooledSession): Buffer | undefined {
   const answers: Buffer[] = []
   let text = ''
   let executed = 0
-  for (const { type, bytes } of frames) {
+  for (const { type, bytes } of frames.flatMap(singleFramesOf)) {
     if (type === frontend.query) {
       text = readQuery(bytes).toString('latin1')
       answers.push(commandComplete('COMMIT'))
