@@ -37,8 +37,11 @@ const reconnectMs = 20
 /** Counts the loads in this test file. They share one table, so each needs its own id prefix. */
 let loads = 0
 
-/** A connection attempt to a dead node must not hang the writer, ms. */
-const connectMsMax = 2_000
+/** The timeout of a writer's first login, ms. The login can be slow on a busy machine, or wait for a failover. */
+const firstLoginMsMax = 30_000
+
+/** The timeout of a later login, ms. It follows an error, so the node may be dead and must not hang the writer. */
+const reconnectMsMax = 2_000
 
 /**
  * Starts writers that insert one row per statement and reconnect after any error.
@@ -58,8 +61,8 @@ export const startLoad = (urls: readonly string[], writersPerNode = 2): Load => 
     const name = code === '' ? message : code === '08007' ? `${code} (${message})` : code
     errors.set(name, (errors.get(name) ?? 0) + 1)
   }
-  const connect = async (url: string): Promise<Client> => {
-    const client = new Client({ connectionString: url, connectionTimeoutMillis: connectMsMax })
+  const connect = async (url: string, timeoutMs: number): Promise<Client> => {
+    const client = new Client({ connectionString: url, connectionTimeoutMillis: timeoutMs })
     client.on('error', () => undefined) // the failing query reports it
     await client.connect()
     return client
@@ -69,7 +72,7 @@ export const startLoad = (urls: readonly string[], writersPerNode = 2): Load => 
     for (let number = 0; !stopping.signal.aborted; number++) {
       const id = `${prefix}-${node}-${writer}-${number}`
       try {
-        client ??= await connect(url)
+        client ??= await connect(url, number === 0 ? firstLoginMsMax : reconnectMsMax)
         await client.query({ name: 'load', text: 'insert into load (id, node) values ($1, $2)', values: [id, node] })
         acknowledged.push({ id, node, at: performance.now() })
       } catch (error) {
