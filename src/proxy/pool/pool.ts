@@ -38,6 +38,7 @@ import type { CommitProgress } from './connections/commit-progress.ts'
 import { recordInitialSettings } from './session/read-state.ts'
 import { ConnectionLost, ServerConnection } from './connections/server-connection.ts'
 import type { FailoverCounts, PoolLog, SessionContext } from './session/context.ts'
+import { abandonConnection } from './replay/abandon.ts'
 import { serveRequests } from './session/requests.ts'
 import { PooledSession } from './session/session.ts'
 import { validatePoolSettings, type PoolConfig, type RunningSettings } from './settings.ts'
@@ -406,6 +407,7 @@ class PoolListener implements Pool {
       parameters,
       context: this.#context,
       serve: serveRequests,
+      abandon: abandonConnection,
     })
     this.#sessions.set(session, `${socket.remoteAddress ?? '?'}:${socket.remotePort ?? 0}`)
     void session.closed.then(() => {

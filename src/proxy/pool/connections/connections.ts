@@ -312,10 +312,6 @@ export class Connections {
     return this.#node(home.node).generation === home.generation
   }
 
-  /**
-   * Moves sessions off a node. @param takesFrom selects the borrowers whose connections are closed while in use; other
-   * connections are closed once free
-   */
   /** Moves sessions off a node. @param takesFrom selects the borrowers that do not finish their transaction there */
   #leave(number: number, takesFrom: (borrower: Borrower) => boolean): void {
     for (const connection of this.#nodes.get(number)?.leave() ?? []) {

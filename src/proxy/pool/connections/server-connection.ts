@@ -76,8 +76,8 @@ export interface Borrower {
   readonly failsOverEarly: boolean
   /** The message that tells the agent the client's address. */
   readonly addressMessage?: Buffer | undefined
-  /** Closes the connection because the pool is leaving its node. It may take until the connection has been fenced. */
-  abandon(connection: ServerConnection): void
+  /** Closes the connection because the pool is leaving its node. If a request is running, fences it first. */
+  readonly abandon: (connection: ServerConnection) => void
   /** Receives all or part of a message that responds to the borrower's request. */
   visible(type: number, buffer: Buffer, start: number, end: number, part: number): void
   /** Receives a ReadyForQuery, which lies between `start` and `end`. */

@@ -15,7 +15,6 @@ import { sendCancelRequest } from '../cancels.ts'
 import { ClientInput, singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
 import { ClientOutput } from '../../../login/client-output.ts'
 import type { CurrentNode, PoolKey } from '../connections/connections.ts'
-import { abandonConnection } from '../replay/abandon.ts'
 import { ConflictMasker } from '../replay/conflict.ts'
 import { AffinityRouter, sqlOfFrame } from '../affinity/conflict-balancing.ts'
 import { errorFrame, readyFrame, restoreStateError, stateLostError } from '../errors.ts'
@@ -111,6 +110,7 @@ export class PooledSession implements Borrower {
   #woken = false
   /** The error with which the session was killed, if it was. */
   killed: AllwriteError | undefined
+  readonly abandon: Borrower['abandon']
 
   constructor(options: {
     readonly client: Socket
@@ -119,12 +119,14 @@ export class PooledSession implements Borrower {
     readonly parameters: ReadonlyMap<string, string>
     readonly context: SessionContext
     readonly serve: (session: PooledSession) => Promise<void>
+    readonly abandon: (session: PooledSession, server: ServerConnection) => Promise<void>
   }) {
     this.client = options.client
     const address = clientAddressOf(this.client)
     this.addressMessage = address && clientAddressMessage(address)
     this.kind = options.kind
     this.context = options.context
+    this.abandon = (server) => void options.abandon(this, server)
     this.reportedParameters = new Map(options.parameters)
     this.steering = new AffinityRouter(this.context.balancing, this.kind)
     this.client.on('error', () => undefined)
@@ -193,10 +195,6 @@ export class PooledSession implements Borrower {
     // Otherwise the node would run the statement to completion.
     if (this.server?.busy) void sendCancelRequest(this.server)
     this.server?.destroy()
-  }
-
-  abandon(server: ServerConnection): void {
-    void abandonConnection(this, server)
   }
 
   // --- messages from the server connection ---
