@@ -34,6 +34,9 @@ export const parseAnnouncement = (value: string): CommitAnnouncement => {
   return { count: Number(count), answer: Buffer.from(answer, 'base64') }
 }
 
+/** How long to wait for the response to a statement that is known to have committed, in ms. */
+export const committedResponseMsMax = 1_000
+
 /** Creates the error for an autocommit statement that committed but whose response was lost. */
 export const responseLostError = (): AllwriteError =>
   new AllwriteError('unavailable', 'lost connection to node before the statement result was received', {

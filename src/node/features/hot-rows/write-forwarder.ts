@@ -19,7 +19,7 @@ import { AllwriteError } from '../../../core/errors.ts'
 import { chooseAffinityNode } from '../../../core/affinity.ts'
 import type { DatabaseId } from '../../../core/ids.ts'
 import type { NodeAddress } from '../../../login/node-login.ts'
-import { responseLostError } from '../../../login/outcome.ts'
+import { committedResponseMsMax, responseLostError } from '../../../login/outcome.ts'
 import { backendRules, FrameScanner } from '../../../wire/pgwire/frames.ts'
 import type { InternalTransactions } from '../../coordination/internal-transaction.ts'
 import type { Order } from '../../order/order.ts'
@@ -43,8 +43,6 @@ const timeoutMsMax = 1_000
 /** The initial and maximum backoff for an affinity node that did not respond, in ms. */
 const awayMsMin = 500
 const awayMsMax = 10_000
-/** How long to wait for the response to a statement that is known to have committed, in ms. */
-const answerMs = 1_000
 /** The idle timeout of forwarding connections, in ms. */
 const idleMs = 30_000
 /** How long the list of other nodes is cached, in ms. */
@@ -228,7 +226,7 @@ export class WriteForwarder implements WriteForwarding {
     const [row] = await internal.run('SELECT counted FROM allwrite.close_connections($1)', [[connection.id]])
     const committed = Number(row?.['counted'] ?? 0)
     // A node that was merely slow responds soon. A node that hangs announced the response before it committed.
-    if (committed > before) await Promise.race([running, delay(answerMs, undefined, { ref: false })])
+    if (committed > before) await Promise.race([running, delay(committedResponseMsMax, undefined, { ref: false })])
     connection.close()
     if (result === 'answered') return true
     if (row !== undefined && committed === before) return false

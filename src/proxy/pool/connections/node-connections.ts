@@ -195,8 +195,10 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     const inUse: Connection[] = []
     for (const connection of this.#kinds.keys())
       if (connection.borrower === undefined) connection.destroy()
-      else inUse.push(connection)
-    for (const connection of inUse) this.#left.add(connection)
+      else {
+        this.#left.add(connection)
+        inUse.push(connection)
+      }
     return inUse
   }
 

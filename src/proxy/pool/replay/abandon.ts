@@ -6,12 +6,10 @@
  *
  * @module
  */
+import { committedResponseMsMax } from '../../../login/outcome.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
 import type { PooledSession } from '../session/session.ts'
 import { answersOfCommit } from './failover.ts'
-
-/** How long to wait for the response to a request that has committed, in ms. */
-const responseMsMax = 1_000
 
 /** Closes the connection as soon as no response can be lost. The session then recovers as from any lost connection. */
 export async function abandonConnection(session: PooledSession, server: ServerConnection): Promise<void> {
@@ -26,5 +24,5 @@ export async function abandonConnection(session: PooledSession, server: ServerCo
   if (!hasCommitted || server.announced?.count === count) return server.destroy()
   // If the response arrives, the session releases the connection, and the pool closes it.
   server.setFencing(false)
-  setTimeout(() => server.destroy(), responseMsMax).unref()
+  setTimeout(() => server.destroy(), committedResponseMsMax).unref()
 }
