@@ -12,6 +12,7 @@ import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import pino from 'pino'
 import { deferred } from '../core/deferred.ts'
+import { newestClusterVersion } from '../core/cluster-version.ts'
 import { AllwriteError } from '../core/errors.ts'
 import { nodeId, nodeName, type NodeId, type Position } from '../core/ids.ts'
 import type { StoredEntry } from '../journal/contract.ts'
@@ -146,6 +147,7 @@ const replay = async (options: NewNodeOptions, back: Position | undefined): Prom
           journal,
           peers: () => [],
           placement: () => ({ region: '', primaryRegion: '', peers: [] }),
+          clusterVersion: () => newestClusterVersion,
           isCutOff: () => false,
           readGlobalDatabase: () => Promise.resolve({ regions: [], nodes: [] }),
           addresses: () => [],

@@ -102,6 +102,7 @@ export interface Overview {
   readonly time: number
   readonly state: 'starting' | 'up' | 'stopping'
   readonly paused: boolean
+  readonly clusterVersion: ClusterVersionInfo
   readonly endpoints: readonly EndpointInfo[]
   /** A single-machine cluster has one entry. */
   readonly machines: readonly MachineInfo[]
@@ -145,6 +146,18 @@ export interface RegionInfo {
   readonly rpoBlocked: boolean
 }
 
+export interface ClusterVersionInfo {
+  readonly current: number
+  /** The highest version that the release of this console's machine supports. */
+  readonly newest: number
+  /** True if the operator keeps the version from rising. */
+  readonly held: boolean
+  /** The machines that must be started or upgraded before the version can rise to `newest`. */
+  readonly waitingFor: readonly string[]
+  /** Present only if a machine runs a release that is too old for the cluster. */
+  readonly problem?: string
+}
+
 export interface MachineInfo {
   readonly id: string
   readonly address: string
@@ -152,6 +165,8 @@ export interface MachineInfo {
   /** Present only if the cluster has several regions. */
   readonly region?: string
   readonly state: 'up' | 'away' | 'leaving'
+  /** Null until the machine has responded. */
+  readonly release: string | null
   /** True for the machine that serves this console. */
   readonly isLocal: boolean
   /** Null unless the cluster runs its own etcd. `voter` is null while there is no quorum. */

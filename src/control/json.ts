@@ -4,7 +4,9 @@
  * @module
  */
 import { closeSync, fsyncSync, openSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import { dirname } from 'node:path'
 import { AllwriteError } from '../core/errors.ts'
+import { nodeDisk } from '../journal/file/disk.ts'
 import { systemCode, errorTextOf } from '../postgres/index.ts'
 
 export type Fields = Readonly<Record<string, unknown>>
@@ -37,7 +39,7 @@ export function readJson(path: string): Fields | undefined {
 export const writeJson = (path: string, value: object): void =>
   writePrivate(path, `${JSON.stringify(value, undefined, 2)}\n`)
 
-/** Writes a file that only its owner can read. The content is synced and then renamed into place atomically. */
+/** Replaces a file atomically and durably. Only its owner can read it. */
 export function writePrivate(path: string, content: string | Buffer): void {
   const temporary = `${path}.${process.pid}.new`
   rmSync(temporary, { force: true })
@@ -49,6 +51,7 @@ export function writePrivate(path: string, content: string | Buffer): void {
     closeSync(file)
   }
   renameSync(temporary, path)
+  nodeDisk.syncDirectory(dirname(path))
 }
 
 /**

@@ -7,6 +7,7 @@ import type { EndpointKind } from '../proxy/index.ts'
 import { pathsOf, urlsOf, type ClusterDir } from './data-dir/cluster-dir.ts'
 import type { AgentState } from './ipc/messages.ts'
 import type { RegionStatus } from './regions/index.ts'
+import { storedVersionStatus, type VersionStatus } from './upgrade/version-status.ts'
 
 /**
  * The state that the agent reports, or one of these:
@@ -57,6 +58,10 @@ export interface ClusterStatus {
   readonly dir: string
   /** The supervisor's process ID. */
   readonly pid: number | null
+  /** The supervisor's release, such as `0.4.0`. Absent if no supervisor is running, or its release is older than that. */
+  readonly release?: string
+  /** Absent if the supervisor's release is older than 0.4.0. */
+  readonly clusterVersion?: VersionStatus
   /** URL of the cluster endpoint. */
   readonly cluster: string
   /** URL of the reader endpoint. */
@@ -99,6 +104,8 @@ export interface MachineStatus {
   readonly region?: string
   /** `away` means that the machine does not respond. */
   readonly state: 'up' | 'away' | 'leaving'
+  /** The release that it runs, or ran when it last responded. Absent if it has not responded yet. */
+  readonly release?: string
   /** Whether etcd lists it as a voting member. Absent if the etcd is external or has no quorum. */
   readonly vote?: boolean
   /** Whether its etcd member responds and knows a leader. Absent if the etcd is external or has not been polled yet. */
@@ -112,6 +119,7 @@ export function downStatus(cluster: ClusterDir): ClusterStatus {
     state: 'down',
     dir: cluster.dir,
     pid: null,
+    clusterVersion: storedVersionStatus(cluster),
     cluster: urls.cluster,
     reader: urls.reader,
     proxy: urls.proxy,

@@ -21,6 +21,7 @@ import { statusEveryMs, type AgentStatus, type ParentMessage } from '../control/
 import { formatLogLine } from '../control/log-text.ts'
 import { createNodeApi } from '../control/http/node-api.ts'
 import { holdsSocket } from '../control/http/socket-owner.ts'
+import { newestClusterVersion } from '../core/cluster-version.ts'
 import { AllwriteError } from '../core/errors.ts'
 import { nodeName } from '../core/ids.ts'
 import { connectFileJournal } from '../journal/file/client.ts'
@@ -76,6 +77,7 @@ const run = async (): Promise<void> => {
   let sessions: Sessions | undefined
   let ending = false
   let cutOffAtMs = -Infinity
+  let { clusterVersion } = config
   const awsConfig = createAwsConfigSource(join(clusterDir, 'aws.json'))
 
   const fail = (error: unknown): void => {
@@ -205,6 +207,10 @@ const run = async (): Promise<void> => {
     // Reread the file on each call, because the supervisor rewrites it when the membership changes.
     peers: () => readAgentConfig(path).peers,
     placement: () => readAgentConfig(path),
+    clusterVersion() {
+      if (clusterVersion < newestClusterVersion) ({ clusterVersion } = readAgentConfig(path))
+      return clusterVersion
+    },
     isCutOff: () => performance.now() - cutOffAtMs < cutOffMs,
     addresses: () =>
       readAgentConfig(path).peers.map(({ node, listenPort }) => ({

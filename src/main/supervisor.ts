@@ -7,8 +7,10 @@ import { createHash } from 'node:crypto'
 import { readdirSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
+import { readJson } from '../control/json.ts'
 import type { Programs } from '../control/supervisor/supervisor.ts'
 
+const packageRoot = fileURLToPath(new URL('../..', import.meta.url))
 const entry = (name: string): string => fileURLToPath(new URL(`${name}.js`, import.meta.url))
 
 /**
@@ -37,7 +39,8 @@ export const programs: Programs = {
   proxy: entry('proxy'),
   link: entry('link'),
   cli: entry('cli'),
+  release: String(readJson(join(packageRoot, 'package.json'))?.['version']),
   get build() {
-    return buildOf(fileURLToPath(new URL('../..', import.meta.url)))
+    return buildOf(packageRoot)
   },
 }

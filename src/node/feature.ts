@@ -73,6 +73,8 @@ export interface NodeServices {
   readonly journal: Journal
   /** Returns the other current members and their regions. */
   readonly topology: () => Topology<NodeId>
+  /** Returns the cluster version. Check it before writing a format that the previous release lacks (core/cluster-version.ts). */
+  readonly clusterVersion: () => number
   readonly remoteWritesSettled: RemoteWritesSettled
   /** Returns the current client-facing addresses of the other nodes. */
   readonly addresses: () => readonly NodeAddress[]

@@ -101,6 +101,7 @@ export interface NodeOptions {
   readonly placement: () => Placement<NodeId>
   /** Returns true if this machine has been unable to reach the journal for several seconds. */
   readonly isCutOff: () => boolean
+  readonly clusterVersion: NodeServices['clusterVersion']
   readonly readGlobalDatabase: NodeServices['readGlobalDatabase']
   /** Returns the client-facing addresses of the other nodes. */
   readonly addresses: () => readonly NodeAddress[]
@@ -312,6 +313,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     journal,
     topology,
     remoteWritesSettled: watchRemoteWrites({ order, peers, topology, now: options.now, after: callLater }),
+    clusterVersion: options.clusterVersion,
     addresses: options.addresses,
     readGlobalDatabase: options.readGlobalDatabase,
     awsConfig: options.awsConfig,

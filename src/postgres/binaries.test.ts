@@ -27,7 +27,7 @@ test('the PostgreSQL that Allwrite provides is found and runs', async () => {
   ok(postgres.startsWith('/'))
 })
 
-test('the user’s own binaries are used if they are recent enough', async () => {
+test('the user’s own binaries are used if they have the supported major version', async () => {
   using folder = createTestDirectory()
   fakeServer(folder.path, 'postgres (PostgreSQL) 18.1 (Debian 18.1-1)')
   equal((await locateBinaries(folder.path)).major, 18)
@@ -37,6 +37,14 @@ test('an older PostgreSQL is rejected, and the error names its version', async (
   using folder = createTestDirectory()
   fakeServer(folder.path, 'postgres (PostgreSQL) 16.2')
   await rejects(locateBinaries(folder.path), configuration(/16\.2 is too old/))
+})
+
+test('a newer major version, which was never tested, is rejected', async () => {
+  using folder = createTestDirectory()
+  for (const version of ['19.0', '19beta1']) {
+    fakeServer(folder.path, `postgres (PostgreSQL) ${version}`)
+    await rejects(locateBinaries(folder.path), configuration(/is too new/))
+  }
 })
 
 test('a directory without PostgreSQL binaries is rejected, and the error names the path', async () => {

@@ -27,15 +27,15 @@ export interface PostgresBinaries {
 }
 
 /**
- * The oldest supported major version. It is the first that publishes generated columns. Without that, other nodes could
- * not update rows that have such columns.
+ * The only supported major version. Earlier ones do not publish generated columns, so other nodes could not update rows that
+ * have them. A later one must be tested first, because Allwrite depends on details of the catalogs, the WAL and the grammar.
  */
-export const majorMin = 18
+const supportedMajor = 18
 
 /**
  * @param pgBin a directory with `postgres` and `initdb`, or `'path'` to search PATH. If absent or null, the binaries
  * that Allwrite provides are used.
- * @throws AllwriteError configuration if they are missing, not executable, or older than {@link majorMin}
+ * @throws AllwriteError configuration if they are missing, not executable, or of another major version than {@link supportedMajor}
  */
 export async function locateBinaries(pgBin?: string | null): Promise<PostgresBinaries> {
   const own = pgBin === undefined || pgBin === null
@@ -44,9 +44,9 @@ export async function locateBinaries(pgBin?: string | null): Promise<PostgresBin
   for (const program of [postgres, initdb]) requireExecutable(program, own)
   const version = await readVersion(postgres, located.env)
   const major = Number.parseInt(version, 10)
-  if (!(major >= majorMin)) {
-    throw new AllwriteError('configuration', `PostgreSQL ${version} is too old`, {
-      detail: `"${postgres}" is version ${version}; Allwrite needs ${majorMin} or newer.`,
+  if (major !== supportedMajor) {
+    throw new AllwriteError('configuration', `PostgreSQL ${version} is too ${major < supportedMajor ? 'old' : 'new'}`, {
+      detail: `"${postgres}" is version ${version}; this release of Allwrite supports only PostgreSQL ${supportedMajor}.`,
       hint: 'Omit --pg-bin to use the PostgreSQL that comes with Allwrite.',
     })
   }

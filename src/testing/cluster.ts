@@ -14,7 +14,6 @@
  * @module
  */
 import { execFileSync, spawn } from 'node:child_process'
-import type { ChildProcess } from 'node:child_process'
 import { chmodSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -132,8 +131,10 @@ export interface Cluster extends AsyncDisposable {
   losePower(): Promise<void>
   /** Runs `up` again on the same directory, after `killEverything` or `stop`, or after the supervisor was killed. */
   restart(): Promise<void>
-  /** Like `restart`, but with this checkout's build instead of the option `bin`. */
-  upgrade(): Promise<void>
+  /** Like `restart`, but with another `bin/allwrite` from now on. The default is this checkout's. */
+  upgrade(bin?: string): Promise<void>
+  /** Runs `allwrite upgrade` with another `bin/allwrite`, which later commands also use. The default is this checkout's. */
+  upgradeOnline(bin?: string): Promise<void>
   /** Sends SIGTERM to the supervisor. Resolves when it has exited. */
   stop(): Promise<void>
 }
@@ -152,12 +153,16 @@ type SupervisorEvent =
   | { readonly event: 'progress' | 'stopped' }
 
 interface Running {
-  readonly child: ChildProcess
+  /** The process to signal in order to stop the cluster. */
+  readonly pid: number
   readonly ready: ReadyEvent
 }
 
 /** Lines of output kept for the message of a failed start. */
 const outputLinesMax = 60
+
+/** An upgrade restarts every process of a machine, one at a time. */
+const upgradeMsMax = 240_000
 
 interface LaunchOptions {
   /** `bin/allwrite`, preceded by any command prefix. */
@@ -215,7 +220,7 @@ const launch = async ({
       msMax: readyMsMax,
     })
     if (event === 'ended') throw new Error(`allwrite up ended: ${ended}`)
-    return { child, ready: event }
+    return { pid: child.pid ?? 0, ready: event }
   } catch (error) {
     await killAll(dir, child.pid)
     throw new Error(`${fieldsOf(error).message}\n${lines.join('\n')}`, { cause: error })
@@ -302,9 +307,9 @@ export const startCluster = async (options: ClusterOptions = {}): Promise<Cluste
     throw error
   }
 
-  const command = async (words: readonly string[]): Promise<string> => {
+  const command = async (words: readonly string[], msMax = 60_000): Promise<string> => {
     const [first = '', ...rest] = program
-    const { code, stdout, stderr } = await run(first, [...rest, ...words, '--data', dir], { msMax: 60_000 })
+    const { code, stdout, stderr } = await run(first, [...rest, ...words, '--data', dir], { msMax })
     if (code !== 0) throw new Error(`allwrite ${words.join(' ')}: exit ${code}\n${stderr}`)
     return stdout
   }
@@ -314,7 +319,7 @@ export const startCluster = async (options: ClusterOptions = {}): Promise<Cluste
     return node
   }
   const stop = async (): Promise<void> => {
-    const pid = running.child.pid ?? 0
+    const { pid } = running
     signal(pid, 'SIGTERM')
     await until('allwrite up has ended after SIGTERM', () => !isAlive(pid), { msMax: 60_000 })
   }
@@ -331,7 +336,7 @@ export const startCluster = async (options: ClusterOptions = {}): Promise<Cluste
       return running.ready.nodes
     },
     get pid() {
-      return running.child.pid ?? 0
+      return running.pid
     },
     urlOf: (number) => nodeOf(number).url,
     connect: (number, database) => connectTo(nodeOf(number).url, database),
@@ -349,27 +354,33 @@ export const startCluster = async (options: ClusterOptions = {}): Promise<Cluste
       if (journal === undefined) throw new Error('no journal process is running')
       return journal.pid
     },
-    killEverything: () => killAll(dir, running.child.pid),
+    killEverything: () => killAll(dir, running.pid),
     losePower: async () => {
       if (volatileDisk === undefined) throw new Error('losePower requires the option volatileDisk')
-      await killAll(dir, running.child.pid)
+      await killAll(dir, running.pid)
       await volatileDisk.dropUnsynced()
     },
     restart: async () => {
       running = await launch({ ...launching, program, command: ['up'] })
     },
-    upgrade: async () => {
-      program = [...(host?.enter ?? []), allwriteBin]
+    upgrade: async (bin = allwriteBin) => {
+      program = [...(host?.enter ?? []), bin]
       running = await launch({ ...launching, program, command: ['up'] })
+    },
+    upgradeOnline: async (bin = allwriteBin) => {
+      program = [...(host?.enter ?? []), bin]
+      await command(['upgrade'], upgradeMsMax)
+      // A supervisor of release 0.3.0 does not stay as the parent of its successor.
+      if (!isAlive(running.pid)) running = { ...running, pid: JSON.parse(await command(['status', '--json'])).pid }
     },
     stop,
     [Symbol.asyncDispose]: async () => {
       let left: string[] = []
       try {
-        if (isAlive(running.child.pid ?? 0)) await stop()
+        if (isAlive(running.pid)) await stop()
         left = processesOf(dir).map(({ pid, command }) => `${pid} ${command}`)
       } finally {
-        await killAll(dir, running.child.pid)
+        await killAll(dir, running.pid)
         for (const disk of disks.values()) disk.unmount()
         volatileDisk?.unmount()
         // A killed cluster leaves its runtime directory behind.
@@ -419,6 +430,7 @@ const startControl = async (nodeCount: number): Promise<Cluster> => {
     losePower: notHere,
     restart: notHere,
     upgrade: notHere,
+    upgradeOnline: notHere,
     stop: notHere,
     [Symbol.asyncDispose]: () => server[Symbol.asyncDispose](),
   }

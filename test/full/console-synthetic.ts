@@ -39,6 +39,7 @@ export const largeCluster = (time = Date.now()): Overview => ({
   time,
   state: 'up',
   paused: false,
+  clusterVersion: { current: 4, newest: 4, held: false, waitingFor: [] },
   endpoints: (['cluster', 'reader', 'pinned'] as const).map((kind, index) => ({
     name: kind,
     kind,
@@ -52,6 +53,7 @@ export const largeCluster = (time = Date.now()): Overview => ({
     address: `10.0.0.${index + 1}`,
     zone: `eu-west-1${'aabbc'[index]}`,
     state: 'up',
+    release: '0.4.0',
     isLocal: index === 0,
     etcd: { up: true, voter: true, leader: index === 1 },
   })),

@@ -3,8 +3,7 @@
  * the current code must open, back up and restore.
  */
 import assert from 'node:assert/strict'
-import { spawnSync } from 'node:child_process'
-import { chmodSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs'
+import { chmodSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, describe, test } from 'node:test'
@@ -13,26 +12,20 @@ import { allwriteBin, needsCluster, startCluster, type Cluster } from '#testing/
 import { assertAllEqual } from '#testing/equality.ts'
 import { needsEtcd } from '#testing/etcd.ts'
 import { waitForAllServing } from '#testing/convergence.ts'
+import { buildRelease, needsRelease } from '#testing/releases.ts'
 import { run } from '#testing/tools.ts'
-import { root as checkout, runSuccessfully } from '../system/installed.ts'
+import { until } from '#testing/wait.ts'
+import { runSuccessfully } from '../system/installed.ts'
 
 const releases = [
-  { release: '1fb513f', hasBackups: false, hasMachines: false },
-  { release: '1a45dd7', hasBackups: true, hasMachines: true },
+  { release: '1fb513f', hasBackups: false, hasMachines: false, hasIamRole: false },
+  { release: '1a45dd7', hasBackups: true, hasMachines: true, hasIamRole: false },
+  // test/full/rolling-upgrade opens the directories of its machines and regions.
+  { release: '0bab007e', hasBackups: true, hasMachines: false, hasIamRole: true },
 ]
 
 const root = mkdtempSync(join(tmpdir(), 'allwrite-released-'))
 chmodSync(root, 0o755)
-
-/** Builds the release, and returns the path of its `bin/allwrite`. */
-const buildRelease = async (release: string): Promise<string> => {
-  const folder = join(root, release)
-  mkdirSync(folder)
-  await runSuccessfully('git', ['archive', '--output', join(root, 'release.tar'), release], checkout)
-  await runSuccessfully('tar', ['-xf', join(root, 'release.tar')], folder)
-  await runSuccessfully('npm', ['ci', '--no-audit', '--no-fund'], folder)
-  return join(folder, 'bin/allwrite')
-}
 
 const ask = (cluster: Cluster, node: number, sql: string, database = 'postgres'): Promise<unknown[]> =>
   withClient(Object.assign(new URL(cluster.urlOf(node)), { pathname: database }).href, async (client) => {
@@ -67,6 +60,9 @@ const iamRoleChanges = [
   'drop role rds_iam',
 ]
 
+/** The same result, for a release that has `rds_iam`. */
+const staffRole = ['create role staff connection limit 3', 'grant staff to clerk']
+
 /** On each node, allocates sequence values and writes to both databases. */
 const work = async (cluster: Cluster, nodes: readonly number[]): Promise<void> => {
   const sale = `with one as (insert into customer (name) values (gen_random_uuid()) returning id)
@@ -97,10 +93,9 @@ const assertHolds = async (cluster: Cluster, expected: unknown): Promise<void> =
 
 after(() => rmSync(root, { recursive: true, force: true }))
 
-for (const { release, hasBackups, hasMachines } of releases)
+for (const { release, hasBackups, hasMachines, hasIamRole } of releases)
   describe(`release ${release}`, () => {
-    const hasHistory = spawnSync('git', ['cat-file', '-e', `${release}^{commit}`], { cwd: checkout }).status === 0
-    const skip = needsCluster || (!hasHistory && `missing: commit ${release} in git's history`)
+    const skip = needsCluster || needsRelease(release)
     const oldArchive = join(root, `written-by-${release}`)
     let bin: string
     let released: Cluster
@@ -122,7 +117,7 @@ for (const { release, hasBackups, hasMachines } of releases)
       await ask(released, 1, 'alter table customer add column checked timestamptz default now()')
       await ask(released, 1, 'alter table customer add column token uuid default gen_random_uuid()')
       await ask(released, 1, 'create index on invoice (customer)')
-      for (const statement of iamRoleChanges) await ask(released, 1, statement)
+      for (const statement of hasIamRole ? staffRole : iamRoleChanges) await ask(released, 1, statement)
       await ask(released, 1, `update invoice set state = 'paid' where id % 3 = 0`)
       await work(released, [1])
       await ask(released, 1, 'refresh materialized view concurrently by_state')
@@ -184,6 +179,20 @@ for (const { release, hasBackups, hasMachines } of releases)
           await ask(first, 1, 'create table sale (id serial primary key)')
           await ask(first, 1, 'insert into sale default values')
           await ask(second, 2, 'insert into sale default values')
+
+          // A rolling upgrade is refused before it changes anything, so the release can continue.
+          const online = await run(allwriteBin, ['upgrade', '--data', second.dir])
+          assert.match(
+            online.stderr,
+            /cannot replace the processes of a release before 0\.3\.0.*\nHINT: .*allwrite stop/,
+          )
+          await second.stop()
+          await assert.rejects(
+            second.upgrade(),
+            /m1 runs release 0\.2\.0, which cannot run.*\nHINT: +Stop Allwrite on all/,
+          )
+          await second.upgrade(bin)
+
           for (const machine of [second, first]) await machine.killEverything()
           await Promise.all([first.upgrade(), second.upgrade()])
           await ask(second, 2, 'insert into sale default values')
@@ -191,8 +200,11 @@ for (const { release, hasBackups, hasMachines } of releases)
           await first.reload()
           await assertAllEqual(first)
           assert.deepEqual(await ask(first, 1, 'select count(*)::int from sale'), [[3]])
+          for (const machine of [first, second])
+            await until('the version rises by itself', async () =>
+              /cluster version 4$/m.test(await machine.command(['status'])),
+            )
 
-          // The first secondary region converts the registry, and the release then rejects the directory.
           await using far = await startCluster({ nodes: 1, room: 1, joins: first, args: ['--region', 'eu'] })
           await waitForAllServing(far)
           await far.command(['region', 'switchover', 'eu'])
@@ -202,7 +214,7 @@ for (const { release, hasBackups, hasMachines } of releases)
           await first.stop()
           const { code, stderr } = await run(bin, ['up', '--data', first.dir], { msMax: 60_000 })
           assert.notEqual(code, 0)
-          assert.match(stderr, /machines\.json/)
+          assert.match(stderr, /cluster\.json/)
         },
       )
 

@@ -41,6 +41,7 @@ export interface Cluster {
 export interface ClusterSnapshot {
   readonly state: Overview['state']
   readonly paused: boolean
+  readonly clusterVersion: Overview['clusterVersion']
   /** The data directory on this machine. */
   readonly dir: string
   readonly endpoints: readonly EndpointInfo[]

@@ -11,6 +11,7 @@ import { addAdd } from './commands/add.ts'
 import { addBacktrack, addHistory } from './commands/backtrack.ts'
 import { addBackup } from './commands/backup.ts'
 import { addClone } from './commands/clone.ts'
+import { addClusterVersion } from './commands/cluster-version.ts'
 import { addConsole } from './commands/console.ts'
 import { addDemo } from './commands/demo.ts'
 import { addDrain } from './commands/drain.ts'
@@ -34,17 +35,18 @@ import { addStatus } from './commands/status.ts'
 import { addStop } from './commands/stop.ts'
 import { addToken } from './commands/token.ts'
 import { addUp } from './commands/up.ts'
+import { addUpgrade } from './commands/upgrade.ts'
 
 /**
  * Runs one command.
  * @param argv as `process.argv`
  * @returns the exit code
  */
-export async function runCli(argv: readonly string[], programs: Programs, version: string): Promise<number> {
+export async function runCli(argv: readonly string[], programs: Programs): Promise<number> {
   let exitCode: number = exitCodes.done
   const program = new Command('allwrite')
     .description('Allwrite is multi-master replication for PostgreSQL.')
-    .version(version)
+    .version(programs.release)
     .exitOverride()
     .showHelpAfterError('(see "allwrite --help")')
     .addHelpText(
@@ -77,6 +79,8 @@ export async function runCli(argv: readonly string[], programs: Programs, versio
   addReload(program)
   addRemove(program)
   addRestart(program)
+  addUpgrade(program, programs)
+  addClusterVersion(program)
   addDrain(program)
   addPause(program)
   addProxy(program)

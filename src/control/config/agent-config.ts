@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { oldestClusterVersion } from '../../core/cluster-version.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeId, type NodeId } from '../../core/ids.ts'
 import { fieldsOf, readerOf, readJson } from '../json.ts'
@@ -18,6 +19,8 @@ export interface AgentConfig {
   readonly nodesHere: number
   /** The number of this machine. It is 1 in a single-machine cluster. */
   readonly machine: number
+  /** The supervisor rewrites the file when the version rises. */
+  readonly clusterVersion: number
   /** This node's region. */
   readonly region: string
   /** The region that holds the journal. The supervisor rewrites the file when it changes. */
@@ -93,6 +96,7 @@ export function readAgentConfig(path: string): AgentConfig {
     nodes: reader.number('nodes'),
     nodesHere: reader.number('nodesHere'),
     machine: fields['machine'] == null ? 1 : reader.number('machine'),
+    clusterVersion: fields['clusterVersion'] == null ? oldestClusterVersion : reader.number('clusterVersion'),
     region: reader.textOrNull('region') ?? defaultRegion,
     primaryRegion: reader.textOrNull('primaryRegion') ?? defaultRegion,
     mustDisableSubscriptions: fields['mustDisableSubscriptions'] === true,

@@ -8,6 +8,7 @@
  *     DIR/postgresql.conf             optional user file: initial settings for all servers
  *     DIR/aws.json                    optional user file: policies for S3, Lambda and AWS identities
  *     DIR/region.json    the epoch that this machine is in (regions/local-state.ts)
+ *     DIR/version-hold   exists while the cluster version is held (upgrade/hold-file.ts)
  *     DIR/lost/          journal entries that a regional failover lost (regions/lost-directory.ts)
  *     DIR/removed/       directories of removed nodes: never read again, and the user may delete them
  *
@@ -20,6 +21,7 @@ import { randomBytes } from 'node:crypto'
 import { existsSync, mkdirSync, readdirSync, realpathSync, renameSync, rmSync } from 'node:fs'
 import { isIPv6 } from 'node:net'
 import { dirname, join, resolve } from 'node:path'
+import { newestClusterVersion, oldestClusterVersion } from '../../core/cluster-version.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { readLocalState } from '../../journal/etcd/local-state.ts'
 import { serverIdentity, systemCode, errorTextOf } from '../../postgres/index.ts'
@@ -39,13 +41,11 @@ import {
 import { encodePassword } from '../config/url-password.ts'
 import { readRegistry } from '../machines/registry.ts'
 import { defaultRegion, regionOf } from '../regions/epochs.ts'
+import { requireSupportedVersion } from '../upgrade/releases.ts'
 
 export interface ClusterFile {
-  /**
-   * 3 if the journal is in etcd, and 4 if the cluster has or may get several machines. An older Allwrite that lacks
-   * these features rejects the version instead of starting a separate journal.
-   */
-  readonly version: 2 | 3 | 4
+  /** The cluster version that a release must support to open the directory. If absent, it is the oldest. */
+  readonly clusterVersion?: number
   /** The numbers of this machine's nodes, ascending. */
   readonly members: readonly number[]
   /** The number of the next new node. It is higher than every number assigned so far. */
@@ -59,6 +59,21 @@ export interface ClusterFile {
   /** This machine's region. If absent, the machine is in the default region. */
   readonly region?: string
 }
+
+export const storedVersionOf = ({ clusterVersion }: ClusterFile): number => clusterVersion ?? oldestClusterVersion
+
+/**
+ * Returns the lowest format that can describe the file: 3 if the journal is in etcd, 4 if the cluster has or may get several
+ * machines, and 5 if the cluster version has risen. A release that lacks such a feature rejects the format.
+ */
+const formatOf = (file: ClusterFile): number => {
+  if (storedVersionOf(file) > oldestClusterVersion) return 5
+  return file.machine !== undefined ? 4 : file.journal !== undefined ? 3 : 2
+}
+const formatMax = 5
+
+export const writeClusterFile = (dir: string, file: ClusterFile): void =>
+  writeJson(pathsOf(dir).cluster, { version: formatOf(file), ...file })
 
 /** Used instead of an etcd address if the cluster's own machines run etcd. */
 export const ownEtcd = 'own'
@@ -88,8 +103,8 @@ export interface OpenClusterDir extends ClusterDir {
    * unless its journal is in etcd. A journal that has not yet moved to etcd stays in its directory. No data is deleted.
    */
   rollBack(): void
-  /** Saves a new journal location or this machine's number. */
-  change(part: { readonly journal?: string | undefined; readonly machine?: number }): void
+  /** Saves a new journal location, this machine's number or a higher cluster version. */
+  change(part: Pick<ClusterFile, 'machine' | 'clusterVersion'> & { readonly journal?: string | undefined }): void
   /**
    * Durably adds a member and creates its empty directory.
    * @param number the number assigned by a multi-machine cluster. A single machine uses {@link ClusterFile.nextNode}.
@@ -197,9 +212,9 @@ export function openClusterDir(dir: string, requested: RequestedSettings): OpenC
       detail: 'The region of a machine is fixed once it has joined a cluster or issued a join token.',
     })
   }
-  const version = machine !== undefined ? 4 : journal === undefined ? 2 : 3
+  const clusterVersion = stored === undefined ? newestClusterVersion : stored.clusterVersion
   let file: ClusterFile = {
-    version,
+    ...(clusterVersion === undefined ? {} : { clusterVersion }),
     members: stored?.members ?? first,
     nextNode: stored?.nextNode ?? first.length + 1,
     basePort: requested.basePort ?? stored?.basePort ?? defaults.basePort,
@@ -211,7 +226,7 @@ export function openClusterDir(dir: string, requested: RequestedSettings): OpenC
   requirePort(file.basePort, file.members.at(-1) ?? 0)
   const secrets = readSecrets(dir) ?? makeSecrets(dir, stored !== undefined)
   const write = (next: ClusterFile): void => {
-    writeJson(paths.cluster, next)
+    writeClusterFile(dir, next)
     file = next
   }
   return {
@@ -237,15 +252,8 @@ export function openClusterDir(dir: string, requested: RequestedSettings): OpenC
       return file
     },
     change(part) {
-      const { journal: before, ...rest } = file
-      const now = 'journal' in part ? part.journal : before
-      const machine = part.machine ?? file.machine
-      write({
-        ...rest,
-        version: 4,
-        ...(now !== undefined && { journal: now }),
-        ...(machine !== undefined && { machine }),
-      })
+      const { journal: now, ...rest } = { ...file, ...part }
+      write({ ...rest, ...(now !== undefined && { journal: now }) })
     },
     addMember(number) {
       const { members, nextNode } = file
@@ -309,11 +317,11 @@ export function readClusterFile(dir: string): ClusterFile | undefined {
   const path = pathsOf(dir).cluster
   const fields = readJson(path)
   if (!fields) return undefined
-  const { version, basePort, fsync, journal, machine, region } = fields
-  if (version !== 1 && version !== 2 && version !== 3 && version !== 4) {
+  const { version, clusterVersion, basePort, fsync, journal, machine, region } = fields
+  if (typeof version !== 'number' || !Number.isInteger(version) || version < 1 || version > formatMax) {
     throw new AllwriteError(
       'configuration',
-      `"${path}" has version ${String(version)}; this release of Allwrite supports versions up to 4`,
+      `"${path}" has version ${String(version)}; this release of Allwrite supports versions up to ${formatMax}`,
     )
   }
   // Version 1 had the fixed members n1 … nN.
@@ -328,14 +336,21 @@ export function readClusterFile(dir: string): ClusterFile | undefined {
     typeof fsync !== 'boolean'
   )
     throw damaged(path)
+  const file: ClusterFile = {
+    ...(typeof clusterVersion === 'number' && { clusterVersion }),
+    members,
+    nextNode,
+    basePort,
+    fsync,
+    ...(typeof journal === 'string' && { journal }),
+    ...(typeof machine === 'number' && { machine }),
+    ...(typeof region === 'string' && { region }),
+  }
   // In a multi-machine cluster, a machine may have no nodes.
-  if (last === undefined ? version !== 4 : last >= nextNode) throw damaged(path)
-  const common = { members, nextNode, basePort, fsync, ...(typeof region === 'string' && { region }) }
-  if (version < 3) return { version: 2, ...common }
-  if (version === 3 && typeof journal === 'string') return { version, ...common, journal }
-  if (version !== 4 || typeof machine !== 'number') throw damaged(path)
-  const place = typeof journal === 'string' ? { journal } : {}
-  return { version, ...common, ...place, machine }
+  if (last === undefined ? file.machine === undefined : last >= nextNode) throw damaged(path)
+  if (formatOf(file) < version) throw damaged(path)
+  requireSupportedVersion(storedVersionOf(file))
+  return file
 }
 
 const damaged = (path: string): AllwriteError => new AllwriteError('configuration', `"${path}" is damaged`)

@@ -11,7 +11,7 @@ import { tryLockDirectory } from '../../journal/file/lock.ts'
 import { pathsOf } from './cluster-dir.ts'
 import { readJson, writeJson } from '../json.ts'
 
-/** The file that records the lock holder's PID, for the error that a second supervisor reports. */
+/** The file that records the lock holder's PID. */
 const holderFile = (dir: string): string => join(pathsOf(dir).run, 'supervisor.pid')
 
 /**
@@ -31,10 +31,16 @@ export async function lockCluster(dir: string): Promise<AsyncDisposable> {
   }
 }
 
-function taken(dir: string): AllwriteError {
+/** Returns the PID of the process that last acquired the lock, unless it has released it. That process may have been killed. */
+export function readLockHolder(dir: string): number | undefined {
   const { pid } = readJson(holderFile(dir)) ?? {}
+  return typeof pid === 'number' ? pid : undefined
+}
+
+function taken(dir: string): AllwriteError {
+  const pid = readLockHolder(dir)
   return new AllwriteError('configuration', `the cluster in "${dir}" is already running`, {
-    ...(typeof pid === 'number' ? { detail: `Its supervisor is process ${pid}.` } : {}),
+    ...(pid === undefined ? {} : { detail: `Its supervisor is process ${pid}.` }),
     hint: 'Check it with "allwrite status", stop it with "allwrite stop", or choose another directory with --data.',
   })
 }

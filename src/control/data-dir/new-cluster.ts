@@ -9,11 +9,18 @@
 import { existsSync, mkdirSync, readdirSync, renameSync, rmSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import type { NewNodeOptions } from '../../backup/index.ts'
+import { newestClusterVersion } from '../../core/cluster-version.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeId } from '../../core/ids.ts'
 import { assertReachable, stopLeftoverServer, serverIdentity } from '../../postgres/index.ts'
-import { makeNodeDir, pathsOf, readClusterFile, readSecrets, type ClusterFile } from './cluster-dir.ts'
-import { writeJson } from '../json.ts'
+import {
+  makeNodeDir,
+  pathsOf,
+  readClusterFile,
+  readSecrets,
+  writeClusterFile,
+  type ClusterFile,
+} from './cluster-dir.ts'
 import { lockCluster } from './lock.ts'
 import { appUser, database } from '../config/options.ts'
 
@@ -89,20 +96,27 @@ async function fill({ target, nodes, basePort, ...options }: NewClusterOptions, 
     database,
     appUser,
   })
-  writeJson(paths.cluster, file)
+  writeClusterFile(target, file)
   rmSync(old, { recursive: true })
 }
 
 /**
  * Returns the configuration of the new cluster, which has one machine and a file journal. It keeps as many of the old
- * members as requested. Additional nodes get numbers that no machine has used.
+ * members as requested. Additional nodes get numbers that no machine has used. It gets the newest cluster version,
+ * because the source's version may have risen after its configuration was copied.
  */
 function clusterOf(stored: ClusterFile, numbers: readonly number[], nodes: number | undefined): ClusterFile {
   const { members, basePort, fsync } = stored
   const next = Math.max(stored.nextNode, ...numbers.map((node) => node + 1))
   const count = nodes ?? members.length
   const added = Array.from({ length: Math.max(0, count - members.length) }, (_, i) => next + i)
-  return { version: 2, members: [...members.slice(0, count), ...added], nextNode: next + added.length, basePort, fsync }
+  return {
+    clusterVersion: newestClusterVersion,
+    members: [...members.slice(0, count), ...added],
+    nextNode: next + added.length,
+    basePort,
+    fsync,
+  }
 }
 
 /**

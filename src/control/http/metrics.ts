@@ -13,6 +13,7 @@ import { isReady } from './health.ts'
 import type { DatabaseCounts } from '../ipc/messages.ts'
 import type { RegionStatus } from '../regions/index.ts'
 import type { MachineStatus, NodeState } from '../status.ts'
+import type { VersionStatus } from '../upgrade/version-status.ts'
 
 export const metricsType = 'text/plain; version=0.0.4; charset=utf-8'
 
@@ -228,6 +229,23 @@ export function quorumMetrics(machines: readonly MachineStatus[]): string {
     ),
   ].join('')
 }
+
+/** Formats the cluster version and the machines' releases. A machine whose release is unknown is omitted. */
+export const versionMetrics = (
+  { current, newest, held }: VersionStatus,
+  machines: readonly Pick<MachineStatus, 'id' | 'release'>[],
+): string =>
+  [
+    gauge('allwrite_cluster_version', 'The cluster version.', current),
+    gauge('allwrite_cluster_version_newest', "Highest cluster version that this machine's release supports.", newest),
+    gauge('allwrite_cluster_version_held', 'Whether the operator holds the cluster version.', flag(held)),
+    family(
+      'allwrite_machine_release',
+      'gauge',
+      'The release of the machine, as a label; always 1.',
+      machines.flatMap(({ id, release }): Sample[] => (release === undefined ? [] : [[{ machine: id, release }, 1]])),
+    ),
+  ].join('')
 
 /** Formats the metrics of the regions, as this machine sees them. A value that is unknown is omitted. */
 export function regionMetrics(regions: readonly RegionStatus[]): string {

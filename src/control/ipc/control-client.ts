@@ -12,6 +12,7 @@ import type { Command, ControlResponse, ControlRequest, ControlResult, ProgressC
 import { fieldsOf } from '../json.ts'
 import { findSocketDir, socketsIn } from '../data-dir/socket-dir.ts'
 import type { ClusterStatus } from '../status.ts'
+import type { Successor } from '../upgrade/successor.ts'
 
 /** The timeout for an ordinary command, in ms. */
 const answerWithinMsMax = 180_000
@@ -22,7 +23,7 @@ const answerWithinMsMax = 180_000
 const startWithinMsMax = 24 * 3_600_000
 /** `allwrite reload` must also finish if the supervisor hangs, and a registry change if the network is partitioned. */
 const shortWithinMsMax: Partial<Record<Command, number>> = { reload: 10_000, registry: 25_000 }
-const long: ReadonlySet<Command> = new Set(['start', 'add', 'remove', 'restart', 'drain', 'region'])
+const long: ReadonlySet<Command> = new Set(['start', 'add', 'remove', 'restart', 'drain', 'region', 'upgrade'])
 
 /**
  * Runs one command on the supervisor of `dir`.
@@ -65,6 +66,22 @@ export async function requestConsoleLink(dir: string): Promise<string | undefine
   const runtime = findSocketDir(resolvePath(dir))
   if (runtime === undefined) return undefined
   return (await sendControlRequest(socketsIn(runtime).control, { command: 'console' }))?.link
+}
+
+/**
+ * Asks the supervisor to bring this machine to the successor's build (ControlTarget.upgrade).
+ * @throws as {@link requestSupervisor}, and also if no supervisor is running
+ */
+export async function requestUpgrade(
+  dir: string,
+  successor: Successor,
+  onProgress: ProgressCallback,
+): Promise<{ readonly status: ClusterStatus; readonly isHandingOver: boolean }> {
+  const runtime = findSocketDir(resolvePath(dir))
+  const request = { command: 'upgrade', successor } as const
+  const result = runtime && (await sendControlRequest(socketsIn(runtime).control, request, onProgress))
+  if (!result) throw new AllwriteError('unavailable', 'the supervisor has exited')
+  return { status: result.status, isHandingOver: result.isHandingOver === true }
 }
 
 /** Like {@link requestSupervisor}, but takes the socket path of any supervisor. */

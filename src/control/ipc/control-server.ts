@@ -14,6 +14,7 @@ import type { Registry } from '../machines/registry.ts'
 import { parseRegionChange, type RegionChange } from '../regions/requests.ts'
 import type { MachineReport } from '../supervisor/node-report.ts'
 import type { ClusterStatus } from '../status.ts'
+import { parseSuccessor, type Successor } from '../upgrade/successor.ts'
 
 /** The operations that commands can request from the supervisor. Long-running ones report their progress. */
 export interface ControlTarget {
@@ -59,6 +60,15 @@ export interface ControlTarget {
   changeRegions(change: RegionChange, onProgress: ProgressCallback): Promise<void>
   /** Changes the registry on behalf of a machine that does not hold it. */
   swapRegistry(base: Registry, next: Registry): Promise<SwapResult>
+  /** Keeps the cluster version from rising. */
+  holdVersion(): Promise<void>
+  /** Ends the hold, and resolves when the cluster has the version of this supervisor's release. */
+  raiseVersion(): Promise<void>
+  /**
+   * If the supervisor has the successor's build, restarts the processes that do not. Otherwise starts handing over to it.
+   * @returns true in the second case
+   */
+  upgrade(successor: Successor, onProgress: ProgressCallback): Promise<boolean>
   /** Returns the report that this machine sends to the other machines. */
   report(): MachineReport
 }
@@ -85,6 +95,9 @@ export const commands = [
   'reload',
   'region',
   'registry',
+  'hold_version',
+  'raise_version',
+  'upgrade',
 ] as const
 export type Command = (typeof commands)[number]
 
@@ -105,6 +118,8 @@ export interface ControlRequest {
   readonly change?: RegionChange
   /** For `registry`: the expected version and its replacement. */
   readonly swap?: { readonly base: Registry; readonly next: Registry }
+  /** For `upgrade`. */
+  readonly successor?: Successor
 }
 
 /** One response line. Any number of progress lines, or reports for `follow`, precede the final line with `ok`. */
@@ -120,6 +135,8 @@ export type ControlResult =
       readonly link?: string
       /** For `registry`. */
       readonly swapped?: SwapResult
+      /** For `upgrade`: true if the supervisor is about to be replaced. */
+      readonly isHandingOver?: boolean
     }
   | { readonly ok: false; readonly error: LineError }
 
@@ -142,8 +159,13 @@ export const serveControl = (path: string, controlled: ControlTarget): Promise<A
       const { base, next }: NonNullable<ControlRequest['swap']> = JSON.parse(JSON.stringify(request['swap']))
       return { swapped: await controlled.swapRegistry(base, next), status: controlled.status() }
     }
+    const onProgress = (progress: string) => client.send({ progress })
+    if (request['command'] === 'upgrade') {
+      const isHandingOver = await controlled.upgrade(parseSuccessor(request['successor']), onProgress)
+      return { isHandingOver, status: controlled.status() }
+    }
     if (request['command'] === 'follow') await follow(controlled, client)
-    else await run(request, controlled, (progress) => client.send({ progress }))
+    else await run(request, controlled, onProgress)
     return { status: controlled.status() }
   })
 
@@ -195,6 +217,11 @@ async function run(request: Fields, controlled: ControlTarget, onProgress: Progr
       return controlled.reloadRules()
     case 'region':
       return controlled.changeRegions(parseRegionChange(request['change']), onProgress)
+    case 'hold_version':
+      return controlled.holdVersion()
+    case 'raise_version':
+      return controlled.raiseVersion()
+    case 'upgrade':
     case 'registry':
     case 'console':
     case 'token':

@@ -8,6 +8,7 @@ import { randomUUID } from 'node:crypto'
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
+import { newestClusterVersion, oldestClusterVersion } from '../../core/cluster-version.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { formatEtcdAddress, parseEtcdAddress } from '../../journal/etcd/address.ts'
 import { connectAsGuest, type Address } from '../../link/guest.ts'
@@ -17,6 +18,7 @@ import {
   ownEtcd,
   pathsOf,
   readClusterFile,
+  writeClusterFile,
   type ClusterFile,
   type Secrets,
 } from '../data-dir/cluster-dir.ts'
@@ -25,6 +27,7 @@ import { readJson, writeJson, writePrivate } from '../json.ts'
 import type { LineError } from '../ipc/line-server.ts'
 import { defaults, machinePorts, nodesMax } from '../config/options.ts'
 import { currentEpoch, defaultRegion, regionOf } from '../regions/epochs.ts'
+import { recordOf, requiredVersion } from '../upgrade/version-record.ts'
 import { issueMachineCertificate } from './credentials.ts'
 import { serviceNames } from './link-config.ts'
 import { writeRegistry, type MachineEntry, type Registry } from './registry.ts'
@@ -34,6 +37,8 @@ export interface JoinRequest extends Omit<MachineEntry, 'machine'> {
   readonly token: string
   /** The number of nodes that the machine requests. */
   readonly nodes: number
+  /** The highest cluster version that the machine's release supports. */
+  readonly versionMax: number
 }
 
 /** The response to a join request. It contains everything that a machine of the cluster needs. */
@@ -57,7 +62,7 @@ export interface Admission {
  * Assigns a machine number and node numbers. A machine that is already registered keeps its numbers.
  * @throws AllwriteError configuration if the cluster is full
  */
-export const admitMachine = (registry: Registry, request: Omit<JoinRequest, 'token'>): Registry => {
+export const admitMachine = (registry: Registry, request: Omit<JoinRequest, 'token' | 'versionMax'>): Registry => {
   const { nodes, ...asked } = request
   const { machines, members, nextMachine: machine, nextNode } = registry
   const known = machines.find((entry) => entry.id === asked.id)
@@ -127,6 +132,7 @@ export const joinCluster = async (requested: JoinOptions, onProgress: ProgressCa
     ...(zone !== undefined && { zone }),
     ...(region !== undefined && { region }),
     nodes,
+    versionMax: newestClusterVersion,
   }
   stream.write(`${JSON.stringify(request)}\n`)
   let admission: Admission | undefined
@@ -158,8 +164,9 @@ const settle = async (
   mkdirSync(paths.journal, { recursive: true, mode: 0o700 })
   const members = registry.members.filter((member) => member.machine === machine).map(({ node }) => node)
   const region = registry.machines.find((entry) => entry.machine === machine)?.region
+  const clusterVersion = requiredVersion(recordOf(registry))
   const file: ClusterFile = {
-    version: 4,
+    ...(clusterVersion > oldestClusterVersion && { clusterVersion }),
     members,
     nextNode: registry.nextNode,
     basePort: own.basePort,
@@ -171,7 +178,7 @@ const settle = async (
     machine,
     ...(region !== undefined && { region }),
   }
-  writeJson(paths.cluster, file)
+  writeClusterFile(dir, file)
 }
 
 /** Packages the address of an external etcd with its TLS files, because the file paths differ on another machine. */

@@ -11,6 +11,8 @@ import { ownEtcd, pathsOf, type OpenClusterDir } from '../data-dir/cluster-dir.t
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { fieldsOf, type Fields } from '../json.ts'
 import { currentEpoch } from '../regions/epochs.ts'
+import { requireJoinerVersion } from '../upgrade/releases.ts'
+import { recordOf, requiredVersion } from '../upgrade/version-record.ts'
 import { admitMachine, portableJournal, readUserConfigFiles, type Admission } from './admission.ts'
 import { readAuthority } from './credentials.ts'
 import type { RegistryCache } from './registry-cache.ts'
@@ -34,9 +36,11 @@ export const createJoinHandler = ({ cluster, registry, moveJournalToEtcd }: Join
   let sharing: Promise<void> | undefined
 
   return async (request, onProgress) => {
-    const requireToken = (against: Registry): void =>
+    const requireAdmissible = (against: Registry): void => {
       checkToken(secrets.agentSecret, String(request['token']), Date.now(), removedMachines(against).length)
-    requireToken(registry.now())
+      requireJoinerVersion(request['versionMax'], requiredVersion(recordOf(against)))
+    }
+    requireAdmissible(registry.now())
     const { id, host, port, nodes, zone, region } = request
     const { clients, peers } = fieldsOf(request['etcd'])
     if (
@@ -65,8 +69,8 @@ export const createJoinHandler = ({ cluster, registry, moveJournalToEtcd }: Join
       throw new AllwriteError('configuration', 'to join the primary region, use a token from a machine of that region')
     const identity = isPrimary ? undefined : await readIdentity(pathsOf(dir).journal)
     const next = await registry.change((before) => {
-      // This machine's copy of the registry may have missed a removal.
-      requireToken(before)
+      // This machine's copy of the registry may have missed a removal, or a rise of the cluster version.
+      requireAdmissible(before)
       return admitMachine(isPrimary ? before : withRegions(before, identity, journal), asked)
     })
     const entry = next.machines.find((machine) => machine.id === id)

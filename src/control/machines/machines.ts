@@ -32,6 +32,7 @@ import { regionNames, regionOf } from '../regions/index.ts'
 import { openRegions, type OpenRegions } from '../regions/open.ts'
 import type { MachineStatus } from '../status.ts'
 import { stopTimeoutsMs } from '../supervisor/stop-timeouts.ts'
+import { createClusterVersion, type ClusterVersion, type ClusterVersionOptions } from '../upgrade/cluster-version.ts'
 import { issueMachineCertificate, machineName, readAuthority } from './credentials.ts'
 import { createJoinHandler } from './join-handler.ts'
 import { createRegistryCache, type RegistryCache } from './registry-cache.ts'
@@ -57,6 +58,7 @@ export interface Machines extends AsyncDisposable {
   /** True if this machine has a zone and is not the only one. */
   readonly hasZone: boolean
   readonly regions: OpenRegions
+  readonly version: ClusterVersion
   readonly swapRegistry: RegistryCache['swap']
   /** The nodes on other machines, in ascending order. */
   readonly nodes: readonly NodeReport[]
@@ -71,7 +73,7 @@ export interface Machines extends AsyncDisposable {
   readonly removal: AllwriteError | undefined
   /**
    * Starts the link if other machines can join.
-   * @throws AllwriteError configuration if this machine was removed
+   * @throws AllwriteError configuration if this machine was removed, or another runs an incompatible release
    */
   start(): Promise<void>
   /** Returns the etcd- and region-related part of the journal process's configuration. */
@@ -85,10 +87,10 @@ export interface Machines extends AsyncDisposable {
   /** Removes one of this machine's nodes from the registry. */
   unregisterNode(node: number): Promise<void>
   /** Leaves the processes running for the next supervisor. */
-  release(): void
+  release(): Promise<void>
 }
 
-export interface MachinesOptions {
+export interface MachinesOptions extends Pick<ClusterVersionOptions, 'release' | 'isUpToDate' | 'onVersion'> {
   readonly processes: LocalProcesses
   readonly cluster: OpenClusterDir
   readonly runtimeDir: string
@@ -139,6 +141,12 @@ export const openMachines = (options: MachinesOptions): Machines => {
   })
   const { self } = registry
   const rds = createRdsStore(cluster, registry, options.onChange)
+  const version = createClusterVersion({
+    ...options,
+    registry,
+    others: () => [...others.values()],
+    signal: closing.signal,
+  })
 
   const machineOf = (node: number): number | undefined =>
     others.size === 0 ? undefined : registry.now().members.find((member) => member.node === node)?.machine
@@ -222,6 +230,8 @@ export const openMachines = (options: MachinesOptions): Machines => {
     await moving.begin()
     if (moving !== etcd || controller.role !== 'holder')
       throw new AllwriteError('cancelled', 'the primary region has changed')
+    // From here on the registry is authoritative, so it must have what `cluster.json` has gained since it was written.
+    registry.write()
     // After a crash from this point on, the next start completes the move.
     cluster.change({ journal: ownEtcd })
     try {
@@ -298,12 +308,14 @@ export const openMachines = (options: MachinesOptions): Machines => {
     return registry.now().machines.map((entry): MachineStatus => {
       const { machine, host, port, zone, leaving } = entry
       const isUp = machine === cluster.file.machine || others.get(machine)?.isLive === true
+      const release = machine === cluster.file.machine ? options.release : others.get(machine)?.software?.release
       return {
         id: machineName(machine),
         address: `${host}:${port}`,
         ...(zone !== undefined && { zone }),
         ...(hasRegions && { region: regionOf(entry) }),
         state: leaving === true ? 'leaving' : isUp ? 'up' : 'away',
+        ...(release !== undefined && { release }),
         ...etcd.stateOf(machine),
       }
     })
@@ -347,6 +359,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
     guests ??= await serveLines(sockets.join, (request, { send }) => admit(request, (progress) => send({ progress })))
     apply()
     await link.start()
+    await version.requireCompatible()
     await controller.start()
     if (registry.isRemoved) throw removedError(cluster)
     isStarted = true
@@ -367,6 +380,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
       machines: [{ machine: 1, id: randomUUID(), host, ...ports, ...(region !== undefined && { region }) }],
       members: members.map((node) => ({ node, machine: 1 })),
       nextMachine: 2,
+      clusterVersion: { current: version.current },
       ...(rds.stored && { rds: rds.stored }),
       nextNode,
     })
@@ -382,17 +396,19 @@ export const openMachines = (options: MachinesOptions): Machines => {
   return {
     link,
     regions,
+    version,
     rds,
     async swapRegistry(base, next) {
       const mustWait = next.handover !== undefined && controller.isMovingJournal
       return mustWait ? { isSwapped: false, registry: registry.now() } : registry.swap(base, next)
     },
-    release() {
+    async release() {
       void controller.stop()
       closing.abort()
       link.release()
       etcd.release()
       forget()
+      await guests?.[Symbol.asyncDispose]()
     },
     get others() {
       return [...others.values()]

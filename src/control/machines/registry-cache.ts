@@ -8,7 +8,7 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
-import type { OpenClusterDir } from '../data-dir/cluster-dir.ts'
+import { storedVersionOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
 import { currentEpoch, isNewer, isSameEpoch } from '../regions/epochs.ts'
 import { handoverError } from '../regions/handover-error.ts'
 import { isRemoved, removedError } from './revocation.ts'
@@ -84,14 +84,15 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
   let store: RegistryStore | undefined
   let isClosed = false
 
-  /** While the journal is still local, `cluster.json` is authoritative for this machine's nodes. */
+  /** While the journal is still local, `cluster.json` is authoritative for this machine's nodes and the cluster version. */
   const now = (): Registry => {
     const { machine } = cluster.file
     if (registry === undefined || machine === undefined)
       throw new AllwriteError('internal', 'the machine registry is not initialized')
     if (cluster.file.journal !== undefined || registry.epochs !== undefined) return registry
     const { members, nextNode } = cluster.file
-    return { ...registry, members: members.map((node) => ({ node, machine })), nextNode }
+    const clusterVersion = { current: storedVersionOf(cluster.file) }
+    return { ...registry, members: members.map((node) => ({ node, machine })), nextNode, clusterVersion }
   }
 
   const self = (): MachineEntry => {

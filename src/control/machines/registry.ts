@@ -14,10 +14,10 @@ import { parseEtcdAddress } from '../../journal/etcd/address.ts'
 import { prefix, sealOperations, transact } from '../../journal/etcd/log.ts'
 import { Members } from '../../journal/etcd/members.ts'
 import { get, put, unchanged } from '../../journal/etcd/messages.ts'
-import { nodeDisk } from '../../journal/file/disk.ts'
 import { readJson, writeJson } from '../json.ts'
 import type { RdsState } from '../rds/state.ts'
 import type { Epoch } from '../regions/epochs.ts'
+import type { VersionRecord } from '../upgrade/version-record.ts'
 
 export interface MachineEntry {
   readonly machine: number
@@ -48,6 +48,8 @@ export interface Registry {
   readonly paused?: boolean
   /** The zone that should host the etcd leader and so get the lowest commit latency. */
   readonly preferZone?: string
+  /** Absent until a release after 0.3.0 records it. Earlier releases keep the field when they change the registry. */
+  readonly clusterVersion?: VersionRecord
   /** The state of the RDS API. Absent until the API has changed something. */
   readonly rds?: RdsState
   /** The last epoch names the primary region. Absent, as are all later fields, until a machine joins in a second region. */
@@ -120,11 +122,7 @@ export const readRegistry = (dir: string): Registry | undefined => {
   return fields === undefined ? undefined : checked(fields, pathOf(dir))
 }
 
-export const writeRegistry = (dir: string, registry: Registry): void => {
-  writeJson(pathOf(dir), registry)
-  // A seal or a new epoch must survive a power failure.
-  if (registry.epochs !== undefined) nodeDisk.syncDirectory(dir)
-}
+export const writeRegistry = (dir: string, registry: Registry): void => writeJson(pathOf(dir), registry)
 
 /** Checks only the version, which determines the shape, because only Allwrite writes the registry. */
 const checked = (value: object, where: string): Registry => {

@@ -13,6 +13,7 @@ import { hungMsMax, silentMsMax } from '../ipc/messages.ts'
 import { wouldServe, type MachineDetails, type MachineReport, type NodeReport } from '../supervisor/node-report.ts'
 import { historyOf } from '../regions/epochs.ts'
 import type { NodeState, NodeStatus } from '../status.ts'
+import { softwareOf, type Software } from '../upgrade/releases.ts'
 import { machineName } from './credentials.ts'
 import type { MachineEntry } from './registry.ts'
 
@@ -22,6 +23,8 @@ export interface RemoteMachine extends Disposable {
   readonly isLive: boolean
   /** From the latest report, however old it is. */
   readonly details: MachineDetails | undefined
+  /** From the latest report, however old it is. */
+  readonly software: Software | undefined
   /** The region part of the latest report, and that report's age. */
   readonly region: { readonly report: NonNullable<MachineReport['region']>; readonly ageMs: number } | undefined
   /** Returns the state of a node on that machine. */
@@ -122,6 +125,9 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     },
     get details() {
       return last?.report.details
+    },
+    get software() {
+      return last && softwareOf(last.report)
     },
     get region() {
       return last?.report.region && { report: last.report.region, ageMs: performance.now() - last.at }

@@ -224,7 +224,7 @@ export function createChild(options: ChildOptions): Child {
       return wanted
     },
     get isOutdated() {
-      return isOutdated
+      return isOutdated && running !== undefined
     },
     writeConfig: () => writeJson(configPath, options.config()),
     reload() {

@@ -88,7 +88,7 @@ function snapshotOf(parts: ConsoleClusterParts): ClusterSnapshot {
   const own = parts.details()
   details.set(local, own)
   const members: readonly MachineStatus[] = status.machines ?? [
-    { id: local, address: addressOf(status.http), state: 'up' },
+    { id: local, address: addressOf(status.http), state: 'up', release: machines.version.software.release },
   ]
   const { journal } = cluster.file
   const leader = machines.etcdLeader === undefined ? null : machineName(machines.etcdLeader)
@@ -97,22 +97,26 @@ function snapshotOf(parts: ConsoleClusterParts): ClusterSnapshot {
   return {
     state: status.state === 'starting' || status.state === 'stopping' ? status.state : 'up',
     paused: status.paused,
+    clusterVersion: machines.version.status,
     dir: cluster.dir,
     endpoints: endpointsOf(status, proxies),
-    machines: members.map(({ id, address, zone = null, region, state, vote = null, etcd }): MachineSnapshot => {
-      const { files, proxy } = details.get(id) ?? {}
-      const member = journal === ownEtcd ? { up: etcd === 'up', voter: vote, leader: id === leader } : null
-      const info = {
-        id,
-        address,
-        zone,
-        ...(region !== undefined && { region }),
-        state,
-        isLocal: id === local,
-        etcd: member,
-      }
-      return { info, files, pools: proxy && poolCountersOf(proxy) }
-    }),
+    machines: members.map(
+      ({ id, address, zone = null, region, state, release = null, vote = null, etcd }): MachineSnapshot => {
+        const { files, proxy } = details.get(id) ?? {}
+        const member = journal === ownEtcd ? { up: etcd === 'up', voter: vote, leader: id === leader } : null
+        const info = {
+          id,
+          address,
+          zone,
+          ...(region !== undefined && { region }),
+          state,
+          release,
+          isLocal: id === local,
+          etcd: member,
+        }
+        return { info, files, pools: proxy && poolCountersOf(proxy) }
+      },
+    ),
     ...(status.regions && { regions: status.regions }),
     nodes: status.nodes.map((node): NodeSnapshot => {
       const { id, state, draining, position, lag, lagBytes, machine = local, note = null } = node

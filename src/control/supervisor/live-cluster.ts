@@ -4,7 +4,9 @@
  * @module
  */
 import { existsSync, readFileSync } from 'node:fs'
+import { setImmediate as nextTick } from 'node:timers/promises'
 import { createConsoleServer, type ConsoleServer } from '../../console/server/index.ts'
+import { deferred } from '../../core/deferred.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { openHbaSource, type HbaSource } from '../../login/hba-source.ts'
 import { openTlsSource, type TlsSource } from '../../login/tls.ts'
@@ -27,8 +29,10 @@ import {
   proxyMetrics,
   quorumMetrics,
   regionMetrics,
+  versionMetrics,
 } from '../http/metrics.ts'
 import { createCommandRouter } from '../machines/command-routing.ts'
+import { machineName } from '../machines/credentials.ts'
 import type { Machines } from '../machines/machines.ts'
 import { backtrackOf, lastPosition, type MachineDetails, type NodeReport } from './node-report.ts'
 import type { NodeSlot } from './node-slot.ts'
@@ -39,8 +43,10 @@ import { removeSocketDir } from '../data-dir/socket-dir.ts'
 import { createRdsApi } from '../rds/index.ts'
 import { runtimeConfigOf } from '../rds/state.ts'
 import { consoleUrl, type ClusterStatus } from '../status.ts'
+import { readRelease, type Successor } from '../upgrade/successor.ts'
 import { Staleness } from './staleness.ts'
 import { stopTimeoutsMs } from './stop-timeouts.ts'
+import type { Renewal } from './takeover.ts'
 
 /** The polling interval for detecting unresponsive nodes, in ms. */
 const pollEveryMs = 250
@@ -60,6 +66,8 @@ export interface LiveClusterParts {
   readonly report: Reporter
   readonly lock: AsyncDisposable
   readonly runtime: string
+  readonly programs: { readonly release: string; readonly build: string }
+  readonly renewal: Renewal
   /** The compiled entry point of the command line. */
   readonly cliProgram: string | undefined
   /** The operator state that was persisted by the previous supervisor. */
@@ -69,11 +77,15 @@ export interface LiveClusterParts {
 export interface Supervisor extends ControlTarget {
   /** Sends SIGKILL to the proxy, the agents, the servers and the journal, for an immediate shutdown. */
   kill(): Promise<void>
-  /** Resolves when the cluster has stopped, for any reason. */
-  readonly stopped: Promise<void>
+  /**
+   * Resolves when the cluster has stopped, for any reason. After `upgrade`, it resolves with the successor instead. The
+   * caller must then start it, and it adopts the running processes.
+   */
+  readonly stopped: Promise<Successor | undefined>
 }
 
 export interface LiveCluster extends Supervisor {
+  readonly state: ClusterStatus['state']
   serveControl(sockets: { readonly control: string; readonly machine: string }): Promise<void>
   serveHttp(): Promise<void>
   /** Call this when a node's state or the membership has changed. */
@@ -114,8 +126,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       if (isGivenUp) slot.child.send({ type: 'cut_off' })
     }
   }, pollEveryMs)
-  let resolveStopped: () => void = () => undefined
-  const stopped = new Promise<void>((resolve) => (resolveStopped = resolve))
+  const stopped = deferred<Successor | undefined>()
 
   const pin = (): Pin => all().reduce((newest, { word }) => newerPin(newest, word?.pinned ?? newest), noPin)
 
@@ -135,6 +146,8 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       state,
       dir: cluster.dir,
       pid: process.pid,
+      release: parts.programs.release,
+      clusterVersion: machines.version.status,
       cluster: urls.cluster,
       reader: urls.reader,
       proxy: urls.proxy,
@@ -183,6 +196,10 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       clusterMetrics({ journalPosition, paused: isPaused(), pinned: pin() }),
       machineMetrics(sampleMachine(cluster, options, Date.now())),
       quorumMetrics(machines.status ?? []),
+      versionMetrics(
+        machines.version.status,
+        machines.status ?? [{ id: machineName(cluster.file.machine ?? 1), release: parts.programs.release }],
+      ),
       regionMetrics(regionStatus),
       nodeMetrics(samples),
       proxyStatus === undefined ? '' : proxyMetrics(proxyStatus),
@@ -231,7 +248,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     clearOperatorState(cluster.dir)
     await lock[Symbol.asyncDispose]()
     report({ event: 'stopped' })
-    resolveStopped()
+    stopped.resolve(undefined)
   }
 
   const stopInOrder = async () => {
@@ -262,11 +279,42 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     await stop()
   }
 
+  const handOver = async (successor: Successor): Promise<void> => {
+    await supervisor.release()
+    await lock[Symbol.asyncDispose]()
+    stopped.resolve(successor)
+  }
+
+  const upgrade: Supervisor['upgrade'] = async (successor, onProgress) => {
+    const release = successor.build === parts.programs.build ? undefined : await readRelease(successor)
+    if (state !== 'up') throw new AllwriteError('unavailable', 'the cluster is starting or stopping')
+    if (release === undefined) {
+      await parts.renewal.run(onProgress)
+      return false
+    }
+    if (options.demo !== undefined) throw new AllwriteError('unsupported', 'cannot upgrade a demo')
+    if (operations.isBusy)
+      throw new AllwriteError('unavailable', 'the cluster is busy with another operation', { hint: 'Try again later.' })
+    const text = `handing over to a supervisor of release ${release}`
+    report({ event: 'progress', text })
+    onProgress(text)
+    state = 'stopping'
+    // The delay lets the response be written first, because the handover closes the socket that carries it.
+    stopping = nextTick().then(() => handOver(successor))
+    return true
+  }
+
   const supervisor: LiveCluster = {
     status,
     stop,
     kill,
-    stopped,
+    stopped: stopped.promise,
+    upgrade,
+    holdVersion: () => machines.version.hold(),
+    raiseVersion: () => machines.version.raise(),
+    get state() {
+      return state
+    },
     killNode: (id, onProgress) => operations.kill(id, onProgress),
     stopNode: (id, onProgress) => operations.stop(id, onProgress),
     startNode: (id, onProgress) => operations.start(id, onProgress),
@@ -293,6 +341,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     report: () => ({
       region: regions.controller.report(),
       details: details(),
+      software: machines.version.software,
       nodes: own().map((slot) => {
         const { id, state, draining, word = null } = slot
         return { id, state, draining, word, status: slot.status(lastPosition(all())) }
@@ -327,7 +376,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
           if (!wanted) return commands.undrainNode(id)
           if (machines.ownerOf(id) === undefined) slotOf(slots, id)
           const drained = commands.drainNode(id, () => undefined)
-          await Promise.race([drained, new Promise((resolve) => setImmediate(resolve))])
+          await Promise.race([drained, nextTick()])
         },
         setPaused: (wanted) => supervisor.setPaused(wanted),
       })
@@ -347,7 +396,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     async release() {
       state = 'stopping'
       for (const child of [proxy, journal, ...own().map((slot) => slot.child)]) child.release()
-      machines.release()
+      await machines.release()
       await leave()
     },
   }

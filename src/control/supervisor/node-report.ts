@@ -8,6 +8,7 @@ import type { ProxyStatus } from '../../proxy/index.ts'
 import type { AgentStatus } from '../ipc/messages.ts'
 import type { RegionReport } from '../regions/protocol.ts'
 import type { ClusterStatus, NodeState, NodeStatus } from '../status.ts'
+import type { Software } from '../upgrade/releases.ts'
 
 export interface NodeReport {
   readonly id: number
@@ -38,8 +39,10 @@ export interface MachineReport {
     readonly word: AgentStatus | null
     readonly status: Omit<NodeStatus, 'url'>
   }[]
-  /** Absent if the machine runs an earlier release. */
+  /** Absent if the machine runs a release before 0.3.0. */
   readonly details?: MachineDetails
+  /** Absent if the machine runs a release before 0.4.0. */
+  readonly software?: Software
   /** Absent if the cluster has no regions. */
   readonly region?: (RegionReport & { readonly isJournalUp: boolean }) | undefined
 }

@@ -67,6 +67,7 @@ export interface NodeSlotOptions {
   /** Returns the numbers of the nodes on other machines. */
   readonly elsewhere: () => readonly number[]
   readonly regions: Pick<Regions, 'own' | 'primary' | 'regionOfNode' | 'mustDisableSubscriptions'>
+  readonly clusterVersion: () => number
   /** Returns true if this machine is without quorum. */
   readonly isCutOff: () => boolean
   /** Called when the node's state has changed in a way that affects routing. */
@@ -296,7 +297,7 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
 }
 
 function agentConfig(
-  { id, cluster, options, runtimeDir, journalSocket, elsewhere, regions }: NodeSlotOptions,
+  { id, cluster, options, runtimeDir, journalSocket, elsewhere, regions, clusterVersion }: NodeSlotOptions,
   nodeDir: string,
   pgBin: string | null,
 ): AgentConfig {
@@ -316,6 +317,7 @@ function agentConfig(
     nodes: Math.max(id, ...members, ...far),
     nodesHere: members.length,
     machine: cluster.file.machine ?? 1,
+    clusterVersion: clusterVersion(),
     region: regions.own,
     primaryRegion: regions.primary,
     mustDisableSubscriptions: regions.mustDisableSubscriptions && regions.own === regions.primary,

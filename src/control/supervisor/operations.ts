@@ -57,6 +57,8 @@ export interface Operations {
   add(count: number, onProgress: ProgressCallback, onNumber?: (id: number) => Promise<void>): Promise<void>
   remove(id: number, onProgress: ProgressCallback): Promise<void>
   restart(ids: readonly number[] | undefined, pgBin: string | undefined, onProgress: ProgressCallback): Promise<void>
+  /** Returns false if `restart` would reject the node now, because no other node could take over its sessions. */
+  canRestart(id: number): boolean
   /**
    * Resolves when the node has no sessions left, or after {@link drainMs}. Sessions in long transactions close later.
    */
@@ -182,6 +184,9 @@ export function createOperations(options: OperationsOptions): Operations {
     )
   }
 
+  /** A region with a single node has no other to serve in the meantime, so a requested restart proceeds. */
+  const canRestart = (id: number): boolean => inRegion().length <= 1 || isAnotherNodeServing(inRegion(), id)
+
   const restart = async (
     ids: readonly number[] | undefined,
     pgBin: string | undefined,
@@ -204,8 +209,7 @@ export function createOperations(options: OperationsOptions): Operations {
         onProgress(`${slot.name} is down and was skipped`)
         continue
       }
-      // A region with a single node has no other to serve in the meantime, so the requested restart proceeds.
-      if (inRegion().length > 1 && !isAnotherNodeServing(inRegion(), id)) {
+      if (!canRestart(id)) {
         throw new AllwriteError('unavailable', `cannot restart ${slot.name}: ${noOtherNode(inRegion())}`, {
           hint: 'Start another node first.',
         })
@@ -256,6 +260,7 @@ export function createOperations(options: OperationsOptions): Operations {
   return {
     drain,
     start,
+    canRestart,
     stop: (id, onProgress) => takeDown(id, onProgress, 'stopped'),
     kill: (id, onProgress) => takeDown(id, onProgress, 'killed'),
     undrain: (id) => slotOf(slots, id).setDraining(false),

@@ -162,7 +162,7 @@ test('adding and removing nodes never reuses a number, and the next start comple
   // Simulate a crash after n3 was removed from the membership but before its directory was moved.
   const path = pathsOf(dir).cluster
   const file = JSON.parse(readFileSync(path, 'utf8'))
-  deepEqual(file, { ...file, version: 2, members: [1, 3, 5], nextNode: 6 })
+  deepEqual(file, { ...file, version: 5, members: [1, 3, 5], nextNode: 6 })
   writeFileSync(path, JSON.stringify({ ...file, members: [1, 5] }))
   const again = await startSupervisor({ ...options, nodes: undefined }, programs, report)
   equal(namesOf(again), 'n1 serving, n5 serving')

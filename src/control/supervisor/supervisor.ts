@@ -31,7 +31,7 @@ import { createJournalWatch } from './journal-watch.ts'
 import { createLiveCluster, type LiveCluster, type Supervisor } from './live-cluster.ts'
 import { lockCluster } from '../data-dir/lock.ts'
 import { openMachines, type Machines } from '../machines/machines.ts'
-import { createNodeSlot, type NodeSlot } from './node-slot.ts'
+import { agentConfigPath, createNodeSlot, type NodeSlot } from './node-slot.ts'
 import { createOperations } from './operations.ts'
 import type { UpOptions } from '../config/options.ts'
 import { emptyOperatorState, readOperatorState } from '../data-dir/operator-state.ts'
@@ -40,9 +40,10 @@ import { runtimeConfigOf } from '../rds/state.ts'
 import { openSocketDir, socketsIn } from '../data-dir/socket-dir.ts'
 import { startNodes } from './start-nodes.ts'
 import { stopTimeoutsMs } from './stop-timeouts.ts'
-import { restartOutdated, requirePorts, takeOver } from './takeover.ts'
+import { createRenewal, requirePorts, takeOver, type Renewal } from './takeover.ts'
 import { makeTemplate, type PrepareTemplate } from '../data-dir/template.ts'
 import { findRunningProcesses } from './unattended.ts'
+import { requireCompatibleAgents } from '../upgrade/releases.ts'
 import { checkCertificate, checkSettings, checkUserConfigFiles } from '../config/user-config-files.ts'
 
 export type { Supervisor } from './live-cluster.ts'
@@ -55,6 +56,8 @@ export interface Programs {
   readonly link: string
   /** The command line, which the RDS API runs to take a snapshot. */
   readonly cli?: string
+  /** The version of the package, such as `0.4.0`. */
+  readonly release: string
   /** An identifier that differs for each build of these programs. */
   readonly build: string
   readonly prepareTemplate?: PrepareTemplate
@@ -76,7 +79,8 @@ export async function startSupervisor(
   await checkCertificate(dir, options)
   const lock = await lockCluster(dir)
   try {
-    return await startLocked(dir, lock, options, programs, report, signal)
+    // The copy fixes the build ID, which would otherwise change when another release is installed in the same place.
+    return await startLocked(dir, lock, options, { ...programs }, report, signal)
   } catch (thrown) {
     await lock[Symbol.asyncDispose]()
     throw thrown
@@ -92,6 +96,7 @@ async function startLocked(
   signal: AbortSignal | undefined,
 ): Promise<Supervisor> {
   const left = findRunningProcesses(dir)
+  requireCompatibleAgents([...(left?.agents.keys() ?? [])].map((node) => agentConfigPath(dir, node)))
   const cluster = openClusterDir(dir, options)
   const { members } = cluster.file
   if (options.nodes !== undefined && options.nodes !== members.length) {
@@ -143,6 +148,8 @@ async function startLocked(
   const slots = new Map<number, NodeSlot>()
   const watchers = new Set<() => void>()
   let supervisor: LiveCluster | undefined
+  const isUp = (): boolean => supervisor?.state === 'up'
+  const onProgress = (text: string) => report({ event: 'progress', text })
   const listeners = new Set<Reporter>()
   const changed = () => {
     supervisor?.changed()
@@ -200,7 +207,10 @@ async function startLocked(
       journal.writeConfig()
       journal.send({ type: 'etcd', address: etcd })
     },
-    onProgress: (text) => report({ event: 'progress', text }),
+    release: programs.release,
+    isUpToDate: () => isUp() && renewal.isComplete,
+    onVersion: () => slots.forEach((slot) => slot.writeConfig()),
+    onProgress,
     onChange: changed,
     onRemoved: () => void supervisor?.stop().catch(() => undefined),
     onMembers: () => {
@@ -225,6 +235,7 @@ async function startLocked(
       pgBin,
       elsewhere: () => machines.nodes.map((node) => node.id),
       regions: machines.regions,
+      clusterVersion: () => machines.version.current,
       isCutOff: () => journalWatch.isAway && machines.others.length > 0,
       onChange: changed,
     })
@@ -237,14 +248,16 @@ async function startLocked(
     pgBin: options.pgBin,
     runtimeDir: runtime,
     journalSocket: sockets.journal,
-    isUp: () => supervisor?.status().state === 'up',
+    isUp,
     onMembers: changed,
-    listen: (node, onProgress) =>
+    listen: (node, listener) =>
       joined(listeners, (event) => {
-        if (event.event === 'progress' && event.node === node) onProgress(`${node}: ${event.text}`)
+        if (event.event === 'progress' && event.node === node) listener(`${node}: ${event.text}`)
       }),
     stopWithinMs: stopTimeoutsMs.agent,
   })
+  const all = { journal, slots, link: machines.link, proxy }
+  const renewal: Renewal = createRenewal(all, operations, isUp, onProgress)
 
   supervisor = createLiveCluster({
     cluster,
@@ -258,15 +271,15 @@ async function startLocked(
     journalWatch,
     report,
     lock,
+    programs,
     cliProgram: programs.cli,
+    renewal,
     runtime,
     operatorState,
   })
   const started = supervisor
   const onAbort = () => void started.stop()
   signal?.addEventListener('abort', onAbort, { once: true })
-  const onProgress = (text: string) => report({ event: 'progress', text })
-  const all = { journal, slots, link: machines.link, proxy }
   let isTakenOver = false
   try {
     signal?.throwIfAborted()
@@ -279,6 +292,8 @@ async function startLocked(
     await machines.start()
     if (journal.pid === undefined) onProgress('starting the journal')
     await journal.start()
+    // The journal has waited for a quorum, so machines that were down at the first check may respond now.
+    await machines.version.requireCompatible()
     signal?.throwIfAborted()
     const wanted = [...slots.values()].filter(({ staysDown }) => !staysDown)
     const down = wanted.filter(({ child }) => child.pid === undefined)
@@ -288,7 +303,10 @@ async function startLocked(
     signal?.throwIfAborted()
     await proxy.start()
     started.up()
-    if (isTakenOver) void restartOutdated(all, operations, () => started.status().state === 'up', onProgress)
+    renewal.run().catch((thrown: unknown) => {
+      if (isUp()) onProgress(`could not restart all outdated processes: ${AllwriteError.from(thrown).message}`)
+    })
+    machines.version.watch()
     return started
   } catch (thrown) {
     if (isTakenOver && signal?.aborted !== true && machines.removal === undefined) await started.release()

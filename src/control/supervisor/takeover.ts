@@ -10,7 +10,6 @@ import { AllwriteError } from '../../core/errors.ts'
 import type { Child } from './child.ts'
 import { readClusterFile, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
-import { isAnotherNodeServing } from './node-report.ts'
 import type { NodeSlot } from './node-slot.ts'
 import type { Operations } from './operations.ts'
 import { endpointPorts, listenHost, nodePort, type UpOptions } from '../config/options.ts'
@@ -65,37 +64,70 @@ export const takeOver = async (
   return taken.length > 0
 }
 
+/** Restarts the adopted processes whose build or configuration is outdated. */
+export interface Renewal {
+  /** True if no process is outdated. */
+  readonly isComplete: boolean
+  /**
+   * Restarts the outdated processes one at a time, or waits for the call that is already doing so.
+   * @throws AllwriteError if a process does not start. The remaining ones keep running as they are.
+   */
+  run(onProgress?: ProgressCallback): Promise<void>
+}
+
 /** The polling interval while waiting for another node to serve during a restart, in ms. */
 const pollEveryMs = 250
 
 /**
- * Restarts the adopted processes that are outdated, one at a time.
  * @param isUp returns false once the cluster is stopping
+ * @param log receives the progress of every run
  */
-export const restartOutdated = async (
+export const createRenewal = (
   { journal, slots, link, proxy }: AllProcesses,
-  operations: Pick<Operations, 'restart'>,
+  operations: Pick<Operations, 'restart' | 'canRestart' | 'isBusy'>,
   isUp: () => boolean,
-  onProgress: ProgressCallback,
-): Promise<void> => {
-  const renew = async (name: string, child: Child, withinMs: number): Promise<void> => {
+  log: ProgressCallback,
+): Renewal => {
+  const listeners = new Set<ProgressCallback>()
+  let running: Promise<void> | undefined
+  let lastProgress: string | undefined
+  const onProgress = (text: string): void => {
+    lastProgress = text
+    for (const listener of [log, ...listeners]) listener(text)
+  }
+  const renewHelper = async (name: string, child: Child, withinMs: number): Promise<void> => {
     if (!child.isOutdated || !isUp()) return
     onProgress(`${name}: restarting because its version or options changed`)
     await child.stop(withinMs)
     if (isUp()) await child.start()
   }
-  try {
-    await renew('journal', journal, stopTimeoutsMs.journal)
-    for (const { id, name, child } of slots.values()) {
-      if (!child.isOutdated) continue
-      while (isUp() && slots.size > 1 && !isAnotherNodeServing([...slots.values()], id)) await delay(pollEveryMs)
-      if (!isUp()) return
-      onProgress(`${name}: its version or options changed`)
-      await operations.restart([id], undefined, onProgress)
-    }
-    await renew('link', link, stopTimeoutsMs.link)
-    await renew('proxy', proxy, stopTimeoutsMs.proxy)
-  } catch (thrown) {
-    if (isUp()) onProgress(`could not restart all outdated processes: ${AllwriteError.from(thrown).message}`)
+  const renewNode = async ({ id, name, child }: NodeSlot): Promise<void> => {
+    const mustWait = (): boolean => isUp() && child.isOutdated && (operations.isBusy || !operations.canRestart(id))
+    if (mustWait()) onProgress(`${name}: waiting until another node can take over its sessions`)
+    while (mustWait()) await delay(pollEveryMs)
+    if (!child.isOutdated || !isUp()) return
+    onProgress(`${name}: its version or options changed`)
+    await operations.restart([id], undefined, onProgress)
+  }
+  const renewAll = async (): Promise<void> => {
+    await renewHelper('journal', journal, stopTimeoutsMs.journal)
+    for (const slot of slots.values()) await renewNode(slot)
+    await renewHelper('link', link, stopTimeoutsMs.link)
+    await renewHelper('proxy', proxy, stopTimeoutsMs.proxy)
+  }
+  return {
+    get isComplete() {
+      const children = [journal, link, proxy, ...[...slots.values()].map(({ child }) => child)]
+      return running === undefined && children.every(({ isOutdated }) => !isOutdated)
+    },
+    async run(listener = () => undefined) {
+      if (running !== undefined && lastProgress !== undefined) listener(lastProgress)
+      listeners.add(listener)
+      try {
+        await (running ??= renewAll().finally(() => (running = undefined)))
+      } finally {
+        listeners.delete(listener)
+      }
+    },
   }
 }

@@ -16,7 +16,14 @@ import type { UpOptions } from '../config/options.ts'
 import type { Programs, Supervisor } from '../supervisor/supervisor.ts'
 
 const fixture = fileURLToPath(new URL('process.fixture.js', import.meta.url))
-export const programs: Programs = { journal: fixture, agent: fixture, proxy: fixture, link: fixture, build: 'first' }
+export const programs: Programs = {
+  journal: fixture,
+  agent: fixture,
+  proxy: fixture,
+  link: fixture,
+  release: '0.0.0',
+  build: 'first',
+}
 
 /** Returns options for a two-node cluster in a new directory. The caller must delete `root`. */
 export const freshOptions = async (): Promise<{ readonly root: string; readonly options: UpOptions }> => {

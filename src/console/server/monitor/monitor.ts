@@ -63,13 +63,14 @@ export class Monitor {
 
   overview(databases: readonly string[]): Overview {
     const snapshot = this.refresh()
-    const { state, paused, endpoints, machines, regions, nodes, journal } = snapshot
+    const { state, paused, clusterVersion, endpoints, machines, regions, nodes, journal } = snapshot
     const time = Date.now()
     const demo = this.#cluster.demo?.()
     return {
       time,
       state,
       paused,
+      clusterVersion,
       endpoints,
       machines: machines.map(({ info }) => info),
       ...(regions && { regions }),

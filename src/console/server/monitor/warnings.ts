@@ -32,6 +32,7 @@ export function warningsOf(snapshot: ClusterSnapshot, time: number): readonly Wa
     ...(state === 'up' ? nodes.flatMap(({ info }) => [...nodeWarnings(info, dir)]) : []),
     ...availabilityWarnings(snapshot),
     ...regionWarnings(snapshot),
+    ...versionWarnings(snapshot),
     ...backupWarnings(snapshot, time),
     ...machines.flatMap(({ info, files }) => (files ? [...fileWarnings(info.id, files, time)] : [])),
   ]
@@ -120,6 +121,35 @@ function* availabilityWarnings({
     title: ['The cluster has no quorum', 'The cluster has one vote'][voters] ?? 'The quorum is at risk',
     detail: sentences.join(' '),
     command: voters === 1 && machines.length < 3 ? token : status,
+  }
+}
+
+function* versionWarnings({ clusterVersion, dir }: ClusterSnapshot): Generator<Warning> {
+  const { current, newest, held, waitingFor, problem } = clusterVersion
+  if (problem !== undefined) {
+    yield {
+      id: 'release-too-old',
+      severity: 'critical',
+      title: 'A machine runs an incompatible release',
+      detail: `${problem}. Stop Allwrite on that machine, and upgrade it.`,
+      command: 'allwrite stop',
+    }
+  } else if (waitingFor.length > 0) {
+    yield {
+      id: 'upgrade-incomplete',
+      severity: 'warning',
+      title: 'The upgrade is not complete',
+      detail: `Cluster version ${newest} is waiting for ${waitingFor.join(', ')}. Install the new release there, and run this command.`,
+      command: 'allwrite upgrade',
+    }
+  } else if (held && current < newest) {
+    yield {
+      id: 'version-held',
+      severity: 'warning',
+      title: `The cluster version is held at ${current}`,
+      detail: 'All machines are upgraded. After you raise the version, they cannot go back to the previous release.',
+      command: commandIn(dir, 'cluster-version raise'),
+    }
   }
 }
 

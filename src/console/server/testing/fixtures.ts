@@ -39,7 +39,7 @@ export const nodeOf = (
 })
 
 export const machineOf = (files: Partial<MachineFiles> = {}): MachineSnapshot => ({
-  info: { id: 'm1', address: '', zone: null, state: 'up', isLocal: true, etcd: null },
+  info: { id: 'm1', address: '', zone: null, state: 'up', release: '0.4.0', isLocal: true, etcd: null },
   files: {
     dir: '/d',
     backups: [],
@@ -57,6 +57,7 @@ export const machineOf = (files: Partial<MachineFiles> = {}): MachineSnapshot =>
 export const snapshotOf = (fields: Partial<ClusterSnapshot> = {}): ClusterSnapshot => ({
   state: 'up',
   paused: false,
+  clusterVersion: { current: 4, newest: 4, held: false, waitingFor: [] },
   dir: '/d',
   endpoints: [],
   machines: [machineOf()],

@@ -19,6 +19,7 @@ import type { RegionStatus } from '../../regions/index.ts'
 import { findValidPassword, withPassword } from '../../config/password.ts'
 import { downStatus, formatNodeState, type ClusterStatus, type MachineStatus, type NodeStatus } from '../../status.ts'
 import { unattendedStatus } from '../../supervisor/unattended.ts'
+import { describeVersion } from '../../upgrade/version-status.ts'
 import { formatCliError, exitCodes } from '../errors.ts'
 import { dataOption, examples } from '../option.ts'
 
@@ -118,9 +119,10 @@ const machineLines = ({ machines = [], regions = [] }: ClusterStatus): readonly 
     ...region(machine.region),
     ...zone(machine.zone),
     machine.address,
+    machine.release ?? '?',
   ])
   return columns(
-    [['machine', 'state', 'vote', 'etcd', ...region('region'), ...zone('zone'), 'address'], ...rows],
+    [['machine', 'state', 'vote', 'etcd', ...region('region'), ...zone('zone'), 'address', 'release'], ...rows],
     () => false,
   )
 }
@@ -137,6 +139,11 @@ const regionLines = (regions: readonly RegionStatus[]): readonly string[] => {
   ])
   return columns([['region', 'role', 'epoch', 'position', 'lag', 'last contact'], ...rows], (column) => column >= 2)
 }
+
+const versionLines = ({ release, clusterVersion }: ClusterStatus): readonly string[] =>
+  clusterVersion === undefined
+    ? []
+    : ['', `${release === undefined ? '' : `release ${release}, `}${describeVersion(clusterVersion)}`]
 
 const unattendedWords =
   'the supervisor is not running: processes that exit are not restarted until "allwrite up" takes over'
@@ -181,7 +188,10 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
       : [
           `RPO bound: ${status.rpoMs / 1000} s${isBlocked ? paint.red(', commits are waiting for a secondary region') : ''}`,
         ]),
-    ...quorumWarnings(status.machines ?? []).map((warning) => paint.yellow(`warning: ${warning}`)),
+    ...versionLines(status),
+    ...[...quorumWarnings(status.machines ?? []), status.clusterVersion?.problem ?? []]
+      .flat()
+      .map((warning) => paint.yellow(`warning: ${warning}`)),
     '',
   ].join('\n')
 }

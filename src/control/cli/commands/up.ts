@@ -15,6 +15,7 @@ import { defaults, nodesMax, parseNodes, parseSwitch, type UpOptions } from '../
 import type { Programs, Supervisor } from '../../supervisor/supervisor.ts'
 import { reloadConfiguration } from '../../config/reload.ts'
 import { claimNotifySocket } from '../../supervisor/systemd.ts'
+import { claimSuccession } from '../../upgrade/successor.ts'
 import { formatCliError, exitCodes } from '../errors.ts'
 import { checkedOption, examples } from '../option.ts'
 import { readRunOptions, withRunOptions } from '../run-options.ts'
@@ -102,6 +103,7 @@ export async function runSupervisor(
   }
   const onProgress = (text: string) => report({ event: 'progress', text })
   const notifyReady = claimNotifySocket(onProgress)
+  const runSuccessor = claimSuccession()
   // Reloads run one at a time, and only once the cluster is up.
   const running = deferred<string>()
   let reloads: Promise<unknown> = running.promise
@@ -139,7 +141,12 @@ export async function runSupervisor(
       workload?.run(supervisor).catch(onWorkloadFailure)
     }
     running.resolve(supervisor.status().dir)
-    await supervisor.stopped
+    const successor = await supervisor.stopped
+    if (successor !== undefined) {
+      const exitCode = runSuccessor(successor)
+      for (const [name, listener] of handlers) process.off(name, listener)
+      return await exitCode
+    }
     await new Promise((resolve) => setImmediate(resolve))
     failure ??= (await import('../../machines/revocation.ts')).recordedRemoval(resolve(options.dir))
     if (failure !== undefined) throw failure

@@ -75,12 +75,12 @@ export function OverviewPage({ cluster }: { readonly cluster: Overview }): VNode
       </Notice>
     ))
   const warnings = cluster.warnings.filter(({ severity }) => severity !== 'critical')
-  const { nodes, machines, databases } = cluster
+  const { nodes, machines, databases, clusterVersion } = cluster
   return (
     <>
       <PageHeader
         title="Overview"
-        summary={`${plural(nodes.length, 'node')} on ${plural(machines.length, 'machine')}, with ${plural(databases.length, 'database')}`}
+        summary={`${plural(nodes.length, 'node')} on ${plural(machines.length, 'machine')}, with ${plural(databases.length, 'database')}. Cluster version ${clusterVersion.current}${clusterVersion.held ? ', held' : ''}.`}
       >
         {warnings.length > 0 && (
           <button type="button" onClick={() => document.querySelector<HTMLElement>('.warnings button')?.focus()}>

@@ -93,6 +93,7 @@ function Machine({ machine, cluster }: Props & { readonly machine: MachineInfo }
         <strong>{machine.id}</strong>
         <code class="faint">{machine.address}</code>
         <span class="badges">
+          {machine.release !== null && <Badge>Release {machine.release}</Badge>}
           {nodes.length === 0 && <Badge>Witness</Badge>}
           {machine.isLocal && cluster.machines.length > 1 && <Badge>This machine</Badge>}
           {machine.state === 'away' && (

@@ -1,0 +1,56 @@
+/**
+ * `allwrite cluster-version hold` and `raise`: the operator's control over the end of an upgrade.
+ *
+ * @module
+ */
+import type { Command } from 'commander'
+import { resolve } from 'node:path'
+import { AllwriteError } from '../../../core/errors.ts'
+import { requestSupervisor } from '../../ipc/control-client.ts'
+import { fieldsOf } from '../../json.ts'
+import { writeHoldFile } from '../../upgrade/hold-file.ts'
+import { describeVersion } from '../../upgrade/version-status.ts'
+import { notRunningError } from '../errors.ts'
+import { dataOption, examples, printProgress } from '../option.ts'
+import { readStatus } from './status.ts'
+
+export function addClusterVersion(program: Command): void {
+  const parent = program
+    .command('cluster-version')
+    .description('hold or raise the cluster version, which determines the releases that machines can run')
+  const add = (name: string, description: string, run: (dir: string) => Promise<void>) =>
+    parent
+      .command(name)
+      .description(description)
+      .addOption(dataOption())
+      .addHelpText('after', examples(`allwrite cluster-version ${name}`))
+      .action((options: unknown) => run(String(fieldsOf(options)['data'])))
+  add(
+    'hold',
+    'keep the version from rising after an upgrade, so that machines can go back to the previous release',
+    hold,
+  )
+  add('raise', 'end the hold and raise the version; machines then cannot go back to the previous release', raise)
+}
+
+async function hold(data: string): Promise<void> {
+  const { dir, release } = await readStatus(data)
+  const status = release === undefined ? undefined : await requestSupervisor(dir, 'hold_version')
+  if (status?.clusterVersion !== undefined) return printProgress(describeVersion(status.clusterVersion))
+  // No supervisor is running, or it belongs to release 0.3.0. The version cannot rise until a newer one runs here.
+  writeHoldFile(dir)
+  printProgress('the cluster version is held until "allwrite cluster-version raise"')
+}
+
+async function raise(dir: string): Promise<void> {
+  const running = await requestSupervisor(dir, 'status')
+  if (running === undefined) throw notRunningError(resolve(dir))
+  if (running.release === undefined) {
+    throw new AllwriteError('configuration', 'this machine still runs an earlier release', {
+      hint: 'Run "allwrite upgrade" first.',
+    })
+  }
+  const version = (await requestSupervisor(dir, 'raise_version'))?.clusterVersion
+  if (version === undefined) throw notRunningError(resolve(dir))
+  printProgress(describeVersion(version))
+}

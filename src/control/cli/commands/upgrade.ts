@@ -1,0 +1,35 @@
+/**
+ * `allwrite upgrade`: replaces this machine's running processes with the installed release.
+ *
+ * @module
+ */
+import type { Command } from 'commander'
+import { resolve } from 'node:path'
+import { assert } from '../../../core/errors.ts'
+import { requestSupervisor } from '../../ipc/control-client.ts'
+import { fieldsOf } from '../../json.ts'
+import type { Programs } from '../../supervisor/supervisor.ts'
+import { describeVersion } from '../../upgrade/version-status.ts'
+import { notRunningError } from '../errors.ts'
+import { dataOption, examples, printProgress } from '../option.ts'
+
+export function addUpgrade(program: Command, programs: Programs): void {
+  program
+    .command('upgrade')
+    .description(
+      "replace this machine's running processes with the installed release, one at a time, while the cluster keeps serving",
+    )
+    .addOption(dataOption())
+    .addHelpText('after', examples('allwrite upgrade', 'allwrite cluster-version hold && allwrite upgrade'))
+    .action(async (options: unknown) => {
+      const dir = String(fieldsOf(options)['data'])
+      const before = await requestSupervisor(dir, 'status')
+      if (before === undefined) throw notRunningError(resolve(dir))
+      const { cli, build, release } = programs
+      assert(cli !== undefined, 'the command line knows its entry point')
+      const { upgradeMachine } = await import('../../upgrade/upgrade-machine.ts')
+      const { clusterVersion } = await upgradeMachine(before, { node: process.execPath, cli, build }, printProgress)
+      printProgress(`all processes on this machine run release ${release}`)
+      if (clusterVersion !== undefined) printProgress(describeVersion(clusterVersion))
+    })
+}

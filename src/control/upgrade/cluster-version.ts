@@ -1,0 +1,193 @@
+/**
+ * This supervisor's part in holding and raising the cluster version (ADR 84).
+ *
+ * While the machine is the whole cluster, the version is in `cluster.json` and the hold is a file (hold-file.ts). Once
+ * machines share a registry, both are recorded there (version-record.ts), and `cluster.json` states the version that a
+ * release must support to open the directory.
+ *
+ * @module
+ */
+import { setTimeout as delay } from 'node:timers/promises'
+import { newestClusterVersion } from '../../core/cluster-version.ts'
+import { AllwriteError } from '../../core/errors.ts'
+import { storedVersionOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
+import type { ProgressCallback } from '../ipc/control-server.ts'
+import { machineName } from '../machines/credentials.ts'
+import type { RegistryCache } from '../machines/registry-cache.ts'
+import type { Registry } from '../machines/registry.ts'
+import type { RemoteMachine } from '../machines/remote-machine.ts'
+import { hasHoldFile, removeHoldFile, writeHoldFile } from './hold-file.ts'
+import { describeOutdatedPeers, requireCompatiblePeers, requireSupportedVersion } from './releases.ts'
+import type { Peer, Software } from './releases.ts'
+import { advance, hold, recordOf, requiredVersion, unhold, type VersionRecord } from './version-record.ts'
+import type { VersionStatus } from './version-status.ts'
+
+export interface ClusterVersionOptions {
+  readonly cluster: OpenClusterDir
+  readonly registry: RegistryCache
+  /** This supervisor's release, such as `0.4.0`. */
+  readonly release: string
+  readonly others: () => readonly RemoteMachine[]
+  /** Returns true if this machine is up, and none of its processes is waiting to be replaced. */
+  readonly isUpToDate: () => boolean
+  /** Called when the cluster version has changed. */
+  readonly onVersion: () => void
+  readonly onProgress: ProgressCallback
+  /** Aborts when the supervisor stops. */
+  readonly signal: AbortSignal
+}
+
+export interface ClusterVersion {
+  /** The version whose formats this machine may write. */
+  readonly current: number
+  /** This machine's release, for its report. */
+  readonly software: Software
+  readonly status: VersionStatus
+  /** @throws AllwriteError configuration if this release cannot run in the cluster or beside another machine */
+  requireCompatible(): Promise<void>
+  /** Starts raising the version whenever all machines are ready for it. */
+  watch(): void
+  /** @throws AllwriteError if the version is already rising, or the registry cannot be changed */
+  hold(): Promise<void>
+  /**
+   * Ends the hold, and resolves when the cluster has this release's version.
+   * @throws AllwriteError if a machine is not ready, in which case the hold stays, or does not finish in time
+   */
+  raise(): Promise<void>
+}
+
+/** The interval between checks whether the version can rise, in ms. */
+const pollEveryMs = 500
+/** How long `raise` waits for the other machines, in ms. Each of the protocol's steps takes about a second. */
+const raiseWithinMsMax = 60_000
+
+export function createClusterVersion(options: ClusterVersionOptions): ClusterVersion {
+  const { cluster, registry, release, signal, onProgress } = options
+  const { dir } = cluster
+  const self = (): number => cluster.file.machine ?? 1
+  const record = (): VersionRecord =>
+    registry.isShared ? recordOf(registry.now()) : { current: storedVersionOf(cluster.file) }
+  const peers = (): readonly Peer[] =>
+    options.others().map(({ entry, software }) => ({ name: machineName(entry.machine), software }))
+  const software = (): Software => ({
+    release,
+    versionMax: newestClusterVersion,
+    isReady: options.isUpToDate() && !hasHoldFile(dir),
+  })
+
+  const offerOf = (machine: number): number => {
+    const other = options.others().find(({ entry, isLive }) => entry.machine === machine && isLive)
+    const offered = machine === self() ? software() : other?.software
+    return offered?.isReady === true ? offered.versionMax : 0
+  }
+  const advanced = (before: Registry): VersionRecord =>
+    advance(recordOf(before), {
+      self: self(),
+      machines: before.machines.map(({ machine }) => machine),
+      offerOf,
+      storedVersion: storedVersionOf(cluster.file),
+    })
+  const change = async (edit: (before: Registry) => VersionRecord): Promise<void> =>
+    void (await registry.change((before) => ({ ...before, clusterVersion: edit(before) })))
+  const store = (clusterVersion: number): void => {
+    requireSupportedVersion(clusterVersion)
+    if (clusterVersion > storedVersionOf(cluster.file)) cluster.change({ clusterVersion })
+  }
+
+  /** Moves a hold from this machine's file to the registry, so that it survives the loss of the machine. */
+  const shareHold = async (): Promise<void> => {
+    await change((before) => (recordOf(before).rising ? recordOf(before) : hold(recordOf(before))))
+    removeHoldFile(dir)
+    if (record().isHeld !== true) onProgress('could not hold the cluster version, because it is already rising')
+  }
+
+  const step = async (): Promise<void> => {
+    if (!registry.isShared) return store(offerOf(self()))
+    if (hasHoldFile(dir)) await shareHold()
+    store(requiredVersion(record()))
+    if (JSON.stringify(advanced(registry.now())) !== JSON.stringify(record())) await change(advanced)
+  }
+
+  let announced = record().current
+  let reportedFailure: string | undefined
+  const poll = async (): Promise<void> => {
+    try {
+      await step()
+      const { current } = record()
+      if (current === announced) return
+      options.onVersion()
+      announced = current
+      onProgress(`the cluster version is now ${current}`)
+    } catch (thrown) {
+      const { message } = AllwriteError.from(thrown)
+      if (message !== reportedFailure && !signal.aborted) onProgress(`could not update the cluster version: ${message}`)
+      reportedFailure = message
+    }
+  }
+  const watch = async (): Promise<void> => {
+    for (;;) {
+      await delay(pollEveryMs, undefined, { signal })
+      await poll()
+    }
+  }
+
+  /** Returns the names of the machines that keep the version from rising to this release's, apart from a hold. */
+  const waitingFor = (): readonly string[] => {
+    const { current, rising } = record()
+    if (current >= newestClusterVersion) return []
+    const isWaitedFor = (machine: number): boolean => {
+      if (rising !== undefined) return !rising.prepared.includes(machine)
+      return machine === self() ? !options.isUpToDate() : offerOf(machine) < newestClusterVersion
+    }
+    const machines = [self(), ...options.others().map(({ entry }) => entry.machine)]
+    return machines
+      .filter(isWaitedFor)
+      .toSorted((one, other) => one - other)
+      .map(machineName)
+  }
+  const notReadyError = (): AllwriteError =>
+    new AllwriteError('unavailable', `the cluster version cannot rise to ${newestClusterVersion} yet`, {
+      detail: `These machines are down, or not completely upgraded to release ${release}: ${waitingFor().join(', ')}.`,
+      hint: 'Start or upgrade them. If a machine is lost, remove it with "allwrite remove".',
+    })
+
+  return {
+    get current() {
+      return record().current
+    },
+    get software() {
+      return software()
+    },
+    get status() {
+      const { current, isHeld = false } = record()
+      const problem = describeOutdatedPeers(peers())
+      return {
+        current,
+        newest: newestClusterVersion,
+        held: isHeld || hasHoldFile(dir),
+        waitingFor: waitingFor(),
+        ...(problem !== undefined && { problem }),
+      }
+    },
+    async requireCompatible() {
+      requireSupportedVersion(requiredVersion(record()))
+      // Once the version has risen, no earlier release can open a machine's directory.
+      if (record().current < newestClusterVersion) await requireCompatiblePeers(peers, signal)
+    },
+    watch: () => void watch().catch(() => undefined),
+    async hold() {
+      if (registry.isShared) await change((before) => hold(recordOf(before)))
+      else writeHoldFile(dir)
+    },
+    async raise() {
+      if (record().rising === undefined && waitingFor().length > 0) throw notReadyError()
+      removeHoldFile(dir)
+      if (registry.isShared) await change((before) => unhold(recordOf(before)))
+      const deadline = performance.now() + raiseWithinMsMax
+      while (announced < newestClusterVersion) {
+        if (performance.now() > deadline) throw notReadyError()
+        await delay(pollEveryMs / 5, undefined, { signal })
+      }
+    },
+  }
+}

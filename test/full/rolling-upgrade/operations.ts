@@ -1,0 +1,121 @@
+/**
+ * The operations that must keep working while machines run different releases. Each records what the cluster acknowledged as
+ * a condition that every node must meet afterwards.
+ *
+ * If you add a format behind the cluster version, add an operation here that would write it.
+ */
+import assert from 'node:assert/strict'
+import { Readable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
+import { setTimeout as delay } from 'node:timers/promises'
+import type { Client } from 'pg'
+import { from as copyFrom } from 'pg-copy-streams'
+import { withClient } from '#testing/client.ts'
+import { until } from '#testing/wait.ts'
+
+export const schema = `
+  create table altered (id int primary key);
+  create table bulk (batch int, line int, filler text, primary key (batch, line));
+  create table numbered (id bigserial primary key, key int unique);
+  create table outbox (key int primary key, xid xid8);
+  create table turn (key int primary key, number int)`
+
+const bulkLines = 3_000
+
+/** Each operation gets a key that is never repeated, and returns its condition as SQL. */
+const operations: Record<string, (client: Client, key: number) => Promise<string>> = {
+  async ddl(client, key) {
+    await client.query(`create table created_${key} (id serial primary key, at timestamptz default now());
+      insert into created_${key} default values; alter table altered add column added_${key} int default ${key}`)
+    return `exists (select from created_${key}) and not exists (select added_${key} from altered)`
+  },
+  async bulkLoad(client, key) {
+    const lines = Array.from({ length: bulkLines }, (_, line) => `${key}\t${line}\t${'x'.repeat(100)}\n`)
+    await pipeline(Readable.from([lines.join('')]), client.query(copyFrom('copy bulk from stdin')))
+    return `(select count(*) from bulk where batch = ${key}) = ${bulkLines}`
+  },
+  async largeObject(client, key) {
+    const { rows } = await client.query(`select lo_from_bytea(0, repeat('${key} ', 2000)::bytea) as oid`)
+    return `lo_get(${rows[0].oid}) = repeat('${key} ', 2000)::bytea`
+  },
+  async sequence(client, key) {
+    const { rows } = await client.query('insert into numbered (key) values ($1) returning id', [key])
+    return `exists (select from numbered where id = ${rows[0].id} and key = ${key})`
+  },
+  async transactionId(client, key) {
+    await client.query('select txid_current()')
+    const { rows } = await client.query('insert into outbox values ($1, pg_current_xact_id()) returning xid', [key])
+    return `exists (select from outbox where key = ${key} and xid = '${rows[0].xid}')`
+  },
+  async advisoryLock(client, key) {
+    await client.query('begin; select pg_advisory_xact_lock(53)')
+    const { rows } = await client.query('insert into turn select $1, count(*) from turn returning number', [key])
+    await client.query('commit')
+    // Only the lock keeps two transactions from taking the same number.
+    return `array(select key from turn where number = ${rows[0].number}) = array[${key}]`
+  },
+  async notify(client, key) {
+    await client.query(`notify upgrade, '${key}'`)
+    return 'true'
+  },
+}
+
+export class Workload {
+  readonly conditions: string[] = []
+  /** The errors of the background clients, by operation and SQLSTATE. */
+  readonly errors = new Map<string, number>()
+  readonly #urls: readonly string[]
+  #key = 0
+  #isStopped = false
+  readonly #running: Promise<unknown>
+
+  /** Starts one background client for each URL. It reconnects after an error, because its machine may be restarting. */
+  constructor(urls: readonly string[]) {
+    this.#urls = urls
+    this.#running = Promise.all(urls.map((url) => this.#repeat(url)))
+  }
+
+  /** Runs every operation once on every URL, without tolerating errors, and checks that each notification reaches all. */
+  async assertWorks(): Promise<void> {
+    for (const url of this.#urls) {
+      for (const name of Object.keys(operations)) await this.#run(url, name)
+      await withClient(url, async (listener) => {
+        const heard = new Set<string | undefined>()
+        listener.on('notification', ({ payload }) => heard.add(payload))
+        await listener.query('listen upgrade')
+        const sent: number[] = []
+        for (const from of this.#urls) sent.push(await this.#run(from, 'notify'))
+        await until('the listener has heard every machine', () => sent.every((key) => heard.has(String(key))))
+      })
+    }
+  }
+
+  async stop(): Promise<void> {
+    this.#isStopped = true
+    await this.#running
+  }
+
+  async assertKeptOn(client: Client): Promise<void> {
+    for (const condition of this.conditions)
+      assert.equal((await client.query(`select ${condition} as holds`)).rows[0].holds, true, condition)
+  }
+
+  async #run(url: string, name: string): Promise<number> {
+    const key = ++this.#key
+    this.conditions.push(await withClient(url, (client) => operations[name]!(client, key)))
+    return key
+  }
+
+  async #repeat(url: string): Promise<void> {
+    const names = Object.keys(operations)
+    for (let at = 0; !this.#isStopped; at++) {
+      const name = names[at % names.length]!
+      await this.#run(url, name).catch(({ code, message }) => {
+        const error = `${name}: ${code ?? message}`
+        this.errors.set(error, (this.errors.get(error) ?? 0) + 1)
+      })
+      // The pause leaves CPU time for the upgrade, and keeps the number of tables small.
+      await delay(700)
+    }
+  }
+}

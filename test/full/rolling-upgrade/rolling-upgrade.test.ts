@@ -1,0 +1,183 @@
+/**
+ * A rolling upgrade of three machines from the previous release, under load (ADR 84). The tests are the steps of one upgrade,
+ * and run in order.
+ */
+import assert from 'node:assert/strict'
+import { readFileSync, rmSync, statSync } from 'node:fs'
+import { join } from 'node:path'
+import { after, before, describe, test } from 'node:test'
+import { withClient } from '#testing/client.ts'
+import { allwriteBin, needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
+import { assertNothingLost, waitForAllServing } from '#testing/convergence.ts'
+import { needsEtcd } from '#testing/etcd.ts'
+import { describeErrors, loadTable, startLoad, type Load } from '#testing/load.ts'
+import { buildRelease, needsRelease } from '#testing/releases.ts'
+import { waitForVotingMembers } from '#testing/test-bed/machines.ts'
+import { run } from '#testing/tools.ts'
+import { until } from '#testing/wait.ts'
+import { root, runSuccessfully } from '../../system/installed.ts'
+import { schema, Workload } from './operations.ts'
+import { previous } from './previous-release.ts'
+
+const next = { release: JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')).version, version: 4 }
+
+/** The objects that a release installs in a database, as `name: definition`. Overloads share their name. */
+const installedSql = `
+  select p.oid::regproc::text as name, p.oid::regprocedure || md5(p.prosrc) as definition, false as acts from pg_proc p
+    where p.pronamespace = 'allwrite'::regnamespace or p.prosrc ~ 'allwrite'
+  union all select evtname, concat_ws(' ', evtevent, evtfoid::regproc, evtenabled), true from pg_event_trigger
+  union all select tgname, tgfoid::regproc::text, true from pg_trigger where tgrelid = 'load'::regclass
+  order by 1, 2`
+
+describe(
+  `a rolling upgrade from ${previous.commit}`,
+  { skip: needsCluster || needsEtcd || needsRelease(previous.commit) },
+  () => {
+    const machines: Cluster[] = []
+    let oldBin: string
+    let load: Load
+    let workload: Workload
+    let copies: string[]
+    let installedByPrevious: { name: string; definition: string; acts: boolean }[]
+
+    const machine = (number: number) => machines[number - 1]!
+    const dataDirOf = (number: number) => join(machine(number).dir, `n${number}`, 'pgdata')
+    /** Identifies a node's data directory. A rebuild replaces it. */
+    const copyOf = (number: number) => `${statSync(dataDirOf(number)).ino} ${statSync(dataDirOf(number)).birthtimeMs}`
+    const statusOf = async (number: number) => JSON.parse(await machine(number).command(['status', '--json']))
+    const installedOn = (number: number) =>
+      withClient(machine(number).urlOf(number), async (client) => (await client.query(installedSql)).rows)
+
+    const assertHealthy = async () => {
+      for (const one of machines) await waitForAllServing(one)
+      await workload.assertWorks()
+      assert.deepEqual([1, 2, 3].map(copyOf), copies, 'no node was rebuilt')
+    }
+
+    const waitForStatus = (number: number, releases: string[], clusterVersion: object) =>
+      until(
+        'the status shows the releases and the version',
+        async () => {
+          const status = await statusOf(number)
+          assert.deepEqual(
+            status.machines.map(({ release }: { release: string }) => release),
+            releases,
+          )
+          assert.deepEqual(status.clusterVersion, { newest: next.version, ...clusterVersion })
+          return true
+        },
+        { everyMs: 500 },
+      )
+
+    /** Deletes a node's data, and leaves it only one donor. */
+    const rebuild = async (number: number, donor: number) => {
+      const other = 6 - number - donor
+      for (const stopped of [number, other]) await machine(stopped).command(['stop', `n${stopped}`])
+      rmSync(dataDirOf(number), { recursive: true })
+      await machine(number).command(['start', `n${number}`])
+      await machine(other).command(['start', `n${other}`])
+      assert.notEqual(copyOf(number), copies[number - 1])
+      copies[number - 1] = copyOf(number)
+    }
+
+    /** The previous release cannot remove what it does not know, so nothing that the new one added may be in its way. */
+    const assertRunsPreviousSql = async (number: number) => {
+      const names = new Set(installedByPrevious.map(({ name }) => name))
+      const found = (await installedOn(number)).filter(({ name, acts }) => acts || names.has(name))
+      assert.deepEqual(found, installedByPrevious)
+    }
+
+    before(async () => {
+      oldBin = await buildRelease(previous.commit)
+      const options = { nodes: 1, room: 3, bin: oldBin, readyMsMax: 240_000 }
+      machines.push(await startCluster({ ...options, fsync: true }))
+      while (machines.length < 3) machines.push(await startCluster({ ...options, joins: machine(1) }))
+      await waitForVotingMembers(machines.map((cluster) => ({ cluster })))
+      await withClient(machine(1).url, (client) => client.query(`${loadTable}; ${schema}`))
+      installedByPrevious = await installedOn(1)
+      copies = [1, 2, 3].map(copyOf)
+      const urls = machines.map(({ url }) => url)
+      load = startLoad(urls, 1)
+      workload = new Workload(urls)
+    })
+
+    after(async () => {
+      await Promise.all([load?.stop(), workload?.stop()])
+      for (const one of machines.toReversed()) await one[Symbol.asyncDispose]()
+    })
+
+    test('one command upgrades a running machine, and everything works beside the previous release', async () => {
+      await runSuccessfully(allwriteBin, ['cluster-version', 'hold', '--data', machine(1).dir], root)
+      await machine(1).upgradeOnline()
+      await assertHealthy()
+      const version = { current: previous.version, held: true, waitingFor: ['m2', 'm3'] }
+      await waitForStatus(1, [next.release, previous.release, previous.release], version)
+      const metrics = await (await fetch(`${(await statusOf(1)).http}/metrics`)).text()
+      assert(metrics.includes(`\nallwrite_cluster_version ${previous.version}\n`))
+      assert(metrics.includes(`\nallwrite_machine_release{machine="m2",release="${previous.release}"} 1\n`))
+    })
+
+    test('a node of the previous release is rebuilt from an upgraded node', async () => {
+      await rebuild(2, 1)
+      await assertRunsPreviousSql(2)
+      await assertHealthy()
+    })
+
+    test('an upgraded node is rebuilt from a node of the previous release', async () => {
+      await rebuild(1, 3)
+      await assertHealthy()
+    })
+
+    test('a held version stays when all machines are upgraded', async () => {
+      await machine(2).stop()
+      await machine(2).upgrade()
+      await assertHealthy()
+      await machine(3).upgradeOnline()
+      await assertHealthy()
+      await waitForStatus(3, Array(3).fill(next.release), { current: previous.version, held: true, waitingFor: [] })
+    })
+
+    test('while the version is held, a machine goes back to the previous release with its data', async () => {
+      await machine(1).stop()
+      await machine(1).upgrade(oldBin)
+      await assertRunsPreviousSql(1)
+      await assertHealthy()
+      await assert.rejects(machine(2).command(['cluster-version', 'raise']), /cannot rise to 4 yet\n.*: m1\./)
+      const version = { current: previous.version, held: true, waitingFor: ['m1'] }
+      await waitForStatus(2, [previous.release, next.release, next.release], version)
+    })
+
+    test('the operator raises the version, and every machine learns it', async () => {
+      await machine(1).upgradeOnline()
+      await waitForStatus(2, Array(3).fill(next.release), { current: previous.version, held: true, waitingFor: [] })
+      await machine(2).command(['cluster-version', 'raise'])
+      for (const number of [1, 2, 3])
+        await waitForStatus(number, Array(3).fill(next.release), { current: next.version, held: false, waitingFor: [] })
+      await assertHealthy()
+    })
+
+    test('the previous release can then neither open a directory nor join', async () => {
+      await machine(3).stop()
+      const opened = await run(oldBin, ['up', '--data', machine(3).dir], { msMax: 60_000 })
+      assert.equal(opened.code, 1)
+      assert.match(opened.stderr, /cluster\.json" has version 5/)
+      await machine(3).restart()
+      await assert.rejects(
+        startCluster({ nodes: 1, joins: machine(1), bin: oldBin }),
+        /does not support cluster version 4/,
+      )
+      assert.equal((await statusOf(1)).machines.length, 3)
+      await assertHealthy()
+    })
+
+    test('nothing that was acknowledged is lost, and the nodes are equal', async (t) => {
+      await Promise.all([load.stop(), workload.stop()])
+      t.diagnostic(`${load.acknowledged.length} inserts, errors: ${describeErrors(load)}`)
+      t.diagnostic(`${workload.conditions.length} other operations, errors: ${[...workload.errors].join('; ')}`)
+      await machine(1).reload()
+      await assertNothingLost(machine(1), load)
+      for (const number of [1, 2, 3])
+        await withClient(machine(number).urlOf(number), (client) => workload.assertKeptOn(client))
+    })
+  },
+)

@@ -1,0 +1,107 @@
+/**
+ * `allwrite upgrade` and the cluster version on one machine. A copy of this checkout's build stands for the new release;
+ * test/full/rolling-upgrade uses the real previous one.
+ */
+import assert from 'node:assert/strict'
+import { cpSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { allwriteBin, needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
+import { assertNothingLost } from '#testing/convergence.ts'
+import { withClient } from '#testing/client.ts'
+import { loadTable, startLoad } from '#testing/load.ts'
+import { isAlive, processesOf, signal } from '#testing/processes.ts'
+import { slowTest } from '#testing/slow-test.ts'
+import { until } from '#testing/wait.ts'
+import { root, withTempDirectory } from './installed.ts'
+
+const skip = needsCluster
+
+/** Returns the `bin/allwrite` of a copy of this checkout's build. */
+function install(folder: string): string {
+  for (const part of ['bin', 'dist', 'src', 'package.json'])
+    cpSync(join(root, part), join(folder, part), { recursive: true })
+  symlinkSync(join(root, 'node_modules'), join(folder, 'node_modules'))
+  return join(folder, 'bin/allwrite')
+}
+
+const statusOf = async (cluster: Cluster) => JSON.parse(await cluster.command(['status', '--json']))
+
+/** Returns the installations from which the journal, the agents and the proxy run. */
+const installationsOf = ({ dir }: Cluster) =>
+  processesOf(dir).flatMap(({ command }) => /(\S+)\/dist\/main\/(?:journal|agent|proxy)\.js/.exec(command)?.[1] ?? [])
+
+const readClusterFile = ({ dir }: Cluster) => JSON.parse(readFileSync(join(dir, 'cluster.json'), 'utf8'))
+
+/** Gives a stopped cluster the file that release 0.3.0 writes. */
+function forgetVersion(cluster: Cluster): void {
+  const { clusterVersion: _, ...rest } = readClusterFile(cluster)
+  writeFileSync(join(cluster.dir, 'cluster.json'), JSON.stringify({ ...rest, version: 2 }))
+}
+
+test(
+  'an upgrade replaces every process under load, loses nothing, and keeps the process that the user started',
+  { skip },
+  () =>
+    withTempDirectory(async (folder) => {
+      await using cluster = await startCluster({ nodes: 2 })
+      const { pid } = cluster
+      await withClient(cluster.url, (client) => client.query(loadTable))
+      const load = startLoad([cluster.url], 1)
+      try {
+        await cluster.upgradeOnline(install(folder))
+        const count = load.acknowledged.length
+        await until('the load continues', () => load.acknowledged.length > count)
+      } finally {
+        await load.stop()
+      }
+      assert.deepEqual(installationsOf(cluster), Array(4).fill(folder))
+      assert.equal(cluster.pid, pid)
+      await assertNothingLost(cluster, load)
+
+      const upgraded = await statusOf(cluster)
+      assert.deepEqual(upgraded.clusterVersion, { current: 4, newest: 4, held: false, waitingFor: [] })
+      await cluster.upgradeOnline(join(folder, 'bin/allwrite'))
+      assert.equal((await statusOf(cluster)).pid, upgraded.pid, 'a repeated upgrade changes nothing')
+    }),
+)
+
+slowTest(
+  'a later upgrade leaves no earlier successor, and killing the first process ends only the supervisor',
+  { skip },
+  () =>
+    withTempDirectory(async (folder) => {
+      await using cluster = await startCluster({ nodes: 1 })
+      await cluster.upgradeOnline(install(folder))
+      const first = await statusOf(cluster)
+      await cluster.upgradeOnline(allwriteBin)
+      const second = await statusOf(cluster)
+      assert.equal(isAlive(first.pid), false)
+      assert.deepEqual(installationsOf(cluster), Array(3).fill(root.replace(/\/$/, '')))
+
+      signal(cluster.pid, 'SIGKILL')
+      await until('the successor has exited', () => !isAlive(second.pid))
+      await cluster.restart()
+      assert.equal(cluster.nodes[0]?.agentPid, second.nodes[0].agentPid)
+    }),
+)
+
+slowTest('on one machine, the version rises by itself unless it is held', { skip }, async () => {
+  await using cluster = await startCluster({ nodes: 1 })
+  await cluster.stop()
+  forgetVersion(cluster)
+  await cluster.restart()
+  await until('the version has risen', () => readClusterFile(cluster).clusterVersion === 4)
+
+  await cluster.stop()
+  forgetVersion(cluster)
+  await cluster.command(['cluster-version', 'hold'])
+  await cluster.restart()
+  await cluster.command(['restart', 'n1'])
+  assert.match(await cluster.command(['status']), /^release \S+, cluster version 3, held/m)
+  assert.equal(readClusterFile(cluster).version, 2, 'the previous release can open the directory')
+
+  await cluster.command(['cluster-version', 'raise'])
+  assert.deepEqual((await statusOf(cluster)).clusterVersion, { current: 4, newest: 4, held: false, waitingFor: [] })
+  assert.equal(JSON.parse(readFileSync(join(cluster.dir, 'n1/agent.json'), 'utf8')).clusterVersion, 4)
+})
