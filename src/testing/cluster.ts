@@ -116,7 +116,7 @@ export interface Cluster extends AsyncDisposable {
   /** The state changes reported so far. New ones are appended. */
   readonly changes: readonly StateChange[]
   /** Runs another `allwrite` command on this directory, such as `['kill', 'n2']`. Rejects unless it exits with 0. */
-  command(args: readonly string[]): Promise<string>
+  command(args: readonly string[], msMax?: number): Promise<string>
   /** The clock from the options. */
   readonly clock: FakeClock | undefined
   /** The file systems that the options requested, by directory. */

@@ -14,6 +14,7 @@ import { withClient } from '#testing/client.ts'
 import { until } from '#testing/wait.ts'
 
 export const schema = `
+  create table plain (key int primary key);
   create table altered (id int primary key);
   create table bulk (batch int, line int, filler text, primary key (batch, line));
   create table numbered (id bigserial primary key, key int unique);
@@ -21,9 +22,15 @@ export const schema = `
   create table turn (key int primary key, number int)`
 
 const bulkLines = 3_000
+/** The pauses of the background clients. They leave CPU time for the upgrade, and keep the data small. */
+const pauseMs = { inserts: 100, others: 1_500 }
 
 /** Each operation gets a key that is never repeated, and returns its condition as SQL. */
 const operations: Record<string, (client: Client, key: number) => Promise<string>> = {
+  async insert(client, key) {
+    await client.query('insert into plain values ($1)', [key])
+    return `exists (select from plain where key = ${key})`
+  },
   async ddl(client, key) {
     await client.query(`create table created_${key} (id serial primary key, at timestamptz default now());
       insert into created_${key} default values; alter table altered add column added_${key} int default ${key}`)
@@ -69,10 +76,15 @@ export class Workload {
   #isStopped = false
   readonly #running: Promise<unknown>
 
-  /** Starts one background client for each URL. It reconnects after an error, because its machine may be restarting. */
+  /** Starts two background clients for each URL. They continue after an error, because their machine may be restarting. */
   constructor(urls: readonly string[]) {
     this.#urls = urls
-    this.#running = Promise.all(urls.map((url) => this.#repeat(url)))
+    this.#running = Promise.all(
+      urls.flatMap((url) => [
+        this.#repeat(url, ['insert'], pauseMs.inserts),
+        this.#repeat(url, Object.keys(operations), pauseMs.others),
+      ]),
+    )
   }
 
   /** Runs every operation once on every URL, without tolerating errors, and checks that each notification reaches all. */
@@ -102,20 +114,22 @@ export class Workload {
 
   async #run(url: string, name: string): Promise<number> {
     const key = ++this.#key
-    this.conditions.push(await withClient(url, (client) => operations[name]!(client, key)))
+    const condition = await withClient(url, (client) => {
+      client.on('error', () => undefined) // the failing query reports it
+      return operations[name]!(client, key)
+    })
+    this.conditions.push(condition)
     return key
   }
 
-  async #repeat(url: string): Promise<void> {
-    const names = Object.keys(operations)
+  async #repeat(url: string, names: readonly string[], everyMs: number): Promise<void> {
     for (let at = 0; !this.#isStopped; at++) {
       const name = names[at % names.length]!
       await this.#run(url, name).catch(({ code, message }) => {
         const error = `${name}: ${code ?? message}`
         this.errors.set(error, (this.errors.get(error) ?? 0) + 1)
       })
-      // The pause leaves CPU time for the upgrade, and keeps the number of tables small.
-      await delay(700)
+      await delay(everyMs)
     }
   }
 }

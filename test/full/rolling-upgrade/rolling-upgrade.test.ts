@@ -5,12 +5,12 @@
 import assert from 'node:assert/strict'
 import { readFileSync, rmSync, statSync } from 'node:fs'
 import { join } from 'node:path'
-import { after, before, describe, test } from 'node:test'
+import { after, before, describe, test, type TestContext } from 'node:test'
 import { withClient } from '#testing/client.ts'
 import { allwriteBin, needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
-import { assertNothingLost, waitForAllServing } from '#testing/convergence.ts'
+import { waitForAllServing } from '#testing/convergence.ts'
+import { assertAllEqual } from '#testing/equality.ts'
 import { needsEtcd } from '#testing/etcd.ts'
-import { describeErrors, loadTable, startLoad, type Load } from '#testing/load.ts'
 import { buildRelease, needsRelease } from '#testing/releases.ts'
 import { waitForVotingMembers } from '#testing/test-bed/machines.ts'
 import { run } from '#testing/tools.ts'
@@ -21,12 +21,14 @@ import { previous } from './previous-release.ts'
 
 const next = { release: JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')).version, version: 4 }
 
+const startMsMax = 240_000
+
 /** The objects that a release installs in a database, as `name: definition`. Overloads share their name. */
 const installedSql = `
   select p.oid::regproc::text as name, p.oid::regprocedure || md5(p.prosrc) as definition, false as acts from pg_proc p
     where p.pronamespace = 'allwrite'::regnamespace or p.prosrc ~ 'allwrite'
   union all select evtname, concat_ws(' ', evtevent, evtfoid::regproc, evtenabled), true from pg_event_trigger
-  union all select tgname, tgfoid::regproc::text, true from pg_trigger where tgrelid = 'load'::regclass
+  union all select tgname, tgfoid::regproc::text, true from pg_trigger where tgrelid = 'plain'::regclass
   order by 1, 2`
 
 describe(
@@ -35,10 +37,19 @@ describe(
   () => {
     const machines: Cluster[] = []
     let oldBin: string
-    let load: Load
     let workload: Workload
     let copies: string[]
     let installedByPrevious: { name: string; definition: string; acts: boolean }[]
+
+    let hasFailed = false
+    /** After a failed step, the later ones would only wait for their timeouts. */
+    const step = (name: string, body: (t: TestContext) => Promise<void>) =>
+      test(name, async (t) => {
+        assert(!hasFailed, 'an earlier step has failed')
+        hasFailed = true
+        await body(t)
+        hasFailed = false
+      })
 
     const machine = (number: number) => machines[number - 1]!
     const dataDirOf = (number: number) => join(machine(number).dir, `n${number}`, 'pgdata')
@@ -74,8 +85,7 @@ describe(
       const other = 6 - number - donor
       for (const stopped of [number, other]) await machine(stopped).command(['stop', `n${stopped}`])
       rmSync(dataDirOf(number), { recursive: true })
-      await machine(number).command(['start', `n${number}`])
-      await machine(other).command(['start', `n${other}`])
+      for (const started of [number, other]) await machine(started).command(['start', `n${started}`], startMsMax)
       assert.notEqual(copyOf(number), copies[number - 1])
       copies[number - 1] = copyOf(number)
     }
@@ -89,24 +99,22 @@ describe(
 
     before(async () => {
       oldBin = await buildRelease(previous.commit)
-      const options = { nodes: 1, room: 3, bin: oldBin, readyMsMax: 240_000 }
+      const options = { nodes: 1, room: 3, bin: oldBin, readyMsMax: startMsMax }
       machines.push(await startCluster({ ...options, fsync: true }))
       while (machines.length < 3) machines.push(await startCluster({ ...options, joins: machine(1) }))
       await waitForVotingMembers(machines.map((cluster) => ({ cluster })))
-      await withClient(machine(1).url, (client) => client.query(`${loadTable}; ${schema}`))
+      await withClient(machine(1).url, (client) => client.query(schema))
       installedByPrevious = await installedOn(1)
       copies = [1, 2, 3].map(copyOf)
-      const urls = machines.map(({ url }) => url)
-      load = startLoad(urls, 1)
-      workload = new Workload(urls)
+      workload = new Workload(machines.map(({ url }) => url))
     })
 
     after(async () => {
-      await Promise.all([load?.stop(), workload?.stop()])
+      await workload?.stop()
       for (const one of machines.toReversed()) await one[Symbol.asyncDispose]()
     })
 
-    test('one command upgrades a running machine, and everything works beside the previous release', async () => {
+    step('one command upgrades a running machine, and everything works beside the previous release', async () => {
       await runSuccessfully(allwriteBin, ['cluster-version', 'hold', '--data', machine(1).dir], root)
       await machine(1).upgradeOnline()
       await assertHealthy()
@@ -117,18 +125,18 @@ describe(
       assert(metrics.includes(`\nallwrite_machine_release{machine="m2",release="${previous.release}"} 1\n`))
     })
 
-    test('a node of the previous release is rebuilt from an upgraded node', async () => {
+    step('a node of the previous release is rebuilt from an upgraded node', async () => {
       await rebuild(2, 1)
       await assertRunsPreviousSql(2)
       await assertHealthy()
     })
 
-    test('an upgraded node is rebuilt from a node of the previous release', async () => {
+    step('an upgraded node is rebuilt from a node of the previous release', async () => {
       await rebuild(1, 3)
       await assertHealthy()
     })
 
-    test('a held version stays when all machines are upgraded', async () => {
+    step('a held version stays when all machines are upgraded', async () => {
       await machine(2).stop()
       await machine(2).upgrade()
       await assertHealthy()
@@ -137,7 +145,7 @@ describe(
       await waitForStatus(3, Array(3).fill(next.release), { current: previous.version, held: true, waitingFor: [] })
     })
 
-    test('while the version is held, a machine goes back to the previous release with its data', async () => {
+    step('while the version is held, a machine goes back to the previous release with its data', async () => {
       await machine(1).stop()
       await machine(1).upgrade(oldBin)
       await assertRunsPreviousSql(1)
@@ -147,7 +155,7 @@ describe(
       await waitForStatus(2, [previous.release, next.release, next.release], version)
     })
 
-    test('the operator raises the version, and every machine learns it', async () => {
+    step('the operator raises the version, and every machine learns it', async () => {
       await machine(1).upgradeOnline()
       await waitForStatus(2, Array(3).fill(next.release), { current: previous.version, held: true, waitingFor: [] })
       await machine(2).command(['cluster-version', 'raise'])
@@ -156,7 +164,7 @@ describe(
       await assertHealthy()
     })
 
-    test('the previous release can then neither open a directory nor join', async () => {
+    step('the previous release can then neither open a directory nor join', async () => {
       await machine(3).stop()
       const opened = await run(oldBin, ['up', '--data', machine(3).dir], { msMax: 60_000 })
       assert.equal(opened.code, 1)
@@ -170,12 +178,11 @@ describe(
       await assertHealthy()
     })
 
-    test('nothing that was acknowledged is lost, and the nodes are equal', async (t) => {
-      await Promise.all([load.stop(), workload.stop()])
-      t.diagnostic(`${load.acknowledged.length} inserts, errors: ${describeErrors(load)}`)
-      t.diagnostic(`${workload.conditions.length} other operations, errors: ${[...workload.errors].join('; ')}`)
+    step('nothing that was acknowledged is lost, and the nodes are equal', async (t) => {
+      await workload.stop()
+      t.diagnostic(`${workload.conditions.length} operations, errors: ${[...workload.errors].join('; ')}`)
       await machine(1).reload()
-      await assertNothingLost(machine(1), load)
+      await assertAllEqual(machine(1), 120_000)
       for (const number of [1, 2, 3])
         await withClient(machine(number).urlOf(number), (client) => workload.assertKeptOn(client))
     })
