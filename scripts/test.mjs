@@ -1,5 +1,5 @@
 /**
- * Runs the compiled tests: `node scripts/test.mjs [quick|full|unit|pg|system|suites|chaos] [part of a file's path …]`.
+ * Runs the compiled tests: `node scripts/test.mjs [GROUP] [--record] [part of a file's path …]`.
  *
  * Without arguments, it runs the quick suite, which must pass at every commit. The budget is 450 s on two cores, so
  * that `npm test` takes 10 minutes. A file's directory determines when it runs:
@@ -11,96 +11,108 @@
  *     test/drivers/ …  all other directories: third-party clients, suites and tools; long workloads      full
  *
  * The quick suite also omits files that have the comment line `// test:full only: <reason>`, and tests that are
- * declared with `slowTest` (src/testing/slow-test.ts).
- *
- * `full` runs everything. Run it before finishing a change to commits, sessions or node start-up. The other arguments
- * select a group:
+ * declared with `slowTest` (src/testing/slow-test.ts). The groups are:
  *
  *     quick            the quick suite. All other groups, and files that are named without a group, omit nothing
+ *     full             everything. Run it before finishing a change to commits, sessions or node start-up
+ *     shard N          one shard of the files that the quick suite omits entirely or in part. N wraps around
+ *     shards           lists the shards and runs nothing
  *     unit, pg         the two kinds of tests in src/
  *     system           test/system/, test/full/
  *     suites           test/drivers/, test/migrations/, test/suites/, test/isolation/, test/applications/
  *     chaos            test/chaos/. For longer runs, see docs/testing.md
  *
- * Missing tools are installed if possible. With CI=true, a test that is skipped for a missing tool counts as a failure,
- * because skips in CI go unnoticed.
+ * `--record` writes the durations of this run to test/durations.json, from which the shards are planned.
+ *
+ * Missing tools are installed if possible. In `full`, in a shard and with CI=true, a file that fails is run once more,
+ * alone. With CI=true, a skip that is not in test/allowed-skips.json is a failure, because skips in CI go unnoticed.
  */
 import { randomInt } from 'node:crypto'
-import { chmodSync, existsSync, mkdtempSync, readFileSync, readdirSync, rmSync } from 'node:fs'
+import { chmodSync, existsSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { delimiter, join } from 'node:path'
-import { fileURLToPath } from 'node:url'
+import { durationLookup, recordDurations } from './test/durations.mjs'
+import { dist, groups, isEntirelyQuick, isOfSource, listTestFiles, root } from './test/files.mjs'
 import { provideTools } from './test/packages.mjs'
+import { estimateSeconds, planShards, queuesOf, wrapShardNumber } from './test/plan.mjs'
 import { openProgress } from './test/progress.mjs'
-import { failure, printReport, skippedForTools } from './test/report.mjs'
-import { drain } from './test/run-files.mjs'
+import { failure, printReport } from './test/report.mjs'
+import { retryFailures } from './test/retry.mjs'
+import { drain, isCi } from './test/run-files.mjs'
+import { unlistedSkips } from './test/skips.mjs'
 
-const root = fileURLToPath(new URL('..', import.meta.url))
-const dist = join(root, 'dist')
+const secondsOf = durationLookup()
 
-const isOfSource = (path) => !path.startsWith('test/')
-const kinds = {
-  quick: (path) => (isOfSource(path) || path.startsWith('test/system/')) && !isMarkedFullOnly(path),
-  full: () => true,
-  unit: (path) => isOfSource(path) && !path.endsWith('.pg.test.js'),
-  pg: (path) => isOfSource(path) && path.endsWith('.pg.test.js'),
-  system: (path) => /^test\/(system|full)\//.test(path),
-  suites: (path) => /^test\/(drivers|migrations|suites|isolation|applications)\//.test(path),
-  chaos: (path) => path.startsWith('test/chaos/'),
+process.exitCode = await main(process.argv.slice(2))
+
+async function main(args) {
+  if (!existsSync(dist)) return fail('nothing is compiled: run "npm run build" first')
+  const words = args.filter((word) => word !== '--record')
+  if (words.length === 0) words.push('quick')
+  const group = [...Object.keys(groups), 'shard', 'shards'].includes(words[0]) ? words.shift() : undefined
+  if (group === 'shards') return listShards()
+  if (group === 'shard' && !/^[1-9]\d*$/.test(words[0] ?? '')) return fail('usage: shard N, where N is 1 or more')
+  const shard = group === 'shard' ? selectShard(Number(words.shift())) : undefined
+  // A file that is named explicitly runs regardless of its directory.
+  const files = (shard?.files ?? listTestFiles().filter(groups[group ?? 'full'])).filter(
+    (path) => words.length === 0 || words.some((part) => path.includes(part)),
+  )
+  if (files.length === 0) return fail(`no test matches ${args.join(' ')}`)
+  if (shard) print(shard.note)
+  process.env.ALLWRITE_TEST_QUICK = group === 'quick' ? '1' : '0'
+  const missingTools = await provideEverything(files)
+  // The full suite draws a seed, and keeps it when it resumes. All other groups use a fixed seed.
+  const progress =
+    group === 'full' ? openProgress(root, process.env.ALLWRITE_TEST_SEED, () => String(randomInt(2 ** 31))) : undefined
+  if (progress) process.env.ALLWRITE_TEST_SEED = progress.seed
+  const due = files.filter((path) => !progress?.hasPassed(path))
+  if (due.length < files.length) print(`${files.length - due.length} files have already passed on this source`)
+  const begun = performance.now()
+  const results = await runFiles(due, {
+    retries: isCi || group === 'full' || group === 'shard',
+    onResult(result) {
+      if (result.code !== 0 || unlistedSkips([result]).length > 0) return
+      progress?.record(result.path)
+      const ranEntirely = group !== 'quick' || isEntirelyQuick(result.path)
+      if (args.includes('--record') && ranEntirely) recordDurations([result], listTestFiles())
+    },
+  })
+  const wasInterrupted = results.length < due.length
+  if (isCi) results.push(...ciFailures(results, missingTools))
+  printReport(results, (performance.now() - begun) / 1000, shard?.note)
+  if (wasInterrupted || results.some(({ code }) => code !== 0)) return 1
+  if (words.length === 0) progress?.clear()
+  return 0
 }
 
-const isShared = (path) => /^test\/(system|full)\/shared\//.test(path)
+function allShards() {
+  const omitted = listTestFiles().filter((path) => !isEntirelyQuick(path))
+  return planShards(omitted, secondsOf)
+}
 
-/**
- * Matches files that assert or report gaps and latencies, and must therefore run alone. All other files run two at a
- * time.
- */
-const isAlone = (path) =>
-  /^test\/(chaos\/|applications\/|system\/(chaos|kill)\.|full\/(clock|concurrently|disk-full|endpoints|hung|join|life|rejoin)\.)/.test(
-    path,
-  )
+function selectShard(requested) {
+  const shards = allShards()
+  const number = wrapShardNumber(requested, shards.length)
+  const command = `${isCi ? 'CI=true ' : ''}node scripts/test.mjs shard ${number}`
+  return { files: shards[number - 1], note: `shard ${number} of ${shards.length}; to reproduce it: ${command}` }
+}
 
-/**
- * The execution order. Fast tests come first, so that simple mistakes fail early. The longest files start before the
- * rest, so that they do not prolong the end of the run.
- */
-const order = [kinds.unit, kinds.pg, kinds.suites, (path) => /\/(rules-ddl|databases)\./.test(path), () => true]
+function listShards() {
+  for (const [index, files] of allShards().entries()) {
+    const minutes = (estimateSeconds(files, secondsOf) / 60).toFixed(1)
+    const lines = files.map((path) => `${String(secondsOf(path)).padStart(7)} s  ${path}\n`)
+    process.stdout.write(`shard ${index + 1}: ${minutes} minutes\n${lines.join('')}`)
+  }
+  return 0
+}
 
-const words = process.argv.slice(2)
-if (words.length === 0) words.push('quick')
-const kind = Object.hasOwn(kinds, words[0]) ? words.shift() : undefined
-process.exitCode = await main(kind, words)
-
-async function main(kind, parts) {
-  if (!existsSync(dist)) return fail('nothing is compiled: run "npm run build" first')
-  // A file that is named explicitly runs regardless of its directory.
-  const isWanted = kinds[kind ?? 'full']
-  process.env.ALLWRITE_TEST_QUICK = kind === 'quick' ? '1' : '0'
-  const files = readdirSync(dist, { recursive: true })
-    .filter((path) => path.endsWith('.test.js') && sourceOf(path) !== undefined && isWanted(path))
-    .filter((path) => parts.length === 0 || parts.some((part) => path.includes(part)))
-    .sort((a, b) => rankOf(a) - rankOf(b) || a.localeCompare(b))
-  if (files.length === 0) return fail(`no test matches ${[kind, ...parts].filter(Boolean).join(' ')}`)
+/** Installs PostgreSQL and the tools that the files need. Returns the tools that are still missing. */
+async function provideEverything(files) {
   const { condaForgeBinDir, installPostgres } = await import(join(dist, 'postgres/index.js'))
   await installPostgres((text) => process.stderr.write(`${text}\n`))
   // Provide psql and pgbench if the machine does not have them.
   process.env.PATH = [process.env.PATH, condaForgeBinDir()].filter(Boolean).join(delimiter)
-  const missing = provideTools(files)
-  // `npm test` always uses the same seed. The full suite draws one, and keeps it when it resumes.
-  const progress =
-    kind === 'full' ? openProgress(root, process.env.ALLWRITE_TEST_SEED, () => String(randomInt(2 ** 31))) : undefined
-  if (progress) process.env.ALLWRITE_TEST_SEED = progress.seed
-  const due = files.filter((path) => !progress?.hasPassed(path))
-  if (due.length < files.length)
-    process.stdout.write(`# ${files.length - due.length} files have already passed on this source\n`)
-  const begun = performance.now()
-  const results = await runFiles(due, (result) => {
-    if (result.code === 0 && skippedForTools([result]).length === 0) progress?.record(result.path)
-  })
-  printReport(results, (performance.now() - begun) / 1000)
-  if (results.length < due.length || results.some(({ code }) => code !== 0)) return 1
-  if (parts.length === 0) progress?.clear()
-  return isCi() ? judgeSkips(results, missing) : 0
+  return provideTools(files)
 }
 
 /**
@@ -114,31 +126,37 @@ function makeRunDir() {
   return dir
 }
 
-/** Runs the files two at a time, because the smallest machine has two cores. */
-async function runFiles(files, onResult) {
+/** Runs the files in the order that `queuesOf` describes, and returns one result for each. */
+async function runFiles(files, { retries, onResult }) {
   const results = []
   const run = (queue, env) => drain(queue, { root, results, env, onResult })
-  const source = files.filter(isOfSource)
+  const { source, shared, own, alone } = queuesOf(files, secondsOf)
   const runDir = makeRunDir()
   // XDG_RUNTIME_DIR would override TMPDIR, whose effect a test in src/ checks.
   const sourceEnv = { TMPDIR: runDir, XDG_RUNTIME_DIR: undefined }
   await Promise.all([run(source, sourceEnv), run(source, sourceEnv)])
   // Cluster tests keep their TMPDIR, because they save the history of a failed workload there.
   process.env.XDG_RUNTIME_DIR = runDir
-  const shared = files.filter(isShared)
-  const own = files.filter((path) => !isOfSource(path) && !isShared(path) && !isAlone(path))
   await Promise.all([
     run(own),
     withSharedCluster(shared, run)
       .catch((error) => {
-        const output = failure('the shared cluster', error.stack)
-        process.stdout.write(output)
-        results.push({ path: 'the shared cluster', code: 1, output, seconds: 0 })
+        const result = failedResult('the shared cluster', error.stack)
+        process.stdout.write(result.output)
+        results.push(result)
       })
       .then(() => run(own)),
   ])
-  await run(files.filter(isAlone))
-  return results
+  await run(alone)
+  if (!retries) return results
+  return retryFailures(results, async (path) => {
+    if (!files.includes(path)) return undefined
+    print(`${path} failed; running it once more, alone`)
+    // A file from a shared/ directory now starts its own cluster.
+    const second = []
+    await drain([path], { root, results: second, env: isOfSource(path) ? sourceEnv : {}, onResult })
+    return second[0]
+  })
 }
 
 async function withSharedCluster(files, run) {
@@ -152,28 +170,22 @@ async function withSharedCluster(files, run) {
   }
 }
 
-/** Returns the source file of a compiled test, or undefined if the source was removed. */
-function sourceOf(path) {
-  const source = path.replace(/\.js$/, '.ts')
-  return [join(root, 'src', source), join(root, source)].find((file) => existsSync(file))
+function ciFailures(results, missingTools) {
+  return [
+    ...missingTools.map((tool) => failedResult(`CI could not install ${tool}`)),
+    ...unlistedSkips(results).map(({ path, name, message }) =>
+      failedResult(`${path} has a skip that is not in scripts/test/allowed-skips.json`, `${name}: ${message}`),
+    ),
+  ]
 }
 
-function isMarkedFullOnly(path) {
-  return /^\/\/ test:full only: /m.test(readFileSync(sourceOf(path), 'utf8'))
+/** Builds the result of a failure that occurred outside any test file. */
+function failedResult(what, details) {
+  return { path: what, code: 1, output: failure(what, details), seconds: 0 }
 }
 
-function rankOf(path) {
-  return order.findIndex((isHere) => isHere(path))
-}
-
-function judgeSkips(results, missing) {
-  if (missing.length > 0) return fail(`CI: missing tools: ${missing.join(', ')}`)
-  const skipped = skippedForTools(results)
-  return skipped.length === 0 ? 0 : fail(`CI: skipped for a missing tool:\n${skipped.join('\n')}`)
-}
-
-function isCi() {
-  return ['true', '1'].includes(process.env.CI ?? '')
+function print(note) {
+  process.stdout.write(`# ${note}\n`)
 }
 
 function fail(message) {

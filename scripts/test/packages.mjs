@@ -26,25 +26,31 @@ const needs = {
   },
   'test/system/': {
     etcd: 'etcd-server',
+  },
+  'test/system/pool.': {
     'prometheus-pgbouncer-exporter': 'prometheus-pgbouncer-exporter',
   },
+  // Small packages that the helpers of many files use.
   'test/full/': {
     curl: 'curl',
     etcd: 'etcd-server',
     etcdctl: 'etcd-client',
-    sysbench: 'sysbench',
-    faketime: 'faketime',
-    haproxy: 'haproxy',
     ip: 'iproute2',
     nft: 'nftables',
-    'mkfs.xfs': 'xfsprogs',
-    prometheus: 'prometheus',
     strace: 'strace',
-    sudo: 'sudo',
-    'systemd-analyze': 'systemd',
+  },
+  'test/full/clock.': { faketime: 'faketime' },
+  'test/full/clone.': { 'mkfs.xfs': 'xfsprogs' },
+  'test/full/endpoints.': { haproxy: 'haproxy' },
+  'test/full/framework-databases.': {
     ...libraries('python3', 'django psycopg2'),
     ...libraries('ruby', 'activerecord pg railties'),
   },
+  'test/full/install.': { sudo: 'sudo', 'systemd-analyze': 'systemd' },
+  'test/full/manual.': { sudo: 'sudo' },
+  'test/full/monitoring.': { prometheus: 'prometheus' },
+  'test/full/reload.': { 'systemd-notify': 'systemd' },
+  'test/full/sysbench.': { sysbench: 'sysbench' },
   'test/suites/': {
     go: 'golang-go',
     '/usr/share/gocode/src/github.com/jackc/pgx/v4': 'golang-github-jackc-pgx-v4-dev',

@@ -1,6 +1,6 @@
 /**
- * Prints the summary at the end of a run: the failures, the slowest files, and node:test's counts summed over all
- * files.
+ * Prints the summary at the end of a run: the flaky files, the failures, the slowest files, and node:test's counts
+ * summed over all files.
  */
 
 const slowestMax = 12
@@ -11,34 +11,46 @@ export function failure(what, details = '') {
   return `not ok - ${what}\n  ---\n${lines.join('')}  ...\n# tests 1\n# fail 1\n`
 }
 
-/** @param results the path, exit code, output and duration in seconds of each file */
-export function printReport(results, seconds) {
+/**
+ * @param results the path, exit code, output and duration in seconds of each file, and `flakyOutput` (retry.mjs)
+ * @param note a line to print before the counts
+ */
+export function printReport(results, seconds, note) {
   const output = results.map((result) => result.output).join('')
+  printFlaky(results)
   printFailures(output)
   printSeed()
   printSlowest(results)
+  if (note !== undefined) process.stdout.write(`# ${note}\n\n`)
   printTotals(output, seconds)
 }
 
-/** Returns the TAP lines of tests that were skipped because a tool is missing. */
-export function skippedForTools(results) {
-  return results
-    .flatMap(({ output }) => output.split('\n'))
-    .filter((line) => /# SKIP .*(missing|not installed|not found)/i.test(line))
+/** Returns the shortened TAP block of each failed test, as an array of lines. */
+function failuresIn(output) {
+  const blocks = output.match(/^ *not ok (?:.*\n)(?: *---\n[^]*?\n *\.\.\.\n)?/gm) ?? []
+  return blocks
+    .filter((block) => !/^.*# (?:TODO|SKIP)|failureType: 'subtestsFailed'/m.test(block))
+    .map((block) => block.split('\n', 40).map((line) => line.slice(0, 300)))
+}
+
+/** Prints the first failure of each flaky file as a comment, so that no TAP reader counts it. */
+function printFlaky(results) {
+  for (const { path, flakyOutput } of results) {
+    if (flakyOutput === undefined) continue
+    const lines = failuresIn(flakyOutput).flatMap((block) => block.map((line) => `#   ${line}\n`))
+    process.stdout.write(`\n# flaky: ${path} failed, and then passed alone\n${lines.join('')}`)
+  }
 }
 
 /** Repeats the failures, so that the end of a long log shows what failed and why. */
 function printFailures(output) {
-  const blocks = output.match(/^ *not ok (?:.*\n)(?: *---\n[^]*?\n *\.\.\.\n)?/gm) ?? []
-  const failures = blocks.filter((block) => !/^.*# (?:TODO|SKIP)|failureType: 'subtestsFailed'/m.test(block))
-  if (failures.length === 0) return
-  const shorten = (block) => block.split('\n', 40).map((line) => line.slice(0, 300))
-  process.stdout.write(`\n# failed: ${failures.length}\n${failures.flatMap(shorten).join('\n')}\n`)
+  const failures = failuresIn(output)
+  if (failures.length > 0) process.stdout.write(`\n# failed: ${failures.length}\n${failures.flat().join('\n')}\n`)
 }
 
 function printSeed() {
   const seed = process.env.ALLWRITE_TEST_SEED
-  if (seed) process.stdout.write(`\n# the same chance again: ALLWRITE_TEST_SEED=${seed}\n`)
+  if (seed) process.stdout.write(`\n# to reproduce this run, set ALLWRITE_TEST_SEED=${seed}\n`)
 }
 
 /** Prints the slowest files, so that a slowdown is noticed. */

@@ -5,8 +5,10 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { failure } from './report.mjs'
 
-/** A terminal gets the spec reporter, and a log gets TAP. */
-const flags = [`--test-reporter=${process.stdout.isTTY ? 'spec' : 'tap'}`, '--enable-source-maps']
+export const isCi = ['true', '1'].includes(process.env.CI ?? '')
+
+/** A terminal gets the spec reporter. A log gets TAP, and so does CI, which looks for skips in it. */
+const flags = [`--test-reporter=${process.stdout.isTTY && !isCi ? 'spec' : 'tap'}`, '--enable-source-maps']
 
 /**
  * A file that prints nothing for this long is considered hung. It is killed with all processes that it started, and
@@ -111,8 +113,8 @@ function runFile(path, root, env, silentMsMax) {
     child.on('close', (code, signal) => {
       clearTimeout(silence)
       running.delete(child)
-      // A file that fails to load reports no failed test, so add one.
-      if (code !== 0 && !/^ *(?:not ok|✖) /m.test(output)) output += failure(`${path} ended with ${code ?? signal}`)
+      // If a file fails while loading, in a hook or through its exit code, node:test counts no failure, so add one.
+      if (code !== 0 && !/^[#ℹ] fail [1-9]/m.test(output)) output += failure(`${path} ended with ${code ?? signal}`)
       resolve({ path, code: code ?? 1, output, seconds: (performance.now() - begun) / 1000 })
     })
   })

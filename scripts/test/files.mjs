@@ -1,0 +1,49 @@
+/** Finds the compiled test files and classifies them. A file is identified by its path relative to dist/. */
+import { existsSync, readFileSync, readdirSync } from 'node:fs'
+import { join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+
+export const root = fileURLToPath(new URL('../..', import.meta.url))
+export const dist = join(root, 'dist')
+
+export const isOfSource = (path) => !path.startsWith('test/')
+
+export const isShared = (path) => /^test\/(system|full)\/shared\//.test(path)
+
+/**
+ * Matches files that assert or report gaps and latencies, and must therefore run alone. All other files run two at a
+ * time.
+ */
+export const isAlone = (path) =>
+  /^test\/(chaos\/|applications\/|system\/(chaos|kill)\.|full\/(clock|concurrently|disk-full|endpoints|hung|join|life|rejoin)\.)/.test(
+    path,
+  )
+
+/** The groups that the command line can select. */
+export const groups = {
+  quick: (path) => (isOfSource(path) || path.startsWith('test/system/')) && !/^\/\/ test:full only: /m.test(read(path)),
+  full: () => true,
+  unit: (path) => isOfSource(path) && !path.endsWith('.pg.test.js'),
+  pg: (path) => isOfSource(path) && path.endsWith('.pg.test.js'),
+  system: (path) => /^test\/(system|full)\//.test(path),
+  suites: (path) => /^test\/(drivers|migrations|suites|isolation|applications)\//.test(path),
+  chaos: (path) => path.startsWith('test/chaos/'),
+}
+
+/** Whether the quick suite runs every test of the file. All other files belong to a shard. */
+export const isEntirelyQuick = (path) => groups.quick(path) && !/^import .*\/slow-test\.ts'$/m.test(read(path))
+
+/** Returns all compiled test files whose source still exists, sorted by path. */
+export function listTestFiles() {
+  return readdirSync(dist, { recursive: true })
+    .filter((path) => path.endsWith('.test.js') && existsSync(sourceOf(path)))
+    .sort()
+}
+
+function sourceOf(path) {
+  return join(root, isOfSource(path) ? 'src' : '', path.replace(/\.js$/, '.ts'))
+}
+
+function read(path) {
+  return readFileSync(sourceOf(path), 'utf8')
+}
