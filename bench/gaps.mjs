@@ -17,6 +17,7 @@ import { cpus } from 'node:os'
 import { setTimeout as delay } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
 import pg from 'pg'
+import { serverHung, serverLost } from '../dist/testing/agent-errors.js'
 import { startProbe } from '../dist/testing/chaos/probe.js'
 import { percentile } from '../dist/testing/chaos/report.js'
 import { startCluster } from '../dist/testing/cluster.js'
@@ -97,6 +98,7 @@ try {
   await maker.query('create table gaps_client (id int primary key)')
   await maker.end()
   for (const fault of options.faults.split(',')) {
+    cluster.expectErrors(serverLost, serverHung)
     const [act, what = 'agent'] = fault.split(' ')
     const admin = await cluster.connect(1)
     const probe = await startProbe(urls, admin, Number(options['every-ms']))

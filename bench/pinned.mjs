@@ -15,6 +15,7 @@ import { createInterface } from 'node:readline'
 import { setTimeout as delay } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
 import pg from 'pg'
+import { serverHung, serverLost } from '../dist/testing/agent-errors.js'
 import { percentile } from '../dist/testing/chaos/report.js'
 import { allwriteBin, startCluster } from '../dist/testing/cluster.js'
 import { assertAllEqual } from '../dist/testing/equality.js'
@@ -95,6 +96,7 @@ try {
   }
   await until(() => writers.every(({ node }) => node !== undefined))
   for (const fault of options.faults.split(',')) {
+    cluster.expectErrors(serverLost, serverHung)
     const [act, what] = fault.split(' ')
     const times = []
     let disagreed = 0

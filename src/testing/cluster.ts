@@ -8,6 +8,7 @@
  *    to leave none. Remaining processes are killed first, so that one failure does not affect the next test.
  * 3. With ALLWRITE_TEST_CONTROL=1, all "nodes" are one plain PostgreSQL server, the control. A test that fails on the
  *    control is itself wrong.
+ * 4. If an agent has logged an unexpected ERROR, disposal makes the process exit with 1 (agent-errors.ts).
  *
  * Failure cases: if the cluster does not become ready, the start rejects with the supervisor's output.
  *
@@ -21,6 +22,7 @@ import { fileURLToPath } from 'node:url'
 import { createInterface } from 'node:readline'
 import type { Client } from 'pg'
 import { existingRuntimeDir } from '../postgres/index.ts'
+import { watchAgentErrors, type AgentErrors } from './agent-errors.ts'
 import type { Host } from './test-bed/network-namespaces.ts'
 import { connectTo, readStatus } from './cluster-client.ts'
 import type { NodeStatus } from './cluster-client.ts'
@@ -93,6 +95,8 @@ export interface ClusterOptions {
    * Starts from a copy of these parts of another cluster's directory, or of the whole directory if `parts` is omitted.
    */
   readonly from?: { readonly dir: string; readonly parts?: readonly string[] }
+  /** The ERROR entries that the agents may log. If only one test causes them, prefer {@link Cluster.expectErrors}. */
+  readonly expectedErrors?: readonly RegExp[]
 }
 
 export interface Cluster extends AsyncDisposable {
@@ -125,7 +129,12 @@ export interface Cluster extends AsyncDisposable {
   reload(): Promise<void>
   /** Process id of the journal. */
   journalPid(): number
-  /** Sends SIGKILL to the supervisor and every process of the cluster. Resolves when all have exited. */
+  /** Declares ERROR entries that a fault may cause in the logs of this directory's agents, until disposal. */
+  expectErrors(...patterns: readonly RegExp[]): void
+  /**
+   * Sends SIGKILL to the supervisor and every process of the cluster. Resolves when all have exited. ERROR entries that
+   * the agents log meanwhile are expected.
+   */
   killEverything(): Promise<void>
   /** `killEverything`, and then drops all unsynced data. Requires the option `volatileDisk`. */
   losePower(): Promise<void>
@@ -290,6 +299,7 @@ export const startCluster = async (options: ClusterOptions = {}): Promise<Cluste
   }
   const disks = new Map<string, SmallDisk>()
   let running: Running
+  let errors: AgentErrors
   let volatileDisk: VolatileDisk | undefined
   try {
     if (options.volatileDisk === true) volatileDisk = mountVolatileDisk(dir)
@@ -299,6 +309,7 @@ export const startCluster = async (options: ClusterOptions = {}): Promise<Cluste
       disks.set(folder, mountDisk(join(dir, folder), mebibytes))
     }
     if (options.from !== undefined) copyParts(dir, options.from)
+    errors = watchAgentErrors(dir, options.expectedErrors)
     running = await launch(launching)
   } catch (error) {
     for (const disk of disks.values()) disk.unmount()
@@ -323,6 +334,7 @@ export const startCluster = async (options: ClusterOptions = {}): Promise<Cluste
     signal(pid, 'SIGTERM')
     await until('allwrite up has ended after SIGTERM', () => !isAlive(pid), { msMax: 60_000 })
   }
+  const killEverything = (): Promise<void> => errors.ignoreDuring(() => killAll(dir, running.pid))
   return {
     dir,
     host,
@@ -354,10 +366,11 @@ export const startCluster = async (options: ClusterOptions = {}): Promise<Cluste
       if (journal === undefined) throw new Error('no journal process is running')
       return journal.pid
     },
-    killEverything: () => killAll(dir, running.pid),
+    expectErrors: (...patterns) => errors.expect(...patterns),
+    killEverything,
     losePower: async () => {
       if (volatileDisk === undefined) throw new Error('losePower requires the option volatileDisk')
-      await killAll(dir, running.pid)
+      await killEverything()
       await volatileDisk.dropUnsynced()
     },
     restart: async () => {
@@ -380,7 +393,8 @@ export const startCluster = async (options: ClusterOptions = {}): Promise<Cluste
         if (isAlive(running.pid)) await stop()
         left = processesOf(dir).map(({ pid, command }) => `${pid} ${command}`)
       } finally {
-        await killAll(dir, running.pid)
+        await killEverything()
+        errors.check()
         for (const disk of disks.values()) disk.unmount()
         volatileDisk?.unmount()
         // A killed cluster leaves its runtime directory behind.
@@ -426,6 +440,7 @@ const startControl = async (nodeCount: number): Promise<Cluster> => {
     command: notHere,
     reload: notHere,
     journalPid: notHere,
+    expectErrors: () => undefined,
     killEverything: notHere,
     losePower: notHere,
     restart: notHere,

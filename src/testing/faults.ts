@@ -5,12 +5,14 @@
  * - A fault is over when its promise resolves: stopped processes have been resumed, and filled disks have been freed.
  *   The product itself must recover anything that the fault killed or removed.
  * - A fault touches only the processes and files of the given cluster.
+ * - A fault declares the ERROR entries that it may cause in the agents' logs.
  *
  * @module
  */
 import { rmSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
 import type { Random } from '../core/testing/random.ts'
+import { applyWorkerLost, serverHung, serverLost } from './agent-errors.ts'
 import type { NodeStatus } from './cluster-client.ts'
 import type { Cluster } from './cluster.ts'
 import { tearJournal } from './journal-damage.ts'
@@ -83,12 +85,13 @@ const backend: Pick = ({ postgresPid }, random) => {
 }
 
 /** Builds a fault that signals processes of one random node. */
-const ofNode = (name: string, pick: Pick, act: 'SIGKILL' | 'SIGSTOP'): Fault => ({
+const ofNode = (name: string, pick: Pick, act: 'SIGKILL' | 'SIGSTOP', ...errors: readonly RegExp[]): Fault => ({
   name: `${act} ${name}`,
   async run(context) {
     const node = context.random.pick(await context.cluster.status())
     const found = pick(node, context.random)
     if (found === undefined) return undefined
+    context.cluster.expectErrors(...errors)
     if (act === 'SIGKILL') kill(found.pids)
     else await suspend(found.pids, context)
     return `${act} ${node.id} ${found.what}`
@@ -96,12 +99,12 @@ const ofNode = (name: string, pick: Pick, act: 'SIGKILL' | 'SIGSTOP'): Fault => 
 })
 
 export const killAgent = ofNode('agent', agent, 'SIGKILL')
-export const killPostgres = ofNode('postgres', postmaster, 'SIGKILL')
-export const killBackend = ofNode('backend', backend, 'SIGKILL')
+export const killPostgres = ofNode('postgres', postmaster, 'SIGKILL', serverLost)
+export const killBackend = ofNode('backend', backend, 'SIGKILL', serverLost)
 export const stopAgent = ofNode('agent', agent, 'SIGSTOP')
-export const stopPostgres = ofNode('postgres', server, 'SIGSTOP')
-export const stopPostmaster = ofNode('postmaster', postmaster, 'SIGSTOP')
-export const stopBackend = ofNode('backend', backend, 'SIGSTOP')
+export const stopPostgres = ofNode('postgres', server, 'SIGSTOP', serverHung)
+export const stopPostmaster = ofNode('postmaster', postmaster, 'SIGSTOP', serverHung)
+export const stopBackend = ofNode('backend', backend, 'SIGSTOP', serverHung)
 
 export const killJournal: Fault = {
   name: 'SIGKILL journal',
@@ -137,6 +140,7 @@ export const removeDataWhileRunning: Fault = {
   name: 'data removed, running',
   async run({ cluster, random }) {
     const { id, dataDir } = random.pick(cluster.nodes)
+    cluster.expectErrors(serverLost)
     // The server keeps creating files during the removal.
     rmSync(dataDir, { recursive: true, force: true, maxRetries: 20 })
     return `data of ${id} removed while it ran`
@@ -163,6 +167,7 @@ export const fillDisk: Fault = {
   async run({ cluster, random, holdMs, stop }) {
     if (cluster.disks.size === 0) return undefined
     const [folder, disk] = random.pick([...cluster.disks])
+    cluster.expectErrors(serverLost)
     disk.fill()
     try {
       await pause(holdMs, stop)
@@ -178,6 +183,7 @@ export const jumpClock: Fault = {
   name: 'clock jump',
   run({ cluster, random }) {
     const seconds = random.int(2 * clockSecondsMax) - clockSecondsMax
+    cluster.expectErrors(applyWorkerLost)
     cluster.clock?.set(seconds)
     return Promise.resolve(cluster.clock && `the clock jumps to ${seconds} s`)
   },

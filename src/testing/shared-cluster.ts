@@ -8,13 +8,14 @@
  *    the roles that it creates.
  * 2. This interface cannot kill or stop processes, or change cluster-wide settings. A test that needs to do so starts
  *    its own cluster.
- * 3. If any node's process was replaced while a file ran, the file fails at its end.
+ * 3. If any node's process was replaced while a file ran, or an agent logged an ERROR, the file fails at its end.
  * 4. If there is no shared cluster, as when a file is run by itself, the file gets its own.
  *
  * @module
  */
 import assert from 'node:assert/strict'
 import { basename } from 'node:path'
+import { anyError, watchAgentErrors } from './agent-errors.ts'
 import { connectTo, readStatus } from './cluster-client.ts'
 import { allwriteBin, startCluster } from './cluster.ts'
 import type { Cluster, NodeInfo } from './cluster.ts'
@@ -67,6 +68,7 @@ const openDatabase = async (dir: string): Promise<SharedCluster> => {
       await client.end()
     }
   }
+  const errors = watchAgentErrors(dir)
   const atStart = await servingPids(cluster)
   await administer(`create database "${own}"`)
   await assertAllEqual(cluster)
@@ -74,6 +76,7 @@ const openDatabase = async (dir: string): Promise<SharedCluster> => {
     ...cluster,
     [Symbol.asyncDispose]: async () => {
       await administer(`drop database "${own}" with (force)`)
+      errors.check()
       assert.deepEqual(await servingPids(cluster), atStart, 'all nodes have served all the time')
     },
   }
@@ -84,6 +87,7 @@ const inDatabase = (url: string, database: string): string =>
 
 /** Starts the cluster that the files of a run share. */
 export const shareCluster = async (): Promise<AsyncDisposable & { readonly env: Readonly<Record<string, string>> }> => {
-  const cluster = await startCluster({ nodes: 4 })
+  // Each file checks the logs itself, so that an ERROR fails the file that caused it and only that one.
+  const cluster = await startCluster({ nodes: 4, expectedErrors: [anyError] })
   return { env: { [folderVariable]: cluster.dir }, [Symbol.asyncDispose]: () => cluster[Symbol.asyncDispose]() }
 }

@@ -8,6 +8,7 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { after, before, describe, test } from 'node:test'
 import type { TestContext } from 'node:test'
+import { anyError } from '#testing/agent-errors.ts'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { waitForQuiescence } from '#testing/equality.ts'
@@ -39,7 +40,7 @@ const hunt = async (
 ): Promise<Readonly<Record<string, number>>> => {
   const seed = testSeed()
   const workload = create()
-  await using cluster = await startCluster({ nodes: 2, bin, from: { dir: fresh } })
+  await using cluster = await startCluster({ nodes: 2, bin, from: { dir: fresh }, expectedErrors: [anyError] })
   const client = await cluster.connect(1)
   await workload.setUp(client)
   await client.end()

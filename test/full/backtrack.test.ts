@@ -4,6 +4,7 @@
  */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { serverLost } from '#testing/agent-errors.ts'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { needsEtcd } from '#testing/etcd.ts'
@@ -38,6 +39,7 @@ test(
       1,
       'select latest_position::text as at from allwrite.backtrack_reach()',
     )
+    cluster.expectErrors(serverLost)
     const victims = {
       'the node that goes back': () => cluster.nodes[0]!.agentPid,
       'its server': () => cluster.nodes[0]!.postgresPid,

@@ -1,6 +1,7 @@
 /** Brute-force abort: a local transaction that blocks a certified commit quickly loses its locks. */
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
+import { serverHung } from '#testing/agent-errors.ts'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { outcomeOf } from '#testing/errors.ts'
@@ -69,6 +70,7 @@ test(
     await holder.query('update row set value = -1 where id = 3')
     const sleeping = outcomeOf(holder.query('select pg_sleep(60)'))
     let next: Promise<string>
+    cluster.expectErrors(serverHung)
     signal(postmaster, 'SIGSTOP')
     try {
       await winner.query('update row set value = 1 where id = 3')

@@ -4,6 +4,7 @@
  */
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
+import { applyWorkerLost } from '#testing/agent-errors.ts'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
@@ -87,6 +88,7 @@ test(
     await assertAllEqual(cluster)
     const client = await cluster.connect(2)
     const now = new Date()
+    cluster.expectErrors(applyWorkerLost)
     // PostgreSQL schedules a worker's restart by the wall clock. After this jump, the restart would be two days away.
     clock?.set(-48 * hour)
     try {

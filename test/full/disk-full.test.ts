@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import type { Client } from 'pg'
+import { serverLost } from '#testing/agent-errors.ts'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
 import type { NodeStatus } from '#testing/cluster-client.ts'
 import type { Cluster } from '#testing/cluster.ts'
@@ -124,6 +125,7 @@ test(
     const client = await cluster.connect(1)
     const struck = performance.now()
     try {
+      cluster.expectErrors(serverLost)
       diskOf('n2').fill()
       try {
         await until('n2 has left service', async () => {

@@ -4,6 +4,7 @@
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import { Client } from 'pg'
+import { serverHung } from '#testing/agent-errors.ts'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
 import type { NodeStatus } from '#testing/cluster-client.ts'
 import type { Cluster } from '#testing/cluster.ts'
@@ -22,7 +23,7 @@ const leftOutMsMax = 2000
 let cluster: Cluster
 before(async () => {
   if (skip !== false) return
-  cluster = await startCluster({ nodes: 4 })
+  cluster = await startCluster({ nodes: 4, expectedErrors: [serverHung] })
   const client = await cluster.connect(1)
   await client.query(loadTable)
   await client.query('create table latest (id int primary key, n int not null); insert into latest values (1, 0)')

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { existsSync, readdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
+import { nodeDiverged } from '#testing/agent-errors.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { connectBypassingAgent } from '#testing/private-server.ts'
@@ -49,6 +50,7 @@ test('an agent that is killed during the base backup restarts the copy automatic
 test('a node that was tampered with leaves service and is rebuilt automatically', { skip }, async (context) => {
   await underLoad(cluster, context, [1, 2, 4], async () => {
     const before = (await cluster.status()).find(({ id }) => id === 'n3')?.agentPid
+    cluster.expectErrors(nodeDiverged)
     const tamperer = await connectBypassingAgent(cluster, 3)
     await tamperer.query(
       'begin; set local session_replication_role = replica; delete from counters where id = 1; commit',

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { existsSync, readdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { TestContext } from 'node:test'
+import { journalTrimmed } from '#testing/agent-errors.ts'
 import { startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
@@ -18,7 +19,12 @@ const gapMsMax = 3000
 
 /** Starts a four-node cluster with minimal journal retention: only the current segment, at most 64 MiB. */
 export const startWithMinimalRetention = async (): Promise<Cluster> => {
-  const cluster = await startCluster({ nodes: 4, args: ['--journal-retain', '1MB', '--journal-cap', '1MB'] })
+  const cluster = await startCluster({
+    nodes: 4,
+    args: ['--journal-retain', '1MB', '--journal-cap', '1MB'],
+    // If a node lags, the cap removes entries that it needs.
+    expectedErrors: [journalTrimmed],
+  })
   const client = await cluster.connect(1)
   await client.query(loadTable)
   await client.query('create table counters (id int primary key, n int not null)')

@@ -15,6 +15,7 @@ import {
   startMachine,
   loadTableWithoutKey,
 } from '#testing/test-bed/machines.ts'
+import { serverHung, serverLost } from '#testing/agent-errors.ts'
 import type { Machine } from '#testing/test-bed/machines.ts'
 import { enterTestBed, createTestBed, needsTestBed } from '#testing/test-bed/network-namespaces.ts'
 import type { TestBed } from '#testing/test-bed/network-namespaces.ts'
@@ -157,6 +158,7 @@ test('the cluster tolerates a temporary suspension of any process', options, asy
   const [leader, struck] = await roles()
   await underLoad(context, async (load) => {
     for (const machine of [leader, struck]) {
+      machine.cluster.expectErrors(serverHung)
       const all = processesOf(machine.cluster.dir, [machine.cluster.pid])
       for (const program of programs) {
         const roots = all.filter(({ command }) => program.test(command)).map(({ pid }) => pid)
@@ -204,6 +206,7 @@ test(
     const disks = [...struck.cluster.disks.values()]
     assert.equal(disks.length, 2)
     await underLoad(context, async (load) => {
+      struck.cluster.expectErrors(serverLost)
       for (const disk of disks) disk.fill()
       try {
         await runFor(cutMs)

@@ -49,6 +49,7 @@ test('reload and restart reject a value that PostgreSQL rejects', { skip }, asyn
 test('a node that starts while the file is invalid uses its last good settings', { skip }, async () => {
   configure('work_mem = 7MB\nmax_connections = 20\n')
   await cluster.command(['restart', 'n2'])
+  cluster.expectErrors(/PostgreSQL does not start with postgresql.conf/)
   for (const text of ['shared_buffers = 1gb\n', 'not a setting\n']) {
     configure(text)
     await cluster.command(['kill', 'n2'])

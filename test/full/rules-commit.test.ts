@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type pg from 'pg'
+import { serverLost } from '#testing/agent-errors.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { fieldsOf, outcomeOf } from '#testing/errors.ts'
 import { assertAllEqual } from '#testing/equality.ts'
@@ -116,6 +117,7 @@ test(
     await bench.setUp('create table if not exists decided (id int primary key)')
     const before = Number(await bench.everywhere('select count(*) from decided'))
     const { postgresPid } = await statusOf('n2')
+    bench.cluster().expectErrors(serverLost)
     const told = await strikeAfterAppend([], (pid) => Promise.resolve(signal(pid, 'SIGKILL')))
     await until(
       'n2 has a new server',
@@ -313,6 +315,7 @@ test(
     }
     await draw()
     const { agentPid, postgresPid } = await statusOf('n3')
+    bench.cluster().expectErrors(serverLost)
     signal(postgresPid, 'SIGKILL')
     await until('n3 has a new agent', async () => {
       const node = (await bench.cluster().status()).find(({ id }) => id === 'n3')

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { rmSync } from 'node:fs'
 import { test } from 'node:test'
 import type pg from 'pg'
+import { serverLost } from '#testing/agent-errors.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { fieldsOf, outcomeOf } from '#testing/errors.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
@@ -230,6 +231,7 @@ test(
       for (const id of ['n2', 'n1']) {
         const node = (await bench.cluster().status()).find((status) => status.id === id)
         assert(node?.agentPid && node.postgresPid)
+        bench.cluster().expectErrors(serverLost)
         signal(id === 'n2' ? node.postgresPid : node.agentPid, 'SIGKILL')
         await until(`${id} has a new agent`, async () => {
           const now = (await bench.cluster().status()).find((status) => status.id === id)

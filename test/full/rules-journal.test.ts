@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { readdirSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { journalTrimmed } from '#testing/agent-errors.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { signal } from '#testing/processes.ts'
@@ -13,7 +14,12 @@ const skip = needsCluster
 const mebibyte = 1024 ** 2
 /** `--journal-cap` plus one segment, because a segment is allocated and deleted as a whole. */
 const bytesMax = (192 + 64) * mebibyte
-const bench = useCluster({ nodes: 2, args: ['--journal-retain', '128MiB', '--journal-cap', '192MiB'] })
+const bench = useCluster({
+  nodes: 2,
+  args: ['--journal-retain', '128MiB', '--journal-cap', '192MiB'],
+  // If n2 lags, the cap removes entries that it needs.
+  expectedErrors: [journalTrimmed],
+})
 
 const bytesBelow = (dir: string): number =>
   readdirSync(dir, { recursive: true, encoding: 'utf8' })

@@ -1,6 +1,7 @@
 /** RULES 8: no record stops a node. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { serverLost } from '#testing/agent-errors.ts'
 import { withClient } from '#testing/client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
@@ -351,6 +352,7 @@ test(
   { skip },
   async () => {
     const cluster = bench.cluster()
+    cluster.expectErrors(serverLost, /a row is too large to decode/)
     await bench.setUp('create table p33 (id int primary key, large bytea)')
     const agents = async () => (await cluster.status()).map(({ agentPid }) => agentPid)
     const before = await agents()

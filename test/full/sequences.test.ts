@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import type pg from 'pg'
+import { serverLost } from '#testing/agent-errors.ts'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
@@ -218,6 +219,7 @@ test(
     })
     const victim = (await cluster.status()).find(({ id }) => id === 'n2')
     assert(victim?.postgresPid)
+    cluster.expectErrors(serverLost)
     signal(victim.postgresPid, 'SIGKILL')
     await Promise.all([1, 3, 4].map((number) => on(number).query('insert into survivor(node) values ($1)', [number])))
     await until(

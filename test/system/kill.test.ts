@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import type { TestContext } from 'node:test'
+import { serverLost } from '#testing/agent-errors.ts'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
@@ -80,6 +81,7 @@ slowTest(
   'after kill -9 of a postgres, the other nodes keep serving, the node recovers, and no acknowledged write is lost',
   { skip },
   async (context) => {
+    cluster.expectErrors(serverLost)
     const { postgresPid } = await statusOf('n2')
     const gap = await strikeUnderLoad(context, [1, 3, 4], () => signal(postgresPid, 'SIGKILL'))
     assert(gap < gapMsMax, `the survivors paused for ${gap} ms`)
