@@ -27,6 +27,7 @@ const needs = {
   'test/system/': {
     etcd: 'etcd-server',
   },
+  'test/system/clock.': { faketime: 'faketime' },
   'test/system/pool.': {
     'prometheus-pgbouncer-exporter': 'prometheus-pgbouncer-exporter',
   },

@@ -2,7 +2,6 @@
  * Tests one machine's etcd journal against real etcd members. The compliance suite runs in etcd-machines.test.ts, and
  * slow tests are in test/full/etcd.test.ts.
  */
-// test:full only: too slow for every commit.
 import assert from 'node:assert/strict'
 import { readFileSync, truncateSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

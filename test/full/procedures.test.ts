@@ -133,30 +133,6 @@ test(
   },
 )
 
-test('a procedure that has a conflict fails with 40001 and keeps its earlier commits', { skip }, async () => {
-  await bench.setUp(
-    'create table account (id int primary key, balance int not null)',
-    'insert into account select n, 0 from generate_series(1, 3) n',
-  )
-  const [caller, other] = [await bench.on(1), await bench.on(3)]
-  const called = errorOf(
-    caller.query(`do $$ begin
-      update account set balance = 1 where id = 1; commit;
-      update account set balance = 1 where id = 2; perform pg_sleep(60); commit; end $$`),
-  )
-  await until('the first transaction is everywhere', async () => {
-    const { rows } = await other.query<{ balance: number }>('select balance from account where id = 1')
-    return rows[0]?.balance === 1
-  })
-  await other.query('update account set balance = 5 where id = 2')
-  const { code, detail } = await called
-  assert.equal(code, '40001')
-  assert.match(detail, /Key \(id\)=\(2\).*by node n3.*first transaction is committed/)
-  assert.equal(await bench.everywhere('select array(select balance from account order by id)'), '{1,5,0}')
-  // The session is still usable.
-  await caller.query('update account set balance = 6 where id = 3')
-})
-
 test(
   'committing procedures on four nodes lose no increment, and a conflict before the first commit is retried transparently',
   { skip },

@@ -124,33 +124,6 @@ test('node-postgres works with parameters, types, prepared statements, errors an
   await assertAllEqual(cluster)
 })
 
-test(
-  'a conflict between two transactions raises 40001 with the table, key, winning node and position',
-  { skip: needsCluster },
-  async (context) => {
-    await withClient(1, (client) => client.query('create table accounts (id int primary key, balance int)'))
-    await withClient(1, (client) => client.query('insert into accounts values (42, 100)'))
-    await assertAllEqual(cluster)
-    const [winner, loser] = [await cluster.connect(2), await cluster.connect(1)]
-    try {
-      await winner.query('begin')
-      await loser.query('begin')
-      await winner.query('update accounts set balance = 1 where id = 42')
-      await loser.query('update accounts set balance = 2 where id = 42')
-      await winner.query('commit')
-      const error = await errorOf(loser.query('commit'))
-      context.diagnostic(`${error.code} ${error.message} | ${error.detail} | ${error.hint}`)
-      assert.equal(error.code, '40001')
-      assert.match(error.message, /could not serialize access/)
-      assert.match(error.detail, /Key \(id\)=\(42\).*public\.accounts.*n2.*\d+/)
-      assert.match(error.hint, /[Rr]etry/)
-    } finally {
-      await Promise.all([winner.end(), loser.end()])
-    }
-    await assertAllEqual(cluster)
-  },
-)
-
 /** Sends only Parse and Sync, as PQprepare does, and as drivers do that prepare a statement on first use. */
 const prepare = (client: Client, name: string, text: string): Promise<void> =>
   new Promise((resolve, reject) => {
@@ -207,23 +180,6 @@ test('ALTER SYSTEM changes only the server of its own node', { skip: needsCluste
     withClient(node, async (client) => (await client.query<{ work_mem: string }>('show work_mem')).rows[0]?.work_mem)
   await until('new sessions have it', async () => (await settingAt(2)) === '9MB')
   assert.equal(await settingAt(1), '4MB')
-})
-
-test('a command that cannot be replicated yet is rejected explicitly (RULES 5)', { skip: needsCluster }, async () => {
-  const refused = [
-    'select allwrite.raw_lo_create(0)',
-    'create database other tablespace elsewhere',
-    'alter system set shared_buffers = 1000',
-    `create subscription s connection '' publication p`,
-    `prepare transaction 'x'`,
-    `do $$ begin execute 'notify channel'; end $$`,
-    `do $$ begin perform allwrite.raw_lo_create(0); end $$`,
-  ]
-  for (const statement of refused) {
-    const error = await withClient(2, (client) => errorOf(client.query(statement)))
-    assert.equal(error.code, '0A000', `${statement}: ${error.code} ${error.message}`)
-  }
-  await assertAllEqual(cluster)
 })
 
 test(

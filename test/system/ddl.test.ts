@@ -4,6 +4,7 @@ import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
+import { serverHung } from '#testing/agent-errors.ts'
 import { outcomeOf } from '#testing/errors.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { slowTest } from '#testing/slow-test.ts'
@@ -277,7 +278,7 @@ slowTest('an open transaction on any node survives schema changes to objects tha
   await assertAllEqual(cluster())
 })
 
-slowTest('DDL waits for readers on other nodes as on one server, and timeouts and cancels end the wait', async () => {
+test('DDL waits for readers on other nodes as on one server, and timeouts and cancels end the wait', async () => {
   await on(1).query('create table read (id int primary key); insert into read values (1); create table also (id int)')
   await on(1).query('create materialized view seen as select id from read')
   await assertAllEqual(cluster())
@@ -350,6 +351,7 @@ slowTest(
     await reader.query('begin; select from next')
     const changed = outcomeOf(changer.query('alter table one add column a int; alter table next add column a int'))
     await locks(2, 'one', true)
+    cluster().expectErrors(serverHung)
     process.kill(worker, 'SIGSTOP')
     try {
       await writer.query('commit')
@@ -391,7 +393,7 @@ test('serial and identity columns never repeat a value, whichever node inserts',
   assert.equal(rows[0]?.odd, '0', 'the increment stays what the user declared')
 })
 
-slowTest('setval on one node applies to the others, which return no lower value afterwards', async () => {
+test('setval on one node applies to the others, which return no lower value afterwards', async () => {
   await on(1).query('create sequence jump')
   await assertAllEqual(cluster())
   await on(1).query(`select setval('jump', 1000000)`)

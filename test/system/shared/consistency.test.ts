@@ -41,7 +41,7 @@ const staleReads = async (prepare: (reader: Client) => Promise<unknown>): Promis
   return [stale, reads]
 }
 
-slowTest(
+test(
   'a statement never fails because it missed a change that another node committed before it began',
   { skip },
   async () => {

@@ -8,7 +8,7 @@ import { needsCluster } from '#testing/cluster.ts'
 import { fieldsOf, outcomeOf } from '#testing/errors.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
 import { until } from '#testing/wait.ts'
-import { useCluster } from '../system/rules-cluster.ts'
+import { useCluster } from './rules-cluster.ts'
 
 const skip = needsCluster
 const bench = useCluster({ nodes: 2 })

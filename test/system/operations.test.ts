@@ -1,0 +1,195 @@
+/**
+ * One short test for the guarantee of each operation and fault that needs a private cluster. No test here measures a
+ * latency. test/full has the variants under load.
+ */
+import assert from 'node:assert/strict'
+import { rmSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import type pg from 'pg'
+import { withClient } from '#testing/client.ts'
+import { needsCluster as skip } from '#testing/cluster.ts'
+import { assertAllEqual } from '#testing/equality.ts'
+import { outcomeOf } from '#testing/errors.ts'
+import { signal } from '#testing/processes.ts'
+import { runFor, until } from '#testing/wait.ts'
+import { backendOf, commitOutcome, useCluster, whileStopped } from './rules-cluster.ts'
+
+const bench = useCluster({ nodes: 3, room: 1 })
+
+const status = async (): Promise<{ readonly http: string; readonly reader: string }> =>
+  JSON.parse(await bench.cluster().command(['status', '--json']))
+
+const agentOf = async (node: number): Promise<number> =>
+  (await bench.cluster().status()).find(({ id }) => id === `n${node}`)?.agentPid ?? assert.fail(`n${node} is down`)
+
+/** Waits until all nodes have applied all commits, and returns the IDs in a table, on which they must agree. */
+const idsIn = async (table: string): Promise<string> => {
+  await assertAllEqual(bench.cluster())
+  return bench.everywhere(`select array_agg(id order by id) from ${table}`)
+}
+
+/** The time for a COMMIT's append to reach the journal's socket, ms. */
+const appendedMs = 400
+
+test(
+  'a commit waits for the journal, and succeeds on all nodes if its backend is terminated after the append (RULES 2)',
+  { skip },
+  async () => {
+    await bench.setUp('create table decided (id int primary key)')
+    const operator = await bench.on(2)
+    const commitAndTerminate = async (client: pg.Client): Promise<string> => {
+      const pid = await backendOf(client)
+      await client.query('begin; insert into decided values (1)')
+      const { outcome } = await whileStopped(bench.cluster().journalPid(), async () => {
+        const outcome = commitOutcome(client)
+        assert.equal(await Promise.race([outcome, runFor(appendedMs)]), undefined, 'the commit waits')
+        await operator.query('select pg_terminate_backend($1, 5000)', [pid])
+        return { outcome }
+      })
+      return outcome
+    }
+    let outcome = await bench.withClient(2, commitAndTerminate)
+    // If the machine stalls, the backend is terminated before the append, and the transaction must have no effect.
+    for (let retries = 0; outcome !== 'commit' && retries < 2; retries++) {
+      assert.equal(await idsIn('decided'), 'null', `the client got ${outcome}`)
+      outcome = await bench.withClient(2, commitAndTerminate)
+    }
+    assert.deepEqual([outcome, await idsIn('decided')], ['commit', '{1}'])
+  },
+)
+
+test('a session on the reader endpoint commits no write, whatever it sets or calls', { skip }, async () => {
+  await bench.setUp(
+    'create table guarded (id int)',
+    `create function sneak() returns void language sql as 'insert into guarded values (1)'`,
+  )
+  await withClient((await status()).reader, async (client) => {
+    await client.query('set default_transaction_read_only = off')
+    await client.query(`select set_config('default_transaction_read_only', 'off', false)`)
+    for (const sql of ['insert into guarded values (1)', 'select sneak()', 'begin read write', 'create table more ()'])
+      assert.equal(await outcomeOf(client.query(sql)), '25006', sql)
+    await assert.rejects(
+      client.query(`do $$ begin perform set_config('transaction_read_only', 'off', true), sneak(); end $$`),
+    )
+  })
+  assert.equal(await idsIn('guarded'), 'null')
+})
+
+test('a node that is drained rejects new sessions and lets an open transaction commit', { skip }, async () => {
+  await bench.setUp('create table drained (id int)')
+  const logIn = () => outcomeOf(bench.withClient(3, (client) => client.query('select')))
+  await bench.withClient(3, async (client) => {
+    await client.query('begin; insert into drained values (1)')
+    const draining = bench.cluster().command(['drain', 'n3'])
+    await until('n3 is draining', async () => {
+      const { port } = new URL(bench.cluster().urlOf(3))
+      const response = await fetch(`http://127.0.0.1:${port}/primary`)
+      await response.arrayBuffer()
+      return response.status === 503
+    })
+    assert.equal(await commitOutcome(client), 'commit')
+    await draining
+  })
+  await until('n3 rejects new sessions', async () => (await logIn()) === '57P03')
+  await bench.cluster().command(['undrain', 'n3'])
+  await until('n3 accepts new sessions', async () => (await logIn()) === 'ok')
+  assert.equal(await idsIn('drained'), '{1}')
+})
+
+test(
+  'a session survives kill -9 of the supervisor, and the next supervisor adopts all processes',
+  { skip },
+  async () => {
+    const cluster = bench.cluster()
+    await bench.setUp('create table adopted (id int)')
+    const pids = async () => (await cluster.status()).map(({ agentPid, postgresPid }) => [agentPid, postgresPid])
+    const before = await pids()
+    await withClient(cluster.url, async (client) => {
+      await client.query('begin; insert into adopted values (1)')
+      signal(cluster.pid, 'SIGKILL')
+      await until('the cluster has no supervisor', async () =>
+        (await cluster.command(['status', '--json'])).includes('"unattended"'),
+      )
+      await client.query('commit')
+      await cluster.restart()
+      await client.query('insert into adopted values (2)')
+    })
+    assert.deepEqual(await pids(), before)
+    assert.equal(await idsIn('adopted'), '{1,2}')
+  },
+)
+
+test('each forwarded statement takes effect once if the affinity node is killed', { skip }, async () => {
+  await bench.setUp('create table hot (id int primary key, n int not null)', 'insert into hot values (1, 0)')
+  const { http } = await status()
+  const forwarders = async (): Promise<number[]> => {
+    const metrics = await (await fetch(`${http}/metrics`)).text()
+    return [...metrics.matchAll(/^allwrite_visits_total\{.*node="n(\d)".*\} [1-9]/gm)].map(([, node]) => Number(node))
+  }
+  const writing = new Set([1, 2, 3])
+  let acknowledged = 0
+  const write = (node: number): Promise<void> =>
+    bench.withClient(node, async (client) => {
+      for (; writing.has(node); acknowledged++) await client.query('update hot set n = n + 1 where id = $1', [1])
+    })
+  const writers = [1, 2, 3].map((node) => Promise.all([write(node), write(node)]))
+  const strike = async (): Promise<void> => {
+    await until('two nodes forward their statements', async () => (await forwarders()).length === 2)
+    const others = await forwarders()
+    const affinityNode = [1, 2, 3].find((node) => !others.includes(node)) ?? assert.fail()
+    // The node's own clients would not learn the outcome of their last statements.
+    writing.delete(affinityNode)
+    await writers[affinityNode - 1]
+    const pid = await agentOf(affinityNode)
+    signal(pid, 'SIGKILL')
+    const atKill = acknowledged
+    await until('the other nodes keep writing', () => acknowledged > atKill + 20)
+    writing.clear()
+    await until('the agent is replaced', async () => (await agentOf(affinityNode)) !== pid)
+  }
+  await Promise.all([strike().finally(() => writing.clear()), ...writers])
+  await bench.serving()
+  await assertAllEqual(bench.cluster())
+  assert.equal(await bench.everywhere('select n from hot'), String(acknowledged))
+})
+
+test(
+  'a node that has lost its data directory is rebuilt, and repeats no sequence value (RULES 14)',
+  { skip },
+  async () => {
+    const cluster = bench.cluster()
+    await bench.setUp('create table numbered (id serial)')
+    const insertOnAllNodes = async (): Promise<void> => {
+      for (const node of [1, 2, 3])
+        await bench.withClient(node, (client) => client.query('insert into numbered select from generate_series(1, 5)'))
+    }
+    await insertOnAllNodes()
+    await cluster.command(['kill', 'n2'])
+    rmSync(join(cluster.dir, 'n2'), { recursive: true })
+    await cluster.command(['start', 'n2'])
+    await bench.serving()
+    await insertOnAllNodes()
+    await assertAllEqual(cluster)
+    assert.equal(await bench.everywhere('select count(distinct id) from numbered'), '30')
+  },
+)
+
+test('a transaction on one node stays open while other nodes are added and removed', { skip }, async () => {
+  const cluster = bench.cluster()
+  await bench.setUp('create table members (id int primary key)')
+  await bench.withClient(1, async (client) => {
+    await client.query('begin; insert into members values (1)')
+    await cluster.command(['add'])
+    await cluster.reload()
+    await bench.withClient(4, (added) => added.query('insert into members values (4)'))
+    await cluster.command(['remove', 'n4', '--for-good'])
+    await cluster.reload()
+    assert.equal(await commitOutcome(client), 'commit')
+  })
+  assert.deepEqual(
+    cluster.nodes.map(({ id }) => id),
+    ['n1', 'n2', 'n3'],
+  )
+  assert.equal(await idsIn('members'), '{1,4}')
+})
