@@ -18,8 +18,11 @@ import { psycopg } from './python.ts'
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 const manual = readFileSync(join(root, 'docs/connect.md'), 'utf8')
 
-/** The number of times that each program increments the counter. */
-const times = 15
+/**
+ * The number of times that each program increments the counter. The manual's loops give up after ten attempts, and each
+ * commit of the other program can defeat one attempt.
+ */
+const times = 9
 const read = 'SELECT value FROM counter'
 const write = 'UPDATE counter SET value = value + 1'
 
