@@ -10,12 +10,9 @@ export const isOfSource = (path) => !path.startsWith('test/')
 
 export const isShared = (path) => /^test\/(system|full)\/shared\//.test(path)
 
-/**
- * Matches files that assert or report gaps and latencies, and must therefore run alone. All other files run two at a
- * time.
- */
+/** Matches files that assert latencies or need both cores, and must therefore run alone. The others run two at a time. */
 export const isAlone = (path) =>
-  /^test\/(chaos\/|applications\/|system\/(chaos|kill)\.|full\/(clock|concurrently|disk-full|endpoints|hung|join|life|rejoin)\.)/.test(
+  /^test\/(chaos\/mutants\.|system\/(chaos|kill)\.|full\/(clock|concurrently|disk-full|endpoints|hung|join|life|rejoin)\.)/.test(
     path,
   )
 

@@ -12,6 +12,18 @@ const libraries = (language, names) =>
     names.split(' ').map((name) => [`/usr/share/doc/${language}-${name}/copyright`, `${language}-${name}`]),
   )
 
+/** The dependencies of Debian's mailman3 and tryton-server, which overlap. */
+const pythonApplications = {
+  ...libraries(
+    'python3',
+    'aiosmtpd alembic authheaders authres click dateutil dnspython falcon flufl.bounce flufl.i18n flufl.lock gunicorn importlib-resources lazr.config passlib psycopg2 public requests sqlalchemy zope.component zope.configuration zope.event',
+  ),
+  ...libraries(
+    'python3',
+    'bcrypt defusedxml genshi lxml pkg-resources polib relatorio simpleeval sql stdnum werkzeug wrapt',
+  ),
+}
+
 /**
  * Maps a path prefix of test files to their requirements. Each requirement maps a program or path to its Debian
  * package.
@@ -68,17 +80,11 @@ const needs = {
     pgloader: 'pgloader',
     'prometheus-postgres-exporter': 'prometheus-postgres-exporter',
   },
-  // The dependencies of Debian's mailman3, redmine and tryton-server. Those packages themselves are not installed,
-  // because they come with services.
-  'test/applications/': {
-    ...libraries(
-      'python3',
-      'aiosmtpd alembic authheaders authres click dateutil dnspython falcon flufl.bounce flufl.i18n flufl.lock gunicorn importlib-resources lazr.config passlib psycopg2 public requests sqlalchemy zope.component zope.configuration zope.event',
-    ),
-    ...libraries(
-      'python3',
-      'bcrypt defusedxml genshi lxml pkg-resources polib relatorio simpleeval sql stdnum werkzeug wrapt',
-    ),
+  // The dependencies of Debian's packages of the applications. Those packages themselves are not installed, because they
+  // come with services.
+  'test/applications/mailman.': pythonApplications,
+  'test/applications/tryton.': pythonApplications,
+  'test/applications/redmine.': {
     thin: 'thin',
     ...libraries(
       'ruby',

@@ -1,30 +1,19 @@
 /**
- * Runs real, unmodified applications on a bare PostgreSQL and through the cluster endpoint. Their users must see the
+ * Runs a real, unmodified application on a bare PostgreSQL and through the cluster endpoint. Its users must see the
  * same results, even though a node is killed while the application's two processes use different nodes.
+ *
+ * @module
  */
 import assert from 'node:assert/strict'
-import { after, before, test } from 'node:test'
+import { test } from 'node:test'
 import { needsCluster, type Cluster } from '#testing/cluster.ts'
 import { withClient } from '#testing/client.ts'
 import { assertAllEqual, assertSameCatalogs, catalogs } from '#testing/equality.ts'
 import { waitForAllServing } from '#testing/convergence.ts'
-import { startPair, type Pair } from '#testing/pair.ts'
+import { startPair } from '#testing/pair.ts'
 import type { Application } from './application.ts'
-import { mailman } from './mailman.ts'
-import { payload } from './payload.ts'
-import { redmine } from './redmine.ts'
 import { killNode } from './strike.ts'
-import { tryton } from './tryton.ts'
-import { unleash } from './unleash.ts'
 import { databaseOf, exerciseApplication } from './usage.ts'
-
-const applications: readonly Application[] = [payload, mailman, unleash, redmine, tryton]
-
-let pair: Pair
-before(async () => {
-  if (needsCluster === false) pair = await startPair({ nodes: 3 })
-})
-after(() => pair?.[Symbol.asyncDispose]())
 
 /** Returns the catalog definitions, except for databases, whose OIDs the cluster chooses. */
 const definitions = (url: string, database: string): Promise<unknown> =>
@@ -43,13 +32,15 @@ const toldToRepeat = async (cluster: Cluster): Promise<number> => {
   return Number(/^allwrite_proxy_replays_total{endpoint="cluster",outcome="differed"} (\d+)$/m.exec(metrics)?.[1])
 }
 
-for (const application of applications) {
+/** Registers the test of an application. Each has its own file, so that two can run at a time. */
+export const testApplication = (application: Application): void => {
   const { name, missing } = application
   const skip = needsCluster === false ? (missing?.() ?? false) : needsCluster
   test(
     `${name}: installs, survives a node failure and restarts, with the same results as on a bare server`,
     { skip },
     async (context) => {
+      await using pair = await startPair({ nodes: 3 })
       const { bare, cluster } = pair
       await waitForAllServing(cluster)
       const baseline = exerciseApplication(application, bare.url)

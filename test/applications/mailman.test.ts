@@ -1,0 +1,4 @@
+import { testApplication } from './compare.ts'
+import { mailman } from './mailman.ts'
+
+testApplication(mailman)

@@ -1,0 +1,4 @@
+import { testApplication } from './compare.ts'
+import { payload } from './payload.ts'
+
+testApplication(payload)

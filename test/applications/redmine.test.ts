@@ -1,0 +1,4 @@
+import { testApplication } from './compare.ts'
+import { redmine } from './redmine.ts'
+
+testApplication(redmine)

@@ -1,0 +1,4 @@
+import { testApplication } from './compare.ts'
+import { tryton } from './tryton.ts'
+
+testApplication(tryton)

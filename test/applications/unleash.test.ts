@@ -1,0 +1,4 @@
+import { testApplication } from './compare.ts'
+import { unleash } from './unleash.ts'
+
+testApplication(unleash)
