@@ -11,7 +11,7 @@ import { addAdd } from './commands/add.ts'
 import { addBacktrack, addHistory } from './commands/backtrack.ts'
 import { addBackup } from './commands/backup.ts'
 import { addClone } from './commands/clone.ts'
-import { addClusterVersion } from './commands/cluster-version.ts'
+import { addClusterVersion } from './commands/upgrade/cluster-version.ts'
 import { addConsole } from './commands/console.ts'
 import { addDemo } from './commands/demo.ts'
 import { addDrain } from './commands/drain.ts'
@@ -35,7 +35,7 @@ import { addStatus } from './commands/status.ts'
 import { addStop } from './commands/stop.ts'
 import { addToken } from './commands/token.ts'
 import { addUp } from './commands/up.ts'
-import { addUpgrade } from './commands/upgrade.ts'
+import { addUpgrade } from './commands/upgrade/upgrade.ts'
 
 /**
  * Runs one command.

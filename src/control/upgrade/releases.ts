@@ -8,7 +8,6 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { clusterVersions, newestClusterVersion, oldestClusterVersion } from '../../core/cluster-version.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { readJson } from '../json.ts'
-import type { MachineReport } from '../supervisor/node-report.ts'
 
 /** The release that a machine's supervisor runs. */
 export interface Software {
@@ -20,7 +19,13 @@ export interface Software {
 }
 
 /** Returns the release of the machine that sent a report. */
-export const softwareOf = ({ software, details }: MachineReport): Software => {
+export const softwareOf = ({
+  software,
+  details,
+}: {
+  readonly software?: Software
+  readonly details?: object
+}): Software => {
   if (software !== undefined) return software
   return details === undefined
     ? { release: '0.2.0', versionMax: oldestClusterVersion - 1, isReady: false }

@@ -5,13 +5,13 @@
  */
 import type { Command } from 'commander'
 import { resolve } from 'node:path'
-import { assert } from '../../../core/errors.ts'
-import { requestSupervisor } from '../../ipc/control-client.ts'
-import { fieldsOf } from '../../json.ts'
-import type { Programs } from '../../supervisor/supervisor.ts'
-import { describeVersion } from '../../upgrade/version-status.ts'
-import { notRunningError } from '../errors.ts'
-import { dataOption, examples, printProgress } from '../option.ts'
+import { assert } from '../../../../core/errors.ts'
+import { requestSupervisor } from '../../../ipc/control-client.ts'
+import { fieldsOf } from '../../../json.ts'
+import type { Programs } from '../../../supervisor/supervisor.ts'
+import { describeVersion } from '../../../upgrade/version-status.ts'
+import { notRunningError } from '../../errors.ts'
+import { dataOption, examples, printProgress } from '../../option.ts'
 
 export function addUpgrade(program: Command, programs: Programs): void {
   program
@@ -27,7 +27,7 @@ export function addUpgrade(program: Command, programs: Programs): void {
       if (before === undefined) throw notRunningError(resolve(dir))
       const { cli, build, release } = programs
       assert(cli !== undefined, 'the command line knows its entry point')
-      const { upgradeMachine } = await import('../../upgrade/upgrade-machine.ts')
+      const { upgradeMachine } = await import('../../../upgrade/upgrade-machine.ts')
       const { clusterVersion } = await upgradeMachine(before, { node: process.execPath, cli, build }, printProgress)
       printProgress(`all processes on this machine run release ${release}`)
       if (clusterVersion !== undefined) printProgress(describeVersion(clusterVersion))

@@ -5,14 +5,14 @@
  */
 import type { Command } from 'commander'
 import { resolve } from 'node:path'
-import { AllwriteError } from '../../../core/errors.ts'
-import { requestSupervisor } from '../../ipc/control-client.ts'
-import { fieldsOf } from '../../json.ts'
-import { writeHoldFile } from '../../upgrade/hold-file.ts'
-import { describeVersion } from '../../upgrade/version-status.ts'
-import { notRunningError } from '../errors.ts'
-import { dataOption, examples, printProgress } from '../option.ts'
-import { readStatus } from './status.ts'
+import { AllwriteError } from '../../../../core/errors.ts'
+import { requestSupervisor } from '../../../ipc/control-client.ts'
+import { fieldsOf } from '../../../json.ts'
+import { writeHoldFile } from '../../../upgrade/hold-file.ts'
+import { describeVersion } from '../../../upgrade/version-status.ts'
+import { notRunningError } from '../../errors.ts'
+import { dataOption, examples, printProgress } from '../../option.ts'
+import { readStatus } from '../status.ts'
 
 export function addClusterVersion(program: Command): void {
   const parent = program
