@@ -102,6 +102,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   const urls = urlsOf(cluster, options.listen)
   let state: ClusterStatus['state'] = 'starting'
   let stopping: Promise<void> | undefined
+  let isHandedOver = false
   const controls: AsyncDisposable[] = []
   let api: ClusterApi | undefined
   let webConsole: ConsoleServer | undefined
@@ -273,6 +274,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   const stop = () => (stopping ??= stopInOrder())
 
   const kill = async () => {
+    if (isHandedOver) return
     state = 'stopping'
     // If a clean shutdown is in progress, it continues and finds these processes already gone.
     await Promise.allSettled([proxy.kill(), ...own().map((slot) => slot.kill()), journal.kill()])
@@ -299,6 +301,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     report({ event: 'progress', text })
     onProgress(text)
     state = 'stopping'
+    isHandedOver = true
     // The delay lets the response be written first, because the handover closes the socket that carries it.
     stopping = nextTick().then(() => handOver(successor))
     return true

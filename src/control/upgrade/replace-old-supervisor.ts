@@ -8,21 +8,21 @@ import { spawn } from 'node:child_process'
 import { closeSync, openSync, readFileSync, readlinkSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
+import { isDeepStrictEqual } from 'node:util'
 import { AllwriteError } from '../../core/errors.ts'
-import { isRunning, processCommand, processStart, signalProcess } from '../../postgres/index.ts'
-import { readLockHolder } from '../data-dir/lock.ts'
+import { isRunning, listProcesses, processCommand, processStart, signalProcess } from '../../postgres/index.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import type { Successor } from './successor.ts'
 
 /** The commands whose process can be started again with the same arguments. */
 const supervisorCommands: ReadonlySet<string> = new Set(['up', 'node', 'join'])
-/** How long a service manager gets to restart the supervisor, in ms. systemd waits 100 ms by default. */
+/** How long a service manager other than systemd gets to restart the supervisor, in ms. */
 const restartWithinMs = 3_000
 const pollEveryMs = 50
 
 /**
  * @param pid the running supervisor's
- * @returns the file that receives the new supervisor's output, or undefined if a service manager has started it
+ * @returns the file that receives the new supervisor's output, or undefined if a service manager starts it
  * @throws AllwriteError configuration if the supervisor cannot be replaced. It is then still running.
  */
 export async function replaceOldSupervisor(
@@ -51,10 +51,11 @@ export async function replaceOldSupervisor(
   const logFile = join(dir, 'supervisor.log')
   const log = openSync(logFile, 'a', 0o600)
   try {
+    const earlier = new Set(listProcesses())
     signalProcess(old, 'SIGKILL')
     while (isRunning(old)) await delay(pollEveryMs)
-    for (const deadline = performance.now() + restartWithinMs; performance.now() < deadline; await delay(pollEveryMs))
-      if (readLockHolder(dir) !== pid) return undefined
+    const isSystemdService = env['NOTIFY_SOCKET'] !== undefined || env['SYSTEMD_EXEC_PID'] === String(pid)
+    if (isSystemdService || (await isRestarted(words, earlier))) return undefined
     const options = { cwd, env, detached: true }
     spawn(node, [cli, ...words.slice(command), ...args], { ...options, stdio: ['ignore', log, log] }).unref()
     onProgress(`the new supervisor runs in the background, and writes its output to "${logFile}"`)
@@ -62,6 +63,14 @@ export async function replaceOldSupervisor(
   } finally {
     closeSync(log)
   }
+}
+
+/** Waits for a process with this command line that is not among the earlier ones. */
+async function isRestarted(words: readonly string[], earlier: ReadonlySet<number>): Promise<boolean> {
+  const isNew = (pid: number): boolean => !earlier.has(pid) && isDeepStrictEqual(processCommand(pid), words)
+  for (const deadline = performance.now() + restartWithinMs; performance.now() < deadline; await delay(pollEveryMs))
+    if (listProcesses().some(isNew)) return true
+  return false
 }
 
 function environmentOf(pid: number): Readonly<Record<string, string>> {

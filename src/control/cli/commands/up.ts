@@ -15,6 +15,7 @@ import { defaults, nodesMax, parseNodes, parseSwitch, type UpOptions } from '../
 import type { Programs, Supervisor } from '../../supervisor/supervisor.ts'
 import { reloadConfiguration } from '../../config/reload.ts'
 import { claimNotifySocket } from '../../supervisor/systemd.ts'
+import { stopUnattended } from '../../supervisor/unattended.ts'
 import { claimSuccession } from '../../upgrade/successor.ts'
 import { formatCliError, exitCodes } from '../errors.ts'
 import { checkedOption, examples } from '../option.ts'
@@ -96,6 +97,7 @@ export async function runSupervisor(
   const report: Reporter = (event) => (event.event === 'ready' && workload !== undefined ? undefined : print(event))
   const cancel = new AbortController()
   let signals = 0
+  let isHandedOver = false
   let onSignal = () => cancel.abort()
   const handler = () => {
     signals++
@@ -116,7 +118,7 @@ export async function runSupervisor(
       return
     }
     reloads = reloads
-      .then(async () => signals === 0 && reloadConfiguration(await running.promise, onProgress))
+      .then(async () => signals === 0 && !isHandedOver && reloadConfiguration(await running.promise, onProgress))
       .catch((thrown: unknown) => onProgress(`configuration was not reloaded\n${formatCliError(thrown).trimEnd()}`))
   }
   const handlers = Object.entries({ SIGINT: handler, SIGTERM: handler, SIGHUP: onHangup })
@@ -140,12 +142,15 @@ export async function runSupervisor(
       notifyReady()
       workload?.run(supervisor).catch(onWorkloadFailure)
     }
-    running.resolve(supervisor.status().dir)
+    const { dir } = supervisor.status()
+    running.resolve(dir)
     const successor = await supervisor.stopped
     if (successor !== undefined) {
-      const exitCode = runSuccessor(successor)
-      for (const [name, listener] of handlers) process.off(name, listener)
-      return await exitCode
+      isHandedOver = true
+      const exitCode = signals === 0 ? await runSuccessor(successor) : exitCodes.done
+      // A request to stop may have arrived before the successor could handle it.
+      const wasStopped = signals > 0 && (await stopUnattended(dir, onProgress))
+      return wasStopped ? exitCodes.done : exitCode
     }
     await new Promise((resolve) => setImmediate(resolve))
     failure ??= (await import('../../machines/revocation.ts')).recordedRemoval(resolve(options.dir))
