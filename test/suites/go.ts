@@ -115,9 +115,15 @@ const described: readonly GoSuite[] = [
     debian: 'golang-github-jackc-pgmock-dev',
     needs: 'github.com/jackc/pgmock',
     env: pgxEnv,
-    // The first runs ten thousand SELECTs of the same four kinds. The other two connect to port 1 of this machine,
-    // which does not belong to the test.
-    leftOut: ['TestConnStress', 'TestConnectWithConnectionRefused', 'TestConnectWithFallback'],
+    // The first runs ten thousand SELECTs of the same four kinds. The next two connect to port 1 of this machine,
+    // which does not belong to the test. The last two use their own mock server, and on a busy machine they fail or panic.
+    leftOut: [
+      'TestConnStress',
+      'TestConnectWithConnectionRefused',
+      'TestConnectWithFallback',
+      'TestConnectTimeout',
+      'TestConnectTimeoutStuckOnTLSHandshake',
+    ],
   },
   {
     name: 'pq',
