@@ -13,5 +13,8 @@ interface Register {
   (name: string, options: TestOptions, body: Body): unknown
 }
 
-/** Like `test`, but registers nothing in a quick run, for which scripts/test.mjs sets ALLWRITE_TEST_QUICK. */
-export const slowTest: Register = process.env['ALLWRITE_TEST_QUICK'] === '1' ? () => undefined : test
+/** Whether this is a run of the quick suite. scripts/test.mjs sets the variable. */
+export const isQuickRun: boolean = process.env['ALLWRITE_TEST_QUICK'] === '1'
+
+/** Like `test`, but registers nothing in a quick run. */
+export const slowTest: Register = isQuickRun ? () => undefined : test

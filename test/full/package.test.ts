@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { withTempDirectory, root, runSuccessfully, smokeTestPackage } from './installed.ts'
+import { withTempDirectory, root, runSuccessfully, smokeTestPackage } from '../system/installed.ts'
 
 test('a package made by npm pack is installed, starts a cluster, and answers SQL', () =>
   withTempDirectory(async (folder) => {

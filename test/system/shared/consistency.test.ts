@@ -7,7 +7,7 @@ import { connectTo } from '#testing/cluster-client.ts'
 import { errorOf } from '#testing/errors.ts'
 import { openSharedCluster } from '#testing/shared-cluster.ts'
 import type { SharedCluster } from '#testing/shared-cluster.ts'
-import { slowTest } from '#testing/slow-test.ts'
+import { isQuickRun, slowTest } from '#testing/slow-test.ts'
 import { testSeconds } from '#testing/wait.ts'
 
 const skip = needsCluster
@@ -48,7 +48,7 @@ test(
     const [one, other] = await Promise.all([cluster.connect(1), cluster.connect(2)])
     await one.query('create table customer (id int primary key)')
     await one.query('create table purchase (id int primary key, customer int references customer)')
-    for (let id = 0; id < 40; id++) {
+    for (let id = 0; id < (isQuickRun ? 10 : 40); id++) {
       await one.query('insert into customer values ($1)', [id])
       await other.query('insert into purchase values ($1, $1)', [id])
       await other.query('delete from purchase where id = $1', [id])
