@@ -12,6 +12,7 @@ import { withClient } from '#testing/client.ts'
 import { loadTable, startLoad } from '#testing/load.ts'
 import { isAlive, processesOf, signal } from '#testing/processes.ts'
 import { slowTest } from '#testing/slow-test.ts'
+import { condaForgeBinDir } from '#testing/tools.ts'
 import { until } from '#testing/wait.ts'
 import { root, withTempDirectory } from './installed.ts'
 
@@ -32,6 +33,9 @@ const installationsOf = ({ dir }: Cluster) =>
   processesOf(dir).flatMap(({ command }) => /(\S+)\/dist\/main\/(?:journal|agent|proxy)\.js/.exec(command)?.[1] ?? [])
 
 const readClusterFile = ({ dir }: Cluster) => JSON.parse(readFileSync(join(dir, 'cluster.json'), 'utf8'))
+
+const readAgentConfig = ({ dir }: Cluster, node: number) =>
+  JSON.parse(readFileSync(join(dir, `n${node}/agent.json`), 'utf8'))
 
 /** Gives a stopped cluster the file that release 0.3.0 writes. */
 function forgetVersion(cluster: Cluster): void {
@@ -86,6 +90,49 @@ slowTest(
     }),
 )
 
+slowTest('if the new release cannot start, the upgrade fails each time and the version stays', { skip }, () =>
+  withTempDirectory(async (folder) => {
+    const config = join(folder, 'allwrite.yaml')
+    writeFileSync(config, 'log-level: info\n')
+    await using cluster = await startCluster({ nodes: 2, args: ['--config', config] })
+    await cluster.stop()
+    forgetVersion(cluster)
+    await cluster.command(['cluster-version', 'hold'])
+    await cluster.restart()
+    const bin = install(folder)
+
+    writeFileSync(config, 'log-lvel: info\n')
+    await assert.rejects(cluster.upgradeOnline(bin), /cannot start with the options of the running one\n.*log-lvel/)
+    assert.equal((await statusOf(cluster)).pid, cluster.pid, 'the supervisor stays')
+    writeFileSync(config, 'log-level: info\n')
+
+    // Only n2 fails, so that no outdated process is left after the failure.
+    const agent = join(folder, 'dist/main/agent.js')
+    const working = readFileSync(agent, 'utf8')
+    writeFileSync(agent, `if (process.argv[2].includes('/n2/')) process.exit(1)\n${working}`)
+    for (const _ of [1, 2]) await assert.rejects(cluster.upgradeOnline(bin), /n2 did not start/)
+    await assert.rejects(cluster.command(['cluster-version', 'raise']), /cannot rise to 4 yet/)
+
+    writeFileSync(agent, working)
+    await cluster.upgradeOnline(bin)
+    assert.deepEqual(installationsOf(cluster), Array(4).fill(folder))
+    assert.match(await cluster.command(['status']), /cluster version 3, held[^,]*$/m)
+  }),
+)
+
+slowTest('an upgrade keeps each node on its PostgreSQL binaries', { skip }, () =>
+  withTempDirectory(async (folder) => {
+    await using cluster = await startCluster({ nodes: 2 })
+    const pgBin = condaForgeBinDir() ?? 'path'
+    await cluster.command(['restart', 'n1', '--pg-bin', pgBin])
+    await cluster.upgradeOnline(install(folder))
+    assert.deepEqual(
+      [1, 2].map((node) => readAgentConfig(cluster, node).pgBin),
+      [pgBin, null],
+    )
+  }),
+)
+
 slowTest('on one machine, the version rises by itself unless it is held', { skip }, async () => {
   await using cluster = await startCluster({ nodes: 1 })
   await cluster.stop()
@@ -95,7 +142,9 @@ slowTest('on one machine, the version rises by itself unless it is held', { skip
 
   await cluster.stop()
   forgetVersion(cluster)
-  await cluster.command(['cluster-version', 'hold'])
+  // This is where `recover` leaves the hold of several machines.
+  const registry = { version: 1, machines: [], members: [], clusterVersion: { current: 3, isHeld: true } }
+  writeFileSync(join(cluster.dir, 'machines.json'), JSON.stringify(registry))
   await cluster.restart()
   await cluster.command(['restart', 'n1'])
   assert.match(await cluster.command(['status']), /^release \S+, cluster version 3, held/m)
@@ -103,5 +152,5 @@ slowTest('on one machine, the version rises by itself unless it is held', { skip
 
   await cluster.command(['cluster-version', 'raise'])
   assert.deepEqual((await statusOf(cluster)).clusterVersion, { current: 4, newest: 4, held: false, waitingFor: [] })
-  assert.equal(JSON.parse(readFileSync(join(cluster.dir, 'n1/agent.json'), 'utf8')).clusterVersion, 4)
+  assert.equal(readAgentConfig(cluster, 1).clusterVersion, 4)
 })

@@ -27,7 +27,7 @@ function runAll(lines: readonly (readonly string[])[], env: Record<string, strin
     const absent = '/absent.js'
     for (const words of JSON.parse(process.argv[1]))
       process.exitCode = await runCli(['node', 'allwrite', ...words],
-        { journal: absent, agent: absent, endpoint: absent }, '1.2.3')`
+        { journal: absent, agent: absent, endpoint: absent, release: '1.2.3' })`
   return new Promise((resolve) => {
     execFile(
       process.execPath,
@@ -75,6 +75,7 @@ test('every command has help with examples', async () => {
     'add',
     'remove',
     'restart',
+    'upgrade',
     'psql',
     'backup',
     'restore',

@@ -23,7 +23,6 @@ import { deleteRegionState } from '../regions/local-state.ts'
 import { agentConfigPath } from '../supervisor/node-slot.ts'
 import { database } from '../config/options.ts'
 import { findRunningProcesses } from '../supervisor/unattended.ts'
-import { writeHoldFile } from '../upgrade/hold-file.ts'
 import { issueMachineCertificate, machineName } from './credentials.ts'
 import { readRegistry, withoutRegions, writeRegistry } from './registry.ts'
 
@@ -70,7 +69,6 @@ export const recoverSingleMachine = (directory: string, onProgress: ProgressCall
     await issueMachineCertificate(dir, self.machine, self.host, await makeAuthority('allwrite'))
     const left = members.map((node) => ({ node, machine: self.machine }))
     deleteRegionState(dir)
-    if (registry.clusterVersion?.isHeld) writeHoldFile(dir)
     writeRegistry(dir, { ...withoutRegions(registry), machines: [self], members: left })
     if (existsSync(join(dir, 'etcd'))) renameSync(join(dir, 'etcd'), join(removed, `etcd-${stamp}`))
     cluster.change({ journal: undefined })

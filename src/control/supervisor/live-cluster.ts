@@ -43,7 +43,8 @@ import { removeSocketDir } from '../data-dir/socket-dir.ts'
 import { createRdsApi } from '../rds/index.ts'
 import { runtimeConfigOf } from '../rds/state.ts'
 import { consoleUrl, type ClusterStatus } from '../status.ts'
-import { readRelease, type Successor } from '../upgrade/successor.ts'
+import { requestKeptBinaries } from '../upgrade/kept-binaries.ts'
+import { checkSuccessor, type Successor } from '../upgrade/successor.ts'
 import { Staleness } from './staleness.ts'
 import { stopTimeoutsMs } from './stop-timeouts.ts'
 import type { Renewal } from './takeover.ts'
@@ -288,15 +289,16 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   }
 
   const upgrade: Supervisor['upgrade'] = async (successor, onProgress) => {
-    const release = successor.build === parts.programs.build ? undefined : await readRelease(successor)
+    if (options.demo !== undefined) throw new AllwriteError('unsupported', 'cannot upgrade a demo')
+    const release = successor.build === parts.programs.build ? undefined : await checkSuccessor(successor)
     if (state !== 'up') throw new AllwriteError('unavailable', 'the cluster is starting or stopping')
     if (release === undefined) {
-      await parts.renewal.run(onProgress)
+      await parts.renewal.finish(onProgress)
       return false
     }
-    if (options.demo !== undefined) throw new AllwriteError('unsupported', 'cannot upgrade a demo')
     if (operations.isBusy)
       throw new AllwriteError('unavailable', 'the cluster is busy with another operation', { hint: 'Try again later.' })
+    requestKeptBinaries(cluster.dir)
     const text = `handing over to a supervisor of release ${release}`
     report({ event: 'progress', text })
     onProgress(text)

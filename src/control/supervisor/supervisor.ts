@@ -31,7 +31,7 @@ import { createJournalWatch } from './journal-watch.ts'
 import { createLiveCluster, type LiveCluster, type Supervisor } from './live-cluster.ts'
 import { lockCluster } from '../data-dir/lock.ts'
 import { openMachines, type Machines } from '../machines/machines.ts'
-import { agentConfigPath, createNodeSlot, type NodeSlot } from './node-slot.ts'
+import { createNodeSlot, type NodeSlot } from './node-slot.ts'
 import { createOperations } from './operations.ts'
 import type { UpOptions } from '../config/options.ts'
 import { emptyOperatorState, readOperatorState } from '../data-dir/operator-state.ts'
@@ -43,7 +43,8 @@ import { stopTimeoutsMs } from './stop-timeouts.ts'
 import { createRenewal, requirePorts, takeOver, type Renewal } from './takeover.ts'
 import { makeTemplate, type PrepareTemplate } from '../data-dir/template.ts'
 import { findRunningProcesses } from './unattended.ts'
-import { requireCompatibleAgents } from '../upgrade/releases.ts'
+import { chooseBinaries, clearKeptBinaries } from '../upgrade/kept-binaries.ts'
+import { requireCompatibleProcesses } from '../upgrade/running-release.ts'
 import { checkCertificate, checkSettings, checkUserConfigFiles } from '../config/user-config-files.ts'
 
 export type { Supervisor } from './live-cluster.ts'
@@ -74,9 +75,7 @@ export async function startSupervisor(
   report: Reporter,
   signal?: AbortSignal,
 ): Promise<Supervisor> {
-  const dir = makeClusterDir(options.dir)
-  await checkUserConfigFiles(dir)
-  await checkCertificate(dir, options)
+  const dir = await checkStart(options)
   const lock = await lockCluster(dir)
   try {
     // The copy fixes the build ID, which would otherwise change when another release is installed in the same place.
@@ -87,16 +86,30 @@ export async function startSupervisor(
   }
 }
 
+/**
+ * Runs the checks of a start that need no lock, and can therefore run beside another supervisor.
+ * @returns the cluster directory
+ * @throws AllwriteError configuration
+ */
+export async function checkStart(options: UpOptions): Promise<string> {
+  const dir = makeClusterDir(options.dir)
+  await checkUserConfigFiles(dir)
+  await checkCertificate(dir, options)
+  return dir
+}
+
 async function startLocked(
   dir: string,
   lock: AsyncDisposable,
-  options: UpOptions,
+  requested: UpOptions,
   programs: Programs,
   report: Reporter,
   signal: AbortSignal | undefined,
 ): Promise<Supervisor> {
   const left = findRunningProcesses(dir)
-  requireCompatibleAgents([...(left?.agents.keys() ?? [])].map((node) => agentConfigPath(dir, node)))
+  requireCompatibleProcesses(dir, left)
+  const { byNode, ...kept } = chooseBinaries(dir, [...(left?.agents.keys() ?? [])], requested.pgBin)
+  const options = { ...requested, ...kept }
   const cluster = openClusterDir(dir, options)
   const { members } = cluster.file
   if (options.nodes !== undefined && options.nodes !== members.length) {
@@ -239,7 +252,7 @@ async function startLocked(
       isCutOff: () => journalWatch.isAway && machines.others.length > 0,
       onChange: changed,
     })
-  for (const id of members) slots.set(id, makeSlot(id, options.pgBin))
+  for (const id of members) slots.set(id, makeSlot(id, byNode.has(id) ? (byNode.get(id) ?? null) : options.pgBin))
   const operations = createOperations({
     cluster,
     slots,
@@ -302,6 +315,7 @@ async function startLocked(
     await startNodes(wanted, { isNew: cluster.isNew, report, onChange })
     signal?.throwIfAborted()
     await proxy.start()
+    clearKeptBinaries(dir)
     started.up()
     renewal.run().catch((thrown: unknown) => {
       if (isUp()) onProgress(`could not restart all outdated processes: ${AllwriteError.from(thrown).message}`)

@@ -14,7 +14,7 @@ import { storedVersionOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { machineName } from '../machines/credentials.ts'
 import type { RegistryCache } from '../machines/registry-cache.ts'
-import type { Registry } from '../machines/registry.ts'
+import { readRegistry, type Registry } from '../machines/registry.ts'
 import type { RemoteMachine } from '../machines/remote-machine.ts'
 import { hasHoldFile, removeHoldFile, writeHoldFile } from './hold-file.ts'
 import { describeOutdatedPeers, requireCompatiblePeers, requireSupportedVersion } from './releases.ts'
@@ -28,7 +28,7 @@ export interface ClusterVersionOptions {
   /** This supervisor's release, such as `0.4.0`. */
   readonly release: string
   readonly others: () => readonly RemoteMachine[]
-  /** Returns true if this machine is up, and none of its processes is waiting to be replaced. */
+  /** Returns true if this machine is up, none of its processes is waiting to be replaced, and its nodes are serving. */
   readonly isUpToDate: () => boolean
   /** Called when the cluster version has changed. */
   readonly onVersion: () => void
@@ -64,6 +64,8 @@ const raiseWithinMsMax = 60_000
 export function createClusterVersion(options: ClusterVersionOptions): ClusterVersion {
   const { cluster, registry, release, signal, onProgress } = options
   const { dir } = cluster
+  // `recover` leaves a registry that is no longer shared. That of release 0.3.0 does not know that it holds the version.
+  if (!registry.isShared && readRegistry(dir)?.clusterVersion?.isHeld) writeHoldFile(dir)
   const self = (): number => cluster.file.machine ?? 1
   const record = (): VersionRecord =>
     registry.isShared ? recordOf(registry.now()) : { current: storedVersionOf(cluster.file) }
@@ -147,7 +149,7 @@ export function createClusterVersion(options: ClusterVersionOptions): ClusterVer
   }
   const notReadyError = (): AllwriteError =>
     new AllwriteError('unavailable', `the cluster version cannot rise to ${newestClusterVersion} yet`, {
-      detail: `These machines are down, or not completely upgraded to release ${release}: ${waitingFor().join(', ')}.`,
+      detail: `These machines are down, are not upgraded to release ${release}, or have a node that is not serving: ${waitingFor().join(', ')}.`,
       hint: 'Start or upgrade them. If a machine is lost, remove it with "allwrite remove".',
     })
 

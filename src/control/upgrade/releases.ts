@@ -1,5 +1,5 @@
 /**
- * Identifies the release that other machines and adopted processes run, and rejects those that cannot run beside this one.
+ * Identifies the release that other machines run, and rejects those that cannot run beside this one.
  * Releases before 0.4.0 do not state theirs, so they are recognized by the fields that they write.
  *
  * @module
@@ -7,14 +7,13 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import { clusterVersions, newestClusterVersion, oldestClusterVersion } from '../../core/cluster-version.ts'
 import { AllwriteError } from '../../core/errors.ts'
-import { readJson } from '../json.ts'
 
 /** The release that a machine's supervisor runs. */
 export interface Software {
   readonly release: string
   /** The highest cluster version that the release supports. */
   readonly versionMax: number
-  /** True if the machine is up, all its processes run the release, and it has no hold to pass on. */
+  /** True if the machine is up, its nodes are serving on the release, and it has no hold to pass on. */
   readonly isReady: boolean
 }
 
@@ -69,18 +68,6 @@ export async function requireCompatiblePeers(peers: () => readonly Peer[], signa
   }
 }
 
-/**
- * Checks that this release may adopt running agents, and replace them one at a time.
- * @param configPaths the agents' configuration files
- * @throws AllwriteError configuration if one belongs to a release before 0.3.0
- */
-export function requireCompatibleAgents(configPaths: readonly string[]): void {
-  if (configPaths.map(readJson).every((config) => config === undefined || 'region' in config)) return
-  throw new AllwriteError('configuration', 'cannot replace the processes of a release before 0.3.0 while they run', {
-    hint: 'Run "allwrite stop" on all machines, install the new release on each, and then start them.',
-  })
-}
-
 /** @throws AllwriteError configuration if this release does not support the cluster's version */
 export function requireSupportedVersion(version: number): void {
   if (version <= newestClusterVersion) return
@@ -93,12 +80,17 @@ export function requireSupportedVersion(version: number): void {
 
 /**
  * Checks the release of a machine that asks to join.
- * @param versionMax from its request. Releases before 0.4.0 send none.
- * @throws AllwriteError configuration if it does not support `required`
+ * @param versionMax from its request. Releases 0.2.0 and 0.3.0 send none, and their requests look the same.
+ * @throws AllwriteError configuration unless it is known to support `required`
  */
 export function requireJoinerVersion(versionMax: unknown, required: number): void {
-  if ((typeof versionMax === 'number' ? versionMax : oldestClusterVersion) >= required) return
-  throw new AllwriteError('configuration', `the release on this machine does not support cluster version ${required}`, {
-    hint: 'Install the release that the other machines run, and join again.',
-  })
+  if (typeof versionMax === 'number' && versionMax >= required) return
+  throw new AllwriteError(
+    'configuration',
+    'the release on this machine is too old to join through an upgraded machine',
+    {
+      detail: `The cluster version is ${required}.`,
+      hint: 'Install the new release on this machine, and join again.',
+    },
+  )
 }

@@ -5,20 +5,22 @@
  * @module
  */
 import { spawn } from 'node:child_process'
-import { closeSync, openSync, readFileSync, readlinkSync, statSync } from 'node:fs'
+import { closeSync, existsSync, openSync, readFileSync, readlinkSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { isDeepStrictEqual } from 'node:util'
 import { AllwriteError } from '../../core/errors.ts'
 import { isRunning, listProcesses, processCommand, processStart, signalProcess } from '../../postgres/index.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
-import type { Successor } from './successor.ts'
+import { requestKeptBinaries } from './kept-binaries.ts'
+import { checkSuccessor, type Invocation, type Successor } from './successor.ts'
 
 /** The commands whose process can be started again with the same arguments. */
 const supervisorCommands: ReadonlySet<string> = new Set(['up', 'node', 'join'])
 /** How long a service manager other than systemd gets to restart the supervisor, in ms. */
 const restartWithinMs = 3_000
 const pollEveryMs = 50
+const interrupts = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const
 
 /**
  * @param pid the running supervisor's
@@ -28,41 +30,57 @@ const pollEveryMs = 50
 export async function replaceOldSupervisor(
   dir: string,
   pid: number,
-  { node, cli, args }: Successor,
+  successor: Successor,
   onProgress: ProgressCallback,
 ): Promise<string | undefined> {
   const old = { pid, start: processStart(pid) }
-  const { uid } = statSync(`/proc/${pid}`)
+  const words = processCommand(pid)
+  const invocation = invocationOf(pid, words)
+  onProgress(`replacing the supervisor with one of release ${await checkSuccessor(successor, invocation)}`)
+  // If this command ended between the kill and the start, the supervisor's options would be lost.
+  const ignore = (): void => undefined
+  for (const signal of interrupts) process.on(signal, ignore)
+  try {
+    const earlier = new Set(listProcesses())
+    if (!isRunning(old)) throw exitedError()
+    requestKeptBinaries(dir)
+    signalProcess(old, 'SIGKILL')
+    while (isRunning(old)) await delay(pollEveryMs)
+    const { args, env, cwd } = invocation
+    const isSystemdService = env['NOTIFY_SOCKET'] !== undefined || env['SYSTEMD_EXEC_PID'] === String(pid)
+    if (isSystemdService || (await isRestarted(words, earlier))) return undefined
+    const logFile = join(dir, 'supervisor.log')
+    const log = openSync(logFile, 'a', 0o600)
+    spawn(successor.node, [successor.cli, ...args], { cwd, env, detached: true, stdio: ['ignore', log, log] }).unref()
+    closeSync(log)
+    onProgress(`the new supervisor runs in the background, and writes its output to "${logFile}"`)
+    return logFile
+  } finally {
+    for (const signal of interrupts) process.off(signal, ignore)
+  }
+}
+
+const exitedError = (): AllwriteError =>
+  new AllwriteError('unavailable', 'the supervisor has exited', { hint: 'Check whether another upgrade is running.' })
+
+/** @throws AllwriteError if this process cannot start a supervisor in the same way */
+function invocationOf(pid: number, words: readonly string[]): Invocation {
+  const uid = statSync(`/proc/${pid}`, { throwIfNoEntry: false })?.uid
+  if (uid === undefined || words.length === 0) throw exitedError()
   if (uid !== process.getuid?.()) {
     throw new AllwriteError('configuration', `the supervisor of release 0.3.0 runs as another user (UID ${uid})`, {
       hint: 'Run "allwrite upgrade" as that user.',
     })
   }
-  const words = processCommand(pid)
   const command = words.findIndex((word, at) => at >= 2 && supervisorCommands.has(word))
   const cwd = readlinkSync(`/proc/${pid}/cwd`)
-  if (pid === 1 || command < 0 || statSync(cwd, { throwIfNoEntry: false }) === undefined) {
+  if (pid === 1 || command < 0 || !existsSync(cwd)) {
     throw new AllwriteError('configuration', `cannot start the supervisor (PID ${pid}) again as it was started`, {
       detail: 'It is the first process of a container, runs a demo, or has lost its working directory.',
       hint: 'Stop Allwrite on this machine, and start the new release.',
     })
   }
-  const env = environmentOf(pid)
-  const logFile = join(dir, 'supervisor.log')
-  const log = openSync(logFile, 'a', 0o600)
-  try {
-    const earlier = new Set(listProcesses())
-    signalProcess(old, 'SIGKILL')
-    while (isRunning(old)) await delay(pollEveryMs)
-    const isSystemdService = env['NOTIFY_SOCKET'] !== undefined || env['SYSTEMD_EXEC_PID'] === String(pid)
-    if (isSystemdService || (await isRestarted(words, earlier))) return undefined
-    const options = { cwd, env, detached: true }
-    spawn(node, [cli, ...words.slice(command), ...args], { ...options, stdio: ['ignore', log, log] }).unref()
-    onProgress(`the new supervisor runs in the background, and writes its output to "${logFile}"`)
-    return logFile
-  } finally {
-    closeSync(log)
-  }
+  return { args: words.slice(command), env: environmentOf(pid), cwd }
 }
 
 /** Waits for a process with this command line that is not among the earlier ones. */

@@ -5,7 +5,7 @@
  * it started. That process therefore stays as the parent of its successor: it forwards signals, and exits with the same code.
  * At a later upgrade the successor asks its parent for the next one and exits, so there is never more than one parent.
  *
- * The environment variable and the message below pass between releases, and must stay compatible.
+ * The environment variables and the message below pass between releases, and must stay compatible.
  *
  * @module
  */
@@ -13,7 +13,6 @@ import { execFile, spawn } from 'node:child_process'
 import { constants } from 'node:os'
 import { promisify } from 'node:util'
 import { AllwriteError } from '../../core/errors.ts'
-import { errorTextOf } from '../../postgres/index.ts'
 import { fieldsOf } from '../json.ts'
 
 /** An installation of Allwrite that is to take over a running cluster. */
@@ -24,33 +23,48 @@ export interface Successor {
   readonly cli: string
   /** Its build ID (main/supervisor.ts). */
   readonly build: string
-  /** Options to add to those that the running supervisor was started with. */
-  readonly args: readonly string[]
 }
 
 const parentVariable = 'ALLWRITE_HAS_PARENT'
-const versionWithinMsMax = 30_000
+const checkVariable = 'ALLWRITE_CHECK_START'
+const checkWithinMsMax = 60_000
 
 /** @throws AllwriteError protocol if the value has another shape */
 export function parseSuccessor(value: unknown): Successor {
-  const { node, cli, build, args } = fieldsOf(value)
-  if (typeof node === 'string' && typeof cli === 'string' && typeof build === 'string' && Array.isArray(args))
-    return { node, cli, build, args: args.map(String) }
+  const { node, cli, build } = fieldsOf(value)
+  if (typeof node === 'string' && typeof cli === 'string' && typeof build === 'string') return { node, cli, build }
   throw new AllwriteError('protocol', 'incomplete upgrade request')
 }
 
+/** How a supervisor was started. */
+export interface Invocation {
+  /** The arguments, beginning with the command, such as `up`. */
+  readonly args: readonly string[]
+  readonly env: Readonly<Record<string, string | undefined>>
+  readonly cwd?: string
+}
+
+/** Returns true if this process is only to check that it could start, and to print its release. */
+export const isStartCheck = (): boolean => process.env[checkVariable] !== undefined
+
 /**
- * Checks that this process's user can run the successor, while the old supervisor is still in place.
- * @returns its release
- * @throws AllwriteError configuration
+ * Runs the successor's start-up checks with the old supervisor's options, while that supervisor is still in place.
+ * @returns the successor's release
+ * @throws AllwriteError configuration if they fail
  */
-export async function readRelease({ node, cli }: Successor): Promise<string> {
+export async function checkSuccessor(
+  { node, cli }: Successor,
+  { args, env, cwd }: Invocation = { args: process.argv.slice(2), env: process.env },
+): Promise<string> {
+  const options = { cwd, env: { ...env, [checkVariable]: '1' }, timeout: checkWithinMsMax }
   try {
-    return (await promisify(execFile)(node, [cli, '--version'], { timeout: versionWithinMsMax })).stdout.trim()
+    return (await promisify(execFile)(node, [cli, ...args], options)).stdout.trim()
   } catch (thrown) {
-    throw new AllwriteError('configuration', `the supervisor cannot run "${cli}"`, {
-      detail: errorTextOf(thrown),
-      hint: "Install the release and Node.js where the cluster's user can read them.",
+    // The error's own message quotes the arguments, which may include a join token.
+    const { stderr, code, signal } = fieldsOf(thrown)
+    throw new AllwriteError('configuration', 'the installed release cannot start with the options of the running one', {
+      detail: (typeof stderr === 'string' && stderr.trim()) || `"${node}" failed: ${String(code ?? signal)}`,
+      hint: 'Nothing was changed. Correct the problem, and run "allwrite upgrade" again.',
     })
   }
 }
@@ -77,9 +91,9 @@ async function runSuccessors(first: Successor): Promise<number> {
   }
 }
 
-function runSuccessor({ node, cli, args }: Successor): Promise<{ code: number; next: Successor | undefined }> {
+function runSuccessor({ node, cli }: Successor): Promise<{ code: number; next: Successor | undefined }> {
   // Detached, because otherwise Ctrl-C would reach it twice, and a second signal kills the cluster.
-  const child = spawn(node, [cli, ...process.argv.slice(2), ...args], {
+  const child = spawn(node, [cli, ...process.argv.slice(2)], {
     detached: true,
     stdio: ['inherit', 'inherit', 'inherit', 'ipc'],
     env: { ...process.env, [parentVariable]: '1' },

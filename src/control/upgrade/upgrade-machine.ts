@@ -8,17 +8,15 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
-import { locateBinaries, processAlive } from '../../postgres/index.ts'
-import { checkUserConfigFiles } from '../config/user-config-files.ts'
-import { readClusterFile } from '../data-dir/cluster-dir.ts'
+import { processAlive } from '../../postgres/index.ts'
 import { readLockHolder } from '../data-dir/lock.ts'
 import { requestSupervisor, requestUpgrade } from '../ipc/control-client.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
-import { readJson } from '../json.ts'
+import { missingQuorum } from '../machines/quorum.ts'
 import type { ClusterStatus } from '../status.ts'
-import { agentConfigPath } from '../supervisor/node-slot.ts'
-import { requireCompatibleAgents } from './releases.ts'
+import { findRunningProcesses } from '../supervisor/unattended.ts'
 import { replaceOldSupervisor } from './replace-old-supervisor.ts'
+import { requireCompatibleProcesses } from './running-release.ts'
 import type { Successor } from './successor.ts'
 
 /** How long the directory may be without a supervisor before the start of the new one counts as failed, in ms. */
@@ -33,49 +31,38 @@ const pollEveryMs = 100
  */
 export async function upgradeMachine(
   before: ClusterStatus,
-  installed: Omit<Successor, 'args'>,
+  installed: Successor,
   onProgress: ProgressCallback,
 ): Promise<ClusterStatus> {
   const { dir, pid } = before
   if (before.state !== 'up' || pid === null)
     throw new AllwriteError('unavailable', 'the cluster is starting or stopping')
-  const successor = { ...installed, args: await checkInstalledRelease(dir) }
+  requireCompatibleProcesses(dir, findRunningProcesses(dir))
+  const noQuorum = missingQuorum(before.machines ?? [])
+  if (noQuorum !== undefined)
+    throw new AllwriteError('unavailable', 'cannot restart the journal process without a quorum', { detail: noQuorum })
   let logFile: string | undefined
-  if (before.release === undefined) logFile = await replaceOldSupervisor(dir, pid, successor, onProgress)
+  if (before.release === undefined) logFile = await replaceOldSupervisor(dir, pid, installed, onProgress)
   else {
-    const { status, isHandingOver } = await requestUpgrade(dir, successor, onProgress)
+    const { status, isHandingOver } = await requestUpgrade(dir, installed, onProgress)
     if (!isHandingOver) return status
   }
-  await waitForSuccessor(dir, pid, logFile)
-  const { status, isHandingOver } = await requestUpgrade(dir, successor, onProgress)
-  if (!isHandingOver) return status
+  const { release } = await waitForSuccessor(dir, pid, logFile)
+  const after = release === undefined ? undefined : await requestUpgrade(dir, installed, onProgress)
+  if (after?.isHandingOver === false) return after.status
   throw new AllwriteError('configuration', 'the supervisor was restarted from another installation', {
     hint: 'Make the service start the installed release, and run "allwrite upgrade" again.',
   })
 }
 
-/**
- * Runs the checks of a start that could fail in the new release, while the old supervisor is still in place.
- * @returns the options that keep the nodes on their PostgreSQL binaries, which `restart --pg-bin` may have changed
- */
-async function checkInstalledRelease(dir: string): Promise<readonly string[]> {
-  const configPaths = (readClusterFile(dir)?.members ?? []).map((node) => agentConfigPath(dir, node))
-  requireCompatibleAgents(configPaths)
-  await checkUserConfigFiles(dir)
-  const pgBin = configPaths.map((path) => readJson(path)?.['pgBin']).find((value) => typeof value === 'string')
-  if (pgBin === undefined) return []
-  // With "path", the binaries depend on the supervisor's PATH.
-  if (pgBin !== 'path') await locateBinaries(pgBin)
-  return ['--pg-bin', pgBin]
-}
-
 /** Waits for as long as the new supervisor is starting, because that may include installing PostgreSQL or waiting for a quorum. */
-async function waitForSuccessor(dir: string, oldPid: number, logFile: string | undefined): Promise<void> {
+async function waitForSuccessor(dir: string, oldPid: number, logFile: string | undefined): Promise<ClusterStatus> {
   for (let seenAt = performance.now(); performance.now() - seenAt < startWithinMsMax; await delay(pollEveryMs)) {
     const holder = readLockHolder(dir)
     if (holder === undefined || holder === oldPid || !processAlive(holder)) continue
     seenAt = performance.now()
-    if ((await requestSupervisor(dir, 'status').catch(() => undefined))?.state === 'up') return
+    const status = await requestSupervisor(dir, 'status').catch(() => undefined)
+    if (status?.state === 'up') return status
   }
   throw new AllwriteError('unavailable', 'the new supervisor did not start', {
     detail: `The other processes keep serving. The reason is in ${logFile === undefined ? "the supervisor's output" : `"${logFile}"`}.`,

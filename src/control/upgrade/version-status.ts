@@ -28,7 +28,7 @@ export function storedVersionStatus({ dir, file }: ClusterDir): VersionStatus {
   return {
     current: shared?.current ?? storedVersionOf(file),
     newest: newestClusterVersion,
-    held: shared?.isHeld === true || hasHoldFile(dir),
+    held: registry?.clusterVersion?.isHeld === true || hasHoldFile(dir),
     waitingFor: [],
   }
 }

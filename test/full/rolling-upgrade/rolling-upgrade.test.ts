@@ -170,10 +170,7 @@ describe(
       assert.equal(opened.code, 1)
       assert.match(opened.stderr, /cluster\.json" has version 5/)
       await machine(3).restart()
-      await assert.rejects(
-        startCluster({ nodes: 1, joins: machine(1), bin: oldBin }),
-        /does not support cluster version 4/,
-      )
+      await assert.rejects(startCluster({ nodes: 1, joins: machine(1), bin: oldBin }), /too old to join/)
       assert.equal((await statusOf(1)).machines.length, 3)
       await assertHealthy()
     })

@@ -142,7 +142,7 @@ const regionLines = (regions: readonly RegionStatus[]): readonly string[] => {
 
 const versionLines = ({ release, clusterVersion }: ClusterStatus): readonly string[] =>
   clusterVersion === undefined
-    ? []
+    ? ['', 'the supervisor runs a release before 0.4.0, which reports neither releases nor a cluster version']
     : ['', `${release === undefined ? '' : `release ${release}, `}${describeVersion(clusterVersion)}`]
 
 const unattendedWords =

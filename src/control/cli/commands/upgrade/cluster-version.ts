@@ -8,6 +8,7 @@ import { resolve } from 'node:path'
 import { AllwriteError } from '../../../../core/errors.ts'
 import { requestSupervisor } from '../../../ipc/control-client.ts'
 import { fieldsOf } from '../../../json.ts'
+import { readRegistry } from '../../../machines/registry.ts'
 import { writeHoldFile } from '../../../upgrade/hold-file.ts'
 import { describeVersion } from '../../../upgrade/version-status.ts'
 import { notRunningError } from '../../errors.ts'
@@ -35,11 +36,17 @@ export function addClusterVersion(program: Command): void {
 
 async function hold(data: string): Promise<void> {
   const { dir, release } = await readStatus(data)
-  const status = release === undefined ? undefined : await requestSupervisor(dir, 'hold_version')
-  if (status?.clusterVersion !== undefined) return printProgress(describeVersion(status.clusterVersion))
+  const isRecorded = release !== undefined && (await requestSupervisor(dir, 'hold_version')) !== undefined
   // No supervisor is running, or it belongs to release 0.3.0. The version cannot rise until a newer one runs here.
-  writeHoldFile(dir)
+  if (!isRecorded) writeHoldFile(dir)
   printProgress('the cluster version is held until "allwrite cluster-version raise"')
+  if (!isRecorded && readRegistry(dir) !== undefined)
+    printProgress(
+      'the other machines learn of the hold when this one runs the new release; do not remove it before that',
+    )
+  const { current, newest } = (await readStatus(dir)).clusterVersion ?? {}
+  if (current !== undefined && current === newest)
+    printProgress(`the version has already risen to ${current}, so the hold affects only the next upgrade`)
 }
 
 async function raise(dir: string): Promise<void> {
