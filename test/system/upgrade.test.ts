@@ -102,7 +102,7 @@ slowTest('if the new release cannot start, the upgrade fails each time and the v
     const bin = install(folder)
 
     writeFileSync(config, 'log-lvel: info\n')
-    await assert.rejects(cluster.upgradeOnline(bin), /cannot start with the options of the running one\n.*log-lvel/)
+    await assert.rejects(cluster.upgradeOnline(bin), /cannot start with the options of the running one[^]*log-lvel/)
     assert.equal((await statusOf(cluster)).pid, cluster.pid, 'the supervisor stays')
     writeFileSync(config, 'log-level: info\n')
 
