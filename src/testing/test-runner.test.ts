@@ -16,7 +16,7 @@ const estimate = (durations: Record<string, number>): number =>
 test('the estimate runs files in two lanes, longest first, and adds the files that run alone', () => {
   const own = { 'test/full/a.test.js': 10, 'test/full/b.test.js': 20, 'test/full/c.test.js': 30 }
   assert.equal(estimate(own), 30)
-  assert.equal(estimate({ ...own, 'test/chaos/a.test.js': 7, 'test/chaos/b.test.js': 8 }), 45)
+  assert.equal(estimate({ ...own, 'test/full/hung.test.js': 7, 'test/full/life.test.js': 8 }), 45)
   assert.equal(estimate({ ...own, 'core/a.test.js': 4, 'core/b.pg.test.js': 5 }), 35)
 })
 
