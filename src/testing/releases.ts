@@ -6,7 +6,7 @@
  */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
-import { chmodSync, existsSync, mkdirSync, mkdtempSync, renameSync, rmSync } from 'node:fs'
+import { chmodSync, cpSync, existsSync, mkdirSync, mkdtempSync, renameSync, rmSync, symlinkSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -43,6 +43,14 @@ export async function buildRelease(commit: string): Promise<string> {
     rmSync(partial, { recursive: true, force: true })
   }
   return bin
+}
+
+/** Copies this checkout's build to `folder`, where it counts as another installation. Returns its `bin/allwrite`. */
+export function installCopy(folder: string): string {
+  for (const part of ['bin', 'dist', 'src', 'package.json'])
+    cpSync(join(checkout, part), join(folder, part), { recursive: true })
+  symlinkSync(join(checkout, 'node_modules'), join(folder, 'node_modules'))
+  return join(folder, 'bin/allwrite')
 }
 
 async function runStep(program: string, words: readonly string[], cwd: string): Promise<void> {

@@ -3,10 +3,11 @@
  * of them. The cluster must recover without operator action.
  */
 import assert from 'node:assert/strict'
-import { utimesSync } from 'node:fs'
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import type { TestContext } from 'node:test'
-import { fileURLToPath } from 'node:url'
 import {
   waitForAllMachinesServing,
   waitForVotingMembers,
@@ -16,6 +17,7 @@ import {
   loadTableWithoutKey,
 } from '#testing/test-bed/machines.ts'
 import { serverHung, serverLost } from '#testing/agent-errors.ts'
+import { installCopy } from '#testing/releases.ts'
 import type { Machine } from '#testing/test-bed/machines.ts'
 import { enterTestBed, createTestBed, needsTestBed } from '#testing/test-bed/network-namespaces.ts'
 import type { TestBed } from '#testing/test-bed/network-namespaces.ts'
@@ -219,15 +221,15 @@ test(
 )
 
 test('a rolling upgrade of the machines succeeds while clients write on all of them', options, async (context) => {
-  const packageFile = fileURLToPath(new URL('../../../package.json', import.meta.url))
+  const folder = mkdtempSync(join(tmpdir(), 'allwrite-installed-'))
+  // The machines run from it until the end of the file.
+  process.once('exit', () => rmSync(folder, { recursive: true, force: true }))
+  const bin = installCopy(folder)
   await underLoad(context, async (load) => {
     for (const { node, cluster } of machines) {
       const agent = async () => (await cluster.status()).find(({ id }) => id === `n${node}`)
       const before = (await agent())?.agentPid
-      // Touching the file makes the supervisor treat this as a new installation.
-      utimesSync(packageFile, new Date(), new Date())
-      signal(cluster.pid, 'SIGKILL')
-      await cluster.restart()
+      await cluster.upgradeOnline(bin)
       await until(`n${node} runs anew`, async () => {
         const now = await agent()
         return now?.state === 'serving' && now.agentPid !== before

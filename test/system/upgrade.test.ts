@@ -3,7 +3,7 @@
  * test/full/rolling-upgrade uses the real previous one.
  */
 import assert from 'node:assert/strict'
-import { cpSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { allwriteBin, needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
@@ -11,20 +11,13 @@ import { assertNothingLost } from '#testing/convergence.ts'
 import { withClient } from '#testing/client.ts'
 import { loadTable, startLoad } from '#testing/load.ts'
 import { isAlive, processesOf, signal } from '#testing/processes.ts'
+import { installCopy } from '#testing/releases.ts'
 import { slowTest } from '#testing/slow-test.ts'
 import { condaForgeBinDir } from '#testing/tools.ts'
 import { until } from '#testing/wait.ts'
 import { root, withTempDirectory } from './installed.ts'
 
 const skip = needsCluster
-
-/** Returns the `bin/allwrite` of a copy of this checkout's build. */
-function install(folder: string): string {
-  for (const part of ['bin', 'dist', 'src', 'package.json'])
-    cpSync(join(root, part), join(folder, part), { recursive: true })
-  symlinkSync(join(root, 'node_modules'), join(folder, 'node_modules'))
-  return join(folder, 'bin/allwrite')
-}
 
 const statusOf = async (cluster: Cluster) => JSON.parse(await cluster.command(['status', '--json']))
 
@@ -53,7 +46,7 @@ test(
       await withClient(cluster.url, (client) => client.query(loadTable))
       const load = startLoad([cluster.url], 1)
       try {
-        await cluster.upgradeOnline(install(folder))
+        await cluster.upgradeOnline(installCopy(folder))
         const count = load.acknowledged.length
         await until('the load continues', () => load.acknowledged.length > count)
       } finally {
@@ -76,7 +69,7 @@ slowTest(
   () =>
     withTempDirectory(async (folder) => {
       await using cluster = await startCluster({ nodes: 1 })
-      await cluster.upgradeOnline(install(folder))
+      await cluster.upgradeOnline(installCopy(folder))
       const first = await statusOf(cluster)
       await cluster.upgradeOnline(allwriteBin)
       const second = await statusOf(cluster)
@@ -99,7 +92,7 @@ slowTest('if the new release cannot start, the upgrade fails each time and the v
     forgetVersion(cluster)
     await cluster.command(['cluster-version', 'hold'])
     await cluster.restart()
-    const bin = install(folder)
+    const bin = installCopy(folder)
 
     writeFileSync(config, 'log-lvel: info\n')
     await assert.rejects(cluster.upgradeOnline(bin), /cannot start with the options of the running one[^]*log-lvel/)
@@ -125,7 +118,7 @@ slowTest('an upgrade keeps each node on its PostgreSQL binaries', { skip }, () =
     await using cluster = await startCluster({ nodes: 2 })
     const pgBin = condaForgeBinDir() ?? 'path'
     await cluster.command(['restart', 'n1', '--pg-bin', pgBin])
-    await cluster.upgradeOnline(install(folder))
+    await cluster.upgradeOnline(installCopy(folder))
     assert.deepEqual(
       [1, 2].map((node) => readAgentConfig(cluster, node).pgBin),
       [pgBin, null],
