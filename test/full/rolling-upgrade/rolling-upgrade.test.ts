@@ -44,7 +44,7 @@ describe(
     let hasFailed = false
     /** After a failed step, the later ones would only wait for their timeouts. */
     const step = (name: string, body: (t: TestContext) => Promise<void>) =>
-      test(name, async (t) => {
+      void test(name, async (t) => {
         assert(!hasFailed, 'an earlier step has failed')
         hasFailed = true
         await body(t)
