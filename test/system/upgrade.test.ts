@@ -3,7 +3,7 @@
  * test/full/rolling-upgrade uses the real previous one.
  */
 import assert from 'node:assert/strict'
-import { readFileSync, writeFileSync } from 'node:fs'
+import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { allwriteBin, needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
@@ -98,6 +98,10 @@ slowTest('if the new release cannot start, the upgrade fails each time and the v
     await assert.rejects(cluster.upgradeOnline(bin), /cannot start with the options of the running one[^]*log-lvel/)
     assert.equal((await statusOf(cluster)).pid, cluster.pid, 'the supervisor stays')
     writeFileSync(config, 'log-level: info\n')
+    const settings = join(cluster.dir, 'postgresql.conf')
+    writeFileSync(settings, "work_mem = '64 megs'\n")
+    await assert.rejects(cluster.upgradeOnline(bin), /work_mem[^]*Nothing was changed/)
+    rmSync(settings)
 
     // Only n2 fails, so that no outdated process is left after the failure.
     const agent = join(folder, 'dist/main/agent.js')
@@ -113,16 +117,18 @@ slowTest('if the new release cannot start, the upgrade fails each time and the v
   }),
 )
 
-slowTest('an upgrade keeps each node on its PostgreSQL binaries', { skip }, () =>
+slowTest('an upgrade keeps each node on its PostgreSQL binaries, also if it is stopped', { skip }, () =>
   withTempDirectory(async (folder) => {
     await using cluster = await startCluster({ nodes: 2 })
     const pgBin = condaForgeBinDir() ?? 'path'
     await cluster.command(['restart', 'n1', '--pg-bin', pgBin])
+    const binaries = () => [1, 2].map((node) => readAgentConfig(cluster, node).pgBin)
     await cluster.upgradeOnline(installCopy(folder))
-    assert.deepEqual(
-      [1, 2].map((node) => readAgentConfig(cluster, node).pgBin),
-      [pgBin, null],
-    )
+    assert.deepEqual(binaries(), [pgBin, null])
+    for (const node of ['n1', 'n2']) await cluster.command(['stop', node])
+    await cluster.upgradeOnline(allwriteBin)
+    await cluster.command(['start', 'n1'])
+    assert.deepEqual(binaries(), [pgBin, null])
   }),
 )
 

@@ -43,7 +43,7 @@ import { stopTimeoutsMs } from './stop-timeouts.ts'
 import { createRenewal, requirePorts, takeOver, type Renewal } from './takeover.ts'
 import { makeTemplate, type PrepareTemplate } from '../data-dir/template.ts'
 import { findRunningProcesses } from './unattended.ts'
-import { chooseBinaries, clearKeptBinaries } from '../upgrade/kept-binaries.ts'
+import { clearKeptBinaries, hasKeptBinaries, readNodeBinaries } from '../upgrade/kept-binaries.ts'
 import { requireCompatibleProcesses } from '../upgrade/running-release.ts'
 import { checkCertificate, checkSettings, checkUserConfigFiles } from '../config/user-config-files.ts'
 
@@ -75,7 +75,7 @@ export async function startSupervisor(
   report: Reporter,
   signal?: AbortSignal,
 ): Promise<Supervisor> {
-  const dir = await checkStart(options)
+  const dir = await checkFiles(options)
   const lock = await lockCluster(dir)
   try {
     // The copy fixes the build ID, which would otherwise change when another release is installed in the same place.
@@ -87,11 +87,18 @@ export async function startSupervisor(
 }
 
 /**
- * Runs the checks of a start that need no lock, and can therefore run beside another supervisor.
- * @returns the cluster directory
+ * Checks the configuration as the start of an upgrade's new supervisor will, while the old one is still running.
  * @throws AllwriteError configuration
  */
-export async function checkStart(options: UpOptions): Promise<string> {
+export async function checkStart(options: UpOptions): Promise<void> {
+  const dir = await checkFiles(options)
+  const { pgBin } = readNodeBinaries(dir, [...(findRunningProcesses(dir)?.agents.keys() ?? [])], options.pgBin)
+  await locateBinaries(pgBin)
+  await checkSettings(dir, pgBin)
+}
+
+/** @returns the cluster directory */
+async function checkFiles(options: UpOptions): Promise<string> {
   const dir = makeClusterDir(options.dir)
   await checkUserConfigFiles(dir)
   await checkCertificate(dir, options)
@@ -108,8 +115,9 @@ async function startLocked(
 ): Promise<Supervisor> {
   const left = findRunningProcesses(dir)
   requireCompatibleProcesses(dir, left)
-  const { byNode, ...kept } = chooseBinaries(dir, [...(left?.agents.keys() ?? [])], requested.pgBin)
-  const options = { ...requested, ...kept }
+  const kept =
+    left && hasKeptBinaries(dir) ? readNodeBinaries(dir, [...left.agents.keys()], requested.pgBin) : undefined
+  const options = kept === undefined ? requested : { ...requested, pgBin: kept.pgBin }
   const cluster = openClusterDir(dir, options)
   const { members } = cluster.file
   if (options.nodes !== undefined && options.nodes !== members.length) {
@@ -252,7 +260,8 @@ async function startLocked(
       isCutOff: () => journalWatch.isAway && machines.others.length > 0,
       onChange: changed,
     })
-  for (const id of members) slots.set(id, makeSlot(id, byNode.has(id) ? (byNode.get(id) ?? null) : options.pgBin))
+  for (const id of members)
+    slots.set(id, makeSlot(id, kept?.byNode.has(id) ? (kept.byNode.get(id) ?? null) : options.pgBin))
   const operations = createOperations({
     cluster,
     slots,

@@ -6,14 +6,13 @@
  */
 import { existsSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { pathsOf } from '../data-dir/cluster-dir.ts'
+import { pathsOf, readClusterFile } from '../data-dir/cluster-dir.ts'
 import { readJson, writePrivate } from '../json.ts'
 import { agentConfigPath } from '../supervisor/node-slot.ts'
 
 export interface NodeBinaries {
-  /** For nodes that are not running, and for new ones. If null, the binaries that Allwrite installs are used. */
+  /** For new nodes. If null, the binaries that Allwrite installs are used. */
   readonly pgBin: string | null
-  /** For the running nodes. */
   readonly byNode: ReadonlyMap<number, string | null>
 }
 
@@ -24,18 +23,21 @@ export const requestKeptBinaries = (dir: string): void => writePrivate(pathOf(di
 
 export const clearKeptBinaries = (dir: string): void => rmSync(pathOf(dir), { force: true })
 
+export const hasKeptBinaries = (dir: string): boolean => existsSync(pathOf(dir))
+
 /**
- * Returns the binaries for a starting supervisor.
- * @param running the nodes whose agents it will adopt
+ * Returns the binaries that each node last ran with. New nodes get those of `--pg-bin`, unless the others have left them.
+ * @param running the nodes whose agents are running
  * @param option the value of `--pg-bin`
  */
-export function chooseBinaries(dir: string, running: readonly number[], option: string | null): NodeBinaries {
-  const binariesOf = (node: number): string | null => {
-    const pgBin = readJson(agentConfigPath(dir, node))?.['pgBin']
-    return typeof pgBin === 'string' ? pgBin : null
+export function readNodeBinaries(dir: string, running: readonly number[], option: string | null): NodeBinaries {
+  const byNode = new Map<number, string | null>()
+  for (const node of readClusterFile(dir)?.members ?? []) {
+    const config = readJson(agentConfigPath(dir, node))
+    if (config !== undefined) byNode.set(node, typeof config['pgBin'] === 'string' ? config['pgBin'] : null)
   }
-  const byNode = new Map(existsSync(pathOf(dir)) ? running.map((node) => [node, binariesOf(node)]) : [])
-  const used = [...byNode.values()]
+  // `restart --all` skips a stopped node, so its binaries may be outdated or deleted.
+  const used = [...byNode].filter(([node]) => running.length === 0 || running.includes(node)).map(([, pgBin]) => pgBin)
   const [first = option] = used
   return { pgBin: used.includes(option) ? option : first, byNode }
 }

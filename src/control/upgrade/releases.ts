@@ -42,7 +42,7 @@ const reportWithinMsMax = 3_000
 const pollEveryMs = 50
 
 const fullStopHint =
-  'Stop Allwrite on all machines, install the new release on each, and then start them. Or first upgrade all machines to release 0.3.0.'
+  'Stop Allwrite on all machines, install the new release on each, and then start them. Or first upgrade all machines to release 0.3.0. If this machine has just joined, it stays a member until "allwrite remove".'
 
 /** Returns a sentence that names the machines whose release is too old to run beside this one, if there are any. */
 export function describeOutdatedPeers(peers: readonly Peer[]): string | undefined {

@@ -40,6 +40,7 @@ async function hold(data: string): Promise<void> {
   // No supervisor is running, or it belongs to release 0.3.0. The version cannot rise until a newer one runs here.
   if (!isRecorded) writeHoldFile(dir)
   printProgress('the cluster version is held until "allwrite cluster-version raise"')
+  if (!isRecorded) printProgress('even so, a machine cannot go back to a release before 0.3.0')
   if (!isRecorded && readRegistry(dir) !== undefined)
     printProgress(
       'the other machines learn of the hold when this one runs the new release; do not remove it before that',
