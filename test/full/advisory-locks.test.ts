@@ -133,6 +133,7 @@ test('a timeout ends the wait for a lock held on another node and leaves no lock
     assert.equal(await outcomeOf(other.query('select pg_advisory_lock(5)')), '55P03')
     await other.query("reset lock_timeout; set statement_timeout = '300ms'")
     assert.equal(await outcomeOf(other.query('select pg_advisory_lock(5)')), '57014')
+    await other.query('reset statement_timeout')
     await one.query('select pg_advisory_unlock(5)')
     await third.query('select pg_advisory_lock(5)')
     assert.equal(
