@@ -31,6 +31,8 @@ type Counts = Readonly<Record<string, number>>
 let cluster: Cluster
 let client: Client
 let dir: string
+/** The node that runs the transactions. */
+let originId: string
 
 before(async () => {
   if (skip !== false) return
@@ -38,7 +40,12 @@ before(async () => {
   process.env['WRITES_DIR'] = dir
   process.env['NODE_OPTIONS'] = `--import=${new URL('write-recorder.js', import.meta.url).href}`
   cluster = await startCluster({ nodes: 2 })
-  client = await cluster.connect(1)
+  // The proxy chooses the pinned writer by lag, so it can be either node.
+  const pooled = await connectTo(cluster.pinnedUrl)
+  const [{ node }] = (await pooled.query('select node from allwrite.pinned')).rows
+  await pooled.end()
+  originId = `n${node}`
+  client = await cluster.connect(node)
   await client.query('create table t (id int primary key, n int not null)')
   await client.query('insert into t select id, 0 from generate_series(100, 199) id')
 })
@@ -56,13 +63,15 @@ const titles: Readonly<Record<string, RegExp>> = {
   "client's backend": /^postgres: \S+ postgres postgres /,
 }
 
+const roleOf = (id: string): string => (id === originId ? 'origin' : 'receiver')
+
 /** Maps each watched PID to the name of its wake-up counter. */
 const watchedProcesses = (): ReadonlyMap<number, string> =>
   new Map(
     processesOf(cluster.dir, [cluster.pid]).flatMap(({ pid, parent, command }) => {
       const title = Object.keys(titles).find((name) => titles[name]?.test(command))
       const node = cluster.nodes.find(({ postgresPid }) => postgresPid === parent)
-      return title === undefined ? [] : [[pid, `wake-ups: ${node ? `${node.id} ` : ''}${title}`]]
+      return title === undefined ? [] : [[pid, `wake-ups: ${node ? `${roleOf(node.id)} ` : ''}${title}`]]
     }),
   )
 
@@ -72,8 +81,10 @@ const wakeUpsOf = (pid: number): number =>
 /** Returns a function that reads the writes recorded since its previous call. */
 const createReader = (): (() => readonly (Write & { readonly from: string })[]) => {
   const offsets = new Map<string, number>()
-  const nameOf = (file: string): string =>
-    cluster.nodes.find(({ agentPid }) => file === `agent.${agentPid}`)?.id ?? file.replace(/\.\d+$/, '')
+  const nameOf = (file: string): string => {
+    const node = cluster.nodes.find(({ agentPid }) => file === `agent.${agentPid}`)
+    return node ? roleOf(node.id) : file.replace(/\.\d+$/, '')
+  }
   return () =>
     readdirSync(dir).flatMap((file) => {
       const text = readFileSync(join(dir, file), 'utf8')
@@ -154,25 +165,25 @@ const assertWithin = (context: TestContext, { counts, sent }: Cost, known: Count
 
 /** The costs in the journal and on the other node, which are the same in all tests. */
 const elsewhere: Counts = {
-  'writes: n1 → journal': 1,
-  'bytes: n1 → journal': 162,
+  'writes: origin → journal': 1,
+  'bytes: origin → journal': 162,
   'writes: journal → agent': 2,
-  'writes: n2 → apply worker': 1,
+  'writes: receiver → apply worker': 1,
   'wake-ups: journal': 2,
-  'wake-ups: n1 WAL sender': 1,
-  'wake-ups: n2 apply worker': 1,
+  'wake-ups: origin WAL sender': 1,
+  'wake-ups: receiver apply worker': 1,
 }
 
 test('an UPDATE with the simple protocol stays within its known cost', { skip }, async (context) => {
   const cost = await costOf((id) => client.query(`update t set n = n + 1 where id = ${id}`))
   assertWithin(context, cost, {
     ...elsewhere,
-    "writes: n1 → client's backend": 2,
-    "statements: n1 → client's backend": 4,
-    "texts parsed: n1 → client's backend": 2,
-    "answers: n1 → client's backend": 2,
-    "wake-ups: n1 client's backend": 2,
-    'writes: n1 → client': 1,
+    "writes: origin → client's backend": 2,
+    "statements: origin → client's backend": 4,
+    "texts parsed: origin → client's backend": 2,
+    "answers: origin → client's backend": 2,
+    "wake-ups: origin client's backend": 2,
+    'writes: origin → client': 1,
   })
 })
 
@@ -181,12 +192,12 @@ test('a prepared UPDATE stays within its known cost', { skip }, async (context) 
   const cost = await costOf((id) => client.query({ name: 'update', text, values: [id] }))
   assertWithin(context, cost, {
     ...elsewhere,
-    "writes: n1 → client's backend": 2,
-    "statements: n1 → client's backend": 4,
-    "texts parsed: n1 → client's backend": 1,
-    "answers: n1 → client's backend": 2,
-    "wake-ups: n1 client's backend": 2,
-    'writes: n1 → client': 1,
+    "writes: origin → client's backend": 2,
+    "statements: origin → client's backend": 4,
+    "texts parsed: origin → client's backend": 1,
+    "answers: origin → client's backend": 2,
+    "wake-ups: origin client's backend": 2,
+    'writes: origin → client': 1,
   })
 })
 
@@ -202,12 +213,12 @@ const inBlock = async (session: Client, id: number): Promise<void> => {
  */
 const block: Counts = {
   ...elsewhere,
-  "writes: n1 → client's backend": 4,
-  "statements: n1 → client's backend": 4,
-  "texts parsed: n1 → client's backend": 3,
-  "answers: n1 → client's backend": 4,
-  "wake-ups: n1 client's backend": 4,
-  'writes: n1 → client': 3,
+  "writes: origin → client's backend": 4,
+  "statements: origin → client's backend": 4,
+  "texts parsed: origin → client's backend": 3,
+  "answers: origin → client's backend": 4,
+  "wake-ups: origin client's backend": 4,
+  'writes: origin → client': 3,
 }
 
 test('BEGIN, UPDATE, COMMIT stays within its known cost', { skip }, async (context) => {
@@ -220,20 +231,20 @@ test('a prepared BEGIN and COMMIT take no more round trips than simple ones', { 
     await client.query({ name: 'update', text: 'update t set n = n + 1 where id = $1', values: [id] })
     await client.query({ name: 'commit', text: 'commit' })
   })
-  assertWithin(context, cost, { ...block, "texts parsed: n1 → client's backend": 1 })
+  assertWithin(context, cost, { ...block, "texts parsed: origin → client's backend": 1 })
 })
 
 test('BEGIN, UPDATE, COMMIT through the proxy stays within its known cost', { skip }, async (context) => {
-  // The pinned endpoint uses the same pool as the cluster endpoint, and always the first node.
+  // The pinned endpoint uses the same pool as the cluster endpoint, and always the origin.
   const pooled = await connectTo(cluster.pinnedUrl)
   context.after(() => pooled.end())
   assertWithin(context, await costOf((id) => inBlock(pooled, id)), {
     ...block,
     // The transaction also updates its connection's row, so that the pool can learn its outcome after a failover.
     // Values travel as text, so this is the size after the tests above, when the counters have the most digits.
-    'bytes: n1 → journal': 384,
-    "statements: n1 → client's backend": 5,
-    "answers: n1 → client's backend": 5,
+    'bytes: origin → journal': 384,
+    "statements: origin → client's backend": 5,
+    "answers: origin → client's backend": 5,
     'writes: proxy → agent': 3,
     'writes: proxy → client': 3,
   })
