@@ -6,7 +6,7 @@
  */
 import { nodeId, nodeName } from '../../core/ids.ts'
 import { quoteIdentifier, quoteLiteral } from '../../core/quote.ts'
-import { losslessSettings } from '../../node/catalog/sql/value-settings.ts'
+import { textSettings } from '../../node/catalog/sql/value-settings.ts'
 import type { Transaction } from '../../node/order/committed-changes.ts'
 import type { Catalog } from './catalog.ts'
 import type { LostChange, LostVisitor, Row, TableName } from './read.ts'
@@ -160,7 +160,7 @@ const settingsSql = (settings: Readonly<Record<string, string>>): string[] =>
   )
 
 /** The journal already has the rows that triggers and foreign keys changed, so they must not fire again. */
-const rowSettingsSql = settingsSql({ ...losslessSettings, session_replication_role: 'replica' })
+const rowSettingsSql = settingsSql({ ...textSettings, session_replication_role: 'replica' })
 
 /** Consecutive inserts into one table share a statement of up to this many characters. */
 const insertLengthMax = 64 * 1024

@@ -126,7 +126,6 @@ export const movesSql = (root: Root, moves: readonly [Move, ...Move[]]): SqlStat
       relation.columns.map(({ key }, i) => (key || !change.oldIsKey ? change.old?.[i] : undefined)),
     ),
   )
-  // Skip unchanged columns: a GENERATED ALWAYS identity column cannot even be assigned its own value.
   const stays = (i: number): boolean =>
     before.every((row, n) => row[i] !== undefined && sameValue(row[i], after[n]?.[i]))
   const assigned = columns.flatMap((name, i) =>

@@ -46,7 +46,8 @@ export interface StreamedTransaction {
   settings: Readonly<Record<string, string>> | undefined
   /** Maps the server's relation ID to the relation and its number in the record. */
   readonly relations: Map<number, { readonly local: number; readonly relation: Relation; readonly body: Buffer }>
-  relationCount: number
+  /** The server's relation IDs, indexed by the relations' numbers in the record. */
+  readonly relationIds: number[]
   /**
    * The relations, indexed by their numbers in the record. Each definition keeps the same object, so it can be a cache
    * key for plans.
@@ -178,7 +179,7 @@ export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) =>
         searchPath: undefined,
         settings: undefined,
         relations: new Map(),
-        relationCount: 0,
+        relationIds: [],
         announced: [],
       }
       open.set(xid, transaction)
@@ -206,8 +207,7 @@ export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) =>
     if (known === undefined) throw new AllwriteError('protocol', `change of an unannounced relation ${relationId}`)
     const named = transaction.relations.get(relationId)
     if (named !== undefined && named.body === known.body) return named.local
-    const local = transaction.relationCount
-    transaction.relationCount += 1
+    const local = transaction.relationIds.push(relationId) - 1
     transaction.announced[local] = known.relation
     transaction.relations.set(relationId, { local, relation: known.relation, body: known.body })
     if (isStatementTable(known.relation)) transaction.statements = true

@@ -7,11 +7,11 @@
 import { assert } from '../../core/errors.ts'
 import type { Relation, RowChange } from '../../wire/pgoutput/messages.ts'
 import type { ExportedRows } from '../catalog/bulk-loads.ts'
-import { readEntries } from '../catalog/ddl.ts'
+import { readEntries, type JournaledStatement } from '../catalog/ddl.ts'
 import type { QualifiedName } from '../catalog/relations.ts'
 import type { JournaledChange } from './schema-names.ts'
 
-export interface CapturedStatement extends JournaledChange {
+export interface CapturedStatement extends JournaledChange, Pick<JournaledStatement, 'replaces'> {
   /** The statement's LSN. Changes at or after it follow the statement. */
   readonly at: number
   /** Present if this is a bulk load instead of a statement. */

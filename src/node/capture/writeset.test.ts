@@ -94,7 +94,8 @@ const build = async (transaction: StreamedTransaction, onChunk?: (parsed: number
           at: Number(at),
           statement: { text, role: 'r', settings: {} },
           tables: [{ schema: 'public', name: 'altered' }],
-          kind: text.startsWith('CREATE') ? 'create table as' : 'alter table',
+          kind: text.startsWith('CREATE') ? 'create table' : 'alter table',
+          ...(text.startsWith('CREATE') ? { replaces: 600 } : {}),
           objects: ['public.altered'],
         }))
       },
@@ -171,7 +172,7 @@ test('a notification is replicated without keys or its delete, and by itself con
   deepEqual([besides.seen, besides.writeset.notifies, besides.writeset.keys], [['insert t'], true, Uint8Array.of(1)])
 })
 
-test('statements captured at the end of a transaction are placed at their positions, and CREATE TABLE AS before its rows', async () => {
+test('statements captured at the end of a transaction are placed at their positions, and the rows that a bulk load replaces are dropped', async () => {
   const u = relationBody('public', 'u', 'd', [['id', 23, true]])
   const row = (id: string): Buffer => insertMessage(500, [id, 'a'], 10)
   const said = [
@@ -200,7 +201,7 @@ test('statements captured at the end of a transaction are placed at their positi
     return type === 'Q' ? (JSON.parse(message.toString('utf8', 1)) as { text: string }).text : type
   })
   const [before, between, create, last] = said.map((line) => line.slice(2))
-  deepEqual(shown, ['R', 'I', before, 'I', between, 'I', create, 'R', 'I', 'R', last])
+  deepEqual(shown, ['R', 'I', before, 'I', between, 'I', 'R', create, 'R', last])
 })
 
 test('rolled-back changes are not replicated, and a writeset without changes is empty', async () => {

@@ -34,7 +34,6 @@ import {
   isStatementTable,
   type StreamedTransaction,
 } from './decoder.ts'
-import { createHoistFinder, type Hoists } from './hoist.ts'
 import { widestScope, conflictScopeOf, type ConflictScope } from '../catalog/lock-protected-ddl.ts'
 import {
   linesOf,
@@ -181,6 +180,7 @@ const checkSize = (bytes: number): void => {
  */
 class Translator implements FrameReader {
   readonly #relations: readonly Relation[]
+  readonly #relationIds: readonly number[]
   readonly #options: WritesetOptions
   readonly #out: Payload
   readonly #statements: Statements
@@ -206,7 +206,7 @@ class Translator implements FrameReader {
   readonly #narrow: ((relation: Relation) => NarrowedRelation | undefined) | undefined
   /** The bulk load that is being copied. `keyed` is its table, if each row needs keys. */
   #loading: { readonly messages: Iterator<Buffer, undefined>; readonly keyed: Relation | undefined } | undefined
-  /** The size of the change log and of the bulk loads so far. */
+  /** The size of the change log and of the bulk loads so far. The log does not count if loads replace its rows. */
   #bytes: number
   readonly loads: Load[] = []
   schemaChange = false
@@ -216,11 +216,12 @@ class Translator implements FrameReader {
 
   constructor(transaction: StreamedTransaction, options: WritesetOptions, out: Payload, statements: Statements) {
     this.#relations = transaction.announced
+    this.#relationIds = transaction.relationIds
     this.#options = options
     this.#out = out
     this.#statements = statements
     this.#next = statements.next()
-    this.#bytes = transaction.log.byteLength + statements.loadBytes
+    this.#bytes = (statements.replaced.size > 0 ? 0 : transaction.log.byteLength) + statements.loadBytes
     checkSize(this.#bytes)
     // After DDL, the transaction's tables may differ from the cached catalog.
     this.#narrow = transaction.statements ? undefined : options.past?.narrowed
@@ -277,8 +278,6 @@ class Translator implements FrameReader {
 
   #define(message: Buffer): void {
     const local = message.readUInt32BE(1)
-    const first = this.#statements.hoists.before.get(local)
-    if (first !== undefined) this.#out.add(statementMessage(first))
     const narrowed = (this.#narrowed[local] = this.#narrow?.(this.#relationAt(local)))
     this.#out.add(narrowed === undefined ? message : narrowDefinition(message, narrowed))
   }
@@ -289,8 +288,8 @@ class Translator implements FrameReader {
     if (isNotificationTable(relation) || isMessageTable(relation)) return this.#event(relation, message)
     if (isStatementTable(relation)) return
     if (isLoadTable(relation)) return this.#copied(relation, parseRowChange(message))
-    const { replaced } = this.#statements.hoists
-    if (replaced.size > 0 && at < (replaced.get(local) ?? 0)) return
+    const { replaced } = this.#statements
+    if (replaced.size > 0 && at < (replaced.get(this.#relationIds[local] ?? 0) ?? 0)) return
     const change = parseRowChange(message)
     this.#keyed = true
     this.empty = false
@@ -390,30 +389,31 @@ class Translator implements FrameReader {
     for (const table of tables) keys.truncate(table)
     keys.schema(schemaNames({ statement, kind, objects, tables }))
     if (exported !== undefined) this.#beginLoad(exported)
-    else if (!this.#statements.hoists.moved.has(this.#placed)) this.#out.add(statementMessage(statement))
+    else this.#out.add(statementMessage(statement))
     this.#placed += 1
   }
 }
 
-/** A transaction's statements, and which of them must be moved. */
+/** A transaction's statements. */
 interface Statements {
   /** Returns the next statement. They are read one by one, because a restored dump has thousands. */
   readonly next: () => CapturedStatement | undefined
-  readonly hoists: Hoists
+  /**
+   * Maps a relation ID to an LSN before which the relation's rows are dropped. CREATE TABLE AS and an extension's script write rows
+   * before the command that creates their table is journaled, so a bulk load after that command replaces them.
+   */
+  readonly replaced: ReadonlyMap<number, number>
   /** The total size of the bulk loads among them. */
   readonly loadBytes: number
 }
 
-const noStatements: Statements = { next: () => undefined, hoists: createHoistFinder().found, loadBytes: 0 }
+const noStatements: Statements = { next: () => undefined, replaced: new Map(), loadBytes: 0 }
 
 /** Finds the statements in a separate pass over a transaction that has any. */
 class StatementFinder {
   readonly #transaction: StreamedTransaction
   readonly #options: WritesetOptions
-  readonly #hoists = createHoistFinder()
-  readonly #announced: { readonly local: number; readonly at: number }[] = []
-  /** The number of announced relations that `#hoists` has received. */
-  #reported = 0
+  readonly #replaced = new Map<number, number>()
   /** The offset in the log of the first frame that holds statements. */
   #first: number | undefined
   #loadBytes = 0
@@ -426,11 +426,11 @@ class StatementFinder {
   /** Reads the whole log. Yields after each statement and after each megabyte, so that the caller can pause. */
   *scan(): Generator<void, void> {
     let yielded = 0
-    for (const { message, at, offset } of this.#transaction.log.read()) {
-      if (message[0] === MessageType.relation) this.#announced.push({ local: message.readUInt32BE(1), at })
-      for (const captured of this.#statementsIn(message)) {
+    for (const { message, offset } of this.#transaction.log.read()) {
+      for (const { at, exported, replaces } of this.#statementsIn(message)) {
         this.#first ??= offset
-        this.#add(captured)
+        this.#loadBytes += exported?.bytes ?? 0
+        if (replaces !== undefined) this.#replaced.set(replaces, at)
         yield
       }
       if (offset - yielded < chunkBytes) continue
@@ -439,19 +439,10 @@ class StatementFinder {
     }
   }
 
-  #add(captured: CapturedStatement): void {
-    for (; (this.#announced[this.#reported]?.at ?? Infinity) < captured.at; this.#reported += 1) {
-      const { local } = this.#announced[this.#reported]!
-      this.#hoists.relation(local, this.#transaction.announced[local]!)
-    }
-    this.#hoists.statement(captured)
-    this.#loadBytes += captured.exported?.bytes ?? 0
-  }
-
   found(): Statements {
     if (this.#first === undefined) return noStatements
     const statements = this.#readFrom(this.#first)
-    return { next: () => statements.next().value, hoists: this.#hoists.found, loadBytes: this.#loadBytes }
+    return { next: () => statements.next().value, replaced: this.#replaced, loadBytes: this.#loadBytes }
   }
 
   *#readFrom(offset: number): Generator<CapturedStatement, undefined> {
@@ -503,7 +494,7 @@ const buildChunked = async (transaction: StreamedTransaction, options: WritesetO
   let last = position(0)
   let byteLength = 0
   const append = async (length: number): Promise<void> => {
-    byteLength += length
+    checkSize((byteLength += length))
     last = await options.appendChunk(number, chunks, out.cut(length))
     if (chunks === 0) first = last
     chunks += 1

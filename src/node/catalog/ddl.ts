@@ -28,6 +28,8 @@ export interface JournaledStatement {
   readonly objects: readonly string[]
   /** Present if the entry stands for a bulk load. Its statement is then empty. */
   readonly exported?: ExportedRows
+  /** The OID of a table whose earlier row changes must not be replicated, because a bulk load with all of its rows follows. */
+  readonly replaces?: number
 }
 
 /**
@@ -40,6 +42,8 @@ export const applyPreamble: readonly string[] = [
   `SET LOCAL search_path = pg_catalog, public`,
   `SET LOCAL lock_timeout = 0`,
   `SET LOCAL statement_timeout = 0`,
+  // Rejects the writes of user code (sql/capture/hidden-writes.sql).
+  `SET LOCAL allwrite.applying = on`,
 ]
 
 /**
@@ -105,10 +109,10 @@ const entryOf = (entry: Readonly<Record<string, unknown>>): JournaledStatement =
     isTexts(objects)
   ) {
     const named = { tables: Object.values(tables), objects: Object.values(objects) }
-    const { exported } = (facts ?? {}) as Pick<JournaledStatement, 'exported'>
+    const { exported, replaces } = (facts ?? {}) as Pick<JournaledStatement, 'exported' | 'replaces'>
     if (exported !== undefined) return { at, statement: { text: statement, role, settings }, kind, ...named, exported }
     const text = resolveStatement(statement, kind, facts ?? {})
-    return { at, statement: { text, role, settings }, kind, ...named }
+    return { at, statement: { text, role, settings }, kind, ...named, ...(replaces === undefined ? {} : { replaces }) }
   }
   throw new AllwriteError('protocol', 'captured statement has a missing or invalid field')
 }
@@ -118,6 +122,3 @@ const isTexts = (candidate: unknown): candidate is Record<string, string> =>
   typeof candidate === 'object' &&
   candidate !== null &&
   Object.values(candidate).every((entry) => typeof entry === 'string')
-
-/** The kind of the journaled statement that empties an extension's table. All of the table's rows follow it. */
-export const replacedKind = 'replaced'

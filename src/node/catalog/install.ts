@@ -18,15 +18,18 @@
 import { createHash } from 'node:crypto'
 import { exportDirectory, exportPrefix } from './bulk-loads.ts'
 import { releaseMembersSql } from './extension-members.ts'
+import { applyMark, hiddenWriteState } from './hidden-writes.ts'
 import { sqlFile } from './sql-file.ts'
 import { rawBuiltinsSql, moveBuiltinSql } from './sql/builtins.ts'
 import { ddlSql, sharedCatalogs } from './sql/ddl/ddl.ts'
 import { clockTypes, deterministicSql } from './sql/ddl/deterministic.ts'
 import { currentSettings, losslessSettings, losslessSetClauses, defaultRowSettings } from './sql/value-settings.ts'
 import { proxyRoleSql } from './sql/session/proxy-role.ts'
-import { decodingExclusionSql } from './sql/ddl/decoding-exclusion.ts'
 import { slotChangesSql } from './sql/cdc/slot-changes.ts'
 import { upcallSqlState } from './sql/builtins.ts'
+
+/** The number of sessions on a server that can be excluded from decoding at the same time. */
+export const quietOrigins = 8
 
 /**
  * The part of `pg.Client` that this directory needs. A query may contain several statements if its result is not read.
@@ -105,13 +108,16 @@ export const installSchema = async (
     moveBuiltinSql('pg_get_publication_tables', 'text[]') + sqlFile('catalog/sql/cdc/publications.sql'),
     sqlFile('catalog/sql/cdc/replica-identity.sql'),
     slotChangesSql,
-    sqlFile('catalog/sql/apply/runners.sql'),
-    sqlFile('catalog/sql/apply/owners.sql'),
-    sqlFile('catalog/sql/apply/writing-checks.sql'),
+    sqlFile('catalog/sql/apply/runners.sql', { applyMark }),
+    sqlFile('catalog/sql/apply/owners.sql', { applyMark }),
+    sqlFile('catalog/sql/apply/live-rows.sql'),
     sqlFile('catalog/sql/ddl/oids.sql'),
-    decodingExclusionSql,
-    sqlFile('catalog/sql/apply/apply.sql', { setExact: losslessSetClauses }),
+    sqlFile('catalog/sql/ddl/decoding-exclusion.sql', { quietOrigins }),
+    sqlFile('catalog/sql/capture/hidden-writes.sql', { applyMark, hiddenWriteState }),
+    sqlFile('catalog/sql/capture/exact-xml.sql'),
+    sqlFile('catalog/sql/apply/apply.sql', { setExact: losslessSetClauses, applyMark }),
     sqlFile('catalog/sql/capture/catalog-writes.sql'),
+    sqlFile('catalog/sql/ddl/enum-labels.sql'),
     sqlFile('catalog/sql/capture/streaming.sql'),
     sqlFile('catalog/sql/ddl/changed-objects.sql'),
     sqlFile('catalog/sql/ddl/copied-defaults.sql', {
@@ -143,6 +149,7 @@ export const installSchema = async (
     sqlFile('catalog/sql/session/leftover-state.sql'),
     sqlFile('catalog/sql/rebind-builtins.sql'),
     sqlFile('catalog/sql/identifier-quoting.sql'),
+    `SELECT allwrite.settle_triggers(oid) FROM pg_class WHERE relnamespace = 'allwrite'::regnamespace AND relkind = 'r' AND relpersistence = 'p'`,
     `INSERT INTO allwrite.secret VALUES ('\\x${digest}') ON CONFLICT DO NOTHING`,
     `DELETE FROM allwrite.secret WHERE sha256 <> '\\x${digest}'`,
   ]

@@ -32,7 +32,7 @@ import {
 } from '../catalog/schema-changes.ts'
 import { openDatabaseSessions, type DatabaseSessions, type SessionsContext } from './database-sessions.ts'
 import type { ApplyTarget } from '../order/executor.ts'
-import { prepareDatabase } from './prepare.ts'
+import { enableFormats, prepareDatabase } from './prepare.ts'
 import { sqlOriginName } from '../recovery/progress.ts'
 import { createSchemaCache, type SchemaCache } from '../schema/schema-cache.ts'
 import { queryOf } from '../server/server.ts'
@@ -130,8 +130,10 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
   const onClientLost = (): void => onLost()
   const admin = await server.connect('control', name, onClientLost)
   const query = queryOf(admin)
+  let clusterVersion = context.clusterVersion()
   await prepareDatabase(admin, {
     node,
+    clusterVersion,
     features,
     database: name,
     log,
@@ -175,6 +177,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
       },
       keyNamesOf: schema.keyNamesOf,
       rootOf: schema.rootOf,
+      writingChecks: schema.writingChecks,
       schemaVersion: () => schema.version,
       onRetry: (position, error) =>
         log.warn(
@@ -266,6 +269,13 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
   const onPoison = (batch: ApplyBatch): void => {
     log.warn({ position: batch.position }, 'the apply worker failed repeatedly: applying by SQL')
     void applyBySql(batch.position, batch.records).then(() => publisher.skip(batch.position))
+  }
+
+  const followClusterVersion = async (): Promise<void> => {
+    const current = context.clusterVersion()
+    if (current === clusterVersion) return
+    await enableFormats(admin, current)
+    clusterVersion = current
   }
 
   /** Polls for the worker's pid, which is needed to find the sessions that block it. */
@@ -386,7 +396,8 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     },
     async sweep() {
       if (context.serving()) for (const hook of hookLists.poll) hook()
-      await Promise.all([applier.sweep(), query('SELECT allwrite.scan_reused_xids()')]).catch((error: unknown) => {
+      const work = [applier.sweep(), query('SELECT allwrite.scan_reused_xids()'), followClusterVersion()]
+      await Promise.all(work).catch((error: unknown) => {
         if (!closed) throw error
       })
     },

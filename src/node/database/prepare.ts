@@ -4,6 +4,7 @@
  * @module
  */
 import type pg from 'pg'
+import { clusterVersions } from '../../core/cluster-version.ts'
 import type { NodeId, Position } from '../../core/ids.ts'
 import { fixAgentSettings } from '../catalog/agent-settings.ts'
 import { reindexChangedCollations, type CollationsContext } from '../catalog/collations.ts'
@@ -15,6 +16,7 @@ export interface DatabaseOptions extends CollationsContext {
   readonly features: readonly FeatureSql[]
   readonly node: NodeId
   readonly agentSecret: string
+  readonly clusterVersion: number
   readonly subscription: SubscriptionOptions
   /**
    * Set if a backtrack window is configured. The node keeps all certification results from at least this position on.
@@ -22,11 +24,17 @@ export interface DatabaseOptions extends CollationsContext {
   readonly pastSince: Position | undefined
 }
 
+/** Switches the database to the formats that this cluster version allows. Idempotent. */
+export const enableFormats = async (admin: pg.Client, clusterVersion: number): Promise<void> => {
+  if (clusterVersion >= clusterVersions['0.4.0']) await admin.query('SELECT allwrite.use_exact_xml()')
+}
+
 export const prepareDatabase = async (admin: pg.Client, options: DatabaseOptions): Promise<void> => {
   await admin.query('SET default_transaction_read_only = off; SET session_replication_role = replica')
   await reindexChangedCollations(admin, options)
   await installSchema(admin, options.features, { agentSecret: options.agentSecret })
   await fixAgentSettings(admin)
+  await enableFormats(admin, options.clusterVersion)
   await admin.query('SELECT allwrite.scan_reused_xids(); SELECT allwrite.skip_reused_xids()')
   await admin.query('INSERT INTO allwrite.heartbeat VALUES ($1, 0) ON CONFLICT DO NOTHING', [options.node])
   await prepareSubscription(admin, options.subscription)

@@ -20,12 +20,12 @@ import {
 import { equalRowsSql } from '../apply/equal-rows.ts'
 import { forEachMessage } from '../catalog/frames.ts'
 import { isReorderable } from '../apply/sql-applier/bulk-changes.ts'
-import { writingChecksSql } from '../apply/sql-applier/check-bypass.ts'
 import { createRepeatedScanDetector } from '../apply/repeated-scans.ts'
 import { createMovedRowDetector } from '../apply/moved-rows.ts'
 import { specialTablesSql } from '../apply/special-tables.ts'
 import { hasAnyKeyHash, hashText, packedHash, tableName, tableSetOf, writesTo } from '../apply/table-set.ts'
 import { userCodeSql } from '../apply/user-code.ts'
+import { createWritingChecks, type WritingChecks } from '../apply/writing-checks.ts'
 import { narrowToPrimaryKey, type NarrowedRelation } from '../capture/old-values.ts'
 import { addDependencyKeys, type Dependencies } from '../capture/dependencies.ts'
 import { createKeyExtractor, keyAt, type KeyDescription, type KeyExtractor, type RecordKeys } from '../capture/keys.ts'
@@ -54,6 +54,7 @@ export interface SchemaCache {
   reload(changes: SchemaChanges): Promise<void>
   readonly keys: KeyExtractor
   readonly hasDeferrable: boolean
+  readonly writingChecks: WritingChecks
   /** Names of the primary key's columns. */
   readonly keyNamesOf: (relation: StreamRelation) => ReadonlySet<string> | undefined
   /** Returns the root partitioned table of a partition. */
@@ -155,13 +156,12 @@ export const createSchemaCache = async (
   const [readSpecial, readEqualRows, readCode] = [rowsOf(specialTablesSql), rowsOf(equalRowsSql), rowsOf(userCodeSql)]
 
   const load = async (changes: SchemaChanges) => {
-    const [relations, harmless, special, equal, code, writingChecks] = await Promise.all([
+    const [relations, harmless, special, equal, code] = await Promise.all([
       readRelations(changes.relations),
       readContext(changes),
       readSpecial(changes),
       readEqualRows(changes),
       readCode(changes),
-      ask(writingChecksSql),
     ])
     classifier.setContext(harmless)
     return {
@@ -175,7 +175,6 @@ export const createSchemaCache = async (
         special.filter((row) => row['refused'] === 'true').map((row) => tableName(row['schema'], row['name'])),
       ),
       equalRows: tableSetOf(equal, database),
-      writingChecks: tableSetOf(writingChecks, database),
       coded: tableSetOf(code, database),
       computed: tableSetOf(
         code.filter((row) => row['computed'] === 'true'),
@@ -184,6 +183,7 @@ export const createSchemaCache = async (
     }
   }
   let state = await load(allChanged)
+  const writingChecks = createWritingChecks(() => state.relations, database)
   let epoch = 0
   let reloads = 0
   const loadMarker = new Set([hashText(packedHash(loadMarkerHash(database)))])
@@ -210,6 +210,7 @@ export const createSchemaCache = async (
       reloads += 1
       epoch += state.alike && state.deferrable === before.deferrable ? -1 : 1
     },
+    writingChecks,
     get keys() {
       return state.keys
     },
@@ -243,7 +244,7 @@ export const createSchemaCache = async (
     requiresSqlApply(record) {
       if (record.changes.kind === 'chunked' && hasAnyKeyHash(record.keys, loadMarker)) return true
       if (writesTo(record, state.equalRows, true) || writesTo(record, state.computed)) return true
-      if (writesTo(record, state.writingChecks)) return true
+      if (writesTo(record, writingChecks.tables())) return true
       if (writesTo(record, state.coded) && mayHaveSettings(record)) return true
       if (state.manyScans(record) || state.movedRows(record)) return true
       const { changes } = record

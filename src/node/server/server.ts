@@ -30,7 +30,7 @@ import {
 } from '../../postgres/index.ts'
 import type { Query } from '../util/query.ts'
 import { databasesMax, subscriptionsMax, userSlotsMax } from '../util/limits.ts'
-import { quietOrigins } from '../catalog/sql/ddl/decoding-exclusion.ts'
+import { quietOrigins } from '../catalog/install.ts'
 
 /** The name of the agent's superuser role, and also of its schema, publication, slot and subscription. */
 export const agentRole = 'allwrite'

@@ -1,6 +1,6 @@
 /**
  * Combines consecutive updates or deletes into one statement. Their order does not matter if the primary key is the
- * table's only unique index. The rows are sent as an array of the table's row type, so that each column's input
+ * table's only unique index. Updated rows are sent as an array of the table's row type, so that each column's input
  * function parses its text.
  *
  * @module
@@ -10,8 +10,8 @@ import type { Relation, RowChange, Value } from '../../../wire/pgoutput/messages
 import { hasBuiltInEquality, tableOf, textOf, type SqlStatement } from './row-sql.ts'
 import type { ChangeStep, Step } from './steps.ts'
 
-/** The maximum number of rows per statement. The event loop runs between statements. */
-export const rowsMax = 2_048
+/** The maximum number of rows per statement. The event loop runs between statements. With 32 key columns, the parameters still fit. */
+export const rowsMax = 2_047
 
 /**
  * The positions of the primary key's columns, or none if the key alone does not identify rows. Cached because a record
@@ -89,6 +89,21 @@ export const rowLiteral = (tuple: readonly Value[]): string => {
   return `${row})"`
 }
 
+/**
+ * Lists the rows' keys as table `n`. A delete has no values for the other columns, whose domains may reject NULL. The first
+ * row matches nothing, and gives the parameters their types.
+ */
+const keysSql = (relation: Relation, rows: readonly (readonly Value[])[]): SqlStatement => {
+  const places = keyPlaces(relation)
+  const names = places.map((place) => quoteIdentifier(relation.columns[place]?.name ?? ''))
+  const typed = names.map((name) => `(NULL::${tableOf(relation)}).${name}`)
+  const tuples = [typed, ...rows.map((_, at) => places.map((_place, i) => `$${at * places.length + i + 1}`))]
+  return {
+    text: `(VALUES ${tuples.map((tuple) => `(${tuple.join(', ')})`).join(', ')}) AS n (${names.join(', ')})`,
+    values: rows.flatMap((row) => places.map((place) => textOf(row[place]))),
+  }
+}
+
 /** @param alike changes of the same table and kind */
 export const bulkChangesSql = (alike: readonly ChangeStep[]): SqlStatement | undefined => {
   const [first] = alike
@@ -100,10 +115,13 @@ export const bulkChangesSql = (alike: readonly ChangeStep[]): SqlStatement | und
     .filter((_, i) => relation.columns[i]?.key === true)
     .map((name) => `o.${name} OPERATOR(pg_catalog.=) n.${name}`)
     .join(' AND ')
+  const rows = alike.map((step) => (step.change.kind === 'delete' ? step.change.old : step.change.new))
+  if (change.kind === 'delete') {
+    const keys = keysSql(relation, rows)
+    return { text: `DELETE FROM ONLY ${table} AS o USING ${keys.text} WHERE ${same}`, values: keys.values }
+  }
   const given = `pg_catalog.unnest($1::${table}[]) AS n`
-  const rows = alike.map((step) => rowLiteral(step.change.kind === 'delete' ? step.change.old : step.change.new))
-  const values = [`{${rows.join(',')}}`]
-  if (change.kind === 'delete') return { text: `DELETE FROM ONLY ${table} AS o USING ${given} WHERE ${same}`, values }
+  const values = [`{${rows.map(rowLiteral).join(',')}}`]
   const assigned = names.filter((_, i) => relation.columns[i]?.key !== true)
   if (assigned.length === 0) return undefined
   const assignments = assigned.map((name) => `${name} = n.${name}`).join(', ')

@@ -1,8 +1,8 @@
 /**
  * Applies rows without repeating the checks that could reject them. A certified row has already passed them on its
- * origin node. A CHECK may depend on state that only the origin session had: its search_path, a setting, the time or
- * its role (RULES 8). So may a function that is wrongly declared IMMUTABLE and is used in an index, a partition key or
- * a generated column.
+ * origin node, or was exempt from them there. A CHECK may depend on state that only the origin session had: its search_path, a
+ * setting, the time or its role (RULES 8). So may a function that is wrongly declared IMMUTABLE and is used in an index, a
+ * partition key or a generated column.
  *
  * PostgreSQL has no setting to skip these checks. They are therefore disabled in the catalogs within the applying
  * transaction, and enabled again before it commits. No other transaction ever sees them disabled.
@@ -12,9 +12,10 @@
 import type pg from 'pg'
 
 /**
- * The checks that can be waived for a table's rows:
- * - `checks`: the table's CHECK constraints, those of all domains, and the partition constraint. Stored generated
- *   columns temporarily become ordinary columns and take the origin's values.
+ * The checks that can be waived:
+ * - `checks`: the table's CHECK constraints, its NOT NULL constraints that are NOT VALID, its partition constraint, the constraints of
+ *   all domains, and the syntax check of xml. Stored generated columns temporarily become ordinary columns and take the origin's values.
+ * - `identity`: an UPDATE may assign a column that is GENERATED ALWAYS AS IDENTITY.
  * - `searches`: indexes that enforce no constraint stop receiving rows. They remain invalid on this node until they are
  *   rebuilt (index-builds.ts).
  * - `conflicts`: unique indexes and exclusion constraints that depend on user functions declared IMMUTABLE
@@ -22,138 +23,147 @@ import type pg from 'pg'
  *   node, so a violation of one means that the node has diverged.
  * - `keys`: such a function-based index does not receive the row at all, because its function fails. It receives later
  *   rows, but is invalid on this node, as above.
+ * - `literals`: the CHECK constraints of all domains, during statements. They run when PostgreSQL parses an array or a row.
  */
-export type WaivedChecks = 'checks' | 'searches' | 'conflicts' | 'keys'
+export type WaivedChecks = 'checks' | 'identity' | 'searches' | 'conflicts' | 'keys' | 'literals'
 
 export interface CheckBypass {
   /** Waives the checks for this table's rows from now on. @param table the quoted table name */
   begin(table: string, waived: ReadonlySet<WaivedChecks>): Promise<void>
-  /** Enables the checks again. Call it before DDL and before COMMIT. */
+  /** Waives the checks for the next statement. */
+  beginStatement(waived: ReadonlySet<WaivedChecks>): Promise<void>
+  /** Enables the checks again. Call it before and after DDL, and before COMMIT. */
   end(): Promise<void>
   /** Discards the state after a rollback, which leaves nothing to undo. */
   forget(): void
 }
 
-/** Selects the tables whose checks must always be waived, because they may write (catalog/sql/apply/writing-checks.sql). */
-export const writingChecksSql = 'SELECT * FROM allwrite.tables_with_writing_checks()'
+/** Catalog updates that disable a check. Each returns the statements that undo it. $1 is the table. */
+interface Suspension {
+  /** The lock to take on the table first. */
+  readonly lock?: string
+  readonly updates: readonly string[]
+}
 
-/** The `contype` of a disabled domain CHECK. PostgreSQL does not use this letter. */
-const suspendedType = 'z'
+const undoing = (statement: string, ...values: readonly string[]): string =>
+  `RETURNING format($undo$UPDATE ${statement}$undo$, ${values.join(', ')}) AS undo`
+
+/** PostgreSQL does not use the letter z as a `contype`. */
+const domainChecks: Suspension = {
+  updates: [
+    `UPDATE pg_constraint SET contype = 'z' WHERE contypid <> 0 AND contype = 'c'
+      ${undoing(`pg_constraint SET contype = 'c' WHERE oid = %s`, 'oid')}`,
+  ],
+}
+
+/** An outer join can put NULL into a NOT NULL domain, and xmlelement() can build a value that xml_in() rejects. */
+const typeChecks: Suspension = {
+  updates: [
+    `UPDATE pg_type SET typnotnull = false, typinput = CASE typtype WHEN 'd' THEN typinput ELSE 'textin' END
+      WHERE oid = 'xml'::regtype OR oid >= 16384 AND typtype = 'd' AND typnotnull
+      ${undoing('pg_type SET typnotnull = %L, typinput = %s WHERE oid = %s', 'old.typnotnull', 'old.typinput::oid', 'oid')}`,
+  ],
+}
+
+/**
+ * Disables function-based constraint indexes. PostgreSQL inserts a row into a non-immediate index and leaves the
+ * check to a constraint trigger, which does not exist here.
+ */
+const functionIndexes = (column: 'indimmediate' | 'indisready'): Suspension => ({
+  // Wait until no other transaction is writing the table. Certification relies on the index to make writers wait
+  // (capture/keys.ts), and it no longer does.
+  lock: 'SHARE ROW EXCLUSIVE',
+  updates: [
+    `UPDATE pg_index SET ${column} = false, indisvalid = indisvalid AND ${column === 'indimmediate'}
+      WHERE indrelid = $1 AND ${column} AND (indisunique OR indisexclusion) AND allwrite.by_functions(indexrelid)
+      ${undoing(`pg_index SET ${column} = true WHERE indexrelid = %s`, 'indexrelid')}`,
+  ],
+})
+
+/** In the order in which they are applied. `checks` is the last, and accompanies every waiver of an index. */
+const ofTables: readonly (readonly [WaivedChecks, Suspension])[] = [
+  ['conflicts', functionIndexes('indimmediate')],
+  ['keys', functionIndexes('indisready')],
+  [
+    'searches',
+    {
+      // Wait until no other backend is building one of these indexes.
+      lock: 'SHARE UPDATE EXCLUSIVE',
+      updates: [
+        `UPDATE pg_index SET indisvalid = false, indisready = false
+          WHERE indrelid = $1 AND NOT indisunique AND NOT indisexclusion AND indisready RETURNING NULL AS undo`,
+      ],
+    },
+  ],
+  [
+    'identity',
+    {
+      // Wait for concurrent DDL on the table, which would update the same catalog rows.
+      lock: 'ROW EXCLUSIVE',
+      updates: [
+        `UPDATE pg_attribute SET attidentity = 'd' WHERE attrelid = $1 AND attidentity = 'a'
+          ${undoing(`pg_attribute SET attidentity = 'a' WHERE attrelid = %s AND attnum = %s`, 'attrelid', 'attnum')}`,
+      ],
+    },
+  ],
+  [
+    'checks',
+    {
+      lock: 'ROW EXCLUSIVE',
+      updates: [
+        `UPDATE pg_constraint SET conenforced = false WHERE conrelid = $1 AND contype = 'c' AND conenforced
+          ${undoing('pg_constraint SET conenforced = true WHERE oid = %s', 'oid')}`,
+        `UPDATE pg_attribute SET attgenerated = CASE attgenerated WHEN 's' THEN '' ELSE attgenerated END, attnotnull = false
+          WHERE attrelid = $1 AND NOT attisdropped AND (attgenerated = 's' OR attnum IN (
+            SELECT conkey[1] FROM pg_constraint WHERE conrelid = $1 AND contype = 'n' AND NOT convalidated))
+          ${undoing('pg_attribute SET attgenerated = %L, attnotnull = %L WHERE attrelid = %s AND attnum = %s', 'old.attgenerated', 'old.attnotnull', 'attrelid', 'attnum')}`,
+        // Only an update of pg_class makes this backend reload the table's constraints and indexes.
+        `UPDATE pg_class SET relispartition = false WHERE oid = $1
+          ${undoing('pg_class SET relispartition = %L WHERE oid = %s', 'old.relispartition', 'oid')}`,
+      ],
+    },
+  ],
+]
 
 export const createCheckBypass = (client: pg.Client): CheckBypass => {
-  const tables = new Set<string>()
-  let ofTables: number[] = []
-  let partitions: number[] = []
-  /** The attribute numbers of the stored generated columns, by table. */
-  const computed = new Map<string, readonly number[]>()
-  let ofDomains: number[] = []
-  /** The disabled indexes, by the pg_index column that is temporarily false. */
-  const ofIndexes = { indimmediate: [] as number[], indisready: [] as number[] }
+  /** The suspensions in effect, by table. The empty name stands for those that concern all tables. */
+  const active = new Map<string, Set<Suspension>>()
+  let undo: string[] = []
 
-  const oidsOf = async (sql: string, values: readonly unknown[]): Promise<number[]> =>
-    (await client.query<{ oid: number }>(sql, [...values])).rows.map(({ oid }) => oid)
-
-  const beginSearches = async (table: string): Promise<void> => {
-    // Wait until no other backend is building one of these indexes.
-    await client.query(`LOCK TABLE ONLY ${table} IN SHARE UPDATE EXCLUSIVE MODE`)
-    await client.query(
-      `UPDATE pg_catalog.pg_index SET indisvalid = false, indisready = false
-        WHERE indrelid = $1::pg_catalog.regclass AND NOT indisunique AND NOT indisexclusion AND indisready`,
-      [table],
-    )
+  const edit = async (sql: string, table: string | null): Promise<string | null> => {
+    const { rows } = await client.query<{ result: string | null }>('SELECT allwrite.edit_catalog($1, $2) AS result', [sql, table])
+    return rows[0]?.result ?? null
   }
 
-  /**
-   * Disables function-based constraint indexes. PostgreSQL inserts a row into a non-immediate index and leaves the
-   * check to a constraint trigger, which does not exist here.
-   */
-  const beginFunctions = async (table: string, column: keyof typeof ofIndexes): Promise<void> => {
-    // Wait until no other transaction is writing the table. Certification relies on the index to make writers wait
-    // (capture/keys.ts), and it no longer does.
-    await client.query(`LOCK TABLE ONLY ${table} IN SHARE ROW EXCLUSIVE MODE`)
-    const suspended = await oidsOf(
-      `UPDATE pg_catalog.pg_index SET ${column} = false, indisvalid = indisvalid AND $2
-        WHERE indrelid = $1::pg_catalog.regclass AND ${column} AND (indisunique OR indisexclusion) AND allwrite.by_functions(indexrelid)
-       RETURNING indexrelid AS oid`,
-      [table, column === 'indimmediate'],
-    )
-    ofIndexes[column].push(...suspended)
-  }
-
-  const beginChecks = async (table: string): Promise<void> => {
-    if (tables.size === 0) {
-      ofDomains = await oidsOf(
-        `UPDATE pg_catalog.pg_constraint SET contype = $1 WHERE contypid <> 0 AND contype = 'c' RETURNING oid`,
-        [suspendedType],
-      )
+  const suspend = async (suspension: Suspension, name = ''): Promise<void> => {
+    const applied = active.get(name) ?? new Set()
+    if (applied.has(suspension)) return
+    active.set(name, applied.add(suspension))
+    if (suspension.lock !== undefined) await client.query(`LOCK TABLE ONLY ${name} IN ${suspension.lock} MODE`)
+    for (const sql of suspension.updates) {
+      const steps = await edit(`WITH edited AS (${sql}) SELECT string_agg(undo, '; ') FROM edited`, name || null)
+      if (steps !== null) undo.push(steps)
     }
-    // Wait for concurrent DDL on the table, which would update the same catalog rows.
-    await client.query(`LOCK TABLE ONLY ${table} IN ROW EXCLUSIVE MODE`)
-    const suspended = await oidsOf(
-      `UPDATE pg_catalog.pg_constraint SET conenforced = false
-        WHERE conrelid = $1::pg_catalog.regclass AND contype = 'c' AND conenforced RETURNING oid`,
-      [table],
-    )
-    // Only an update of pg_class makes this backend reload the table's constraints.
-    const partition = await oidsOf(
-      `WITH changed AS (UPDATE pg_catalog.pg_class SET relispartition = false WHERE oid = $1::pg_catalog.regclass RETURNING oid, old.relispartition AS was)
-       SELECT oid FROM changed WHERE was`,
-      [table],
-    )
-    const { rows } = await client.query<{ attnum: number }>(
-      `UPDATE pg_catalog.pg_attribute SET attgenerated = ''
-        WHERE attrelid = $1::pg_catalog.regclass AND attgenerated = 's' AND NOT attisdropped RETURNING attnum`,
-      [table],
-    )
-    if (rows.length > 0)
-      computed.set(
-        table,
-        rows.map(({ attnum }) => attnum),
-      )
-    ofTables = [...ofTables, ...suspended]
-    partitions = [...partitions, ...partition]
+  }
+
+  const forget = (): void => {
+    active.clear()
+    undo = []
   }
 
   return {
-    async begin(table, waived) {
-      if (waived.size === 0 || tables.has(table)) return
-      if (waived.has('conflicts')) await beginFunctions(table, 'indimmediate')
-      if (waived.has('keys')) await beginFunctions(table, 'indisready')
-      if (waived.has('searches')) await beginSearches(table)
-      await beginChecks(table)
-      tables.add(table)
+    async begin(name, waived) {
+      if (waived.size === 0) return
+      if (waived.has('checks')) for (const suspension of [domainChecks, typeChecks]) await suspend(suspension)
+      for (const [kind, suspension] of ofTables) if (waived.has(kind)) await suspend(suspension, name)
+    },
+    async beginStatement(waived) {
+      if (waived.has('literals')) await suspend(domainChecks)
     },
     async end() {
-      if (tables.size === 0) return
-      for (const [column, indexes] of Object.entries(ofIndexes))
-        if (indexes.length > 0)
-          await client.query(`UPDATE pg_catalog.pg_index SET ${column} = true WHERE indexrelid = ANY ($1::oid[])`, [
-            indexes,
-          ])
-      await client.query('UPDATE pg_catalog.pg_constraint SET conenforced = true WHERE oid = ANY ($1::oid[])', [
-        ofTables,
-      ])
-      await client.query(`UPDATE pg_catalog.pg_constraint SET contype = 'c' WHERE oid = ANY ($1::oid[])`, [ofDomains])
-      for (const [table, columns] of computed)
-        await client.query(
-          `UPDATE pg_catalog.pg_attribute SET attgenerated = 's' WHERE attrelid = $1::pg_catalog.regclass AND attnum = ANY ($2::int2[])`,
-          [table, columns],
-        )
-      await client.query(
-        `UPDATE pg_catalog.pg_class SET relispartition = relispartition OR oid = ANY ($2::oid[])
-          WHERE oid = ANY ($1::text[]::pg_catalog.regclass[])`,
-        [[...tables], partitions],
-      )
-      this.forget()
+      if (undo.length > 0) await edit(`${undo.join('; ')}; SELECT NULL`, null)
+      forget()
     },
-    forget() {
-      tables.clear()
-      ofTables = []
-      partitions = []
-      computed.clear()
-      ofDomains = []
-      ofIndexes.indimmediate = []
-      ofIndexes.indisready = []
-    },
+    forget,
   }
 }

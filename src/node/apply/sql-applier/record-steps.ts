@@ -11,7 +11,7 @@ import type { Load } from '../../catalog/bulk-loads.ts'
 import { statementsFor, tableOfRows } from '../../catalog/ddl.ts'
 import type { ApplySession } from './apply-session.ts'
 import { createAsOwner } from './as-owner.ts'
-import { createCheckBypass, writingChecksSql, type WaivedChecks } from './check-bypass.ts'
+import { createCheckBypass, type WaivedChecks } from './check-bypass.ts'
 import { createMessageJoiner, forEachMessage, slicesOf } from '../../catalog/frames.ts'
 import { openLoad, type OpenLoad } from './load-steps.ts'
 import { createRowSteps, agentSchema, type StepPosition } from './row-steps.ts'
@@ -51,7 +51,7 @@ const withoutChecks = (waived: ReadonlySet<WaivedChecks>): ReadonlySet<WaivedChe
 export const createRecordSteps = (client: pg.Client, session: ApplySession, options: TableMetadata): RecordSteps => {
   const bypass = createCheckBypass(client)
   const asOwner = createAsOwner(client)
-  const rows = createRowSteps(client, session, bypass, asOwner)
+  const rows = createRowSteps(client, session, bypass, asOwner, (relation) => options.writingChecks?.add(relation))
   /**
    * True after a statement, which may have created a table. Until that table has a replica identity, PostgreSQL rejects
    * updates and deletes on it.
@@ -64,16 +64,11 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
   const truncated = new Set<string>()
   /** The load whose data the next steps may continue. */
   let loading: OpenLoad | undefined
+  /** That load's table, if the rows are not new and so must be hidden from users' replication slots. */
+  let refilled: string | undefined
   const { schemaVersion = () => 0 } = options
   /** The schema version from before the transaction's snapshot. */
   let version: number | undefined
-  /** The tables with a CHECK constraint that may write. A statement can change them, so they are read again after each. */
-  let writingChecks: ReadonlySet<string> | undefined
-
-  const readWritingChecks = async (): Promise<ReadonlySet<string>> => {
-    const found = await client.query<Pick<Relation, 'schema' | 'name'>>(writingChecksSql)
-    return new Set(found.rows.map(tableOf))
-  }
 
   /** Inserts the rows of a bulk load, as the table's owner. */
   const fill = async (table: string, { text, settings }: Statement): Promise<void> => {
@@ -84,13 +79,18 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     await session.untaint()
   }
 
+  const markRefill = async (refilling: boolean): Promise<void> => {
+    if (refilled !== undefined) await client.query('SELECT allwrite.mark_refill($1, $2)', [refilled, refilling])
+  }
+
   const beginLoad = async (load: Load, waived: ReadonlySet<WaivedChecks>): Promise<void> => {
     const table = tableOf(load)
     await rows.done()
-    writingChecks ??= await readWritingChecks()
     // Rows that were already in the table need no checks, and generated columns take the origin's values.
-    const isUnchecked = load.existing || load.generated || writingChecks.has(table)
+    const isUnchecked = load.existing || load.generated
     await bypass.begin(table, isUnchecked ? withoutChecks(waived) : waived)
+    refilled = load.existing ? table : undefined
+    await markRefill(true)
     session.taint()
     loading = await openLoad(client, load, {
       freeze: load.freeze && truncated.has(table),
@@ -103,6 +103,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     if (loading === undefined) return
     await loading.end()
     loading = undefined
+    await markRefill(false)
     await bypass.end()
     rows.forget()
   }
@@ -121,9 +122,10 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     await bypass.end()
     await asOwner.end()
     rows.forget()
-    writingChecks = undefined
+    await bypass.beginStatement(waived)
     for (const sql of statementsFor({ ...statement, settings: { ...statement.settings, ...overrides } }))
       await client.query(sql)
+    await bypass.end()
   }
 
   const runOther = async (
@@ -174,8 +176,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     }
     if (step.relation.schema === agentSchema) return rows.run(at, step, waived)
     if (unsettled && step.kind === 'change') await settle(step.relation)
-    writingChecks ??= await readWritingChecks()
-    return rows.run(at, step, writingChecks.has(step.table) ? withoutChecks(waived) : waived)
+    return rows.run(at, step, options.writingChecks?.has(step.relation) === true ? withoutChecks(waived) : waived)
   }
 
   const run = async (records: readonly Changes[], waived: ReadonlySet<WaivedChecks>): Promise<boolean> => {
@@ -184,7 +185,6 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     settled.clear()
     truncated.clear()
     version = schemaVersion()
-    writingChecks = undefined
     let bytes = 0
     let statements = false
     const search = rows.newSearch()

@@ -10,6 +10,7 @@
 import { totalmem } from 'node:os'
 import pg from 'pg'
 import type { Settings } from './steps.ts'
+import { isOfStatement } from './waivers.ts'
 
 /** out_of_memory, configuration_limit_exceeded (temp_file_limit), program_limit_exceeded (pgvector's check of maintenance_work_mem). */
 const resourceStates = new Set(['53200', '53400', '54000'])
@@ -60,7 +61,7 @@ export const createRemedies = (
       return limits
     },
     async tryNext(error) {
-      if (!(error instanceof pg.DatabaseError) || error.where?.includes('apply_statement') !== true) return false
+      if (!isOfStatement(error)) return false
       if (dependencyStates.has(error.code ?? '')) return endOwners(error)
       const next = isResourceError(error) ? untried.shift() : undefined
       limits = next ?? limits

@@ -139,10 +139,7 @@ export const computedValues = (
 export const sameValue = (a: Value, b: Value): boolean =>
   a === b || (a != null && b != null && Buffer.compare(a, b) === 0)
 
-/**
- * Returns true if the message shows that an update leaves a column unchanged. Such a column is not assigned, because a
- * GENERATED ALWAYS identity column rejects even its own value.
- */
+/** Returns true if the message shows that an update leaves a column unchanged. Such a column is not assigned. */
 const stays = (relation: Relation, change: Extract<RowChange, { kind: 'update' }>, i: number): boolean => {
   const isKey = relation.columns[i]?.key === true
   // Without an old tuple, the replica identity's columns are unchanged. An old key gives no information about other
@@ -150,6 +147,10 @@ const stays = (relation: Relation, change: Extract<RowChange, { kind: 'update' }
   if (change.old === undefined) return isKey && relation.identity !== 'f'
   return (isKey || !change.oldIsKey) && sameValue(change.old[i], change.new[i])
 }
+
+/** Returns true if {@link rowChangeSql} assigns the column with this name. */
+export const isAssigned = (relation: Relation, change: Extract<RowChange, { kind: 'update' }>, name: string): boolean =>
+  relation.columns.some((column, i) => column.name === name && !stays(relation, change, i))
 
 /** Returns true if the message shows that the whole row is unchanged, including its generated columns. */
 export const isRowUnchanged = (relation: Relation, change: RowChange): boolean =>

@@ -20,12 +20,14 @@ import { movesSql, type Move } from '../moved-rows.ts'
 import {
   computedValues,
   insertSql,
+  isAssigned,
   isRowUnchanged,
   rowChangeSql,
   type ColumnValues,
   type SqlStatement,
 } from './row-sql.ts'
 import { followingRows, type ChangeStep, type InsertStep, type Step } from './steps.ts'
+import { isHiddenWrite } from './waivers.ts'
 
 /** The agent's own tables have a known, valid structure and call no user code. */
 export const agentSchema = 'allwrite'
@@ -41,10 +43,14 @@ interface Columns {
   readonly all: readonly string[]
   /** The stored generated columns. */
   readonly generated: ReadonlySet<string>
+  /** The columns that are GENERATED ALWAYS AS IDENTITY. */
+  readonly identities: readonly string[]
   /** True if the table has a unique index or an exclusion constraint. */
   readonly unique: boolean
 }
-const ownColumns: Columns = { all: [], generated: new Set(), unique: true }
+const ownColumns: Columns = { all: [], generated: new Set(), identities: [], unique: true }
+
+const identityOnly: ReadonlySet<WaivedChecks> = new Set(['identity'])
 
 /** A step's position among the buffered steps. */
 export interface StepPosition {
@@ -56,6 +62,8 @@ export interface StepPosition {
 /** One statement. */
 interface Work {
   readonly table: string
+  /** The table that receives the rows, which differs from `table` for a move between partitions. */
+  readonly relation: Relation
   /** Undefined if no column is assigned. */
   readonly sql: SqlStatement | undefined
   readonly computed: readonly ColumnValues[]
@@ -76,11 +84,13 @@ export interface RowSteps {
   forget(): void
 }
 
+/** @param onHiddenWrite called if user code tried to write during a change to this table */
 export const createRowSteps = (
   client: pg.Client,
   session: ApplySession,
   bypass: CheckBypass,
   asOwner: AsOwner,
+  onHiddenWrite: (relation: Relation) => void,
 ): RowSteps => {
   /** Keyed by table. Queried in the applying transaction, whose statements may have created or altered the table. */
   const columns = new Map<string, Columns>()
@@ -91,8 +101,8 @@ export const createRowSteps = (
     if (schema === agentSchema) return ownColumns
     let known = columns.get(table)
     if (known === undefined) {
-      const { rows } = await client.query<{ name: string; generated: string; unique: string }>(
-        `SELECT attname AS name, attgenerated AS generated,
+      const { rows } = await client.query<{ name: string; generated: string; identity: string; unique: string }>(
+        `SELECT attname AS name, attgenerated AS generated, attidentity AS identity,
                 EXISTS (SELECT FROM pg_catalog.pg_index i WHERE i.indrelid = attrelid AND (i.indisunique OR i.indisexclusion))::pg_catalog.text AS unique
            FROM pg_catalog.pg_attribute
           WHERE attrelid = $1::pg_catalog.regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum`,
@@ -102,6 +112,7 @@ export const createRowSteps = (
       known = {
         all: rows.map(({ name }) => name),
         generated: new Set(generated.map(({ name }) => name)),
+        identities: rows.flatMap(({ name, identity }) => (identity === 'a' ? name : [])),
         unique: rows[0]?.unique === 'true',
       }
       columns.set(table, known)
@@ -116,10 +127,13 @@ export const createRowSteps = (
   const changeSql = async (
     { steps, index, search }: StepPosition,
     step: ChangeStep,
-    { all, generated: names, unique }: Columns,
+    { all, generated: names, identities, unique }: Columns,
   ): Promise<{ readonly sql: SqlStatement | undefined; readonly rows: number }> => {
     const { relation, change, keys, table } = step
     const sought = buildRowSearchKey(relation, change, keys, names)
+    // A row that is found by its text may share a statement that assigns all columns.
+    if (change.kind === 'update' && identities.some((name) => sought !== undefined || isAssigned(relation, change, name)))
+      await bypass.begin(table, identityOnly)
     const alike =
       sought === undefined && names.size === 0 && hasAllColumns(relation, all)
         ? collectCombinableSteps(steps, index)
@@ -139,9 +153,9 @@ export const createRowSteps = (
     const isOld = step.kind === 'change' && isRowUnchanged(relation, step.change)
     const computed = isOld ? [] : computedValues(relation, left, names)
     if (step.kind === 'insert')
-      return { table, sql: insertSql(relation, left, names), computed, rows: left.length, steps: 1 }
+      return { table, relation, sql: insertSql(relation, left, names), computed, rows: left.length, steps: 1 }
     const { sql, rows } = await changeSql(at, step, there)
-    return { table, sql, computed, rows, steps: rows }
+    return { table, relation, sql, computed, rows, steps: rows }
   }
 
   /**
@@ -151,7 +165,7 @@ export const createRowSteps = (
   const moveOf = async ({ steps, index, search }: StepPosition, step: Step): Promise<Work | undefined> => {
     const to = moveAt(steps, index)?.to
     if (to?.movedWithin === undefined || step.kind !== 'change') return undefined
-    const { all: columns, generated } = await columnsOf(to.movedWithin, to.relation)
+    const { all: columns, generated, identities } = await columnsOf(to.movedWithin, to.relation)
     const root = { table: to.movedWithin, columns, generated }
     const sought = buildRowSearchKey(step.relation, step.change, step.keys, generated)
     const at = sought && (await search.locate(step, sought, followingRows(steps, index, step.table, generated), true))
@@ -167,11 +181,13 @@ export const createRowSteps = (
       moves.push({ ...next, at: place })
     }
     const computed = computedValues(to.relation, to.rows, generated)
-    return { table: root.table, sql: movesSql(root, moves), computed, rows: moves.length, steps: 2 * moves.length }
+    if (identities.length > 0) await bypass.begin(root.table, identityOnly)
+    const sql = movesSql(root, moves)
+    return { table: root.table, relation: to.relation, sql, computed, rows: moves.length, steps: 2 * moves.length }
   }
 
   /** Sends a statement, and resolves when the earlier statements have completed. */
-  const send = async ({ table, sql, computed, rows }: Work, byIndex: boolean): Promise<void> => {
+  const send = async ({ table, relation, sql, computed, rows }: Work, byIndex: boolean): Promise<void> => {
     session.taint()
     await session.useOriginSettings()
     await session.joinByIndex(byIndex)
@@ -185,7 +201,9 @@ export const createRowSteps = (
     const next = change()
     // After one statement fails, all later ones fail too. Only the first error gives the cause.
     sent = before.then(() => next)
-    next.catch(() => undefined)
+    next.catch((error: unknown) => {
+      if (isHiddenWrite(error)) onHiddenWrite(relation)
+    })
     sent.catch(() => undefined)
     await before
   }

@@ -20,6 +20,7 @@ import {
 import { isMessageTable, isNotificationTable } from '../../capture/decoder.ts'
 import { linesOf, parseLoad, type Load } from '../../catalog/bulk-loads.ts'
 import type { QualifiedName } from '../../catalog/relations.ts'
+import type { WritingChecks } from '../writing-checks.ts'
 import { buildRowSearchKey, type RowSearchKey } from './row-search.ts'
 import { tableOf, truncateSql, type SqlStatement } from './row-sql.ts'
 
@@ -117,6 +118,8 @@ export interface TableMetadata {
   readonly keyNamesOf: (relation: Relation) => ReadonlySet<string> | undefined
   /** Returns the topmost partitioned table of a partition. */
   readonly rootOf: (relation: Relation) => QualifiedName | undefined
+  /** If absent, every record with such a table needs a second attempt. */
+  readonly writingChecks?: Pick<WritingChecks, 'add' | 'has'>
   /** Returns `SchemaCache.version`. If absent, no DDL commits during an apply. */
   readonly schemaVersion?: () => number | undefined
 }

@@ -6,6 +6,7 @@
  */
 import pg from 'pg'
 import { AllwriteError } from '../../../core/errors.ts'
+import { hiddenWriteState } from '../../catalog/hidden-writes.ts'
 import type { WaivedChecks } from './check-bypass.ts'
 
 /**
@@ -29,6 +30,14 @@ export const isDataError = (error: unknown): boolean =>
 const indexesMayRefuse = (error: unknown): boolean =>
   error instanceof pg.DatabaseError && isDataError(error) && !error.code?.startsWith('23')
 
+/** Returns true if a replayed statement raised the error, and not a row change. */
+export const isOfStatement = (error: unknown): error is pg.DatabaseError =>
+  error instanceof pg.DatabaseError && error.where?.includes('apply_statement') === true
+
+/** Returns true if user code tried to write, which the origin node has already done (catalog/sql/capture/hidden-writes.sql). */
+export const isHiddenWrite = (error: unknown): boolean =>
+  error instanceof pg.DatabaseError && error.code === hiddenWriteState
+
 /** unique_violation, exclusion_violation. */
 const isConflict = (error: unknown): boolean =>
   error instanceof pg.DatabaseError && ['23505', '23P01'].includes(error.code ?? '')
@@ -49,20 +58,19 @@ export interface Waivers {
 
 export const createWaivers = (): Waivers => {
   const waived = new Set<WaivedChecks>()
-  // Try each kind of index separately and both only as a last resort, because waived indexes must be rebuilt.
+  // Waive indexes last, each kind separately and both only as a last resort, because waived indexes must be rebuilt.
   const ofIndexes: (readonly WaivedChecks[])[] = [['searches'], ['keys'], ['searches', 'keys']]
   return {
     waived,
     add(error) {
       if (isXidReused(error)) return true
-      const isFirst = waived.size === 0
+      const { size } = waived
       waived.add('checks')
-      if (isConflict(error) && !waived.has('conflicts')) {
-        waived.add('conflicts')
-        return true
-      }
+      if (isConflict(error)) waived.add('conflicts')
+      if (isOfStatement(error) && isDataError(error)) waived.add('literals')
+      if (waived.size > size) return true
       const next = indexesMayRefuse(error) ? ofIndexes.shift() : undefined
-      if (next === undefined) return isFirst
+      if (next === undefined) return false
       waived.delete('searches')
       for (const each of next) waived.add(each)
       return true

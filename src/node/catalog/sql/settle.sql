@@ -41,25 +41,29 @@ DECLARE
   before_truncate CONSTANT smallint := 34;
   before_insert_of_row CONSTANT smallint := 7;
   before_write CONSTANT smallint := 30;
+  before_write_or_truncate CONSTANT smallint := 62;
   drawn record := allwrite.drawn_by(relation);
   row_types record := allwrite.row_type_arguments(relation);
-  has_rows boolean := (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = relation);
-  wanted record; made oid; changed boolean := false;
+  is_users boolean; has_rows boolean; wanted record; made oid; changed boolean := false;
 BEGIN
+  SELECT c.relnamespace <> 'allwrite'::regnamespace AND c.relkind <> 'f', c.relnamespace <> 'allwrite'::regnamespace AND c.relkind = 'r' INTO is_users, has_rows
+    FROM pg_class c WHERE c.oid = relation;
   FOR wanted IN
     SELECT w.*, g.oid AS present
       -- Triggers fire in name order, and a user's trigger may skip the row.
       FROM (VALUES ('allwrite_truncate'::name, 'allwrite.before_truncate()'::regprocedure, before_truncate, 'O'::"char", 0, ''::bytea, has_rows),
                    ('!allwrite_draws', 'allwrite.row_draws()', before_insert_of_row, 'O', drawn.count, drawn.arguments, has_rows AND drawn.count > 0),
-                   ('~allwrite_row_types', 'allwrite.before_row_values()', before_write, 'A', row_types.count, row_types.arguments, row_types.count > 0)) AS w (name, code, type, enabled, count, arguments, needed)
+                   ('!allwrite_write', 'allwrite.before_write()', before_write_or_truncate, 'A', 0, '', true),
+                   ('~allwrite_row_types', 'allwrite.before_row_values()', before_write, 'A', row_types.count, row_types.arguments, is_users AND row_types.count > 0)) AS w (name, code, type, enabled, count, arguments, needed)
       LEFT JOIN pg_trigger g ON g.tgrelid = relation AND g.tgname = w.name
      WHERE CASE WHEN g.oid IS NULL THEN w.needed ELSE (g.tgenabled, g.tgisinternal, g.tgargs, true) <> (w.enabled, true, w.arguments, w.needed) END LOOP
     changed := true;
     IF wanted.present IS NULL THEN
       made := pg_nextoid('pg_trigger', 'oid', 'pg_trigger_oid_index');
       INSERT INTO pg_trigger (oid, tgrelid, tgparentid, tgname, tgfoid, tgtype, tgenabled, tgisinternal, tgconstrrelid, tgconstrindid, tgconstraint, tgdeferrable,
-                              tginitdeferred, tgnargs, tgattr, tgargs)
-      VALUES (made, relation, 0, wanted.name, wanted.code, wanted.type, wanted.enabled, true, 0, 0, 0, false, false, wanted.count, '', wanted.arguments);
+                              tginitdeferred, tgnargs, tgattr, tgargs, tgqual)
+      VALUES (made, relation, 0, wanted.name, wanted.code, wanted.type, wanted.enabled, true, 0, 0, 0, false, false, wanted.count, '', wanted.arguments,
+              (SELECT m.tgqual FROM pg_trigger m WHERE m.tgrelid = 'allwrite.quiet_until'::regclass AND m.tgname = 'model' AND m.tgfoid = wanted.code));
       INSERT INTO pg_depend (classid, objid, objsubid, refclassid, refobjid, refobjsubid, deptype)
       VALUES ('pg_trigger'::regclass, made, 0, 'pg_proc'::regclass, wanted.code, 0, 'n'), ('pg_trigger'::regclass, made, 0, 'pg_class'::regclass, relation, 0, 'a');
     ELSIF wanted.needed THEN
@@ -101,7 +105,7 @@ BEGIN
 
   FOR target IN
     SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-     WHERE c.oid = ANY (relations) AND c.relkind IN ('r', 'p') AND c.relpersistence = 'p'
+     WHERE c.oid = ANY (relations) AND c.relkind IN ('r', 'p', 'f') AND c.relpersistence = 'p'
        AND n.nspname NOT IN ('pg_catalog', 'pg_toast', 'information_schema', 'allwrite') LOOP
     PERFORM allwrite.settle_triggers(target.oid);
   END LOOP;
@@ -133,7 +137,7 @@ REVOKE ALL ON FUNCTION allwrite.settle_tables() FROM PUBLIC;
 CREATE OR REPLACE FUNCTION allwrite.settle() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  PERFORM allwrite.settle_tables(ARRAY(SELECT c.oid FROM pg_class c WHERE c.relkind IN ('r', 'p', 'S') AND c.oid >= 16384));
+  PERFORM allwrite.settle_tables(ARRAY(SELECT c.oid FROM pg_class c WHERE c.relkind IN ('r', 'p', 'f', 'S') AND c.oid >= 16384));
   PERFORM allwrite.settle_sequences(false, NULL, allwrite.every_sequence());
 END $$;
 REVOKE ALL ON FUNCTION allwrite.settle() FROM PUBLIC;

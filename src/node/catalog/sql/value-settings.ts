@@ -2,7 +2,7 @@
  * The settings under which replicated values are printed and parsed, regardless of the session's own. They give a
  * lossless text form.
  */
-export const losslessSettings = {
+export const textSettings = {
   DateStyle: 'ISO, MDY',
   IntervalStyle: 'postgres',
   TimeZone: 'UTC',
@@ -10,6 +10,9 @@ export const losslessSettings = {
   extra_float_digits: '1',
   xmloption: 'content',
 } as const
+
+/** The same, and the setting under which xml is printed as it is stored (capture/exact-xml.sql). */
+export const losslessSettings = { ...textSettings, 'allwrite.exact_output': 'on' } as const
 
 /** The same settings as SET clauses for CREATE FUNCTION. */
 export const losslessSetClauses = Object.entries(losslessSettings)

@@ -25,6 +25,40 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT ARRAY(SELECT oid FROM tree)
 $$;
 
+-- Predicts whether a query calls a function in SQL or a procedural language, which could write and so make a bulk load fail. It follows the names in the query
+-- and the dependencies of views and policies. A query can call the VOLATILE functions of casts and domains without naming them.
+CREATE OR REPLACE FUNCTION allwrite.may_call_user_function(query text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE names name[] := allwrite.names_in(query);
+BEGIN
+  RETURN EXISTS (
+    WITH RECURSIVE used (class, object) AS (
+      (SELECT 'pg_class'::regclass::oid, c.oid FROM pg_class c WHERE c.relname = ANY (names) AND c.oid >= 16384
+       UNION ALL SELECT 'pg_proc'::regclass, p.oid FROM pg_proc p WHERE p.proname = ANY (names) AND p.oid >= 16384
+       UNION ALL SELECT 'pg_proc'::regclass, o.oprcode FROM pg_operator o WHERE o.oid >= 16384 AND strpos(query, o.oprname) > 0
+       UNION ALL SELECT 'pg_proc'::regclass, p.oid FROM pg_proc p WHERE p.provolatile = 'v' AND p.oid = ANY (ARRAY(
+         SELECT k.castfunc FROM pg_cast k WHERE k.oid >= 16384
+         UNION ALL SELECT d.refobjid FROM pg_constraint k, LATERAL (SELECT * FROM pg_depend WHERE classid = 'pg_constraint'::regclass AND objid = k.oid OFFSET 0) d
+                    WHERE k.contypid > 0 AND d.refclassid = 'pg_proc'::regclass)))
+      UNION SELECT found.* FROM used u, LATERAL (
+        SELECT 'pg_rewrite'::regclass::oid, r.oid FROM pg_rewrite r WHERE u.class = 'pg_class'::regclass AND r.ev_class = u.object AND r.ev_type = '1'
+        UNION ALL SELECT 'pg_policy'::regclass, y.oid FROM pg_policy y WHERE u.class = 'pg_class'::regclass AND y.polrelid = u.object
+        UNION ALL SELECT d.refclassid, d.refobjid FROM pg_depend d
+                   WHERE d.classid = u.class AND d.objid = u.object AND d.refclassid IN ('pg_class'::regclass, 'pg_proc'::regclass, 'pg_operator'::regclass)) found)
+    SELECT FROM used u JOIN pg_proc p ON p.oid = u.object JOIN pg_language l ON l.oid = p.prolang
+     WHERE u.class = 'pg_proc'::regclass AND l.lanname NOT IN ('c', 'internal'));
+END $$;
+
+-- Maps the OID of each replicated table that this transaction may have written or truncated to [file, number of row changes].
+CREATE OR REPLACE FUNCTION allwrite.writes_by_table() RETURNS jsonb
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE locked oid[] := allwrite.locked_relations('RowExclusiveLock') || allwrite.locked_relations('AccessExclusiveLock');
+BEGIN
+  RETURN (SELECT coalesce(jsonb_object_agg(c.oid, jsonb_build_array(c.relfilenode, allwrite.changes_of(c.oid))), '{}') FROM pg_class c
+           WHERE c.oid = ANY (locked) AND c.oid >= 16384 AND c.relkind = 'r' AND c.relpersistence = 'p');
+END $$;
+REVOKE ALL ON FUNCTION allwrite.writes_by_table() FROM PUBLIC;
+
 -- Returns the table's OID and the number of bytes from which a statement is worth a bulk load, or NULL. A result also means that the
 -- table is locked, and that a COPY without rows has no effect. Runs as the client, to resolve names as the statement does.
 -- query: the statement if it is an INSERT, and otherwise empty. The result is then NULL unless the planner expects that many bytes.
@@ -43,7 +77,7 @@ BEGIN
   IF bytes IS NULL THEN RETURN NULL; END IF;
   IF query OPERATOR(pg_catalog.<>) '' THEN
     -- Planning can call the statement's functions.
-    IF allwrite.may_call_writer(query, true) THEN RETURN NULL; END IF;
+    IF allwrite.may_call_user_function(query) THEN RETURN NULL; END IF;
     EXECUTE pg_catalog.concat('EXPLAIN (FORMAT JSON) ', query) INTO plan;
     IF NOT pg_catalog.jsonb_path_exists(plan, '$[0].Plan.Plans[*] ? (@."Parent Relationship" == "Outer" && @."Plan Rows" * @."Plan Width" >= $bytes)',
                                         pg_catalog.jsonb_build_object('bytes', bytes)) THEN

@@ -19,7 +19,7 @@ DROP FUNCTION IF EXISTS allwrite.tree_hazard(text, boolean), allwrite.materializ
 -- interval style, but its names require search_path = pg_catalog.
 CREATE OR REPLACE FUNCTION allwrite.materialized_view_text(view oid) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET DateStyle = 'ISO, MDY' SET IntervalStyle = iso_8601
-SET extra_float_digits = 1 SET bytea_output = hex AS $$
+SET extra_float_digits = 1 SET bytea_output = hex SET allwrite.exact_output = on AS $$
   SELECT concat(format('CREATE MATERIALIZED VIEW %I.%I', n.nspname, c.relname),
            (SELECT ' (' || string_agg(quote_ident(a.attname), ', ' ORDER BY a.attnum) || ')' FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0),
            ' USING ' || quote_ident(am.amname),

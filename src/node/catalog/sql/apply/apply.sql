@@ -80,7 +80,7 @@ CREATE OR REPLACE FUNCTION allwrite.truncate(VARIADIC tables text[]) RETURNS voi
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE named oid[] := ARRAY(SELECT t::regclass::oid FROM unnest(tables) t);
 BEGIN
-  EXECUTE 'TRUNCATE ' || (
+  EXECUTE '@applyMark@ TRUNCATE ' || (
     SELECT string_agg(CASE c.relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || c.oid::regclass, ', ')
       FROM pg_class c
      WHERE c.oid = ANY (named)
@@ -88,6 +88,17 @@ BEGIN
            AND NOT EXISTS (SELECT FROM pg_partition_tree(c.oid) p WHERE p.isleaf AND p.relid <> ALL (named)));
 END $$;
 REVOKE ALL ON FUNCTION allwrite.truncate(text[]) FROM PUBLIC;
+
+-- Runs the agent's update of a catalog (apply/sql-applier/check-bypass.ts). The applier's own search_path is the origin session's, in which a
+-- user's operator could be a better match than the built-in one.
+CREATE OR REPLACE FUNCTION allwrite.edit_catalog(statement text, target regclass) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE result text;
+BEGIN
+  EXECUTE statement INTO result USING target;
+  RETURN result;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.edit_catalog(text, regclass) FROM PUBLIC;
 
 -- Returns whether an index calls functions that are not built in. Their IMMUTABLE marking is only the user's claim, so
 -- they may fail here or return other values than on the origin.
@@ -101,8 +112,7 @@ $$;
 CREATE OR REPLACE FUNCTION allwrite.is_data_error(state text) RETURNS boolean
 LANGUAGE sql IMMUTABLE RETURN left(state, 2) <> ALL ('{08,40,53,55,57,58}');
 
--- Returns the table on which a command may build indexes. Returns NULL for other commands, or if a comment hides the
--- name.
+-- Predicts the table on which a command of release 0.3.0 or earlier may build indexes. Later releases list the tables in allwrite.indexed.
 CREATE OR REPLACE FUNCTION allwrite.indexed_table(statement text) RETURNS regclass
 LANGUAGE sql STABLE AS $$
   SELECT pg_catalog.to_regclass((pg_catalog.regexp_match(statement, pg_catalog.replace(
@@ -110,24 +120,25 @@ LANGUAGE sql STABLE AS $$
     'NAME', '(?:"(?:[^"]|"")*"|[^\s".(]+)'), 'i'))[1])
 $$;
 
--- The second and third attempt at a command that calls the user's IMMUTABLE functions, which every node must evaluate for an index: first with
--- the rows of `target` hidden, then also with the functions stubbed, because the planner inlines them. A new index that calls them stays invalid
--- until REINDEX. Returns false, with nothing changed, if such functions were not the cause of the failure.
+-- The second and third attempt at a command that may have failed to build an index. The second hides the rows, and builds the indexes afterwards
+-- (show_rows). The third also stubs the user's IMMUTABLE functions, because the planner inlines them. A new index that calls them then stays invalid
+-- until REINDEX. Returns false, with nothing changed, if neither helps.
 -- These two functions run under the statement's search_path, so every name and operator is qualified.
 CREATE OR REPLACE FUNCTION allwrite.apply_unevaluated(target regclass, statement text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
   stubbed pg_catalog.bool; functions pg_catalog.text[]; invalid pg_catalog.bool;
-  tables pg_catalog.oid[] := ARRAY(SELECT target::pg_catalog.oid WHERE target IS NOT NULL UNION SELECT relid FROM pg_catalog.pg_partition_tree(target));
+  tables pg_catalog.oid[] := ARRAY(SELECT target::pg_catalog.oid WHERE target IS NOT NULL UNION SELECT relid FROM pg_catalog.pg_partition_tree(target)
+    UNION SELECT pg_catalog.json_array_elements_text(nullif(pg_catalog.current_setting('allwrite.indexed', true), '')::pg_catalog.json)::pg_catalog.regclass);
 BEGIN
   FOREACH stubbed IN ARRAY '{false,true}'::pg_catalog.bool[] LOOP
     functions := CASE WHEN stubbed THEN allwrite.functions_named_in(statement) ELSE '{}' END;
-    CONTINUE WHEN CASE WHEN stubbed THEN functions OPERATOR(pg_catalog.=) '{}' ELSE target IS NULL END;
+    CONTINUE WHEN CASE WHEN stubbed THEN functions OPERATOR(pg_catalog.=) '{}' ELSE tables OPERATOR(pg_catalog.=) '{}' END;
     BEGIN
       PERFORM allwrite.hide_rows(tables), allwrite.suspend_evaluation('{}', functions);
       EXECUTE 'SELECT allwrite.as_role($1)' USING statement;
       invalid := allwrite.resume_evaluation(NOT stubbed);
-      IF invalid OR target IS NULL THEN RETURN true; END IF;
+      IF invalid OR NOT stubbed OR tables OPERATOR(pg_catalog.=) '{}' THEN RETURN true; END IF;
       RAISE EXCEPTION 'no index build failed because of a function';
     EXCEPTION WHEN OTHERS THEN
       IF NOT allwrite.is_data_error(SQLSTATE) THEN RAISE; END IF;
@@ -157,7 +168,10 @@ CREATE OR REPLACE FUNCTION allwrite.apply_statement(statement text, role text, s
 LANGUAGE plpgsql AS $$
 DECLARE
   saved jsonb;
+  enum pg_catalog.text := settings OPERATOR(pg_catalog.->>) 'allwrite.enum';
+  labels pg_catalog.oid[];
 BEGIN
+  IF enum IS NOT NULL THEN labels := allwrite.label_oids(pg_catalog.to_regtype(enum)); END IF;
   IF statement OPERATOR(pg_catalog.~*) '\malter\s+(sequence|table)\M'
      AND (allwrite.needs_open_sequences('ALTER TABLE', statement) OR allwrite.needs_open_sequences('ALTER SEQUENCE', statement)) THEN
     PERFORM allwrite.open_sequences(statement);
@@ -176,11 +190,14 @@ BEGIN
       RAISE EXCEPTION 'could not apply a user mapping or subscription command from the origin node: %', SQLSTATE USING ERRCODE = SQLSTATE;
     END;
   -- apply_indexing() starts a subtransaction. The values added to a new enum are usable at once only outside of one.
-  ELSIF allwrite.indexed_table(statement) IS NOT NULL OR statement OPERATOR(pg_catalog.~*) '\m(always|partition|exclude|statistics|index)\M'
+  ELSIF settings OPERATOR(pg_catalog.?) 'allwrite.indexed' OR allwrite.indexed_table(statement) IS NOT NULL OR statement OPERATOR(pg_catalog.~*) '\m(always|partition|exclude|statistics|index)\M'
         AND statement OPERATOR(pg_catalog.!~*) '\mtype\M.*\m(as\s+enum|add\s+value)\M' THEN
     PERFORM allwrite.apply_indexing(allwrite.indexed_table(statement), statement);
   ELSE
     EXECUTE 'SELECT allwrite.as_role($1)' USING statement;
+  END IF;
+  IF enum IS NOT NULL THEN
+    PERFORM allwrite.adopt_label_oids(enum::pg_catalog.regtype, labels, (settings OPERATOR(pg_catalog.->>) 'allwrite.label_oids')::pg_catalog.oid[]);
   END IF;
   IF settings OPERATOR(pg_catalog.?) 'allwrite.oids' THEN
     PERFORM allwrite.compare_oids((settings OPERATOR(pg_catalog.->>) 'allwrite.first_oid')::pg_catalog.oid, settings OPERATOR(pg_catalog.->>) 'allwrite.oids');

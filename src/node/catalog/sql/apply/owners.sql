@@ -64,7 +64,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE opened jsonb := allwrite.open_to_owner(target, 16382); step text; result text;
 BEGIN
   IF opened IS NULL THEN
-    EXECUTE statement INTO result;
+    EXECUTE '@applyMark@' || statement INTO result;
     RETURN result;
   END IF;
   EXECUTE format('SELECT %s($1)', opened->>'call') INTO result USING statement;

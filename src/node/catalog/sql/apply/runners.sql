@@ -10,7 +10,8 @@
 
 -- The templates for runners: one for commands, and one for queries that return a single value.
 CREATE OR REPLACE FUNCTION allwrite.run_command(text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END';
-CREATE OR REPLACE FUNCTION allwrite.run_query(text) RETURNS text LANGUAGE plpgsql AS 'DECLARE value text; BEGIN EXECUTE $1 INTO value; RETURN value; END';
+CREATE OR REPLACE FUNCTION allwrite.run_query(text) RETURNS text
+LANGUAGE plpgsql AS $$ DECLARE value text; BEGIN EXECUTE pg_catalog.concat('@applyMark@', $1) INTO value; RETURN value; END $$;
 REVOKE ALL ON FUNCTION allwrite.run_command(text), allwrite.run_query(text) FROM PUBLIC;
 
 -- Creates a runner and returns its OID, which is `spare` if that is given and free. Journaled statements run one at a

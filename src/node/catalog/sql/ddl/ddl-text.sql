@@ -193,8 +193,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
    LIMIT 1
 $$;
 
--- Builds the CREATE TABLE that replicates a CREATE TABLE AS or SELECT INTO. The rows are captured as ordinary row
--- changes.
+-- Builds the CREATE TABLE that replicates a CREATE TABLE AS or SELECT INTO. The rows follow as a bulk load.
 CREATE OR REPLACE FUNCTION allwrite.table_text(relation oid) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT format('CREATE TABLE %I.%I (%s)', n.nspname, c.relname,

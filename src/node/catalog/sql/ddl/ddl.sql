@@ -83,10 +83,11 @@ CREATE OR REPLACE FUNCTION allwrite.ddl_start() RETURNS event_trigger
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   context text;
-  quiet boolean;
+  is_top_level boolean;
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
-  PERFORM allwrite.assert_heard();
+  is_top_level := strpos(context, E'\n') = 0;
+  IF is_top_level OR allwrite.running_command_kinds() = '' THEN PERFORM allwrite.assert_heard(); END IF;
   IF tg_tag LIKE '% SUBSCRIPTION' THEN
     RAISE EXCEPTION '% is supported at top level only in a cluster', tg_tag USING ERRCODE = '0A000',
       DETAIL = 'The agent must contact the publisher to execute this command.', HINT = 'Run the command as a separate statement, outside any function.';
@@ -114,17 +115,12 @@ BEGIN
   PERFORM allwrite.before_command(tg_tag, context);
   IF tg_tag IN ('ALTER SEQUENCE', 'ALTER TABLE') THEN PERFORM allwrite.before_alter(tg_tag, context || current_query()); END IF;
   IF (tg_tag ~ '^CREATE ' AND current_query() !~* '\mtemp(orary)?\M') OR tg_tag IN ('ALTER TABLE', 'SELECT INTO', 'IMPORT FOREIGN SCHEMA') THEN PERFORM allwrite.lead_oids(); END IF;
-  quiet := strpos(context, E'\n') = 0 AND allwrite.is_quiet(tg_tag, current_query());
-  -- Any other command may call user code, which may change the session's state (session-state.sql).
-  IF NOT quiet AND (strpos(context, E'\n') > 0 OR NOT allwrite.evaluates_nothing(tg_tag)) THEN
-    PERFORM set_config('allwrite.code', 'some', true);
-  ELSIF coalesce(current_setting('allwrite.code', true), '') = '' THEN
-    PERFORM set_config('allwrite.code', 'none', true);
-  END IF;
-  IF quiet THEN
-    PERFORM allwrite.begin_quiet();
-  ELSIF strpos(context, E'\n') = 0 AND allwrite.only_fills(tg_tag, current_query()) THEN
-    PERFORM allwrite.begin_quiet(true);
+  PERFORM allwrite.note_code(NOT is_top_level OR NOT allwrite.evaluates_nothing(tg_tag));
+  -- An extension's script writes to tables that have no trigger yet. REINDEX may commit.
+  IF tg_tag IN ('CREATE EXTENSION', 'ALTER EXTENSION') THEN
+    PERFORM allwrite.end_quiet();
+  ELSIF is_top_level AND tg_tag <> 'REINDEX' THEN
+    PERFORM allwrite.begin_quiet_command();
   END IF;
 END $$;
 
@@ -156,6 +152,8 @@ BEGIN
     INSERT INTO allwrite.command_count AS c VALUES (allwrite.raw_pg_current_xact_id(), counted, 1) ON CONFLICT (xid, source) DO UPDATE SET started = c.started + 1;
   END IF;
   IF tag = 'ALTER TABLE' THEN PERFORM allwrite.note_string_source(statement); END IF;
+  -- Idle nodes have level counters. Without this offset, enums that they create at the same time would conflict (enum-labels.sql).
+  IF tag = 'CREATE TYPE' THEN PERFORM allwrite.consume_oids(1 + extract(microseconds FROM clock_timestamp())::bigint % 1000); END IF;
   IF tag = 'DROP OWNED' THEN PERFORM allwrite.empty_owned_large_objects(statement); END IF;
 END $$;
 
@@ -186,9 +184,8 @@ CREATE OR REPLACE FUNCTION allwrite.on_ddl(tag text, actor text, context text, s
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   command record; relation record; statement text; permanent boolean := false; created oid[] := '{}'; made oid[] := '{}'; tables text[]; objects text[] := '{}'; relations oid[]; nonempty boolean; temporary text; origin_only jsonb;
-  undecoded boolean := false;
+  labels record;
 BEGIN
-  IF strpos(context, E'\n') = 0 THEN undecoded := allwrite.verify_quiet_command(tag); END IF;
   PERFORM allwrite.restore_row_types();
   -- Their queries may call any function, also if the table is temporary.
   IF tag ~ '(TABLE AS|SELECT INTO|^(CREATE|REFRESH) MATERIALIZED VIEW)$' THEN PERFORM allwrite.reject_catalog_dml(); END IF;
@@ -206,6 +203,7 @@ BEGIN
   END LOOP;
   -- ALTER PUBLICATION ... DROP TABLE reports no command.
   IF NOT permanent AND tag NOT IN ('DROP OWNED', 'ALTER PUBLICATION') THEN
+    IF tag NOT LIKE 'DROP %' THEN PERFORM allwrite.note_code(true); END IF;
     IF EXISTS (SELECT FROM allwrite.range WHERE opened) THEN PERFORM allwrite.settle_sequences(true, ''); END IF;
     RETURN;
   END IF;
@@ -222,8 +220,9 @@ BEGIN
     tables := allwrite.locked_tables();
   END IF;
   IF tag IN ('CREATE TABLE AS', 'SELECT INTO') THEN
-    -- The command has written rows, and the next steps change the table.
-    IF NOT undecoded THEN PERFORM allwrite.await_decoding(); END IF;
+    -- The next steps change the table, so any of its rows that are decoded must be decoded first. The bulk load replaces them.
+    IF NOT pg_replication_origin_session_is_setup() THEN PERFORM allwrite.await_decoding(); END IF;
+    facts := facts || jsonb_build_object('replaces', created[1]::bigint);
     SELECT c.oid, c.relpersistence, c.oid::regclass AS name INTO STRICT relation FROM pg_class c WHERE c.oid = created[1];
     IF relation.relpersistence = 'u' THEN
       EXECUTE format('SELECT EXISTS (SELECT FROM ONLY %s)', relation.name) INTO nonempty;
@@ -324,9 +323,14 @@ BEGIN
   IF tag ~ '^ALTER (TABLE|INDEX|SEQUENCE|MATERIALIZED VIEW)$' OR tag IN ('CREATE TABLE', 'CREATE INDEX') AND EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = ANY (relations)) THEN
     objects := objects || allwrite.unreported_names(tag, statement, relations, made);
   END IF;
+  IF tag IN ('CREATE TABLE', 'CREATE INDEX', 'ALTER TABLE') THEN PERFORM allwrite.note_code(allwrite.may_have_run_code(statement, relations)); END IF;
+  IF tag IN ('CREATE INDEX', 'ALTER TABLE') THEN settings := settings || allwrite.indexed_tables(relations); END IF;
+  FOR labels IN SELECT * FROM allwrite.written_labels() WHERE tag IN ('CREATE TYPE', 'ALTER TYPE') LOOP
+    settings := settings || labels.settings;
+    objects := objects || labels.objects;
+  END LOOP;
   origin_only := allwrite.plan_origin_only(tag, statement, made, relations);
-  -- If the rows follow as a bulk load, the statement must not be moved before decoded rows (capture/hoist.ts).
-  PERFORM allwrite.journal(statement, actor, settings || allwrite.first_oid(), tables, CASE WHEN undecoded AND created <> '{}' THEN 'create table' ELSE lower(tag) END, objects, facts || coalesce(origin_only, '{}'));
+  PERFORM allwrite.journal(statement, actor, settings || allwrite.first_oid(), tables, CASE WHEN created <> '{}' THEN 'create table' ELSE lower(tag) END, objects, facts || coalesce(origin_only, '{}'));
   -- The recorded OID applies only to this command.
   IF current_setting('allwrite.led_oid', true) <> '' THEN PERFORM set_config('allwrite.led_oid', '0', true); END IF;
   IF allwrite.may_rename(tag, statement) THEN PERFORM allwrite.lock_for_rename(statement); END IF;
@@ -334,7 +338,7 @@ BEGIN
   IF tag IN ('ALTER TABLE', 'ALTER TYPE') THEN PERFORM allwrite.journal_missing(relations); END IF;
   IF origin_only @> '{"suspended": true}' THEN PERFORM allwrite.journal('SELECT allwrite.resume_evaluation()', 'allwrite', settings, '{}', 'value'); END IF;
   PERFORM allwrite.journal_rewritten(settings ->> 'search_path');
-  IF undecoded AND created <> '{}' THEN PERFORM allwrite.journal_rows(created[1], settings ->> 'search_path', '{}'); END IF;
+  IF created <> '{}' THEN PERFORM allwrite.journal_rows(created[1], settings ->> 'search_path', '{}'); END IF;
   IF tag IN ('CREATE EXTENSION', 'ALTER EXTENSION') THEN PERFORM allwrite.journal_extension_rows(settings ->> 'search_path'); END IF;
   IF tag IN ('CREATE MATERIALIZED VIEW', 'CREATE EXTENSION', 'ALTER EXTENSION') THEN PERFORM allwrite.journal_populated_views(relations, settings); END IF;
   IF tag = 'ALTER TABLE' THEN PERFORM allwrite.declare_identity(statement, made); END IF;
@@ -424,7 +428,7 @@ BEGIN
   PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
   PERFORM allwrite.on_ddl(tg_tag, actor, context, settings, allwrite.from_current(allwrite.statement_text(context)));
   PERFORM allwrite.leave_command();
-  PERFORM allwrite.end_quiet_command();
+  IF strpos(context, E'\n') = 0 THEN PERFORM allwrite.end_quiet_command(); END IF;
   PERFORM pg_catalog.set_config('allwrite.midway', '', true);
   PERFORM pg_catalog.set_config('search_path', path, true);
 END $$;

@@ -9,6 +9,9 @@
  * - A new column may take its default from its domain, so that domain has no default during the command.
  * - The planner inlines and folds functions even for an empty table, so the user's functions return NULL during the command.
  *
+ * The rows are also hidden from a command that has validated a CHECK or a foreign key in any other way. Its scan could only repeat the origin's result,
+ * or fail because of something that the origin's session did not have, such as a row security policy.
+ *
  * All of this is undone within the replay's transaction, so no other session sees it.
  */
 
@@ -141,6 +144,31 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.domains_to_stub(oid[]) FROM PUBLIC;
 
+-- Journals the call of suspend_evaluation() before the command, and returns true, unless there is nothing to suspend.
+CREATE OR REPLACE FUNCTION allwrite.journal_suspension(relations oid[], functions text[], domains text[]) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE hidden text[] := ARRAY(
+  SELECT c.oid::regclass::text FROM pg_class c
+   WHERE c.oid = ANY (relations) AND c.relkind IN ('r', 'm') AND c.relpersistence <> 't' AND c.relnamespace <> 'allwrite'::regnamespace
+     AND c.oid NOT IN (SELECT relation FROM allwrite.rewritten) AND pg_relation_size(c.oid) > 0);
+BEGIN
+  IF hidden || functions || domains = '{}' THEN RETURN false; END IF;
+  PERFORM allwrite.journal(format('SELECT allwrite.suspend_evaluation(%L, %L, %L)', hidden, functions, domains), 'allwrite', '{"search_path": "pg_catalog"}', '{}', 'value');
+  RETURN true;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.journal_suspension(oid[], text[], text[]) FROM PUBLIC;
+
+-- The tables on which the running command has built an index from rows, as settings for the replay (apply.sql, apply_unevaluated).
+CREATE OR REPLACE FUNCTION allwrite.indexed_tables(relations oid[]) RETURNS jsonb
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
+DECLARE since bigint := allwrite.last_checkpoint();
+BEGIN
+  RETURN (SELECT jsonb_strip_nulls(jsonb_build_object('allwrite.indexed', json_agg(DISTINCT i.indrelid::regclass::text)::text))
+            FROM pg_index i JOIN pg_class c ON c.oid = i.indrelid
+           WHERE i.indrelid = ANY (relations) AND c.relpersistence <> 't' AND allwrite.written_after(i.xmin, i.cmin, since));
+END $$;
+REVOKE ALL ON FUNCTION allwrite.indexed_tables(oid[]) FROM PUBLIC;
+
 -- Journals what the other nodes must do before the command. Returns NULL if they can evaluate it themselves, otherwise the facts for catalog/resolve.ts:
 --   nullUsing     replace each USING by NULL
 --   nullDefaults  the new columns whose DEFAULT is replaced by NULL
@@ -148,19 +176,24 @@ REVOKE ALL ON FUNCTION allwrite.domains_to_stub(oid[]) FROM PUBLIC;
 -- altered: the relations that the command names. relations: all that it may have changed or scanned.
 CREATE OR REPLACE FUNCTION allwrite.plan_origin_only(tag text, statement text, altered oid[], relations oid[]) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE converts boolean := false; defaults name[] := '{}'; hidden oid[]; functions text[]; domains text[]; suspended boolean; since bigint;
+DECLARE converts boolean := false; defaults name[] := '{}'; suspended boolean;
+  since bigint := allwrite.last_checkpoint(); validated oid[] := '{}'; under_policies boolean;
 BEGIN
+  IF tag = 'ALTER TABLE' THEN
+    SELECT coalesce(array_agg(k.conrelid), '{}'), bool_or(EXISTS (SELECT FROM pg_class c WHERE c.oid IN (k.conrelid, k.confrelid) AND c.relrowsecurity AND k.contype = 'f'))
+      INTO validated, under_policies FROM pg_constraint k
+     WHERE k.conrelid = ANY (relations) AND k.contype IN ('c', 'f') AND k.convalidated AND allwrite.written_after(k.xmin, k.cmin, since);
+  END IF;
   IF tag = 'ALTER DOMAIN' THEN relations := relations || 0::oid; END IF;
-  IF NOT (EXISTS (SELECT FROM allwrite.rewritten r WHERE r.travels)
+  IF NOT (EXISTS (SELECT FROM allwrite.rewritten r WHERE r.travels OR under_policies)
           OR tag IN ('ALTER TABLE', 'ALTER DOMAIN', 'ALTER TYPE') AND allwrite.evaluates_on_origin(statement, relations)
           OR tag IN ('ALTER TABLE', 'CREATE TABLE') AND (allwrite.partitions_on_origin(statement, relations)
             -- To skip a scan, PostgreSQL simplifies the existing CHECKs, which calls their functions.
             OR (statement ~* '\mpartition\M' OR tag = 'ALTER TABLE' AND statement ~* '\mset\M.*\mnull\M') AND EXISTS (
               SELECT FROM allwrite.existing_checks(relations) tree, allwrite.tree_functions(tree) f WHERE f >= 16384 AND NOT allwrite.is_deterministic_function(f)))) THEN
-    RETURN NULL;
+    RETURN CASE WHEN validated <> '{}' AND allwrite.journal_suspension(validated, '{}', '{}') THEN '{"suspended": true}'::jsonb END;
   END IF;
   PERFORM allwrite.reject_catalog_dml();
-  since := allwrite.last_checkpoint();
   IF tag = 'ALTER TABLE' THEN
     converts := allwrite.converts_on_origin(statement, relations);
     -- A volatile built-in default (gen_random_uuid()) stays: PostgreSQL evaluates it for each row, and there is none.
@@ -184,16 +217,9 @@ BEGIN
   UPDATE allwrite.rewritten SET travels = true;
   PERFORM allwrite.journal_emptying();
   -- A foreign key that the command has validated must not find rows on the referencing side only.
-  hidden := ARRAY(SELECT c.oid FROM pg_class c
-    WHERE c.oid = ANY (relations || ARRAY(SELECT k.conrelid FROM pg_constraint k WHERE k.contype = 'f' AND allwrite.written_after(k.xmin, k.cmin, since)))
-      AND c.relkind IN ('r', 'm') AND c.relpersistence <> 't' AND c.relnamespace <> 'allwrite'::regnamespace
-      AND c.oid NOT IN (SELECT relation FROM allwrite.rewritten) AND pg_relation_size(c.oid) > 0);
-  functions := allwrite.functions_to_stub(relations);
-  domains := allwrite.domains_to_stub(relations);
-  suspended := hidden <> '{}' OR functions <> '{}' OR domains <> '{}';
-  IF suspended THEN
-    PERFORM allwrite.journal(format('SELECT allwrite.suspend_evaluation(%L, %L, %L)', hidden::regclass[]::text[], functions, domains), 'allwrite', '{"search_path": "pg_catalog"}', '{}', 'value');
-  END IF;
+  suspended := allwrite.journal_suspension(
+    relations || ARRAY(SELECT k.conrelid FROM pg_constraint k WHERE k.contype = 'f' AND allwrite.written_after(k.xmin, k.cmin, since)),
+    allwrite.functions_to_stub(relations), allwrite.domains_to_stub(relations));
   RETURN jsonb_build_object('nullUsing', converts, 'nullDefaults', defaults, 'suspended', suspended);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.plan_origin_only(text, text, oid[], oid[]) FROM PUBLIC;
@@ -267,9 +293,14 @@ BEGIN
     BEGIN
       EXECUTE format('REINDEX INDEX %s', made);
     EXCEPTION WHEN OTHERS THEN
-      IF NOT allwrite.by_functions(made) OR NOT allwrite.is_data_error(SQLSTATE) THEN RAISE; END IF;
-      UPDATE pg_index SET indisvalid = false WHERE indexrelid = made;
-      invalid := true;
+      IF NOT allwrite.is_data_error(SQLSTATE) THEN RAISE; END IF;
+      BEGIN
+        PERFORM allwrite.reindex_live_rows(made);
+      EXCEPTION WHEN OTHERS THEN
+        IF NOT allwrite.by_functions(made) OR NOT allwrite.is_data_error(SQLSTATE) THEN RAISE; END IF;
+        UPDATE pg_index SET indisvalid = false WHERE indexrelid = made;
+        invalid := true;
+      END;
     END;
   END LOOP;
   DELETE FROM allwrite.hidden_table;

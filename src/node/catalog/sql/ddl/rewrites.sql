@@ -66,6 +66,7 @@ BEGIN
       RAISE EXCEPTION 'a function that changes rows of table % while it is rewritten is not supported in a cluster', moved.name
         USING ERRCODE = '0A000', HINT = 'Add the column without a default, UPDATE the rows, then SET DEFAULT.';
     END IF;
+    -- Release 0.3.0 empties such a table with DELETE.
     IF moved.relreplident = 'f' AND allwrite.is_referenced(moved.oid)
        AND EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = moved.oid AND a.attgenerated = 'v' AND NOT a.attisdropped) THEN
       RAISE EXCEPTION 'rewriting table % is not supported in a cluster', moved.name USING ERRCODE = '0A000',
@@ -117,19 +118,28 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT EXISTS (SELECT FROM pg_constraint f WHERE f.contype = 'f' AND f.confrelid = target AND f.conrelid <> target)
 $$;
 
--- The agent runs this on the other nodes. All rows of the table are inserted again after the next command.
+-- The agent runs this on the other nodes. All rows of the table are inserted again after the next command. Logical decoding would show a
+-- TRUNCATE or DELETE to users' replication slots, so the table exchanges its files with those of an empty table instead.
 CREATE OR REPLACE FUNCTION allwrite.empty_table(relation text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE target regclass := relation::regclass;
 BEGIN
   -- Take the command's own lock first, to avoid a lock upgrade.
   EXECUTE format('LOCK TABLE ONLY %s IN ACCESS EXCLUSIVE MODE', target);
-  IF allwrite.is_referenced(target) THEN
-    -- Earlier commands may have left the table without the replica identity that the origin has already given it.
-    PERFORM allwrite.settle_tables();
-    PERFORM allwrite.as_owner(target, format('WITH gone AS (DELETE FROM ONLY %s RETURNING 1) SELECT pg_catalog.count(*) FROM gone', target));
-  ELSE
-    EXECUTE format('TRUNCATE ONLY %s', target);
-  END IF;
+  CREATE TABLE allwrite.old_rows (toasted text);
+  WITH pair AS (SELECT p.* FROM pg_class t, pg_class e, LATERAL (VALUES (t.oid, e.oid), (t.reltoastrelid, e.reltoastrelid)) AS p (own, empty)
+                 WHERE t.oid = target AND e.oid = to_regclass('allwrite.old_rows') AND p.own <> 0)
+  UPDATE pg_class c SET relfilenode = other.relfilenode, relpages = 0, reltuples = -1, relallvisible = 0, relallfrozen = 0
+    FROM (SELECT own, empty FROM pair UNION ALL SELECT empty, own FROM pair) AS p (one, other) JOIN pg_class other ON other.oid = p.other
+   WHERE c.oid = p.one;
+  DROP TABLE allwrite.old_rows;
+  EXECUTE format('REINDEX TABLE %s', target);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.empty_table(text) FROM PUBLIC;
+
+-- The agent calls this before and after it inserts those rows. Logical decoding skips the rows of a table that is marked as a rewrite's target.
+CREATE OR REPLACE FUNCTION allwrite.mark_refill(target regclass, refilling boolean) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  UPDATE pg_class c SET relrewrite = CASE WHEN refilling THEN c.oid ELSE 0 END WHERE c.oid IN (target, (SELECT t.reltoastrelid FROM pg_class t WHERE t.oid = target))
+$$;
+REVOKE ALL ON FUNCTION allwrite.mark_refill(regclass, boolean) FROM PUBLIC;

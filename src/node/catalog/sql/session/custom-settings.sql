@@ -9,13 +9,13 @@
  * This file runs after all files whose functions call set_config().
  */
 
--- The settings in which our own functions keep their bookkeeping, and the one that the pool sets.
+-- The settings in which our own functions keep their bookkeeping, the one that the pool sets, and the one in their SET clauses.
 DO $$
 BEGIN
   EXECUTE format('CREATE OR REPLACE FUNCTION allwrite.internal_settings() RETURNS text[] LANGUAGE sql IMMUTABLE RETURN %L::text[]', ARRAY(
     SELECT DISTINCT m[1] FROM pg_proc p, regexp_matches(p.prosrc, 'set_config\(''(allwrite\.\w+)''', 'g') m
      WHERE p.pronamespace IN ('allwrite'::regnamespace, 'pg_catalog'::regnamespace) AND p.proowner = 'allwrite'::regrole
-    UNION SELECT 'allwrite.sequence_values' ORDER BY 1));
+    UNION VALUES ('allwrite.sequence_values'), ('allwrite.exact_output') ORDER BY 1));
 END $$;
 
 -- Returns true if the session has set a setting that is not named in `known`. Changes nothing.

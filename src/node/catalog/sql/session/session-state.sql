@@ -4,6 +4,51 @@
  * session is lost only if the two differ.
  */
 
+-- Records whether a DDL command of this transaction may have called user code, which may have changed the session's state.
+CREATE OR REPLACE FUNCTION allwrite.note_code(may_have_run boolean) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF may_have_run THEN
+    PERFORM set_config('allwrite.code', 'some', true);
+  ELSIF coalesce(current_setting('allwrite.code', true), '') = '' THEN
+    PERFORM set_config('allwrite.code', 'none', true);
+  END IF;
+END $$;
+
+-- Returns whether a command calls no user code, apart from what may_have_run_code() finds after it. Parsing an array of a domain runs the domain's
+-- CHECK, and the validators of other languages can run parts of a function's body.
+CREATE OR REPLACE FUNCTION allwrite.evaluates_nothing(tag text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF tag IN ('DROP TABLE', 'DROP INDEX', 'DROP VIEW', 'DROP SEQUENCE', 'DROP TRIGGER', 'DROP TYPE', 'DROP FUNCTION', 'DROP PROCEDURE',
+             'CREATE SEQUENCE', 'COMMENT', 'GRANT', 'REVOKE') THEN
+    RETURN true;
+  END IF;
+  RETURN (tag IN ('CREATE TABLE', 'CREATE INDEX', 'ALTER TABLE', 'CREATE VIEW', 'CREATE TRIGGER')
+          OR tag IN ('CREATE FUNCTION', 'CREATE PROCEDURE') AND NOT EXISTS (SELECT FROM pg_language l WHERE l.lanispl AND l.lanname <> 'plpgsql'))
+     AND NOT EXISTS (SELECT FROM pg_constraint k, allwrite.tree_functions(k.conbin::text) f WHERE k.contypid >= 16384 AND allwrite.may_change_session(f));
+END $$;
+
+CREATE OR REPLACE FUNCTION allwrite.may_change_session(function oid) RETURNS boolean
+LANGUAGE sql STABLE RETURN function >= 16384
+  OR EXISTS (SELECT FROM pg_proc p WHERE p.oid = function AND p.provolatile = 'v' AND p.proname NOT IN ('nextval', 'gen_random_uuid'));
+
+-- Called after a command on these tables. Partition bounds, USING clauses and a default that the command has replaced leave no expression to examine.
+CREATE OR REPLACE FUNCTION allwrite.may_have_run_code(statement text, relations oid[]) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
+BEGIN
+  RETURN allwrite.using_text(statement) IS NOT NULL OR allwrite.replaces_new_default(statement) OR EXISTS (SELECT FROM allwrite.rewritten)
+    OR EXISTS (SELECT FROM pg_class c WHERE c.oid = ANY (relations || ARRAY(SELECT k.confrelid FROM pg_constraint k WHERE k.conrelid = ANY (relations)))
+                  AND (c.relispartition OR c.relkind = 'p' OR c.relrowsecurity))
+    OR EXISTS (SELECT FROM (SELECT d.adbin::text FROM pg_attrdef d WHERE d.adrelid = ANY (relations)
+                            UNION ALL SELECT t.typdefaultbin::text FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid WHERE a.attrelid = ANY (relations) AND a.atttypid >= 16384
+                            UNION ALL SELECT k.conbin::text FROM pg_constraint k WHERE k.conrelid = ANY (relations)
+                            UNION ALL SELECT nullif(concat(i.indexprs, i.indpred), '') FROM pg_index i WHERE i.indrelid = ANY (relations)) e (tree),
+                           allwrite.tree_functions(e.tree) f
+                WHERE e.tree IS NOT NULL AND allwrite.may_change_session(f));
+END $$;
+REVOKE ALL ON FUNCTION allwrite.may_have_run_code(text, oid[]) FROM PUBLIC;
+
 -- Returns a digest of everything besides data that a rollback undoes: settings, temporary objects (a changed one is
 -- still locked), WITH HOLD cursors and LISTEN channels. Prepared statements, advisory locks and currval() survive a
 -- rollback. Returns NULL if user code may have changed a custom setting, whose value cannot be read without its name.

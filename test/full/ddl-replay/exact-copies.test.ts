@@ -1,0 +1,176 @@
+/** A node stores exactly what the origin node accepted, and does not validate it again (RULES 8). */
+import assert from 'node:assert/strict'
+import { after, before, test } from 'node:test'
+import type { Client } from 'pg'
+import { withClient } from '#testing/client.ts'
+import { needsCluster as skip } from '#testing/cluster.ts'
+import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
+import { startPair, type Pair } from '#testing/pair.ts'
+import { until } from '#testing/wait.ts'
+
+const declared = `'<?xml version="1.0" encoding="UTF-8"?>\n<a/>'`
+/** DDL in a transaction makes the other node apply its rows by SQL. */
+const bySql = 'comment on schema public is null'
+
+/** Each string is one transaction. The last is a query, whose result must be the plain server's on both nodes. */
+const cases: Readonly<Record<string, readonly string[]>> = {
+  'an XML declaration, also in arrays, row types and tables without a key': [
+    'create type envelope as (body xml); create table t (id int primary key, x xml, a xml[], e envelope); create table keyless (x xml)',
+    `insert into t values (1, ${declared}, array[${declared}::xml], row(${declared}::xml))`,
+    `${bySql}; insert into t select 2, x, a, e from t; insert into keyless values ('<a/>'), (${declared}), ('<a/>')`,
+    `delete from keyless where x::text <> '<a/>'`,
+    'create table loaded as table t; alter table loaded add token uuid default gen_random_uuid()',
+    `alter table t add later xml default ${declared}`,
+    `create materialized view constant as select ${declared}::xml as x`,
+    `select x, x::text, a[1]::text, (e).body::text, later::text from t union all select x, x::text, a[1]::text, (e).body::text, null from loaded
+     union all select x, x::text, null, null, null from (table keyless union all table constant) k order by 2, 5`,
+  ],
+  'xml that cannot be parsed': [
+    'create table t (id int primary key, x xml)',
+    String.raw`insert into t values (1, xmlconcat(xmlparse(document '<!DOCTYPE a><a/>'), xmlparse(document '<!DOCTYPE b><b/>')))`,
+    'select x::text from t',
+  ],
+  'updates of a table with an identity column': [
+    'create table t (id int primary key, seq int generated always as identity, n int); create index on t (n)',
+    'create table keyed (id int generated always as identity primary key, n int); create table keyless (seq int generated always as identity, n int)',
+    'create table parts (seq int generated always as identity, n int) partition by list (n)',
+    'create table one partition of parts for values in (1); create table other partition of parts default',
+    'insert into t (id, n) values (1, 1), (2, 2), (3, 3); insert into keyed (n) values (1); insert into keyless (n) values (1), (1); insert into parts (n) values (1)',
+    `${bySql}; update t set n = n + 1; update keyless set n = 2; update t set seq = default where id = 1; update keyed set id = default`,
+    'update parts set n = 2, seq = default',
+    'select seq, n from t union all table keyed union all table keyless union all table parts order by 1, 2',
+  ],
+  'deletes and NULL values in a column of a NOT NULL domain': [
+    'create domain given as text not null check (value is not null); create table t (a int, b char(3), v given, primary key (a, b))',
+    `insert into t select n, 'x', 'v' from generate_series(1, 5) n`,
+    `${bySql}; delete from t where a > 2`,
+    `insert into t select 9, 'y', t.v from (select) one left join t on false`,
+    'table t order by a',
+  ],
+  'rows that a NOT VALID constraint exempts, when their table is rewritten': [
+    'create table t (id int primary key, v int); insert into t values (1, null), (2, -1)',
+    'alter table t add constraint given not null v not valid, add constraint positive check (v > 0) not valid',
+    'alter table t add token uuid default gen_random_uuid()',
+    'select id, v from t order by id',
+  ],
+  'a foreign key that only the origin session can validate': [
+    'grant all on schema s to clerk; set role clerk; create table parent (id int primary key); create table child (id int)',
+    'insert into parent values (1); insert into child values (1)',
+    `alter table parent enable row level security, force row level security; create policy own on parent using (current_setting('app.admin', true) = 'on')`,
+    `set app.admin = 'on'`,
+    'alter table child add constraint k foreign key (id) references parent',
+    'alter table child drop constraint k, add constraint k foreign key (id) references parent not valid',
+    'alter table child validate constraint k',
+    'alter table child alter id type bigint',
+    `select convalidated from pg_constraint where conname = 'k'`,
+  ],
+  'CREATE TABLE AS under the name of a table that the transaction has written and renamed': [
+    'create table log (line text)',
+    `do $$ begin
+       insert into log values ('a'); alter table log rename to first; create table log as table first with no data;
+       insert into log values ('b'); alter table log rename to second; create table log as table first union all table second;
+     end $$`,
+    `select 1, * from first union all select 2, * from second union all select 3, * from log order by 1, 2`,
+  ],
+}
+
+let pair: Pair
+let changesAtStart: number
+before(async () => {
+  if (skip !== false) return
+  pair = await startPair({ nodes: 2 })
+  changesAtStart = pair.cluster.changes.length
+  for (const url of [pair.bare.url, pair.cluster.urlOf(1)]) await withClient(url, (client) => client.query('create role clerk'))
+})
+after(() => pair?.[Symbol.asyncDispose]())
+
+/** Runs the statements in schema s, and returns the rows of the last. */
+const run = (url: string, statements: readonly string[]): Promise<unknown[][]> =>
+  withClient(url, async (client) => {
+    let rows: unknown[][] = []
+    for (const text of ['set search_path = s', ...statements]) ({ rows } = await client.query({ text, rowMode: 'array' }))
+    return rows
+  })
+
+const emptySchema = 'drop schema if exists s cascade; create schema s'
+const onNode = (number: number, statements: readonly string[]) =>
+  run(pair.cluster.urlOf(number), [`set allwrite.consistency = 'cluster'`, ...statements])
+
+const assertHealthy = async () => {
+  await assertAllEqual(pair.cluster)
+  await assertSameCatalogs(pair.cluster)
+  assert.deepEqual(pair.cluster.changes.slice(changesAtStart), [], 'no node was restarted')
+}
+
+for (const [name, statements] of Object.entries(cases))
+  test(`both nodes agree with a plain server on ${name}`, { skip }, async () => {
+    const expected = await run(pair.bare.url, [emptySchema, ...statements])
+    assert.deepEqual(await run(pair.cluster.urlOf(1), [emptySchema, ...statements]), expected)
+    assert.deepEqual(await onNode(2, statements.slice(-1)), expected)
+    assert.deepEqual(await onNode(2, ['select indexrelid::regclass from pg_index where not indisvalid']), [])
+    await assertHealthy()
+  })
+
+test('every node finds a row in a table that is hash-partitioned by an enum', { skip }, async () => {
+  /** Takes OIDs on one node only, so that its counter overtakes the other's. */
+  const skipOids = `select count(pg_nextoid('pg_transform', 'oid', 'pg_transform_oid_index')) from generate_series(1, 5000)`
+  await onNode(2, [emptySchema, skipOids])
+  await onNode(1, [
+    `create type currency as enum ('eur', 'usd', 'gbp'); create table entry (c currency) partition by hash (c)`,
+    ...[0, 1, 2].map((n) => `create table entry_${n} partition of entry for values with (modulus 3, remainder ${n})`),
+    `alter type currency add value 'chf'`,
+    `alter type currency add value 'jpy' before 'eur'`,
+  ])
+  await onNode(2, [`alter type currency add value 'sek'`, 'insert into entry select unnest(enum_range(null::currency))'])
+  const labels = ['jpy', 'eur', 'usd', 'gbp', 'chf', 'sek']
+  const lookups = labels.map((label) => `select c::text from entry where c = '${label}'`).join(' union all ')
+  for (const number of [1, 2]) {
+    assert.deepEqual((await onNode(number, [lookups])).flat(), labels)
+    assert.deepEqual((await onNode(number, ['select c::text as label from entry order by c'])).flat(), labels)
+  }
+  await assertHealthy()
+})
+
+const builds = {
+  'an expression': 'create unique index i on t ((code::int)) where id > 0',
+  'a constraint after a comment': '/* keys */ alter table t add constraint i unique (code)',
+  'an attached partition': 'alter table whole attach partition t default',
+}
+
+for (const [name, build] of Object.entries(builds))
+  test(`the index of ${name} is valid on a node whose old snapshot sees a row that it cannot hold`, { skip }, async () => {
+    await onNode(1, [
+      emptySchema,
+      'grant all on schema s to clerk; set role clerk; create table t (id int primary key, code text); create table other (); alter table t enable row level security, force row level security',
+      'create table whole (id int not null, code text) partition by list (id); create index on whole ((code::int))',
+      `reset role; insert into t values (1, '1'), (2, (select string_agg(md5(n::text), '') from generate_series(1, 1000) n)), (3, '3')`,
+    ])
+    await assertAllEqual(pair.cluster)
+    await withClient(pair.cluster.urlOf(2), async (report: Client) => {
+      await report.query('begin isolation level repeatable read; table s.other')
+      await onNode(1, ['delete from t where id = 2', 'select from t where id = 3 for update'])
+      // Allwrite's own transactions on the origin node can also see the row for a moment.
+      await until('the origin node has built the index', () => onNode(1, [build]).then(() => true))
+      await onNode(2, ['table other'])
+      await report.query('set local enable_seqscan = off')
+      const { rows } = await report.query(`select count(*)::int from s.t where code > ''`)
+      assert.deepEqual(rows, [{ count: 3 }], 'the old snapshot still sees the deleted row')
+    })
+    const found = await onNode(2, ['set enable_seqscan = off', `select id from t where code::int in (1, 3) and id > 0 order by 1`])
+    assert.deepEqual(found.flat(), [1, 3])
+    await assertHealthy()
+  })
+
+test('a replication slot on another node shows no change for the rewrite of a table', { skip }, async () => {
+  await onNode(1, [
+    emptySchema,
+    'create table t (id int primary key, body text); create table child (id int references t); alter table t alter body set storage external',
+    `insert into t values (1, repeat('x', 10000)), (2, 'y'); insert into child values (1)`,
+  ])
+  await onNode(2, [`select pg_create_logical_replication_slot('rewrite', 'test_decoding')`])
+  await onNode(1, ['alter table t add token uuid default gen_random_uuid()', 'delete from t where id = 2'])
+  const changes = await onNode(2, [`select data from pg_logical_slot_get_changes('rewrite', null, null) where data ~ '^table'`])
+  await onNode(2, [`select pg_drop_replication_slot('rewrite')`])
+  assert.deepEqual(changes.flat(), ['table s.t: DELETE: id[integer]:2'])
+  await assertHealthy()
+})
