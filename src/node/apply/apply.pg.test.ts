@@ -86,7 +86,7 @@ const progress = async (): Promise<number> => {
   return originPosition(query)
 }
 
-const newApplier = async (applierClient: pg.Client, primary: ReadonlySet<string> | undefined): Promise<SqlApplier> => {
+const newApplier = async (applierClient: pg.Client): Promise<SqlApplier> => {
   const { rows: pids } = await applierClient.query<{ pid: number }>('SELECT pg_backend_pid() AS pid')
   return createSqlApplier({
     onSchemaChanging: () => undefined,
@@ -95,7 +95,6 @@ const newApplier = async (applierClient: pg.Client, primary: ReadonlySet<string>
     origin: sqlOriginName,
     backendPid: pids[0]?.pid ?? 0,
     readChunks: never,
-    keyNamesOf: (relation) => (relation.identity === 'f' ? undefined : primary),
     rootOf: () => undefined,
     onRetry: () => undefined,
   })
@@ -214,7 +213,7 @@ test('a batch on which the worker keeps failing is poison and is applied by SQL,
   await until('the poison record is reported', () => poison.length > 0)
   deepEqual(await rows('SELECT id FROM t WHERE id = 500'), [], 'nothing overtakes')
   const applierClient = await server.connect()
-  const applier = await newApplier(applierClient, undefined)
+  const applier = await newApplier(applierClient)
   await applier.apply(bad.position, bad.records)
   publisher.skip(bad.position)
   await applied()
@@ -229,7 +228,7 @@ test('a batch on which the worker keeps failing is poison and is applied by SQL,
 
 test('statements and rows are applied in order in one transaction, under their own replication origin', async () => {
   const applierClient = await server.connect()
-  const applier = await newApplier(applierClient, new Set(['id']))
+  const applier = await newApplier(applierClient)
   const wide = relationBody('public', 't', 'd', [
     ['id', 23, true],
     ['v', 25, false],
@@ -294,7 +293,7 @@ test('rows that passed a CHECK on the origin are applied even if it fails here, 
     rows(`SELECT conname, contype, conenforced FROM pg_constraint WHERE contype NOT IN ('p', 'f', 'n', 't') ORDER BY 1`)
   const before = await constraints()
   const applierClient = await server.connect()
-  const applier = await newApplier(applierClient, new Set(['id']))
+  const applier = await newApplier(applierClient)
   const insert = [relationMessage(0, judged), insertMessage(0, ['1', '1'])]
   next += 1
   await applier.apply(position(next), [
@@ -329,7 +328,7 @@ test('a unique index on a user function is not rechecked, but a violation on pla
            WHERE indrelid = 'apart'::regclass ORDER BY 1`)
   const before = await indexes()
   const applierClient = await server.connect()
-  const applier = await newApplier(applierClient, new Set(['id']))
+  const applier = await newApplier(applierClient)
   const apply = (...messages: Buffer[]): Promise<void> => applier.apply(position((next += 1)), [recordOf(...messages)])
   await apply(relationMessage(0, apart), insertMessage(0, ['2', 'b', 'b']))
   deepEqual(await rows('SELECT id FROM apart ORDER BY id'), [[1], [2]])
@@ -365,7 +364,7 @@ test('a generated value is recomputed under the origin session’s search_path (
       insertMessage(0, [id]),
     )
   const applierClient = await server.connect()
-  const applier = await newApplier(applierClient, new Set(['id']))
+  const applier = await newApplier(applierClient)
   next += 1
   await applier.apply(position(next), [under(['Tenant A', 'public'], '1'), under(undefined, '2'), under(['b'], '3')])
   deepEqual(await rows('SELECT * FROM computed ORDER BY id'), [
@@ -382,7 +381,7 @@ test('journaled statements are deleted after their transactions have ended', asy
   const open = await server.connect()
   await open.query(`BEGIN; ${journal}`)
   const applierClient = await server.connect()
-  const applier = await newApplier(applierClient, undefined)
+  const applier = await newApplier(applierClient)
   await applier.sweep()
   deepEqual(await rows('SELECT count(*)::int FROM allwrite.ddl'), [[0]])
   await open.query('COMMIT')
@@ -444,7 +443,7 @@ test('both the worker and the SQL applier deliver notifications to listeners wit
   await until('the worker has reported both', () => told.length === 2)
   const applierClient = await server.connect()
   await applierClient.query('SET session_replication_role = replica')
-  const applier = await newApplier(applierClient, undefined)
+  const applier = await newApplier(applierClient)
   await applier.apply(position((next += 1)), [recordOf(...messages)])
   publisher.send(batchOf(...messages))
   await applied()

@@ -92,7 +92,8 @@ const byPlace = (moves: readonly Move[]): Finding => ({
 
 const byKey = (
   { table, columns }: Root,
-  { relation, keys }: ChangeStep,
+  { relation }: ChangeStep,
+  keys: ReadonlySet<string> | undefined,
   before: readonly RootRow[],
   after: readonly RootRow[],
 ): Finding => {
@@ -113,8 +114,13 @@ const byKey = (
  * Builds the UPDATE that moves the rows to their new partitions. The rows are sent as an array of the root's row type,
  * so that each column's input function parses its text.
  * @param moves moves out of one partition. Either all or none have a ctid.
+ * @param keys as for `keyColumns`
  */
-export const movesSql = (root: Root, moves: readonly [Move, ...Move[]]): SqlStatement => {
+export const movesSql = (
+  root: Root,
+  moves: readonly [Move, ...Move[]],
+  keys: ReadonlySet<string> | undefined,
+): SqlStatement => {
   const { table, columns, generated } = root
   const read = createReader(columns)
   const [{ from, at }] = moves
@@ -131,7 +137,8 @@ export const movesSql = (root: Root, moves: readonly [Move, ...Move[]]): SqlStat
   const assigned = columns.flatMap((name, i) =>
     generated.has(name) || after[0]?.[i] === undefined || stays(i) ? [] : [`${quoteIdentifier(name)} = n.a${i}`],
   )
-  const { type, names, condition, elements } = at === undefined ? byKey(root, from, before, after) : byPlace(moves)
+  const { type, names, condition, elements } =
+    at === undefined ? byKey(root, from, keys, before, after) : byPlace(moves)
   return {
     text: `UPDATE ${table} AS o SET ${assigned.join(', ')}
   FROM ROWS FROM (pg_catalog.unnest($1::${table}[]), pg_catalog.unnest($2::${type}[])) AS n (${columns.map((_, i) => `a${i}`).join(', ')}, ${names})

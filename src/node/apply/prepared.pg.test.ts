@@ -43,7 +43,6 @@ before(async () => {
     readChunks: () => chunksOf(),
     onSchemaChanging: () => undefined,
     onSchemaChanged: () => undefined,
-    keyNamesOf: () => undefined,
     rootOf: ({ name }) => {
       const [, root] = /^(task(?:_all)?)_/.exec(name) ?? []
       return root === undefined ? undefined : { schema: 'public', name: root }

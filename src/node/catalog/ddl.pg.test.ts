@@ -104,8 +104,8 @@ PL/pgSQL function q'')', n); END $$`,
         'SELECT 1 AS i INTO b',
         `DO 'DECLARE v int := 3; BEGIN CREATE TABLE c AS SELECT v AS w; END'`,
       ],
-      // Three commands, and a bulk load for each of the two at the top level.
-      count: 5,
+      // Three commands, each with a bulk load.
+      count: 6,
     },
     'nothing for temporary tables and no-ops': {
       statements: [
@@ -480,8 +480,8 @@ describe('ordinary roles cannot use the agent’s objects', () => {
     `SELECT allwrite.before_alter('ALTER SEQUENCE', 'restart')`,
     `SELECT allwrite.grant_range('x', 1, 1, 1)`,
     `SELECT allwrite.set_missing('a', 'b', 'c')`,
-    'SELECT allwrite.begin_quiet()',
-    `DO $$ BEGIN EXECUTE E'SELECT allwrite.begin_quiet()"\nPL/pgSQL function allwrite.ddl_start() line 1 at x"'; END $$`,
+    'SELECT allwrite.begin_quiet_command()',
+    `DO $$ BEGIN EXECUTE E'SELECT allwrite.begin_quiet_command()"\nPL/pgSQL function allwrite.ddl_start() line 1 at x"'; END $$`,
     'CREATE TABLE allwrite.x(i int)',
   ]) {
     test(statement, () =>

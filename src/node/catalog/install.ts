@@ -23,7 +23,7 @@ import { sqlFile } from './sql-file.ts'
 import { rawBuiltinsSql, moveBuiltinSql } from './sql/builtins.ts'
 import { ddlSql, sharedCatalogs } from './sql/ddl/ddl.ts'
 import { clockTypes, deterministicSql } from './sql/ddl/deterministic.ts'
-import { currentSettings, losslessSettings, losslessSetClauses, defaultRowSettings } from './sql/value-settings.ts'
+import { currentSettings, textSettings, losslessSetClauses, defaultRowSettings } from './sql/value-settings.ts'
 import { proxyRoleSql } from './sql/session/proxy-role.ts'
 import { slotChangesSql } from './sql/cdc/slot-changes.ts'
 import { upcallSqlState } from './sql/builtins.ts'
@@ -114,7 +114,7 @@ export const installSchema = async (
     sqlFile('catalog/sql/ddl/oids.sql'),
     sqlFile('catalog/sql/ddl/decoding-exclusion.sql', { quietOrigins }),
     sqlFile('catalog/sql/capture/hidden-writes.sql', { applyMark, hiddenWriteState }),
-    sqlFile('catalog/sql/capture/exact-xml.sql'),
+    sqlFile('catalog/sql/capture/exact-output.sql'),
     sqlFile('catalog/sql/apply/apply.sql', { setExact: losslessSetClauses, applyMark }),
     sqlFile('catalog/sql/capture/catalog-writes.sql'),
     sqlFile('catalog/sql/ddl/enum-labels.sql'),
@@ -122,12 +122,12 @@ export const installSchema = async (
     sqlFile('catalog/sql/ddl/changed-objects.sql'),
     sqlFile('catalog/sql/ddl/copied-defaults.sql', {
       setExact: losslessSetClauses,
-      exact: JSON.stringify(losslessSettings),
+      exact: JSON.stringify(textSettings),
     }),
     sqlFile('catalog/sql/ddl/origin-only.sql', { clockTypes }),
     sqlFile('catalog/sql/capture/bulk-rows.sql', {
       setExact: losslessSetClauses,
-      exact: JSON.stringify(losslessSettings),
+      exact: JSON.stringify(textSettings),
       exportDirectory,
       exportPrefix,
     }),

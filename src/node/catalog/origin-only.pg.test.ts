@@ -166,14 +166,21 @@ test('a CHECK function that writes runs on the origin only', async () => {
   assert.equal((await other.agent.query('TABLE app.calls')).rowCount, 0)
 })
 
-test('a deterministic CHECK is replayed as it is, with the memory settings of the session', async () => {
+test('other nodes replay a deterministic CHECK without a scan, with the memory settings of the session', async () => {
   const xid = await transact(origin.user, [
     `SET LOCAL maintenance_work_mem = '99MB'`,
     'ALTER TABLE t ADD CHECK (length(who) > a)',
   ])
-  const [only, ...more] = await journaledRows(origin, xid)
-  assert.deepEqual(more, [])
-  assert.match(String(only?.['settings']), /"maintenance_work_mem": "99MB"/)
+  const rows = await journaledRows(origin, xid)
+  assert.deepEqual(
+    rows.map(({ statement }) => statement),
+    [
+      `SELECT allwrite.suspend_evaluation('{app.t}', '{}', '{}')`,
+      'ALTER TABLE t ADD CHECK (length(who) > a)',
+      'SELECT allwrite.resume_evaluation()',
+    ],
+  )
+  assert.match(String(rows[1]?.['settings']), /"maintenance_work_mem": "99MB"/)
 })
 
 describe('a direct catalog write is detected beside DDL', () => {

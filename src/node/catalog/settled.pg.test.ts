@@ -121,7 +121,8 @@ const stateBehind = async (...statements: string[]): Promise<string | null | und
 test('session state counts as unchanged after commands that call no user code, and is compared after all others', async () => {
   assert.equal(await stateBehind('CREATE TABLE plain (id int PRIMARY KEY)', 'CREATE INDEX ON plain (id)'), 'same')
   assert.notEqual(await stateBehind('CREATE TABLE plain AS SELECT 1 AS id'), 'same')
-  assert.notEqual(await stateBehind('CREATE TABLE plain (id int)', 'ALTER TABLE plain ADD CHECK (id > 0)'), 'same')
+  assert.equal(await stateBehind('CREATE TABLE plain (id serial)', 'ALTER TABLE plain ADD CHECK (id > 0)'), 'same')
+  assert.notEqual(await stateBehind(`CREATE TABLE plain (id int CHECK (set_config('a.b', 'c', false) > ''))`), 'same')
   assert.notEqual(await stateBehind(`DO $$ BEGIN CREATE TABLE plain (id int); END $$`), 'same')
   const define = `CREATE FUNCTION defined() RETURNS int LANGUAGE sql AS 'SELECT 1'`
   assert.equal(

@@ -175,7 +175,6 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
       onSchemaChanged(records, relations) {
         changes = mergeSchemaChanges(changes ?? nothingChanged, schemaChangesFromLocks(records, relations))
       },
-      keyNamesOf: schema.keyNamesOf,
       rootOf: schema.rootOf,
       writingChecks: schema.writingChecks,
       schemaVersion: () => schema.version,

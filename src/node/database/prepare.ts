@@ -26,7 +26,7 @@ export interface DatabaseOptions extends CollationsContext {
 
 /** Switches the database to the formats that this cluster version allows. Idempotent. */
 export const enableFormats = async (admin: pg.Client, clusterVersion: number): Promise<void> => {
-  if (clusterVersion >= clusterVersions['0.4.0']) await admin.query('SELECT allwrite.use_exact_xml()')
+  if (clusterVersion >= clusterVersions['0.4.0']) await admin.query('SELECT allwrite.use_exact_output()')
 }
 
 export const prepareDatabase = async (admin: pg.Client, options: DatabaseOptions): Promise<void> => {

@@ -30,6 +30,19 @@ const cases: Readonly<Record<string, readonly string[]>> = {
     String.raw`insert into t values (1, xmlconcat(xmlparse(document '<!DOCTYPE a><a/>'), xmlparse(document '<!DOCTYPE b><b/>')))`,
     'select x::text from t',
   ],
+  'overloaded names of functions and operators, and nested text search queries': [
+    `create function own() returns int return 1; create table t (id int primary key, f regproc, o regoper, q tsquery, shown text generated always as (q::text) stored)`,
+    String.raw`insert into t values (1, 'abs(int)'::regprocedure, '+(int,int)'::regoperator, $$a & (b:*AC & !('it''s' | ('c\\' | é))) <2> d$$), (2, 'own', '0', '')`,
+    'create table loaded as table t',
+    'select id, f, o, q, shown, tsquerysend(q) from (table t union all table loaded) x order by id',
+  ],
+  'duplicates of a primary key that is deferred or was dropped': [
+    'create table t (id int primary key deferrable initially deferred, n int); create table u (id int primary key, n int)',
+    'insert into t values (1, 1), (2, 2); insert into u values (1, 1)',
+    `${bySql}; update t set id = 3 - id`,
+    'alter table u drop constraint u_pkey; insert into u values (1, 2); delete from u where n = 1',
+    'table t union all table u order by 1, 2',
+  ],
   'updates of a table with an identity column': [
     'create table t (id int primary key, seq int generated always as identity, n int); create index on t (n)',
     'create table keyed (id int generated always as identity primary key, n int); create table keyless (seq int generated always as identity, n int)',
@@ -80,7 +93,8 @@ before(async () => {
   if (skip !== false) return
   pair = await startPair({ nodes: 2 })
   changesAtStart = pair.cluster.changes.length
-  for (const url of [pair.bare.url, pair.cluster.urlOf(1)]) await withClient(url, (client) => client.query('create role clerk'))
+  for (const url of [pair.bare.url, pair.cluster.urlOf(1)])
+    await withClient(url, (client) => client.query('create role clerk'))
 })
 after(() => pair?.[Symbol.asyncDispose]())
 
@@ -88,7 +102,8 @@ after(() => pair?.[Symbol.asyncDispose]())
 const run = (url: string, statements: readonly string[]): Promise<unknown[][]> =>
   withClient(url, async (client) => {
     let rows: unknown[][] = []
-    for (const text of ['set search_path = s', ...statements]) ({ rows } = await client.query({ text, rowMode: 'array' }))
+    for (const text of ['set search_path = s', ...statements])
+      ({ rows } = await client.query({ text, rowMode: 'array' }))
     return rows
   })
 
@@ -121,7 +136,10 @@ test('every node finds a row in a table that is hash-partitioned by an enum', { 
     `alter type currency add value 'chf'`,
     `alter type currency add value 'jpy' before 'eur'`,
   ])
-  await onNode(2, [`alter type currency add value 'sek'`, 'insert into entry select unnest(enum_range(null::currency))'])
+  await onNode(2, [
+    `alter type currency add value 'sek'`,
+    'insert into entry select unnest(enum_range(null::currency))',
+  ])
   const labels = ['jpy', 'eur', 'usd', 'gbp', 'chf', 'sek']
   const lookups = labels.map((label) => `select c::text from entry where c = '${label}'`).join(' union all ')
   for (const number of [1, 2]) {
@@ -138,28 +156,35 @@ const builds = {
 }
 
 for (const [name, build] of Object.entries(builds))
-  test(`the index of ${name} is valid on a node whose old snapshot sees a row that it cannot hold`, { skip }, async () => {
-    await onNode(1, [
-      emptySchema,
-      'grant all on schema s to clerk; set role clerk; create table t (id int primary key, code text); create table other (); alter table t enable row level security, force row level security',
-      'create table whole (id int not null, code text) partition by list (id); create index on whole ((code::int))',
-      `reset role; insert into t values (1, '1'), (2, (select string_agg(md5(n::text), '') from generate_series(1, 1000) n)), (3, '3')`,
-    ])
-    await assertAllEqual(pair.cluster)
-    await withClient(pair.cluster.urlOf(2), async (report: Client) => {
-      await report.query('begin isolation level repeatable read; table s.other')
-      await onNode(1, ['delete from t where id = 2', 'select from t where id = 3 for update'])
-      // Allwrite's own transactions on the origin node can also see the row for a moment.
-      await until('the origin node has built the index', () => onNode(1, [build]).then(() => true))
-      await onNode(2, ['table other'])
-      await report.query('set local enable_seqscan = off')
-      const { rows } = await report.query(`select count(*)::int from s.t where code > ''`)
-      assert.deepEqual(rows, [{ count: 3 }], 'the old snapshot still sees the deleted row')
-    })
-    const found = await onNode(2, ['set enable_seqscan = off', `select id from t where code::int in (1, 3) and id > 0 order by 1`])
-    assert.deepEqual(found.flat(), [1, 3])
-    await assertHealthy()
-  })
+  test(
+    `the index of ${name} is valid on a node whose old snapshot sees a row that it cannot hold`,
+    { skip },
+    async () => {
+      await onNode(1, [
+        emptySchema,
+        'grant all on schema s to clerk; set role clerk; create table t (id int primary key, code text); create table other (); alter table t enable row level security, force row level security',
+        'create table whole (id int not null, code text) partition by list (id); create index on whole ((code::int))',
+        `reset role; insert into t values (1, '1'), (2, (select string_agg(md5(n::text), '') from generate_series(1, 1000) n)), (3, '3')`,
+      ])
+      await assertAllEqual(pair.cluster)
+      await withClient(pair.cluster.urlOf(2), async (report: Client) => {
+        await report.query('begin isolation level repeatable read; table s.other')
+        await onNode(1, ['delete from t where id = 2', 'select from t where id = 3 for update'])
+        // Allwrite's own transactions on the origin node can also see the row for a moment.
+        await until('the origin node has built the index', () => onNode(1, [build]).then(() => true))
+        await onNode(2, ['table other'])
+        await report.query('set local enable_seqscan = off')
+        const { rows } = await report.query(`select count(*)::int from s.t where code > ''`)
+        assert.deepEqual(rows, [{ count: 3 }], 'the old snapshot still sees the deleted row')
+      })
+      const found = await onNode(2, [
+        'set enable_seqscan = off',
+        `select id from t where code::int in (1, 3) and id > 0 order by 1`,
+      ])
+      assert.deepEqual(found.flat(), [1, 3])
+      await assertHealthy()
+    },
+  )
 
 test('a replication slot on another node shows no change for the rewrite of a table', { skip }, async () => {
   await onNode(1, [
@@ -169,7 +194,9 @@ test('a replication slot on another node shows no change for the rewrite of a ta
   ])
   await onNode(2, [`select pg_create_logical_replication_slot('rewrite', 'test_decoding')`])
   await onNode(1, ['alter table t add token uuid default gen_random_uuid()', 'delete from t where id = 2'])
-  const changes = await onNode(2, [`select data from pg_logical_slot_get_changes('rewrite', null, null) where data ~ '^table'`])
+  const changes = await onNode(2, [
+    `select data from pg_logical_slot_get_changes('rewrite', null, null) where data ~ '^table'`,
+  ])
   await onNode(2, [`select pg_drop_replication_slot('rewrite')`])
   assert.deepEqual(changes.flat(), ['table s.t: DELETE: id[integer]:2'])
   await assertHealthy()

@@ -19,6 +19,7 @@ export const schema = `
   create table bulk (batch int, line int, filler text, primary key (batch, line));
   create table numbered (id bigserial primary key, key int unique);
   create table outbox (key int primary key, xid xid8);
+  create table message (key int, body xml);
   create table turn (key int primary key, number int)`
 
 const bulkLines = 3_000
@@ -35,6 +36,19 @@ const operations: Record<string, (client: Client, key: number) => Promise<string
     await client.query(`create table created_${key} (id serial primary key, at timestamptz default now());
       insert into created_${key} default values; alter table altered add column added_${key} int default ${key}`)
     return `exists (select from created_${key}) and not exists (select added_${key} from altered)`
+  },
+  async migration(client, key) {
+    await client.query(`create type kind_${key} as enum ('a');
+      create table migrated_${key} as select ${key} as id, 'a'::kind_${key} as kind; create unique index on migrated_${key} (id);
+      alter table migrated_${key} add check (id > 0); alter table migrated_${key} add token uuid default gen_random_uuid()`)
+    return `exists (select from migrated_${key} where token is not null)`
+  },
+  async xmlWithoutKey(client, key) {
+    await client.query(
+      `insert into message values (${key}, '<?xml version="1.0"?><a/>'), (-${key}, '<?xml version="1.0"?><b/>')`,
+    )
+    await client.query(`delete from message where key = -${key}`)
+    return `array(select key from message where abs(key) = ${key}) = array[${key}]`
   },
   async bulkLoad(client, key) {
     const lines = Array.from({ length: bulkLines }, (_, line) => `${key}\t${line}\t${'x'.repeat(100)}\n`)

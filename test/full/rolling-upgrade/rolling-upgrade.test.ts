@@ -29,6 +29,8 @@ const installedSql = `
     where p.pronamespace = 'allwrite'::regnamespace or p.prosrc ~ 'allwrite'
   union all select evtname, concat_ws(' ', evtevent, evtfoid::regproc, evtenabled), true from pg_event_trigger
   union all select tgname, tgfoid::regproc::text, true from pg_trigger where tgrelid = 'plain'::regclass
+    -- This trigger remains, and the workload shows that it does not affect the previous release (ADR 86).
+    and tgname <> '!allwrite_write'
   order by 1, 2`
 
 describe(

@@ -26,7 +26,6 @@ const step = (change: RowChange, relation = t): ChangeStep => ({
   table: `"public"."${relation.name}"`,
   relation,
   change,
-  keys: new Set(['id']),
 })
 
 test('updates of different rows of one table become one statement, with values parsed by the table’s row type', () => {

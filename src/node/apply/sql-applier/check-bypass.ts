@@ -13,8 +13,10 @@ import type pg from 'pg'
 
 /**
  * The checks that can be waived:
- * - `checks`: the table's CHECK constraints, its NOT NULL constraints that are NOT VALID, its partition constraint, the constraints of
- *   all domains, and the syntax check of xml. Stored generated columns temporarily become ordinary columns and take the origin's values.
+ * - `checks`: the table's CHECK constraints, its NOT NULL constraints that are NOT VALID, the constraints of
+ *   all domains, and the syntax check of xml.
+ * - `generated`: stored generated columns become ordinary columns, and take the origin's values.
+ * - `partition`: the table is no partition. Replication slots notice this and `generated`, so `checks` includes neither.
  * - `identity`: an UPDATE may assign a column that is GENERATED ALWAYS AS IDENTITY.
  * - `searches`: indexes that enforce no constraint stop receiving rows. They remain invalid on this node until they are
  *   rebuilt (index-builds.ts).
@@ -25,7 +27,8 @@ import type pg from 'pg'
  *   rows, but is invalid on this node, as above.
  * - `literals`: the CHECK constraints of all domains, during statements. They run when PostgreSQL parses an array or a row.
  */
-export type WaivedChecks = 'checks' | 'identity' | 'searches' | 'conflicts' | 'keys' | 'literals'
+export type WaivedChecks =
+  'checks' | 'generated' | 'partition' | 'identity' | 'searches' | 'conflicts' | 'keys' | 'literals'
 
 export interface CheckBypass {
   /** Waives the checks for this table's rows from now on. @param table the quoted table name */
@@ -107,19 +110,38 @@ const ofTables: readonly (readonly [WaivedChecks, Suspension])[] = [
     },
   ],
   [
+    'generated',
+    {
+      lock: 'ROW EXCLUSIVE',
+      updates: [
+        `UPDATE pg_attribute SET attgenerated = '' WHERE attrelid = $1 AND attgenerated = 's' AND NOT attisdropped
+          ${undoing(`pg_attribute SET attgenerated = 's' WHERE attrelid = %s AND attnum = %s`, 'attrelid', 'attnum')}`,
+      ],
+    },
+  ],
+  [
+    'partition',
+    {
+      lock: 'ROW EXCLUSIVE',
+      updates: [
+        `UPDATE pg_class SET relispartition = false WHERE oid = $1 AND relispartition
+          ${undoing('pg_class SET relispartition = true WHERE oid = %s', 'oid')}`,
+      ],
+    },
+  ],
+  [
     'checks',
     {
       lock: 'ROW EXCLUSIVE',
       updates: [
         `UPDATE pg_constraint SET conenforced = false WHERE conrelid = $1 AND contype = 'c' AND conenforced
           ${undoing('pg_constraint SET conenforced = true WHERE oid = %s', 'oid')}`,
-        `UPDATE pg_attribute SET attgenerated = CASE attgenerated WHEN 's' THEN '' ELSE attgenerated END, attnotnull = false
-          WHERE attrelid = $1 AND NOT attisdropped AND (attgenerated = 's' OR attnum IN (
-            SELECT conkey[1] FROM pg_constraint WHERE conrelid = $1 AND contype = 'n' AND NOT convalidated))
-          ${undoing('pg_attribute SET attgenerated = %L, attnotnull = %L WHERE attrelid = %s AND attnum = %s', 'old.attgenerated', 'old.attnotnull', 'attrelid', 'attnum')}`,
+        `UPDATE pg_attribute SET attnotnull = false
+          WHERE attrelid = $1 AND attnum IN (SELECT conkey[1] FROM pg_constraint WHERE conrelid = $1 AND contype = 'n' AND NOT convalidated)
+          ${undoing('pg_attribute SET attnotnull = true WHERE attrelid = %s AND attnum = %s', 'attrelid', 'attnum')}`,
         // Only an update of pg_class makes this backend reload the table's constraints and indexes.
-        `UPDATE pg_class SET relispartition = false WHERE oid = $1
-          ${undoing('pg_class SET relispartition = %L WHERE oid = %s', 'old.relispartition', 'oid')}`,
+        `UPDATE pg_class SET relhasindex = relhasindex WHERE oid = $1
+          ${undoing('pg_class SET relhasindex = relhasindex WHERE oid = %s', 'oid')}`,
       ],
     },
   ],
@@ -131,7 +153,10 @@ export const createCheckBypass = (client: pg.Client): CheckBypass => {
   let undo: string[] = []
 
   const edit = async (sql: string, table: string | null): Promise<string | null> => {
-    const { rows } = await client.query<{ result: string | null }>('SELECT allwrite.edit_catalog($1, $2) AS result', [sql, table])
+    const { rows } = await client.query<{ result: string | null }>('SELECT allwrite.edit_catalog($1, $2) AS result', [
+      sql,
+      table,
+    ])
     return rows[0]?.result ?? null
   }
 

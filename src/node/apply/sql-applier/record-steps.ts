@@ -46,7 +46,11 @@ export interface RecordSteps {
   forget(): void
 }
 
-const withoutChecks = (waived: ReadonlySet<WaivedChecks>): ReadonlySet<WaivedChecks> => new Set(waived).add('checks')
+const also = (waived: ReadonlySet<WaivedChecks>, ...more: readonly WaivedChecks[]): ReadonlySet<WaivedChecks> =>
+  new Set([...waived, ...more])
+
+/** Rows that were already in their table need no checks, and their generated columns take the origin's values. */
+const ofExistingRows: readonly WaivedChecks[] = ['checks', 'generated', 'partition']
 
 export const createRecordSteps = (client: pg.Client, session: ApplySession, options: TableMetadata): RecordSteps => {
   const bypass = createCheckBypass(client)
@@ -86,9 +90,8 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
   const beginLoad = async (load: Load, waived: ReadonlySet<WaivedChecks>): Promise<void> => {
     const table = tableOf(load)
     await rows.done()
-    // Rows that were already in the table need no checks, and generated columns take the origin's values.
-    const isUnchecked = load.existing || load.generated
-    await bypass.begin(table, isUnchecked ? withoutChecks(waived) : waived)
+    const generated: readonly WaivedChecks[] = load.generated ? ['generated'] : []
+    await bypass.begin(table, also(waived, ...(load.existing ? ofExistingRows : generated)))
     refilled = load.existing ? table : undefined
     await markRefill(true)
     session.taint()
@@ -115,8 +118,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     settled.clear()
     truncated.clear()
     if (filled !== undefined) {
-      // These rows were already in the table, so they need no checks.
-      await bypass.begin(filled, withoutChecks(waived))
+      await bypass.begin(filled, also(waived, ...ofExistingRows))
       return fill(filled, statement)
     }
     await bypass.end()
@@ -176,7 +178,7 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     }
     if (step.relation.schema === agentSchema) return rows.run(at, step, waived)
     if (unsettled && step.kind === 'change') await settle(step.relation)
-    return rows.run(at, step, options.writingChecks?.has(step.relation) === true ? withoutChecks(waived) : waived)
+    return rows.run(at, step, options.writingChecks?.has(step.relation) === true ? also(waived, 'checks') : waived)
   }
 
   const run = async (records: readonly Changes[], waived: ReadonlySet<WaivedChecks>): Promise<boolean> => {

@@ -71,7 +71,6 @@ before(async () => {
     readChunks: () => {
       throw new Error('nothing is large')
     },
-    keyNamesOf: (relation) => (relation.identity === 'f' ? undefined : new Set(['mood'])),
     rootOf: () => undefined,
     onRetry: () => undefined,
   })

@@ -45,10 +45,15 @@ interface Columns {
   readonly generated: ReadonlySet<string>
   /** The columns that are GENERATED ALWAYS AS IDENTITY. */
   readonly identities: readonly string[]
+  /** The columns of the primary key, unless there is none or it is deferrable, and so may have duplicates for a while. */
+  readonly key: ReadonlySet<string> | undefined
   /** True if the table has a unique index or an exclusion constraint. */
   readonly unique: boolean
 }
-const ownColumns: Columns = { all: [], generated: new Set(), identities: [], unique: true }
+const ownColumns: Columns = { all: [], generated: new Set(), identities: [], key: undefined, unique: true }
+
+/** The stream's own key flags apply unless it identifies rows by all of their columns. */
+const keysOf = ({ identity }: Relation, { key }: Columns): Columns['key'] => (identity === 'f' ? key : undefined)
 
 const identityOnly: ReadonlySet<WaivedChecks> = new Set(['identity'])
 
@@ -101,18 +106,27 @@ export const createRowSteps = (
     if (schema === agentSchema) return ownColumns
     let known = columns.get(table)
     if (known === undefined) {
-      const { rows } = await client.query<{ name: string; generated: string; identity: string; unique: string }>(
+      const { rows } = await client.query<{
+        name: string
+        generated: string
+        identity: string
+        key: string
+        unique: string
+      }>(
         `SELECT attname AS name, attgenerated AS generated, attidentity AS identity,
+                EXISTS (SELECT FROM pg_catalog.pg_constraint k WHERE k.conrelid = attrelid AND k.contype = 'p' AND NOT k.condeferrable AND attnum = ANY (k.conkey))::pg_catalog.text AS key,
                 EXISTS (SELECT FROM pg_catalog.pg_index i WHERE i.indrelid = attrelid AND (i.indisunique OR i.indisexclusion))::pg_catalog.text AS unique
            FROM pg_catalog.pg_attribute
           WHERE attrelid = $1::pg_catalog.regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum`,
         [table],
       )
       const generated = rows.filter((row) => row.generated === 's')
+      const key = rows.flatMap((row) => (row.key === 'true' ? row.name : []))
       known = {
         all: rows.map(({ name }) => name),
         generated: new Set(generated.map(({ name }) => name)),
         identities: rows.flatMap(({ name, identity }) => (identity === 'a' ? name : [])),
+        key: key.length === 0 ? undefined : new Set(key),
         unique: rows[0]?.unique === 'true',
       }
       columns.set(table, known)
@@ -127,19 +141,24 @@ export const createRowSteps = (
   const changeSql = async (
     { steps, index, search }: StepPosition,
     step: ChangeStep,
-    { all, generated: names, identities, unique }: Columns,
+    there: Columns,
   ): Promise<{ readonly sql: SqlStatement | undefined; readonly rows: number }> => {
-    const { relation, change, keys, table } = step
+    const { relation, change, table } = step
+    const { all, generated: names, identities, unique } = there
+    const keys = keysOf(relation, there)
     const sought = buildRowSearchKey(relation, change, keys, names)
     // A row that is found by its text may share a statement that assigns all columns.
-    if (change.kind === 'update' && identities.some((name) => sought !== undefined || isAssigned(relation, change, name)))
+    if (
+      change.kind === 'update' &&
+      identities.some((name) => sought !== undefined || isAssigned(relation, change, name))
+    )
       await bypass.begin(table, identityOnly)
     const alike =
       sought === undefined && names.size === 0 && hasAllColumns(relation, all)
         ? collectCombinableSteps(steps, index)
         : []
     if (alike.length > 1) return { sql: bulkChangesSql(alike), rows: alike.length }
-    const at = sought && (await search.locate(step, sought, followingRows(steps, index, table, names)))
+    const at = sought && (await search.locate(step, sought, followingRows(steps, index, table, keys, names)))
     const wholeRows = names.size === 0 && !unique && hasAllColumns(relation, all)
     const found = at === undefined ? undefined : buildChangesByCtid(steps, index, search, at, wholeRows)
     return found ?? { sql: rowChangeSql(relation, change, keys, names, at), rows: 1 }
@@ -167,8 +186,10 @@ export const createRowSteps = (
     if (to?.movedWithin === undefined || step.kind !== 'change') return undefined
     const { all: columns, generated, identities } = await columnsOf(to.movedWithin, to.relation)
     const root = { table: to.movedWithin, columns, generated }
-    const sought = buildRowSearchKey(step.relation, step.change, step.keys, generated)
-    const at = sought && (await search.locate(step, sought, followingRows(steps, index, step.table, generated), true))
+    const keys = keysOf(step.relation, await columnsOf(step.table, step.relation))
+    const sought = buildRowSearchKey(step.relation, step.change, keys, generated)
+    const at =
+      sought && (await search.locate(step, sought, followingRows(steps, index, step.table, keys, generated), true))
     // The row is missing. The plain delete reports that.
     if (sought !== undefined && at === undefined) return undefined
     const moves: [Move, ...Move[]] = [{ from: step, to, at }]
@@ -182,7 +203,7 @@ export const createRowSteps = (
     }
     const computed = computedValues(to.relation, to.rows, generated)
     if (identities.length > 0) await bypass.begin(root.table, identityOnly)
-    const sql = movesSql(root, moves)
+    const sql = movesSql(root, moves, keys)
     return { table: root.table, relation: to.relation, sql, computed, rows: moves.length, steps: 2 * moves.length }
   }
 

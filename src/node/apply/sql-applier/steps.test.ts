@@ -8,7 +8,7 @@ const t = relationBody('public', 't', 'd', [['id', 23, true]])
 const empty = relationBody('public', 'empty', 'n', [])
 
 const read = (...messages: Buffer[]): string[] => {
-  const reader = createStepReader({ keyNamesOf: () => undefined, rootOf: () => undefined })
+  const reader = createStepReader({ rootOf: () => undefined })
   for (const message of messages) {
     // Each definition begins a record.
     if (message[0] === MessageType.relation) reader.begin()
@@ -41,7 +41,7 @@ test('consecutive records with the same table and settings are merged, and other
     'session',
     'insert "public"."other" 1',
   ])
-  const reader = createStepReader({ keyNamesOf: () => undefined, rootOf: () => undefined })
+  const reader = createStepReader({ rootOf: () => undefined })
   for (const zone of ['Asia/Tokyo', 'Asia/Tokyo', undefined]) {
     reader.begin()
     if (zone !== undefined) reader.message(Buffer.from(`G{"TimeZone":"${zone}"}`))
@@ -63,7 +63,6 @@ test('an insert that follows a delete from another partition is marked as a move
     relationBody('public', name, 'd', [['id', 23, true]]),
   )
   const reader = createStepReader({
-    keyNamesOf: () => undefined,
     rootOf: ({ name }) => (name === 'other' ? undefined : { schema: 'public', name: 'task' }),
   })
   reader.begin()

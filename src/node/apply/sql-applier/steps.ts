@@ -55,8 +55,6 @@ export interface ChangeStep {
   readonly table: string
   readonly relation: Relation
   readonly change: RowChange
-  /** The columns of the table's primary key, if the catalog knows it. */
-  readonly keys: ReadonlySet<string> | undefined
 }
 
 export type Step =
@@ -101,21 +99,20 @@ export function* followingRows(
   steps: readonly Step[],
   from: number,
   table: string,
+  keys: ReadonlySet<string> | undefined,
   generated: ReadonlySet<string>,
 ): Generator<readonly [ChangeStep, RowSearchKey]> {
   for (let i = from + 1; i < steps.length; i++) {
     const step = steps[i]
     if (step === undefined || !['insert', 'change', 'event'].includes(step.kind)) return
     if (step.kind !== 'change' || step.table !== table) continue
-    const sought = buildRowSearchKey(step.relation, step.change, step.keys, generated)
+    const sought = buildRowSearchKey(step.relation, step.change, keys, generated)
     if (sought !== undefined) yield [step, sought]
   }
 }
 
 /** Metadata about the tables whose rows change. */
 export interface TableMetadata {
-  /** Returns the columns of a table's primary key, if the catalog knows the table. */
-  readonly keyNamesOf: (relation: Relation) => ReadonlySet<string> | undefined
   /** Returns the topmost partitioned table of a partition. */
   readonly rootOf: (relation: Relation) => QualifiedName | undefined
   /** If absent, every record with such a table needs a second attempt. */
@@ -139,13 +136,13 @@ export interface StepReader {
 }
 
 /** Splits records into steps. */
-export const createStepReader = ({ keyNamesOf, rootOf }: TableMetadata): StepReader => {
+export const createStepReader = ({ rootOf }: TableMetadata): StepReader => {
   /** Indexed by the record's own relation numbers. */
   let relations: Relation[] = []
   /** One object per definition, so that rows of the same table can be matched across records by identity. */
   const definitions = new Map<string, Relation>()
   /** Cached because a record can have millions of rows. */
-  const tables = new Map<Relation, Pick<ChangeStep, 'table' | 'keys'> & { readonly root: string | undefined }>()
+  const tables = new Map<Relation, { readonly table: string; readonly root: string | undefined }>()
   let steps: Step[] = []
   /** The session of the current record, and the session in effect for the last step. */
   let session = defaultOriginSession
@@ -162,11 +159,11 @@ export const createStepReader = ({ keyNamesOf, rootOf }: TableMetadata): StepRea
     return relation
   }
 
-  const tableAndKeys = (relation: Relation) => {
+  const namesOf = (relation: Relation) => {
     let known = tables.get(relation)
     if (known === undefined) {
       const root = rootOf(relation)
-      known = { table: tableOf(relation), keys: keyNamesOf(relation), root: root && tableOf(root) }
+      known = { table: tableOf(relation), root: root && tableOf(root) }
       tables.set(relation, known)
     }
     return known
@@ -176,7 +173,7 @@ export const createStepReader = ({ keyNamesOf, rootOf }: TableMetadata): StepRea
   const leftTable = (): { readonly partition: Relation; readonly root: string } | undefined => {
     const last = steps.at(-1)
     if (last?.kind !== 'change' || last.change.kind !== 'delete') return undefined
-    const { root } = tableAndKeys(last.relation)
+    const { root } = namesOf(last.relation)
     return root === undefined ? undefined : { partition: last.relation, root }
   }
 
@@ -206,7 +203,7 @@ export const createStepReader = ({ keyNamesOf, rootOf }: TableMetadata): StepRea
   }
 
   const insert = (relation: Relation, row: readonly Value[], size: number): void => {
-    const { table, root } = tableAndKeys(relation)
+    const { table, root } = namesOf(relation)
     const left = isFirst || root === undefined ? undefined : leftTable()
     enter(table)
     if (left !== undefined && left.root === root && left.partition !== relation) {
@@ -269,9 +266,9 @@ export const createStepReader = ({ keyNamesOf, rootOf }: TableMetadata): StepRea
           if (isNotificationTable(relation) || isMessageTable(relation))
             return push({ kind: 'event', sql: eventSql(relation, change) })
           if (change.kind === 'insert') return insert(relation, change.new, message.length)
-          const { table, keys } = tableAndKeys(relation)
+          const { table } = namesOf(relation)
           enter(table)
-          steps.push({ kind: 'change', table, relation, change, keys })
+          steps.push({ kind: 'change', table, relation, change })
         }
       }
     },

@@ -68,7 +68,10 @@ export const createWaivers = (): Waivers => {
       waived.add('checks')
       if (isConflict(error)) waived.add('conflicts')
       if (isOfStatement(error) && isDataError(error)) waived.add('literals')
+      // A generated value that differs from the origin's shows as a row that is missing.
+      if (error instanceof AllwriteError) waived.add('generated')
       if (waived.size > size) return true
+      if (waived.add('generated').add('partition').size > size) return true
       const next = indexesMayRefuse(error) ? ofIndexes.shift() : undefined
       if (next === undefined) return false
       waived.delete('searches')

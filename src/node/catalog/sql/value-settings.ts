@@ -11,7 +11,7 @@ export const textSettings = {
   xmloption: 'content',
 } as const
 
-/** The same, and the setting under which xml is printed as it is stored (capture/exact-xml.sql). */
+/** The same, and the setting that concerns only printing (capture/exact-output.sql). Records must not carry it, because release 0.3.0 lacks it. */
 export const losslessSettings = { ...textSettings, 'allwrite.exact_output': 'on' } as const
 
 /** The same settings as SET clauses for CREATE FUNCTION. */

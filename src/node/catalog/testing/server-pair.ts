@@ -172,7 +172,7 @@ export const replicateTransaction = async (from: TestNode, xid: string | null, t
         for (const sql of statementsFor(statement)) await to.agent.query(sql)
         continue
       }
-      await bypass.begin(tableOf(exported.load), new Set(['checks']))
+      await bypass.begin(tableOf(exported.load), new Set(['checks', 'generated', 'partition']))
       const load = await openLoad(to.agent, exported.load, {
         freeze: false,
         isCatalogCurrent: () => true,
