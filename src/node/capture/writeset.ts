@@ -44,6 +44,7 @@ import {
   type Load,
 } from '../catalog/bulk-loads.ts'
 import { parseCopyRows } from '../catalog/copy-text.ts'
+import { identifierColumns, rejectTemporaryNames } from '../catalog/object-identifiers.ts'
 import { mayRename } from '../catalog/renames.ts'
 import type { RecordKeys } from './keys.ts'
 import { roleNames, schemaNames } from './schema-names.ts'
@@ -203,6 +204,7 @@ class Translator implements FrameReader {
   #keyed = false
   /** Indexed by the relation's number in the record. */
   readonly #narrowed: (NarrowedRelation | undefined)[] = []
+  readonly #identifierColumns: (readonly number[])[] = []
   readonly #narrow: ((relation: Relation) => NarrowedRelation | undefined) | undefined
   /** The bulk load that is being copied. `keyed` is its table, if each row needs keys. */
   #loading: { readonly messages: Iterator<Buffer, undefined>; readonly keyed: Relation | undefined } | undefined
@@ -278,6 +280,7 @@ class Translator implements FrameReader {
 
   #define(message: Buffer): void {
     const local = message.readUInt32BE(1)
+    this.#identifierColumns[local] = identifierColumns(this.#relationAt(local))
     const narrowed = (this.#narrowed[local] = this.#narrow?.(this.#relationAt(local)))
     this.#out.add(narrowed === undefined ? message : narrowDefinition(message, narrowed))
   }
@@ -291,6 +294,7 @@ class Translator implements FrameReader {
     const { replaced } = this.#statements
     if (replaced.size > 0 && at < (replaced.get(this.#relationIds[local] ?? 0) ?? 0)) return
     const change = parseRowChange(message)
+    if (change.new !== undefined) rejectTemporaryNames(relation, this.#identifierColumns[local] ?? [], change.new)
     this.#keyed = true
     this.empty = false
     if (isConcurrentTable(relation)) this.schemaChange = this.#beyondStatements = true

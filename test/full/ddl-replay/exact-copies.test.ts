@@ -36,6 +36,12 @@ const cases: Readonly<Record<string, readonly string[]>> = {
     'create table loaded as table t',
     'select id, f, o, q, shown, tsquerysend(q) from (table t union all table loaded) x order by id',
   ],
+  'object identifiers in keys, in rows without a key, and under names that the search_path shadows': [
+    'create table named (); create table if not exists public.named (); create table t (k regclass primary key, n int); create table keyless (k regclass, n int)',
+    `insert into t values ('s.named', 1), ('public.named', 2); insert into keyless table t`,
+    `${bySql}; update t set n = n + 10; update keyless set n = n + 10; delete from keyless where n = 11`,
+    'table t union all table keyless order by n',
+  ],
   'duplicates of a primary key that is deferred or was dropped': [
     'create table t (id int primary key deferrable initially deferred, n int); create table u (id int primary key, n int)',
     'insert into t values (1, 1), (2, 2); insert into u values (1, 1)',
@@ -125,6 +131,17 @@ for (const [name, statements] of Object.entries(cases))
     assert.deepEqual(await onNode(2, ['select indexrelid::regclass from pg_index where not indisvalid']), [])
     await assertHealthy()
   })
+
+test('a row that names a temporary object is rejected, because other nodes lack the object', { skip }, async () => {
+  const statements = [
+    emptySchema,
+    'create table t (k regclass[])',
+    'create temp table mine ()',
+    `insert into t values ('{t, mine}')`,
+  ]
+  await assert.rejects(onNode(1, statements), { code: '0A000', message: /s\.t\.k/ })
+  await assertHealthy()
+})
 
 test('every node finds a row in a table that is hash-partitioned by an enum', { skip }, async () => {
   /** Takes OIDs on one node only, so that its counter overtakes the other's. */

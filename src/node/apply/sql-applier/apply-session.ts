@@ -29,6 +29,8 @@ export interface ApplySession {
   useOriginSettings(): Promise<void>
   /** Switches to the default settings, under which rows are compared as text. */
   useDefaultSettings(): Promise<void>
+  /** Switches to the default search_path, under which the stream names objects, or back to the origin session's. */
+  useDefaultPath(wanted: boolean): Promise<void>
   /** Forces index lookups for multi-row changes. A table scan per statement would get slower as the table grows. */
   joinByIndex(wanted: boolean): Promise<void>
   /** Notes that code of ordinary roles is about to run. It may change settings, even beyond the transaction. */
@@ -40,6 +42,7 @@ export interface ApplySession {
 export const openApplySession = async (client: pg.Client): Promise<ApplySession> => {
   await client.query(sessionSettings)
   let path = defaultOriginSession.path
+  let homePath = path
   let home = defaultOriginSession.settings
   let inForce = defaultOriginSession.settings
   let byIndex = false
@@ -53,6 +56,12 @@ export const openApplySession = async (client: pg.Client): Promise<ApplySession>
       [JSON.stringify({ ...Object.fromEntries(usual), ...wanted })],
     )
     inForce = wanted
+  }
+
+  const usePath = async (wanted: string): Promise<void> => {
+    if (wanted === path) return
+    await client.query(`SELECT pg_catalog.set_config('search_path', $1, true)`, [wanted])
+    path = wanted
   }
 
   const begin = async (first: string, ...last: readonly string[]): Promise<void> => {
@@ -76,10 +85,10 @@ export const openApplySession = async (client: pg.Client): Promise<ApplySession>
     async follow(session) {
       await untaint()
       home = session.settings
-      if (session.path === path) return
-      await client.query(`SELECT pg_catalog.set_config('search_path', $1, true)`, [session.path])
-      path = session.path
+      homePath = session.path
+      await usePath(homePath)
     },
+    useDefaultPath: (wanted) => usePath(wanted ? defaultOriginSession.path : homePath),
     get followsUsual() {
       return home === defaultOriginSession.settings
     },

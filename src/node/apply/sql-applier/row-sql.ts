@@ -9,6 +9,7 @@
  */
 import { quoteIdentifier } from '../../../core/quote.ts'
 import type { Relation, RelationColumn, RowChange, Value } from '../../../wire/pgoutput/messages.ts'
+import { identifierTypes } from '../../catalog/object-identifiers.ts'
 
 export interface SqlStatement {
   readonly text: string
@@ -70,6 +71,12 @@ export const keyColumns = (
       keyNames === undefined ? relation.identity !== 'f' && column.key : keyNames.has(column.name),
     )
 
+/** Gives a parameter the column's type. Compared with an object identifier, it would otherwise be parsed as a number. */
+const typed = (relation: Relation, { name, typeOid }: RelationColumn, place: string): string =>
+  identifierTypes.includes(typeOid)
+    ? `COALESCE(${place}, (NULL::${tableOf(relation)}).${quoteIdentifier(name)})`
+    : place
+
 /** Selects only the table's own rows, or those of all its partitions. */
 export type Scope = 'ONLY ' | ''
 
@@ -97,7 +104,7 @@ const rowCondition = (
   if (keys.length > 0) {
     const conditions = keys.map(({ column, index }) =>
       hasBuiltInEquality(column)
-        ? `${quoteIdentifier(column.name)} OPERATOR(pg_catalog.=) ${place(tuple[index])}`
+        ? `${quoteIdentifier(column.name)} OPERATOR(pg_catalog.=) ${typed(relation, column, place(tuple[index]))}`
         : outputIs(column.name, place(tuple[index])),
     )
     return { text: conditions.join(' AND '), values }

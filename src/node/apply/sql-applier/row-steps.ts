@@ -10,6 +10,7 @@
 import type pg from 'pg'
 import { AllwriteError } from '../../../core/errors.ts'
 import type { Relation } from '../../../wire/pgoutput/messages.ts'
+import { identifierTypes } from '../../catalog/object-identifiers.ts'
 import type { ApplySession } from './apply-session.ts'
 import type { AsOwner } from './as-owner.ts'
 import type { CheckBypass, WaivedChecks } from './check-bypass.ts'
@@ -47,10 +48,19 @@ interface Columns {
   readonly identities: readonly string[]
   /** The columns of the primary key, unless there is none or it is deferrable, and so may have duplicates for a while. */
   readonly key: ReadonlySet<string> | undefined
+  /** True if a column's values may contain object identifiers, whose text depends on the search_path. */
+  readonly namesObjects: boolean
   /** True if the table has a unique index or an exclusion constraint. */
   readonly unique: boolean
 }
-const ownColumns: Columns = { all: [], generated: new Set(), identities: [], key: undefined, unique: true }
+const ownColumns: Columns = {
+  all: [],
+  generated: new Set(),
+  identities: [],
+  key: undefined,
+  namesObjects: false,
+  unique: true,
+}
 
 /** The stream's own key flags apply unless it identifies rows by all of their columns. */
 const keysOf = ({ identity }: Relation, { key }: Columns): Columns['key'] => (identity === 'f' ? key : undefined)
@@ -112,14 +122,7 @@ export const createRowSteps = (
         identity: string
         key: string
         unique: string
-      }>(
-        `SELECT attname AS name, attgenerated AS generated, attidentity AS identity,
-                EXISTS (SELECT FROM pg_catalog.pg_constraint k WHERE k.conrelid = attrelid AND k.contype = 'p' AND NOT k.condeferrable AND attnum = ANY (k.conkey))::pg_catalog.text AS key,
-                EXISTS (SELECT FROM pg_catalog.pg_index i WHERE i.indrelid = attrelid AND (i.indisunique OR i.indisexclusion))::pg_catalog.text AS unique
-           FROM pg_catalog.pg_attribute
-          WHERE attrelid = $1::pg_catalog.regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum`,
-        [table],
-      )
+      }>('SELECT * FROM allwrite.applied_columns($1, $2)', [table, identifierTypes])
       const generated = rows.filter((row) => row.generated === 's')
       const key = rows.flatMap((row) => (row.key === 'true' ? row.name : []))
       known = {
@@ -127,6 +130,7 @@ export const createRowSteps = (
         generated: new Set(generated.map(({ name }) => name)),
         identities: rows.flatMap(({ name, identity }) => (identity === 'a' ? name : [])),
         key: key.length === 0 ? undefined : new Set(key),
+        namesObjects: rows.some(({ names }) => names === 'true'),
         unique: rows[0]?.unique === 'true',
       }
       columns.set(table, known)
@@ -247,6 +251,7 @@ export const createRowSteps = (
       ),
     async run(at, step, waived) {
       await bypass.begin(step.table, waived)
+      await session.useDefaultPath((await columnsOf(step.table, step.relation)).namesObjects)
       const work = (waived.size === 0 && (await moveOf(at, step))) || (await workOf(at, step))
       // An update that assigns nothing may still have recomputed a generated column.
       if (work.sql !== undefined || work.computed.length > 0) await send(work, step.kind === 'change' && work.rows > 1)

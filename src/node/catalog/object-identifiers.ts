@@ -1,0 +1,35 @@
+/**
+ * The object identifier types, such as regclass. Their values are replicated as the names of their objects.
+ *
+ * @module
+ */
+import { AllwriteError } from '../../core/errors.ts'
+import type { Relation, Value } from '../../wire/pgoutput/messages.ts'
+
+/** The OIDs of regproc, regprocedure, regoper, regoperator, regclass, regtype, regconfig, regdictionary, regnamespace, regrole and regcollation. */
+export const identifierTypes: readonly number[] = [24, 2202, 2203, 2204, 2205, 2206, 3734, 3769, 4089, 4096, 4191]
+const arrayTypes: readonly number[] = [1008, 2207, 2208, 2209, 2210, 2211, 3735, 3770, 4090, 4097, 4192]
+
+/** Returns the positions of the columns that have such a type or an array of one. */
+export const identifierColumns = ({ columns }: Relation): readonly number[] =>
+  columns.flatMap(({ typeOid }, place) =>
+    identifierTypes.includes(typeOid) || arrayTypes.includes(typeOid) ? place : [],
+  )
+
+/** A WAL sender has no temporary schema, so it qualifies the name of every temporary object. */
+const temporarySchema = /(?:^|[{(,"])pg_(?:toast_)?temp_\d+\b/
+
+/**
+ * @param places the result of {@link identifierColumns}
+ * @throws AllwriteError unsupported if the row names a temporary object, which other nodes could not look up
+ */
+export const rejectTemporaryNames = (relation: Relation, places: readonly number[], row: readonly Value[]): void => {
+  for (const place of places) {
+    if (!temporarySchema.test(Buffer.from(row[place] ?? []).toString('utf8'))) continue
+    const column = `${relation.schema}.${relation.name}.${relation.columns[place]?.name}`
+    throw new AllwriteError('unsupported', `a temporary object in column ${column} is not supported in a cluster`, {
+      detail: 'The object does not exist on other nodes.',
+      hint: 'Store its name as text, or its OID as oid.',
+    })
+  }
+}
