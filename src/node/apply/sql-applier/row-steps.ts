@@ -121,6 +121,7 @@ export const createRowSteps = (
         generated: string
         identity: string
         key: string
+        names: string
         unique: string
       }>('SELECT * FROM allwrite.applied_columns($1, $2)', [table, identifierTypes])
       const generated = rows.filter((row) => row.generated === 's')

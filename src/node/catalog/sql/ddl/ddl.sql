@@ -351,7 +351,7 @@ BEGIN
   END IF;
   -- The remaining commands take no lock that blocks readers of existing objects.
   IF tag !~ '^(CREATE|COMMENT|GRANT|REVOKE|SECURITY|ALTER LARGE OBJECT)\M' OR tag IN ('CREATE VIEW', 'CREATE RULE', 'CREATE POLICY')
-     OR tag = 'CREATE TABLE' AND statement ~* '\mpartition\s+of\M' THEN
+     OR tag = 'CREATE TABLE' AND EXISTS (SELECT FROM pg_class c WHERE c.oid = ANY (made) AND c.relispartition) THEN
     PERFORM allwrite.lock_elsewhere(NULL, tag IN ('DROP OWNED', 'ALTER EXTENSION'));
   END IF;
 END $$;
