@@ -51,6 +51,7 @@ import { Consistency } from './transaction/consistency.ts'
 import { ClientGone } from './protocol/copy.ts'
 import { Core } from './core.ts'
 import { TransactionCommitter, OutcomeUnknown } from './transaction/commit.ts'
+import { TransactionAborted } from './transaction/state.ts'
 import { ClientInput, waitForClientClose, type ClientFrame } from '../../login/client-input.ts'
 import { BufferedOutput } from './protocol/output-buffer.ts'
 import { isExtended } from './protocol/batch.ts'
@@ -241,9 +242,11 @@ export function runSession(
       if (core.bruteForce.passing) await core.bruteForce.passing
       if (core.aborting) await core.aborted()
       if (consistency.due && !shared.willForward(frame)) await consistency.beforeRequest()
-      if (core.guardBroken) await core.restoreGuard()
+      if (core.guardBroken) await core.restoreGuard().catch(ignoreAbort)
       if (temporary.due) await temporary.refresh()
       if (core.state === 'client' && core.schemaCheck.reloading) await core.schemaCheck.settled()
+      // An abort can arrive during any of these waits. The request then reports it as a pending conflict.
+      if (core.aborting) await core.aborted()
       core.beginRequest()
       const forwarded = shared.hasUnparsed ? undefined : fastPath.runQueued(frame)
       if (forwarded) {
@@ -324,6 +327,11 @@ export function runSession(
       else input.wake()
     },
   }
+}
+
+/** Handles an abort between two requests, where no statement can fail yet. @throws any other error unchanged */
+function ignoreAbort(thrown: unknown): void {
+  if (!(thrown instanceof TransactionAborted)) throw thrown
 }
 
 async function unit(

@@ -119,6 +119,8 @@ export class Consistency {
     const core = this.#core
     const ask = core.callMessage('current_setting', [consistencyName, 't'])
     const answer = await core.raw(ask, hiddenRoundTrip)
+    // The client gets the conflict, not the error of the cancel that aborted its transaction.
+    if (core.aborting && core.state !== 'idle') return
     if (answer.error) {
       // The client's cancel or statement_timeout hit this query, but was meant for the client's statement.
       core.failure = errorOf(answer.error)
