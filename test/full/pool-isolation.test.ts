@@ -1,7 +1,7 @@
 /** However opaque code changes a pooled session, its client keeps the change and no other client gets it (G29). */
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
-import { Client } from 'pg'
+import { Client, type Connection } from 'pg'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { fieldsOf } from '#testing/errors.ts'
 import { startProxy, type ProxyProcess } from '#testing/proxy.ts'
@@ -46,7 +46,23 @@ async function connect(base: string) {
   await client.connect()
   const value = async (text: string, values: unknown[] = []): Promise<unknown> =>
     (await client.query<unknown[]>({ text, values, rowMode: 'array' })).rows[0]?.[0]
-  return { client, value, [Symbol.asyncDispose]: () => client.end() }
+  /** Sends extended-protocol messages and a Sync, and ignores their results. */
+  const send = (messages: (connection: Connection) => void): Promise<unknown> =>
+    new Promise((resolve, reject) => {
+      const ignore = (): void => undefined
+      void client.query({
+        submit(connection) {
+          messages(connection)
+          connection.sync()
+        },
+        handleRowDescription: ignore,
+        handleDataRow: ignore,
+        handleCommandComplete: ignore,
+        handleReadyForQuery: resolve,
+        handleError: reject,
+      })
+    })
+  return { client, value, send, [Symbol.asyncDispose]: () => client.end() }
 }
 
 const setting = (name: string): string => `SELECT coalesce(current_setting('${name}', true), '')`
@@ -114,19 +130,65 @@ test('a setting made while a statement is only planned is not left to the next c
   await using one = await connect(narrow.url)
   await using two = await connect(narrow.url)
   // The planner evaluates the stable function to estimate the row count.
-  await new Promise((resolve, reject) => {
-    void one.client.query({
-      submit(connection) {
-        connection.parse({ name: '', text: "SELECT FROM pg_class WHERE relname = login('a')::name", types: [] }, true)
-        connection.bind({}, true)
-        connection.sync()
-      },
-      handleReadyForQuery: resolve,
-      handleError: reject,
-    })
+  await one.send((connection) => {
+    connection.parse({ name: '', text: "SELECT FROM pg_class WHERE relname = login('a')::name", types: [] }, true)
+    connection.bind({}, true)
   })
   assert.equal(await two.value(tenant), '')
   assert.equal(await one.value(tenant), 'a')
+})
+
+type Pooled = Awaited<ReturnType<typeof connect>>
+
+const comparesArray = 'SELECT FROM input.share WHERE list = $1'
+const comparesLiteral = "SELECT FROM input.share WHERE list = '{a}'"
+
+/** Declares the only parameter as the domain, and binds it. */
+const bindDeclared = async (client: Pooled, text: string, executes: boolean): Promise<unknown> => {
+  const { rows } = await admin.query<{ oid: string }>("SELECT 'input.tenant'::regtype::oid::text AS oid")
+  return client.send((connection) => {
+    connection.parse({ name: '', text, types: [rows[0]!.oid] }, true)
+    connection.bind({ values: ['a'] }, true)
+    if (executes) connection.execute({}, true)
+  })
+}
+
+/** How a client reaches the CHECK of the domain `input.tenant` with the value `a`, without naming the domain in SQL. */
+const inputs: Readonly<Record<string, (client: Pooled) => Promise<unknown>>> = {
+  'a parameter of an array type': (client) => client.value(comparesArray, ['{a}']),
+  'a literal of a composite type': (client) => client.value("SELECT coalesce(pair, '(a)') FROM input.share"),
+  'a parameter of a range type': (client) => client.value('SELECT FROM input.share WHERE span = $1', ['[a,a]']),
+  'a literal that is only parsed': (client) =>
+    client.send((connection) => connection.parse({ name: '', text: comparesLiteral, types: [] }, true)),
+  'a literal in PREPARE': (client) => client.client.query(`PREPARE p AS ${comparesLiteral}; DEALLOCATE p`),
+  'a declared parameter': (client) => bindDeclared(client, 'SELECT $1', true),
+  'a declared parameter that is only bound': (client) => bindDeclared(client, 'SELECT $1', false),
+  'a declared parameter of SHOW': (client) => bindDeclared(client, 'SHOW work_mem', true),
+  'a declared parameter of a locking read': (client) => bindDeclared(client, 'SELECT $1 FOR UPDATE', true),
+  'pg_input_is_valid()': (client) => client.value("SELECT pg_input_is_valid('a', 'input.tenant')"),
+  'a statement that was prepared before the CHECK existed': async ({ client }) => {
+    await admin.query('ALTER DOMAIN input.tenant DROP CONSTRAINT logs_in')
+    await client.query({ name: 'early', text: comparesArray, values: ['{b}'] })
+    await admin.query('ALTER DOMAIN input.tenant ADD CONSTRAINT logs_in CHECK (login(VALUE) = VALUE) NOT VALID')
+    await client.query({ name: 'early', text: comparesArray, values: ['{a}'] })
+  },
+}
+
+test('a setting that the CHECK of a domain makes during input follows its client', { skip }, async (context) => {
+  context.after(() => admin.query('DROP SCHEMA input CASCADE'))
+  await admin.query(`CREATE SCHEMA input; GRANT USAGE ON SCHEMA input TO app;
+    CREATE DOMAIN input.tenant AS text CONSTRAINT logs_in CHECK (login(VALUE) = VALUE);
+    CREATE TYPE input.pair AS (t input.tenant); CREATE TYPE input.span AS RANGE (subtype = input.tenant);
+    CREATE TABLE input.share (list input.tenant[], pair input.pair, span input.span)`)
+  for (const [way, input] of Object.entries(inputs)) {
+    await context.test(way, async () => {
+      await using one = await connect(narrow.url)
+      await using two = await connect(narrow.url)
+      await input(one)
+      assert.equal(await two.value(tenant), '')
+      assert.equal(await one.value(tenant), 'a')
+    })
+  }
 })
 
 const computed = "SELECT run('set ' || reverse('eman.detupmoc') || ' = a')"

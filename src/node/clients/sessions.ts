@@ -198,6 +198,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
         ...(restriction === undefined ? {} : { restriction }),
         classify: start.reader ? (text, facts) => restrictForReader(classify(text, facts), text) : classify,
         catalogState: () => database.classifier.state,
+        hasCodedTypes: () => database.classifier.hasCodedTypes,
         settingsVersion: running.server.settingsVersion,
         functions: services.functions,
         journalSecret: options.agentSecret,

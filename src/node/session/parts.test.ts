@@ -87,16 +87,17 @@ test('the requested read-only setting follows SET, SET LOCAL, ROLLBACK and COMMI
 test('a name maps to the statement that the server confirmed, and a failed Parse changes nothing', () => {
   const names = new StatementNames()
   names.parsing('a', journaled, Buffer.alloc(2))
-  assert.equal(names.bind('', 'a'), journaled, 'the batch sees its own Parse')
+  assert.equal(names.statement('a'), journaled, 'the batch sees its own Parse')
   names.parsed('a', journaled)
   names.settled()
   names.parsing('a', harmless, Buffer.alloc(2))
   names.settled()
-  assert.equal(names.bind('', 'a'), journaled)
+  names.bind('', names.statement('a'))
+  assert.equal(names.portal(''), journaled)
   names.transactionEnded()
   assert.equal(names.portal(''), undefined)
   names.forgetAll()
-  assert.equal(names.bind('', 'a'), undefined, 'unknown code')
+  assert.equal(names.statement('a'), undefined, 'unknown code')
 })
 
 test('an error’s position is shifted by the offset of its statement', () => {

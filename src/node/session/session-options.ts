@@ -84,6 +84,8 @@ export interface SessionOptions {
   readonly classify: (text: string, facts: SessionFacts) => ClassifiedQuery
   /** Returns the catalog version that `classify` uses. It increases with each change. */
   readonly catalogState: () => number
+  /** Returns true if the input of some type's values may run user code. */
+  readonly hasCodedTypes: () => boolean
   /** Changes when a reload changes the server's defaults (`LocalServer.settingsVersion`). */
   readonly settingsVersion?: () => number
   readonly functions: FunctionOids

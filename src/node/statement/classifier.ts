@@ -33,6 +33,8 @@ export interface StatementClassifier {
   setContext(harmless: CatalogFacts): void
   /** The number of calls to `setContext` so far. */
   readonly state: number
+  /** The current value of {@link CatalogFacts.hasCodedTypes}. */
+  readonly hasCodedTypes: boolean
 }
 
 /** The facts of a new session. */
@@ -138,6 +140,9 @@ export function createStatementClassifier(options: ClassifierOptions): Statement
     },
     get state() {
       return state
+    },
+    get hasCodedTypes() {
+      return harmless.hasCodedTypes
     },
   }
 }

@@ -84,7 +84,6 @@ test('built-in code on plain tables is provably read-only, and anything that may
     'select * from parts',
     'select w from words where w = $1::citext order by w',
     'select relname, pg_catalog.pg_get_userbyid(relowner) from pg_catalog.pg_class c',
-    'select * from information_schema.tables',
     'select * from pg_stat_activity',
     "select 'sad'::mood, 1::numeric(10,2), now(), random(), current_setting('work_mem'), version()",
     "select extract(epoch from now()), substring('abc' from 2), position('a' in 'b'), trim(' x '), now() at time zone 'UTC'",
@@ -125,6 +124,56 @@ test('built-in code on plain tables is provably read-only, and anything that may
   for (const text of harmless) await client.query(text, text.includes('$1') ? ['x'] : [])
   assert.deepEqual(await rows('select pg_current_xact_id_if_assigned() is null'), [[true]])
   await client.query('rollback')
+})
+
+test('a query is not provably read-only if it can reach the code of a type without naming it', async () => {
+  await client.query(`
+    create schema typed; set search_path = typed;
+    create domain sign as int check (public.f(value) > 0); create type pair as (a sign);
+    create type span as range (subtype = sign);
+    create table scalar (v sign); create table listed (v sign[]); create table paired (v pair);
+    create table ranged (v span); create table multi (v span_multirange); create table nested (v scalar[]);
+    create table simple (v int[], m public.mood[]); reset search_path`)
+  const harmless = ['select * from typed.simple where v = $1', 'select s.v from typed.simple s']
+  const writes = [
+    ...['scalar', 'listed', 'paired', 'ranged', 'multi', 'nested'].map((table) => `select * from typed.${table}`),
+    "select pg_input_is_valid('1', 'typed.sign')",
+    "select * from pg_input_error_info('1', 'typed.sign')",
+    ...['domain', 'array', 'record', 'range', 'multirange'].map((kind) => `select ${kind}_in('1', $1, -1)`),
+    'select fmgr_sql_validator($1)',
+    "select sign('1')",
+    'select (1).dom',
+    "select ('{}'::text)._scalar",
+  ]
+  assert.deepEqual(await kinds([...harmless, ...writes]), {
+    ...expecting('harmless', harmless),
+    ...expecting('write', writes),
+  })
+  await client.query('drop schema typed cascade')
+})
+
+test('a derived type or an operator makes a query opaque only if it has code or side effects', async () => {
+  const query = 'select * from derived, information_schema.tables'
+  for (const [definition, kind] of [
+    ['create domain other as timestamptz check (value < clock_timestamp())', 'harmless'],
+    ['create type other as range (subtype = float8, subtype_diff = float8mi)', 'harmless'],
+    ['create operator ### (rightarg = int, function = int4abs)', 'harmless'],
+    ['alter domain positive add check (f(value) > 0)', 'write'],
+    ["alter domain positive add check (set_config('a.b', 'c', false) = 'c')", 'write'],
+    ['alter domain positive add check (setseed(0) is null)', 'write'],
+    [
+      `create function diff(int, int) returns float8 immutable return 1;
+       create type other as range (subtype = int, subtype_diff = diff)`,
+      'write',
+    ],
+    ['create operator ### (rightarg = float8, function = setseed)', 'write'],
+    ['create operator ### (leftarg = text, rightarg = text, function = pg_input_is_valid)', 'write'],
+  ] as const) {
+    await client.query(`begin; drop domain dom; create domain positive as int check (value > 0);
+      ${definition}; create table derived (v positive[])`)
+    const found = await kinds([query]).finally(() => client.query('rollback'))
+    assert.deepEqual(found, { [query]: kind }, definition)
+  }
 })
 
 test('the agent’s replacement for pg_notify() is not a user function, but another function of that name is', async () => {

@@ -8,12 +8,13 @@
  * @module
  */
 import { isDeepStrictEqual } from 'node:util'
+import { rowOf } from '../catalog/lookups.ts'
 import { allChanged, type SchemaChanges } from '../catalog/schema-changes.ts'
 import { createTableQueryCache } from '../catalog/table-query-cache.ts'
 import { createEffectsProver } from './code/effects.ts'
 import { createFunctionIndexer, definitionsSql, type UserFunctions } from './code/functions.ts'
 import type { CatalogFacts } from './contract.ts'
-import { createNamedRelations, relationsSql } from './named-relations.ts'
+import { createNamedRelations, isDerivedType, relationsSql } from './named-relations.ts'
 import {
   findTransactionEndingProcedures,
   lastName,
@@ -39,6 +40,7 @@ export const emptyCatalogFacts: CatalogFacts = {
   isUserFunctionName: () => true,
   isNonVolatileBuiltin: () => false,
   endsTransactions: () => false,
+  hasCodedTypes: true,
   hasUserOperators: true,
   hasUserCasts: true,
   hasExternalEffects: true,
@@ -56,9 +58,12 @@ const volatileButHarmless = new Set(
    txid_current_if_assigned pg_blocking_pids pg_safe_snapshot_blocking_pids pg_lock_status`.split(/\s+/),
 )
 
-/** Functions that assign an xid or run SQL passed to them, even if they are declared STABLE or IMMUTABLE. */
+/**
+ * Functions that assign an xid, run or analyze SQL passed to them, or read a value of a type passed to them, even if they
+ * are declared STABLE or IMMUTABLE. PostgreSQL also evaluates this pattern.
+ */
 const writingThough =
-  /^(txid_current|pg_current_xact_id|.*_to_xml.*|.*_to_xmlschema|ts_stat|ts_rewrite|pg_export_snapshot|set_config|nextval|setval)$/
+  /^(txid_current|pg_current_xact_id|.*_to_xml.*|.*_to_xmlschema|ts_stat|ts_rewrite|pg_export_snapshot|set_config|nextval|setval|pg_input_.*|(domain|array|record|range|multirange)_in|.*_validator)$/
 
 /**
  * Matches functions that run SQL passed to them, change session state, or make writes that are not visible to logical
@@ -118,23 +123,31 @@ const typesSql = `
 
 /**
  * Computes the database-wide flags. Only a superuser can install C and internal functions, and those that implement
- * operators and casts run no SQL.
+ * operators and casts run no SQL. Any user can build an operator or a domain on a built-in function with side effects.
  */
-const flagsSql = (running: string): string => `
+const flagsSql = (running: string): string => {
+  const hasSideEffects = (oid: string): string => `EXISTS (SELECT FROM ${rowOf('pg_proc', `${oid}::pg_catalog.oid`)} f
+    WHERE f.provolatile = 'v' AND f.proname <> ALL ('{${[...volatileButHarmless].join(',')}}')
+       OR f.proname ~ '${writingThough.source}' OR f.oid::text ~ '^(${running})$')`
+  const isCode = (oid: string): string => `(${oid} IN (SELECT oid FROM code) OR ${hasSideEffects(oid)})`
+  return `
   WITH code AS (
     SELECT p.oid FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_language l ON l.oid = p.prolang
-    WHERE p.oid >= 16384 AND (l.lanname NOT IN ('c', 'internal') OR p.provolatile = 'v'))
-  SELECT
-    (EXISTS (SELECT FROM pg_catalog.pg_constraint k JOIN pg_catalog.pg_depend d ON d.objid = k.oid AND d.classid = 'pg_catalog.pg_constraint'::pg_catalog.regclass
-             WHERE k.contypid <> 0 AND d.refclassid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND d.refobjid >= 16384)
-      OR EXISTS (SELECT FROM pg_catalog.pg_constraint k WHERE k.contypid <> 0 AND k.conbin::text ~ ':funcid (${running}) '))::text AS domains,
-    (EXISTS (SELECT FROM pg_catalog.pg_operator o WHERE o.oprcode IN (SELECT oid FROM code))
+    WHERE p.oid >= 16384 AND (l.lanname NOT IN ('c', 'internal') OR p.provolatile = 'v')),
+  types AS (
+    SELECT EXISTS (SELECT FROM pg_catalog.pg_constraint k, pg_catalog.regexp_matches(k.conbin::text, ':funcid (\\d+)', 'g') m
+                   WHERE k.contypid <> 0 AND (m[1]::pg_catalog.oid >= 16384 OR ${hasSideEffects('m[1]')}))
+        OR EXISTS (SELECT FROM pg_catalog.pg_range r WHERE ${isCode('r.rngsubdiff')} OR ${isCode('r.rngcanonical')}) AS coded)
+  SELECT (SELECT coded FROM types)::text AS types,
+    (EXISTS (SELECT FROM (SELECT * FROM pg_catalog.pg_operator WHERE oid >= 16384 OFFSET 0) o WHERE ${isCode('o.oprcode')}
+                OR (SELECT coded FROM types) AND (${isDerivedType('o.oprleft')} OR ${isDerivedType('o.oprright')} OR ${isDerivedType('o.oprresult')}))
       OR EXISTS (SELECT FROM pg_catalog.pg_amproc a WHERE a.amproc IN (SELECT oid FROM code)))::text AS operators,
-    (EXISTS (SELECT FROM pg_catalog.pg_cast c WHERE c.castfunc IN (SELECT oid FROM code)))::text AS casts,
+    (EXISTS (SELECT FROM (SELECT * FROM pg_catalog.pg_cast WHERE oid >= 16384 OFFSET 0) c WHERE ${isCode('c.castfunc')}))::text AS casts,
     (EXISTS (SELECT FROM pg_catalog.pg_extension e WHERE e.extname IN ('dblink', 'postgres_fdw', 'file_fdw', 'pg_cron', 'pg_background', 'adminpack', 'pg_net', 'http'))
       OR EXISTS (SELECT FROM pg_catalog.pg_foreign_server)
       OR EXISTS (SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_language l ON l.oid = p.prolang
                  WHERE p.oid >= 16384 AND NOT l.lanpltrusted AND l.lanname NOT IN ('c', 'internal')))::text AS effects`
+}
 
 /**
  * Lists procedures that may end transactions, excluding the agent's instrumented copies. The CASE prevents PostgreSQL
@@ -171,16 +184,15 @@ export async function loadBuiltins(query: ContextQuery): Promise<Builtins> {
   }
 }
 
-/** The facts that do not depend on tables. If any domain uses a user function, that counts against every table. */
+/** The facts that do not depend on tables. If any type has code, that counts against writes to every table. */
 interface Surroundings {
   readonly functions: Pick<
     CatalogFacts,
     'isUserFunctionName' | 'isLargeObjectFunction' | 'isNonVolatileBuiltin' | 'endsTransactions'
   >
   readonly isPlainType: CatalogFacts['isPlainType']
-  readonly flags: Pick<CatalogFacts, 'hasUserOperators' | 'hasUserCasts' | 'hasExternalEffects'>
-  readonly hasCodedDomains: boolean
-  /** The data behind `functions`, `flags` and `hasCodedDomains`, for comparison. */
+  readonly flags: Pick<CatalogFacts, 'hasCodedTypes' | 'hasUserOperators' | 'hasUserCasts' | 'hasExternalEffects'>
+  /** The data behind `functions` and `flags`, for comparison. */
   readonly source: unknown
   readonly types: readonly (readonly (string | null)[])[]
 }
@@ -212,9 +224,12 @@ async function loadSurroundings(query: ContextQuery, builtins: Builtins): Promis
   const types = await query(typesSql)
   const ending = endingProcedures(await query(proceduresSql))
   const [flags] = await query(flagsSql(builtins.running))
+  const hasCodedTypes = flags?.[0] !== 'false'
+  if (hasCodedTypes) for (const [, name, plain] of types) if (plain !== 'true') userFunctions.add(name ?? '')
   return {
     functions: {
-      isUserFunctionName: (name) => userFunctions.has(name),
+      // The name of every array type begins with an underscore. `types` omits those of tables.
+      isUserFunctionName: (name) => userFunctions.has(name) || (hasCodedTypes && name.startsWith('_')),
       isLargeObjectFunction: (name) =>
         /^lo(?:_|read$|write$)/.test(name) && volatile.has(name) && !overloaded.has(name),
       isNonVolatileBuiltin: (name) => nonVolatile.has(name),
@@ -224,11 +239,11 @@ async function loadSurroundings(query: ContextQuery, builtins: Builtins): Promis
     source: [userFunctions, nonVolatile, ending, flags],
     types,
     flags: {
+      hasCodedTypes,
       hasUserOperators: flags?.[1] !== 'false',
       hasUserCasts: flags?.[2] !== 'false',
       hasExternalEffects: flags?.[3] !== 'false',
     },
-    hasCodedDomains: flags?.[0] !== 'false',
   }
 }
 
@@ -249,11 +264,14 @@ export function createContextReader(
   query: ContextQuery,
   builtins: Builtins,
 ): (changes: SchemaChanges) => Promise<ReadContext> {
-  const readRelations = createTableQueryCache(
-    query,
-    (which) => relationsSql(builtins.running, which),
-    ([oid]) => Number(oid),
-  )
+  let hasCodedTypes = false
+  const createRelationReader = () =>
+    createTableQueryCache(
+      query,
+      (which) => relationsSql(builtins.running, hasCodedTypes, which),
+      ([oid]) => Number(oid),
+    )
+  let readRelations = createRelationReader()
   const relations = createNamedRelations()
   const indexFunctions = createFunctionIndexer()
   let functions: UserFunctions = indexFunctions([])
@@ -263,7 +281,10 @@ export function createContextReader(
     known = undefined
     const around = before !== undefined && !changes.surroundings ? before : await loadSurroundings(query, builtins)
     if (around !== before) functions = indexFunctions(await query(definitionsSql))
-    const toRead = before === undefined ? 'all' : changes.relations
+    const typesChanged = hasCodedTypes !== around.flags.hasCodedTypes
+    hasCodedTypes = around.flags.hasCodedTypes
+    if (typesChanged) readRelations = createRelationReader()
+    const toRead = before === undefined || typesChanged ? 'all' : changes.relations
     const rows = await readRelations(toRead)
     const changed = toRead === 'all' ? relations.differing(rows) : toRead
     const alike = relations.update(rows, changed)
@@ -278,12 +299,12 @@ export function createContextReader(
       ...around.flags,
       alike: alike && before !== undefined && isAlike(before, around) && ![...changed].some(hides),
       isPlainRelation: (schema, name) => relations.isReadable(schema, name),
-      isPlainTarget: (schema, name) => !around.hasCodedDomains && relations.isWritable(schema, name),
+      isPlainTarget: (schema, name) => !around.flags.hasCodedTypes && relations.isWritable(schema, name),
       isSystemRelation: (name) => relations.isSystem(name),
       isPlainType: (schema, name) => !relations.hasType(schema, name) && around.isPlainType(schema, name),
     }
-    // Any variable, argument or column of such a domain would run its code.
-    if (around.hasCodedDomains) return facts
+    // Any variable, argument or column of such a type would run its code.
+    if (around.flags.hasCodedTypes) return facts
     const effectsOf = createEffectsProver({
       facts,
       functions,

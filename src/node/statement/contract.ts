@@ -6,6 +6,9 @@
 import type { ObjectName } from '../catalog/renames.ts'
 import type { Tree } from '../parser/tree.ts'
 
+/** PostgreSQL's FirstUnpinnedObjectId. No command can alter or drop an object with a lower OID. */
+export const firstUnpinnedOid = 12_000
+
 /** What a query can do besides reading and writing rows, including through its functions and triggers. */
 export interface QueryEffects {
   /** It may lock rows that it does not write. */
@@ -38,7 +41,10 @@ export interface CatalogFacts {
    * `isPlainRelation`.
    */
   isPlainType(schema: string | undefined, name: string): boolean
-  /** Returns true if a user-defined function, procedure or aggregate has this name. */
+  /**
+   * Returns true if a user-defined function, procedure or aggregate has this name. PostgreSQL also reads `name(value)`
+   * and `value.name` as casts, so the name of a type that may have code counts too.
+   */
   isUserFunctionName(name: string): boolean
   /** Returns true if every function of this name is one of PostgreSQL's functions for large objects, or replaces one. */
   isLargeObjectFunction?(name: string): boolean
@@ -51,9 +57,11 @@ export interface CatalogFacts {
    * undefined if it may run opaque code.
    */
   effectsOf?(query: Tree): QueryEffects | undefined
-  /** Some operator or operator class runs a function that is neither C nor built in. */
+  /** The CHECK of some domain, or a support function of some range type, runs user code or has side effects. */
+  readonly hasCodedTypes: boolean
+  /** Some operator or operator class runs user code or has side effects. */
   readonly hasUserOperators: boolean
-  /** Some cast runs a function that is neither C nor built in. */
+  /** Some cast runs user code or has side effects. */
   readonly hasUserCasts: boolean
   /**
    * Functions may have effects outside their transaction (dblink, untrusted languages). If so, statements that call
@@ -94,6 +102,8 @@ interface Common {
    * errors.
    */
   readonly offset: number
+  /** Set by the session if the statement's Parse message declares a parameter of a type that is not built in. */
+  readonly declaresUserTypes?: true
 }
 
 /** An empty statement. If it is the only statement, the response is EmptyQueryResponse. */

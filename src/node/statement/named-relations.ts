@@ -5,6 +5,7 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import { dependencies, dependents, rowOf, rowsOf } from '../catalog/lookups.ts'
+import { firstUnpinnedOid } from './contract.ts'
 import type { TableRows, RelationFilter } from '../catalog/table-query-cache.ts'
 
 /** Matches a call of nextval() in a stored expression. */
@@ -14,13 +15,23 @@ const columnOf = (relation: string, number: string): string =>
   rowsOf('pg_attribute', 'attrelid', `${relation} AND attnum = ${number}`)
 
 /**
+ * Returns a condition that the type is a domain, composite, range or multirange type that is not built in, or an array of
+ * one. The input of such a value may run the code of any domain or range type. The domains of information_schema count,
+ * because they can be altered.
+ */
+export const isDerivedType = (oid: string): string => `(${oid} >= ${firstUnpinnedOid} AND EXISTS (
+  SELECT FROM ${rowOf('pg_type', oid)} derived LEFT JOIN ${rowOf('pg_type', 'derived.typelem')} element ON true
+   WHERE derived.typtype NOT IN ('b', 'e') OR element.typtype NOT IN ('b', 'e')))`
+
+/**
  * Returns a query with these columns for each relation: OID, schema, name, whether it is plain to read, whether it is
  * plain to write apart from user functions (if applicable), the relations that are written with it, the name of its array
  * type, and the functions and sequences of {@link NamedRelation} as JSON.
  *
- * Plain to read: a table, materialized view, sequence or TOAST table without row security and without a foreign table
+ * Plain to read: a table, materialized view, sequence or TOAST table that is not temporary, without row security and without a foreign table
  * among its partitions or children. Also a view created by initdb, or the agent's replacement for one
- * (features/sequences/views.sql). Only a view's rules affect SELECT.
+ * (features/sequences/views.sql). Only a view's rules affect SELECT. If a type has code, no column may have a derived type:
+ * PostgreSQL converts a literal or parameter to the type of the column that it meets, without the query naming that type.
  *
  * Plain to write: no triggers other than internal constraint triggers, no rules, no policies, and no user function in a
  * default, CHECK, index or partition key. The same must be true of its partitions and child tables, and of tables that
@@ -31,8 +42,9 @@ const columnOf = (relation: string, number: string): string =>
  *
  * @param running the OIDs, separated by |, of built-in functions that run SQL passed to them. The catalogs record no
  * dependencies on built-ins.
+ * @param hasCodedTypes see `CatalogFacts`
  */
-export const relationsSql = (running: string, which: RelationFilter): string => `
+export const relationsSql = (running: string, hasCodedTypes: boolean, which: RelationFilter): string => `
   WITH RECURSIVE above_foreign AS (
     SELECT i.inhparent AS oid FROM pg_catalog.pg_inherits i JOIN pg_catalog.pg_class c ON c.oid = i.inhrelid WHERE c.relkind = 'f'
     UNION
@@ -81,7 +93,9 @@ export const relationsSql = (running: string, which: RelationFilter): string => 
         AND k.contype = 'f' AND (k.confdeltype IN ('c', 'n', 'd') OR k.confupdtype IN ('c', 'n', 'd'))),
   edges AS (SELECT written, pg_catalog.string_agg(also::text, ' ') AS also FROM edge GROUP BY written)
   SELECT c.oid::text, n.nspname, c.relname,
-    (CASE WHEN c.oid < 16384 OR n.nspname = 'pg_catalog' OR n.nspname = 'allwrite' AND c.relname IN ('activity', 'sessions') THEN c.relkind IN ('r', 'v', 't')
+    (CASE WHEN c.relpersistence = 't' THEN false
+         WHEN ${hasCodedTypes} AND EXISTS (SELECT FROM ${rowsOf('pg_attribute', 'attrelid', 'c.oid')} f WHERE ${isDerivedType('f.atttypid')}) THEN false
+         WHEN c.oid < 16384 OR n.nspname = 'pg_catalog' OR n.nspname = 'allwrite' AND c.relname IN ('activity', 'sessions') THEN c.relkind IN ('r', 'v', 't')
          ELSE c.relkind IN ('r', 'p', 'm', 'S', 't') AND NOT c.relrowsecurity
               AND c.oid NOT IN (SELECT l.polrelid FROM pg_catalog.pg_policy l)
               AND c.oid NOT IN (SELECT a.oid FROM above_foreign a) END)::text AS readable,

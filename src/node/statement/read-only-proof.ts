@@ -4,7 +4,8 @@
  *
  * This module cannot see the following, so the caller or the context must handle them:
  * - The session's temporary views and domains (`temporaryObjects`).
- * - Parameters of a domain type. A Parse message that names a type OID ≥ 16384 is not provably read-only.
+ * - Literals and parameters that take their type from a column (named-relations.ts), and parameters whose type a Parse
+ *   message declares (session/protocol/bound-statement.ts).
  * - Functions in index expressions that are falsely declared IMMUTABLE.
  *
  * @module

@@ -34,6 +34,7 @@ import { recordEffects } from '../transaction/effects.ts'
 import { runRequest } from '../transaction/retry.ts'
 import { TransactionAborted } from '../transaction/state.ts'
 import { batchTypes as type } from './batch.ts'
+import { hasCodedParameters, isStillReadOnly, withParameterTypes } from './bound-statement.ts'
 import { decodeAndClassify } from './decode-sql.ts'
 import { DeferredBegin } from './deferred-begin.ts'
 import { errorForClient, withheldError } from './response-rewriting.ts'
@@ -164,7 +165,7 @@ export class FastPath implements RoundTripListener {
     }
     if (parsed) core.names.parsing('', parsed.statement, parsed.types)
     // In a transaction block, the portal survives the Sync.
-    if (core.state === 'client') core.names.bind('', name)
+    if (core.state === 'client') core.names.bind('', core.names.statement(name))
     this.#send(request, plans, parsed ? this.#optionsForParse(parsed.statement) : this.#options)
     return true
   }
@@ -176,7 +177,8 @@ export class FastPath implements RoundTripListener {
     if (end === 0 || request[5] !== 0 || sqlEnd < 0 || sqlEnd >= end || callEnd(request, end) === 0) return false
     const { text, statement } = this.#classify(request.subarray(6, sqlEnd))
     if (statement === undefined || !this.#planOf(statement) || sentText(statement, text, false) !== text) return false
-    return this.#sendCalls(request, end, { statement, types: request.subarray(sqlEnd + 1, end) })
+    const types = request.subarray(sqlEnd + 1, end)
+    return this.#sendCalls(request, end, { statement: withParameterTypes(statement, types), types })
   }
 
   #optionsForParse(statement: ClassifiedStatement): RoundTripOptions {
@@ -212,7 +214,7 @@ export class FastPath implements RoundTripListener {
     const statement = core.names.withoutParameters(name)
     if (statement?.kind !== 'begin' || !bindsNothing(request, 0)) return false
     const isDeferred = this.#begin.defer(statement, statement.text, request)
-    if (isDeferred) core.names.bind('', name)
+    if (isDeferred) core.names.bind('', statement)
     return this.#ended(isDeferred)
   }
 
@@ -234,9 +236,10 @@ export class FastPath implements RoundTripListener {
     const { state, hooks } = this.#core
     if (statement?.kind === 'write') {
       const { locksOnly, schemaTables, shownTag, notice } = statement
-      if (state === 'idle' || locksOnly || schemaTables !== undefined) return undefined
+      if (state === 'idle' || locksOnly || schemaTables !== undefined || hasCodedParameters(this.#core, statement))
+        return undefined
       if (shownTag !== undefined || notice !== undefined || firstResult(hooks.delays, statement)) return undefined
-    } else if (statement?.kind !== 'harmless') return undefined
+    } else if (statement?.kind !== 'harmless' || !isStillReadOnly(this.#core, statement)) return undefined
     const plan = planOf(statement)
     return plan.kind === 'run' && !plan.changes && !plan.readOnlyEffect && !plan.followUp && !plan.needsBlock
       ? plan

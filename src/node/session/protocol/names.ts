@@ -71,12 +71,11 @@ export class StatementNames {
     this.#overlay.clear()
   }
 
-  bind(portal: string, statement: string): ClassifiedStatement | undefined {
-    const found = this.statement(statement)
+  /** Records a Bind. @param statement undefined for opaque code */
+  bind(portal: string, statement: ClassifiedStatement | undefined): void {
     this.#portals.delete(portal)
-    if (found) this.#portals.set(portal, found)
+    if (statement) this.#portals.set(portal, statement)
     trim(this.#portals)
-    return found
   }
 
   statement(name: string): ClassifiedStatement | undefined {

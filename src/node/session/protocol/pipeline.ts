@@ -51,6 +51,7 @@ import {
 import { LeftoverStatements } from './leftover-statements.ts'
 import { waitForLockPosition } from '../transaction/locking-statements.ts'
 import { recordPlanningEffects } from '../transaction/effects.ts'
+import { statementOfPortal, withParameterTypes } from './bound-statement.ts'
 import { decodeAndClassify } from './decode-sql.ts'
 import { answered, runRequest, unanswered, type RequestResult } from '../transaction/retry.ts'
 import { prepareWithPendingError, Segment } from './segment.ts'
@@ -168,7 +169,9 @@ class BatchRequest extends Execution {
         return this.#parse(bytes)
       case type.bind: {
         const { portal, statement } = readBind(bytes)
-        recordPlanningEffects(this.core, this.core.names.bind(portal, statement))
+        const prepared = this.core.names.statement(statement)
+        recordPlanningEffects(this.core, prepared)
+        this.core.names.bind(portal, statementOfPortal(this.core, prepared))
         const bindsCommit =
           segment.empty &&
           portal === '' &&
@@ -182,6 +185,7 @@ class BatchRequest extends Execution {
       case type.describe: {
         const { kind, name } = readTarget(bytes)
         const known = segment.knownResponses
+        if (kind === 'S') recordPlanningEffects(this.core, this.core.names.statement(name))
         segment.usesPortal ||= kind === 'P'
         segment.push(bytes)
         if (known && kind === 'P' && name === '') segment.knownResponses = [...known, noData]
@@ -222,7 +226,7 @@ class BatchRequest extends Execution {
     const refused = mayAsk && isRefusable(classified) ? planOf(classified) : undefined
     if (refused?.kind === 'refuse') return this.#refuseParse(refused.error)
     const parsed = (statement: ClassifiedStatement, sent: string): undefined => {
-      const kept = statement.kind === 'begin' ? { ...statement, text: sent } : statement
+      const kept = withParameterTypes(statement.kind === 'begin' ? { ...statement, text: sent } : statement, types)
       core.names.parsing(name, kept, types)
       recordPlanningEffects(core, kept)
       const message = sent === text ? bytes : parseOf(name, sent, types, core.encoding)

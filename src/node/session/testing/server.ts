@@ -79,6 +79,7 @@ export async function sessionServer(): Promise<SessionServer> {
     ...common,
     classify: (text, facts) => classifier.classify(text, facts),
     catalogState: () => classifier.state,
+    hasCodedTypes: () => classifier.hasCodedTypes,
   })
   const options = judgedBy(real)
   const strict = judgedBy(blind)

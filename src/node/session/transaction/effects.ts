@@ -12,6 +12,7 @@ import type {
   WriteStatement,
 } from '../../statement/contract.ts'
 import { isJournaled, type Changes, type Plan } from '../../statement/plan.ts'
+import { hasCodedParameters, isStillReadOnly } from '../protocol/bound-statement.ts'
 import { reclassify } from '../protocol/decode-sql.ts'
 import { recordAllocation } from './proven-code.ts'
 
@@ -44,12 +45,19 @@ function sequencesOf({ work, provenCode }: Core, statement: WriteStatement): rea
   return statement.provenCode || /\b(?:insert|default)\b/i.test(statement.text) ? undefined : []
 }
 
-/** Parse and Bind can run user code even if no Execute follows: the planner evaluates stable functions, and input functions check domains. */
+/**
+ * Parse, Bind and Describe can run user code even if no Execute follows: the planner evaluates stable functions, and
+ * input functions check domains. After a schema change, the last two analyze the statement again.
+ */
 export function recordPlanningEffects(core: Core, statement: ClassifiedStatement | undefined): void {
-  if (statement?.kind !== 'write') return
-  const isOpaqueNow = (now: ClassifiedStatement): boolean => now.kind === 'write' && now.opaque
-  if (statement.opaque || (statement.provenCode && reclassify(core, statement).some(isOpaqueNow)))
-    core.reportSessionChange('incidental')
+  if (mayRunCodeWhenPlanned(core, statement)) core.reportSessionChange('incidental')
+}
+
+function mayRunCodeWhenPlanned(core: Core, statement: ClassifiedStatement | undefined): boolean {
+  if (statement === undefined || hasCodedParameters(core, statement)) return true
+  if (statement.kind === 'harmless') return !isStillReadOnly(core, statement)
+  if (statement.kind !== 'write') return false
+  return statement.opaque || reclassify(core, statement).some((now) => now.kind === 'write' && now.opaque)
 }
 
 /**

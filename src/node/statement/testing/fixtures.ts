@@ -55,6 +55,7 @@ export const fixtureContext: CatalogFacts = {
   isUserFunctionName: (name) => userFunctions.has(name),
   isNonVolatileBuiltin: (name) => builtins.has(name),
   endsTransactions: (name) => name === 'ends',
+  hasCodedTypes: false,
   hasUserOperators: false,
   hasUserCasts: false,
   hasExternalEffects: false,
