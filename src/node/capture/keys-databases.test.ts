@@ -4,9 +4,12 @@ import test from 'node:test'
 import { createCertifier } from '../../core/certifier.ts'
 import { databaseId, incarnation, nodeId, position, xid } from '../../core/ids.ts'
 import { buildCatalog } from '../catalog/relations.ts'
+import { loadParser } from '../parser/parser.ts'
 import { createKeyExtractor } from './keys.ts'
 import type { RecordKeys } from './keys.ts'
 import { schemaNames } from './schema-names.ts'
+
+await loadParser()
 
 test('equal names in two databases do not conflict, but role DDL does, and a drop conflicts with later writers', () => {
   const elsewhere = databaseId(3_000_000_000)

@@ -25,7 +25,7 @@
  * 7. The schema, with the `early` flag. A record with only row changes merely checks it, in KEY SHARE mode, or in NO
  *    KEY UPDATE mode if DDL reached its node between the classification and the execution of one of its statements. DDL
  *    holds it in the mode that conflicts with the transactions that it affects beyond the tables that it locks
- *    (lock-protected-ddl.ts). Two DDL records conflict through the names that they change and depend on (schema-names.ts), within
+ *    (catalog/ddl-scopes.ts). Two DDL records conflict through the names that they change and depend on (schema-names.ts), within
  *    their database or, for roles, across all databases.
  * 8. A dropped database: its schema key, as in rule 7.
  * 9. A row that moves to another partition, which the stream shows as a delete and an insert: a marker key in KEY SHARE
@@ -49,7 +49,7 @@ import { firstDatabase, type DatabaseId } from '../../core/ids.ts'
 import { keyBytes, KeyFlag, LockMode } from '../../core/writeset.ts'
 import type { Relation as StreamRelation, RowChange, Value } from '../../wire/pgoutput/messages.ts'
 import type { QualifiedName, RelationCatalog } from '../catalog/relations.ts'
-import type { ConflictScope } from '../catalog/lock-protected-ddl.ts'
+import type { ConflictScope } from '../catalog/ddl-scopes.ts'
 import { KeySet, rowKeysMax } from './key-set.ts'
 import { createPlans, loadMarkerHash, nameHash } from './key-plan.ts'
 import { dependenciesOf, type SchemaNames } from './schema-names.ts'

@@ -115,7 +115,7 @@ test('DDL that names cannot fully describe conflicts with all other DDL', () => 
   assert.equal(beyond('grant', 'GRANT SELECT ON ALL TABLES IN SCHEMA a TO r'), 'database')
   assert.equal(beyond('alter default privileges', 'ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO r'), 'database')
   assert.equal(beyond('create extension', 'CREATE EXTENSION citext'), 'database')
-  assert.equal(beyond('create table', 'CREATE TABLE U&"\\0061" (a int)'), 'database')
+  assert.equal(beyond('create table', String.raw`CREATE TABLE t (a regclass DEFAULT 'U&"\0061"')`), 'database')
   assert.equal(beyond('grant', 'GRANT CREATE ON DATABASE d TO r'), 'cluster')
   assert.equal(beyond('drop owned', 'DROP OWNED BY r'), 'cluster')
   assert.equal(beyond('statement', 'GRANT a TO b'), 'cluster')

@@ -6,18 +6,17 @@
  * node, and no new object that shadows one of them. An unqualified name thus counts in each schema in which the server
  * may look for it.
  *
- * Names cannot fully describe some DDL: statements with ALL, and DDL on extensions, operators, casts and default
- * privileges. Such DDL conflicts with all other DDL in its database. DDL on role privileges or on databases also
- * conflicts with DDL in other databases.
+ * Names cannot fully describe some DDL, such as commands on extensions, operators or role privileges. It conflicts with
+ * all other DDL in its database, or in all databases (catalog/ddl-scopes.ts).
  *
  * @module
  */
 import type { Statement } from '../../core/writeset.ts'
+import type { DdlScopes } from '../catalog/ddl-scopes.ts'
+import { describeStatement } from '../catalog/describe-ddl.ts'
+import { namesIn } from '../catalog/mentioned-names.ts'
 import type { QualifiedName } from '../catalog/relations.ts'
-import { nameOfNode, objectName, parseCommand, renameOf, type ObjectName, type Rename } from '../catalog/renames.ts'
-import type { ParsedStatement } from '../parser/parser.ts'
-import { list, text } from '../parser/tree.ts'
-import { mentionedNames, namesIn, wordsOf } from './mentioned-names.ts'
+import { objectName, type ObjectName, type Rename } from '../catalog/renames.ts'
 
 /** Selects the tables with this schema and name. A missing part matches all. */
 export interface TablePattern {
@@ -29,20 +28,17 @@ export interface TablePattern {
  * Each name is either `schema.name`, or a bare name that stands for that name in all schemas and for objects outside
  * schemas. Whoever depends on `schema.name` also depends on the bare name and on the schema.
  */
-export interface SchemaNames {
+export interface SchemaNames extends Pick<DdlScopes, 'beyond' | 'ofCode'> {
   /** The names of the objects that the DDL creates, alters or drops, including the old name of a renamed object. */
   readonly changes: readonly string[]
   /** The previous names of the tables that it may rename or move. */
   readonly former: readonly TablePattern[]
   /** All names on which its text and its session depend. */
   readonly names: readonly string[]
-  /** The mentioned names that may be roles. */
+  /** The roles that it refers to, and the role that runs it. */
   readonly roles: readonly string[]
-  readonly beyond: 'nothing' | 'database' | 'cluster'
   /** Whether it creates a role, which all databases share. */
   readonly ofRole: boolean
-  /** Whether it changes code, or an object that calls code, and thus affects how statements are classified. */
-  readonly ofCode: boolean
 }
 
 export interface JournaledChange {
@@ -55,26 +51,8 @@ export interface JournaledChange {
   readonly tables: readonly QualifiedName[]
 }
 
-/** The commands whose effects names describe, in addition to renames. */
-const described =
-  /^(?:(?:create|alter|drop) (?:table|index|view|sequence|type|domain|function|procedure|trigger|rule|policy|schema)|(?:create|alter|drop|refresh) materialized view|create table as|select into|alter large object|comment|grant|revoke)$/
 /** The agent's own statement kinds, which concern rows of tables that other commands in the transaction change. */
-const ofRows = /^(?:value|rows|restart)$/
-/** The commands, among those that names describe, that change no code. */
-const withoutCode =
-  /^(?:(?:create|alter|drop) (?:table|index|materialized view|sequence|schema)|refresh materialized view|create table as|select into|alter large object|comment|grant|revoke)$/
-const newRole = /^\s*create\s+(?:role|user|group)\s+("(?:[^"]|"")*"|[^\s";]+)/i
-const rights = /\b(?:in\s+role|in\s+group|admin|role|user)\s/i
-/** Matches a name with escapes, which cannot be recognized inside a literal or a function body. */
-const escapedName = /\bu&"/i
-/**
- * Matches commands that affect a role's objects beyond those named, or that concern a database. Default privileges on
- * large objects are included, because creating one depends on them ({@link roleNames}).
- */
-const shared = /\bowned\b|\bon\s+(?:database|parameter|large\s+objects)\b/i
-/** Matches a statement that may mention a role. */
-const mentionsRoles = /\b(?:to|from|owner|owned|authorization|role|user|group)\b/i
-const grantable = /^OBJECT_(?:TABLE|SEQUENCE|FUNCTION|PROCEDURE|ROUTINE|SCHEMA|LARGEOBJECT)$/
+const ofRows: ReadonlySet<string> = new Set(['value', 'rows', 'restart'])
 /** Matches a name to which PostgreSQL may have added a number, because the name that it generated first was taken. */
 const numbered = /^(.*_(?:p?key|idx|excl|seq))(\d{1,3})$/
 
@@ -96,14 +74,6 @@ const takenBefore = ({ schema, name }: ObjectName): ObjectName[] => {
 /** The array type `_t` is created, renamed and dropped with `t`. */
 const withElementType = (object: ObjectName): ObjectName[] =>
   object.name.startsWith('_') ? [object, { ...object, name: object.name.replace(/^_+/, '') }] : [object]
-
-const isDescribed = (kind: string, { type, body }: ParsedStatement, rename: Rename | undefined): boolean => {
-  // Other commands use a label or an attribute without naming its type.
-  if (rename !== undefined) return rename.kind !== 'member'
-  if (type === 'GrantStmt')
-    return body['targtype'] === 'ACL_TARGET_OBJECT' && grantable.test(text(body['objtype']) ?? '')
-  return described.test(kind) && type !== 'AlterTableMoveAllStmt'
-}
 
 /** Returns the names that a rename gives up. @param reported the changed objects, under their new names */
 const oldNames = ({ kind, from }: Rename, reported: readonly ObjectName[]): ObjectName[] => {
@@ -132,41 +102,28 @@ export const roleNames = (role: string): SchemaNames => ({
 })
 
 export const schemaNames = ({ statement, kind, objects, tables }: JournaledChange): SchemaNames => {
-  const { text: source, role, settings } = statement
+  const { role, settings } = statement
   const searchPath = namesIn(settings['search_path'] ?? '')
   const session: SchemaNames = {
     ...roleNames(role),
     changes: tables.map(keyName),
     names: [role, ...searchPath, ...tables.flatMap(dependenciesOf)],
   }
-  if (ofRows.test(kind)) return session
-  const rolesIn = (names: readonly ObjectName[]): string[] =>
-    unique([role, ...(mentionsRoles.test(source) ? names.map(({ name }) => name) : [])])
-  if (kind === 'statement') {
-    const [found, name] = newRole.exec(source) ?? []
-    const roles = rolesIn(wordsOf(source))
-    if (found === undefined || name === undefined || rights.test(source.slice(found.length)))
-      return { ...session, roles, beyond: 'cluster' }
-    return { ...session, roles, changes: namesIn(name), ofRole: true }
-  }
-  const command = parseCommand(source)
-  // If this is a rename, the record also conflicts with all writers (catalog/lock-protected-ddl.ts).
-  if (command === undefined) return { ...session, beyond: 'cluster' }
-  const mentioned = mentionedNames(command.node)
-  const roles = rolesIn(mentioned)
+  if (ofRows.has(kind)) return session
+  const { beyond, ofCode, names } = describeStatement(statement)
+  const { mentioned, hasEscapes, newRole, granted, rename, roles: referenced } = names()
+  const roles = unique([role, ...referenced])
+  if (beyond === 'cluster') return { ...session, roles, beyond }
+  if (newRole !== undefined) return { ...session, roles, changes: [newRole], ofRole: true }
   const reported = objects.map((object) => objectName(namesIn(object)))
-  const rename = renameOf(command)
   const old = rename === undefined ? [] : oldNames(rename, reported)
   const former = formerTables(rename, old)
-  if (!isDescribed(kind, command, rename) || escapedName.test(source))
-    return { ...session, roles, former, beyond: shared.test(source) ? 'cluster' : 'database' }
+  if (beyond === 'database' || hasEscapes) return { ...session, roles, former, beyond: 'database' }
 
   // `$user` may stand for the role. Some commands resolve names in the schema of their object.
   const schemas = unique(['pg_catalog', role, ...searchPath, ...reported.flatMap(({ schema }) => schema ?? [])])
   const inPath = (object: ObjectName): ObjectName[] =>
     object.schema === undefined ? schemas.map((schema) => ({ schema, name: object.name })) : [object]
-  // The server reports no objects for GRANT and REVOKE.
-  const granted = command.type === 'GrantStmt' ? list(command.body['objects']).map(nameOfNode) : []
   const changed = [...reported, ...tables, ...old, ...granted]
   const needed = [...mentioned.flatMap(withElementType).flatMap(inPath), ...changed.flatMap(takenBefore)]
   return {
@@ -175,6 +132,6 @@ export const schemaNames = ({ statement, kind, objects, tables }: JournaledChang
     former,
     changes: unique(changed.map(keyName)),
     names: unique([...needed, ...changed, ...schemas.map(inAnySchema)].flatMap(dependenciesOf)),
-    ofCode: !withoutCode.test(kind),
+    ofCode,
   }
 }

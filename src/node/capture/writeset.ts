@@ -34,7 +34,7 @@ import {
   isStatementTable,
   type StreamedTransaction,
 } from './decoder.ts'
-import { widestScope, conflictScopeOf, type ConflictScope } from '../catalog/lock-protected-ddl.ts'
+import { widestConflictScope, type ConflictScope } from '../catalog/ddl-scopes.ts'
 import {
   linesOf,
   loadMessage,
@@ -45,7 +45,7 @@ import {
 } from '../catalog/bulk-loads.ts'
 import { parseCopyRows } from '../catalog/copy-text.ts'
 import { identifierColumns, rejectTemporaryNames } from '../catalog/object-identifiers.ts'
-import { mayRename } from '../catalog/renames.ts'
+import { describeStatement } from '../catalog/describe-ddl.ts'
 import type { RecordKeys } from './keys.ts'
 import { roleNames, schemaNames } from './schema-names.ts'
 import type { CapturedStatement } from './statement-row.ts'
@@ -384,9 +384,9 @@ class Translator implements FrameReader {
     this.empty = false
     // The rows of a rewritten table refer to no schema objects.
     if (kind !== 'rows') {
-      const scope = conflictScopeOf(kind, statement.text)
-      this.#renamesUnknown ||= scope === 'all' && mayRename(statement.text)
-      this.#scope = widestScope(this.#scope, scope)
+      const { conflict, renamesUnnamed } = describeStatement(statement)
+      this.#renamesUnknown ||= renamesUnnamed
+      this.#scope = widestConflictScope(this.#scope, conflict)
     }
     const { keys } = this.#options
     // A concurrent write to these tables could make the statement fail or change its result.

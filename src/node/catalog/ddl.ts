@@ -10,8 +10,8 @@
 import { AllwriteError } from '../../core/errors.ts'
 import type { Statement } from '../../core/writeset.ts'
 import { quoteLiteral } from '../../core/quote.ts'
-import { parse } from '../parser/parser.ts'
 import type { ExportedRows } from './bulk-loads.ts'
+import { parseJournaled } from './describe-ddl.ts'
 import { keepingIamRole } from './iam-role.ts'
 import { resolveStatement } from './resolve.ts'
 
@@ -57,9 +57,10 @@ export const applyEpilogue = `SELECT allwrite.end_statements() AS relations`
  * because its meaning depends on the session.
  */
 const mayChangeDefaultRole = (text: string): boolean => {
-  if (!/^\s*(?:alter\s+(?:role|user|database)\b|--|\/\*)/i.test(text) || text.includes('\\')) return false
-  const parsed = parse(text)
-  return parsed.kind === 'statements' && parsed.pieces.every(({ type }) => /^Alter(?:Role|Database)SetStmt$/.test(type))
+  // Both commands need these keywords, so other SQL is not parsed.
+  if (!/\balter\b/i.test(text) || !/\b(?:role|user|database)\b/i.test(text) || text.includes('\\')) return false
+  const type = parseJournaled(text)?.type
+  return type === 'AlterRoleSetStmt' || type === 'AlterDatabaseSetStmt'
 }
 
 /** The SQL that runs one statement of another node, between {@link applyPreamble} and {@link applyEpilogue}. */

@@ -16,6 +16,7 @@ test('a journaled role named rds_iam replaces the built-in role', () =>
       '-- a\n/* b /* c */ */ create user RDS_IAM;',
       'CREATE /* a */ GROUP "rds_iam" NOLOGIN',
       'ALTER ROLE other RENAME TO rds_iam',
+      'CREATE/**/ROLE U&"rds\\005fiam"',
     ],
     ['DROP ROLE IF EXISTS rds_iam', 'replay'],
   ))

@@ -8,7 +8,8 @@
  * @module
  */
 import { iamRole } from '../../login/iam/token-login.ts'
-import { parse, some, type ParsedStatement } from '../parser/parser.ts'
+import { some, type ParsedStatement } from '../parser/parser.ts'
+import { parseJournaled } from './describe-ddl.ts'
 
 const renamesRole = ({ type, body }: ParsedStatement): boolean =>
   type === 'RenameStmt' && body['renameType'] === 'OBJECT_ROLE'
@@ -23,9 +24,8 @@ export const removesIamRole = (piece: ParsedStatement): boolean =>
     ? some(piece.body, (node) => node['rolename'] === iamRole)
     : renamesRole(piece) && piece.body['subname'] === iamRole
 
-/** These two patterns avoid parsing all other statements, which can be very long. */
-const roleCommand = /^\s*(?:(?:create|alter|drop)\s+(?:role|user|group|--|\/\*)|--|\/\*)/i
-const roleName = new RegExp(iamRole, 'i')
+/** SQL that has neither the name nor a name with Unicode escapes need not be parsed. */
+const mayNameRole = new RegExp(`${iamRole}|u&"`, 'i')
 
 /**
  * Returns `replay`, surrounded by the SQL that drops or creates the built-in role if necessary.
@@ -33,8 +33,8 @@ const roleName = new RegExp(iamRole, 'i')
  * @param replay the SQL that replays it
  */
 export function keepingIamRole(text: string, replay: string): string[] {
-  const parsed = roleCommand.test(text) && roleName.test(text) ? parse(text) : undefined
-  const pieces = parsed?.kind === 'statements' ? parsed.pieces : []
-  if (pieces.some(addsIamRole)) return [`DROP ROLE IF EXISTS ${iamRole}`, replay]
-  return pieces.some(removesIamRole) ? [replay, `CREATE ROLE ${iamRole}`] : [replay]
+  const command = mayNameRole.test(text) ? parseJournaled(text) : undefined
+  if (command === undefined) return [replay]
+  if (addsIamRole(command)) return [`DROP ROLE IF EXISTS ${iamRole}`, replay]
+  return removesIamRole(command) ? [replay, `CREATE ROLE ${iamRole}`] : [replay]
 }

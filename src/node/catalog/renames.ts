@@ -66,13 +66,3 @@ export const parseCommand = (source: string): ParsedStatement | undefined => {
   const parsed = parse(source)
   return parsed.kind === 'statements' && parsed.pieces.length === 1 ? parsed.pieces[0] : undefined
 }
-
-/** Whether the SQL string may rename or move an object. A keyword in a literal or a comment also counts. */
-export const mayRename = (source: string): boolean =>
-  /\brename\b/i.test(source) || (/\bset\b/i.test(source) && /\bschema\b/i.test(source))
-
-/** Whether the SQL string is one command that only renames or moves the object that it names. */
-export const isRename = (source: string): boolean => {
-  const command = mayRename(source) ? parseCommand(source) : undefined
-  return command !== undefined && renameOf(command) !== undefined
-}

@@ -1,15 +1,14 @@
 /**
  * Determines which catalog entries a schema change has affected, so that only those are reloaded.
  *
- * Most DDL affects only the relations that PostgreSQL locks for it until commit (within-locks.ts). The locks, read just
- * before COMMIT, then identify them without a catalog search. Many other commands affect no table (non-table-ddl.ts).
- * After any other command, everything is reloaded.
+ * Most DDL affects only the relations that PostgreSQL locks for it until commit. The locks, read just
+ * before COMMIT, then identify them without a catalog search. Many other commands affect no table.
+ * After any other command, everything is reloaded. ddl-scopes.ts lists the commands.
  *
  * @module
  */
+import { describeStatement } from './describe-ddl.ts'
 import { forEachMessage } from './frames.ts'
-import { isNonTableDdl } from './non-table-ddl.ts'
-import { affectsOnlyLockedRelations } from './within-locks.ts'
 import type { Statement, WritesetRecord } from '../../core/writeset.ts'
 import { MessageType, parseRelation } from '../../wire/pgoutput/messages.ts'
 import type { CatalogChanges, Query } from './relations.ts'
@@ -53,10 +52,9 @@ const beyondLocks = (records: readonly WritesetRecord[]): SchemaChanges => {
     forEachMessage(changes.bytes, (message) => {
       if (anything) return
       if (message[0] === MessageType.statement) {
-        const { text } = JSON.parse(message.toString('utf8', 1)) as Statement
-        if (affectsOnlyLockedRelations(text)) return
-        surroundings = true
-        anything = !isNonTableDdl(text)
+        const { reload } = describeStatement(JSON.parse(message.toString('utf8', 1)) as Statement)
+        surroundings ||= reload !== 'locked'
+        anything = reload === 'all'
       } else if (message[0] === MessageType.relation) {
         const { schema, name } = parseRelation(message.subarray(5))
         anything = schema === 'allwrite' && commandTables.has(name)

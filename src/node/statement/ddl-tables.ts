@@ -6,6 +6,7 @@
  * @module
  */
 import { quoteIdentifier } from '../../core/quote.ts'
+import { subcommandOf } from '../catalog/ddl-scopes.ts'
 import { some } from '../parser/parser.ts'
 import { list, names, text, tree } from '../parser/tree.ts'
 import type { Tree } from '../parser/tree.ts'
@@ -48,14 +49,6 @@ function renamedObject(type: string, body: Tree): string | undefined {
   return body['renameType'] === 'OBJECT_SCHEMA' ? `SCHEMA ${quoted(text(body['subname']) ?? '')}` : undefined
 }
 
-/**
- * ALTER TABLE subcommands that allow concurrent writers, and (below) those that allow only readers. All others need
- * exclusive access (AlterTableGetLockLevel).
- */
-const besideWriters =
-  /^AT_(?:SetStatistics|ClusterOn|DropCluster|(?:Set|Reset|Replace)(?:Rel)?Options|ValidateConstraint|(?:At|De)tachPartition\w*)$/
-const besideReaders = /^AT_(?:En|Dis)able\w*Trig\w*$/
-
 function firstLocks(type: string, body: Tree, relations: readonly string[]): AdvanceLock[] {
   // Altering the index itself hardly affects its table.
   if (body['objtype'] === 'OBJECT_INDEX') return []
@@ -72,9 +65,9 @@ function firstLocks(type: string, body: Tree, relations: readonly string[]): Adv
       return referenced(body)
     case 'AlterTableStmt': {
       const commands = list(body['cmds']).map((command) => tree(tree(command)['AlterTableCmd']))
-      if (commands.every(({ subtype }) => besideWriters.test(text(subtype) ?? ''))) return []
+      if (commands.every((command) => subcommandOf(command)?.admits === 'writers')) return []
       const letsRead = commands.every(
-        (command) => besideReaders.test(text(command['subtype']) ?? '') || addsReference(command),
+        (command) => subcommandOf(command)?.admits === 'readers' || addsReference(command),
       )
       return [...own(letsRead ? 'EXCLUSIVE' : 'ACCESS EXCLUSIVE'), ...referenced(body)]
     }

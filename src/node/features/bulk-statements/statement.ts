@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { namesIn } from '../../capture/mentioned-names.ts'
+import { namesIn } from '../../catalog/mentioned-names.ts'
 import { objectName, parseCommand, relationName, type ObjectName } from '../../catalog/renames.ts'
 import { some } from '../../parser/parser.ts'
 import { constant, isTree, list, names, tree } from '../../parser/tree.ts'

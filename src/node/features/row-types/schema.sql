@@ -151,8 +151,8 @@ END $$;
 REVOKE ALL ON FUNCTION allwrite.prepare_row_types(text, text) FROM PUBLIC;
 
 -- Called after a command that may have added or dropped columns. If another table stores the row type of such a
--- relation, the values that concurrent transactions have written no longer parse. The agent does not recognize the
--- journaled statement, so the record conflicts with all writers, like that of ALTER TYPE (catalog/lock-protected-ddl.ts).
+-- relation, the values that concurrent transactions have written no longer parse. The journaled statement is a
+-- marker that makes the record conflict with all writers, like that of ALTER TYPE (catalog/ddl-scopes.ts).
 CREATE OR REPLACE FUNCTION allwrite.journal_row_type_change(relations oid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
 DECLARE used oid[]; since bigint;

@@ -79,7 +79,7 @@ REVOKE ALL ON FUNCTION allwrite.block_writers(regclass[]) FROM PUBLIC;
 
 -- Runs after a command that may have renamed or moved an object. PostgreSQL refers to objects by OID, so it locks no
 -- other table for that. Replicated rows and their keys contain names, so this function locks the affected tables on
--- every node. The writers of all other tables continue (catalog/lock-protected-ddl.ts).
+-- every node. The writers of all other tables continue (catalog/ddl-scopes.ts).
 CREATE OR REPLACE FUNCTION allwrite.lock_for_rename(statement text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

@@ -5,7 +5,7 @@
  *
  * @module
  */
-import type { ObjectName } from '../catalog/renames.ts'
+import type { ObjectName } from './renames.ts'
 import { some } from '../parser/parser.ts'
 import { isTree, list, text, tree, type Tree } from '../parser/tree.ts'
 
@@ -42,7 +42,7 @@ const nameOf = (word: string): string =>
 export const namesIn = (source: string): string[] => [...source.matchAll(identifiers)].map(([word]) => nameOf(word))
 
 /** Returns everything in free text that may be a name. */
-export const wordsOf = (source: string): ObjectName[] =>
+const wordsOf = (source: string): ObjectName[] =>
   [...source.matchAll(everyWord)].flatMap(([, first = '', second]) => [
     { schema: undefined, name: nameOf(first) },
     ...(second === undefined ? [] : [{ schema: nameOf(first), name: nameOf(second) }]),
@@ -55,12 +55,22 @@ const labels: Readonly<Record<string, string>> = { ColumnDef: 'colname', ResTarg
 
 const stringOf = (node: unknown): string | undefined => text(tree(tree(node)['String'])['sval'])
 
-/** A result without a schema is looked up in the search path, or is the name of a schema or role. */
-export const mentionedNames = (command: Tree): ObjectName[] => {
+export interface MentionedNames {
+  /** A name without a schema is looked up in the search path, or is the name of a schema or role. */
+  readonly mentioned: readonly ObjectName[]
+  /** Whether a literal or a function body may contain a name with Unicode escapes, which `mentioned` then lacks. */
+  readonly hasEscapes: boolean
+}
+
+export const mentionedNames = (command: Tree): MentionedNames => {
+  let hasEscapes = false
   const names = new Map<string, ObjectName>()
   const add = (object: ObjectName): void => void names.set(`${object.schema ?? ''}\0${object.name}`, object)
   const skipped = new Map<unknown, string>()
-  const addText = (source: string | undefined): void => wordsOf(source ?? '').forEach(add)
+  const addText = (source: string | undefined): void => {
+    hasEscapes ||= /\bu&"/i.test(source ?? '')
+    wordsOf(source ?? '').forEach(add)
+  }
   const addList = (field: string, items: readonly unknown[]): void => {
     for (const [i, item] of items.entries()) {
       const [schema, name] = [stringOf(items[i - 1]), stringOf(item)]
@@ -85,5 +95,5 @@ export const mentionedNames = (command: Tree): ObjectName[] => {
     }
     return false
   })
-  return [...names.values()]
+  return { mentioned: [...names.values()], hasEscapes }
 }
