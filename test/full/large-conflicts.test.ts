@@ -57,7 +57,7 @@ const lose = async (send: () => Promise<string>): Promise<string> => {
     await winner.query('update contested set wins = wins + 1')
     return [send()]
   })
-  return outcome!
+  return outcome
 }
 
 /** Runs `use` in a transaction on n1 that is going to lose, and checks that its session can write afterwards. */

@@ -171,7 +171,8 @@ test('a derived type or an operator makes a query opaque only if it has code or 
   ] as const) {
     await client.query(`begin; drop domain dom; create domain positive as int check (value > 0);
       ${definition}; create table derived (v positive[])`)
-    const found = await kinds([query]).finally(() => client.query('rollback'))
+    const found = await kinds([query])
+    await client.query('rollback')
     assert.deepEqual(found, { [query]: kind }, definition)
   }
 })
