@@ -290,16 +290,16 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
 
   const upgrade: Supervisor['upgrade'] = async (successor, onProgress) => {
     if (options.demo !== undefined) throw new AllwriteError('unsupported', 'cannot upgrade a demo')
-    const release = successor.build === parts.programs.build ? undefined : await checkSuccessor(successor)
+    const check = successor.build === parts.programs.build ? undefined : await checkSuccessor(successor)
     if (state !== 'up') throw new AllwriteError('unavailable', 'the cluster is starting or stopping')
-    if (release === undefined) {
+    if (check === undefined) {
       await parts.renewal.finish(onProgress)
       return false
     }
     if (operations.isBusy)
       throw new AllwriteError('unavailable', 'the cluster is busy with another operation', { hint: 'Try again later.' })
-    requestKeptBinaries(cluster.dir)
-    const text = `handing over to a supervisor of release ${release}`
+    requestKeptBinaries(cluster.dir, check.pgBin)
+    const text = `handing over to a supervisor of release ${check.release}`
     report({ event: 'progress', text })
     onProgress(text)
     state = 'stopping'

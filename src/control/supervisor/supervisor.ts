@@ -43,7 +43,7 @@ import { stopTimeoutsMs } from './stop-timeouts.ts'
 import { createRenewal, requirePorts, takeOver, type Renewal } from './takeover.ts'
 import { makeTemplate, type PrepareTemplate } from '../data-dir/template.ts'
 import { findRunningProcesses } from './unattended.ts'
-import { clearKeptBinaries, hasKeptBinaries, readNodeBinaries } from '../upgrade/kept-binaries.ts'
+import { clearKeptBinaries, mustKeepBinaries, readNodeBinaries } from '../upgrade/kept-binaries.ts'
 import { requireCompatibleProcesses } from '../upgrade/running-release.ts'
 import { checkCertificate, checkSettings, checkUserConfigFiles } from '../config/user-config-files.ts'
 
@@ -116,7 +116,9 @@ async function startLocked(
   const left = findRunningProcesses(dir)
   requireCompatibleProcesses(dir, left)
   const kept =
-    left && hasKeptBinaries(dir) ? readNodeBinaries(dir, [...left.agents.keys()], requested.pgBin) : undefined
+    left && mustKeepBinaries(dir, requested.pgBin)
+      ? readNodeBinaries(dir, [...left.agents.keys()], requested.pgBin)
+      : undefined
   const options = kept === undefined ? requested : { ...requested, pgBin: kept.pgBin }
   const cluster = openClusterDir(dir, options)
   const { members } = cluster.file

@@ -2,14 +2,15 @@
 import { deepEqual, equal, ok, rejects } from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { rmSync, writeFileSync } from 'node:fs'
+import { rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:net'
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import { after, afterEach, before, test } from 'node:test'
 import {
   terminateProcess,
   existingRuntimeDir,
   isRunning,
+  locateBinaries,
   processAlive,
   type FoundProcess,
 } from '../../postgres/index.ts'
@@ -19,6 +20,9 @@ import { requestSupervisor } from '../ipc/control-client.ts'
 import type { SupervisorEvent } from '../events.ts'
 import type { UpOptions } from '../config/options.ts'
 import { agentPid, freshOptions, namesOf, programs, proxySees, until } from '../testing/supervisor-fixtures.ts'
+import { readAgentConfig } from '../config/agent-config.ts'
+import { requestKeptBinaries } from '../upgrade/kept-binaries.ts'
+import { agentConfigPath } from './node-slot.ts'
 import { startSupervisor } from './supervisor.ts'
 import { findRunningProcesses, stopUnattended } from './unattended.ts'
 
@@ -178,6 +182,30 @@ test('a failed start leaves the running processes untouched', async () => {
   const supervisor = await startSupervisor(options, programs, report)
   equal(agentPid(supervisor, 1), before['n1'])
   await supervisor.stop()
+})
+
+test("after an upgrade's supervisor has failed to start, the nodes keep their binaries unless --pg-bin has changed", async () => {
+  const [original, chosen] = [join(root, 'original-bin'), join(root, 'chosen-bin')]
+  for (const path of [original, chosen]) symlinkSync(dirname((await locateBinaries(null)).postgres), path)
+  for (const [pgBin, expected] of [
+    [original, null],
+    [chosen, chosen],
+  ] as const) {
+    await startAndKill()
+    // The nodes have left the binaries of the option, as after `restart --all --pg-bin`.
+    requestKeptBinaries(options.dir, original)
+    await rejects(
+      startSupervisor({ ...options, pgBin: original, basePort: (options.basePort ?? 0) + 100 }, programs, report),
+      /base port/,
+    )
+    const supervisor = await startSupervisor({ ...options, pgBin }, programs, report)
+    try {
+      await supervisor.upgrade({ node: process.execPath, cli: '', build: programs.build }, () => undefined)
+      for (const node of [1, 2]) equal(readAgentConfig(agentConfigPath(options.dir, node)).pgBin, expected)
+    } finally {
+      await supervisor.stop()
+    }
+  }
 })
 
 test('an interrupted shutdown completes without the supervisor', async () => {

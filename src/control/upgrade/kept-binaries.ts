@@ -2,12 +2,15 @@
  * Keeps the nodes on their PostgreSQL binaries during an upgrade. The new supervisor has the options of the old one, but
  * `restart --pg-bin` may have moved nodes to other binaries since. A service manager may start it, so the request is a file.
  *
+ * If that supervisor fails to start, the request stays for the next attempt. It applies only to a start with the same
+ * `--pg-bin`, because a different value means that the operator has chosen other binaries.
+ *
  * @module
  */
-import { existsSync, rmSync } from 'node:fs'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { pathsOf, readClusterFile } from '../data-dir/cluster-dir.ts'
-import { readJson, writePrivate } from '../json.ts'
+import { readJson, writeJson } from '../json.ts'
 import { agentConfigPath } from '../supervisor/node-slot.ts'
 
 export interface NodeBinaries {
@@ -16,14 +19,16 @@ export interface NodeBinaries {
   readonly byNode: ReadonlyMap<number, string | null>
 }
 
-const pathOf = (dir: string): string => join(pathsOf(dir).run, 'keep-binaries')
+const pathOf = (dir: string): string => join(pathsOf(dir).run, 'keep-binaries.json')
 
-/** Asks the next supervisor to keep the binaries of the nodes that it adopts. */
-export const requestKeptBinaries = (dir: string): void => writePrivate(pathOf(dir), '')
+/** Asks the next supervisor to keep the binaries of the nodes that it adopts, if its `--pg-bin` is `option`. */
+export const requestKeptBinaries = (dir: string, option: string | null): void => writeJson(pathOf(dir), { option })
 
 export const clearKeptBinaries = (dir: string): void => rmSync(pathOf(dir), { force: true })
 
-export const hasKeptBinaries = (dir: string): boolean => existsSync(pathOf(dir))
+/** Returns true if an upgrade has made the request for a supervisor whose `--pg-bin` is `option`. */
+export const mustKeepBinaries = (dir: string, option: string | null): boolean =>
+  readJson(pathOf(dir))?.['option'] === option
 
 /**
  * Returns the binaries that each node last ran with. New nodes get those of `--pg-bin`, unless the others have left them.

@@ -36,14 +36,15 @@ export async function replaceOldSupervisor(
   const old = { pid, start: processStart(pid) }
   const words = processCommand(pid)
   const invocation = invocationOf(pid, words)
-  onProgress(`replacing the supervisor with one of release ${await checkSuccessor(successor, invocation)}`)
+  const { release, pgBin } = await checkSuccessor(successor, invocation)
+  onProgress(`replacing the supervisor with one of release ${release}`)
   // If this command ended between the kill and the start, the supervisor's options would be lost.
   const ignore = (): void => undefined
   for (const signal of interrupts) process.on(signal, ignore)
   try {
     const earlier = new Set(listProcesses())
     if (!isRunning(old)) throw exitedError()
-    requestKeptBinaries(dir)
+    requestKeptBinaries(dir, pgBin)
     signalProcess(old, 'SIGKILL')
     while (isRunning(old)) await delay(pollEveryMs)
     const { args, env, cwd } = invocation

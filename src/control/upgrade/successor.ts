@@ -5,7 +5,7 @@
  * it started. That process therefore stays as the parent of its successor: it forwards signals, and exits with the same code.
  * At a later upgrade the successor asks its parent for the next one and exits, so there is never more than one parent.
  *
- * The environment variables and the message below pass between releases, and must stay compatible.
+ * The environment variables, the output of the start check and the message below pass between releases, and must stay compatible.
  *
  * @module
  */
@@ -13,7 +13,7 @@ import { execFile, spawn } from 'node:child_process'
 import { constants } from 'node:os'
 import { promisify } from 'node:util'
 import { AllwriteError } from '../../core/errors.ts'
-import { fieldsOf } from '../json.ts'
+import { fieldsOf, readerOf } from '../json.ts'
 
 /** An installation of Allwrite that is to take over a running cluster. */
 export interface Successor {
@@ -44,26 +44,38 @@ export interface Invocation {
   readonly cwd?: string
 }
 
-/** Returns true if this process is only to check that it could start, and to print its release. */
+/** The result of a successful start check. */
+export interface StartCheck {
+  readonly release: string
+  /** The value of `--pg-bin`, which may come from the arguments, the environment or a configuration file. */
+  readonly pgBin: string | null
+}
+
+export const printStartCheck = (check: StartCheck): void => void process.stdout.write(`${JSON.stringify(check)}\n`)
+
+/** Returns true if this process is only to check that it could start, and to print the result. */
 export const isStartCheck = (): boolean => process.env[checkVariable] !== undefined
 
 /**
  * Runs the successor's start-up checks with the old supervisor's options, while that supervisor is still in place.
- * @returns the successor's release
  * @throws AllwriteError configuration if they fail
  */
 export async function checkSuccessor(
   { node, cli }: Successor,
   { args, env, cwd }: Invocation = { args: process.argv.slice(2), env: process.env },
-): Promise<string> {
+): Promise<StartCheck> {
   const options = { cwd, env: { ...env, [checkVariable]: '1' }, timeout: checkWithinMsMax }
   try {
-    return (await promisify(execFile)(node, [cli, ...args], options)).stdout.trim()
+    const { stdout } = await promisify(execFile)(node, [cli, ...args], options)
+    const reader = readerOf(fieldsOf(JSON.parse(stdout)), cli)
+    return { release: reader.text('release'), pgBin: reader.textOrNull('pgBin') }
   } catch (thrown) {
     // The error's own message quotes the arguments, which may include a join token.
     const { stderr, code, signal } = fieldsOf(thrown)
     throw new AllwriteError('configuration', 'the installed release cannot start with the options of the running one', {
-      detail: (typeof stderr === 'string' && stderr.trim()) || `"${node}" failed: ${String(code ?? signal)}`,
+      detail:
+        (typeof stderr === 'string' && stderr.trim()) ||
+        `"${node}" failed: ${thrown instanceof SyntaxError ? 'unexpected output' : String(code ?? signal)}`,
       hint: 'Nothing was changed. Correct the problem, and run "allwrite upgrade" again.',
     })
   }

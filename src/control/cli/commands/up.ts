@@ -16,7 +16,7 @@ import type { Programs, Supervisor } from '../../supervisor/supervisor.ts'
 import { reloadConfiguration } from '../../config/reload.ts'
 import { claimNotifySocket } from '../../supervisor/systemd.ts'
 import { stopUnattended } from '../../supervisor/unattended.ts'
-import { claimSuccession, isStartCheck } from '../../upgrade/successor.ts'
+import { claimSuccession, isStartCheck, printStartCheck } from '../../upgrade/successor.ts'
 import { formatCliError, exitCodes } from '../errors.ts'
 import { checkedOption, examples } from '../option.ts'
 import { readRunOptions, withRunOptions } from '../run-options.ts'
@@ -87,7 +87,7 @@ export async function runSupervisor(
 ): Promise<number> {
   if (isStartCheck()) {
     await (await import('../../supervisor/supervisor.ts')).checkStart(options)
-    process.stdout.write(`${programs.release}\n`)
+    printStartCheck({ release: programs.release, pgBin: options.pgBin })
     return exitCodes.done
   }
   const terminal = process.stderr
