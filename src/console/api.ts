@@ -146,9 +146,10 @@ export interface RegionInfo {
   readonly rpoBlocked: boolean
 }
 
+/** The cluster version, as `status`, the metrics and the console show it. */
 export interface ClusterVersionInfo {
   readonly current: number
-  /** The highest version that the release of this console's machine supports. */
+  /** The highest version that this machine's release supports. */
   readonly newest: number
   /** True if the operator keeps the version from rising. */
   readonly held: boolean

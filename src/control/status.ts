@@ -3,11 +3,12 @@
  *
  * @module
  */
+import type { ClusterVersionInfo } from '../console/api.ts'
 import type { EndpointKind } from '../proxy/index.ts'
 import { pathsOf, urlsOf, type ClusterDir } from './data-dir/cluster-dir.ts'
 import type { AgentState } from './ipc/messages.ts'
 import type { RegionStatus } from './regions/index.ts'
-import { storedVersionStatus, type VersionStatus } from './upgrade/version-status.ts'
+import { storedVersionStatus } from './upgrade/version-status.ts'
 
 /**
  * The state that the agent reports, or one of these:
@@ -61,7 +62,7 @@ export interface ClusterStatus {
   /** The supervisor's release, such as `0.4.0`. Absent if no supervisor is running, or its release is older than that. */
   readonly release?: string
   /** Absent if the supervisor's release is older than 0.4.0. */
-  readonly clusterVersion?: VersionStatus
+  readonly clusterVersion?: ClusterVersionInfo
   /** URL of the cluster endpoint. */
   readonly cluster: string
   /** URL of the reader endpoint. */

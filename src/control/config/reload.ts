@@ -5,10 +5,9 @@
  */
 import { AllwriteError } from '../../core/errors.ts'
 import { requiresRestart, signalProcess } from '../../postgres/index.ts'
-import { readAgentConfig } from './agent-config.ts'
 import { requestSupervisor } from '../ipc/control-client.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
-import { agentConfigPath } from '../supervisor/node-slot.ts'
+import { readLastPgBin } from '../supervisor/node-slot.ts'
 import { findRunningProcesses } from '../supervisor/unattended.ts'
 import { checkSettings, checkUserConfigFiles } from './user-config-files.ts'
 
@@ -23,7 +22,7 @@ export async function reloadConfiguration(dir: string, onProgress: ProgressCallb
   const running = findRunningProcesses(dir)
   if (running === undefined) return false
   const { agents, helpers } = running
-  const binaries = new Set([...agents.keys()].map((node) => readAgentConfig(agentConfigPath(dir, node)).pgBin))
+  const binaries = new Set([...agents.keys()].map((node) => readLastPgBin(dir, node) ?? null))
   for (const pgBin of binaries) await checkSettings(dir, pgBin)
   for (const target of [...agents.values(), helpers.get('proxy')]) if (target) signalProcess(target, 'SIGHUP')
   await requestSupervisor(dir, 'reload').catch((thrown: unknown) =>

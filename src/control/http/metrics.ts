@@ -13,7 +13,7 @@ import { isReady } from './health.ts'
 import type { DatabaseCounts } from '../ipc/messages.ts'
 import type { RegionStatus } from '../regions/index.ts'
 import type { MachineStatus, NodeState } from '../status.ts'
-import type { VersionStatus } from '../upgrade/version-status.ts'
+import type { ClusterVersionInfo } from '../../console/api.ts'
 
 export const metricsType = 'text/plain; version=0.0.4; charset=utf-8'
 
@@ -232,7 +232,7 @@ export function quorumMetrics(machines: readonly MachineStatus[]): string {
 
 /** Formats the cluster version and the machines' releases. A machine whose release is unknown is omitted. */
 export const versionMetrics = (
-  { current, newest, held }: VersionStatus,
+  { current, newest, held }: ClusterVersionInfo,
   machines: readonly Pick<MachineStatus, 'id' | 'release'>[],
 ): string =>
   [

@@ -17,10 +17,9 @@ import { installPostgres, fsyncDirectory } from '../../postgres/index.ts'
 import { makeAuthority } from '../../trust/certificates.ts'
 import { makeClusterDir, openClusterDir, pathsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
-import { readJson } from '../json.ts'
 import { lockCluster } from '../data-dir/lock.ts'
 import { deleteRegionState } from '../regions/local-state.ts'
-import { agentConfigPath } from '../supervisor/node-slot.ts'
+import { readLastPgBin } from '../supervisor/node-slot.ts'
 import { database } from '../config/options.ts'
 import { findRunningProcesses } from '../supervisor/unattended.ts'
 import { issueMachineCertificate, machineName } from './credentials.ts'
@@ -85,16 +84,12 @@ const reconcileNodes = async (
   onProgress: ProgressCallback,
 ): Promise<SurvivorProgress> => {
   const paths = pathsOf(dir)
-  const nodes = file.members.map((node): Survivor => {
-    // The PostgreSQL build that the node last ran with.
-    const pgBin = readJson(agentConfigPath(dir, node))?.['pgBin']
-    return {
-      node: nodeId(node),
-      nodeDir: paths.node(node),
-      dataDir: paths.pgData(node),
-      pgBin: typeof pgBin === 'string' ? pgBin : undefined,
-    }
-  })
+  const nodes = file.members.map((node): Survivor => ({
+    node: nodeId(node),
+    nodeDir: paths.node(node),
+    dataDir: paths.pgData(node),
+    pgBin: readLastPgBin(dir, node) ?? undefined,
+  }))
   if (nodes.some(({ pgBin }) => pgBin === undefined)) await installPostgres(onProgress)
   const login = { database, agentPassword: secrets.agentSecret }
   return reconcileSurvivors({ ...login, dir, nodes, last, userSettings: paths.settings, onProgress })

@@ -12,7 +12,7 @@ import { storedVersionOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts
 import { currentEpoch, isNewer, isSameEpoch } from '../regions/epochs.ts'
 import { handoverError } from '../regions/handover-error.ts'
 import { isRemoved, removedError } from './revocation.ts'
-import { openRegistry, readRegistry, withoutMachine, writeRegistry } from './registry.ts'
+import { isRegistryShared, openRegistry, readRegistry, withoutMachine, writeRegistry } from './registry.ts'
 import type { MachineEntry, Registry, RegistryStore } from './registry.ts'
 
 /** The polling interval for the registry, in ms. */
@@ -111,8 +111,7 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
   }
 
   const hasRegions = (): boolean => registry?.epochs !== undefined
-  const isShared = (): boolean =>
-    cluster.file.machine !== undefined && (cluster.file.journal !== undefined || hasRegions())
+  const isShared = (): boolean => isRegistryShared(cluster.file, registry)
   const isHolder = (): boolean =>
     !hasRegions() || (now().holders?.includes(self().machine) === true && options.hasEntered())
   /** Returns the store in etcd, or undefined if this machine does not use one. */

@@ -122,6 +122,12 @@ export const readRegistry = (dir: string): Registry | undefined => {
   return fields === undefined ? undefined : checked(fields, pathOf(dir))
 }
 
+/** Returns true if other machines share the registry, through etcd or as another region. The fields are those of `cluster.json`. */
+export const isRegistryShared = (
+  { machine, journal }: { readonly machine?: number; readonly journal?: string },
+  registry: Registry | undefined,
+): boolean => machine !== undefined && (journal !== undefined || registry?.epochs !== undefined)
+
 export const writeRegistry = (dir: string, registry: Registry): void => writeJson(pathOf(dir), registry)
 
 /** Checks only the version, which determines the shape, because only Allwrite writes the registry. */

@@ -39,13 +39,13 @@ export async function removeBackup(host: RdsHost, name: string): Promise<void> {
 
 /** Runs `allwrite backup` as a separate process, because the supervisor must stay responsive to detect failed nodes. */
 export async function takeSnapshot(host: RdsHost, signal: AbortSignal): Promise<Partial<SnapshotRecord>> {
-  const { cliProgram, cluster, options } = host
-  if (cliProgram === undefined) throw new AllwriteError('internal', 'the command line program is not known')
+  const { programs, cluster, options } = host
+  if (programs.cli === undefined) throw new AllwriteError('internal', 'the command line program is not known')
   const destination = requireDestination(host)
   const words = ['backup', '--to', destination, '--data', cluster.dir]
   // A snapshot must not delete older ones.
   const env = { ...process.env, ALLWRITE_BACKUP_KEEP: undefined, ALLWRITE_BACKUP_KEY_FILE: options.backupKeyFile }
-  const { stdout } = await promisify(execFile)(process.execPath, [cliProgram, ...words], { env, signal }).catch(
+  const { stdout } = await promisify(execFile)(process.execPath, [programs.cli, ...words], { env, signal }).catch(
     (thrown: unknown) => {
       const detail = String(fieldsOf(thrown)['stderr']).trim().split('\n').slice(-3).join(' ')
       throw new AllwriteError('unavailable', 'the backup failed', { detail })

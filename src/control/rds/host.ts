@@ -9,6 +9,7 @@ import type { ClusterDir } from '../data-dir/cluster-dir.ts'
 import type { ControlTarget } from '../ipc/control-server.ts'
 import type { Machines } from '../machines/machines.ts'
 import type { Operations } from '../supervisor/operations.ts'
+import type { Programs } from '../supervisor/programs.ts'
 
 export interface RdsHost {
   readonly cluster: ClusterDir
@@ -19,8 +20,7 @@ export interface RdsHost {
   readonly operations: Pick<Operations, 'add' | 'isBusy'>
   readonly view: () => ClusterView
   readonly proxyStatus: () => ProxyStatus | undefined
-  /** The compiled entry point of the command line. */
-  readonly cliProgram: string | undefined
+  readonly programs: Pick<Programs, 'cli'>
   readonly log: (text: string) => void
 }
 

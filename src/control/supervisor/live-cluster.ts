@@ -47,7 +47,8 @@ import { requestKeptBinaries } from '../upgrade/kept-binaries.ts'
 import { checkSuccessor, type Successor } from '../upgrade/successor.ts'
 import { Staleness } from './staleness.ts'
 import { stopTimeoutsMs } from './stop-timeouts.ts'
-import type { Renewal } from './takeover.ts'
+import type { Programs } from './programs.ts'
+import type { RollingRestart } from './rolling-restart.ts'
 
 /** The polling interval for detecting unresponsive nodes, in ms. */
 const pollEveryMs = 250
@@ -67,10 +68,8 @@ export interface LiveClusterParts {
   readonly report: Reporter
   readonly lock: AsyncDisposable
   readonly runtime: string
-  readonly programs: { readonly release: string; readonly build: string }
-  readonly renewal: Renewal
-  /** The compiled entry point of the command line. */
-  readonly cliProgram: string | undefined
+  readonly programs: Programs
+  readonly rollingRestart: RollingRestart
   /** The operator state that was persisted by the previous supervisor. */
   readonly operatorState: OperatorState
 }
@@ -293,7 +292,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     const check = successor.build === parts.programs.build ? undefined : await checkSuccessor(successor)
     if (state !== 'up') throw new AllwriteError('unavailable', 'the cluster is starting or stopping')
     if (check === undefined) {
-      await parts.renewal.finish(onProgress)
+      await parts.rollingRestart.finish(onProgress)
       return false
     }
     if (operations.isBusy)

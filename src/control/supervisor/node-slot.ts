@@ -11,6 +11,7 @@ import { createChild, type Child } from './child.ts'
 import { hasTemplate, makeNodeDir, pathsOf, urlsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import type { Reporter } from '../events.ts'
 import { hungMsMax, silentMsMax, type AgentStatus, type ChildMessage } from '../ipc/messages.ts'
+import { readerOf, readJson } from '../json.ts'
 import { appUser, database, listenHost, nodePort, type UpOptions } from '../config/options.ts'
 import { wouldServe, type NodeReport } from './node-report.ts'
 import type { OperatorState } from '../data-dir/operator-state.ts'
@@ -81,6 +82,16 @@ type LastWord = { readonly status: AgentStatus; readonly at: number } | undefine
 const drainNoticeMs = 500
 
 export const agentConfigPath = (dir: string, node: number): string => `${pathsOf(dir).node(node)}/agent.json`
+
+/**
+ * Returns the PostgreSQL binaries that a node last ran with, under any release: their directory, null for those that
+ * Allwrite installs, or undefined if the node has never run.
+ */
+export function readLastPgBin(dir: string, node: number): string | null | undefined {
+  const path = agentConfigPath(dir, node)
+  const config = readJson(path)
+  return config && readerOf(config, path).textOrNull('pgBin')
+}
 
 export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
   const { id, cluster, report } = slot

@@ -40,29 +40,17 @@ import { runtimeConfigOf } from '../rds/state.ts'
 import { openSocketDir, socketsIn } from '../data-dir/socket-dir.ts'
 import { startNodes } from './start-nodes.ts'
 import { stopTimeoutsMs } from './stop-timeouts.ts'
-import { createRenewal, requirePorts, takeOver, type Renewal } from './takeover.ts'
-import { makeTemplate, type PrepareTemplate } from '../data-dir/template.ts'
+import type { Programs } from './programs.ts'
+import { createRollingRestart, type RollingRestart } from './rolling-restart.ts'
+import { requirePorts, takeOver } from './takeover.ts'
+import { makeTemplate } from '../data-dir/template.ts'
 import { findRunningProcesses } from './unattended.ts'
 import { clearKeptBinaries, mustKeepBinaries, readNodeBinaries } from '../upgrade/kept-binaries.ts'
 import { requireCompatibleProcesses } from '../upgrade/running-release.ts'
 import { checkCertificate, checkSettings, checkUserConfigFiles } from '../config/user-config-files.ts'
 
 export type { Supervisor } from './live-cluster.ts'
-
-/** Compiled entry points of the processes. */
-export interface Programs {
-  readonly journal: string
-  readonly agent: string
-  readonly proxy: string
-  readonly link: string
-  /** The command line, which the RDS API runs to take a snapshot. */
-  readonly cli?: string
-  /** The version of the package, such as `0.4.0`. */
-  readonly release: string
-  /** An identifier that differs for each build of these programs. */
-  readonly build: string
-  readonly prepareTemplate?: PrepareTemplate
-}
+export type { Programs } from './programs.ts'
 
 /**
  * Starts a cluster.
@@ -231,7 +219,7 @@ async function startLocked(
       journal.send({ type: 'etcd', address: etcd })
     },
     release: programs.release,
-    isUpToDate: () => isUp() && renewal.isComplete,
+    isUpToDate: () => isUp() && rollingRestart.isComplete,
     onVersion: () => slots.forEach((slot) => slot.writeConfig()),
     onProgress,
     onChange: changed,
@@ -281,7 +269,7 @@ async function startLocked(
     stopWithinMs: stopTimeoutsMs.agent,
   })
   const all = { journal, slots, link: machines.link, proxy }
-  const renewal: Renewal = createRenewal(all, operations, isUp, onProgress)
+  const rollingRestart: RollingRestart = createRollingRestart(all, operations, isUp, onProgress)
 
   supervisor = createLiveCluster({
     cluster,
@@ -296,8 +284,7 @@ async function startLocked(
     report,
     lock,
     programs,
-    cliProgram: programs.cli,
-    renewal,
+    rollingRestart,
     runtime,
     operatorState,
   })
@@ -328,7 +315,7 @@ async function startLocked(
     await proxy.start()
     clearKeptBinaries(dir)
     started.up()
-    renewal.run().catch((thrown: unknown) => {
+    rollingRestart.run().catch((thrown: unknown) => {
       if (isUp()) onProgress(`could not restart all outdated processes: ${AllwriteError.from(thrown).message}`)
     })
     machines.version.watch()

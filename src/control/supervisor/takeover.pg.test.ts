@@ -157,8 +157,8 @@ test('a supervisor with a different build or options restarts the adopted proces
     () => down.push(supervisor.status().nodes.filter(({ state }) => state !== 'serving').length),
     1,
   )
-  const isRenewed = () => Object.entries(pidsLeft()).every(([name, pid]) => pid !== before[name])
-  await until('all processes have restarted', () => isRenewed() && namesOf(supervisor) === 'n1 serving, n2 serving')
+  const isRestarted = () => Object.entries(pidsLeft()).every(([name, pid]) => pid !== before[name])
+  await until('all processes have restarted', () => isRestarted() && namesOf(supervisor) === 'n1 serving, n2 serving')
   clearInterval(watch)
   equal(Math.max(...down), 1, 'at most one node is down at a time')
   await supervisor.stop()

@@ -1,21 +1,17 @@
 /**
  * Adopts the processes that a killed supervisor left running, without affecting clients. If a process has a different
- * build or configuration from the one that this supervisor would use, it is restarted afterwards. Such restarts happen
- * one at a time.
+ * build or configuration from the one that this supervisor would use, it is restarted afterwards
+ * (rolling-restart.ts).
  *
  * @module
  */
-import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import type { Child } from './child.ts'
 import { readClusterFile, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
-import { wouldServe } from './node-report.ts'
 import type { NodeSlot } from './node-slot.ts'
-import type { Operations } from './operations.ts'
 import { endpointPorts, listenHost, nodePort, type UpOptions } from '../config/options.ts'
 import { requireFreePorts } from '../config/ports.ts'
-import { stopTimeoutsMs } from './stop-timeouts.ts'
 import type { RunningProcesses } from './unattended.ts'
 
 export interface AllProcesses {
@@ -63,89 +59,4 @@ export const takeOver = async (
   const taken = names.flat()
   if (taken.length > 0) onProgress(`taking over running processes: ${taken.join(', ')}`)
   return taken.length > 0
-}
-
-/** Restarts the adopted processes whose build or configuration is outdated. */
-export interface Renewal {
-  /** True if no process is outdated, and this build has proven that it can run them: the nodes are serving. */
-  readonly isComplete: boolean
-  /**
-   * Restarts the outdated processes one at a time.
-   * @throws AllwriteError if a process does not start. The remaining ones keep running as they are.
-   */
-  run(): Promise<void>
-  /** Waits for a run that is in progress. Then runs again, and also starts the processes that have failed to start. */
-  finish(onProgress: ProgressCallback): Promise<void>
-}
-
-/** The polling interval while waiting for another node to serve during a restart, in ms. */
-const pollEveryMs = 250
-
-/**
- * @param isUp returns false once the cluster is stopping
- * @param log receives the progress of every run
- */
-export const createRenewal = (
-  { journal, slots, link, proxy }: AllProcesses,
-  operations: Pick<Operations, 'start' | 'restart' | 'canRestart' | 'isBusy'>,
-  isUp: () => boolean,
-  log: ProgressCallback,
-): Renewal => {
-  const listeners = new Set<ProgressCallback>()
-  /** The helper processes that were stopped and have not started again. */
-  const unfinished = new Set<Child>()
-  let running: Promise<void> | undefined
-  let lastProgress: string | undefined
-  const onProgress = (text: string): void => {
-    lastProgress = text
-    for (const listener of [log, ...listeners]) listener(text)
-  }
-  const renewHelper = async (name: string, child: Child, withinMs: number): Promise<void> => {
-    if (!(child.isOutdated || unfinished.has(child)) || !isUp()) return
-    onProgress(`${name}: restarting because its version or options changed`)
-    unfinished.add(child)
-    await child.stop(withinMs)
-    if (isUp()) await child.start()
-    unfinished.delete(child)
-  }
-  const renewNode = async ({ id, name, child }: NodeSlot): Promise<void> => {
-    const mustWait = (): boolean => isUp() && child.isOutdated && (operations.isBusy || !operations.canRestart(id))
-    if (mustWait())
-      onProgress(`${name}: waiting until another node is serving and not drained, and no other operation is running`)
-    while (mustWait()) await delay(pollEveryMs)
-    if (!child.isOutdated || !isUp()) return
-    onProgress(`${name}: its version or options changed`)
-    await operations.restart([id], undefined, onProgress)
-  }
-  const renewAll = async (startsFailedNodes: boolean): Promise<void> => {
-    await renewHelper('journal', journal, stopTimeoutsMs.journal)
-    for (const { id, child, staysDown } of startsFailedNodes ? slots.values() : [])
-      if (!child.wanted && !staysDown && !operations.isBusy) await operations.start(id, onProgress)
-    for (const slot of slots.values()) await renewNode(slot)
-    await renewHelper('link', link, stopTimeoutsMs.link)
-    await renewHelper('proxy', proxy, stopTimeoutsMs.proxy)
-  }
-  const runOnce = (startsFailedNodes: boolean): Promise<void> =>
-    (running ??= renewAll(startsFailedNodes).finally(() => (running = undefined)))
-  return {
-    get isComplete() {
-      const nodes = [...slots.values()]
-      const children = [journal, link, proxy, ...nodes.map(({ child }) => child)]
-      if (running !== undefined || unfinished.size > 0 || children.some(({ isOutdated }) => isOutdated)) return false
-      // A node that the operator has stopped is excused, unless all are.
-      const wanted = nodes.every(({ staysDown }) => staysDown) ? nodes : nodes.filter(({ staysDown }) => !staysDown)
-      return wanted.every(({ state }) => wouldServe(state))
-    },
-    run: () => runOnce(false),
-    async finish(listener) {
-      if (running !== undefined && lastProgress !== undefined) listener(lastProgress)
-      listeners.add(listener)
-      try {
-        await running
-        await runOnce(true)
-      } finally {
-        listeners.delete(listener)
-      }
-    },
-  }
 }

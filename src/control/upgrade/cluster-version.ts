@@ -8,6 +8,7 @@
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
+import type { ClusterVersionInfo } from '../../console/api.ts'
 import { newestClusterVersion } from '../../core/cluster-version.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { storedVersionOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
@@ -20,7 +21,6 @@ import { hasHoldFile, removeHoldFile, writeHoldFile } from './hold-file.ts'
 import { describeOutdatedPeers, requireCompatiblePeers, requireSupportedVersion } from './releases.ts'
 import type { Peer, Software } from './releases.ts'
 import { advance, hold, recordOf, requiredVersion, unhold, type VersionRecord } from './version-record.ts'
-import type { VersionStatus } from './version-status.ts'
 
 export interface ClusterVersionOptions {
   readonly cluster: OpenClusterDir
@@ -42,7 +42,7 @@ export interface ClusterVersion {
   readonly current: number
   /** This machine's release, for its report. */
   readonly software: Software
-  readonly status: VersionStatus
+  readonly status: ClusterVersionInfo
   /** @throws AllwriteError configuration if this release cannot run in the cluster or beside another machine */
   requireCompatible(): Promise<void>
   /** Starts raising the version whenever all machines are ready for it. */

@@ -11,7 +11,7 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { pathsOf, readClusterFile } from '../data-dir/cluster-dir.ts'
 import { readJson, writeJson } from '../json.ts'
-import { agentConfigPath } from '../supervisor/node-slot.ts'
+import { readLastPgBin } from '../supervisor/node-slot.ts'
 
 export interface NodeBinaries {
   /** For new nodes. If null, the binaries that Allwrite installs are used. */
@@ -38,8 +38,8 @@ export const mustKeepBinaries = (dir: string, option: string | null): boolean =>
 export function readNodeBinaries(dir: string, running: readonly number[], option: string | null): NodeBinaries {
   const byNode = new Map<number, string | null>()
   for (const node of readClusterFile(dir)?.members ?? []) {
-    const config = readJson(agentConfigPath(dir, node))
-    if (config !== undefined) byNode.set(node, typeof config['pgBin'] === 'string' ? config['pgBin'] : null)
+    const pgBin = readLastPgBin(dir, node)
+    if (pgBin !== undefined) byNode.set(node, pgBin)
   }
   // `restart --all` skips a stopped node, so its binaries may be outdated or deleted.
   const used = [...byNode].filter(([node]) => running.length === 0 || running.includes(node)).map(([, pgBin]) => pgBin)

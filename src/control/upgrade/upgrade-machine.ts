@@ -2,7 +2,7 @@
  * Replaces this machine's running processes with those of the installed release, while the cluster keeps serving.
  *
  * The supervisor is replaced first. The new one adopts the other processes, and restarts them one at a time
- * (supervisor/takeover.ts). If the upgrade is interrupted, running it again completes it.
+ * (supervisor/rolling-restart.ts). If the upgrade is interrupted, running it again completes it.
  *
  * @module
  */

@@ -1,0 +1,21 @@
+/**
+ * The installed release, as the supervisor needs it. main/supervisor.ts provides the value.
+ *
+ * @module
+ */
+import type { PrepareTemplate } from '../data-dir/template.ts'
+
+/** Compiled entry points of the processes. */
+export interface Programs {
+  readonly journal: string
+  readonly agent: string
+  readonly proxy: string
+  readonly link: string
+  /** The command line, which the RDS API runs to take a snapshot. */
+  readonly cli?: string
+  /** The version of the package, such as `0.4.0`. */
+  readonly release: string
+  /** An identifier that differs for each build of these programs. */
+  readonly build: string
+  readonly prepareTemplate?: PrepareTemplate
+}
