@@ -74,7 +74,7 @@ export function requireSupportedVersion(version: number): void {
   throw new AllwriteError(
     'configuration',
     `the cluster version is ${version}, but this release supports versions up to ${newestClusterVersion}`,
-    { hint: 'Install the newer release again. After the cluster version has risen, a machine cannot go back.' },
+    { hint: 'Install the newer release again. After the cluster version has risen, a machine cannot be downgraded.' },
   )
 }
 

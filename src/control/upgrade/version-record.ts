@@ -7,7 +7,7 @@
  * 2. Each machine writes the target to its `cluster.json`, which earlier releases then reject, and lists itself as prepared.
  * 3. When all machines are prepared, the target becomes the cluster version.
  *
- * An offer can be outdated, because its machine may just have gone back to the previous release. That machine is then never
+ * An offer can be outdated, because its machine may just have been downgraded to the previous release. That machine is then never
  * prepared. So no machine writes a new format while another can run a release that does not understand it.
  *
  * @module

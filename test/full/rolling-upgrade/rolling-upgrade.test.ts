@@ -147,7 +147,7 @@ describe(
       await waitForStatus(3, Array(3).fill(next.release), { current: previous.version, held: true, waitingFor: [] })
     })
 
-    step('while the version is held, a machine goes back to the previous release with its data', async () => {
+    step('while the version is held, a machine is downgraded to the previous release with its data', async () => {
       await machine(1).stop()
       await machine(1).upgrade(oldBin)
       await assertRunsPreviousSql(1)

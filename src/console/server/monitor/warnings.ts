@@ -147,7 +147,8 @@ function* versionWarnings({ clusterVersion, dir }: ClusterSnapshot): Generator<W
       id: 'version-held',
       severity: 'warning',
       title: `The cluster version is held at ${current}`,
-      detail: 'All machines are upgraded. After you raise the version, they cannot go back to the previous release.',
+      detail:
+        'All machines are upgraded. After you raise the version, they cannot be downgraded to the previous release.',
       command: commandIn(dir, 'cluster-version raise'),
     }
   }

@@ -28,10 +28,10 @@ export function addClusterVersion(program: Command): void {
       .action((options: unknown) => run(String(fieldsOf(options)['data'])))
   add(
     'hold',
-    'keep the version from rising after an upgrade, so that machines can go back to the previous release',
+    'keep the version from rising after an upgrade, so that machines can be downgraded to the previous release',
     hold,
   )
-  add('raise', 'end the hold and raise the version; machines then cannot go back to the previous release', raise)
+  add('raise', 'end the hold and raise the version; machines then cannot be downgraded to the previous release', raise)
 }
 
 async function hold(data: string): Promise<void> {
@@ -40,7 +40,7 @@ async function hold(data: string): Promise<void> {
   // No supervisor is running, or it belongs to release 0.3.0. The version cannot rise until a newer one runs here.
   if (!isRecorded) writeHoldFile(dir)
   printProgress('the cluster version is held until "allwrite cluster-version raise"')
-  if (!isRecorded) printProgress('even so, a machine cannot go back to a release before 0.3.0')
+  if (!isRecorded) printProgress('even so, a machine cannot be downgraded to a release before 0.3.0')
   if (!isRecorded && readRegistry(dir) !== undefined)
     printProgress(
       'the other machines learn of the hold when this one runs the new release; do not remove it before that',
