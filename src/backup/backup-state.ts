@@ -5,15 +5,17 @@
  *     DIR/last-archived.json   written by `backup --follow` about once a second while the journal and the destination respond
  *     DIR/backups.json         the base backups in each destination, and how far each can be restored
  *
- * There are separate files because a scheduled backup and a follower run at the same time. Each file is replaced atomically and is not
- * synced: after a power loss it can be older than the truth, or absent, but never newer. Restores do not read these files.
+ * There are separate files because a scheduled backup and a follower run at the same time. Each file is replaced atomically. The
+ * follower's progress is not synced, because that would delay the timestamps that it records. After a power loss it can be older than
+ * the truth, or absent, but never newer. Restores do not read these files.
  *
  * This module imports nothing heavy, so the supervisor can import it directly.
  *
  * @module
  */
-import { chownSync, readFileSync, renameSync, statSync, writeFileSync } from 'node:fs'
+import { chownSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
+import { replaceFileSync } from '../wire/durable-file.ts'
 
 /** The archive contains every transaction that was committed by `ms` (Unix time), when the journal ended at `position`. */
 export interface BackupPoint {
@@ -47,7 +49,7 @@ const readPoint = (path: string): BackupPoint | undefined => {
 
 /** Replaces one field of the state. @throws the system's error */
 export const writeBackupState = (dir: string, field: keyof BackupState, { position, ms }: BackupPoint): void =>
-  replaceFile(dir, fileNames[field], { position, ms })
+  writeState(dir, fileNames[field], { position, ms }, field === 'backup')
 
 /** A base backup, and the last point to which it can be restored. */
 export interface BackupRange {
@@ -89,7 +91,7 @@ export const writeBackupRanges = (
   const others = listings
     .filter((one) => one.destination !== destination)
     .map((one) => ({ ...one, isFollowed: one.isFollowed && !isFollowed }))
-  replaceFile(
+  writeState(
     dir,
     listingsFile,
     [...others, { destination, ranges: ranges.slice(-rangesMax), isFollowed }].slice(-listingsMax),
@@ -112,14 +114,13 @@ export const readBackupRanges = (dir: string): readonly BackupRange[] => {
   return ranges.sort((one, other) => one.from.ms - other.from.ms).slice(-rangesMax)
 }
 
-const replaceFile = (dir: string, name: string, value: object): void => {
-  const path = join(dir, name)
-  const partial = `${path}.${process.pid}`
-  writeFileSync(partial, `${JSON.stringify(value)}\n`, { mode: 0o600 })
-  // If root backs up another user's cluster, that user's supervisor must be able to read the file.
-  if (process.getuid?.() === 0) {
-    const { uid, gid } = statSync(dir)
-    chownSync(partial, uid, gid)
-  }
-  renameSync(partial, path)
-}
+const writeState = (dir: string, name: string, value: object, durable = true): void =>
+  replaceFileSync(join(dir, name), `${JSON.stringify(value)}\n`, {
+    durable,
+    beforeRename(temporary) {
+      // If root backs up another user's cluster, that user's supervisor must be able to read the file.
+      if (process.getuid?.() !== 0) return
+      const { uid, gid } = statSync(dir)
+      chownSync(temporary, uid, gid)
+    },
+  })

@@ -9,11 +9,12 @@
  * @module
  */
 import { constants } from 'node:fs'
-import { chown, copyFile, mkdir, open, readdir, rm, writeFile } from 'node:fs/promises'
+import { chown, copyFile, mkdir, open, readdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { AllwriteError } from '../core/errors.ts'
 import type { Query } from '../node/util/query.ts'
-import { serverIdentity, fsyncDirectory, systemCode } from '../postgres/index.ts'
+import { serverIdentity, systemCode } from '../postgres/index.ts'
+import { fsyncDirectory, replaceFile } from '../wire/durable-file.ts'
 
 /**
  * Directories that are copied empty, because the server recreates their contents. `pg_wal` is filled in a separate
@@ -63,7 +64,7 @@ export const reflinkDataDirectory = async (options: ReflinkOptions): Promise<voi
   )
   for (const name of segments) await copyOne(options, join('pg_wal', name))
   const label = join(target, 'backup_label')
-  await writeFile(label, stop?.['label'] ?? '', { mode: 0o600, flush: options.fsync })
+  await replaceFile(label, stop?.['label'] ?? '', { durable: options.fsync })
   await own(label)
   if (options.fsync) for (const directory of ['pg_wal', 'global', '']) await fsyncDirectory(join(target, directory))
 }

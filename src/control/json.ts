@@ -3,11 +3,10 @@
  *
  * @module
  */
-import { closeSync, fsyncSync, openSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
-import { dirname } from 'node:path'
+import { readFileSync } from 'node:fs'
 import { AllwriteError } from '../core/errors.ts'
-import { nodeDisk } from '../journal/file/disk.ts'
 import { systemCode, errorTextOf } from '../postgres/index.ts'
+import { replaceFileSync } from '../wire/durable-file.ts'
 
 export type Fields = Readonly<Record<string, unknown>>
 
@@ -36,23 +35,9 @@ export function readJson(path: string): Fields | undefined {
   }
 }
 
-export const writeJson = (path: string, value: object): void =>
-  writePrivate(path, `${JSON.stringify(value, undefined, 2)}\n`)
-
 /** Replaces a file atomically and durably. Only its owner can read it. */
-export function writePrivate(path: string, content: string | Buffer): void {
-  const temporary = `${path}.${process.pid}.new`
-  rmSync(temporary, { force: true })
-  const file = openSync(temporary, 'wx', 0o600)
-  try {
-    writeFileSync(file, content)
-    fsyncSync(file)
-  } finally {
-    closeSync(file)
-  }
-  renameSync(temporary, path)
-  nodeDisk.syncDirectory(dirname(path))
-}
+export const writeJson = (path: string, value: object): void =>
+  replaceFileSync(path, `${JSON.stringify(value, undefined, 2)}\n`)
 
 /**
  * Returns typed accessors for the fields.

@@ -15,22 +15,14 @@
  * @module
  */
 import { randomUUID } from 'node:crypto'
-import {
-  chmodSync,
-  existsSync,
-  mkdirSync,
-  readFileSync,
-  realpathSync,
-  renameSync,
-  rmSync,
-  writeFileSync,
-} from 'node:fs'
+import { chmodSync, existsSync, mkdirSync, readFileSync, realpathSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError, assert } from '../core/errors.ts'
 import { timeLimit } from '../journal/cancel.ts'
 import type { EtcdAddress } from '../journal/etcd/address.ts'
 import { isRecommended, recommendedVersions } from '../journal/etcd/version.ts'
+import { replaceFileSync } from '../wire/durable-file.ts'
 import { addLearner, listMembers, updateMemberAddress, removeMember, fetchMemberStatus } from './cluster.ts'
 import { formatHostPort, buildEtcdArguments, buildEtcdEnvironment } from './command-line.ts'
 import type { Bootstrap, MemberSettings } from './command-line.ts'
@@ -93,10 +85,7 @@ export const openEtcdMember = (options: MemberOptions): LocalEtcdMember => {
 
   const hasData = (): boolean => existsSync(join(data, 'member', 'wal'))
 
-  const note = (cluster: bigint, id: bigint): void => {
-    writeFileSync(`${identityFile}.new`, identityOf(cluster, id), { flush: true })
-    renameSync(`${identityFile}.new`, identityFile)
-  }
+  const note = (cluster: bigint, id: bigint): void => replaceFileSync(identityFile, identityOf(cluster, id))
 
   const start = async (bootstrap: Bootstrap | undefined, signal: AbortSignal): Promise<MemberStatus> => {
     mkdirSync(data, { recursive: true })

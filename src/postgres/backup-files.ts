@@ -11,7 +11,8 @@
 import { chownSync, closeSync, fchownSync, mkdirSync, openSync, writeSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { AllwriteError, assert } from '../core/errors.ts'
-import { syncFile, fsyncDirectory } from './data-dir.ts'
+import { fsyncDirectory } from '../wire/durable-file.ts'
+import { syncFile } from './data-dir.ts'
 import type { Identity } from './identity.ts'
 import type { TarHeader, TarPart } from './tar.ts'
 

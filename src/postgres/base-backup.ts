@@ -27,7 +27,7 @@ import { quoteString } from '../core/quote.ts'
 import { parseErrorFields } from '../wire/pgwire/errors.ts'
 import { FrameScanner, type FrameRules } from '../wire/pgwire/frames.ts'
 import { query } from '../wire/pgwire/messages.ts'
-import { fsyncDirectory } from './data-dir.ts'
+import { fsyncDirectory } from '../wire/durable-file.ts'
 import { assertReachable, ensureOwned, serverIdentity } from './identity.ts'
 import { createUnpacker } from './unpack.ts'
 

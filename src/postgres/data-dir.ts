@@ -12,6 +12,7 @@ import { chown, cp, open, readdir, writeFile } from 'node:fs/promises'
 import { basename, dirname, join } from 'node:path'
 import { promisify } from 'node:util'
 import { AllwriteError } from '../core/errors.ts'
+import { fsyncDirectory } from '../wire/durable-file.ts'
 import type { PostgresBinaries } from './binaries.ts'
 import { assertReachable, ensureOwned, serverIdentity, type Identity } from './identity.ts'
 import { errorTextOf } from './system-error.ts'
@@ -220,11 +221,5 @@ async function forEachPath(
 /** Makes a file's contents durable. */
 export async function syncFile(path: string): Promise<void> {
   await using handle = await open(path, 'r+')
-  await handle.sync()
-}
-
-/** Makes a directory's entries durable. */
-export async function fsyncDirectory(path: string): Promise<void> {
-  await using handle = await open(path, 'r')
   await handle.sync()
 }

@@ -37,7 +37,7 @@ const tiers: Readonly<Record<string, readonly string[]>> = {
   link: ['core', 'trust'],
   journal: ['core', 'wire'],
   postgres: ['core', 'wire'],
-  etcd: ['core', 'journal', 'postgres'],
+  etcd: ['core', 'wire', 'journal', 'postgres'],
   login: ['core', 'wire', 'aws'],
   node: ['core', 'wire', 'aws', 'journal', 'postgres', 'login'],
   backup: ['core', 'wire', 'journal', 'postgres', 'node'],
@@ -152,6 +152,40 @@ test('product code imports no test helper', () => {
   )
   deepEqual(
     wrong.map(({ path }) => path),
+    [],
+  )
+})
+
+/** The files that may rename, each with the reason why it does not replace a file's content. */
+const renamers: Readonly<Record<string, string>> = {
+  'wire/durable-file.ts': 'the helper itself',
+  'control/data-dir/cluster-dir.ts': "moves a removed node's directory",
+  'control/data-dir/new-cluster.ts': 'moves complete files out of the staging directory',
+  'control/data-dir/template.ts': 'publishes a directory',
+  'control/machines/machines.ts': "moves etcd's directory",
+  'control/machines/recovery.ts': "moves etcd's directory",
+  'control/regions/enter-epoch.ts': 'moves directories',
+  'control/supervisor/child.ts': 'rotates a log',
+  'journal/etcd/leave.ts': 'swaps directories',
+  'journal/file/disk.ts': 'provides rename to rollover.ts',
+  'journal/file/rollover.ts': 'names a preallocated segment, which stays open, on a disk that tests simulate',
+  'node/join/copy.ts': 'swaps a data directory and its certification log in a fixed order',
+  'postgres/base-backup.ts': 'publishes a directory',
+  'postgres/data-dir.ts': 'publishes a directory',
+  'postgres/server.ts': 'rotates a log',
+  'postgres/symlinks.ts': 'replaces a symbolic link',
+}
+
+test('files are replaced only through wire/durable-file.ts', () => {
+  const pattern = /\brenameSync\b|\.rename\(|\{[^}]*\brename\b[^}]*\} from 'node:fs/
+  const found = sources.filter((source) => isProduct(source) && pattern.test(withoutComments(source.text)))
+  deepEqual(found.map(({ path }) => path).toSorted(), Object.keys(renamers).toSorted())
+})
+
+test('no write relies on the option flush, which Node.js 20 ignores for strings', () => {
+  const found = sources.filter(({ text }) => /writeFile(?:Sync)?\(.*\bflush\b/.test(withoutComments(text)))
+  deepEqual(
+    found.map(({ path }) => path),
     [],
   )
 })

@@ -4,10 +4,11 @@
  * @module
  */
 import { randomUUID } from 'node:crypto'
-import { mkdir, open, readFile, readdir, rename, rm, rmdir, stat } from 'node:fs/promises'
+import { mkdir, readFile, readdir, rm, rmdir, stat } from 'node:fs/promises'
 import { dirname, join, relative, sep } from 'node:path'
 import { AllwriteError } from '../../core/errors.ts'
-import { fsyncDirectory, systemCode, errorTextOf } from '../../postgres/index.ts'
+import { systemCode, errorTextOf } from '../../postgres/index.ts'
+import { fsyncDirectory, replaceFile } from '../../wire/durable-file.ts'
 import type { Destination, StoredObject } from './destination.ts'
 
 /** The subdirectory for files that are being written, and for partial files left by killed writers. */
@@ -32,17 +33,8 @@ export const directoryDestination = (directory: string): Destination => {
   const write = async (name: string, bytes: Buffer): Promise<void> => {
     await (cleared ??= clearUnfinished())
     const path = join(directory, name)
-    const partial = join(unfinishedFolder, randomUUID())
     const made = await mkdir(dirname(path), { recursive: true, mode: 0o700 })
-    const file = await open(partial, 'wx', 0o600)
-    try {
-      await file.writeFile(bytes)
-      await file.sync()
-    } finally {
-      await file.close()
-    }
-    await rename(partial, path)
-    await fsyncDirectory(dirname(path))
+    await replaceFile(path, bytes, { temporary: join(unfinishedFolder, randomUUID()) })
     // Each new directory is an entry in its parent, so the parent must be synced too.
     for (let at = dirname(path); made !== undefined && at.length >= made.length; at = dirname(at)) {
       await fsyncDirectory(dirname(at))

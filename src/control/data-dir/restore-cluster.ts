@@ -3,9 +3,9 @@
  *
  * @module
  */
-import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Archive, RestorePlan } from '../../backup/index.ts'
+import { replaceFileSync } from '../../wire/durable-file.ts'
 import { makeCluster, type NewClusterOptions } from './new-cluster.ts'
 
 /** @throws AllwriteError configuration if the backup is damaged; any error from `makeCluster` */
@@ -18,7 +18,7 @@ export async function restoreClusterDir(
   await makeCluster(options, {
     async bringFiles(directory) {
       for (const file of copy.files) {
-        writeFileSync(join(directory, file.name), await readBackupFile(place, copy, file), { mode: 0o600 })
+        replaceFileSync(join(directory, file.name), await readBackupFile(place, copy, file), { durable: options.fsync })
       }
     },
     numbers: copy.nodes.map(([node]) => node),

@@ -5,7 +5,7 @@
  * @module
  */
 import { randomUUID } from 'node:crypto'
-import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { newestClusterVersion, oldestClusterVersion } from '../../core/cluster-version.ts'
@@ -13,6 +13,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import { formatEtcdAddress, parseEtcdAddress } from '../../journal/etcd/address.ts'
 import { connectAsGuest, type Address } from '../../link/guest.ts'
 import type { CertificateWithKey } from '../../trust/certificates.ts'
+import { replaceFileSync } from '../../wire/durable-file.ts'
 import {
   makeClusterDir,
   ownEtcd,
@@ -23,7 +24,7 @@ import {
   type Secrets,
 } from '../data-dir/cluster-dir.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
-import { readJson, writeJson, writePrivate } from '../json.ts'
+import { readJson, writeJson } from '../json.ts'
 import type { LineError } from '../ipc/line-server.ts'
 import { defaults, machinePorts, nodesMax } from '../config/options.ts'
 import { currentEpoch, defaultRegion, regionOf } from '../regions/epochs.ts'
@@ -157,8 +158,8 @@ const settle = async (
   const paths = pathsOf(dir)
   await issueMachineCertificate(dir, machine, own.host, authority)
   for (const [name, text] of Object.entries(files))
-    if (!existsSync(join(dir, name))) writeFileSync(join(dir, name), Buffer.from(text, 'base64'), { mode: 0o600 })
-  for (const [name, text] of Object.entries(journalFiles)) writePrivate(join(dir, 'tls', name), text)
+    if (!existsSync(join(dir, name))) replaceFileSync(join(dir, name), Buffer.from(text, 'base64'))
+  for (const [name, text] of Object.entries(journalFiles)) replaceFileSync(join(dir, 'tls', name), text)
   writeJson(paths.secret, secrets)
   writeRegistry(dir, registry)
   mkdirSync(paths.journal, { recursive: true, mode: 0o700 })

@@ -8,13 +8,13 @@
 import { mkdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Credentials } from '../../link/streams.ts'
-import { writePrivate } from '../json.ts'
 import {
   hostsOfMachine,
   issueCertificate,
   issueRevocationList,
   type CertificateWithKey,
 } from '../../trust/certificates.ts'
+import { replaceFileSync } from '../../wire/durable-file.ts'
 
 export const credentialFiles = (dir: string) => ({
   ca: join(dir, 'tls', 'ca.crt'),
@@ -43,12 +43,12 @@ export const issueMachineCertificate = async (
   mkdirSync(join(dir, 'tls'), { recursive: true, mode: 0o700 })
   // Append the CA certificate to the chain, because a joining machine knows only its hash.
   const texts = { ca: cert, caKey: key, key: own.key, cert: `${own.cert.trimEnd()}\n${cert}` }
-  for (const name of ['ca', 'caKey', 'key', 'cert'] as const) writePrivate(files[name], texts[name])
+  for (const name of ['ca', 'caKey', 'key', 'cert'] as const) replaceFileSync(files[name], texts[name])
 }
 
 /** Writes the revocation list by which this machine's etcd member rejects the `removed` machines. */
 export const writeRevocationList = async (dir: string, removed: readonly number[]): Promise<void> =>
-  writePrivate(credentialFiles(dir).crl, await issueRevocationList(readAuthority(dir), removed.map(machineName)))
+  replaceFileSync(credentialFiles(dir).crl, await issueRevocationList(readAuthority(dir), removed.map(machineName)))
 
 export const readAuthority = (dir: string): CertificateWithKey => {
   const { ca, caKey } = credentialFiles(dir)

@@ -12,6 +12,7 @@ import { dirname, join, relative } from 'node:path'
 import { certificationLogFile, markForRebuild } from '../../backup/index.ts'
 import { nodeDisk } from '../../journal/file/disk.ts'
 import { changeIdentity, mayLackAppliedEntries, readIdentity, readLastPosition } from '../../journal/regions/history.ts'
+import { fsyncDirectorySync } from '../../wire/durable-file.ts'
 import { pathsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { readJson, writeJson } from '../json.ts'
@@ -55,7 +56,7 @@ const rebuildNodes = ({ dir, file }: ClusterDir, why: string): void => {
   const paths = pathsOf(dir)
   for (const node of file.members.filter((member) => existsSync(join(paths.pgData(member), 'PG_VERSION')))) {
     markForRebuild(paths.node(node), 'diverged', why)
-    nodeDisk.syncDirectory(paths.node(node))
+    fsyncDirectorySync(paths.node(node))
   }
 }
 
@@ -85,17 +86,17 @@ const stageLost = ({ dir, file }: ClusterDir, manifest: LostManifest): void => {
     const copy = nodeDisk.open(to, 'write')
     copy.datasyncNow()
     copy.close()
-    nodeDisk.syncDirectory(dirname(to))
+    fsyncDirectorySync(dirname(to))
   }
   writeJson(staged.manifest, manifest)
-  for (const directory of [staged.root, lostRoot(dir), dir]) nodeDisk.syncDirectory(directory)
+  for (const directory of [staged.root, lostRoot(dir), dir]) fsyncDirectorySync(directory)
   renameSync(paths.journal, staged.journal)
-  for (const directory of [staged.root, dir]) nodeDisk.syncDirectory(directory)
+  for (const directory of [staged.root, dir]) fsyncDirectorySync(directory)
 }
 
 const publishLost = (dir: string): void => {
   const staged = stagedPaths(dir)
   if (!existsSync(staged.journal)) return
   renameSync(staged.root, lostPaths(dir, Number(readJson(staged.manifest)?.['epoch'])).root)
-  nodeDisk.syncDirectory(lostRoot(dir))
+  fsyncDirectorySync(lostRoot(dir))
 }

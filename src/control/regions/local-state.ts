@@ -5,7 +5,7 @@
  */
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { nodeDisk } from '../../journal/file/disk.ts'
+import { fsyncDirectorySync } from '../../wire/durable-file.ts'
 import { readJson, writeJson } from '../json.ts'
 import type { LocalState } from './protocol.ts'
 
@@ -20,7 +20,7 @@ export const readRegionState = (dir: string): LocalState | undefined => {
 
 export const writeRegionState = (dir: string, state: LocalState): void => {
   writeJson(pathOf(dir), state)
-  nodeDisk.syncDirectory(dir)
+  fsyncDirectorySync(dir)
 }
 
 export const deleteRegionState = (dir: string): void => rmSync(pathOf(dir), { force: true })

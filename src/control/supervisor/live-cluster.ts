@@ -11,6 +11,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import { openHbaSource, type HbaSource } from '../../login/hba-source.ts'
 import { openTlsSource, type TlsSource } from '../../login/tls.ts'
 import { newerPin, type ClusterView, type Pin, type ProxyStatus } from '../../proxy/index.ts'
+import { replaceFileSync } from '../../wire/durable-file.ts'
 import type { Child } from './child.ts'
 import { createConsoleCluster } from './console-cluster.ts'
 import { pathsOf, urlsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
@@ -20,7 +21,6 @@ import { serveControl, type ControlTarget } from '../ipc/control-server.ts'
 import type { Reporter } from '../events.ts'
 import { deriveHttpToken } from '../http/http-access.ts'
 import type { JournalWatch } from './journal-watch.ts'
-import { writePrivate } from '../json.ts'
 import { readMachineFiles, sampleMachine } from '../http/machine-sample.ts'
 import {
   clusterMetrics,
@@ -411,7 +411,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
 
 /** Writes the file only if it is missing or differs, so that a cluster can still start on a full disk. */
 function publishToken(path: string, token: string): void {
-  if (!existsSync(path) || readFileSync(path, 'utf8') !== `${token}\n`) writePrivate(path, `${token}\n`)
+  if (!existsSync(path) || readFileSync(path, 'utf8') !== `${token}\n`) replaceFileSync(path, `${token}\n`)
 }
 
 const noPin: Pin = { epoch: 0, node: 0 }

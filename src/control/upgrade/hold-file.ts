@@ -7,13 +7,13 @@
  */
 import { existsSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { writePrivate } from '../json.ts'
+import { replaceFileSync } from '../../wire/durable-file.ts'
 
 const pathOf = (dir: string): string => join(dir, 'version-hold')
 
 export const hasHoldFile = (dir: string): boolean => existsSync(pathOf(dir))
 
 export const writeHoldFile = (dir: string): void =>
-  writePrivate(pathOf(dir), 'The cluster version is held until "allwrite cluster-version raise".\n')
+  replaceFileSync(pathOf(dir), 'The cluster version is held until "allwrite cluster-version raise".\n')
 
 export const removeHoldFile = (dir: string): void => rmSync(pathOf(dir), { force: true })

@@ -7,6 +7,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { AllwriteError } from '../../core/errors.ts'
+import { replaceFile } from '../../wire/durable-file.ts'
 import { errnoOf, nodeDisk } from '../file/disk.ts'
 import type { CopyCheckpoint } from '../file/frames.ts'
 
@@ -47,15 +48,7 @@ export const isStoppedCleanly = (directory: string): boolean => {
 /** Replaces the file atomically. It is durable when this resolves. */
 export const writeLocalState = async (directory: string, memory: LocalState): Promise<void> => {
   const path = join(directory, memoryName)
-  const file = nodeDisk.open(`${path}.new`, 'create')
-  try {
-    await file.write(Buffer.from(`${JSON.stringify(memory)}\n`), 0)
-    await file.datasync()
-  } finally {
-    file.close()
-  }
-  nodeDisk.rename(`${path}.new`, path)
-  nodeDisk.syncDirectory(directory)
+  await replaceFile(path, `${JSON.stringify(memory)}\n`, { temporary: `${path}.new` })
 }
 
 /** Deletes the file. Use it only if the directory does not take part in a journal in etcd. */

@@ -6,8 +6,9 @@
  *
  * @module
  */
-import { closeSync, constants, fdatasync, fdatasyncSync, fsyncSync, openSync, read, readdirSync } from 'node:fs'
+import { closeSync, constants, fdatasync, fdatasyncSync, openSync, read, readdirSync } from 'node:fs'
 import { fstatSync, ftruncateSync, mkdirSync, renameSync, unlinkSync, write, writeSync } from 'node:fs'
+import { fsyncDirectorySync } from '../../wire/durable-file.ts'
 
 export interface DiskFile {
   /** Writes all of `bytes` at `at`. */
@@ -84,14 +85,7 @@ export const nodeDisk: Disk = {
   open: (path, mode) => nodeFile(openSync(path, flags[mode], 0o600)),
   rename: renameSync,
   unlink: unlinkSync,
-  syncDirectory(path) {
-    const fd = openSync(path, constants.O_RDONLY)
-    try {
-      fsyncSync(fd)
-    } finally {
-      closeSync(fd)
-    }
-  },
+  syncDirectory: fsyncDirectorySync,
 }
 
 /** Returns the errno name of a system error, such as `ENOSPC`, or undefined if it has none. */

@@ -9,7 +9,7 @@
 import { windowDefault } from '../../core/certifier.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeName, type NodeId } from '../../core/ids.ts'
-import { fsyncDirectory } from '../../postgres/index.ts'
+import { fsyncDirectory } from '../../wire/durable-file.ts'
 import { installSchema, type FeatureSql } from '../catalog/install.ts'
 import { beforeFirstIncarnation, continueLineage } from '../recovery/lineage.ts'
 import { originPosition } from '../recovery/progress.ts'

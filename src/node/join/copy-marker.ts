@@ -4,9 +4,10 @@
  *
  * @module
  */
-import { existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { nodeId, position, type NodeId, type Position } from '../../core/ids.ts'
+import { replaceFileSync } from '../../wire/durable-file.ts'
 
 const fileName = 'allwrite.copy'
 
@@ -19,8 +20,8 @@ export interface CopyMarker {
   readonly verdictsAt: Position
 }
 
-export const writeCopyMarker = (directory: string, mark: CopyMarker, flush: boolean): void =>
-  writeFileSync(join(directory, fileName), JSON.stringify(mark), { mode: 0o600, flush })
+export const writeCopyMarker = (directory: string, mark: CopyMarker, durable: boolean): void =>
+  replaceFileSync(join(directory, fileName), JSON.stringify(mark), { durable })
 
 export const readCopyMarker = (directory: string): CopyMarker | undefined => {
   const path = join(directory, fileName)

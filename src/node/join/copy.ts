@@ -17,12 +17,13 @@
  *
  * @module
  */
-import { existsSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, renameSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeName, type NodeId } from '../../core/ids.ts'
 import type { Journal } from '../../journal/contract.ts'
-import { stopLeftoverServer, fsyncDirectory, takeBaseBackup } from '../../postgres/index.ts'
+import { stopLeftoverServer, takeBaseBackup } from '../../postgres/index.ts'
+import { fsyncDirectory, replaceFile } from '../../wire/durable-file.ts'
 import { readCopyMarker, writeCopyMarker } from './copy-marker.ts'
 import { certificationLogFile, type Donor } from './donor.ts'
 import type { RetentionPin } from './retention-pin.ts'
@@ -69,7 +70,7 @@ export const copyDonor = async (options: CopyOptions, donor: Donor, keep = false
     signal,
     beforeRename: async (directory) => {
       const certificationLog = join(nodeDir, `${certificationLogFile}.copy`)
-      writeFileSync(certificationLog, await donor.readCertificationLog(), { mode: 0o600, flush: fsync })
+      await replaceFile(certificationLog, await donor.readCertificationLog(), { durable: fsync })
       // Read the tail after the log, because the log may have dropped results more than two certification windows
       // before the donor's position at that time.
       const { last } = await journal.tail(signal)
@@ -77,7 +78,6 @@ export const copyDonor = async (options: CopyOptions, donor: Donor, keep = false
         throw new AllwriteError('unavailable', `${name} became inconsistent or stopped while it was being copied`)
       }
       writeCopyMarker(directory, { donor: donor.node, verdictsAt: last }, fsync)
-      if (fsync) await fsyncDirectory(directory)
       // A copy that was never adopted is not the diverged data, so do not keep it.
       const aside = keep && readCopyMarker(dataDir) === undefined ? `${dataDir}.diverged` : old
       if (existsSync(dataDir)) {

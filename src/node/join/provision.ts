@@ -10,13 +10,14 @@
  *
  * @module
  */
-import { existsSync, mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdirSync, readFileSync, readdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeName, type NodeId } from '../../core/ids.ts'
 import { topologyOf, type Placement } from '../../core/topology.ts'
 import { stopLeftoverServer } from '../../postgres/index.ts'
+import { replaceFileSync } from '../../wire/durable-file.ts'
 import { copyDonor, type CopyOptions } from './copy.ts'
 import { connectDonor, certificationLogFile, type Donor, type DonorOptions, type Peer } from './donor.ts'
 import type { RegionLock } from './region-lock.ts'
@@ -63,7 +64,7 @@ export type RebuildKind = 'diverged' | 'too_old' | 'unsynced'
 
 /** Marks the node's data as unusable, so that the next start replaces it. */
 export const markForRebuild = (nodeDir: string, kind: RebuildKind, why: string): void =>
-  writeFileSync(rebuildMark(nodeDir), `${kind}: ${why}\n`, { mode: 0o600, flush: true })
+  replaceFileSync(rebuildMark(nodeDir), `${kind}: ${why}\n`)
 
 export const isMarkedForRebuild = (nodeDir: string): boolean => existsSync(rebuildMark(nodeDir))
 

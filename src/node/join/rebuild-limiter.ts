@@ -7,9 +7,10 @@
  *
  * @module
  */
-import { readFileSync, renameSync, writeFileSync } from 'node:fs'
+import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { nodeName, type NodeId, type Position } from '../../core/ids.ts'
+import { replaceFileSync } from '../../wire/durable-file.ts'
 
 export interface Divergence {
   /** The record that could not be applied, or the applied position when the divergence was detected. */
@@ -53,8 +54,7 @@ const readTrips = (nodeDir: string): readonly Divergence[] => {
 export const recordDivergence = (node: NodeId, nodeDir: string, divergence: Divergence): string | undefined => {
   const earlier = readTrips(nodeDir)
   const path = fileOf(nodeDir)
-  writeFileSync(`${path}.new`, `${JSON.stringify([...earlier, divergence].slice(-rememberedMax))}\n`, { mode: 0o600 })
-  renameSync(`${path}.new`, path)
+  replaceFileSync(path, `${JSON.stringify([...earlier, divergence].slice(-rememberedMax))}\n`)
   const why = checkRebuildLimit(earlier, divergence)
   if (why === undefined) return undefined
   const name = nodeName(node)

@@ -11,10 +11,10 @@
  * @module
  */
 import { execFile } from 'node:child_process'
-import { existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
-import { fsyncDirectory } from '../../postgres/index.ts'
+import { fsyncDirectory, replaceFile } from '../../wire/durable-file.ts'
 
 const pathOf = (nodeDir: string): string => join(nodeDir, 'unsynced')
 
@@ -41,8 +41,7 @@ export const hasRebootedUnsynced = (nodeDir: string): boolean => {
 export const markUnsynced = async (nodeDir: string): Promise<void> => {
   const now = bootId()
   if (now === undefined) return
-  writeFileSync(pathOf(nodeDir), `${now}\n`, { mode: 0o600, flush: true })
-  await fsyncDirectory(nodeDir)
+  await replaceFile(pathOf(nodeDir), `${now}\n`)
 }
 
 /** Removes the marker after the data that it referred to has been replaced. */

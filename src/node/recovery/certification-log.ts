@@ -9,20 +9,10 @@
  *
  * @module
  */
-import {
-  closeSync,
-  existsSync,
-  fdatasyncSync,
-  fsyncSync,
-  openSync,
-  readFileSync,
-  renameSync,
-  writeFileSync,
-  writeSync,
-} from 'node:fs'
-import { dirname } from 'node:path'
+import { closeSync, existsSync, fdatasyncSync, openSync, readFileSync, writeSync } from 'node:fs'
 import { assert } from '../../core/errors.ts'
 import { incarnation, nodeId, position, type Incarnation, type NodeId, type Position } from '../../core/ids.ts'
+import { replaceFileSync } from '../../wire/durable-file.ts'
 
 const recordBytes = 12
 /**
@@ -52,12 +42,6 @@ export interface CertificationLog {
   abort(at: Position, index: number): void
   fence(at: Position, node: NodeId, value: Incarnation): void
   close(): void
-}
-
-const syncFolder = (path: string): void => {
-  const fd = openSync(path, 'r')
-  fsyncSync(fd)
-  closeSync(fd)
 }
 
 const encode = (at: Position, node: number, value: number): Buffer => {
@@ -126,9 +110,7 @@ export const openCertificationLog = (path: string, keepFrom: () => Position, dur
       else for (const index of indexes) parts.push(encode(where, 0, index))
     }
     const bytes = Buffer.concat(parts)
-    writeFileSync(`${path}.new`, bytes, { mode: 0o600, flush: durable })
-    renameSync(`${path}.new`, path)
-    if (durable) syncFolder(dirname(path))
+    replaceFileSync(path, bytes, { durable, temporary: `${path}.new` })
     if (fd >= 0) closeSync(fd)
     fd = openSync(path, 'a', 0o600)
     written = bytes.length

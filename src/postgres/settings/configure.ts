@@ -5,10 +5,11 @@
  *
  * @module
  */
-import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
+import { existsSync, readFileSync } from 'node:fs'
 import { totalmem } from 'node:os'
 import { join } from 'node:path'
 import { readTextFile } from '../../wire/text-file.ts'
+import { replaceFileSync } from '../../wire/durable-file.ts'
 import { ensureOwned, serverIdentity } from '../identity.ts'
 import { parseSettings, type Setting } from './file.ts'
 
@@ -84,8 +85,6 @@ export const formatSettings = (settings: readonly Assignment[]): string =>
 function writeConfig(path: string, header: readonly string[], settings: readonly Assignment[]): string {
   const text = `${header.join('\n')}\n${formatSettings(settings)}`
   if (existsSync(path) && readFileSync(path, 'utf8') === text) return path
-  writeFileSync(`${path}.new`, text, { mode: 0o600 })
-  ensureOwned(`${path}.new`, serverIdentity())
-  renameSync(`${path}.new`, path)
+  replaceFileSync(path, text, { beforeRename: (temporary) => ensureOwned(temporary, serverIdentity()) })
   return path
 }

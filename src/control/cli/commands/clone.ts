@@ -4,11 +4,12 @@
  * @module
  */
 import type { Command } from 'commander'
-import { copyFileSync, existsSync } from 'node:fs'
+import { existsSync, readFileSync } from 'node:fs'
 import { basename, join, resolve } from 'node:path'
 import type { RestoreTarget } from '../../../backup/index.ts'
 import { AllwriteError } from '../../../core/errors.ts'
 import { position as toPosition, type Position } from '../../../core/ids.ts'
+import { replaceFileSync } from '../../../wire/durable-file.ts'
 import { readClusterFile } from '../../data-dir/cluster-dir.ts'
 import { fieldsOf } from '../../json.ts'
 import { makeCluster, type NewClusterOptions } from '../../data-dir/new-cluster.ts'
@@ -134,7 +135,7 @@ async function cloneRunning(
     {
       bringFiles: async (directory) => {
         for (const path of cluster.clusterFiles) {
-          if (existsSync(path)) copyFileSync(path, join(directory, basename(path)))
+          if (existsSync(path)) replaceFileSync(join(directory, basename(path)), readFileSync(path))
         }
       },
       numbers: [...nodes.keys()],

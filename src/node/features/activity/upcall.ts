@@ -7,10 +7,11 @@
  * @module
  */
 import { mkdirSync, rmSync } from 'node:fs'
-import { rename, rm, writeFile } from 'node:fs/promises'
+import { rm, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { AllwriteError } from '../../../core/errors.ts'
 import { ensureOwned, serverIdentity } from '../../../postgres/index.ts'
+import { replaceFile } from '../../../wire/durable-file.ts'
 import { upcallSqlState } from '../../catalog/sql/builtins.ts'
 import type { SessionUpcalls } from '../../session/session-options.ts'
 import type { ActivityRequest } from './requests.ts'
@@ -40,13 +41,9 @@ export interface UpcallOptions {
 
 /** Writes a file so that a reader sees either all of it or no file. */
 const publish = async (path: string, text: string): Promise<void> => {
-  const partial = `${path}.partial`
   try {
-    await writeFile(partial, text)
-    ensureOwned(partial, serverIdentity())
-    await rename(partial, path)
+    await replaceFile(path, text, { durable: false, beforeRename: (file) => ensureOwned(file, serverIdentity()) })
   } catch {
-    await rm(partial, { force: true })
     // An empty file, which tells the backend that the write failed, still fits on a full disk.
     await writeFile(path, '')
     ensureOwned(path, serverIdentity())
