@@ -33,6 +33,14 @@ groups:
           summary: Node {{ $labels.node }} of {{ $labels.instance }} is down or unresponsive
           description: 'Check "allwrite status". If the node was stopped, run "allwrite start {{ $labels.node }}".'
 
+      - alert: AllwriteNodeKeepsDiverging
+        expr: allwrite_node_rebuild_timestamp_seconds > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Node {{ $labels.node }} of {{ $labels.instance }} keeps diverging, and waits until {{ $value | humanizeTimestamp }} for its next rebuild
+          description: '"allwrite status" shows the reason below its table.'
+
       - alert: AllwriteNodeFallsBehind
         expr: allwrite_node_lag_entries > 1000 and deriv(allwrite_node_lag_entries[5m]) > 0
         for: 5m

@@ -158,6 +158,7 @@ const replay = async (options: NewNodeOptions, back: Position | undefined): Prom
           keepsPast: back !== undefined,
           log,
           onFatal: failure.reject,
+          onInconsistent: ({ note }) => failure.reject(new AllwriteError('postgres', note)),
           onProgress: options.onProgress,
           now: () => performance.now(),
           wallClock: Date.now,

@@ -42,6 +42,8 @@ export interface NodeStatus {
   readonly staleMs?: number
   /** Set if a command stopped or killed the node. It stays down until it is started. */
   readonly stopped?: true
+  /** Set while an inconsistent node waits for its rebuild: the time at which that starts, in ISO 8601. */
+  readonly rebuildAt?: string
   readonly note?: string
 }
 

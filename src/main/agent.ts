@@ -230,6 +230,10 @@ const run = async (): Promise<void> => {
     keepsPast: config.backtrackWindow !== null,
     log,
     onFatal: fail,
+    onInconsistent({ note, rebuildAt }) {
+      // A running node reports this in its status.
+      if (running === undefined) send({ type: 'progress', text: note, joining: true, inconsistent: { rebuildAt } })
+    },
     onProgress: (text, joining = false) => send({ type: 'progress', text, joining }),
     now: () => performance.now(),
     wallClock: Date.now,

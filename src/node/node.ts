@@ -39,7 +39,7 @@ import { markForRebuild } from './join/provision.ts'
 import { recordDivergence } from './join/rebuild-limiter.ts'
 import { openDatabases, type Databases } from './database/databases.ts'
 import { createSharedNodeApi, type SharedNodeApi } from './api/node-api.ts'
-import type { NodeLog, NodeStatus } from './status.ts'
+import type { Inconsistency, NodeLog, NodeStatus } from './status.ts'
 import type { KeyChanges } from './order/key-changes.ts'
 import { createOrder } from './order/order.ts'
 import { findDiscontinuity } from './recovery/continuation.ts'
@@ -115,6 +115,8 @@ export interface NodeOptions {
   readonly slotWalBytesMax: number
   readonly log: NodeLog
   readonly onFatal: (error: Error) => void
+  /** Called when the node finds that its data has diverged, and when its rebuild is delayed. A pending start may then never finish. */
+  readonly onInconsistent: (inconsistency: Inconsistency) => void
   /**
    * Reports start-up progress. @param joining true if the start-up time is proportional to the size of the data or the
    * journal
@@ -122,7 +124,7 @@ export interface NodeOptions {
   readonly onProgress: (text: string, joining?: boolean) => void
   /** Monotonic, ms. */
   readonly now: () => number
-  /** Unix time in ms. It is only displayed, and no decision depends on it. */
+  /** Unix time in ms. No decision about data depends on it. */
   readonly wallClock: () => number
 }
 
@@ -181,15 +183,12 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     note = what
     log.error(fields, `node ${name} is inconsistent: ${what}`)
     voucher.end()
+    options.onInconsistent({ note: what, position })
     // A single node has no donor, so it waits for an operator.
     if (options.peers().length === 0) return
-    const stays = recordDivergence(node, nodeDir, { position: position ?? order.applied, at: options.wallClock() })
-    if (stays !== undefined) {
-      note = `${what}. ${stays}`
-      log.error({}, stays)
-      return
-    }
     markForRebuild(nodeDir, 'diverged', what)
+    const delayMs = recordDivergence(nodeDir, position ?? order.applied, options.wallClock())
+    if (delayMs > 0) log.warn({ delayMs }, 'the rebuild is delayed, because the previous one did not help')
     setTimeout(
       () => fatal(new AllwriteError('unavailable', `the node was inconsistent: ${what}`)),
       inconsistentMs,

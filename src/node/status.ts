@@ -11,6 +11,15 @@ export interface NodeLog {
   error(fields: object, message: string): void
 }
 
+/** The report of a node whose data has diverged. */
+export interface Inconsistency {
+  readonly note: string
+  /** The position that could not be applied. If records were merged, it is that of the last one. Absent if it is unknown. */
+  readonly position?: Position | undefined
+  /** The time at which a delayed rebuild starts, in ISO 8601. */
+  readonly rebuildAt?: string
+}
+
 export interface NodeStatus {
   readonly state: 'starting' | 'catching_up' | 'serving' | 'inconsistent' | 'stopping'
   readonly position: Position

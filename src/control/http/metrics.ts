@@ -25,6 +25,7 @@ export interface NodeSample {
   readonly position: number
   readonly lag: number
   readonly sessions: number
+  readonly rebuildAt?: string | undefined
   readonly counts: readonly DatabaseCounts[]
 }
 
@@ -59,6 +60,12 @@ export function nodeMetrics(nodes: readonly NodeSample[]): string {
       'gauge',
       'The state of the node, as a label; always 1.',
       nodes.map(({ name, state }) => [{ node: name, state }, 1]),
+    ),
+    family(
+      'allwrite_node_rebuild_timestamp_seconds',
+      'gauge',
+      'Unix time at which the delayed rebuild of a node that keeps diverging starts; 0 if none is delayed.',
+      each(({ rebuildAt }) => (rebuildAt === undefined ? 0 : Date.parse(rebuildAt) / 1000)),
     ),
     family(
       'allwrite_node_position',

@@ -62,7 +62,13 @@ export type ChildMessage =
   /** Sent on each new connection, after the latest earlier messages have been replayed. */
   | { readonly type: 'here' }
   /** Start-up progress. If `joining` is true, the start-up time depends on the size of the data or the journal. */
-  | { readonly type: 'progress'; readonly text: string; readonly joining: boolean }
+  | {
+      readonly type: 'progress'
+      readonly text: string
+      readonly joining: boolean
+      /** Set if the start cannot continue, because the data has diverged. It applies until the next progress message. */
+      readonly inconsistent?: { readonly rebuildAt: string | undefined }
+    }
   | { readonly type: 'ready'; readonly postgresPid: number | null }
   /** Sent every {@link statusEveryMs} and on every change. */
   | AgentStatus
@@ -157,8 +163,12 @@ export function parseChildMessage(value: unknown): ChildMessage | undefined {
   switch (fields['type']) {
     case 'here':
       return { type: 'here' }
-    case 'progress':
-      return { type: 'progress', text: String(fields['text']), joining: fields['joining'] === true }
+    case 'progress': {
+      const progress = { type: 'progress', text: String(fields['text']), joining: fields['joining'] === true } as const
+      if (fields['inconsistent'] === undefined) return progress
+      const { rebuildAt } = fieldsOf(fields['inconsistent'])
+      return { ...progress, inconsistent: { rebuildAt: typeof rebuildAt === 'string' ? rebuildAt : undefined } }
+    }
     case 'ready':
       return { type: 'ready', postgresPid: wholeNumber(fields['postgresPid']) ?? null }
     case 'trouble': {

@@ -73,6 +73,8 @@ export interface Child {
    * before it is ready. In the second case the error includes the last lines of its log.
    */
   start(): Promise<void>
+  /** Rejects a pending `start`. The process keeps running, and is restarted if it exits. */
+  rejectStart(error: Error): void
   /**
    * Asks a ready process to reopen with its current configuration, which is faster than a restart.
    * @returns true if it is ready again, false if it exited or could not be asked
@@ -260,6 +262,10 @@ export function createChild(options: ChildOptions): Child {
         pauseMs = backoffMs.first
         spawnOnce()
       })
+    },
+    rejectStart(error) {
+      waiter?.reject(error)
+      waiter = undefined
     },
     async reopen() {
       // A different build may not support the `reopen` message.

@@ -190,6 +190,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       position: nodes[index]?.position ?? 0,
       lag: nodes[index]?.lag ?? 0,
       sessions: nodes[index]?.sessions ?? 0,
+      rebuildAt: nodes[index]?.rebuildAt,
       counts: slot.word?.counts ?? [],
     }))
     const proxyStatus = parts.proxyStatus()

@@ -108,6 +108,8 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
   let ready = false
   /** The latest progress message of a start that copies from a donor or applies a long part of the journal. */
   let joining: string | undefined
+  /** Set while a starting node cannot continue, because its data has diverged. */
+  let inconsistent: { readonly rebuildAt: string | undefined } | undefined
   /** True once the node was asked to stop. No new sessions are routed to it. */
   let stopping = false
   let takenDown = slot.operatorState.stopped.includes(id)
@@ -118,6 +120,7 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
   const state = (): NodeState => {
     if (child.pid === undefined) return 'down'
     if (stopping) return 'stopping'
+    if (!last && inconsistent) return 'inconsistent'
     if (!last) return ready ? 'serving' : joining === undefined ? 'starting' : 'joining'
     // An unresponsive server makes the node unresponsive, because reads cannot run and commits wait.
     const silentMs = Math.max(performance.now() - last.at, last.status.serverSilentMs)
@@ -131,7 +134,10 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
 
   const stoppedNow = () => (takenDown && child.pid === undefined ? { stopped: true as const } : {})
 
-  const noteNow = () => last?.status.note ?? (ready ? undefined : (failure ?? joining))
+  const noteNow = () => last?.status.note ?? (ready ? undefined : (joining ?? failure))
+
+  /** The node returns by itself after a rebuild, but that may be hours away, so no start waits for it. */
+  const inconsistentError = () => new AllwriteError('unavailable', `${name} is inconsistent: ${joining}`)
 
   const poll = () => {
     const now = state()
@@ -146,6 +152,8 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
     if (message.type === 'progress') {
       if (message.joining || joining !== undefined) joining = message.text
       report({ event: 'progress', node: name, text: message.text })
+      inconsistent = message.inconsistent
+      if (inconsistent) child.rejectStart(inconsistentError())
     }
     if (message.type === 'fatal') {
       failure = message.message
@@ -171,6 +179,7 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
     last = undefined
     ready = false
     joining = undefined
+    inconsistent = undefined
     stopping = false
     postgresPid = null
   }
@@ -212,6 +221,7 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
     // An adopted agent already has a running server, which must be left alone.
     if (child.pid === undefined) await stopLeftoverServer(paths.pgData(id))
     if (downs !== before) throw new AllwriteError('cancelled', `the start of ${name} was cancelled`)
+    if (inconsistent && !ready) throw inconsistentError()
     await child.start()
   }
 
@@ -301,6 +311,7 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
         draining,
         dataDir: paths.pgData(id),
         ...stoppedNow(),
+        ...(inconsistent?.rebuildAt !== undefined && { rebuildAt: inconsistent.rebuildAt }),
         ...(note === undefined ? {} : { note }),
       }
     },

@@ -3,9 +3,9 @@
  * it before they can use the others.
  *
  * - A new cluster is up when all its nodes are ready, so that it never starts out incomplete.
- * - An existing cluster is up when at least one node is serving, and every other node is ready, has failed to start, or
- *   is joining (copying a donor or applying a long part of the journal). Joiners continue in the background and report
- *   their progress.
+ * - An existing cluster is up when at least one node is serving, and every other node is ready, has failed to start,
+ *   is inconsistent, or is joining (copying a donor or applying a long part of the journal). Joiners continue in the
+ *   background and report their progress.
  *
  * @module
  */
@@ -42,7 +42,7 @@ export async function startNodes(slots: readonly NodeSlot[], options: StartNodes
         const failure = AllwriteError.from(thrown)
         const { code, message, hint } = failure
         failures.push(failure)
-        if (code === 'cancelled') return
+        if (code === 'cancelled' || slot.child.wanted) return
         const errorText = [message, hint].filter(Boolean).join(' ')
         options.report({ event: 'progress', node: slot.name, text: `stays down: ${errorText}` })
       })

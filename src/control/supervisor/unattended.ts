@@ -13,7 +13,7 @@ import { findChildren } from './child.ts'
 import { pathsOf, readClusterFile, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { configPathOf, type HelperName } from './helper-process.ts'
-import type { AgentStatus } from '../ipc/messages.ts'
+import type { ChildMessage } from '../ipc/messages.ts'
 import { lockCluster } from '../data-dir/lock.ts'
 import { agentConfigPath } from './node-slot.ts'
 import { clearOperatorState } from '../data-dir/operator-state.ts'
@@ -23,6 +23,9 @@ import { stopTimeoutsMs } from './stop-timeouts.ts'
 
 /** The timeout for an agent's status report, in ms. */
 const answerMsMax = 1_000
+
+/** An agent sends progress messages until it is ready, and its status afterwards. */
+type AgentReport = Extract<ChildMessage, { type: 'status' | 'progress' }>
 
 export interface RunningProcesses {
   readonly helpers: ReadonlyMap<HelperName, FoundProcess>
@@ -49,14 +52,20 @@ export const unattendedStatus = async (cluster: ClusterDir): Promise<ClusterStat
   const left = findRunningProcesses(cluster.dir)
   if (left === undefined) return undefined
   const down = downStatus(cluster)
-  const statuses = new Map<string, AgentStatus | undefined>()
+  const statuses = new Map<string, AgentReport | undefined>()
   await Promise.all([...left.agents].map(async ([node, agent]) => statuses.set(`n${node}`, await wordOf(agent))))
-  const journalPosition = Math.max(0, ...[...statuses.values()].map((status) => status?.journalPosition ?? 0))
+  const positions = [...statuses.values()].map((status) => (status?.type === 'status' ? status.journalPosition : 0))
+  const journalPosition = Math.max(0, ...positions)
   const nodes = down.nodes.map((node): NodeStatus => {
     const agentPid = left.agents.get(Number(node.id.slice(1)))?.pid
     if (agentPid === undefined) return node
     const status = statuses.get(node.id)
     if (status === undefined) return { ...node, state: 'silent', agentPid }
+    if (status.type === 'progress') {
+      const rebuildAt = status.inconsistent?.rebuildAt
+      const state = status.inconsistent ? 'inconsistent' : 'joining'
+      return { ...node, state, agentPid, note: status.text, ...(rebuildAt !== undefined && { rebuildAt }) }
+    }
     const { state, position, lagBytes, postgresPid, sessions, draining, note } = status
     const lag = Math.max(journalPosition - position, 0)
     const reported = { state, position, lag, lagBytes, agentPid, postgresPid, sessions, draining }
@@ -65,13 +74,15 @@ export const unattendedStatus = async (cluster: ClusterDir): Promise<ClusterStat
   return { ...down, state: 'unattended', journalPosition, nodes }
 }
 
-const wordOf = async ({ pid }: FoundProcess): Promise<AgentStatus | undefined> => {
+const wordOf = async ({ pid }: FoundProcess): Promise<AgentReport | undefined> => {
   const path = processCommand(pid)[3]
   if (path === undefined) return undefined
   const timer = new AbortController()
   const status = await Promise.race([
-    new Promise<AgentStatus>((resolve) => {
-      const agent = connectToProcess(path, (message) => message.type === 'status' && resolve(message))
+    new Promise<AgentReport>((resolve) => {
+      const agent = connectToProcess(path, (message) => {
+        if (message.type === 'status' || (message.type === 'progress' && message.joining)) resolve(message)
+      })
       timer.signal.addEventListener('abort', () => agent[Symbol.dispose]())
     }),
     delay(answerMsMax, undefined, { signal: timer.signal }).catch(() => undefined),

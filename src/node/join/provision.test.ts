@@ -37,6 +37,8 @@ const options = (more: Partial<ProvisionOptions> = {}): ProvisionOptions => {
     journal,
     hold: createRetentionPin(journal, node),
     onProgress: () => undefined,
+    onInconsistent: () => undefined,
+    wallClock: Date.now,
     now: () => (now += 60_000),
     signal: new AbortController().signal,
     database: 'postgres',

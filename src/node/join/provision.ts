@@ -20,6 +20,7 @@ import { stopLeftoverServer } from '../../postgres/index.ts'
 import { replaceFileSync } from '../../wire/durable-file.ts'
 import { copyDonor, type CopyOptions } from './copy.ts'
 import { connectDonor, certificationLogFile, type Donor, type DonorOptions, type Peer } from './donor.ts'
+import { recordRebuild, waitUntilRebuildIsDue, type RebuildWaitOptions } from './rebuild-limiter.ts'
 import type { RegionLock } from './region-lock.ts'
 import { removeUnsyncedMarker, hasRebootedUnsynced, markUnsynced } from './unsynced.ts'
 
@@ -41,7 +42,7 @@ export interface FindDonorOptions extends DonorOptions {
   readonly peers: () => readonly Peer[]
 }
 
-export interface ProvisionOptions extends CopyOptions, FindDonorOptions {
+export interface ProvisionOptions extends CopyOptions, FindDonorOptions, RebuildWaitOptions {
   /**
    * False on a machine that joined the cluster, because a separate initdb would create a different database cluster.
    */
@@ -86,11 +87,22 @@ export const provisionData = async (options: ProvisionOptions): Promise<void> =>
     const kind = why.slice(0, why.indexOf(':'))
     log.warn({ why }, 'rebuilding the node')
     if (kind === ('unsynced' satisfies RebuildKind)) await replaceUnsynced(options, why)
-    else await replaceData(options, why, kind === ('diverged' satisfies RebuildKind))
+    else if (kind === ('diverged' satisfies RebuildKind)) await replaceDiverged(options, why)
+    else await replaceData(options, why)
     // The new data is written with fsync from the start.
     if (options.fsync) removeUnsyncedMarker(nodeDir)
   } else if (!existsSync(join(dataDir, 'PG_VERSION'))) await fillEmpty(options)
   rmSync(mark, { force: true })
+}
+
+/** Replaces diverged data once the rebuild limiter allows it, and keeps the old directory. */
+const replaceDiverged = async (options: ProvisionOptions, why: string): Promise<void> => {
+  // The previous agent may have left its server, which must not run unattended during the wait.
+  await stopLeftoverServer(options.dataDir)
+  await waitUntilRebuildIsDue(options, why.slice(why.indexOf(':') + 1).trim())
+  const begun = options.now()
+  await replaceData(options, why, true)
+  recordRebuild(options.nodeDir, { at: options.wallClock(), copyMs: Math.round(options.now() - begun) })
 }
 
 /**

@@ -1,65 +1,116 @@
 /**
- * The rebuild limiter, which prevents endless rebuilds. A diverged node is replaced by a copy of a peer. If the copy
- * diverges on the same record, or divergences keep recurring, copying does not help. The node then stays out of service
- * and keeps its data for an operator.
+ * The rebuild limiter. A diverged node is always replaced by a copy of a peer, but if it keeps diverging, each rebuild
+ * waits longer. The node thus returns without an operator, and its donor is not copied without pause (ADR 14).
  *
- * The divergences (`Divergence`) are recorded in a file next to the data directory, which survives a rebuild.
+ * The divergences are recorded in a file next to the data directory, which survives a rebuild. Deleting the file ends
+ * a wait. Release 0.3.0 reads only the fields `position` and `at`, and writes no others.
  *
  * @module
  */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { nodeName, type NodeId, type Position } from '../../core/ids.ts'
+import { setTimeout as delay } from 'node:timers/promises'
+import type { Position } from '../../core/ids.ts'
 import { replaceFileSync } from '../../wire/durable-file.ts'
+import type { Inconsistency } from '../status.ts'
 
-export interface Divergence {
+interface Divergence {
   /** The record that could not be applied, or the applied position when the divergence was detected. */
   readonly position: Position
   /** Unix time, ms. */
   readonly at: number
+  /** The number of rebuilds in a row that have not helped. */
+  readonly repeats?: number
+  /** How long after `at` the rebuild may start. */
+  readonly delayMs?: number
+  /** Set when the data has been replaced: the Unix time, and the duration of the copy. */
+  readonly rebuilt?: { readonly at: number; readonly copyMs: number }
 }
 
-/** The maximum number of rebuilds within `rebuildsWithinMs`, whatever their causes. */
-export const rebuildsMax = 3
-export const rebuildsWithinMs = 30 * 60_000
+/** The delay after the first rebuild that has not helped. It doubles with each further one, up to the maximum. */
+export const backoffMs = { first: 15_000, max: 3_600_000 } as const
+/** The delay is also at least as long as the last copy took, up to this limit, because large copies burden the donor most. */
+export const delayMsMax = 6 * 3_600_000
+/** A rebuild has helped if the node then stays consistent for this long, plus the duration of the copy for catching up. */
+export const stableMs = 3_600_000
 /** The number of divergences kept in the file. */
 const rememberedMax = 16
+const pollEveryMs = 250
 
 const fileOf = (nodeDir: string): string => join(nodeDir, 'trips')
 
-/** Returns the reason why a rebuild would not help, or undefined if it may. */
-export const checkRebuildLimit = (earlier: readonly Divergence[], divergence: Divergence): string | undefined => {
-  if (earlier.some(({ position }) => position === divergence.position)) {
-    return `it has diverged at position ${divergence.position} before, and a rebuild from a peer did not help`
-  }
-  const recent = earlier.filter(({ at }) => at > divergence.at - rebuildsWithinMs).length
-  if (recent < rebuildsMax) return undefined
-  return `it was rebuilt ${recent} times within ${rebuildsWithinMs / 60_000} minutes`
-}
-
-const readTrips = (nodeDir: string): readonly Divergence[] => {
+const readDivergences = (nodeDir: string): readonly Divergence[] => {
   try {
-    return JSON.parse(readFileSync(fileOf(nodeDir), 'utf8')) as readonly Divergence[]
+    const stored: unknown = JSON.parse(readFileSync(fileOf(nodeDir), 'utf8'))
+    return Array.isArray(stored) ? stored : []
   } catch {
-    // The file is missing, or was truncated by a machine crash. At worst, this allows one extra rebuild.
+    // The file is missing or damaged. At worst, the delays start over.
     return []
   }
 }
 
+const writeDivergences = (nodeDir: string, divergences: readonly Divergence[]): void =>
+  replaceFileSync(fileOf(nodeDir), `${JSON.stringify(divergences.slice(-rememberedMax))}\n`)
+
 /**
  * Records a divergence.
- * @returns why the node will not be rebuilt automatically and what an operator can do, or undefined if it will be
- * rebuilt
+ * @param at Unix time, ms
+ * @returns how long the rebuild must wait, in ms
  */
-export const recordDivergence = (node: NodeId, nodeDir: string, divergence: Divergence): string | undefined => {
-  const earlier = readTrips(nodeDir)
-  const path = fileOf(nodeDir)
-  replaceFileSync(path, `${JSON.stringify([...earlier, divergence].slice(-rememberedMax))}\n`)
-  const why = checkRebuildLimit(earlier, divergence)
-  if (why === undefined) return undefined
-  const name = nodeName(node)
-  return (
-    `The node is not rebuilt automatically: ${why}. Its data is kept. ` +
-    `After you fix the cause, remove "${path}", create an empty file "${join(nodeDir, 'rebuild')}", then run "allwrite kill ${name}" and "allwrite start ${name}". The node is then rebuilt from a live node.`
-  )
+export const recordDivergence = (nodeDir: string, position: Position, at: number): number => {
+  const earlier = readDivergences(nodeDir)
+  const last = earlier.at(-1)
+  const copyMs = last?.rebuilt?.copyMs ?? 0
+  const isRepeat = last !== undefined && at - (last.rebuilt ?? last).at < stableMs + copyMs
+  const repeats = isRepeat ? (last.repeats ?? 0) + 1 : 0
+  const backoff = Math.min(backoffMs.first * 2 ** (repeats - 1), backoffMs.max)
+  const delayMs = isRepeat ? Math.max(backoff, Math.min(copyMs, delayMsMax)) : 0
+  writeDivergences(nodeDir, [...earlier, { position, at, repeats, delayMs }])
+  return delayMs
+}
+
+/** Records that the data of the last divergence has been replaced. */
+export const recordRebuild = (nodeDir: string, rebuilt: NonNullable<Divergence['rebuilt']>): void => {
+  const divergences = readDivergences(nodeDir)
+  const last = divergences.at(-1)
+  if (last === undefined || last.rebuilt !== undefined) return
+  writeDivergences(nodeDir, [...divergences.slice(0, -1), { ...last, rebuilt }])
+}
+
+export interface RebuildWaitOptions {
+  readonly nodeDir: string
+  /** Called when a wait begins. */
+  readonly onInconsistent: (inconsistency: Inconsistency) => void
+  /** Monotonic, ms. */
+  readonly now: () => number
+  /** Unix time, ms. */
+  readonly wallClock: () => number
+  readonly signal: AbortSignal
+}
+
+/**
+ * Resolves when the delay of the last divergence has passed, or the operator has deleted the file. A restart does not
+ * shorten the delay.
+ * @param cause how the node has diverged
+ */
+export const waitUntilRebuildIsDue = async (options: RebuildWaitOptions, cause: string): Promise<void> => {
+  const { nodeDir, now, signal } = options
+  const pending = (): Divergence | undefined => {
+    const last = readDivergences(nodeDir).at(-1)
+    return last?.rebuilt === undefined ? last : undefined
+  }
+  const { at = 0, delayMs = 0, repeats = 0 } = pending() ?? {}
+  const time = options.wallClock()
+  // If the wall clock was set back, the wait is still no longer than the delay.
+  const remainingMs = Math.min(at + delayMs - time, delayMs)
+  if (remainingMs <= 0) return
+  const rebuildAt = new Date(time + remainingMs).toISOString()
+  options.onInconsistent({
+    note:
+      `${cause}. The node has diverged ${repeats + 1} times in a row, so its next rebuild waits until ${rebuildAt}. ` +
+      `To rebuild it now, delete "${fileOf(nodeDir)}".`,
+    rebuildAt,
+  })
+  for (const deadline = now() + remainingMs; now() < deadline && pending() !== undefined;)
+    await delay(pollEveryMs, undefined, { signal })
 }
