@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { mkdirSync } from 'node:fs'
+import { mkdirSync, rmSync } from 'node:fs'
 import { pipeline } from 'node:stream/promises'
 import { AllwriteError } from '../core/errors.ts'
 import type { Position } from '../core/ids.ts'
@@ -11,19 +11,46 @@ import { createUnpacker, ensureOwned, serverIdentity } from '../postgres/index.t
 import { damagedBackupError, readBackupFile, certificationResultsFile, type StoredBackup } from './archive/catalog.ts'
 import { codecMethods } from './archive/compression.ts'
 import { readEntries } from './archive/journal-archive.ts'
-import { initializeNode, cancelled, type NewNodeOptions } from './new-node.ts'
+import { initializeNode, type NewNodeOptions } from './new-node.ts'
 import { readPieces } from './archive/pieces.ts'
 import type { Destination } from './destination/destination.ts'
+import { ReplayError } from './replay/replay.ts'
+import { explainReplayError } from './replay/restore-failure.ts'
+import type { Archive } from './restore-target.ts'
 
 export interface RestoreSource {
-  readonly place: Destination
+  readonly archive: Archive
   readonly copy: StoredBackup
   /** The last position that the cluster will contain. It must not be before the backup's position. */
   readonly to: Position
+  /** The command that restores from this archive, without a recovery target. Hints quote it. */
+  readonly command: string
 }
 
-/** @throws AllwriteError configuration if the archive is damaged, and any error of `initializeNode` */
-export const restoreNode = async (options: NewNodeOptions, { place, copy, to }: RestoreSource): Promise<void> => {
+/**
+ * @throws UnrestorableError if a record cannot be applied
+ * @throws AllwriteError configuration if the archive is damaged, and any other error of `initializeNode`
+ */
+export const restoreNode = async (options: NewNodeOptions, source: RestoreSource): Promise<void> => {
+  try {
+    await restoreOnce(options, source).catch((thrown: unknown) => {
+      if (!(thrown instanceof ReplayError) || thrown.position !== undefined) throw thrown
+      // The node has continued past the record, so only a new copy can locate it.
+      options.onProgress(`${thrown.message}; starting over to locate the record`)
+      for (const path of [options.dataDir, options.journalDir]) rmSync(path, { recursive: true })
+      return restoreOnce(options, source, 'sql')
+    })
+  } catch (thrown) {
+    if (!(thrown instanceof ReplayError)) throw thrown
+    throw await explainReplayError(thrown, source.archive, source.copy, source.command)
+  }
+}
+
+const restoreOnce = async (
+  options: NewNodeOptions,
+  { archive: { place }, copy, to }: RestoreSource,
+  diagnosticApply?: 'sql',
+): Promise<void> => {
   options.onProgress(`restoring the base backup at position ${copy.position}`)
   await unpackData(options, place, copy)
   const certificationLog = copy.files.find(({ name }) => name === certificationResultsFile)
@@ -32,6 +59,7 @@ export const restoreNode = async (options: NewNodeOptions, { place, copy, to }: 
   await initializeNode(options, {
     copy,
     to,
+    diagnosticApply,
     verdicts: await readBackupFile(place, copy, certificationLog),
     entries: (from, last) => readEntries(place, from, last),
   })
@@ -53,8 +81,7 @@ const unpackData = async (
     },
     { signal },
   ).catch((thrown: unknown) => {
-    if (signal.aborted) throw cancelled()
-    if (thrown instanceof AllwriteError) throw thrown
+    if (signal.aborted || thrown instanceof AllwriteError) throw thrown
     throw damagedBackupError(copy, `Its data could not be unpacked: ${AllwriteError.from(thrown).message}.`, thrown)
   })
   await unpacker.finish()

@@ -1,5 +1,5 @@
 /**
- * Quoting of SQL identifiers and string literals.
+ * Quoting of SQL identifiers, string literals and shell words.
  *
  * @module
  */
@@ -17,6 +17,10 @@ export const quoteLiteral = (text: string): string => {
   const quoted = quoteString(text)
   return quoted.includes('\\') ? ` E${quoted.replaceAll('\\', '\\\\')}` : quoted
 }
+
+/** Quotes a word for a POSIX shell, unless that is unnecessary. */
+export const quoteShellWord = (word: string): string =>
+  /^[\w./:-]+$/.test(word) ? word : `'${word.replaceAll("'", String.raw`'\''`)}'`
 
 /**
  * Splits an unquoted table name as conflicts report it, such as `shop.Order`, into schema and table. Returns undefined

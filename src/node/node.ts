@@ -40,6 +40,7 @@ import { recordDivergence } from './join/rebuild-limiter.ts'
 import { openDatabases, type Databases } from './database/databases.ts'
 import { createSharedNodeApi, type SharedNodeApi } from './api/node-api.ts'
 import type { Inconsistency, NodeLog, NodeStatus } from './status.ts'
+import type { DiagnosticApply } from './order/executor.ts'
 import type { KeyChanges } from './order/key-changes.ts'
 import { createOrder } from './order/order.ts'
 import { findDiscontinuity } from './recovery/continuation.ts'
@@ -113,6 +114,7 @@ export interface NodeOptions {
   readonly keepsPast?: boolean
   /** The maximum WAL that a user's replication slot may retain, in bytes. */
   readonly slotWalBytesMax: number
+  readonly diagnosticApply?: DiagnosticApply | undefined
   readonly log: NodeLog
   readonly onFatal: (error: Error) => void
   /** Called when the node finds that its data has diverged, and when its rebuild is delayed. A pending start may then never finish. */
@@ -280,6 +282,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     first: tail.first,
     verdictsFile: join(nodeDir, certificationLogFile),
     durable: options.server.fsync,
+    diagnosticApply: options.diagnosticApply,
     targetOf(database) {
       const target = databases.targetOf(database)
       if (target !== undefined) return target

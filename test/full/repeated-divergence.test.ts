@@ -8,9 +8,9 @@ import { withClient } from '#testing/client.ts'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
 import { waitForAllServing } from '#testing/convergence.ts'
 import { assertAllEqual } from '#testing/equality.ts'
-import { connectBypassingAgent } from '#testing/private-server.ts'
 import { signal, isAlive } from '#testing/processes.ts'
 import { until } from '#testing/wait.ts'
+import { tamperWith } from './tamper.ts'
 
 test('a node that keeps diverging reports its wait, and returns by itself', { skip: needsCluster }, async () => {
   await using cluster = await startCluster({ nodes: 2, expectedErrors: [nodeDiverged] })
@@ -20,12 +20,7 @@ test('a node that keeps diverging reports its wait, and returns by itself', { sk
   /** Inserts a row only on n2, so that n2 cannot apply the same key from n1. */
   const plantRow = async (id: number): Promise<void> => {
     await assertAllEqual(cluster)
-    const client = await connectBypassingAgent(cluster, 2)
-    await client.query('set default_transaction_read_only = off')
-    // The agent does not decode the changes of a replication origin.
-    await client.query(`select pg_replication_origin_create('planted'), pg_replication_origin_session_setup('planted')`)
-    await client.query(`insert into item values (${id})`)
-    await client.end()
+    await tamperWith(cluster, 2, `insert into item values (${id})`)
   }
   await onFirst('create table item (id int primary key)')
 

@@ -60,6 +60,19 @@ export const positionAt = async ({ place, copies, frames, seen, gaps }: Timed, m
   throw unknown(ms, `The archive ends at position ${last.position}, at ${timeText(last.ms)}.`)
 }
 
+/**
+ * Returns the last time for which {@link positionAt} gives at most `position`.
+ * @param copy a base backup from which the journal is archived beyond that position
+ */
+export const lastTimeAt = async ({ place, frames }: Timed, copy: StoredBackup, position: Position): Promise<number> => {
+  const chain = framesFrom(frames, copy.from)
+  const next = chain.find(({ last }) => last > position)
+  if (next?.isLive !== true) return Math.max(copy.ms, chain.findLast(({ last }) => last <= position)?.ms ?? 0)
+  const { moments } = await readFrame(place, next)
+  const arrival = moments.find((moment) => moment.position > position) ?? next
+  return Math.max(copy.ms, arrival.ms - 1)
+}
+
 const within = async (
   place: Destination,
   frame: ArchivedFrame,

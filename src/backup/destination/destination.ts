@@ -11,6 +11,7 @@
  * @module
  */
 import { AllwriteError } from '../../core/errors.ts'
+import { whenAborted } from '../../journal/cancel.ts'
 
 /** An object was read, but it fails authentication: it is damaged, or was encrypted with another key. */
 export class UndecryptableError extends AllwriteError {}
@@ -32,4 +33,18 @@ export interface Destination {
   write(name: string, bytes: Buffer): Promise<void>
   /** Deletes objects, and ignores those that do not exist. */
   remove(names: readonly string[]): Promise<void>
+}
+
+/** Returns a destination whose reads reject as soon as the signal aborts. The underlying requests are abandoned. */
+export const withCancellableReads = (place: Destination, signal: AbortSignal): Destination => {
+  const cancellable = <T>(work: Promise<T>): Promise<T> =>
+    new Promise((resolve, reject) => {
+      const removeListener = whenAborted(signal, reject)
+      void work.then(resolve, reject).finally(removeListener)
+    })
+  return {
+    ...place,
+    list: (directory) => cancellable(place.list(directory)),
+    read: (name) => cancellable(place.read(name)),
+  }
 }

@@ -5,6 +5,7 @@
  */
 import { Option, type Command } from 'commander'
 import type { Archive, DestinationOptions } from '../../backup/index.ts'
+import { quoteShellWord } from '../../core/quote.ts'
 import { fieldsOf } from '../json.ts'
 
 /** Loads the backup module lazily, because most commands do not need it. */
@@ -25,4 +26,16 @@ export const toDestinationOptions = (where: unknown, keyFile: unknown): Destinat
 export async function openArchiveAt(from: DestinationOptions): Promise<Archive> {
   const { openDestination, readArchive } = await loadBackupModule()
   return readArchive(await openDestination(from))
+}
+
+/** Returns the command that creates `target` from a destination, for a hint. */
+export function formatRestoreCommand(
+  command: 'restore' | 'clone',
+  { where, keyFile }: DestinationOptions,
+  target: string,
+  { nodes, pgBin }: { readonly nodes?: number | undefined; readonly pgBin: string | undefined },
+): string {
+  const options = Object.entries({ from: where, to: target, 'key-file': keyFile, nodes, 'pg-bin': pgBin })
+  const words = options.flatMap(([name, value]) => (value === undefined ? [] : [`--${name}`, String(value)]))
+  return ['allwrite', command, ...words].map(quoteShellWord).join(' ')
 }

@@ -2,11 +2,11 @@
  * Creates a cluster directory from another cluster's backup or live data.
  *
  * `cluster.json` is written last. Until it exists, no command treats the directory as a cluster, and the next attempt
- * starts over.
+ * starts over. If the creation fails or is cancelled, its files are deleted.
  *
  * @module
  */
-import { existsSync, mkdirSync, readdirSync, renameSync, rmSync } from 'node:fs'
+import { existsSync, mkdirSync, readdirSync, renameSync, rmdirSync, rmSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import type { NewNodeOptions } from '../../backup/index.ts'
 import { newestClusterVersion } from '../../core/cluster-version.ts'
@@ -29,7 +29,7 @@ const mark = 'restoring'
 
 export interface NewClusterOptions extends Pick<
   NewNodeOptions,
-  'pgBin' | 'fsync' | 'inspect' | 'onProgress' | 'signal'
+  'pgBin' | 'fsync' | 'onChecksums' | 'onProgress' | 'signal'
 > {
   /** The new directory. It must be absent, empty, or left over from an interrupted restore. */
   readonly target: string
@@ -51,17 +51,26 @@ export interface ClusterSource {
 
 /**
  * Creates the cluster. Only the first member receives the data, and the others copy it when the cluster starts.
- * @throws AllwriteError configuration if the directory is in use or files are missing; any error from `origin`
+ * @throws AllwriteError configuration if the directory is in use or files are missing | cancelled; any error from `origin`
  */
 export async function makeCluster(options: NewClusterOptions, origin: ClusterSource): Promise<void> {
   const { target } = options
   // Check this before copying anything.
   assertReachable(pathsOf(target).pgData(1), serverIdentity())
+  const isNew = !existsSync(target)
   mkdirSync(target, { recursive: true, mode: serverIdentity() ? 0o711 : 0o700 })
   const lock = await lockCluster(target)
   try {
     await clearTarget(target)
-    await fill(options, origin)
+    await fill(options, origin).catch(async (thrown: unknown) => {
+      try {
+        await clearTarget(target)
+        if (isNew) rmdirSync(target)
+      } catch (error) {
+        options.onProgress(`could not delete "${target}": ${AllwriteError.from(error).message}`)
+      }
+      throw options.signal.aborted ? new AllwriteError('cancelled', 'cancelled') : thrown
+    })
   } finally {
     await lock[Symbol.asyncDispose]()
   }

@@ -8,13 +8,18 @@ import type { Archive, RestorePlan } from '../../backup/index.ts'
 import { replaceFileSync } from '../../wire/durable-file.ts'
 import { makeCluster, type NewClusterOptions } from './new-cluster.ts'
 
-/** @throws AllwriteError configuration if the backup is damaged; any error from `makeCluster` */
+/**
+ * @param command the command that restores from this archive, without a recovery target. Hints quote it.
+ * @throws AllwriteError configuration if the backup is damaged; any error from `restoreNode` and `makeCluster`
+ */
 export async function restoreClusterDir(
   options: NewClusterOptions,
-  { place }: Archive,
-  { copy, to }: RestorePlan,
+  archive: Archive,
+  { copy, to }: Pick<RestorePlan, 'copy' | 'to'>,
+  command: string,
 ): Promise<void> {
-  const { readBackupFile, restoreNode } = await import('../../backup/index.ts')
+  const { readBackupFile, restoreNode, withCancellableReads } = await import('../../backup/index.ts')
+  const place = withCancellableReads(archive.place, options.signal)
   await makeCluster(options, {
     async bringFiles(directory) {
       for (const file of copy.files) {
@@ -22,6 +27,6 @@ export async function restoreClusterDir(
       }
     },
     numbers: copy.nodes.map(([node]) => node),
-    begin: (node) => restoreNode(node, { place, copy, to }),
+    begin: (node) => restoreNode(node, { archive: { ...archive, place }, copy, to, command }),
   })
 }

@@ -62,7 +62,15 @@ export interface ApplyTarget {
   readonly onSchemaChange: () => Promise<void>
 }
 
+/**
+ * Slower ways of applying, with which a restore locates a record that cannot be applied (backup/replay).
+ * - `sql`: never uses the apply worker, which skips a change to a missing row where SQL fails.
+ * - `sql_unmerged`: also applies each entry in its own transaction, so that a failure names the exact position.
+ */
+export type DiagnosticApply = 'sql' | 'sql_unmerged'
+
 export interface ExecutorOptions {
+  readonly diagnosticApply?: DiagnosticApply | undefined
   readonly tracker: OrderTracker
   /**
    * Returns the target for a database. The database always exists, because a write ordered after its DROP fails
@@ -144,6 +152,10 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
   const changesOf = (records: readonly WritesetRecord[]): WritesetRecord[] =>
     records.filter(({ changes }) => changes.kind === 'chunked' || changes.bytes.length > 0)
 
+  const positionsMax = options.diagnosticApply === 'sql_unmerged' ? 1 : batchPositionsMax
+  const needsSql = (record: WritesetRecord, target: ApplyTarget): boolean =>
+    target.requiresSqlApply(record) || (options.diagnosticApply !== undefined && changesOf([record]).length > 0)
+
   const send = (batch: ApplyBatch): void => {
     options.onBusy(true)
     current.publisher.send(batch)
@@ -179,7 +191,7 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
     await enter(databaseOf(entry))
     await drain()
     if (await commitPrepared(position, records)) return
-    if (records.some((record) => isBarrier(record, current) || current.requiresSqlApply(record))) {
+    if (records.some((record) => isBarrier(record, current) || needsSql(record, current))) {
       options.onBusy(true)
       try {
         await current.applyBySql(position, records)
@@ -257,8 +269,8 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
   const isForWorker = (certified: CertifiedEntry): boolean => {
     if (certified.committed.length === 0) return true
     if (!isMergeable(certified)) return false
-    const { requiresSqlApply: refusesWorker } = options.targetOf(databaseOf(certified.entry))
-    return !recordsOf(certified).some((record) => refusesWorker(record))
+    const target = options.targetOf(databaseOf(certified.entry))
+    return !recordsOf(certified).some((record) => needsSql(record, target))
   }
 
   const notifies = (certified: CertifiedEntry): boolean =>
@@ -277,7 +289,7 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
     let last: CertifiedEntry | undefined
     let count = 0
     let notified = false
-    while (queue[0] !== undefined && fits(queue[0]) && count < batchPositionsMax && bytes < batchBytesMax) {
+    while (queue[0] !== undefined && fits(queue[0]) && count < positionsMax && bytes < batchBytesMax) {
       const to = destination(queue[0])
       if (to !== undefined && options.targetOf(to) !== current) break
       const notifying = notifies(queue[0])

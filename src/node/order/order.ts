@@ -44,7 +44,7 @@ const schemaSettledMsMax = 500
 
 export interface OrderOptions
   extends
-    Pick<ExecutorOptions, 'targetOf' | 'onBusy'>,
+    Pick<ExecutorOptions, 'targetOf' | 'onBusy' | 'diagnosticApply'>,
     Pick<LocalRecordsOptions, 'committed'>,
     Pick<TableReservationsOptions, 'listening' | 'tableHash' | 'now' | 'after' | 'onReleased'> {
   readonly node: NodeId
@@ -180,6 +180,7 @@ export const createOrder = (options: OrderOptions): Order => {
     isOwnNode: ({ entry }) => here.isOurs(entry),
     heartbeatBatch: (position) => heartbeatBatch(node, position),
     onBusy: options.onBusy,
+    diagnosticApply: options.diagnosticApply,
   })
 
   const seeEntry = (at: Position, entry: Entry): void => {

@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { quoteShellWord } from '../../../core/quote.ts'
 import type { Warning } from '../../api.ts'
 import type { ClusterSnapshot, MachineFiles, NodeSnapshot } from '../cluster.ts'
 import { stateDescriptions } from './events.ts'
@@ -18,10 +19,7 @@ const freeBytesMin = 2 ** 30
 /** A disk with less than this share of free space is filling. */
 const freeShareMin = 0.1
 
-/** Quotes a path for a POSIX shell. */
-const quoted = (path: string): string =>
-  /^[\w./-]+$/.test(path) ? path : `'${path.replaceAll("'", String.raw`'\''`)}'`
-const commandIn = (dir: string, words: string): string => `allwrite ${words} --data ${quoted(dir)}`
+const commandIn = (dir: string, words: string): string => `allwrite ${words} --data ${quoteShellWord(dir)}`
 const gibibytes = (bytes: number): string => `${(bytes / 2 ** 30).toFixed(1)} GiB`
 const plural = (count: number, unit: string): string => `${count} ${unit}${count === 1 ? '' : 's'}`
 
@@ -207,7 +205,7 @@ function* fileWarnings(machine: string, files: MachineFiles, time: number): Gene
       severity: disk.freeBytes < freeBytesMin ? 'critical' : 'warning',
       title: `A disk on ${machine} is filling`,
       detail: `The file system of ${disk.path} has ${gibibytes(disk.freeBytes)} free, of ${gibibytes(disk.totalBytes)}. Free some space or enlarge it.`,
-      command: `du -h --max-depth 1 ${quoted(dir)}`,
+      command: `du -h --max-depth 1 ${quoteShellWord(dir)}`,
     }
   }
   if (journalBytes !== null && journalBytes > journalCapBytes * journalShareMax) {
@@ -237,7 +235,7 @@ function* fileWarnings(machine: string, files: MachineFiles, time: number): Gene
         : `Replace ${path} with a renewed certificate, then check it.`,
       command: isReissued
         ? `${commandIn(dir, 'stop')} && ${commandIn(dir, 'up')}`
-        : `openssl x509 -noout -enddate -in ${quoted(path)}`,
+        : `openssl x509 -noout -enddate -in ${quoteShellWord(path)}`,
     }
   }
 }

@@ -21,7 +21,13 @@ import { recoveryTargetOptions, readRecoveryTarget } from '../recovery-target.ts
 import { withNode } from '../node-client.ts'
 import { checkedOption, dataOption, examples, printProgress } from '../option.ts'
 import { pgBinOption, providePostgres } from '../pg-bin.ts'
-import { openArchiveAt, loadBackupModule, keyOption, toDestinationOptions } from '../backup-destination.ts'
+import {
+  formatRestoreCommand,
+  openArchiveAt,
+  loadBackupModule,
+  keyOption,
+  toDestinationOptions,
+} from '../backup-destination.ts'
 import { withCluster, type RunningCluster } from '../running-cluster.ts'
 
 export function addClone(program: Command): void {
@@ -77,10 +83,12 @@ export function addClone(program: Command): void {
       if (wanted.kind === 'time') printProgress(`target time: ${new Date(wanted.ms).toISOString()}`)
       if (from !== undefined) {
         const { chooseBackup } = await loadBackupModule()
-        const archive = await openArchiveAt(toDestinationOptions(from, keyFile))
+        const destination = toDestinationOptions(from, keyFile)
+        const archive = await openArchiveAt(destination)
         const choice = await chooseBackup(archive, wanted)
         const basePort = await findFreeBasePort((readClusterFile(dir)?.basePort ?? defaults.basePort) + portsApart)
-        await restoreClusterDir({ ...requested, basePort, signal: createInterruptSignal() }, archive, choice)
+        const command = formatRestoreCommand('clone', destination, target, requested)
+        await restoreClusterDir({ ...requested, basePort, signal: createInterruptSignal() }, archive, choice, command)
       } else {
         const past = wanted.kind === 'end' ? undefined : await backtrackPosition(dir, wanted)
         const rate = typeof copyRate === 'number' ? copyRate : parseRate(defaults.copyRate)

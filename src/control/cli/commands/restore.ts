@@ -13,7 +13,13 @@ import { createInterruptSignal } from '../interrupt.ts'
 import { recoveryTargetOptions, readRecoveryTarget } from '../recovery-target.ts'
 import { checkedOption, examples, printProgress } from '../option.ts'
 import { pgBinOption, providePostgres } from '../pg-bin.ts'
-import { openArchiveAt, loadBackupModule, keyOption, toDestinationOptions } from '../backup-destination.ts'
+import {
+  formatRestoreCommand,
+  openArchiveAt,
+  loadBackupModule,
+  keyOption,
+  toDestinationOptions,
+} from '../backup-destination.ts'
 
 export function addRestore(program: Command): void {
   const restore = program
@@ -67,7 +73,7 @@ async function run({ from, target, wanted, nodes, pgBin }: RestoreRequest): Prom
   const choice = await chooseBackup(archive, wanted)
   const own = await providePostgres(pgBin)
   const options = { target, nodes, pgBin: own, fsync: true, onProgress: printProgress, signal: createInterruptSignal() }
-  await restoreClusterDir(options, archive, choice)
+  await restoreClusterDir(options, archive, choice, formatRestoreCommand('restore', from, target, options))
   const { to, endsAt } = choice
   if (endsAt !== undefined) {
     printProgress(`the archive ends at position ${to}, at ${timeText(endsAt.ms)}; later commits are not included`)
