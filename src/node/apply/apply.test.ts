@@ -213,7 +213,7 @@ test('a row without a key is found by the output text of all its columns, and on
   match(sql?.text ?? '', /SET "what" = \$1 WHERE ctid = \(SELECT ctid FROM ONLY .* LIMIT 1\)$/)
   match(sql?.text ?? '', /num_nulls\("flag"\).*concat\("flag"\).*\$2 AND pg_catalog\.num_nulls\("what"\)/)
   const same = updateMessage(0, { mark: 'O', row: ['t', null] }, ['t', null])
-  equal(rowChangeSql(bag, parseRowChange(same), undefined), undefined, 'nothing changes')
+  match(rowChangeSql(bag, parseRowChange(same), undefined)?.text ?? '', /SET "what" = \$1 /, 'slots show it too')
 })
 
 test('a key of a user-defined type is compared as text, because its operator may be in any schema', () => {

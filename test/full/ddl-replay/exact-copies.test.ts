@@ -203,18 +203,29 @@ for (const [name, build] of Object.entries(builds))
     },
   )
 
-test('a replication slot on another node shows no change for the rewrite of a table', { skip }, async () => {
-  await onNode(1, [
-    emptySchema,
-    'create table t (id int primary key, body text); create table child (id int references t); alter table t alter body set storage external',
-    `insert into t values (1, repeat('x', 10000)), (2, 'y'); insert into child values (1)`,
-  ])
-  await onNode(2, [`select pg_create_logical_replication_slot('rewrite', 'test_decoding')`])
-  await onNode(1, ['alter table t add token uuid default gen_random_uuid()', 'delete from t where id = 2'])
-  const changes = await onNode(2, [
-    `select data from pg_logical_slot_get_changes('rewrite', null, null) where data ~ '^table'`,
-  ])
-  await onNode(2, [`select pg_drop_replication_slot('rewrite')`])
-  assert.deepEqual(changes.flat(), ['table s.t: DELETE: id[integer]:2'])
-  await assertHealthy()
-})
+test(
+  'a replication slot on another node shows an update that changes nothing, and no change for a rewrite',
+  { skip },
+  async () => {
+    await onNode(1, [
+      emptySchema,
+      'create table t (id int primary key, body text); create table child (id int references t); alter table t alter body set storage external',
+      `insert into t values (1, repeat('x', 10000)), (2, 'y'); insert into child values (1)`,
+    ])
+    await onNode(2, [`select pg_create_logical_replication_slot('rewrite', 'test_decoding')`])
+    await onNode(1, [
+      'alter table t add token uuid default gen_random_uuid()',
+      `${bySql}; update child set id = id`,
+      'delete from t where id = 2',
+    ])
+    const changes = await onNode(2, [
+      `select data from pg_logical_slot_get_changes('rewrite', null, null) where data ~ '^table'`,
+    ])
+    await onNode(2, [`select pg_drop_replication_slot('rewrite')`])
+    assert.deepEqual(changes.flat(), [
+      'table s.child: UPDATE: old-key: id[integer]:1 new-tuple: id[integer]:1',
+      'table s.t: DELETE: id[integer]:2',
+    ])
+    await assertHealthy()
+  },
+)

@@ -122,8 +122,8 @@ export const bulkChangesSql = (alike: readonly ChangeStep[]): SqlStatement | und
   }
   const given = `pg_catalog.unnest($1::${table}[]) AS n`
   const values = [`{${rows.map(rowLiteral).join(',')}}`]
-  const assigned = names.filter((_, i) => relation.columns[i]?.key !== true)
-  if (assigned.length === 0) return undefined
+  const others = names.filter((_, i) => relation.columns[i]?.key !== true)
+  const assigned = others.length > 0 ? others : names.slice(-1)
   const assignments = assigned.map((name) => `${name} = n.${name}`).join(', ')
   return { text: `UPDATE ONLY ${table} AS o SET ${assignments} FROM ${given} WHERE ${same}`, values }
 }

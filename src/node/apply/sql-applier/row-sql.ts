@@ -146,7 +146,7 @@ export const computedValues = (
 export const sameValue = (a: Value, b: Value): boolean =>
   a === b || (a != null && b != null && Buffer.compare(a, b) === 0)
 
-/** Returns true if the message shows that an update leaves a column unchanged. Such a column is not assigned. */
+/** Returns true if the message shows that an update leaves a column unchanged. */
 const stays = (relation: Relation, change: Extract<RowChange, { kind: 'update' }>, i: number): boolean => {
   const isKey = relation.columns[i]?.key === true
   // Without an old tuple, the replica identity's columns are unchanged. An old key gives no information about other
@@ -155,20 +155,26 @@ const stays = (relation: Relation, change: Extract<RowChange, { kind: 'update' }
   return (isKey || !change.oldIsKey) && sameValue(change.old[i], change.new[i])
 }
 
-/** Returns true if {@link rowChangeSql} assigns the column with this name. */
-export const isAssigned = (relation: Relation, change: Extract<RowChange, { kind: 'update' }>, name: string): boolean =>
-  relation.columns.some((column, i) => column.name === name && !stays(relation, change, i))
-
-/** Returns true if the message shows that the whole row is unchanged, including its generated columns. */
-export const isRowUnchanged = (relation: Relation, change: RowChange): boolean =>
-  change.kind === 'update' && relation.columns.every((_, i) => stays(relation, change, i))
+/**
+ * Returns the names of the columns that an update assigns. If it changes none, that is the last one that is not generated,
+ * because replication slots show such an update too.
+ */
+export const assignedColumns = (
+  relation: Relation,
+  change: Extract<RowChange, { kind: 'update' }>,
+  generated: ReadonlySet<string>,
+): readonly string[] => {
+  const stored = relation.columns.flatMap(({ name }, i) => (generated.has(name) ? [] : { name, i }))
+  const changed = stored.filter(({ i }) => change.new[i] !== undefined && !stays(relation, change, i))
+  return (changed.length > 0 ? changed : stored.slice(-1)).map(({ name }) => name)
+}
 
 /**
  * @param keyNames the primary key's columns, if known
  * @param generated the stored generated columns, which are never assigned
  * @param at the row's ctid, if it has been looked up (row-search.ts)
  * @param scope empty to include the partitions of a partitioned table
- * @returns undefined for an update that changes nothing
+ * @returns undefined for an update of a table that has no column to assign
  */
 export const rowChangeSql = (
   relation: Relation,
@@ -184,11 +190,11 @@ export const rowChangeSql = (
     return { text: `DELETE FROM ${scope}${tableOf(relation)} WHERE ${condition.text}`, values: condition.values }
   }
   const values: (string | null)[] = []
-  const assignments = relation.columns.flatMap((column, i) => {
+  const assigned = new Set(assignedColumns(relation, change, generated))
+  const assignments = relation.columns.flatMap(({ name }, i) => {
+    if (!assigned.has(name)) return []
     const value = change.new[i]
-    if (value === undefined || generated.has(column.name) || stays(relation, change, i)) return []
-    values.push(textOf(value))
-    return [`${quoteIdentifier(column.name)} = $${values.length}`]
+    return `${quoteIdentifier(name)} = ${value === undefined ? quoteIdentifier(name) : `$${values.push(textOf(value))}`}`
   })
   if (assignments.length === 0) return undefined
   const condition = rowCondition(relation, change.old ?? change.new, keyNames, generated, values.length + 1, at, scope)

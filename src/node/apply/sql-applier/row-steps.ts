@@ -19,10 +19,9 @@ import { collectCombinableSteps, hasAllColumns, bulkChangesSql, rowsMax } from '
 import { createRowSearch, buildRowSearchKey, type RowSearch } from './row-search.ts'
 import { movesSql, type Move } from '../moved-rows.ts'
 import {
+  assignedColumns,
   computedValues,
   insertSql,
-  isAssigned,
-  isRowUnchanged,
   rowChangeSql,
   type ColumnValues,
   type SqlStatement,
@@ -153,11 +152,10 @@ export const createRowSteps = (
     const keys = keysOf(relation, there)
     const sought = buildRowSearchKey(relation, change, keys, names)
     // A row that is found by its text may share a statement that assigns all columns.
-    if (
-      change.kind === 'update' &&
-      identities.some((name) => sought !== undefined || isAssigned(relation, change, name))
-    )
-      await bypass.begin(table, identityOnly)
+    if (change.kind === 'update' && identities.length > 0) {
+      const assigned = sought === undefined ? assignedColumns(relation, change, names) : all
+      if (identities.some((name) => assigned.includes(name))) await bypass.begin(table, identityOnly)
+    }
     const alike =
       sought === undefined && names.size === 0 && hasAllColumns(relation, all)
         ? collectCombinableSteps(steps, index)
@@ -174,8 +172,7 @@ export const createRowSteps = (
     const there = await columnsOf(table, relation)
     const names = there.generated
     const left = step.kind === 'insert' ? step.rows : step.change.kind === 'delete' ? [] : [step.change.new]
-    const isOld = step.kind === 'change' && isRowUnchanged(relation, step.change)
-    const computed = isOld ? [] : computedValues(relation, left, names)
+    const computed = computedValues(relation, left, names)
     if (step.kind === 'insert')
       return { table, relation, sql: insertSql(relation, left, names), computed, rows: left.length, steps: 1 }
     const { sql, rows } = await changeSql(at, step, there)
