@@ -120,6 +120,25 @@ test('a standalone record is applied in its own transaction, at its position', a
   )
 })
 
+test('a pause sees exactly the entries before its position, and holds back the later ones', async () => {
+  at = 0
+  const { executor, tracker, workerDone, take } = setUp()
+  const resumed = deferred<void>()
+  let appliedInPause: number | undefined
+  executor.pauseBefore(position(2), () => {
+    appliedInPause = tracker.applied
+    return resumed.promise
+  })
+  for (const xid of [1, 2, 3]) void executor.push(remote(xid))
+  await settleTasks()
+  deepEqual([take(), appliedInPause], [['busy', 'send 1: 1'], undefined])
+  await workerDone()
+  deepEqual([take(), appliedInPause], [['applied 1', 'quiet'], 1])
+  resumed.resolve()
+  await settleTasks()
+  deepEqual(take(), ['busy', 'send 3: 2,3'])
+})
+
 test('a speculatively applied transaction commits once all earlier entries are applied', async () => {
   at = 0
   const { executor, workerDone, take } = setUp()

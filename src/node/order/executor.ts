@@ -14,6 +14,7 @@
  * - A record from an older incarnation of this node: applied only if `pg_xact_status` shows that it did not commit
  *   here.
  * - A local record whose transaction was lost: applied like a remote record, at its position (RULES 2).
+ * - An entry with a pause: executed once all earlier entries are applied and the pause has ended.
  *
  * @module
  */
@@ -98,6 +99,11 @@ export interface Executor {
    * groups have committed (RULES 10).
    */
   heartbeat(): void
+  /**
+   * Runs `work` when all entries before `position` are applied, and executes nothing until it has resolved. Call it at
+   * most once for an entry, before the entry is pushed. `work` must not reject, and must not wait long for a lock.
+   */
+  pauseBefore(position: Position, work: () => Promise<void>): void
   close(): void
   readonly queued: number
   /** The total size of the entries that have been read but not yet applied. */
@@ -113,6 +119,7 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
   /** The only target whose worker may have batches in flight. Set when `run` starts. */
   let current: ApplyTarget
   const queue: CertifiedEntry[] = []
+  const pauses = new Map<Position, () => Promise<void>>()
   let queuedBytes = 0
   let wake: Deferred<void> | undefined
   let room: Deferred<void> | undefined
@@ -290,6 +297,7 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
     let count = 0
     let notified = false
     while (queue[0] !== undefined && fits(queue[0]) && count < positionsMax && bytes < batchBytesMax) {
+      if (pauses.has(queue[0].position)) break
       const to = destination(queue[0])
       if (to !== undefined && options.targetOf(to) !== current) break
       const notifying = notifies(queue[0])
@@ -350,6 +358,12 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
   const step = async (): Promise<void> => {
     const next = queue[0]
     assert(next !== undefined, 'a step has an entry')
+    const pause = pauses.get(next.position)
+    if (pause !== undefined) {
+      pauses.delete(next.position)
+      await drain()
+      return pause()
+    }
     if (isForWorker(next)) return executeByWorker()
     if (isMergeable(next)) return executeBySql()
     shift()
@@ -381,6 +395,10 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
     heartbeat() {
       heartbeatDue = true
       signal()
+    },
+    pauseBefore(position, work) {
+      assert(!pauses.has(position), 'an entry has at most one pause')
+      pauses.set(position, work)
     },
     close() {
       closed = true

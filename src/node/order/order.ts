@@ -70,7 +70,7 @@ export interface OrderOptions
 export interface Order
   extends
     Pick<OrderTracker, 'applied' | 'whenApplied'>,
-    Pick<Executor, 'committing' | 'applying' | 'queued' | 'unappliedBytes' | 'heartbeat'> {
+    Pick<Executor, 'committing' | 'applying' | 'queued' | 'unappliedBytes' | 'heartbeat' | 'pauseBefore'> {
   /** The position of the last entry read from the journal. */
   readonly read: Position
   /** The fences recorded in this node's verdict log. */
@@ -251,6 +251,7 @@ export const createOrder = (options: OrderOptions): Order => {
     oldestChunk: () => chunks.oldest(),
     workerApplied: (position) => executor.applied(position),
     heartbeat: () => executor.heartbeat(),
+    pauseBefore: (position, work) => executor.pauseBefore(position, work),
     startCertifying(lineage) {
       here = createLocalRecords({ node, incarnation, lineage, committed: options.committed })
       const fenced = groups.fence()
