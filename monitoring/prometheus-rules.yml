@@ -69,6 +69,28 @@ groups:
           summary: The cluster at {{ $labels.instance }} has been paused for ten minutes
           description: 'Run "allwrite resume" to unblock clients.'
 
+      - alert: AllwriteNodesDiffer
+        expr: max by (job, cluster) (allwrite_verify_unresolved) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The nodes differ without a majority, or an index is corrupt
+          description: '"allwrite status" names the objects. Run "allwrite verify" for details.'
+
+      - alert: AllwriteDifferenceFound
+        expr: max by (job, cluster) (allwrite_verify_differences) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The latest verification found {{ $value }} differences between the nodes
+          description: 'Review the rows in the directory "differences" of the repaired nodes, and take a new backup.'
+
+      - alert: AllwriteVerificationOverdue
+        expr: time() - max by (job, cluster) (allwrite_verify_last_complete_timestamp_seconds) > 3 * 86400
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: No verification has checked all nodes completely for three days
+          description: '"allwrite verify" shows what cannot be checked.'
+
       - alert: AllwriteNoBackup
         expr: >-
           count by (job, cluster) (allwrite_journal_position)

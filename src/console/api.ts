@@ -103,6 +103,8 @@ export interface Overview {
   readonly state: 'starting' | 'up' | 'stopping'
   readonly paused: boolean
   readonly clusterVersion: ClusterVersionInfo
+  /** The end and the result of the latest verification. Absent if there has been none. */
+  readonly verification?: { readonly time: number; readonly result: string }
   readonly endpoints: readonly EndpointInfo[]
   /** A single-machine cluster has one entry. */
   readonly machines: readonly MachineInfo[]

@@ -4,6 +4,7 @@
  * @module
  */
 import type { ClusterVersionInfo } from '../console/api.ts'
+import type { VerificationSummary } from '../core/verification.ts'
 import type { EndpointKind } from '../proxy/index.ts'
 import { pathsOf, urlsOf, type ClusterDir } from './data-dir/cluster-dir.ts'
 import type { AgentState } from './ipc/messages.ts'
@@ -85,6 +86,8 @@ export interface ClusterStatus {
    * configured.
    */
   readonly backtrack?: { readonly earliestPosition: number; readonly earliestTime: string }
+  /** The result of the latest verification. Absent if there has been none, or no running node knows of it. */
+  readonly verification?: VerificationSummary
   readonly nodes: readonly NodeStatus[]
   /** The current problem with the journal, if any. */
   readonly trouble?: string

@@ -24,6 +24,7 @@ import { holdsSocket } from '../control/http/socket-owner.ts'
 import { newestClusterVersion } from '../core/cluster-version.ts'
 import { AllwriteError } from '../core/errors.ts'
 import { nodeName } from '../core/ids.ts'
+import { verifyCommandType, type VerifyResponse } from '../core/verification.ts'
 import { connectFileJournal } from '../journal/file/client.ts'
 import { startLogRotation } from '../postgres/index.ts'
 import type { Pin } from '../proxy/index.ts'
@@ -168,6 +169,7 @@ const run = async (): Promise<void> => {
       counts: sessions?.counts ?? [],
       uptimeMs: Math.round(performance.now()),
       ...(now?.earliest === undefined ? {} : { earliest: now.earliest }),
+      ...(now?.verification === undefined ? {} : { verification: now.verification }),
       ...(now?.note === undefined ? {} : { note: now.note }),
     }
   }
@@ -227,6 +229,7 @@ const run = async (): Promise<void> => {
     },
     copyRate: config.copyRate,
     slotWalBytesMax: config.slotWal,
+    verifyEveryMs: config.verifyEvery ?? undefined,
     keepsPast: config.backtrackWindow !== null,
     log,
     onFatal: fail,
@@ -258,6 +261,7 @@ const run = async (): Promise<void> => {
     const peer = readAgentConfig(path).peers.find(({ node }) => nodeBitsOf(node) === nodeBitsOfPid(pid))
     if (peer !== undefined) await passCancel({ host: config.listenHost, port: peer.listenPort }, pid, secret)
   }
+  const { peers } = running
   sessions = await openSessions({
     node: config.node,
     running,
@@ -282,7 +286,8 @@ const run = async (): Promise<void> => {
       name: nodeName(config.node),
       status: statusNow,
       take,
-      peers: running.peers,
+      peers,
+      verify: async (command) => (await peers.call(verifyCommandType, command)) as VerifyResponse,
       token: deriveHttpToken(config.agentSecret),
       // The link runs as our user, but forwards connections from any user of the other machines.
       async isRelayed(owner) {

@@ -28,6 +28,7 @@ import type { LockReporter } from './util/lock-reports.ts'
 import type { RemoteWritesSettled } from './coordination/remote-writes.ts'
 import type { PeerRequests } from './coordination/peer-requests.ts'
 import type { InternalTransactions } from './coordination/internal-transaction.ts'
+import type { Quarantine } from './join/quarantine.ts'
 import type { SchemaCache } from './schema/schema-cache.ts'
 import type { KeyChanges } from './order/key-changes.ts'
 import type { Order } from './order/order.ts'
@@ -52,7 +53,7 @@ export interface Feature extends FeatureSql {
   /** Starts the feature's periodic work for the whole node. */
   readonly monitor?: (node: NodeServices) => NodeMonitor
   /** For a feature whose state spans databases. Runs once, before any database opens, and returns the hooks that share that state. */
-  readonly start?: (node: NodeServices) => Pick<Feature, 'open' | 'serve'>
+  readonly start?: (node: NodeServices) => Pick<Feature, 'monitor' | 'open' | 'serve'>
   readonly open?: (host: DatabaseHost) => DatabaseHooks
   /** For a feature that needs no `open`. See {@link DatabaseHooks.serve}. */
   readonly serve?: DatabaseHooks['serve']
@@ -93,6 +94,11 @@ export interface NodeServices {
   readonly serving: () => boolean
   /** Returns true if the node is serving and its server responds. */
   readonly listening: () => boolean
+  readonly quarantine: Quarantine
+  /** The number of nodes on this machine. */
+  readonly nodesHere: number
+  /** The interval between scheduled verifications, in ms. Undefined if this node starts none. */
+  readonly verifyEveryMs: number | undefined
   /** Reports that the commit order is waiting for a backend, so that its blockers are found. */
   readonly onBusy: (busy: boolean) => void
   /** Unix time, ms. */

@@ -35,6 +35,7 @@ import { subscriptions } from './features/subscriptions/index.ts'
 import { tableLocks } from './features/table-locks/index.ts'
 import { uniqueViolations } from './features/unique-violations/index.ts'
 import { transactionIds } from './features/transaction-ids/index.ts'
+import { verify } from './features/verify/index.ts'
 
 export const features: readonly Feature[] = [
   // Row tokens rewrite by the parse tree, so they come before any other rewrite.
@@ -69,6 +70,7 @@ export const features: readonly Feature[] = [
   procedures,
   heldCursors,
   hotRows,
+  verify,
 ]
 
 export const statementRules = features.flatMap(({ statements }) => statements ?? [])

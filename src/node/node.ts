@@ -36,6 +36,7 @@ import { createInspector, type Inspector } from './server/inspector.ts'
 import { adoptCopy } from './join/adopt.ts'
 import { createDonorLock, certificationLogFile, type Peer } from './join/donor.ts'
 import { markForRebuild } from './join/provision.ts'
+import { createQuarantine } from './join/quarantine.ts'
 import { recordDivergence } from './join/rebuild-limiter.ts'
 import { openDatabases, type Databases } from './database/databases.ts'
 import { createSharedNodeApi, type SharedNodeApi } from './api/node-api.ts'
@@ -115,6 +116,7 @@ export interface NodeOptions {
   /** The maximum WAL that a user's replication slot may retain, in bytes. */
   readonly slotWalBytesMax: number
   readonly diagnosticApply?: DiagnosticApply | undefined
+  readonly verifyEveryMs?: NodeServices['verifyEveryMs']
   readonly log: NodeLog
   readonly onFatal: (error: Error) => void
   /** Called when the node finds that its data has diverged, and when its rebuild is delayed. A pending start may then never finish. */
@@ -273,6 +275,16 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     return first
   }
 
+  const quarantine = createQuarantine({
+    nodeDir,
+    isRunning: () => state === 'serving',
+    suspendDonor: () => voucher.suspend(),
+    resumeDonor: () => voucher.begin(adminQuery),
+    dropSessions: () => nodeApi.dropSessions(),
+    rebuild: (what) => inconsistent(what, {}),
+  })
+  const isServing = (): boolean => state === 'serving' && quarantine.reason === undefined
+
   const order = createOrder({
     verdictsFrom,
     node,
@@ -293,7 +305,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     },
     tableHash: (database, table) => databases.all.find(({ id }) => id === database)?.schema.tableHash(table),
     committed: (xid) => inspector.committed(xid),
-    listening: () => state === 'serving',
+    listening: isServing,
     onBusy,
     onReleased: (tables, ms) => log.info({ tables, ms: Math.round(ms) }, 'table reservation released'),
     onFatal: fatal,
@@ -323,18 +335,22 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     pidOffset,
     clients,
     lockReporters: new Set([order.lockReports]),
-    serving: () => state === 'serving',
-    listening: () => state === 'serving' && !nodeApi.paused,
+    serving: isServing,
+    listening: () => isServing() && !nodeApi.paused,
+    quarantine,
+    nodesHere: options.server.nodesHere,
+    verifyEveryMs: options.verifyEveryMs,
     onBusy,
     now: options.now,
     wallClock: options.wallClock,
     closing: closing.signal,
     log,
   }
+  const started = features.map((feature) => ({ ...feature, ...feature.start?.(services) }))
   const databases = await openDatabases(
     {
       ...services,
-      features: features.map((feature) => ({ ...feature, ...feature.start?.(services) })),
+      features: started,
       nodes: options.nodes,
       publisherDir,
       spoolDir,
@@ -355,7 +371,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   const pinChanges = order.keys.of(pinnedHash)
 
   const slots = createSlotWatch({ query: adminQuery, walBytesMax: options.slotWalBytesMax, log })
-  const monitors = features.flatMap(({ monitor }) => monitor?.(services) ?? [])
+  const monitors = started.flatMap(({ monitor }) => monitor?.(services) ?? [])
   const housekeeping = await startHousekeeping({
     node,
     journal,
@@ -393,7 +409,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   const nodeApi: SharedNodeApi = createSharedNodeApi({
     order,
     journal,
-    isServing: () => state === 'serving',
+    isServing,
     topology,
     isCutOff: options.isCutOff,
     probes: await createServerProbes({
@@ -419,14 +435,17 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     pidOffset,
     clients,
     status: () => ({
-      state: state === 'serving' && nodeApi.paused ? 'catching_up' : state,
+      state: quarantine.reason === undefined ? (isServing() && nodeApi.paused ? 'catching_up' : state) : 'inconsistent',
       position: order.applied,
       journalPosition: order.read,
       lagBytes: order.unappliedBytes,
       postgresPid: server.postgres.pid,
       serverSilentMs: Math.round(serverWatch.silentMs),
       earliest: undefined,
-      note: note ?? (serverWatch.silentPart && `PostgreSQL is not responding (${serverWatch.silentPart})`),
+      note:
+        note ??
+        quarantine.reason ??
+        (serverWatch.silentPart && `PostgreSQL is not responding (${serverWatch.silentPart})`),
       ...monitors.reduce((fields, monitor) => ({ ...fields, ...monitor.status() }), {}),
     }),
     open() {

@@ -4,6 +4,7 @@
  * @module
  */
 import type { Position } from '../core/ids.ts'
+import type { VerificationSummary } from '../core/verification.ts'
 
 export interface NodeLog {
   info(fields: object, message: string): void
@@ -33,4 +34,6 @@ export interface NodeStatus {
   readonly note: string | undefined
   /** The earliest backtrack point: its position, and its Unix time in ms. */
   readonly earliest: { readonly position: Position; readonly ms: number } | undefined
+  /** The result of the latest verification that this node knows of. */
+  readonly verification?: VerificationSummary | undefined
 }

@@ -27,3 +27,20 @@ export const connectBypassingAgent = async (cluster: Pick<Cluster, 'dir'>, numbe
   await client.connect()
   return client
 }
+
+/**
+ * Changes a node's data without its agent noticing, as a disk fault or a bug in apply would. The agent detects an ordinary
+ * direct write, but its capture stream omits changes that have a replication origin.
+ */
+export const changeSilently = async (cluster: Pick<Cluster, 'dir'>, number: number, sql: string): Promise<void> => {
+  const client = await connectBypassingAgent(cluster, number)
+  try {
+    await client.query(`select pg_replication_origin_create('silent')`)
+    await client.query(`select pg_replication_origin_session_setup('silent');
+      set session_replication_role = replica; set search_path = public`)
+    await client.query(sql)
+    await client.query(`select pg_replication_origin_session_reset(), pg_replication_origin_drop('silent')`)
+  } finally {
+    await client.end()
+  }
+}

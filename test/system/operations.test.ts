@@ -7,11 +7,14 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import type pg from 'pg'
+import { nodeDiverged } from '#testing/agent-errors.ts'
 import { withClient } from '#testing/client.ts'
-import { needsCluster as skip } from '#testing/cluster.ts'
+import { allwriteBin, needsCluster as skip } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
+import { changeSilently } from '#testing/private-server.ts'
 import { signal } from '#testing/processes.ts'
+import { run } from '#testing/tools.ts'
 import { runFor, until } from '#testing/wait.ts'
 import { backendOf, commitOutcome, useCluster, whileStopped } from './rules-cluster.ts'
 
@@ -174,6 +177,25 @@ test(
     assert.equal(await bench.everywhere('select count(distinct id) from numbered'), '30')
   },
 )
+
+test('verify finds a value that was changed on one node, and repairs it online', { skip }, async () => {
+  const cluster = bench.cluster()
+  await bench.setUp(
+    'create table verified (id int primary key, v text)',
+    `insert into verified values (1, 'a'), (2, 'b')`,
+  )
+  cluster.expectErrors(nodeDiverged)
+  await changeSilently(cluster, 3, `update verified set v = 'wrong' where id = 2`)
+  const { code, stdout, stderr } = await run(allwriteBin, ['verify', '--fast', '--data', cluster.dir])
+  assert.equal(code, 4, stdout + stderr)
+  assert.match(
+    stdout,
+    /^table public.verified differs .*\n.*: n1, n2 \| n3\n {2}\(id\)=\(2\)\n {2}n3 was repaired online\n/,
+  )
+  assert.match(stdout, /^found 1 difference /m)
+  await bench.serving()
+  assert.equal(await bench.everywhere('select v from verified where id = 2'), 'b')
+})
 
 test('a transaction on one node stays open while other nodes are added and removed', { skip }, async () => {
   const cluster = bench.cluster()

@@ -4,6 +4,7 @@
  * @module
  */
 import type { LatencyHistogram } from '../../core/latency.ts'
+import type { VerificationSummary } from '../../core/verification.ts'
 import type { HbaRule } from '../../wire/hba/rules.ts'
 import type {
   DemoFigures,
@@ -42,6 +43,7 @@ export interface ClusterSnapshot {
   readonly state: Overview['state']
   readonly paused: boolean
   readonly clusterVersion: Overview['clusterVersion']
+  readonly verification?: VerificationSummary
   /** The data directory on this machine. */
   readonly dir: string
   readonly endpoints: readonly EndpointInfo[]

@@ -8,8 +8,11 @@ import { AllwriteError } from '../../core/errors.ts'
 import { systemCode } from '../../postgres/index.ts'
 import { findRunningProcesses } from '../supervisor/unattended.ts'
 
-/** 0: success. 1: failure. 2: usage error. 3: the cluster is down (the same code as in `pg_ctl status`). */
-export const exitCodes = { done: 0, failed: 1, usage: 2, down: 3 } as const
+/**
+ * 0: success. 1: failure. 2: usage error. 3: the cluster is down (the same code as in `pg_ctl status`). 4: a verification
+ * found a difference. 5: it found none, but could not check everything.
+ */
+export const exitCodes = { done: 0, failed: 1, usage: 2, down: 3, different: 4, incomplete: 5 } as const
 
 /**
  * Formats an error as `error: …`, DETAIL and HINT. A bug is shown with its stack trace. A system error is not a bug.

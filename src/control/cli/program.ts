@@ -36,6 +36,7 @@ import { addStop } from './commands/stop.ts'
 import { addToken } from './commands/token.ts'
 import { addUp } from './commands/up.ts'
 import { addUpgrade } from './commands/upgrade/upgrade.ts'
+import { addVerifyNodes } from './commands/verify-nodes/command.ts'
 
 /**
  * Runs one command.
@@ -85,6 +86,7 @@ export async function runCli(argv: readonly string[], programs: Programs): Promi
   addPause(program)
   addProxy(program)
   addPsql(program, done)
+  addVerifyNodes(program, done)
   addBacktrack(program)
   addHistory(program)
   addBackup(program)

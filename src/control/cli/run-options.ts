@@ -18,6 +18,7 @@ import {
   parseRate,
   parseRegion,
   parseSize,
+  parseVerifyEvery,
   parseSwitch,
   parseZone,
   type UpOptions,
@@ -91,6 +92,14 @@ export const withRunOptions = (command: Command): Command =>
         `maximum WAL that a user's replication slot can retain on a node (default: ${defaults.slotWal})`,
         'ALLWRITE_SLOT_WAL',
         parseSize,
+      ),
+    )
+    .addOption(
+      checkedOption(
+        '--verify-every <time>',
+        `interval at which the cluster compares its nodes, as "allwrite verify" does, or off (default: ${defaults.verifyEvery})`,
+        'ALLWRITE_VERIFY_EVERY',
+        parseVerifyEvery,
       ),
     )
     .addOption(
@@ -227,6 +236,8 @@ export function readRunOptions(fields: Readonly<Record<string, unknown>>): UpOpt
     backtrackMs: number('backtrackWindow'),
     copyRateBytes: number('copyRate') ?? parseRate(defaults.copyRate),
     slotWalBytes: number('slotWal') ?? parseSize(defaults.slotWal),
+    verifyEveryMs:
+      fields['verifyEvery'] === false ? undefined : (number('verifyEvery') ?? parseDuration(defaults.verifyEvery)),
     tlsCert: path('tlsCert'),
     tlsKey: path('tlsKey'),
     logLevel: text('logLevel') ?? defaults.logLevel,

@@ -42,6 +42,8 @@ export interface AgentConfig {
   readonly slotWal: number
   /** How long old row versions are kept for backtrack, in ms. If null, none are kept. */
   readonly backtrackWindow: number | null
+  /** The interval between scheduled verifications, in ms. If null, this node starts none. */
+  readonly verifyEvery: number | null
   readonly listenHost: string
   /** The address on which the node port also accepts clients (`--listen-nodes`), or null. */
   readonly publicHost: string | null
@@ -118,6 +120,7 @@ export function readAgentConfig(path: string): AgentConfig {
     copyRate: reader.number('copyRate'),
     slotWal: reader.number('slotWal'),
     backtrackWindow: fields['backtrackWindow'] == null ? null : reader.number('backtrackWindow'),
+    verifyEvery: fields['verifyEvery'] == null ? null : reader.number('verifyEvery'),
     listenHost: reader.text('listenHost'),
     publicHost: fields['publicHost'] == null ? null : reader.text('publicHost'),
     listenPort: reader.number('listenPort'),

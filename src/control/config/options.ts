@@ -46,6 +46,8 @@ export interface UpOptions {
   readonly copyRateBytes: number
   /** The amount of WAL that a user's replication slot may retain on a node. */
   readonly slotWalBytes: number
+  /** The interval between scheduled verifications, in ms. If undefined, this machine's nodes start none. */
+  readonly verifyEveryMs?: number | undefined
   readonly tlsCert: string | null
   readonly tlsKey: string | null
   readonly logLevel: string
@@ -75,6 +77,7 @@ export const defaults = {
   fsync: true,
   copyRate: '32MB',
   slotWal: '4GB',
+  verifyEvery: '24h',
   logLevel: 'info',
   logFormat: 'json',
 } as const
@@ -230,6 +233,13 @@ export function parseSize(text: string): number {
 export function parseDuration(text: string): number {
   const ms = parseDurationMs(text)
   return ms > 0 ? ms : refuse(`duration: "${text}"`, 'more than 0')
+}
+
+/** Parses `--verify-every`. Returns the interval in ms, or false for `off`. */
+export function parseVerifyEvery(text: string): number | false {
+  if (text === 'off') return false
+  const ms = parseDurationMs(text)
+  return ms >= 1_000 ? ms : refuse(`interval: "${text}"`, 'a time of at least 1s, or off')
 }
 
 /**

@@ -6,6 +6,7 @@
  */
 import type { EventQueueCounts } from '../../core/event-queue.ts'
 import { latencyBoundsMs } from '../../core/latency.ts'
+import type { VerificationSummary } from '../../core/verification.ts'
 import { voterCountFor } from '../../etcd/membership-plan.ts'
 import { inRegionOfEtcd } from '../machines/quorum.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
@@ -253,6 +254,38 @@ export const versionMetrics = (
       machines.flatMap(({ id, release }): Sample[] => (release === undefined ? [] : [[{ machine: id, release }, 1]])),
     ),
   ].join('')
+
+/** Formats the result of the latest verification. The series are absent until there has been one. */
+export function verificationMetrics(summary: VerificationSummary | undefined): string {
+  const seconds = (time: string | null): number => (time === null ? 0 : Date.parse(time) / 1000)
+  return [
+    gauge(
+      'allwrite_verify_last_run_timestamp_seconds',
+      'Unix time at which the latest verification ended.',
+      summary && seconds(summary.finishedAt),
+    ),
+    gauge(
+      'allwrite_verify_last_complete_timestamp_seconds',
+      'Unix time at which a verification last checked everything on all nodes; 0 if every full run was incomplete.',
+      summary?.fullRunAt == null ? undefined : seconds(summary.completeAt),
+    ),
+    gauge(
+      'allwrite_verify_differences',
+      'Differences and corrupt indexes that the latest verification found, including repaired ones.',
+      summary?.differences,
+    ),
+    gauge(
+      'allwrite_verify_unresolved',
+      'Differences and corrupt indexes that need an operator.',
+      summary?.unresolved.length,
+    ),
+    gauge(
+      'allwrite_verify_nodes_not_checked',
+      'Nodes that the latest verification did not check, entirely or in part.',
+      summary?.nodesNotChecked.length,
+    ),
+  ].join('')
+}
 
 /** Formats the metrics of the regions, as this machine sees them. A value that is unknown is omitted. */
 export function regionMetrics(regions: readonly RegionStatus[]): string {

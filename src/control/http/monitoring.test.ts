@@ -7,7 +7,15 @@ import { writeBackupState } from '../../backup/backup-state.ts'
 import { makeAuthority } from '../../trust/certificates.ts'
 import { sampleMachine } from './machine-sample.ts'
 import { issueMachineCertificate } from '../machines/credentials.ts'
-import { clusterMetrics, machineMetrics, nodeMetrics, proxyMetrics, quorumMetrics, regionMetrics } from './metrics.ts'
+import {
+  clusterMetrics,
+  machineMetrics,
+  nodeMetrics,
+  proxyMetrics,
+  quorumMetrics,
+  regionMetrics,
+  verificationMetrics,
+} from './metrics.ts'
 import type { MachineStatus } from '../status.ts'
 
 test('the dashboard and the alert rules name only metrics that exist', () => {
@@ -16,6 +24,7 @@ test('the dashboard and the alert rules name only metrics that exist', () => {
     machineMetrics({ certificates: [] }),
     quorumMetrics([]),
     regionMetrics([]),
+    verificationMetrics(undefined),
     nodeMetrics([]),
     proxyMetrics({ endpoints: [], pinnedMoves: 0, pin: { epoch: 0, node: 0 } }),
   ].join('')

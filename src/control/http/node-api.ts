@@ -1,5 +1,5 @@
 /**
- * A node's HTTP API: health checks for load balancers, metrics, and taking over as the writer of the single-writer
+ * A node's HTTP API: health checks for load balancers, metrics, verification, and taking over as the writer of the single-writer
  * endpoints. It is served on the same port as the PostgreSQL protocol. Any client that can reach the node can therefore
  * reach the API, and a hung node does not respond.
  *
@@ -22,6 +22,8 @@ export interface NodeApiOptions extends HttpAccess {
   readonly status: () => AgentStatus
   /** Tries to make this node the writer that succeeds `epoch`. Returns the resulting writer. */
   readonly take: (epoch: number) => Promise<Pin>
+  /** Starts, polls or cancels a verification (core/verification.ts). */
+  readonly verify?: (command: object) => Promise<object>
   /** Serves the requests of other agents, and authenticates them itself. */
   readonly peers?: { serve(request: IncomingMessage, response: ServerResponse): void }
 }
@@ -65,6 +67,8 @@ function serve(request: IncomingMessage, response: ServerResponse, options: Node
       throw new AllwriteError('configuration', 'invalid request: the epoch is missing or invalid')
     })
   }
+  if (options.verify && path === '/verify' && request.method === 'POST')
+    return serveWriteRequest(response, options, options.verify)
   if (options.peers && path.startsWith(peerPathPrefix) && request.method === 'POST')
     return options.peers.serve(request, response)
   if (!isReadRequest(request)) return sendJson(response, 405, { message: 'method not allowed' })

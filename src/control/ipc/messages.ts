@@ -5,6 +5,7 @@
  */
 import type { DatabaseCounters } from '../../console/server/cluster.ts'
 import type { EventQueueCounts } from '../../core/event-queue.ts'
+import { parseVerificationSummary, type VerificationSummary } from '../../core/verification.ts'
 import type { RegionJournalStatus } from '../../journal/regions/service.ts'
 import type { Pin, PoolStatus, ProxyStatus } from '../../proxy/index.ts'
 import { fieldsOf, type Fields } from '../json.ts'
@@ -37,6 +38,8 @@ export interface AgentStatus {
   readonly note?: string
   /** The earliest backtrack point: its position, and its Unix time in ms. */
   readonly earliest?: Earliest
+  /** The result of the latest verification that the node knows of. */
+  readonly verification?: VerificationSummary
   /** The writer of the single-writer endpoints as of `position`. Epoch 0 means that there is none. */
   readonly pinned: Pin
   readonly counts: readonly DatabaseCounts[]
@@ -181,6 +184,7 @@ export function parseChildMessage(value: unknown): ChildMessage | undefined {
       const state = agentStates.find((name) => name === fields['state'])
       const position = wholeNumber(fields['position'])
       if (state === undefined || position === undefined) return undefined
+      const verification = parseVerificationSummary(fields['verification'])
       return {
         type: 'status',
         state,
@@ -194,6 +198,7 @@ export function parseChildMessage(value: unknown): ChildMessage | undefined {
         draining: fields['draining'] === true,
         serverSilentMs: wholeNumber(fields['serverSilentMs']) ?? 0,
         ...parseEarliest(fieldsOf(fields['earliest'])),
+        ...(verification && { verification }),
         ...(typeof fields['note'] === 'string' ? { note: fields['note'] } : {}),
         pinned: parsePin(fields['pinned']),
         counts: list(fields['counts']).map(parseCounts),

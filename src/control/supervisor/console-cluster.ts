@@ -98,6 +98,7 @@ function snapshotOf(parts: ConsoleClusterParts): ClusterSnapshot {
     state: status.state === 'starting' || status.state === 'stopping' ? status.state : 'up',
     paused: status.paused,
     clusterVersion: machines.version.status,
+    ...(status.verification && { verification: status.verification }),
     dir: cluster.dir,
     endpoints: endpointsOf(status, proxies),
     machines: members.map(

@@ -29,12 +29,13 @@ import {
   proxyMetrics,
   quorumMetrics,
   regionMetrics,
+  verificationMetrics,
   versionMetrics,
 } from '../http/metrics.ts'
 import { createCommandRouter } from '../machines/command-routing.ts'
 import { machineName } from '../machines/credentials.ts'
 import type { Machines } from '../machines/machines.ts'
-import { backtrackOf, lastPosition, type MachineDetails, type NodeReport } from './node-report.ts'
+import { backtrackOf, lastPosition, verificationOf, type MachineDetails, type NodeReport } from './node-report.ts'
 import type { NodeSlot } from './node-slot.ts'
 import { slotOf, type Operations } from './operations.ts'
 import { endpointPorts, type UpOptions } from '../config/options.ts'
@@ -158,6 +159,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       pinned: epoch === 0 ? null : { epoch, node: `n${node}` },
       journalPosition,
       ...backtrackOf(own()),
+      ...verificationOf(nodes),
       nodes: nodes.map((node) => ({
         ...node.status(journalPosition),
         ...machines.locationOf(node.id),
@@ -182,7 +184,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     })
 
   const metrics = (): string => {
-    const { journalPosition, nodes, regions: regionStatus = [] } = status()
+    const { journalPosition, nodes, regions: regionStatus = [], verification } = status()
     const samples = all().map((slot, index) => ({
       name: slot.name,
       state: slot.state,
@@ -203,6 +205,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
         machines.status ?? [{ id: machineName(cluster.file.machine ?? 1), release: parts.programs.release }],
       ),
       regionMetrics(regionStatus),
+      verificationMetrics(verification),
       nodeMetrics(samples),
       proxyStatus === undefined ? '' : proxyMetrics(proxyStatus),
     ].join('')

@@ -4,6 +4,7 @@
  * @module
  */
 import type { MachineFiles } from '../../console/server/cluster.ts'
+import { newestSummary } from '../../core/verification.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
 import type { AgentStatus } from '../ipc/messages.ts'
 import type { RegionReport } from '../regions/protocol.ts'
@@ -56,6 +57,12 @@ export const backtrackOf = (nodes: readonly NodeReport[]): Pick<ClusterStatus, '
   const [latest] = reaches.toSorted((one, other) => other.position - one.position)
   if (latest === undefined) return {}
   return { backtrack: { earliestPosition: latest.position, earliestTime: new Date(latest.ms).toISOString() } }
+}
+
+/** Returns the result of the latest verification that any of the nodes knows of. */
+export const verificationOf = (nodes: readonly NodeReport[]): Pick<ClusterStatus, 'verification'> => {
+  const verification = newestSummary(nodes.map(({ word }) => word?.verification))
+  return verification === undefined ? {} : { verification }
 }
 
 /** Returns the highest journal position that any of the nodes knows of. */

@@ -355,6 +355,7 @@ function agentConfig(
     copyRate: options.copyRateBytes,
     slotWal: options.slotWalBytes,
     backtrackWindow: options.backtrackMs ?? null,
+    verifyEvery: options.verifyEveryMs ?? null,
     listenHost,
     publicHost: options.listenNodes ? options.listen : null,
     listenPort: nodePort(cluster.file.basePort, id),

@@ -48,8 +48,10 @@ export interface SharedNodeApi extends Pick<
   | 'isCutOff'
 > {
   readonly serverWatch: ServerWatch
-  /** Sets the callback for when the server has been unresponsive for so long that its sessions are dropped. */
-  onHung(listener: () => void): void
+  /** Drops all client sessions, because the server has been unresponsive for long or its data is wrong. */
+  dropSessions(): void
+  /** Sets the function that implements `dropSessions`. */
+  onDropSessions(listener: () => void): void
   close(): void
 }
 
@@ -118,7 +120,8 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
       return options.isCutOff() && !options.topology().isPrimary
     },
     serverWatch,
-    onHung(listener) {
+    dropSessions: () => giveUpSessions(),
+    onDropSessions(listener) {
       giveUpSessions = listener
     },
     close() {

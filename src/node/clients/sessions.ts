@@ -237,7 +237,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     if (draining) session.leave()
   }
   // Submitted transactions complete through the journal. All others are rolled back when the server resumes.
-  running.nodeApi.onHung(() => {
+  running.nodeApi.onDropSessions(() => {
     for (const session of sessions.keys()) session.drop()
     endReplications()
   })

@@ -12,7 +12,7 @@
 import { createHash, createHmac, timingSafeEqual } from 'node:crypto'
 import { request as httpRequest, type IncomingMessage, type ServerResponse } from 'node:http'
 import { json } from 'node:stream/consumers'
-import { AllwriteError } from '../../core/errors.ts'
+import { AllwriteError, assert } from '../../core/errors.ts'
 import { peerPathPrefix, type NodeAddress } from '../../login/node-login.ts'
 
 /** How long a sender waits for a response, in ms. */
@@ -28,6 +28,8 @@ export interface PeerRequests {
    * @throws AllwriteError unavailable if the node is unreachable, too slow, or fails to execute the request
    */
   send(node: number, type: string, body: unknown): Promise<unknown>
+  /** Calls this node's own handler for a type of request. */
+  call(type: string, body: unknown): Promise<unknown>
   /** Serves an HTTP request whose path starts with {@link peerPathPrefix}. */
   serve(request: IncomingMessage, response: ServerResponse): void
 }
@@ -69,6 +71,11 @@ export const createPeerRequests = ({ agentSecret, addresses, after }: PeerReques
 
   return {
     handle: (type, handler) => void handlers.set(type, handler),
+    async call(type, body) {
+      const handler = handlers.get(type)
+      assert(handler !== undefined, 'a local request has a handler')
+      return handler(body)
+    },
     send: (node, type, body) =>
       new Promise((resolve, reject) => {
         const fail = (cause?: unknown): void =>

@@ -51,6 +51,8 @@ const streamSilentMsMax = 60_000
 export interface DonorLock {
   /** Allows the node to be copied for as long as this connection is open. */
   begin(query: Query): Promise<void>
+  /** Stops this agent from acting as a donor until `begin` is called again. */
+  suspend(): Promise<void>
   /** Permanently stops this agent from acting as a donor, because its data is wrong. */
   end(): void
 }
@@ -58,17 +60,22 @@ export interface DonorLock {
 export const createDonorLock = (): DonorLock => {
   let holder: Query | undefined
   let ended = false
+  const suspend = async (): Promise<void> => {
+    const query = holder
+    holder = undefined
+    // If this fails, the server is gone, and so is the lock.
+    await query?.('SELECT pg_advisory_unlock($1, $2)', vouchLock).catch(() => undefined)
+  }
   return {
     async begin(query) {
       if (ended) return
       holder = query
       await query('SELECT allwrite.raw_pg_advisory_lock($1, $2)', vouchLock)
     },
+    suspend,
     end() {
       ended = true
-      // If this fails, the server is gone, and so is the lock.
-      holder?.('SELECT pg_advisory_unlock($1, $2)', vouchLock).catch(() => undefined)
-      holder = undefined
+      void suspend()
     },
   }
 }

@@ -67,6 +67,8 @@ export type RebuildKind = 'diverged' | 'too_old' | 'unsynced'
 export const markForRebuild = (nodeDir: string, kind: RebuildKind, why: string): void =>
   replaceFileSync(rebuildMark(nodeDir), `${kind}: ${why}\n`)
 
+export const unmarkForRebuild = (nodeDir: string): void => rmSync(rebuildMark(nodeDir), { force: true })
+
 export const isMarkedForRebuild = (nodeDir: string): boolean => existsSync(rebuildMark(nodeDir))
 
 /**

@@ -90,6 +90,8 @@ test(
       for (const { create, alter } of scenarios) await run(client, [...create, ...alter])
       await assertSameCatalogs(cluster)
       await assertAllEqual(cluster)
+      // Equal nodes must pass a verification, whatever objects they have.
+      await cluster.command(['verify', '--fast'], 300_000)
       for (const { drop } of scenarios) await run(client, drop)
       await client.end()
     }

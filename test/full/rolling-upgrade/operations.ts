@@ -11,6 +11,8 @@ import { setTimeout as delay } from 'node:timers/promises'
 import type { Client } from 'pg'
 import { from as copyFrom } from 'pg-copy-streams'
 import { withClient } from '#testing/client.ts'
+import { allwriteBin } from '#testing/cluster.ts'
+import { run } from '#testing/tools.ts'
 import { until } from '#testing/wait.ts'
 
 export const schema = `
@@ -79,6 +81,15 @@ const operations: Record<string, (client: Client, key: number) => Promise<string
     await client.query(`notify upgrade, '${key}'`)
     return 'true'
   },
+}
+
+/** Runs `allwrite verify` on a machine. Its journal messages and peer requests need cluster version 4. */
+export const assertVerifies = async (dir: string, clusterVersion: number): Promise<void> => {
+  const { code, stdout, stderr } = await run(allwriteBin, ['verify', '--fast', '--data', dir])
+  if (clusterVersion < 4)
+    assert.match(stderr, /verification requires cluster version 4\n.*\nHINT: {2}Upgrade all machines/)
+  // The workload's DDL can keep a table from being checked, which is exit code 5.
+  else assert((code === 0 || code === 5) && stdout.includes(' on n1, n2, n3;'), stdout + stderr)
 }
 
 export class Workload {

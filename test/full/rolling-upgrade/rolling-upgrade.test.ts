@@ -16,7 +16,7 @@ import { waitForVotingMembers } from '#testing/test-bed/machines.ts'
 import { run } from '#testing/tools.ts'
 import { until } from '#testing/wait.ts'
 import { root, runSuccessfully } from '../../system/installed.ts'
-import { schema, Workload } from './operations.ts'
+import { assertVerifies, schema, Workload } from './operations.ts'
 import { previous } from './previous-release.ts'
 
 const next = { release: JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')).version, version: 4 }
@@ -122,6 +122,7 @@ describe(
       await assertHealthy()
       const version = { current: previous.version, held: true, waitingFor: ['m2', 'm3'] }
       await waitForStatus(1, [next.release, previous.release, previous.release], version)
+      await assertVerifies(machine(1).dir, previous.version)
       const metrics = await (await fetch(`${(await statusOf(1)).http}/metrics`)).text()
       assert(metrics.includes(`\nallwrite_cluster_version ${previous.version}\n`))
       assert(metrics.includes(`\nallwrite_machine_release{machine="m2",release="${previous.release}"} 1\n`))
@@ -163,6 +164,7 @@ describe(
       await machine(2).command(['cluster-version', 'raise'])
       for (const number of [1, 2, 3])
         await waitForStatus(number, Array(3).fill(next.release), { current: next.version, held: false, waitingFor: [] })
+      await assertVerifies(machine(2).dir, next.version)
       await assertHealthy()
     })
 

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { describeSummary } from '../../../core/verification.ts'
 import type { Conflicts, MetricHistory, Overview } from '../../api.ts'
 import type { Cluster, ClusterSnapshot } from '../cluster.ts'
 import { ConflictRecorder } from './conflict-history.ts'
@@ -63,7 +64,7 @@ export class Monitor {
 
   overview(databases: readonly string[]): Overview {
     const snapshot = this.refresh()
-    const { state, paused, clusterVersion, endpoints, machines, regions, nodes, journal } = snapshot
+    const { state, paused, clusterVersion, verification, endpoints, machines, regions, nodes, journal } = snapshot
     const time = Date.now()
     const demo = this.#cluster.demo?.()
     return {
@@ -71,6 +72,9 @@ export class Monitor {
       state,
       paused,
       clusterVersion,
+      ...(verification && {
+        verification: { time: Date.parse(verification.finishedAt), result: describeSummary(verification) },
+      }),
       endpoints,
       machines: machines.map(({ info }) => info),
       ...(regions && { regions }),

@@ -31,6 +31,7 @@ export function warningsOf(snapshot: ClusterSnapshot, time: number): readonly Wa
     ...availabilityWarnings(snapshot),
     ...regionWarnings(snapshot),
     ...versionWarnings(snapshot),
+    ...verificationWarnings(snapshot),
     ...backupWarnings(snapshot, time),
     ...machines.flatMap(({ info, files }) => (files ? [...fileWarnings(info.id, files, time)] : [])),
   ]
@@ -149,6 +150,23 @@ function* versionWarnings({ clusterVersion, dir }: ClusterSnapshot): Generator<W
         'All machines are upgraded. After you raise the version, they cannot be downgraded to the previous release.',
       command: commandIn(dir, 'cluster-version raise'),
     }
+  }
+}
+
+function* verificationWarnings({ verification, dir }: ClusterSnapshot): Generator<Warning> {
+  if (verification === undefined) return
+  const { outcome, differences, nodesNotChecked, unresolved } = verification
+  const warning = { id: 'verification', command: commandIn(dir, 'verify') }
+  if (unresolved.length > 0) {
+    const detail = `Allwrite cannot repair ${unresolved.join(', ')} by itself. Run this command for details.`
+    yield { ...warning, severity: 'critical', title: 'The nodes differ, or an index is corrupt', detail }
+  } else if (outcome === 'different') {
+    const title = `The latest verification found ${plural(differences, 'difference')}`
+    const detail = 'Review the rows in the directory "differences" of the repaired nodes, and verify again.'
+    yield { ...warning, severity: 'warning', title, detail }
+  } else if (outcome === 'incomplete') {
+    const detail = `It could not check everything on ${nodesNotChecked.join(', ')}.`
+    yield { ...warning, severity: 'warning', title: 'The latest verification was incomplete', detail }
   }
 }
 

@@ -9,6 +9,7 @@ import { realpathSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { clusterResourceId, rootAccessKey } from '../../../aws/cluster-access.ts'
 import { AllwriteError } from '../../../core/errors.ts'
+import { describeSummary, type VerificationSummary } from '../../../core/verification.ts'
 import { proxyKeys } from '../../../login/proxy-token.ts'
 import { readClusterFile, readSecrets } from '../../data-dir/cluster-dir.ts'
 import { requestSupervisor } from '../../ipc/control-client.ts'
@@ -145,6 +146,12 @@ const versionLines = ({ release, clusterVersion }: ClusterStatus): readonly stri
     ? ['', 'the supervisor runs a release before 0.4.0, which reports neither releases nor a cluster version']
     : ['', `${release === undefined ? '' : `release ${release}, `}${describeVersion(clusterVersion)}`]
 
+const verificationLine = (summary: VerificationSummary, paint: ReturnType<typeof createColors>): string => {
+  const line = `last verification: ${summary.finishedAt}, ${describeSummary(summary)}`
+  if (summary.unresolved.length > 0) return paint.red(`${line}; run "allwrite verify" for details`)
+  return summary.outcome === 'equal' ? line : paint.yellow(line)
+}
+
 const unattendedWords =
   'the supervisor is not running: processes that exit are not restarted until "allwrite up" takes over'
 
@@ -179,6 +186,7 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
     ...lines.map((row, index) => paintState(row, status.nodes[index])),
     ...status.nodes.flatMap((node) => (node.note === undefined ? [] : [paint.dim(`${node.id}: ${node.note}`)])),
     ...(status.backtrack === undefined ? [] : ['', `earliest backtrack point: ${status.backtrack.earliestTime}`]),
+    ...(status.verification === undefined ? [] : ['', verificationLine(status.verification, paint)]),
     ...(status.state === 'unattended' ? ['', paint.red(unattendedWords)] : []),
     ...(status.trouble === undefined ? [] : ['', paint.red(`journal: ${status.trouble}`)]),
     ...(machines.length === 0 ? [] : ['', paint.dim(machineTitle ?? ''), ...machines]),

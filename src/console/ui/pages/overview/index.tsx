@@ -12,7 +12,7 @@ import { Icon } from '../../components/icon.tsx'
 import { periods, Segmented } from '../../components/inputs.tsx'
 import { useQuery } from '../../data/hooks.ts'
 import { isDisconnected } from '../../data/live.ts'
-import { plural } from '../../format.ts'
+import { formatTime, plural } from '../../format.ts'
 import { Charts } from './charts.tsx'
 import { Events } from './events.tsx'
 import { ClusterFigures, DemoPanel } from './figures.tsx'
@@ -75,12 +75,13 @@ export function OverviewPage({ cluster }: { readonly cluster: Overview }): VNode
       </Notice>
     ))
   const warnings = cluster.warnings.filter(({ severity }) => severity !== 'critical')
-  const { nodes, machines, databases, clusterVersion } = cluster
+  const { nodes, machines, databases, clusterVersion, verification } = cluster
+  const verified = verification ? ` Last verification at ${formatTime(verification.time)}: ${verification.result}.` : ''
   return (
     <>
       <PageHeader
         title="Overview"
-        summary={`${plural(nodes.length, 'node')} on ${plural(machines.length, 'machine')}, with ${plural(databases.length, 'database')}. Cluster version ${clusterVersion.current}${clusterVersion.held ? ', held' : ''}.`}
+        summary={`${plural(nodes.length, 'node')} on ${plural(machines.length, 'machine')}, with ${plural(databases.length, 'database')}. Cluster version ${clusterVersion.current}${clusterVersion.held ? ', held' : ''}.${verified}`}
       >
         {warnings.length > 0 && (
           <button type="button" onClick={() => document.querySelector<HTMLElement>('.warnings button')?.focus()}>
