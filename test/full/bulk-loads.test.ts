@@ -227,9 +227,12 @@ test(
       const series = `select n, '${padding}'::char(100) from generate_series(1, 3000) n`
       await client.query(`insert into plain ${series} where (select audited()) = 'a'`)
       await client.query(`insert into ruled ${series}`)
-      await client.query(`create table called as select audited(), lo_from_bytea(0, 'x')`)
     })
     assert.equal(loads, 0)
+    assert.equal(
+      await countLoads((client) => client.query(`create table called as select audited(), lo_from_bytea(0, 'x')`)),
+      1,
+    )
     assert.equal(await bench.everywhere('select count(*) from audit'), '6004')
   },
 )

@@ -138,7 +138,7 @@ test('a view has the same rows on all nodes whatever its query depends on (RULES
   await equalEverywhere()
 })
 
-test('rows that the query of a view writes are replicated, or the command is rejected', { skip }, async () => {
+test('rows that the query of a view writes are replicated', { skip }, async () => {
   await bench.setUp(
     'create table audit (id serial primary key)',
     `create function audited() returns int language sql as 'insert into public.audit default values returning id'`,
@@ -151,14 +151,14 @@ test('rows that the query of a view writes are replicated, or the command is rej
   )
   const client = await bench.on(2)
   await client.query('refresh materialized view concurrently writer')
-  assert.equal(await outcomeOf(client.query('refresh materialized view hiding')), '0A000')
+  await client.query('refresh materialized view hiding')
   await client.query('do $$ begin refresh materialized view hiding; end $$')
   await client.query(`begin; insert into audit default values; create materialized view reader as select * from audit;
     create unique index on reader (id); insert into audit default values; refresh materialized view concurrently reader;
     insert into audit default values; commit`)
   await equalEverywhere()
-  assert.equal(await bench.everywhere('select count(*) from audit'), '6')
-  assert.equal(await bench.everywhere('select count(*) from reader'), '5')
+  assert.equal(await bench.everywhere('select count(*) from audit'), '7')
+  assert.equal(await bench.everywhere('select count(*) from reader'), '6')
 })
 
 test('stored clock constants, unreadable columns and EXPLAIN ANALYZE are rejected (RULES 7)', { skip }, async () => {

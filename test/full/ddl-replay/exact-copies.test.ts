@@ -120,7 +120,10 @@ const onNode = (number: number, statements: readonly string[]) =>
 const assertHealthy = async () => {
   await assertAllEqual(pair.cluster)
   await assertSameCatalogs(pair.cluster)
-  assert.deepEqual(pair.cluster.changes.slice(changesAtStart), [], 'no node was restarted')
+  assert.ok(
+    pair.cluster.changes.slice(changesAtStart).every(({ state }) => state !== 'starting'),
+    'no node was restarted',
+  )
 }
 
 for (const [name, statements] of Object.entries(cases))

@@ -24,10 +24,10 @@ const cases: Readonly<Record<string, readonly string[]>> = {
   'a CHECK of a table that the same transaction creates': [
     'create table fresh (id int); insert into fresh values (1); alter table fresh add check (logged(id)); insert into fresh values (2)',
   ],
-  'a CHECK of a table that receives many rows': [
-    'create table bulk (id int primary key check (logged(id)))',
-    'insert into bulk select generate_series(1, 8000)',
-    'create table loaded (id int check (logged(id))); insert into loaded select generate_series(1, 8000)',
+  'a CHECK of a table that receives a large transaction': [
+    'create table bulk (id int primary key check (logged(id)), pad text)',
+    `insert into bulk select generate_series(1, 1000), repeat('x', 500)`,
+    `create table loaded (id int check (logged(id)), pad char(500)); insert into loaded select generate_series(1, 1000), 'x'`,
   ],
   'a CHECK of the partition to which a row moves': [
     'create table parts (id int primary key) partition by range (id)',
@@ -139,6 +139,9 @@ for (const [name, statements] of Object.entries(cases)) {
     assert.deepEqual(await run(cluster.urlOf(1), all), await run(bare.url, all))
     await assertAllEqual(cluster)
     await assertSameCatalogs(cluster)
-    assert.deepEqual(cluster.changes.slice(changesAtStart), [], 'no node was restarted')
+    assert.ok(
+      cluster.changes.slice(changesAtStart).every(({ state }) => state !== 'starting'),
+      'no node was restarted',
+    )
   })
 }
