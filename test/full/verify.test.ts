@@ -258,6 +258,13 @@ test('a value that differs only in its XML declaration is repaired', { skip }, a
   assert.equal(await bench.everywhere('select x[1]::text from documents'), stored)
 })
 
+test('a node that would hash an enum to another partition is rebuilt', { skip }, async () => {
+  await bench.setUp(`create type unit as enum ('kg')`, 'create table weighed (u unit) partition by hash (u)')
+  await tamper(3, `update pg_enum set oid = 4000000000 where enumlabel = 'kg'`)
+  assert.deepEqual(linesOf(await verify()), ['relations | (name)=(public.weighed) | n3 rebuild'])
+  await waitForRebuild(3)
+})
+
 test("a table's code never runs with the agent's privileges", { skip }, async () => {
   await bench.setUp(
     `set role tenant; create table indexed (id int primary key, v int); insert into indexed values (1, 1), (2, 2);

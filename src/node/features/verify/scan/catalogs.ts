@@ -25,6 +25,11 @@ const privileges = (acl: string, kind: string, of: string): string =>
 const secret = (value: string): string => `sha256(convert_to(${value}::text, 'UTF8'))`
 const isUserRole = `r.rolname NOT IN ('allwrite', '${proxyRole}')`
 
+/** Hash partitioning places a row by the OID of an enum label, and releases before 0.4.0 did not keep those equal. */
+const hashedLabels = `ARRAY(
+  SELECT e.oid FROM pg_partitioned_table p JOIN pg_attribute a ON a.attrelid = p.partrelid AND a.attnum = ANY (p.partattrs), pg_enum e
+   WHERE p.partrelid = c.oid AND p.partstrat = 'h' AND e.enumtypid = ANY (allwrite.contained_types(ARRAY[a.atttypid])) ORDER BY a.attnum, e.enumsortorder, e.oid)`
+
 const objects = (name: string, definition: string, from: string): string =>
   `SELECT (${name})::text COLLATE "C" AS name, concat(ROW(${definition})) COLLATE "C" AS definition FROM ${from}`
 const union = (...queries: readonly string[]): string => queries.join('\nUNION ALL ')
@@ -36,7 +41,7 @@ const ofEachDatabase: Readonly<Record<string, string>> = {
     `c.relkind, c.relpersistence, c.relispopulated, c.relrowsecurity, c.relforcerowsecurity, ${sorted('c.reloptions')},
      ${owner('c.relowner')}, ${sorted(`coalesce(c.relacl, acldefault(CASE c.relkind WHEN 'S' THEN 's' ELSE 'r' END::"char", c.relowner))`)},
      pg_get_expr(c.relpartbound, c.oid), CASE c.relkind WHEN 'p' THEN pg_get_partkeydef(c.oid) END,
-     ARRAY(SELECT h.inhparent::regclass FROM pg_inherits h WHERE h.inhrelid = c.oid ORDER BY h.inhseqno)`,
+     ARRAY(SELECT h.inhparent::regclass FROM pg_inherits h WHERE h.inhrelid = c.oid ORDER BY h.inhseqno), ${hashedLabels}`,
     `pg_class c ${inSchema('c.relnamespace')} WHERE c.relkind NOT IN ('i', 'I')`,
   ),
   columns: objects(
