@@ -4,6 +4,7 @@
  * @module
  */
 import type { Random } from '#core/testing/random.ts'
+import { unusualSettings } from '#testing/session-settings.ts'
 
 /** Run once, by a superuser. Functions that claim to be IMMUTABLE do so falsely, as many in real schemas do. */
 export const setUp: readonly string[] = [
@@ -40,22 +41,7 @@ const identities: readonly (readonly string[])[] = [
 
 const settings: Readonly<Record<string, readonly string[]>> = {
   search_path: ['"$user", public', 'lib, public', '"Odd schema", lib', 'public, pg_temp, lib'],
-  TimeZone: [`'Asia/Tokyo'`, `'America/St_Johns'`],
-  timezone_abbreviations: [`'India'`, `'Australia'`],
-  DateStyle: [`'SQL, DMY'`, `'German'`],
-  IntervalStyle: ['sql_standard', 'iso_8601'],
-  extra_float_digits: ['-3', '3'],
-  bytea_output: ['escape'],
-  array_nulls: ['off'],
-  transform_null_equals: ['on'],
-  quote_all_identifiers: ['on'],
-  default_toast_compression: ['lz4'],
-  default_text_search_config: [`'pg_catalog.german'`],
-  maintenance_work_mem: [`'1MB'`, `'200MB'`],
-  work_mem: [`'64kB'`, `'20MB'`],
-  enable_seqscan: ['off'],
-  lock_timeout: [`'1min'`],
-  check_function_bodies: ['off'],
+  ...unusualSettings,
 }
 
 /** Statements that bring a new session into a random state. Every state has the temporary objects and the setting that `setUp` relies on. */

@@ -1,0 +1,171 @@
+/**
+ * The routes that a row can take through a cluster. Each route arranges writes so that they take it, and says which
+ * evidence shows that they did.
+ *
+ * @module
+ */
+import type { Random } from '../../core/testing/random.ts'
+import type { Form, Port, Statement, Step } from './history.ts'
+import type { Generator, Rows } from './model.ts'
+
+/** What the cluster did during one step. */
+export interface Evidence {
+  /** Whether the progress of an apply worker, or of an SQL applier, has advanced on some node. */
+  readonly byWorker: boolean
+  readonly bySql: boolean
+  /** The origin node of each record in the journal. */
+  readonly origins: readonly number[]
+  readonly hasBulkLoad: boolean
+  /** Whether a node has acknowledged a request for speculative apply. */
+  readonly isSpeculative: boolean
+  /** The number of requests that reported changed rows. */
+  readonly writingRequests: number
+}
+
+export interface ActionOptions extends Partial<Omit<Rows, 'slot'>> {
+  /** The generators to choose from. The default is all that suit the form. */
+  readonly among?: readonly string[]
+  /** The client of a concurrent step. Each has its own rows. */
+  readonly client?: number
+}
+
+export interface RouteContext {
+  readonly random: Random
+  readonly nodes: readonly number[]
+  /** A random node port, or the cluster endpoint. */
+  readonly port: Port
+  /** The first of 10,000 IDs that no other step uses. */
+  readonly firstId: number
+  readonly write: (form: Form, options?: ActionOptions) => readonly Statement[]
+  readonly schemaChange: (form: Form) => readonly Statement[]
+}
+
+export interface Route extends Generator {
+  /** A step names its route only if that is another one. */
+  readonly make: (context: RouteContext) => readonly (Omit<Step, 'route'> & { readonly route?: string })[]
+  readonly wasTaken: (evidence: Evidence, step: Step) => boolean
+}
+
+/** The number of clients in a concurrent step. */
+export const clientCount = 4
+
+const times = <T>(count: number, make: (index: number) => readonly T[]): T[] =>
+  Array.from({ length: count }, (_, index) => make(index)).flat()
+
+/** Writes that a node may batch or forward. */
+const batchable = ['insert', 'insert-returning', 'upsert', 'update', 'increment', 'change-key', 'delete']
+
+export const routes: Readonly<Record<string, Route>> = {
+  'apply-worker': {
+    weight: 4,
+    make: ({ random, port, write }) => {
+      const form = random.pick<Form>([
+        'autocommit',
+        'extended',
+        'transaction',
+        'transaction',
+        'string',
+        'do',
+        'procedure',
+      ])
+      const isolation = random.pick(['READ COMMITTED', 'READ COMMITTED', 'REPEATABLE READ', 'SERIALIZABLE'])
+      return [{ port, form, isolation, statements: times(1 + random.int(3), () => write(form)) }]
+    },
+    wasTaken: ({ byWorker }) => byWorker,
+  },
+  'sql-applier': {
+    weight: 5,
+    make: ({ random, port, write, schemaChange }) => {
+      const form = random.pick<Form>(['transaction', 'transaction', 'string', 'do'])
+      return [
+        { port, form, statements: [...write(form), ...schemaChange(form), ...times(random.int(3), () => write(form))] },
+      ]
+    },
+    wasTaken: ({ bySql }) => bySql,
+  },
+  'old-snapshot': {
+    weight: 2,
+    make: ({ random, nodes, write, schemaChange }) => {
+      const port = random.pick(nodes)
+      const snapshotOn = random.pick(nodes.filter((node) => node !== port))
+      return [
+        { port, snapshotOn, form: 'autocommit', statements: [...write('autocommit'), ...schemaChange('autocommit')] },
+      ]
+    },
+    wasTaken: ({ bySql }) => bySql,
+  },
+  // A COPY needs 256 kB of data. For an INSERT, the planner must expect as much.
+  'bulk-load': {
+    make: ({ random, port, firstId, write }) => {
+      const isCopy = random.chance(0.7)
+      const [count, width] = isCopy && random.chance(0.8) ? [300, 1000] : [7000, 40]
+      const rows = { fresh: `${firstId}, ${firstId + count}`, width, among: [isCopy ? 'copy' : 'insert'] }
+      const lock = isCopy ? [] : [{ sql: 'LOCK TABLE t', generator: 'bulk-load' }]
+      const most = { some: `id >= ${firstId + 20} AND id <= ${firstId + count}`, among: ['delete'] }
+      return [
+        {
+          port,
+          form: 'transaction',
+          statements: [...lock, ...write('transaction', rows), ...write('transaction', { some: 'id < 9' })],
+        },
+        { port, route: 'clean-up', form: 'autocommit', statements: write('autocommit', most) },
+      ]
+    },
+    wasTaken: ({ hasBulkLoad }) => hasBulkLoad,
+  },
+  // Speculative apply begins at 2 MiB of changes.
+  'speculative-apply': {
+    weight: 0.7,
+    make: ({ random, nodes, firstId, write }) => {
+      const ids = `${firstId}, ${firstId + 1200}`
+      const rows = { fresh: ids, mixed: ids, width: 1800, some: `id >= ${firstId + 20} AND id <= ${firstId + 1200}` }
+      const step = (...among: readonly string[]): Omit<Step, 'route'> => ({
+        port: random.pick(nodes),
+        form: 'transaction',
+        statements: write('transaction', { ...rows, among }),
+      })
+      return [
+        step('insert'),
+        step('update', 'update-twice', 'merge', 'upsert', 'delete-and-insert'),
+        { ...step('delete'), route: 'clean-up' },
+      ]
+    },
+    wasTaken: ({ isSpeculative }) => isSpeculative,
+  },
+  batching: {
+    make: ({ random, nodes, write }) => [
+      {
+        port: random.pick(nodes),
+        form: 'concurrent',
+        statements: times(3 * clientCount, (i) => write('concurrent', { client: i % clientCount, among: batchable })),
+      },
+    ],
+    wasTaken: ({ origins, writingRequests }) => origins.length < writingRequests,
+  },
+  // One of the two nodes is not the table's affinity node.
+  forwarding: {
+    weight: 0.5,
+    make: ({ nodes, write }) =>
+      nodes.slice(0, 2).map((port) => ({
+        port,
+        form: 'extended',
+        contended: true,
+        statements: times(4, () => write('extended', { among: batchable })),
+      })),
+    wasTaken: ({ origins }, { port }) => origins.some((origin) => origin !== port),
+  },
+  backtrack: {
+    weight: 5,
+    fits: ({ has }) => has('backtrack'),
+    make: ({ random, nodes, write }) => [
+      { port: random.pick(nodes), form: 'backtrack', statements: times(1 + random.int(3), () => write('backtrack')) },
+    ],
+    wasTaken: ({ origins }) => origins.length >= 2,
+  },
+}
+
+/**
+ * Routes that a whole history takes, with the share of the histories that take them: a CDC consumer reads its changes,
+ * or a cluster is restored from its archive.
+ */
+export const historyRoutes = { cdc: 0.3, restore: 0.02 } as const

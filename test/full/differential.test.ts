@@ -1,0 +1,28 @@
+/** Runs the differential tester on three nodes, and on the routes that are rare or expensive (docs/testing.md). */
+import { test } from 'node:test'
+import { needsCluster } from '#testing/cluster.ts'
+import { assertNoDifference, assertRoutesTaken } from '#testing/differential/assert.ts'
+
+const skip = needsCluster
+
+test('random histories leave three nodes equal to one PostgreSQL server', { skip }, async (context) => {
+  const report = await assertNoDifference(context, { nodes: 3, histories: 40, omit: ['restore'] })
+  assertRoutesTaken(report, ['apply-worker', 'sql-applier', 'bulk-load', 'speculative-apply', 'cdc'])
+})
+
+test('batched and forwarded statements have the same effect as on one PostgreSQL server', { skip }, async (context) => {
+  const routes = ['batching', 'forwarding']
+  // These traits run no user-defined code, which would make the table ineligible.
+  const only = [...routes, 'toast', 'stored-column', 'owner']
+  assertRoutesTaken(await assertNoDifference(context, { nodes: 2, histories: 5, only, omit: ['restore'] }), routes)
+})
+
+test('a backtrack has the same effect as a rollback on one PostgreSQL server', { skip }, async (context) => {
+  const only = ['backtrack']
+  assertRoutesTaken(await assertNoDifference(context, { nodes: 2, histories: 6, only, omit: ['restore', 'cdc'] }), only)
+})
+
+test('a cluster that is restored from the archive equals one PostgreSQL server', { skip }, async (context) => {
+  const only = ['restore']
+  assertRoutesTaken(await assertNoDifference(context, { nodes: 2, histories: 1, only }), only)
+})
