@@ -15,7 +15,7 @@ import { observe } from './evidence.ts'
 import { describeDifference, Failure, generalize } from './failure.ts'
 import { requestsOf, type History, type Step } from './history.ts'
 import { rejectionReason } from './rejections.ts'
-import { routes } from './routes.ts'
+import { clientCount, routes } from './routes.ts'
 import { connect, rowsOf, Sessions, withInput, type Outcome, type Request } from './sessions.ts'
 
 /** Receives the events that a run counts. */
@@ -73,7 +73,9 @@ const runRequests = async ({ environment, onCluster, onPlain, tally }: Run, step
 }
 
 const runAndBacktrack = async (run: Run, step: Step): Promise<Outcome[]> => {
-  const admin = await run.onCluster.clientOf({ port: step.port, admin: true })
+  // This session needs the history's settings, because the table's expressions may read them.
+  const admin = await run.onCluster.clientOf(step, clientCount)
+  await admin.query('RESET ROLE')
   const [position] = (await rowsOf(admin, 'SELECT latest_position FROM allwrite.backtrack_reach()')).flat()
   const outcomes = await runRequests(run, step)
   await (await run.onPlain.clientOf(step)).query('ROLLBACK')

@@ -5,5 +5,7 @@
  * @module
  */
 export const openFaults: Readonly<Record<string, string>> = {
-  'writing-index': 'An index whose function writes becomes invalid on the other nodes (ADR 86).',
+  'setval-in-backtrack': 'A backtrack of all tables treats setval() as a schema change, and is rejected (0A000).',
+  'writing-index':
+    'If autovacuum or an index build calls an index function that writes, its node is rebuilt (docs/sql.md).',
 }

@@ -38,10 +38,14 @@ export interface Request extends Statement {
 }
 
 /** Adds the data to a COPY request. If an earlier failure has left the data's types missing, the data is empty. */
-export const withInput = async (client: pg.Client, statement: Statement): Promise<Request> =>
-  statement.data === undefined
-    ? statement
-    : { ...statement, input: await buffer(client.query(copyTo(statement.data))).catch(() => Buffer.alloc(0)) }
+export const withInput = async (client: pg.Client, statement: Statement): Promise<Request> => {
+  if (statement.data === undefined) return statement
+  const stream = client.query(copyTo(statement.data))
+  const input = await buffer(stream).catch(() => Buffer.alloc(0))
+  // This stream never calls the callback that stops the client's timer, which would keep the process alive.
+  Reflect.get(stream, 'callback')?.()
+  return { ...statement, input }
+}
 
 export interface Outcome {
   /** `ok`, or the SQLSTATE. */

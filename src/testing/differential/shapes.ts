@@ -169,6 +169,8 @@ export const columnTypes: Shapes = Object.fromEntries(
 
 const column = (one: Column): Parts => ({ columns: [one] })
 export const isHeap = ({ isPartitioned, has }: Table): boolean => !isPartitioned && !has('inheritance')
+/** Unlike a rollback, a backtrack evaluates the constraints and expressions of the rows that it restores. */
+const isNeverBacktracked = ({ has }: Table): boolean => !has('backtrack')
 const everyChange = 'INSERT OR UPDATE OR DELETE'
 
 const eventTrigger = (event: string, fixture: 'audit_drop' | 'audit_command'): Shape => ({
@@ -227,6 +229,7 @@ export const traits: Shapes = {
       column({ name: 'word', definition: 'text COLLATE pg_unicode_fast', value: oneOf([`'ß'`, `'SS'`, `'ǅ'`]) }),
   },
   'not-valid-check': {
+    fits: isNeverBacktracked,
     make: () => ({ afterRows: ['ALTER TABLE t ADD CONSTRAINT unchecked CHECK (id <> 11) NOT VALID'] }),
   },
   'not-valid-domain': {
@@ -248,13 +251,24 @@ export const traits: Shapes = {
     make: () => ({ after: ['CREATE INDEX ON t ((id % 5 + n)) WHERE n > 2', 'CREATE INDEX ON t USING hash (n)'] }),
   },
   'function-index': { make: ({ use }) => ({ after: [`CREATE INDEX ON t (${use('twice')}(id))`] }) },
-  'writing-check': { make: ({ use }) => ({ constraints: [`CHECK (${use('logged')}(id))`] }) },
-  'writing-check-by-view': { make: ({ use }) => ({ constraints: [`CHECK (${use('logged_by_view')}(id))`] }) },
+  'writing-check': {
+    fits: isNeverBacktracked,
+    make: ({ use }) => ({ constraints: [`CHECK (${use('logged')}(id))`] }),
+  },
+  'writing-check-by-view': {
+    fits: isNeverBacktracked,
+    make: ({ use }) => ({ constraints: [`CHECK (${use('logged_by_view')}(id))`] }),
+  },
   'writing-domain': {
+    fits: isNeverBacktracked,
     make: ({ use }) => column({ name: 'noted', definition: use('logged_number'), value: (id) => id }),
   },
-  'writing-index': { make: ({ use }) => ({ after: [`CREATE INDEX writing ON t (${use('logged_once')}(id))`] }) },
+  'writing-index': {
+    fits: isNeverBacktracked,
+    make: ({ use }) => ({ after: [`CREATE INDEX writing ON t (${use('logged_once')}(id))`] }),
+  },
   'writing-stored-column': {
+    fits: isNeverBacktracked,
     make: ({ use }) =>
       column({ name: 'by_writer', definition: `bigint GENERATED ALWAYS AS (${use('logged_once')}(id)) STORED` }),
   },

@@ -113,11 +113,16 @@ export const writes: Readonly<Record<string, Action>> = {
   // The statement sets the sequence itself, so that the new value is the same on every server.
   'renew-identity': {
     weight: 2,
-    forms: serial,
+    forms: serial.filter((form) => form !== 'backtrack'),
     fits: ({ has }) => has('identity'),
     make: ({ random, slot }) => [
       `WITH s AS (SELECT setval(pg_get_serial_sequence('t', 'seq'), ${slot * 10}), min(id) AS id FROM t WHERE id = ${1 + random.int(12)} HAVING count(*) = 1) UPDATE t SET seq = DEFAULT FROM s WHERE t.id = s.id`,
     ],
+  },
+  'setval-in-backtrack': {
+    forms: ['backtrack'],
+    fits: ({ has }) => has('identity'),
+    make: ({ slot }) => [`SELECT setval(pg_get_serial_sequence('t', 'seq'), ${slot})`],
   },
   delete: { weight: 3, make: (context) => [remove(context)] },
   'delete-and-insert': {
