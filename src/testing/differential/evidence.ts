@@ -10,6 +10,7 @@ import type { Entry } from '../../core/writeset.ts'
 import { connectFileJournal, type FileJournal } from '../../journal/file/client.ts'
 import { MessageType } from '../../wire/pgoutput/messages.ts'
 import type { Cluster } from '../cluster.ts'
+import { fieldsOf } from '../errors.ts'
 import type { Replica } from './compare.ts'
 import type { Evidence } from './routes.ts'
 import { rowsOf } from './sessions.ts'
@@ -20,8 +21,21 @@ export const connectJournal = ({ dir }: Cluster): FileJournal =>
 /** PostgreSQL names the origin of an apply worker `pg_<OID>`. */
 const progressSql = `SELECT max(remote_lsn) FILTER (WHERE external_id ^@ 'pg_'), max(remote_lsn) FILTER (WHERE external_id ^@ 'allwrite') FROM pg_replication_origin_status`
 
+/** A statement waits 10 s for its node to catch up, and then fails with 40001. A busy machine can need longer. */
+const catchUpAttemptsMax = 12
+
+const afterCatchUp = async ({ client }: Replica, sql: string): Promise<string[][]> => {
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return await rowsOf(client, sql)
+    } catch (error) {
+      if (fieldsOf(error).code !== '40001' || attempt === catchUpAttemptsMax) throw error
+    }
+  }
+}
+
 const readProgress = async (nodes: readonly Replica[]): Promise<{ readonly worker: string; readonly sql: string }> => {
-  const rows = (await Promise.all(nodes.map(({ client }) => rowsOf(client, progressSql)))).flat()
+  const rows = (await Promise.all(nodes.map((node) => afterCatchUp(node, progressSql)))).flat()
   return { worker: rows.map((row) => row[0]).join(), sql: rows.map((row) => row[1]).join() }
 }
 
