@@ -79,7 +79,7 @@ test(
       }
     }
 
-    for (let round = 0; committed < committedMin; round++) {
+    const runRound = async (round: number): Promise<void> => {
       const client = await cluster.connect(1 + random.int(3))
       await client.query(`SET allwrite.consistency = 'cluster'`)
       const state = sessionState(random)
@@ -94,6 +94,13 @@ test(
       await cluster.command(['verify', '--fast'], 300_000)
       for (const { drop } of scenarios) await run(client, drop)
       await client.end()
+    }
+
+    for (let round = 0; committed < committedMin; round++) {
+      const running = runRound(round)
+      // The runner ends a file that prints nothing for ten minutes, so each round is reported as it ends.
+      await context.test(`round ${round}`, () => running)
+      await running
     }
     await assertSameCatalogs(cluster)
     await assertAllEqual(cluster)
