@@ -182,43 +182,41 @@ const primary = new Set(['id'])
 const equals = 'OPERATOR(pg_catalog.=)'
 
 test('rows are found by their key, and names are quoted', () => {
-  deepEqual(rowChangeSql(people, parseRowChange(insertMessage(0, ['1', null])), primary), {
+  deepEqual(rowChangeSql(people, parseRowChange(insertMessage(0, ['1', null])), { keyNames: primary }), {
     text: 'INSERT INTO "public"."pe""ople" ("id", "name") OVERRIDING SYSTEM VALUE VALUES ($1, $2)',
     values: ['1', null],
   })
-  deepEqual(rowChangeSql(people, parseRowChange(updateMessage(0, undefined, ['1', 'x'])), primary), {
+  deepEqual(rowChangeSql(people, parseRowChange(updateMessage(0, undefined, ['1', 'x'])), { keyNames: primary }), {
     text: `UPDATE ONLY "public"."pe""ople" SET "name" = $1 WHERE "id" ${equals} $2`,
     values: ['x', '1'],
   })
   deepEqual(
-    rowChangeSql(people, parseRowChange(updateMessage(0, { mark: 'K', row: ['1', null] }, ['2', undefined])), primary),
+    rowChangeSql(people, parseRowChange(updateMessage(0, { mark: 'K', row: ['1', null] }, ['2', undefined])), {
+      keyNames: primary,
+    }),
     {
       text: `UPDATE ONLY "public"."pe""ople" SET "id" = $1 WHERE "id" ${equals} $2`,
       values: ['2', '1'],
     },
   )
-  deepEqual(rowChangeSql(people, parseRowChange(deleteMessage(0, 'K', ['1', null])), undefined), {
+  deepEqual(rowChangeSql(people, parseRowChange(deleteMessage(0, 'K', ['1', null]))), {
     text: `DELETE FROM ONLY "public"."pe""ople" WHERE "id" ${equals} $1`,
     values: ['1'],
   })
 })
 
 test('a row without a key is found by the output text of all its columns, and only one row is changed', () => {
-  const sql = rowChangeSql(
-    bag,
-    parseRowChange(updateMessage(0, { mark: 'O', row: ['t', null] }, ['t', '{}'])),
-    undefined,
-  )
+  const sql = rowChangeSql(bag, parseRowChange(updateMessage(0, { mark: 'O', row: ['t', null] }, ['t', '{}'])))
   deepEqual(sql?.values, ['{}', 't'])
   match(sql?.text ?? '', /SET "what" = \$1 WHERE ctid = \(SELECT ctid FROM ONLY .* LIMIT 1\)$/)
   match(sql?.text ?? '', /num_nulls\("flag"\).*concat\("flag"\).*\$2 AND pg_catalog\.num_nulls\("what"\)/)
   const same = updateMessage(0, { mark: 'O', row: ['t', null] }, ['t', null])
-  match(rowChangeSql(bag, parseRowChange(same), undefined)?.text ?? '', /SET "what" = \$1 /, 'slots show it too')
+  match(rowChangeSql(bag, parseRowChange(same))?.text ?? '', /SET "what" = \$1 /, 'slots show it too')
 })
 
 test('a key of a user-defined type is compared as text, because its operator may be in any schema', () => {
   const moods = parseRelation(relationBody('public', 'moods', 'd', [['mood', 16_400, true]]))
-  const sql = rowChangeSql(moods, parseRowChange(deleteMessage(0, 'K', ['sad'])), undefined)
+  const sql = rowChangeSql(moods, parseRowChange(deleteMessage(0, 'K', ['sad'])))
   match(sql?.text ?? '', /WHERE pg_catalog\.concat\("mood"\) OPERATOR\(pg_catalog\.=\) \$1$/)
 })
 

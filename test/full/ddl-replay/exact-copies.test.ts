@@ -6,6 +6,7 @@ import { withClient } from '#testing/client.ts'
 import { needsCluster as skip } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
 import { startPair, type Pair } from '#testing/pair.ts'
+import { changeSilently } from '#testing/private-server.ts'
 import { until } from '#testing/wait.ts'
 
 const declared = `'<?xml version="1.0" encoding="UTF-8"?>\n<a/>'`
@@ -232,3 +233,17 @@ test(
     await assertHealthy()
   },
 )
+
+test('a row without a key is found if only one of the two nodes prints its XML declaration', { skip }, async () => {
+  const [declared, plain] = [`'<?xml version="1.0"?><a/>'`, `'<a/>'`]
+  await onNode(1, [
+    emptySchema,
+    'create table t (n int, body xml)',
+    `insert into t values (1, ${plain}), (2, ${declared})`,
+  ])
+  await assertAllEqual(pair.cluster)
+  // Release 0.3.0 left nodes and archives in these states.
+  await changeSilently(pair.cluster, 2, `update s.t set body = (case n when 1 then ${declared} else ${plain} end)::xml`)
+  await onNode(1, ['delete from t where n = 1', `update t set body = '<b/>'`])
+  await assertHealthy()
+})

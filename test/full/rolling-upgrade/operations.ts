@@ -92,9 +92,6 @@ export const assertVerifies = async (dir: string, clusterVersion: number): Promi
   else assert((code === 0 || code === 5) && stdout.includes(' on n1, n2, n3;'), stdout + stderr)
 }
 
-/** While the version rises, nodes print xml differently for up to a second (ADR 87). */
-const inBackground = Object.keys(operations).filter((name) => name !== 'xmlWithoutKey')
-
 export class Workload {
   readonly conditions: string[] = []
   /** The errors of the background clients, by operation and SQLSTATE. */
@@ -110,7 +107,7 @@ export class Workload {
     this.#running = Promise.all(
       urls.flatMap((url) => [
         this.#repeat(url, ['insert'], pauseMs.inserts),
-        this.#repeat(url, inBackground, pauseMs.others),
+        this.#repeat(url, Object.keys(operations), pauseMs.others),
       ]),
     )
   }

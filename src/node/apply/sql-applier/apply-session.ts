@@ -22,7 +22,7 @@ export interface ApplySession {
    */
   end(...statements: readonly string[]): Promise<pg.QueryResult | pg.QueryResult[]>
   /** Declares the origin session that wrote the following changes, and adopts its search_path. */
-  follow(home: OriginSession): Promise<void>
+  follow(origin: OriginSession): Promise<void>
   /** True if the origin session had the default settings. */
   readonly followsUsual: boolean
   /** Switches to the origin session's settings. */
@@ -42,8 +42,8 @@ export interface ApplySession {
 export const openApplySession = async (client: pg.Client): Promise<ApplySession> => {
   await client.query(sessionSettings)
   let path = defaultOriginSession.path
-  let homePath = path
-  let home = defaultOriginSession.settings
+  let originPath = path
+  let originSettings = defaultOriginSession.settings
   let inForce = defaultOriginSession.settings
   let byIndex = false
   let tainted = false
@@ -84,15 +84,15 @@ export const openApplySession = async (client: pg.Client): Promise<ApplySession>
     },
     async follow(session) {
       await untaint()
-      home = session.settings
-      homePath = session.path
-      await usePath(homePath)
+      originSettings = session.settings
+      originPath = session.path
+      await usePath(originPath)
     },
-    useDefaultPath: (wanted) => usePath(wanted ? defaultOriginSession.path : homePath),
+    useDefaultPath: (wanted) => usePath(wanted ? defaultOriginSession.path : originPath),
     get followsUsual() {
-      return home === defaultOriginSession.settings
+      return originSettings === defaultOriginSession.settings
     },
-    useOriginSettings: () => use(home),
+    useOriginSettings: () => use(originSettings),
     useDefaultSettings: () => use(defaultOriginSession.settings),
     async joinByIndex(wanted) {
       if (wanted === byIndex) return

@@ -7,7 +7,7 @@
  */
 import { quoteIdentifier } from '../../../core/quote.ts'
 import type { Relation, RowChange, Value } from '../../../wire/pgoutput/messages.ts'
-import { hasBuiltInEquality, tableOf, textOf, type SqlStatement } from './row-sql.ts'
+import { hasBuiltInEquality, tableOf, textOf, typedNull, type SqlStatement } from './row-sql.ts'
 import type { ChangeStep, Step } from './steps.ts'
 
 /** The maximum number of rows per statement. The event loop runs between statements. With 32 key columns, the parameters still fit. */
@@ -95,11 +95,11 @@ export const rowLiteral = (tuple: readonly Value[]): string => {
  */
 const keysSql = (relation: Relation, rows: readonly (readonly Value[])[]): SqlStatement => {
   const places = keyPlaces(relation)
-  const names = places.map((place) => quoteIdentifier(relation.columns[place]?.name ?? ''))
-  const typed = names.map((name) => `(NULL::${tableOf(relation)}).${name}`)
+  const names = places.map((place) => relation.columns[place]?.name ?? '')
+  const typed = names.map((name) => typedNull(relation, name))
   const tuples = [typed, ...rows.map((_, at) => places.map((_place, i) => `$${at * places.length + i + 1}`))]
   return {
-    text: `(VALUES ${tuples.map((tuple) => `(${tuple.join(', ')})`).join(', ')}) AS n (${names.join(', ')})`,
+    text: `(VALUES ${tuples.map((tuple) => `(${tuple.join(', ')})`).join(', ')}) AS n (${names.map(quoteIdentifier).join(', ')})`,
     values: rows.flatMap((row) => places.map((place) => textOf(row[place]))),
   }
 }

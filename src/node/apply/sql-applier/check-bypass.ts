@@ -26,9 +26,11 @@ import type pg from 'pg'
  * - `keys`: such a function-based index does not receive the row at all, because its function fails. It receives later
  *   rows, but is invalid on this node, as above.
  * - `literals`: the CHECK constraints of all domains, during statements. They run when PostgreSQL parses an array or a row.
+ * - `exact-text`: a row without a key is found by the text of the built-in output functions. The origin may have been on the
+ *   other side of the change to cluster version 4, as in an archive or while the version rises (ADR 87).
  */
 export type WaivedChecks =
-  'checks' | 'generated' | 'partition' | 'identity' | 'searches' | 'conflicts' | 'keys' | 'literals'
+  'checks' | 'generated' | 'partition' | 'identity' | 'searches' | 'conflicts' | 'keys' | 'literals' | 'exact-text'
 
 export interface CheckBypass {
   /** Waives the checks for this table's rows from now on. @param table the quoted table name */

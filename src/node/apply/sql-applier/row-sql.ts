@@ -71,14 +71,34 @@ export const keyColumns = (
       keyNames === undefined ? relation.identity !== 'f' && column.key : keyNames.has(column.name),
     )
 
-/** Gives a parameter the column's type. Compared with an object identifier, it would otherwise be parsed as a number. */
-const typed = (relation: Relation, { name, typeOid }: RelationColumn, place: string): string =>
-  identifierTypes.includes(typeOid)
-    ? `COALESCE(${place}, (NULL::${tableOf(relation)}).${quoteIdentifier(name)})`
-    : place
+/** Returns an expression for a NULL of the column's type. The type's OID may differ between nodes. */
+export const typedNull = (relation: Relation, name: string): string =>
+  `(NULL::${tableOf(relation)}).${quoteIdentifier(name)}`
+
+/** Gives a parameter the column's type. */
+const typed = (relation: Relation, name: string, place: string): string =>
+  `COALESCE(${place}, ${typedNull(relation, name)})`
+
+/** Compares by the built-in output functions, which print a value alike before and after cluster version 4 (ADR 87). */
+const builtInTextIs = (relation: Relation, name: string, place: string): string =>
+  `allwrite.built_in_text(${quoteIdentifier(name)}) OPERATOR(pg_catalog.=) allwrite.built_in_text(${typed(relation, name, place)})`
 
 /** Selects only the table's own rows, or those of all its partitions. */
 export type Scope = 'ONLY ' | ''
+
+/** What the caller knows about the table and the row of a change. */
+export interface RowLookup {
+  /** The primary key's columns. By default, the relation's key flags are used. */
+  readonly keyNames?: ReadonlySet<string> | undefined
+  /** The stored generated columns, which are never assigned. */
+  readonly generated?: ReadonlySet<string>
+  /** The row's ctid, if it has been looked up (row-search.ts). */
+  readonly at?: string | undefined
+  /** Empty to include the partitions of a partitioned table. */
+  readonly scope?: Scope
+  /** True if the origin may have printed the row with other output functions than this node has. */
+  readonly byBuiltInText?: boolean
+}
 
 /**
  * Builds the condition that finds the row. It compares the key columns for equality, or else picks one row whose
@@ -88,11 +108,8 @@ export type Scope = 'ONLY ' | ''
 const rowCondition = (
   relation: Relation,
   tuple: readonly Value[],
-  keyNames: ReadonlySet<string> | undefined,
-  generated: ReadonlySet<string>,
   firstPlace: number,
-  at: string | undefined,
-  scope: Scope,
+  { keyNames, generated, at, scope = 'ONLY ', byBuiltInText = false }: RowLookup,
 ): SqlStatement => {
   if (at !== undefined) return { text: `ctid OPERATOR(pg_catalog.=) $${firstPlace}`, values: [at] }
   const values: (string | null)[] = []
@@ -102,19 +119,21 @@ const rowCondition = (
   }
   const keys = keyColumns(relation, keyNames)
   if (keys.length > 0) {
-    const conditions = keys.map(({ column, index }) =>
-      hasBuiltInEquality(column)
-        ? `${quoteIdentifier(column.name)} OPERATOR(pg_catalog.=) ${typed(relation, column, place(tuple[index]))}`
-        : outputIs(column.name, place(tuple[index])),
-    )
+    const conditions = keys.map(({ column, index }) => {
+      const given = place(tuple[index])
+      if (!hasBuiltInEquality(column)) return outputIs(column.name, given)
+      // Compared with an object identifier, a parameter without a type would be parsed as a number.
+      const value = identifierTypes.includes(column.typeOid) ? typed(relation, column.name, given) : given
+      return `${quoteIdentifier(column.name)} OPERATOR(pg_catalog.=) ${value}`
+    })
     return { text: conditions.join(' AND '), values }
   }
-  const conditions = relation.columns.flatMap((column, i) => {
+  const conditions = relation.columns.flatMap(({ name }, i) => {
     const value = tuple[i]
     // Unchanged TOAST values are not sent, and generated columns add no information. The other columns must suffice.
-    if (value === undefined || generated.has(column.name)) return []
-    if (value === null) return [isNull(column.name)]
-    return [isNotNull(column.name), outputIs(column.name, place(value))]
+    if (value === undefined || generated?.has(name) === true) return []
+    if (value === null) return [isNull(name)]
+    return [isNotNull(name), byBuiltInText ? builtInTextIs(relation, name, place(value)) : outputIs(name, place(value))]
   })
   const where = conditions.length === 0 ? 'true' : conditions.join(' AND ')
   const row = scope === '' ? ['(tableoid, ctid)', 'tableoid, ctid'] : ['ctid', 'ctid']
@@ -169,24 +188,16 @@ export const assignedColumns = (
   return (changed.length > 0 ? changed : stored.slice(-1)).map(({ name }) => name)
 }
 
-/**
- * @param keyNames the primary key's columns, if known
- * @param generated the stored generated columns, which are never assigned
- * @param at the row's ctid, if it has been looked up (row-search.ts)
- * @param scope empty to include the partitions of a partitioned table
- * @returns undefined for an update of a table that has no column to assign
- */
+/** Returns undefined for an update of a table that has no column to assign. */
 export const rowChangeSql = (
   relation: Relation,
   change: RowChange,
-  keyNames: ReadonlySet<string> | undefined,
-  generated: ReadonlySet<string> = new Set(),
-  at?: string,
-  scope: Scope = 'ONLY ',
+  lookup: RowLookup = {},
 ): SqlStatement | undefined => {
+  const { generated = new Set(), scope = 'ONLY ' } = lookup
   if (change.kind === 'insert') return insertSql(relation, [change.new], generated)
   if (change.kind === 'delete') {
-    const condition = rowCondition(relation, change.old, keyNames, generated, 1, at, scope)
+    const condition = rowCondition(relation, change.old, 1, lookup)
     return { text: `DELETE FROM ${scope}${tableOf(relation)} WHERE ${condition.text}`, values: condition.values }
   }
   const values: (string | null)[] = []
@@ -197,7 +208,7 @@ export const rowChangeSql = (
     return `${quoteIdentifier(name)} = ${value === undefined ? quoteIdentifier(name) : `$${values.push(textOf(value))}`}`
   })
   if (assignments.length === 0) return undefined
-  const condition = rowCondition(relation, change.old ?? change.new, keyNames, generated, values.length + 1, at, scope)
+  const condition = rowCondition(relation, change.old ?? change.new, values.length + 1, lookup)
   return {
     text: `UPDATE ${scope}${tableOf(relation)} SET ${assignments.join(', ')} WHERE ${condition.text}`,
     values: [...values, ...condition.values],

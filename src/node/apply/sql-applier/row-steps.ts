@@ -146,6 +146,7 @@ export const createRowSteps = (
     { steps, index, search }: StepPosition,
     step: ChangeStep,
     there: Columns,
+    byBuiltInText: boolean,
   ): Promise<{ readonly sql: SqlStatement | undefined; readonly rows: number }> => {
     const { relation, change, table } = step
     const { all, generated: names, identities, unique } = there
@@ -164,10 +165,12 @@ export const createRowSteps = (
     const at = sought && (await search.locate(step, sought, followingRows(steps, index, table, keys, names)))
     const wholeRows = names.size === 0 && !unique && hasAllColumns(relation, all)
     const found = at === undefined ? undefined : buildChangesByCtid(steps, index, search, at, wholeRows)
-    return found ?? { sql: rowChangeSql(relation, change, keys, names, at), rows: 1 }
+    return (
+      found ?? { sql: rowChangeSql(relation, change, { keyNames: keys, generated: names, at, byBuiltInText }), rows: 1 }
+    )
   }
 
-  const workOf = async (at: StepPosition, step: InsertStep | ChangeStep): Promise<Work> => {
+  const workOf = async (at: StepPosition, step: InsertStep | ChangeStep, byBuiltInText: boolean): Promise<Work> => {
     const { table, relation } = step
     const there = await columnsOf(table, relation)
     const names = there.generated
@@ -175,7 +178,7 @@ export const createRowSteps = (
     const computed = computedValues(relation, left, names)
     if (step.kind === 'insert')
       return { table, relation, sql: insertSql(relation, left, names), computed, rows: left.length, steps: 1 }
-    const { sql, rows } = await changeSql(at, step, there)
+    const { sql, rows } = await changeSql(at, step, there, byBuiltInText)
     return { table, relation, sql, computed, rows, steps: rows }
   }
 
@@ -250,7 +253,7 @@ export const createRowSteps = (
     async run(at, step, waived) {
       await bypass.begin(step.table, waived)
       await session.useDefaultPath((await columnsOf(step.table, step.relation)).namesObjects)
-      const work = (waived.size === 0 && (await moveOf(at, step))) || (await workOf(at, step))
+      const work = (waived.size === 0 && (await moveOf(at, step))) || (await workOf(at, step, waived.has('exact-text')))
       // An update that assigns nothing may still have recomputed a generated column.
       if (work.sql !== undefined || work.computed.length > 0) await send(work, step.kind === 'change' && work.rows > 1)
       return work.steps

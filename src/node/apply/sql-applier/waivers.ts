@@ -72,6 +72,7 @@ export const createWaivers = (): Waivers => {
       if (error instanceof AllwriteError) waived.add('generated')
       if (waived.size > size) return true
       if (waived.add('generated').add('partition').size > size) return true
+      if (error instanceof AllwriteError && waived.add('exact-text').size > size) return true
       const next = indexesMayRefuse(error) ? ofIndexes.shift() : undefined
       if (next === undefined) return false
       waived.delete('searches')

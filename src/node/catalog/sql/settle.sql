@@ -44,9 +44,9 @@ DECLARE
   before_write_or_truncate CONSTANT smallint := 62;
   drawn record := allwrite.drawn_by(relation);
   row_types record := allwrite.row_type_arguments(relation);
-  is_users boolean; has_rows boolean; wanted record; made oid; changed boolean := false;
+  is_user_table boolean; has_rows boolean; wanted record; made oid; changed boolean := false;
 BEGIN
-  SELECT c.relnamespace <> 'allwrite'::regnamespace AND c.relkind <> 'f', c.relnamespace <> 'allwrite'::regnamespace AND c.relkind = 'r' INTO is_users, has_rows
+  SELECT c.relnamespace <> 'allwrite'::regnamespace AND c.relkind <> 'f', c.relnamespace <> 'allwrite'::regnamespace AND c.relkind = 'r' INTO is_user_table, has_rows
     FROM pg_class c WHERE c.oid = relation;
   FOR wanted IN
     SELECT w.*, g.oid AS present
@@ -54,7 +54,7 @@ BEGIN
       FROM (VALUES ('allwrite_truncate'::name, 'allwrite.before_truncate()'::regprocedure, before_truncate, 'O'::"char", 0, ''::bytea, has_rows),
                    ('!allwrite_draws', 'allwrite.row_draws()', before_insert_of_row, 'O', drawn.count, drawn.arguments, has_rows AND drawn.count > 0),
                    ('!allwrite_write', 'allwrite.before_write()', before_write_or_truncate, 'A', 0, '', true),
-                   ('~allwrite_row_types', 'allwrite.before_row_values()', before_write, 'A', row_types.count, row_types.arguments, is_users AND row_types.count > 0)) AS w (name, code, type, enabled, count, arguments, needed)
+                   ('~allwrite_row_types', 'allwrite.before_row_values()', before_write, 'A', row_types.count, row_types.arguments, is_user_table AND row_types.count > 0)) AS w (name, code, type, enabled, count, arguments, needed)
       LEFT JOIN pg_trigger g ON g.tgrelid = relation AND g.tgname = w.name
      WHERE CASE WHEN g.oid IS NULL THEN w.needed ELSE (g.tgenabled, g.tgisinternal, g.tgargs, true) <> (w.enabled, true, w.arguments, w.needed) END LOOP
     changed := true;

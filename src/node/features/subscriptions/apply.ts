@@ -242,7 +242,7 @@ export const createApplier = (
   const changeRow = async (inOpen: InTransaction, message: Buffer): Promise<void> => {
     const change = parseRowChange(message)
     const { relation, scope } = await targetOf(message.readUInt32BE(1), rights[change.kind] ?? 'INSERT')
-    const sql = rowChangeSql(relation, change, undefined, undefined, undefined, scope)
+    const sql = rowChangeSql(relation, change, { scope })
     if (sql === undefined) return
     const run = async (): Promise<number | null> =>
       (await inOpen((open) => open.query(sql.text, [...sql.values]))).rowCount

@@ -88,6 +88,10 @@ RETURN CASE WHEN NOT allwrite.wants_exact_output() OR numnode(value) < 5 THEN al
 CREATE OR REPLACE FUNCTION allwrite.tsquery_text(value tsquery) RETURNS text
 LANGUAGE sql IMMUTABLE STRICT PARALLEL SAFE RETURN textin(pg_catalog.tsqueryout(value));
 
+-- Returns the text that nodes sent before they switched. The applier then uses it to find a row without a key (apply/sql-applier/row-sql.ts).
+CREATE OR REPLACE FUNCTION allwrite.built_in_text(value anyelement) RETURNS text
+LANGUAGE sql SET allwrite.exact_output = off AS 'SELECT pg_catalog.concat(value)';
+
 -- Requires cluster version 4. Release 0.3.0 finds a row without a key by the text that the built-ins print.
 CREATE OR REPLACE FUNCTION allwrite.use_exact_output() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
