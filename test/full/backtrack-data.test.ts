@@ -198,3 +198,18 @@ test(
     )
   },
 )
+
+test('a backtrack of all tables crosses DDL that changes no table, however it is spelled', { skip }, async () => {
+  const [client] = clients
+  await client!.query('create table crossed (id serial primary key); insert into crossed default values')
+  const at = await latest(client!)
+  for (const sql of [
+    `select setval('crossed_id_seq', 50)`,
+    '/* migration 7 */ create index on crossed (id)',
+    'create view crossing as table crossed; alter view crossing rename id to number; drop view crossing',
+    'insert into crossed default values',
+  ])
+    await client!.query(sql)
+  await client!.query('select * from allwrite.backtrack($1)', [at])
+  assert.deepEqual((await client!.query('table crossed')).rows, [{ id: 1 }])
+})

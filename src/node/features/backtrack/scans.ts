@@ -10,6 +10,7 @@ import { hashBytes, keyBytes, type WritesetRecord } from '../../../core/writeset
 import type { Relation } from '../../../wire/pgoutput/messages.ts'
 import { hashText, tableName } from '../../apply/table-set.ts'
 import type { SchemaCache } from '../../schema/schema-cache.ts'
+import { keepsTables } from './harmless-ddl.ts'
 import { createNetChanges } from './net-changes.ts'
 import {
   readCommittedChanges,
@@ -47,12 +48,6 @@ const wantedOf = (tables: readonly TableId[] | undefined): ((relation: Relation)
   return ({ schema, name }) => names.has(tableName(schema, name))
 }
 
-/** Matches DDL that changes neither the rows nor the storage of an existing table. */
-const harmless =
-  /^\s*(?:(?:create|drop|alter)\s+(?:or\s+replace\s+)?(?:unique\s+|materialized\s+)?(?:index|view|function|procedure|aggregate|role|user|group|policy|publication|statistics)|reindex|comment|grant|revoke|refresh|create\s+schema)\b/i
-/** Matches the statements that carry the rows of a materialized view (features/materialized-views). */
-const refreshing = /^(?:SELECT allwrite\.(?:begin|end)_refresh|INSERT INTO allwrite\.refreshed_rows )\(/
-
 const cut = (text: string): string => {
   const line = text.replaceAll(/\s+/g, ' ').trim()
   return line.length > 100 ? `${line.slice(0, 100)}…` : line
@@ -85,9 +80,9 @@ const barriers = (
     truncate(transaction, relation) {
       throw refused(`TRUNCATE of table "${relation.schema}.${relation.name}"`, transaction)
     },
-    statement(transaction, { text }, record) {
-      if (!harmless.test(text) && !refreshing.test(text) && concerns(record))
-        throw refused(`schema change "${cut(text)}"`, transaction)
+    statement(transaction, statement, record) {
+      if (concerns(record) && !keepsTables(statement))
+        throw refused(`schema change "${cut(statement.text)}"`, transaction)
     },
     // A table's earlier rows cannot refer to an object that was created later.
     largeObject(transaction, kind) {

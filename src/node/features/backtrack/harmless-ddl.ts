@@ -1,0 +1,53 @@
+/**
+ * Decides from the parse tree which journaled statements a backtrack may cross. Any other statement stops it.
+ *
+ * @module
+ */
+import type { Statement } from '../../../core/writeset.ts'
+import { parseJournaled } from '../../catalog/describe-ddl.ts'
+import { list, names, unwrap, type Tree } from '../../parser/tree.ts'
+
+const setOf = (prefix: string, words: string): ReadonlySet<unknown> =>
+  new Set(words.split(/\s+/).map((word) => prefix + word))
+
+const harmlessCommands = setOf(
+  '',
+  `IndexStmt ReindexStmt ViewStmt RefreshMatViewStmt CreateFunctionStmt AlterFunctionStmt CreateSeqStmt AlterSeqStmt
+   CreateRoleStmt AlterRoleStmt AlterRoleSetStmt DropRoleStmt GrantStmt GrantRoleStmt CommentStmt CreatePolicyStmt
+   AlterPolicyStmt CreatePublicationStmt AlterPublicationStmt CreateStatsStmt AlterStatsStmt CreateSchemaStmt`,
+)
+
+const harmlessObjects = setOf(
+  'OBJECT_',
+  'INDEX VIEW MATVIEW SEQUENCE FUNCTION PROCEDURE AGGREGATE ROLE POLICY PUBLICATION STATISTIC_EXT',
+)
+
+/** For each command on many types of object, the field that holds the type. */
+const objectFields: Readonly<Record<string, string>> = {
+  AlterObjectSchemaStmt: 'objectType',
+  AlterOwnerStmt: 'objectType',
+  AlterTableStmt: 'objtype',
+  CreateTableAsStmt: 'objtype',
+  DefineStmt: 'kind',
+  DropStmt: 'removeType',
+  RenameStmt: 'renameType',
+}
+
+/** These statements carry the rows of a materialized view (features/materialized-views). */
+const refreshCalls = setOf('allwrite.', 'begin_refresh end_refresh')
+const refreshedRows = 'INSERT INTO allwrite.refreshed_rows ('
+
+const calledBy = ({ targetList }: Tree): string =>
+  names(unwrap(unwrap(list(targetList)[0]).body['val']).body['funcname']).join('.')
+
+/** Returns true if a statement changes neither the rows nor the storage of an existing table. */
+export function keepsTables({ text }: Statement): boolean {
+  // Only the agent journals an INSERT or a SELECT. This one may be too long to parse quickly.
+  if (text.startsWith(refreshedRows)) return true
+  const command = parseJournaled(text)
+  if (command === undefined) return false
+  const { type, body } = command
+  if (type === 'SelectStmt') return refreshCalls.has(calledBy(body))
+  const object = type === 'RenameStmt' && body['renameType'] === 'OBJECT_COLUMN' ? 'relationType' : objectFields[type]
+  return object === undefined ? harmlessCommands.has(type) : harmlessObjects.has(body[object])
+}
