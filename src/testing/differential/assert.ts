@@ -6,7 +6,6 @@
 import assert from 'node:assert/strict'
 import type { TestContext } from 'node:test'
 import { testSeed } from '../../core/testing/random.ts'
-import { openFaults } from './open-faults.ts'
 import { formatFinding, formatSummary, runDifferential, type Report, type RunOptions } from './run.ts'
 
 /**
@@ -21,7 +20,6 @@ export const assertNoDifference = async (
   const report = await runDifferential({
     ...options,
     seed: testSeed(),
-    omit: [...(options.omit ?? []), ...Object.keys(openFaults)],
     shrinkAttemptsMax: 20,
     signal: stop.signal,
     onHistory: ({ failed }) => void (failed > 0 && stop.abort()),

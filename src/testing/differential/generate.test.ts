@@ -2,7 +2,6 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { generateHistory, generatorNames } from './generate.ts'
 import { formatHistory, type History } from './history.ts'
-import { openFaults } from './open-faults.ts'
 import { parseOptions } from './options.ts'
 
 const nodes = 2
@@ -47,15 +46,6 @@ test('a history uses the generators that are asked for, and none that is omitted
     assert.deepEqual(new Set(history.steps.map(({ route }) => route)), new Set(['set-up', 'batching']))
     assert.doesNotMatch(formatHistory(history), /^DELETE/m)
   }
-})
-
-test('the command omits the open faults unless it gets --open-faults', () => {
-  assert.deepEqual(
-    Object.keys(openFaults).filter((name) => !generatorNames.includes(name)),
-    [],
-  )
-  assert.deepEqual(parseOptions([]).omit, Object.keys(openFaults))
-  assert.deepEqual(parseOptions(['--open-faults']).omit, [])
 })
 
 test('the command rejects an unknown generator and an invalid number', () => {

@@ -5,7 +5,6 @@
  */
 import { parseArgs } from 'node:util'
 import { generatorNames } from './generate.ts'
-import { openFaults } from './open-faults.ts'
 
 export const usage = `usage: npm run differential -- [options]
 
@@ -15,7 +14,6 @@ export const usage = `usage: npm run differential -- [options]
   --nodes N         number of nodes (default: 2)
   --only NAMES      choose these shapes, writes and routes instead of others of their kind (comma-separated)
   --omit NAMES      leave out these shapes, writes and routes
-  --open-faults     also use the generators that are listed in open-faults.ts
   --shrink N        maximum number of runs for shrinking one failure (default: 60)
   --list            print the names of all generators
   --help            print this text
@@ -61,13 +59,11 @@ export const parseOptions = (args: readonly string[]): DifferentialOptions => {
       only: text,
       omit: text,
       shrink: text,
-      'open-faults': flag,
       list: flag,
       help: flag,
     },
   })
   const only = namesOf('only', values.only)
-  const open = values['open-faults'] ? [] : Object.keys(openFaults).filter((name) => !only.includes(name))
   const list = values.list ? `${generatorNames.join('\n')}\n` : undefined
   return {
     minutes: integerOf('minutes', values.minutes, 1) ?? (values.histories === undefined ? 5 : Infinity),
@@ -75,7 +71,7 @@ export const parseOptions = (args: readonly string[]): DifferentialOptions => {
     seed: integerOf('seed', values.seed, 0),
     nodes: integerOf('nodes', values.nodes, 2) ?? 2,
     only,
-    omit: [...namesOf('omit', values.omit), ...open],
+    omit: namesOf('omit', values.omit),
     shrinkAttemptsMax: integerOf('shrink', values.shrink, 0) ?? 60,
     print: values.help ? usage : list,
   }

@@ -1,10 +1,14 @@
 /** User code that writes during DDL, or while a row is stored: each node has the writes once, as a single server would (ADR 86). */
 import assert from 'node:assert/strict'
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { withClient } from '#testing/client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
 import { startPair, type Pair } from '#testing/pair.ts'
+import { connectBypassingAgent } from '#testing/private-server.ts'
+import { until } from '#testing/wait.ts'
 
 const setUp = [
   'create role clerk',
@@ -145,3 +149,31 @@ for (const [name, statements] of Object.entries(cases)) {
     )
   })
 }
+
+test(
+  'autovacuum and a concurrent index build cannot write through the function of an index',
+  { skip: needsCluster },
+  async () => {
+    const { cluster } = pair
+    await run(cluster.urlOf(1), [
+      'create function indexing(n int) returns bool immutable language plpgsql as $$ begin return public.logged(n); end $$',
+      'create table indexed (id int) with (autovacuum_analyze_threshold = 1)',
+      'create index on indexed (indexing(id))',
+      'insert into indexed values (1), (2), (3)',
+      'delete from calls',
+      'select pg_stat_force_next_flush()',
+    ])
+    const rejection = /user code cannot write to table public\.calls/
+    await assert.rejects(run(cluster.urlOf(1), ['create index concurrently on indexed (indexing(-id))']), rejection)
+    const server = await connectBypassingAgent(cluster, 1)
+    await server.query('alter system set autovacuum_naptime = 1')
+    await server.query('select pg_reload_conf()').finally(() => server.end())
+    await until('autovacuum has tried to analyze the table', () =>
+      readFileSync(join(cluster.dir, 'n1', 'postgres.log'), 'utf8').includes(
+        'automatic analyze of table "postgres.public.indexed"',
+      ),
+    )
+    assert.deepEqual(await run(cluster.urlOf(1), []), [{ count: '0', sum: null }])
+    await assertAllEqual(cluster)
+  },
+)

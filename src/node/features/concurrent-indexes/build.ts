@@ -55,10 +55,10 @@ export const createStartBuild =
       client = await connect()
       client.on('notice', ({ message, code }) => notices.push({ message: message ?? '', sqlState: code ?? '00000' }))
       // If the build waits for a client's transaction that needs the table's lock, the build is aborted and repaired
-      // later.
+      // later. The functions of an index must not write (catalog/sql/capture/hidden-writes.sql).
       await client.query(
         `SET session_replication_role = replica; SET default_transaction_read_only = off; SET search_path = pg_catalog;
-         SET deadlock_timeout = '${deadlockMs}ms'`,
+         SET deadlock_timeout = '${deadlockMs}ms'; SET allwrite.applying = on`,
       )
       const { rows } = await client.query<{ pid: number }>('SELECT pg_catalog.pg_backend_pid() AS pid')
       if (author !== undefined) await become(client, author)

@@ -9,6 +9,9 @@
  * - On the other nodes, it rejects the write, because the record already has the origin's. The applier then tries again without
  *   evaluating that code (apply/sql-applier/waivers.ts).
  *
+ * Autovacuum and concurrent index builds call the functions of indexes without an origin, so the trigger also fires for the agent's role.
+ * It rejects such a write, which no session would certify.
+ *
  * Release 0.3.0 keeps the triggers after a downgrade. They do not affect its SQL applier, which does not set allwrite.applying.
  */
 
@@ -18,7 +21,7 @@ CREATE OR REPLACE FUNCTION allwrite.before_write() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE context text; caller text;
 BEGIN
-  IF session_user <> 'allwrite' OR current_setting('allwrite.ddl_depth', true) NOT IN ('', '0') THEN
+  IF session_user <> 'allwrite' OR pg_replication_origin_session_is_setup() AND current_setting('allwrite.ddl_depth', true) NOT IN ('', '0') THEN
     -- A bulk load counts its writes at its end.
     IF allwrite.in_quiet_command() THEN RETURN NULL; END IF;
     IF allwrite.running_command_kinds() = '' THEN PERFORM allwrite.raw_pg_current_xact_id(), allwrite.assert_heard(); END IF;
@@ -32,15 +35,19 @@ BEGIN
   caller := split_part(context, E'\n', 2);
   -- The write is the applier's own if it comes straight from the agent, from one of its marked statements or from the apply worker.
   IF caller = '' OR starts_with(caller, 'SQL statement "@applyMark@') OR starts_with(caller, 'processing remote data') THEN RETURN NULL; END IF;
-  IF current_setting('allwrite.applying', true) IS DISTINCT FROM 'on' AND strpos(context, E'\nprocessing remote data') = 0 THEN RETURN NULL; END IF;
+  IF current_setting('allwrite.applying', true) IS DISTINCT FROM 'on' AND strpos(context, E'\nprocessing remote data') = 0
+     -- Testing system_user first saves the agent's own sessions the query.
+     AND (system_user IS NOT NULL OR NOT EXISTS (SELECT FROM pg_stat_get_activity(allwrite.raw_pg_backend_pid()) a WHERE a.backend_type = 'autovacuum worker')) THEN
+    RETURN NULL;
+  END IF;
   -- The origin's rows replace those of an extension's script (features/extensions).
   IF allwrite.in_extension_script(substr(context, strpos(context, E'\n') + 1)) THEN RETURN NULL; END IF;
-  RAISE EXCEPTION 'user code wrote to table %.% while a change from another node was applied', tg_table_schema, tg_table_name
+  RAISE EXCEPTION 'user code cannot write to table %.% during replication or index maintenance', tg_table_schema, tg_table_name
     USING ERRCODE = '@hiddenWriteState@';
 END $$;
 REVOKE ALL ON FUNCTION allwrite.before_write() FROM PUBLIC;
 
 -- Never fires. settle_triggers() copies its condition, because SQL cannot parse one without CREATE TRIGGER.
 CREATE OR REPLACE TRIGGER model BEFORE INSERT ON allwrite.quiet_until
-  FOR EACH STATEMENT WHEN (pg_replication_origin_session_is_setup()) EXECUTE FUNCTION allwrite.before_write();
+  FOR EACH STATEMENT WHEN (pg_replication_origin_session_is_setup() OR session_user = 'allwrite') EXECUTE FUNCTION allwrite.before_write();
 ALTER TABLE allwrite.quiet_until DISABLE TRIGGER model;
