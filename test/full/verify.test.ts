@@ -319,6 +319,34 @@ test(
   },
 )
 
+test(
+  'if the coordinator is killed, the command fails and the other nodes release their snapshots',
+  { skip },
+  async () => {
+    const cluster = bench.cluster()
+    const snapshots = `select from pg_stat_get_activity(null) where application_name = 'allwrite verify' and backend_xmin is not null`
+    const observer = await connectBypassingAgent(cluster, 2)
+    const hasSnapshot = async (): Promise<boolean> => (await observer.query(snapshots)).rows.length > 0
+    try {
+      await observer.query('begin; lock table public.nothing')
+      const running = type('allwrite verify --table nothing')
+      await until(
+        'n2 has a snapshot',
+        async () => (await observer.query('select pg_stat_clear_snapshot()'), hasSnapshot()),
+      )
+      await cluster.command(['kill', 'n1'])
+      assert.equal((await running).code, 1)
+      await observer.query('rollback')
+      await until('n2 has released its snapshot', async () => !(await hasSnapshot()), { msMax: 120_000 })
+    } finally {
+      await observer.end()
+    }
+    await cluster.command(['start', 'n1'], 120_000)
+    await bench.serving()
+    await assertEqualNodes()
+  },
+)
+
 test('amcheck finds an index that lacks a row', { skip }, async () => {
   bench.cluster().expectErrors(/verification ended: unresolved/)
   await bench.setUp('create index by_value on keyless (v)')
