@@ -39,7 +39,7 @@ const schema = `
   create function doubled(k int) returns int language plpgsql as 'begin return 2 * public.price(k); end';
   create function standard(k int default 1) returns int return (select doubled(n) from item where id = k);
   create function unseen() returns int language plpgsql as
-    $$ begin update pg_class set relpages = relpages where oid = 'item'::regclass; return 1; end $$;
+    $$ begin update pg_am set amname = amname where amname = 'hash'; return 1; end $$;
   insert into item values (1), (2); insert into stamped values (1); insert into audited values (1)`
 
 let prepared: Promise<string> | undefined

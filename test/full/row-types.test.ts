@@ -211,10 +211,8 @@ test('direct catalog writes are still rejected after a row type was shadowed', {
     await client.query(
       'begin; create type probe as (n int); create table probed (p probe); insert into probed values (row(1))',
     )
-    await client.query(
-      `do $$ begin update pg_attribute set attstattarget = 5 where attrelid = 'probed'::regclass and attnum = 1; end $$`,
-    )
-    assert.equal(await commitOutcome(client), '0A000')
+    const write = `update pg_attribute set attstattarget = 5 where attrelid = 'probed'::regclass and attnum = 1`
+    await assert.rejects(client.query(`do $$ begin ${write}; end $$`), { code: '0A000' })
   })
   await assertSound()
 })

@@ -218,6 +218,25 @@ describe('a direct catalog write is detected beside DDL', () => {
       ])
         await assert.rejects(transact(origin.user, statements), isRejected, statements.join('; '))
     })
+
+  for (const write of [
+    `UPDATE pg_class SET relrowsecurity = true WHERE relname = 't'`,
+    `UPDATE pg_index SET indisclustered = true WHERE indexrelid = 't_pkey'::regclass`,
+    `DELETE FROM pg_depend WHERE refobjid = 'child'::regclass`,
+    `DELETE FROM pg_trigger WHERE tgrelid = 'child'::regclass`,
+    `UPDATE pg_trigger SET tgenabled = 'D' WHERE tgrelid = 'child'::regclass`,
+  ])
+    test(`even where other commands explain its locks: ${write}`, async () => {
+      const writer = `CREATE FUNCTION writer() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN ${write}; RETURN true; END $$`
+      for (const statements of [
+        [ddl, 'CLUSTER t USING t_pkey', write],
+        [ddl, 'ANALYZE t', write],
+        [ddl, 'SAVEPOINT s', 'DROP TABLE u', 'ROLLBACK TO s', write],
+        [ddl, 'SET LOCAL session_replication_role = replica', write],
+        [ddl, writer, 'INSERT INTO u DEFAULT VALUES', 'ALTER TABLE u ADD CHECK (writer())'],
+      ])
+        await assert.rejects(transact(origin.user, statements), isRejected, statements.join('; '))
+    })
 })
 
 test('commands without an event trigger, and DDL that was rolled back, are not mistaken for catalog writes', async () => {

@@ -202,18 +202,3 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
   SELECT allwrite.reject_catalog_write(allwrite.untracked_large_object(pg_stat_get_xact_tuples_inserted('allwrite.large_object'::regclass)))
 $$;
 REVOKE ALL ON FUNCTION allwrite.check_large_objects() FROM PUBLIC;
-
--- Rejects DML on pg_largeobject. Its lock is no evidence here, because reading an object takes the same one.
-CREATE OR REPLACE FUNCTION allwrite.reject_page_write() RETURNS trigger
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-  IF current_user = 'allwrite' THEN RETURN NULL; END IF;
-  RAISE EXCEPTION 'cannot replicate changes to a large object' USING ERRCODE = '0A000',
-    DETAIL = 'Direct writes to pg_largeobject are not visible to logical decoding.', HINT = 'Use lo_put(), lo_truncate() or lo_unlink().';
-END $$;
-REVOKE ALL ON FUNCTION allwrite.reject_page_write() FROM PUBLIC;
-SET LOCAL allow_system_table_mods = on;
-UPDATE pg_trigger SET tgisinternal = false WHERE tgrelid = 'pg_largeobject'::regclass AND tgname = 'allwrite_guard';
-CREATE OR REPLACE TRIGGER allwrite_guard BEFORE INSERT OR UPDATE OR DELETE ON pg_catalog.pg_largeobject EXECUTE FUNCTION allwrite.reject_page_write();
-UPDATE pg_trigger SET tgisinternal = true, tgenabled = 'A' WHERE tgrelid = 'pg_largeobject'::regclass AND tgname = 'allwrite_guard';
-SET LOCAL allow_system_table_mods = off;

@@ -9,7 +9,8 @@
  * - An insert or update is proven by a visible row with a command id above the checkpoint's.
  * - A delete leaves no row, so the counter and the lock together are the evidence.
  *
- * TRUNCATE, CLUSTER, ANALYZE and DISCARD TEMP fire no event trigger and are recognised by what they leave behind.
+ * TRUNCATE, CLUSTER, ANALYZE and DISCARD TEMP fire no event trigger and are recognised by what they leave behind. That is not exact, so
+ * DML on the catalogs that they write is rejected when it starts (catalog-guards.sql).
  */
 
 -- Rows are only inserted: after an update that was rolled back, cmin would read as a combo command id.
@@ -28,7 +29,7 @@ END $do$;
 -- The catalogs on which DDL commands or our event triggers keep a RowExclusiveLock.
 CREATE OR REPLACE FUNCTION allwrite.catalogs_locked_by_ddl() RETURNS regclass[]
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT '{pg_class, pg_depend, pg_description, pg_index, pg_namespace, pg_proc, pg_trigger, pg_type}'::regclass[]
+  SELECT '{pg_class, pg_depend, pg_description, pg_namespace, pg_proc, pg_trigger, pg_type}'::regclass[]
     -- features/row-types keeps this lock too.
     || CASE WHEN current_setting('allwrite.shadowed', true) = 'on' THEN '{pg_attribute}'::regclass[] END
 $$;
@@ -42,7 +43,6 @@ BEGIN
     RAISE EXCEPTION 'DDL is not supported while track_counts is off' USING ERRCODE = '0A000',
       DETAIL = 'Allwrite uses the counters to detect direct writes to system catalogs.', HINT = 'Set track_counts to on.';
   END IF;
-  PERFORM set_config('allwrite.truncated_rows', '', true);
   INSERT INTO allwrite.catalog_checkpoint
   SELECT allwrite.raw_pg_current_xact_id_if_assigned(), pg_stat_get_xact_tuples_inserted('allwrite.catalog_checkpoint'::regclass) + 1,
          array_agg(pg_stat_get_xact_tuples_inserted(c) + pg_stat_get_xact_tuples_updated(c)), array_agg(pg_stat_get_xact_tuples_deleted(c))
@@ -78,19 +78,6 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
    WHERE written OR deleted
 $$;
 
--- A hash of the columns of a pg_class row that TRUNCATE, CLUSTER and ANALYZE leave unchanged.
-CREATE OR REPLACE FUNCTION allwrite.class_hash(c pg_class) RETURNS integer
-LANGUAGE sql STABLE RETURN hash_record(ROW(
-  c.relname, c.relnamespace, c.reltype, c.reloftype, c.relowner, c.relam, c.reltablespace, c.relpersistence, c.relkind, c.relnatts, c.relchecks,
-  c.relhasrules, c.relhastriggers, c.relrowsecurity, c.relforcerowsecurity, c.relispopulated, c.relreplident, c.relispartition, c.relacl,
-  c.reloptions, c.relpartbound::text));
-
--- Returns whether one of those columns has changed since note_truncation() recorded the row.
-CREATE OR REPLACE FUNCTION allwrite.changed_since_truncation(c pg_class) RETURNS boolean
-LANGUAGE sql STABLE RETURN coalesce(
-  strpos(current_setting('allwrite.truncated_rows', true), format(' %s=', c.oid)) > 0
-  AND strpos(current_setting('allwrite.truncated_rows', true), format(' %s=%s;', c.oid, allwrite.class_hash(c))) = 0, false);
-
 -- The watched catalogs that were written outside of DDL commands since the last checkpoint, or since the transaction began.
 -- locked: the relations with a RowExclusiveLock, if the caller has read them.
 CREATE OR REPLACE FUNCTION allwrite.directly_written_catalogs(locked oid[] DEFAULT NULL) RETURNS regclass[]
@@ -103,6 +90,8 @@ BEGIN
   IF since < 0 OR NOT current_setting('track_counts')::boolean THEN
     RETURN ARRAY(SELECT unnest(coalesce(locked, allwrite.locked_relations('RowExclusiveLock'))) INTERSECT SELECT unnest(allwrite.watched_catalogs()));
   END IF;
+  -- This catalog cannot have a guard. No DDL command keeps its lock, so the lock is evidence until the commit.
+  IF 'pg_index'::regclass = ANY (locked) THEN RETURN '{pg_index}'; END IF;
   SELECT * INTO checkpoint FROM allwrite.catalog_checkpoint k WHERE k.xid = allwrite.raw_pg_current_xact_id_if_assigned() ORDER BY k.attempts DESC LIMIT 1;
   -- A later checkpoint was rolled back, and a DDL command with it.
   rolled_back := pg_stat_get_xact_tuples_inserted('allwrite.catalog_checkpoint'::regclass) <> checkpoint.attempts;
@@ -119,10 +108,10 @@ BEGIN
       next_oid := allwrite.consume_oids(1);
       -- A new file is numbered after the last CREATE or ALTER TABLE. A checkpoint cannot read the counter, because that would advance it on this node only.
       recent_oids := coalesce(allwrite.oid_distance(nullif(current_setting('allwrite.last_oid', true), '')::bigint, next_oid), 100000);
-      SELECT unexplained OR coalesce(bool_or(c.relpersistence <> 't' AND (c.changed OR NOT (c.new_file OR c.oid = ANY (analyzed)))), false),
+      SELECT unexplained OR coalesce(bool_or(c.relpersistence <> 't' AND NOT (c.new_file OR c.oid = ANY (analyzed))), false),
              coalesce(bool_or(c.relpersistence = 't' OR dropped AND c.new_file), false)
         INTO unexplained, clustered
-        FROM (SELECT oid, relpersistence, allwrite.changed_since_truncation(pg_class) AS changed,
+        FROM (SELECT oid, relpersistence,
                      relfilenode <> 0 AND (relfilenode <> oid OR relnamespace = 'pg_toast'::regnamespace) AND oid = ANY (exclusive)
                        -- After a TRUNCATE that was rolled back, an older row may seem new, because its cmin is a combo command id.
                        AND (allwrite.oid_distance(relfilenode::bigint, next_oid) < recent_oids OR xmax <> 0) AS new_file
@@ -233,15 +222,14 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.leave_command() FROM PUBLIC;
 
--- Called at the end of a command that ran user code on the origin only. Rejects catalog DML by that code. The command itself
--- changes no function, so a change to pg_proc counts although an earlier command may hold its lock.
+-- Called at the end of a command that ran user code on the origin only. Rejects that code's DML on the catalogs that have no guard.
 CREATE OR REPLACE FUNCTION allwrite.reject_catalog_dml() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE checkpoint allwrite.catalog_checkpoint; locked regclass[] := allwrite.locked_relations('RowExclusiveLock');
 BEGIN
   SELECT * INTO checkpoint FROM allwrite.catalog_checkpoint k WHERE k.xid = allwrite.raw_pg_current_xact_id_if_assigned() ORDER BY k.attempts DESC LIMIT 1;
   PERFORM allwrite.reject_catalog_write('catalog ' || c) FROM unnest(locked) c
-   WHERE c = ANY (allwrite.watched_catalogs()) AND (c = 'pg_proc'::regclass OR c <> ALL (allwrite.catalogs_locked_by_ddl()))
+   WHERE c = ANY (allwrite.watched_catalogs()) AND c <> ALL (allwrite.catalogs_locked_by_ddl())
      AND (checkpoint.xid IS NULL OR c IN (SELECT catalog FROM allwrite.changed_catalogs(checkpoint)))
      -- The UPDATE that replicate_invalidation() accepted still holds its lock.
      AND NOT (c = 'pg_constraint'::regclass AND EXISTS (
@@ -273,22 +261,3 @@ BEGIN
   PERFORM allwrite.take_catalog_checkpoint();
 END $$;
 REVOKE ALL ON FUNCTION allwrite.account_for_statement(text) FROM PUBLIC;
-
--- Called before TRUNCATE gives new files to a table, its TOAST table and its indexes. A new file explains a change to a row of pg_class,
--- so this rejects an earlier direct write to those rows, and records them so that a later one is found.
-CREATE OR REPLACE FUNCTION allwrite.note_truncation(relation oid) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
-DECLARE since bigint := allwrite.last_checkpoint(); recorded text := coalesce(current_setting('allwrite.truncated_rows', true), ''); tables oid[]; hashes text; written boolean;
-BEGIN
-  -- Before the first checkpoint, the lock on pg_class remains as evidence. Inside a DDL command, the writes are the command's.
-  IF since < 0 OR current_setting('allwrite.ddl_depth', true) NOT IN ('', '0') OR strpos(recorded, format(' %s=', relation)) > 0 THEN RETURN; END IF;
-  tables := (SELECT ARRAY[c.oid, c.reltoastrelid] FROM pg_class c WHERE c.oid = relation);
-  SELECT string_agg(format(' %s=%s;', c.oid, allwrite.class_hash(c)), ''), bool_or(allwrite.written_after(c.xmin, c.cmin, since)) INTO hashes, written
-    FROM pg_class c WHERE c.oid = ANY (tables || ARRAY(SELECT i.indexrelid FROM pg_index i WHERE i.indrelid = ANY (tables)));
-  -- The full check scans pg_class, which would be too slow for each of many tables.
-  IF written THEN
-    PERFORM allwrite.reject_catalog_write('catalog ' || c) FROM unnest(allwrite.directly_written_catalogs()) c WHERE c = 'pg_class'::regclass;
-  END IF;
-  PERFORM set_config('allwrite.truncated_rows', recorded || hashes, true);
-END $$;
-REVOKE ALL ON FUNCTION allwrite.note_truncation(oid) FROM PUBLIC;

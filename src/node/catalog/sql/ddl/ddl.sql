@@ -69,7 +69,6 @@ END $$;
 CREATE OR REPLACE FUNCTION allwrite.before_truncate() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  PERFORM allwrite.note_truncation(tg_relid);
   IF pg_stat_get_xact_tuples_inserted(tg_relid) + pg_stat_get_xact_tuples_updated(tg_relid) + pg_stat_get_xact_tuples_deleted(tg_relid) > 0
      OR NOT current_setting('track_counts')::boolean THEN
     PERFORM allwrite.await_decoding();
