@@ -130,6 +130,7 @@ export const sequences: Feature = {
     sqlFile('features/sequences/setval.sql'),
     sqlFile('features/sequences/spare-ranges.sql'),
     sqlFile('features/sequences/ranges.sql'),
+    sqlFile('features/sequences/like.sql'),
     sqlFile('features/sequences/active-range.sql', { drawing: allocationPattern('postgresql') }),
     sqlFile('features/sequences/setval-upcall.sql', { aboutSetval: setvalUpcall }),
     sqlFile('features/sequences/headroom.sql', { aboutRoom: headroomUpcall }),

@@ -191,6 +191,9 @@ BEGIN
      AND (allwrite.needs_open_sequences('ALTER TABLE', statement) OR allwrite.needs_open_sequences('ALTER SEQUENCE', statement)) THEN
     PERFORM allwrite.open_sequences(statement);
     PERFORM allwrite.place_sequences(statement);
+  -- LIKE copies the bounds of an identity sequence, and those of this node's range may be invalid for a new one.
+  ELSIF statement OPERATOR(pg_catalog.~*) '\mcreate\M.*\mlike\M.*\mincluding\M' THEN
+    PERFORM allwrite.open_sequences(statement);
   END IF;
   PERFORM allwrite.open_to_role(role);
   SELECT pg_catalog.jsonb_object_agg(name, pg_catalog.current_setting(name, true)) INTO saved FROM pg_catalog.jsonb_object_keys(settings) AS name;

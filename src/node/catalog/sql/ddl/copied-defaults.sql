@@ -13,6 +13,12 @@ LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT statement ~* '\m(now|today|tomorrow|yesterday)\M'
 $$;
 
+-- The same without calls of now(), for commands that are rejected if they store such a date.
+CREATE OR REPLACE FUNCTION allwrite.quotes_moment(statement text) RETURNS boolean
+LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT statement ~* '[''$][][({,"\s\d:.+-]*(now|today|tomorrow|yesterday)\M(?!\s*\()'
+$$;
+
 -- actor: the role that ran the command. relations: those that it has changed. removed: the columns whose default the replay lacks.
 DROP FUNCTION IF EXISTS allwrite.journal_defaults(text, oid[], name[], jsonb);
 CREATE OR REPLACE FUNCTION allwrite.journal_defaults(statement text, actor text, relations oid[], removed name[], settings jsonb) RETURNS void
@@ -42,7 +48,7 @@ CREATE OR REPLACE FUNCTION allwrite.stores_clock_constant() RETURNS boolean
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
   SELECT EXISTS (
     SELECT FROM (SELECT allwrite.last_checkpoint() AS since OFFSET 0) s, (
-      SELECT ev_action AS tree, xmin, cmin FROM pg_rewrite
+      SELECT ev_action AS tree, xmin, cmin FROM pg_rewrite UNION ALL SELECT ev_qual, xmin, cmin FROM pg_rewrite
       UNION ALL SELECT d.adbin, d.xmin, d.cmin FROM pg_attrdef d JOIN pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum WHERE a.attgenerated <> ''
       UNION ALL SELECT polqual, xmin, cmin FROM pg_policy UNION ALL SELECT polwithcheck, xmin, cmin FROM pg_policy
       UNION ALL SELECT prosqlbody, xmin, cmin FROM pg_proc WHERE oid >= 16384 UNION ALL SELECT proargdefaults, xmin, cmin FROM pg_proc WHERE oid >= 16384

@@ -186,6 +186,7 @@ DECLARE
   labels record;
 BEGIN
   PERFORM allwrite.restore_row_types();
+  IF tag IN ('CREATE TABLE', 'CREATE SCHEMA') THEN PERFORM allwrite.declare_copied_bounds(allwrite.statement_text(context)); END IF;
   -- Their queries may call any function, also if the table is temporary.
   IF tag ~ '(TABLE AS|SELECT INTO|^(CREATE|REFRESH) MATERIALIZED VIEW)$' THEN PERFORM allwrite.reject_catalog_dml(); END IF;
   FOR command IN SELECT * FROM pg_event_trigger_ddl_commands() c
@@ -304,7 +305,7 @@ BEGIN
   END IF;
 
   -- PostgreSQL turns 'now' into a constant when it parses a command, so each node would store a different one. Only defaults and partition bounds can be copied.
-  IF tag <> 'CREATE MATERIALIZED VIEW' AND statement ~* '''\s*(now|today|tomorrow|yesterday)\M[^'']*''' AND allwrite.stores_clock_constant() THEN
+  IF tag <> 'CREATE MATERIALIZED VIEW' AND allwrite.quotes_moment(statement) AND allwrite.stores_clock_constant() THEN
     RAISE EXCEPTION '''now'' or ''today'' in % would evaluate to a different constant on each node', tag USING ERRCODE = '0A000',
       HINT = 'Use now() or current_date to get the time of each use, or specify the date explicitly.';
   END IF;
