@@ -137,7 +137,7 @@ test('equal nodes are reported as equal, whatever their tables contain', { skip 
 
 test('invalid arguments are rejected with a clear error', { skip }, async () => {
   for (const [options, code, message] of [
-    ['--table missing', 1, /table "missing" does not exist in database "postgres"/],
+    ['--table missing', 1, /no table or materialized view "missing" in database "postgres"/],
     ['--table a.b.c.d', 1, /table "a.b.c.d" does not exist/],
     ['--table rich', 1, /table "rich" does not exist/],
     ['--database missing', 1, /database "missing" does not exist/],
@@ -243,6 +243,19 @@ test('duplicates, generated columns, hidden rows and empty rows are repaired onl
     'public.private | (id)=(2) | n2 repaired',
   ])
   await assertAllEqual(bench.cluster())
+})
+
+test('a row that its constraints would reject today is repaired online', { skip }, async () => {
+  await bench.setUp(
+    'create table exempt (id int primary key, n int)',
+    'insert into exempt values (1, -1)',
+    'alter table exempt add check (n > 0) not valid',
+  )
+  await tamper(3, 'delete from exempt')
+  assert.deepEqual(linesOf(await verify('allwrite verify --fast --table exempt')), [
+    'public.exempt | (id)=(1) | n3 repaired',
+  ])
+  await assertSameCatalogs(bench.cluster())
 })
 
 test('a value that differs only in its XML declaration is repaired', { skip }, async () => {

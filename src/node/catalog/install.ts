@@ -115,6 +115,7 @@ export const installSchema = async (
     sqlFile('catalog/sql/ddl/decoding-exclusion.sql', { quietOrigins }),
     sqlFile('catalog/sql/capture/hidden-writes.sql', { applyMark, hiddenWriteState }),
     sqlFile('catalog/sql/capture/exact-output.sql'),
+    sqlFile('catalog/sql/apply/dropped-roles.sql'),
     sqlFile('catalog/sql/apply/apply.sql', { setExact: losslessSetClauses, applyMark }),
     sqlFile('catalog/sql/capture/catalog-writes.sql'),
     sqlFile('catalog/sql/capture/catalog-guards.sql'),

@@ -84,6 +84,25 @@ const cases: Readonly<Record<string, readonly string[]>> = {
     'alter table child alter id type bigint',
     `select convalidated from pg_constraint where conname = 'k'`,
   ],
+  'a foreign key under policies that fail without the settings of the origin session': [
+    'grant all on schema s to clerk; set role clerk; create table a (id int primary key, tenant int); create table b (like a)',
+    ...['a', 'b'].map(
+      (name) => `alter table ${name} enable row level security, force row level security;
+        create policy own on ${name} using (tenant = current_setting('app.tenant')::int)`,
+    ),
+    'set app.tenant = 1',
+    'alter table b add foreign key (id) references a',
+    'insert into a values (1, 1); insert into b values (1, 1)',
+    'alter table b add foreign key (tenant) references a, no force row level security; alter policy own on b using (true)',
+    `select polname, polcmd from pg_policy order by polrelid`,
+  ],
+  'privileges of a role that has been dropped': [
+    'create role "gone ""for"" good"; create table t (id int primary key, acl aclitem[]); create table keyless (acl aclitem, n int)',
+    `insert into t values (1, array['"gone ""for"" good"=r*/clerk', '=rw/clerk', 'clerk=a*d/"gone ""for"" good"']::aclitem[])`,
+    `insert into keyless select unnest(acl), 0 from t; drop role "gone ""for"" good"; create role "new, ""too"" now"`,
+    `update t set id = 2, acl = acl || '"new, ""too"" now"=w*d/clerk'::aclitem; update keyless set n = 1; create table loaded as table t`,
+    `select id, regexp_replace(acl::text, '[0-9]{5,}', 'OID', 'g') from (table t union all table loaded) x`,
+  ],
   'CREATE TABLE AS under the name of a table that the transaction has written and renamed': [
     'create table log (line text)',
     `do $$ begin
@@ -235,7 +254,7 @@ test(
 )
 
 test('a row without a key is found if only one of the two nodes prints its XML declaration', { skip }, async () => {
-  const [declared, plain] = [`'<?xml version="1.0"?><a/>'`, `'<a/>'`]
+  const plain = `'<a/>'`
   await onNode(1, [
     emptySchema,
     'create table t (n int, body xml)',
@@ -245,5 +264,55 @@ test('a row without a key is found if only one of the two nodes prints its XML d
   // Release 0.3.0 left nodes and archives in these states.
   await changeSilently(pair.cluster, 2, `update s.t set body = (case n when 1 then ${declared} else ${plain} end)::xml`)
   await onNode(1, ['delete from t where n = 1', `update t set body = '<b/>'`])
+  await assertHealthy()
+})
+
+test(
+  'every node stores the same bounds of a seg, although the type prints fewer digits than it holds',
+  { skip },
+  async () => {
+    await onNode(1, [
+      emptySchema,
+      `create extension seg schema s; create table t (id int primary key, v seg, a seg[]); insert into t values (1, '1.23456789 .. 7', '{0.1(+-)0.07}')`,
+      `grant all on schema s to clerk; grant all on t to clerk; set role clerk; insert into t values (2, '<2.718281828', '{~3.14159265}')`,
+    ])
+    await assertHealthy()
+    const bounds = [
+      'select array[seg_lower(v), seg_upper(v), seg_lower(a[1]), seg_upper(a[1])]::text from t order by id',
+    ]
+    assert.deepEqual(await onNode(2, bounds), await onNode(1, bounds))
+    await onNode(1, ['drop table t; drop extension seg'])
+    await assertHealthy()
+  },
+)
+
+test('a rule whose condition has a constant that depends on the clock is rejected', { skip }, async () => {
+  await onNode(1, [emptySchema, 'create table t (at timestamptz)'])
+  for (const moment of [`'now'`, '$$today$$', `'12:00 tomorrow'`])
+    await assert.rejects(onNode(1, [`create rule r as on insert to t where new.at > ${moment} do instead nothing`]), {
+      code: '0A000',
+    })
+  await onNode(1, [`create rule r as on insert to t where new.at between '2020-01-01' and now() do instead nothing`])
+  await assertHealthy()
+})
+
+test('LIKE copies the declared bounds of an identity sequence, on whichever node it runs', { skip }, async () => {
+  const setUp = [
+    emptySchema,
+    `create table a (id bigint generated always as identity primary key, "Down" int generated always as identity (increment -2 minvalue -9000000 cycle))`,
+    'insert into a default values',
+  ]
+  const copies = (suffix: number) => [
+    `create table b${suffix} (like /* the original */ s."a" including all)`,
+    `do $$ begin create table c${suffix} (like a including identity); end $$`,
+    `create table d${suffix} (id bigint generated always as identity (maxvalue 99), a_id bigint references a, code text check (code like 'x%'))`,
+    'create temp table staged (like a including all)',
+    'insert into staged select from generate_series(1, 70000)',
+    `select sequencename::text, min_value, max_value, cycle from pg_sequences where schemaname ~ '^(s$|pg_temp)' and (sequencename !~ '\\d' or sequencename ~ '${suffix}') order by 1`,
+  ]
+  await run(pair.bare.url, setUp)
+  await onNode(1, setUp)
+  for (const number of [1, 2])
+    assert.deepEqual(await onNode(number, copies(number)), await run(pair.bare.url, copies(number)))
   await assertHealthy()
 })

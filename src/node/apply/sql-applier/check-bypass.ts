@@ -14,7 +14,7 @@ import type pg from 'pg'
 /**
  * The checks that can be waived:
  * - `checks`: the table's CHECK constraints, its NOT NULL constraints that are NOT VALID, the constraints of
- *   all domains, and the syntax check of xml.
+ *   all domains, the syntax check of xml, and the check that the roles in an aclitem exist.
  * - `generated`: stored generated columns become ordinary columns, and take the origin's values.
  * - `partition`: the table is no partition. Replication slots notice this and `generated`, so `checks` includes neither.
  * - `identity`: an UPDATE may assign a column that is GENERATED ALWAYS AS IDENTITY.
@@ -25,12 +25,16 @@ import type pg from 'pg'
  *   node, so a violation of one means that the node has diverged.
  * - `keys`: such a function-based index does not receive the row at all, because its function fails. It receives later
  *   rows, but is invalid on this node, as above.
- * - `literals`: the CHECK constraints of all domains, during statements. They run when PostgreSQL parses an array or a row.
+ * - `statements`: code that runs during a statement without a row. The CHECK constraints of domains run when PostgreSQL
+ *   parses an array or a row. Forced policies run when it plans the validation of a foreign key.
  * - `exact-text`: a row without a key is found by the text of the built-in output functions. The origin may have been on the
  *   other side of the change to cluster version 4, as in an archive or while the version rises (ADR 87).
  */
 export type WaivedChecks =
-  'checks' | 'generated' | 'partition' | 'identity' | 'searches' | 'conflicts' | 'keys' | 'literals' | 'exact-text'
+  'checks' | 'generated' | 'partition' | 'identity' | 'searches' | 'conflicts' | 'keys' | 'statements' | 'exact-text'
+
+/** Rows that were already in their table need no checks, and their generated columns take the origin's values. */
+export const ofExistingRows: readonly WaivedChecks[] = ['checks', 'generated', 'partition']
 
 export interface CheckBypass {
   /** Waives the checks for this table's rows from now on. @param table the quoted table name */
@@ -61,12 +65,29 @@ const domainChecks: Suspension = {
   ],
 }
 
-/** An outer join can put NULL into a NOT NULL domain, and xmlelement() can build a value that xml_in() rejects. */
+/**
+ * An outer join can put NULL into a NOT NULL domain, xmlelement() can build a value that xml_in() rejects, and an aclitem
+ * outlives its roles (catalog/sql/apply/dropped-roles.sql).
+ */
 const typeChecks: Suspension = {
   updates: [
-    `UPDATE pg_type SET typnotnull = false, typinput = CASE typtype WHEN 'd' THEN typinput ELSE 'textin' END
-      WHERE oid = 'xml'::regtype OR oid >= 16384 AND typtype = 'd' AND typnotnull
+    `UPDATE pg_type SET typnotnull = false,
+            typinput = CASE oid WHEN 'xml'::regtype THEN 'textin' WHEN 'aclitem'::regtype THEN 'allwrite.aclitem_in' ELSE typinput END
+      WHERE oid IN ('xml'::regtype, 'aclitem'::regtype) OR oid >= 16384 AND typtype = 'd' AND typnotnull
       ${undoing('pg_type SET typnotnull = %L, typinput = %s WHERE oid = %s', 'old.typnotnull', 'old.typinput::oid', 'oid')}`,
+  ],
+}
+
+const forcedTables = 'SELECT oid FROM pg_class WHERE relforcerowsecurity AND relrowsecurity'
+
+/** No command changes a policy's `polcmd`, and the letter z matches no query. The tables then appear empty to their owners. */
+const forcedPolicies: Suspension = {
+  updates: [
+    `UPDATE pg_policy SET polcmd = 'z' WHERE polrelid IN (${forcedTables})
+      ${undoing('pg_policy SET polcmd = %L WHERE oid = %s', 'old.polcmd', 'oid')}`,
+    // Only an update of pg_class makes this backend reload the policies.
+    `UPDATE pg_class SET relhasindex = relhasindex WHERE oid IN (${forcedTables})
+      ${undoing('pg_class SET relhasindex = relhasindex WHERE oid = %s', 'oid')}`,
   ],
 }
 
@@ -185,7 +206,7 @@ export const createCheckBypass = (client: pg.Client): CheckBypass => {
       for (const [kind, suspension] of ofTables) if (waived.has(kind)) await suspend(suspension, name)
     },
     async beginStatement(waived) {
-      if (waived.has('literals')) await suspend(domainChecks)
+      if (waived.has('statements')) for (const suspension of [domainChecks, forcedPolicies]) await suspend(suspension)
     },
     async end() {
       if (undo.length > 0) await edit(`${undo.join('; ')}; SELECT NULL`, null)

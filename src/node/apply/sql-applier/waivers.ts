@@ -67,7 +67,7 @@ export const createWaivers = (): Waivers => {
       const { size } = waived
       waived.add('checks')
       if (isConflict(error)) waived.add('conflicts')
-      if (isOfStatement(error) && isDataError(error)) waived.add('literals')
+      if (isOfStatement(error) && isDataError(error)) waived.add('statements')
       // A generated value that differs from the origin's shows as a row that is missing.
       if (error instanceof AllwriteError) waived.add('generated')
       if (waived.size > size) return true

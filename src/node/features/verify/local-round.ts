@@ -113,7 +113,7 @@ export const openLocalRound = async (options: LocalRoundOptions): Promise<LocalR
     const id = randomUUID()
     const label = labelOf(host.name, target)
     const repaired = order.atPause(id, signal, (position) =>
-      replaceRows(host.applier, target.name, table, difference).then(
+      replaceRows(host.applier, target.name, difference).then(
         () => host.log.info({ position, file }, `replaced the differing rows of ${label}`),
         (error: unknown) => host.log.warn({ position, reason: failureOf(error).failure }, `could not repair ${label}`),
       ),

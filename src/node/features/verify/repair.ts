@@ -5,7 +5,7 @@
  * only if it still has its hash, and otherwise changes nothing. The node returns to service only after another comparison.
  *
  * The transaction runs on the SQL applier's connection. It is not captured, fires no trigger, and runs the table's code as
- * the table's owner (ADR 47).
+ * the table's owner (ADR 47). The inserted rows exist on other nodes, so they are not checked again.
  *
  * @module
  */
@@ -14,6 +14,7 @@ import { join } from 'node:path'
 import { AllwriteError } from '../../../core/errors.ts'
 import { quoteIdentifier, quoteLiteral } from '../../../core/quote.ts'
 import { fsyncDirectory, replaceFile } from '../../../wire/durable-file.ts'
+import { createCheckBypass, ofExistingRows } from '../../apply/sql-applier/check-bypass.ts'
 import type { SqlApplier } from '../../apply/sql-applier/sql-applier.ts'
 import { queryOf } from '../../server/server.ts'
 import type { Query } from '../../util/query.ts'
@@ -29,7 +30,7 @@ const repairSettings = {
   // A remote table lock can block the repair, and is released only after the commit order continues.
   lock_timeout: '1s',
   statement_timeout: '1min',
-  // Rejects the writes of the table's code, which would exist only on this node (catalog/sql/capture/hidden-writes.sql).
+  // RESET ALL ends the applier's setting, which rejects the writes of the table's code (catalog/sql/capture/hidden-writes.sql).
   'allwrite.applying': 'on',
 }
 
@@ -74,12 +75,8 @@ const deleteSql = (name: string, { columns, extra }: RowDifference): string => {
     AND (t.ctid, ${hashOf(columns)}) IN (VALUES ${rows.map(({ ctid, hash }) => `(${ctid}::tid, '${hash}'::int8)`).join(', ')})`
 }
 
-/** The server computes the generated columns. If it computes other values, the next comparison finds them. */
-const insertSql = (name: string, { columns, generated }: Table, { missing }: RowDifference): string => {
-  const literal = (value: string | null, index: number): string => {
-    if (generated.includes(columns[index] ?? '')) return 'DEFAULT'
-    return value === null ? 'NULL' : quoteLiteral(value)
-  }
+const insertSql = (name: string, { columns, missing }: RowDifference): string => {
+  const literal = (value: string | null): string => (value === null ? 'NULL' : quoteLiteral(value))
   const rows = missing.flatMap(({ values, copies }) =>
     Array<string>(copies).fill(`(${values?.map(literal).join(', ')})`),
   )
@@ -98,7 +95,6 @@ const useRepairSettings = (query: Query): Promise<unknown> =>
 export const replaceRows = (
   applier: Pick<SqlApplier, 'local'>,
   name: string,
-  table: Table,
   difference: RowDifference,
 ): Promise<void> =>
   applier.local(async (client) => {
@@ -115,5 +111,9 @@ export const replaceRows = (
     const extra = difference.extra.reduce((sum, { ctids }) => sum + ctids.length, 0)
     const missing = difference.missing.reduce((sum, { copies }) => sum + copies, 0)
     if (extra > 0) await change(deleteSql(name, difference), extra)
-    if (missing > 0) await change(insertSql(name, table, difference), missing)
+    if (missing === 0) return
+    const bypass = createCheckBypass(client)
+    await bypass.begin(name, new Set(ofExistingRows))
+    await change(insertSql(name, difference), missing)
+    await bypass.end()
   })

@@ -61,9 +61,13 @@ const resolveTable = async (query: Query, database: string, table: string): Prom
   await query('RESET search_path')
   const oid = rows[0]?.['oid']
   if (oid != null) return oid
-  throw new AllwriteError('configuration', `table "${table}" does not exist in database "${database}"`, {
-    hint: 'Write the name as in SQL. Qualify it if its schema is not "public", and use --database for another database.',
-  })
+  throw new AllwriteError(
+    'configuration',
+    `there is no table or materialized view "${table}" in database "${database}"`,
+    {
+      hint: 'Write the name as in SQL. Qualify it if its schema is not "public", and use --database for another database.',
+    },
+  )
 }
 
 /** @param table if given, only this table and its partitions or children are listed */

@@ -21,7 +21,9 @@ export const checkIndex = async ({ snapshot, now, onChunk }: ScanContext, name: 
   } catch (error) {
     if (!(error instanceof pg.DatabaseError)) throw error
     if (error.code === 'XX001' || error.code === 'XX002') return error.message
-    if (error.code === '42883') throw new AllwriteError('unsupported', 'the PostgreSQL binaries do not include amcheck')
+    // With a context, the missing function is one that the index calls.
+    if (error.code === '42883' && error.where === undefined)
+      throw new AllwriteError('unsupported', 'the PostgreSQL binaries do not include amcheck')
     throw error
   }
   await onChunk(now() - begunMs, 1)

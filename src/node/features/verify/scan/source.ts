@@ -47,7 +47,6 @@ export interface Table {
   readonly isPopulated: boolean
   readonly columns: readonly string[]
   readonly key: readonly string[]
-  readonly generated: readonly string[]
   readonly readsCatalogs: boolean
   readonly lastColumn: number
   readonly fingerprint: string
@@ -57,12 +56,11 @@ export interface Table {
 const tableSql = `SELECT json_build_object(
     'oid', c.oid::text, 'kind', c.relkind, 'isPopulated', c.relispopulated, 'lastColumn', c.relnatts,
     'fingerprint', allwrite.verify_fingerprint(c.oid, c.relnatts),
-    'columns', coalesce(s.columns, '{}'), 'generated', coalesce(s.generated, '{}'), 'key', coalesce(s.key, s.columns, '{}'),
+    'columns', coalesce(s.columns, '{}'), 'key', coalesce(s.key, s.columns, '{}'),
     'readsCatalogs', EXISTS (SELECT FROM pg_type t WHERE t.oid = ANY (allwrite.contained_types(s.types))
                                 AND (t.typtype IN ('e', 'c') OR t.typname ~ '^(reg[a-z]+|aclitem)$'))) AS table
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, LATERAL (
     SELECT array_agg(a.attname ORDER BY a.attnum) AS columns, array_agg(a.atttypid) AS types,
-           array_agg(a.attname) FILTER (WHERE a.attgenerated = 's') AS generated,
            array_agg(a.attname ORDER BY array_position(k.conkey, a.attnum)) FILTER (WHERE a.attnum = ANY (k.conkey)) AS key
       FROM pg_attribute a LEFT JOIN pg_constraint k ON k.conrelid = a.attrelid AND k.contype = 'p'
      WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated <> 'v') s
