@@ -100,9 +100,8 @@ try {
   const medianOf = (periods, field) => median(periods.map((one) => one[field])).toFixed(0)
   const longest = (periods) => Math.max(...periods.map(({ longestMs }) => longestMs)).toFixed(0)
   console.log(`verification of ${options.mib} MiB on ${options.nodes} nodes: ${medianOf(during, 'seconds')} s`)
-  console.log(
-    `throughput: ${medianOf(during, 'tps')} tps during it, ${medianOf(without, 'tps')} tps without: ${median(ratios).toFixed(2)}`,
-  )
+  const rates = (periods) => periods.map(({ tps }) => tps.toFixed(0)).join(', ')
+  console.log(`throughput: ${rates(during)} tps during it, ${rates(without)} tps without: ${median(ratios).toFixed(2)}`)
   console.log(`longest wait of a writer: ${longest(during)} ms during it, ${longest(without)} ms without`)
 } finally {
   stopping.abort()

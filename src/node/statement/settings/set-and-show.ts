@@ -14,6 +14,11 @@ import type { Tree } from '../../parser/tree.ts'
 
 const guard = 'default_transaction_read_only'
 
+const settingHints: Readonly<Record<string, string>> = {
+  session_replication_role: 'Use SET in the session or function that needs it.',
+  event_triggers: 'To disable an event trigger of your own, use ALTER EVENT TRIGGER … DISABLE.',
+}
+
 /** Settings refused whatever the value; the reason is the DETAIL. */
 const refusedSettings: Readonly<Record<string, string>> = {
   session_replication_role: 'It can be set only in a session or for a function.',
@@ -54,7 +59,11 @@ export function settingRefusal(
 ): RejectedStatement | undefined {
   const setting = name.toLowerCase()
   const reason = refusedSettings[setting]
-  if (reason !== undefined) return refuse(source, tag, offset, `changing parameter "${setting}"`, { detail: reason })
+  if (reason !== undefined)
+    return refuse(source, tag, offset, `changing parameter "${setting}"`, {
+      detail: reason,
+      hint: settingHints[setting] ?? 'Leave the parameter unchanged.',
+    })
   if (value === undefined) return undefined
   // Otherwise ALTER ROLE CURRENT_USER would change the agent's role.
   if ((setting === 'role' || setting === 'session_authorization') && ownRoles.has(value))
