@@ -100,4 +100,5 @@ test(
 
 test('afterwards all nodes are equal', { skip: needsCluster }, async () => {
   await assertAllEqual(cluster)
+  assert.match(await cluster.command(['verify', '--fast'], 300_000), /the nodes are equal/)
 })

@@ -113,7 +113,11 @@ BEGIN
   IF allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL THEN PERFORM allwrite.await_decoding(); END IF;
   PERFORM allwrite.before_command(tg_tag, context);
   IF tg_tag IN ('ALTER SEQUENCE', 'ALTER TABLE') THEN PERFORM allwrite.before_alter(tg_tag, context || current_query()); END IF;
-  IF (tg_tag ~ '^CREATE ' AND current_query() !~* '\mtemp(orary)?\M') OR tg_tag IN ('ALTER TABLE', 'SELECT INTO', 'IMPORT FOREIGN SCHEMA') THEN PERFORM allwrite.lead_oids(); END IF;
+  -- Other nodes run an extension's script without these triggers, so its commands must skip no OIDs.
+  IF ((tg_tag ~ '^CREATE ' AND current_query() !~* '\mtemp(orary)?\M') OR tg_tag IN ('ALTER TABLE', 'ALTER EXTENSION', 'SELECT INTO', 'IMPORT FOREIGN SCHEMA'))
+     AND strpos(context, E'\nextension script file "') = 0 THEN
+    PERFORM allwrite.lead_oids(tg_tag);
+  END IF;
   PERFORM allwrite.note_code(NOT is_top_level OR NOT allwrite.evaluates_nothing(tg_tag));
   -- An extension's script writes to tables that have no trigger yet. REINDEX may commit.
   IF tg_tag IN ('CREATE EXTENSION', 'ALTER EXTENSION') THEN
@@ -151,8 +155,6 @@ BEGIN
     INSERT INTO allwrite.command_count AS c VALUES (allwrite.raw_pg_current_xact_id(), counted, 1) ON CONFLICT (xid, source) DO UPDATE SET started = c.started + 1;
   END IF;
   IF tag = 'ALTER TABLE' THEN PERFORM allwrite.note_string_source(statement); END IF;
-  -- Idle nodes have level counters. Without this offset, enums that they create at the same time would conflict (enum-labels.sql).
-  IF tag = 'CREATE TYPE' THEN PERFORM allwrite.consume_oids(1 + extract(microseconds FROM clock_timestamp())::bigint % 1000); END IF;
   IF tag = 'DROP OWNED' THEN PERFORM allwrite.empty_owned_large_objects(statement); END IF;
 END $$;
 

@@ -64,12 +64,15 @@ $$;
 REVOKE ALL ON FUNCTION allwrite.oid_lead() FROM PUBLIC;
 
 -- Called before a command that creates objects.
-CREATE OR REPLACE FUNCTION allwrite.lead_oids() RETURNS void
+DROP FUNCTION IF EXISTS allwrite.lead_oids();
+CREATE OR REPLACE FUNCTION allwrite.lead_oids(tag text) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE is_first boolean := coalesce(current_setting('allwrite.led_oid', true), '') = '';
 BEGIN
   -- Raises 39P03 unless an event trigger is the caller.
   PERFORM count(*) FROM pg_event_trigger_ddl_commands();
+  -- Idle nodes have level counters. Without this offset, enums that they create at the same time would conflict (enum-labels.sql).
+  IF tag = 'CREATE TYPE' THEN PERFORM allwrite.consume_oids(1 + extract(microseconds FROM clock_timestamp())::bigint % 1000); END IF;
   PERFORM set_config('allwrite.led_oid', allwrite.consume_oids(CASE WHEN is_first THEN allwrite.oid_lead() ELSE 16 END)::text, true);
   IF is_first THEN PERFORM allwrite.note_oids_met(); END IF;
 END $$;
@@ -97,7 +100,7 @@ $$;
 REVOKE ALL ON FUNCTION allwrite.created_oids(bigint, bigint) FROM PUBLIC;
 
 -- Called after the command. Returns the first OID that it took, as settings for the replay on other nodes. PostgreSQL does not report what ALTER TABLE
--- created, usually an index: that took the next OID, unless another session was faster.
+-- created, usually an index, or all that an extension needed: that took the next OID, unless another session was faster.
 CREATE OR REPLACE FUNCTION allwrite.first_oid() RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 DECLARE led bigint := nullif(nullif(current_setting('allwrite.led_oid', true), ''), '0'); stop bigint; first bigint;
@@ -109,7 +112,7 @@ BEGIN
   SELECT o INTO first FROM pg_event_trigger_ddl_commands() c,
          unnest(c.objid || (SELECT ARRAY[t.typarray, t.typrelid] FROM pg_type t WHERE c.classid = 'pg_type'::regclass AND t.oid = c.objid)) o,
          allwrite.oid_ranges(led, stop) r
-   WHERE o BETWEEN r.low AND r.high ORDER BY allwrite.oid_distance(led, o::bigint) LIMIT 1;
+   WHERE o BETWEEN r.low AND r.high AND NOT c.in_extension AND c.classid <> 'pg_extension'::regclass ORDER BY allwrite.oid_distance(led, o::bigint) LIMIT 1;
   first := coalesce(first, CASE WHEN led = 4294967295 THEN 16384 ELSE led + 1 END);
   RETURN jsonb_strip_nulls(jsonb_build_object('allwrite.first_oid', first::text, 'allwrite.oids', allwrite.created_oids(first - 1, stop),
     'allwrite.made', (SELECT json_agg(relname ORDER BY nth)::text FROM allwrite.created_relations(led, stop))));

@@ -83,7 +83,7 @@ const ofEachDatabase: Readonly<Record<string, string>> = {
     ),
     objects(
       'e.evtname',
-      `e.evtevent, ${owner('e.evtowner')}, e.evtfoid::regproc, e.evtenabled, e.evttags`,
+      `e.evtevent, ${owner('e.evtowner')}, e.evtfoid::regprocedure, e.evtenabled, e.evttags`,
       `pg_event_trigger e JOIN pg_proc p ON p.oid = e.evtfoid WHERE p.pronamespace <> 'allwrite'::regnamespace AND e.evtowner <> 'allwrite'::regrole`,
     ),
   ),
@@ -95,7 +95,7 @@ const ofEachDatabase: Readonly<Record<string, string>> = {
   functions: objects(
     'p.oid::regprocedure',
     `${privileges('p.proacl', 'f', 'p.proowner')}, CASE WHEN p.prokind <> 'a' THEN pg_get_functiondef(p.oid) END,
-     a.aggtransfn, a.aggfinalfn, a.aggtranstype::regtype, a.agginitval`,
+     a.aggtransfn::regprocedure, a.aggfinalfn::regprocedure, a.aggtranstype::regtype, a.agginitval`,
     `pg_proc p ${inSchema('p.pronamespace')} LEFT JOIN pg_aggregate a ON a.aggfnoid = p.oid`,
   ),
   // Row types and array types follow from other objects.
@@ -107,7 +107,7 @@ const ofEachDatabase: Readonly<Record<string, string>> = {
     `pg_type t ${inSchema('t.typnamespace')} WHERE t.typrelid = 0 AND t.typarray <> 0`,
   ),
   'operators and casts': union(
-    objects('o.oid::regoperator', 'o.oprcode', `pg_operator o ${inSchema('o.oprnamespace')}`),
+    objects('o.oid::regoperator', 'o.oprcode::regprocedure', `pg_operator o ${inSchema('o.oprnamespace')}`),
     objects(
       `format('%s as %s', k.castsource::regtype, k.casttarget::regtype)`,
       'k.castfunc::regprocedure, k.castcontext, k.castmethod',
