@@ -19,20 +19,25 @@ import { rowLiteral } from './sql-applier/bulk-changes.ts'
 import { quotedElement } from './sql-applier/row-search.ts'
 import { keyColumns, sameValue, tableOf, type SqlStatement } from './sql-applier/row-sql.ts'
 import type { ChangeStep, InsertStep } from './sql-applier/steps.ts'
-import { hashText, hasAnyKeyHash, packedHash } from './table-set.ts'
+import { hashText, hasAnyKeyHash, mayTruncateAny, packedHash } from './table-set.ts'
 
-/** Returns a predicate for records that move rows, based on the given catalog. */
-export const createMovedRowDetector = (
+/**
+ * Returns a predicate for records whose changes to partitions must be applied to their partitioned table: those that move
+ * rows, and those that may truncate it (`allwrite.truncate`).
+ */
+export const createRootChangeDetector = (
   catalog: RelationCatalog,
   database: DatabaseId,
 ): ((record: WrittenTables) => boolean) => {
   /** Built on first use, because the catalog may be reloaded many times before a record arrives. */
-  let hashes: ReadonlySet<string> | undefined
-  const read = (): ReadonlySet<string> =>
+  let moves: ReadonlySet<string> | undefined
+  let tables: ReadonlySet<string> | undefined
+  const read = (kind: 'moves' | 'table'): ReadonlySet<string> =>
     new Set(
-      catalog.relations.filter(isPartition).map(({ root }) => hashText(packedHash(nameHash(database, 'moves', root)))),
+      catalog.relations.filter(isPartition).map(({ root }) => hashText(packedHash(nameHash(database, kind, root)))),
     )
-  return ({ keys }) => hasAnyKeyHash(keys, (hashes ??= read()))
+  return ({ keys }) =>
+    hasAnyKeyHash(keys, (moves ??= read('moves'))) || mayTruncateAny(keys, (tables ??= read('table')))
 }
 
 /** The topmost partitioned table. */

@@ -53,6 +53,16 @@ export const hasAnyKeyHash = (keys: Uint8Array, hashes: ReadonlySet<string>): bo
 
 const modeMask = 0x03
 
+/** Whether a record has one of these table keys in the mode of a TRUNCATE, which LOCK TABLE also uses. */
+export const mayTruncateAny = (keys: Uint8Array, hashes: ReadonlySet<string>): boolean => {
+  if (hashes.size === 0) return false
+  for (let at = 0; at < keys.length; at += keyBytes) {
+    const isExclusive = ((keys[at + hashBytes] ?? 0) & modeMask) === LockMode.update
+    if (isExclusive && hashes.has(hashText(keys.subarray(at, at + hashBytes)))) return true
+  }
+  return false
+}
+
 const changesRows = (keys: Uint8Array): boolean => {
   for (let at = hashBytes; at < keys.length; at += keyBytes)
     if (((keys[at] ?? 0) & modeMask) > LockMode.keyShare) return true

@@ -7,7 +7,7 @@ import type { Relation as StreamRelation, RowChange, Value } from '../../wire/pg
 import { catalogOf, splitList } from './testing/catalog.ts'
 import { rowKeysMax } from './key-set.ts'
 import type { ConflictScope } from '../catalog/ddl-scopes.ts'
-import { createMovedRowDetector } from '../apply/moved-rows.ts'
+import { createRootChangeDetector } from '../apply/moved-rows.ts'
 import { firstDatabase } from '../../core/ids.ts'
 import { createKeyExtractor, keyAt } from './keys.ts'
 import type { RecordKeys } from './keys.ts'
@@ -480,7 +480,7 @@ const modes = (feed: Feed, table: string): string[] => {
 }
 
 test('a record’s keys show that it moves a row between partitions', () => {
-  const isMoved = createMovedRowDetector(catalog, firstDatabase)
+  const isMoved = createRootChangeDetector(catalog, firstDatabase)
   const changes = { kind: 'inline' as const, bytes: new Uint8Array(0) }
   const moves = (...feeds: Feed[]): boolean => isMoved({ keys: pack(both(...feeds)), changes })
   const [out, into] = [remove('part_1', '1'), insert('part_2', '1')]

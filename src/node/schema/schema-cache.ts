@@ -21,7 +21,7 @@ import { equalRowsSql } from '../apply/equal-rows.ts'
 import { forEachMessage } from '../catalog/frames.ts'
 import { isReorderable } from '../apply/sql-applier/bulk-changes.ts'
 import { createRepeatedScanDetector } from '../apply/repeated-scans.ts'
-import { createMovedRowDetector } from '../apply/moved-rows.ts'
+import { createRootChangeDetector } from '../apply/moved-rows.ts'
 import { specialTablesSql } from '../apply/special-tables.ts'
 import { hasAnyKeyHash, hashText, packedHash, tableName, tableSetOf, writesTo } from '../apply/table-set.ts'
 import { userCodeSql } from '../apply/user-code.ts'
@@ -69,7 +69,7 @@ export interface SchemaCache {
   /** Whether SQL can apply the change together with others of its table (apply/sql-applier/bulk-changes.ts). */
   readonly isAnyOrder: (relation: StreamRelation, change: RowChange) => boolean
   /**
-   * Returns true if the record must be applied through SQL. That is the case if it has a bulk load, moves rows
+   * Returns true if the record must be applied through SQL. That is the case if it has a bulk load, truncates partitions, moves rows
    * between partitions, or changes a table for which the apply worker lacks the owner's permission, might match the wrong rows, would search
    * too long, would store other values than the origin node, or would repeat the writes of a CHECK constraint.
    */
@@ -169,7 +169,7 @@ export const createSchemaCache = async (
       alike: harmless.alike,
       keys: createKeyExtractor(relations, database),
       manyScans: createRepeatedScanDetector(relations, database),
-      movedRows: createMovedRowDetector(relations, database),
+      rootChanges: createRootChangeDetector(relations, database),
       deferrable: special.some((row) => row['deferring'] === 'true'),
       refused: new Set(
         special.filter((row) => row['refused'] === 'true').map((row) => tableName(row['schema'], row['name'])),
@@ -246,7 +246,7 @@ export const createSchemaCache = async (
       if (writesTo(record, state.equalRows, true) || writesTo(record, state.computed)) return true
       if (writesTo(record, writingChecks.tables())) return true
       if (writesTo(record, state.coded) && mayHaveSettings(record)) return true
-      if (state.manyScans(record) || state.movedRows(record)) return true
+      if (state.manyScans(record) || state.rootChanges(record)) return true
       const { changes } = record
       // For a chunked record, let the worker find out: a record that it cannot apply falls back to SQL later.
       if (state.refused.size === 0 || changes.kind !== 'inline') return false

@@ -93,6 +93,9 @@ const cases: Readonly<Record<string, readonly string[]>> = {
     'set app.tenant = 1',
     'alter table b add foreign key (id) references a',
     'insert into a values (1, 1); insert into b values (1, 1)',
+    `create table parts (id int primary key) partition by list (id); create table one partition of parts for values in (1);
+     create table two partition of parts for values in (2); insert into parts values (1); alter table b add foreign key (id) references parts`,
+    'alter table parts detach partition two',
     'alter table b add foreign key (tenant) references a, no force row level security; alter policy own on b using (true)',
     `select polname, polcmd from pg_policy order by polrelid`,
   ],
@@ -314,5 +317,49 @@ test('LIKE copies the declared bounds of an identity sequence, on whichever node
   await onNode(1, setUp)
   for (const number of [1, 2])
     assert.deepEqual(await onNode(number, copies(number)), await run(pair.bare.url, copies(number)))
+  await assertHealthy()
+})
+
+test('the types and functions of an extension have the same OIDs on all nodes', { skip }, async () => {
+  const oids = [
+    `select 'citext'::regtype::oid, 'hstore[]'::regtype::oid, 'earth'::regtype::oid, 'hstore_hash_extended'::regproc::oid`,
+  ]
+  // Another session, such as autovacuum, may take an OID during a command.
+  await until(
+    'the OIDs are equal',
+    async () => {
+      await onNode(1, [
+        emptySchema,
+        'create extension citext; create extension earthdistance cascade',
+        `create extension hstore version '1.4'`,
+        'alter extension hstore update',
+      ])
+      assert.deepEqual(await onNode(2, oids), await onNode(1, oids))
+      return true
+    },
+    { msMax: 30_000 },
+  )
+  await assertHealthy()
+})
+
+test('a publication of a partitioned table shows its TRUNCATE on another node', { skip }, async () => {
+  await onNode(1, [
+    emptySchema,
+    `create table t (id int primary key) partition by list (id); create table one partition of t for values in (1);
+     create table other partition of t default; create publication feed for table t with (publish_via_partition_root)`,
+  ])
+  await onNode(2, [`select pg_create_logical_replication_slot('feed', 'pgoutput')`])
+  await onNode(1, [
+    'insert into t values (1)',
+    'truncate t',
+    'truncate one',
+    `${bySql}; truncate t`,
+    'insert into t values (2)',
+  ])
+  const kinds = await onNode(2, [
+    `select chr(get_byte(data, 0)) from pg_logical_slot_get_binary_changes('feed', null, null, 'proto_version', '1', 'publication_names', 'feed')`,
+  ])
+  await onNode(2, [`select pg_drop_replication_slot('feed')`, 'drop publication feed'])
+  assert.equal(kinds.join('').replaceAll(/[^IT]/g, ''), 'ITTI')
   await assertHealthy()
 })

@@ -73,9 +73,9 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp @setExact@ AS $$
   SELECT CASE WHEN num_nulls(value) = 1 THEN 'null' ELSE concat('=', value) END
 $$;
 
--- Truncates the tables and partitions that the stream names. PostgreSQL requires every referencing table to be listed
--- too, including a partitioned one. The origin must have truncated all partitions of such a table, or the command would
--- have failed there.
+-- Truncates the tables and partitions that the stream names. It never names a partitioned table, so this adds those whose partitions are
+-- all named: a publication with publish_via_partition_root reports only their TRUNCATE. PostgreSQL also requires every referencing table
+-- to be listed, even a partitioned one without partitions.
 CREATE OR REPLACE FUNCTION allwrite.truncate(VARIADIC tables text[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE named oid[] := ARRAY(SELECT t::regclass::oid FROM unnest(tables) t);
@@ -84,7 +84,8 @@ BEGIN
     SELECT string_agg(CASE c.relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || c.oid::regclass, ', ')
       FROM pg_class c
      WHERE c.oid = ANY (named)
-        OR c.relkind = 'p' AND EXISTS (SELECT FROM pg_constraint f WHERE f.conrelid = c.oid AND f.contype = 'f')
+        OR c.relkind = 'p' AND (c.oid IN (SELECT pg_partition_ancestors(leaf)::oid FROM unnest(named) leaf)
+                                OR EXISTS (SELECT FROM pg_constraint f WHERE f.conrelid = c.oid AND f.contype = 'f'))
            AND NOT EXISTS (SELECT FROM pg_partition_tree(c.oid) p WHERE p.isleaf AND p.relid <> ALL (named)));
 END $$;
 REVOKE ALL ON FUNCTION allwrite.truncate(text[]) FROM PUBLIC;
