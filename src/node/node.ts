@@ -13,6 +13,7 @@
  *
  * @module
  */
+import { setMaxListeners } from 'node:events'
 import { mkdirSync, readdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import type { AwsConfig } from '../aws/config.ts'
@@ -159,6 +160,8 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   const { node, journal, log, runtimeDir, nodeDir } = options
   const name = nodeName(node)
   const closing = new AbortController()
+  // Each database and each journal call in progress listens to it.
+  setMaxListeners(0, closing.signal)
   let state: NodeStatus['state'] = 'starting'
   let note: string | undefined
   const voucher = createDonorLock()

@@ -289,8 +289,10 @@ test(
   },
 )
 
-test('a rule whose condition has a constant that depends on the clock is rejected', { skip }, async () => {
+test('a view or a rule’s condition with a constant that depends on the clock is rejected', { skip }, async () => {
   await onNode(1, [emptySchema, 'create table t (at timestamptz)'])
+  for (const constant of [`'[now,)'::tstzrange`, `'{now}'::date[]`, `'(now)'::t`])
+    await assert.rejects(onNode(1, [`create view v as select ${constant}`]), { code: '0A000' })
   for (const moment of [`'now'`, '$$today$$', `'12:00 tomorrow'`])
     await assert.rejects(onNode(1, [`create rule r as on insert to t where new.at > ${moment} do instead nothing`]), {
       code: '0A000',
@@ -317,6 +319,10 @@ test('LIKE copies the declared bounds of an identity sequence, on whichever node
   await onNode(1, setUp)
   for (const number of [1, 2])
     assert.deepEqual(await onNode(number, copies(number)), await run(pair.bare.url, copies(number)))
+  const declaredBounds = [
+    `select table_name::text, identity_minimum::text, identity_maximum::text from information_schema.columns where table_schema = 's' order by 1, 2`,
+  ]
+  assert.deepEqual(await onNode(2, declaredBounds), await run(pair.bare.url, declaredBounds))
   await assertHealthy()
 })
 

@@ -3,7 +3,7 @@
  *
  * The bounds in the catalog `pg_sequence` are those of this node's lease (ADR 10), and \d, drivers and pg_dump would
  * mistake them for the user's. The catalog is therefore renamed to `pg_sequence_here` (catalog.sql). PostgreSQL itself
- * finds it by OID. A view with the declared bounds takes its name, and the two built-in views that read the catalog are
+ * finds it by OID. A view with the declared bounds takes its name, and the three built-in views that read the catalog are
  * recreated on top of that view.
  */
 
@@ -41,6 +41,10 @@ SELECT current_database()::information_schema.sql_identifier AS sequence_catalog
    AND NOT EXISTS (SELECT 1 FROM pg_catalog.pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'i')
    AND NOT pg_is_other_temp_schema(nc.oid) AND c.oid = s.seqrelid
    AND (pg_has_role(c.relowner, 'USAGE') OR has_sequence_privilege(c.oid, 'SELECT, UPDATE, USAGE'));
+
+DO $$ BEGIN
+  EXECUTE 'CREATE OR REPLACE VIEW information_schema.columns AS ' || replace(pg_get_viewdef('information_schema.columns'), 'pg_sequence_here', 'pg_sequence');
+END $$;
 SET LOCAL allow_system_table_mods = off;
 
 -- pg_dump (PostgreSQL 18) reads a sequence's value with this function. It returns the last value that any node may have

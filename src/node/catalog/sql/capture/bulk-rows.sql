@@ -81,7 +81,9 @@ REVOKE ALL ON FUNCTION allwrite.run_scan(oid, text) FROM PUBLIC;
 -- unless it has the unambiguous name of a user's permanent object.
 CREATE OR REPLACE FUNCTION allwrite.column_text(name name, type oid) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT format(CASE WHEN pg_basetype(type) IN ('regproc', 'regoper') THEN 't.%1$I::oid'
+  SELECT format(CASE WHEN pg_basetype(type) = 'regoper'::regtype THEN 't.%1$I::oid'
+                     WHEN pg_basetype(type) = 'regproc'::regtype
+                       THEN $f$CASE WHEN concat(t.%1$I) !~ '^"?pg_|^[^.]*$' AND to_regproc(concat(t.%1$I))::oid = t.%1$I::oid THEN concat(t.%1$I) ELSE t.%1$I::oid::text END$f$
                      WHEN pg_basetype(type) IN ('regclass', 'regtype', 'regprocedure')
                        THEN $f$CASE WHEN concat(t.%1$I) ~ '^"?pg_|^[^.]*$' THEN t.%1$I::oid::text ELSE concat(t.%1$I) END$f$
                      WHEN pg_basetype(type) = 'regnamespace'::regtype

@@ -16,9 +16,10 @@ $$;
 
 -- Returns whether a stored expression contains a date or time constant, which may have been written as 'now' or 'today'.
 CREATE OR REPLACE FUNCTION allwrite.has_clock_constant(tree text) RETURNS boolean
-LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT EXISTS (SELECT FROM regexp_matches(tree, ':consttype (\d+)', 'g') m WHERE m[1]::oid IN (@clockTypes@))
-$$;
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  RETURN allwrite.contained_types(ARRAY(SELECT m[1]::oid FROM regexp_matches(tree, ':consttype (\d+)', 'g') m)) && ARRAY[@clockTypes@]::oid[];
+END $$;
 
 CREATE OR REPLACE FUNCTION allwrite.is_deterministic_function(function oid) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
