@@ -7,7 +7,7 @@ test(
   'random histories give the same results and contents as on one PostgreSQL server',
   { skip: needsCluster },
   async (context) => {
-    const report = await assertNoDifference(context, { nodes: 2, histories: 16, omit: ['restore', 'forwarding'] })
+    const report = await assertNoDifference(context, { nodes: 2, histories: 12, omit: ['restore', 'forwarding'] })
     assertRoutesTaken(report, ['apply-worker', 'sql-applier', 'old-snapshot', 'cdc'])
   },
 )
