@@ -247,8 +247,10 @@ test('duplicates, generated columns, hidden rows and empty rows are repaired onl
 
 test('a row that its constraints would reject today is repaired online', { skip }, async () => {
   await bench.setUp(
-    'create table exempt (id int primary key, n int)',
-    'insert into exempt values (1, -1)',
+    'create table exempt (id int primary key, n int, granted aclitem)',
+    'create role leaver',
+    `insert into exempt values (1, -1, 'leaver=r/postgres')`,
+    'drop role leaver',
     'alter table exempt add check (n > 0) not valid',
   )
   await tamper(3, 'delete from exempt')

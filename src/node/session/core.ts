@@ -306,6 +306,8 @@ export class Core implements Participant, SessionHandle {
       this.names.transactionEnded()
       this.reservation.release()
     }
+    // Without a savepoint, the error has released the transaction's locks.
+    if (next === 'failed' && this.work.savepoints.length === 0) this.reservation.release()
     if (next === 'idle' || next === 'failed') this.options.upcalls.transactionEnded?.()
     this.state = next
   }

@@ -68,7 +68,10 @@ function classifySource(piece: ParsedStatement, deps: ClassifyDeps): ClassifiedS
   const refused = refusal(type, body, source, tag, offset)
   if (refused !== undefined) return refused
   if (writesSystemTable(piece.node, deps.harmless) && !updatesDatabaseFlags(piece))
-    return refuse(source, tag, offset, 'writing to a system table', { detail: 'It would change this node only.' })
+    return refuse(source, tag, offset, 'writing to a system table', {
+      detail: 'It would change this node only.',
+      hint: 'Use a DDL command instead.',
+    })
   if (/Role|^RenameStmt$|Owned/.test(type) && namesOwnRole(piece.node))
     return refuse(source, tag, offset, 'changing the role of the agent')
   const eventTrigger = classifyEventTrigger(piece, tag)

@@ -102,12 +102,17 @@ export const compareLookups = async (plain: pg.Client, replicas: readonly Replic
 /** The time that a node gets to finish CREATE INDEX CONCURRENTLY in the background, ms. */
 const indexBuildMsMax = 30_000
 
+/** An index whose function writes is valid only on the nodes that originated its rows (docs/sql.md). */
+const writingIndex = 'logged_once('
+
 const catalogLines = async (client: pg.Client): Promise<string[]> =>
-  Object.entries(await catalogs(client)).flatMap(([kind, lines]) => lines.map((line) => `${kind}: ${line}`))
+  Object.entries(await catalogs(client)).flatMap(([kind, lines]) =>
+    lines.filter((line) => kind !== 'indexes' || !line.includes(writingIndex)).map((line) => `${kind}: ${line}`),
+  )
 
 /** @throws Failure if the catalog of a replica differs from that of the plain server */
 export const compareCatalogs = async (plain: pg.Client, replicas: readonly Replica[]): Promise<void> => {
-  const invalid = 'SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid'
+  const invalid = `SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid AND strpos(pg_get_indexdef(indexrelid), '${writingIndex}') = 0`
   const areValid = async (): Promise<boolean> => (await firstDifferent(plain, replicas, invalid)) === undefined
   // The comparison below reports an index that stays invalid.
   await until('all indexes are valid', areValid, { msMax: indexBuildMsMax, everyMs: 100 }).catch(() => undefined)

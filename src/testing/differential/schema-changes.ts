@@ -100,6 +100,8 @@ export const schemaChanges: Readonly<Record<string, Action>> = {
     ],
   },
   'rename-table': {
+    // With publish_via_partition_root, the plain server may keep sending the former name of a partitioned table.
+    fits: ({ isPartitioned, has }) => !isPartitioned || !has('cdc'),
     make: (context) => [
       'ALTER TABLE t RENAME TO "T 2"',
       insert(context, context.fresh, '"T 2"'),

@@ -106,6 +106,16 @@ const cases: Readonly<Record<string, readonly string[]>> = {
     `update t set id = 2, acl = acl || '"new, ""too"" now"=w*d/clerk'::aclitem; update keyless set n = 1; create table loaded as table t`,
     `select id, regexp_replace(acl::text, '[0-9]{5,}', 'OID', 'g') from (table t union all table loaded) x`,
   ],
+  'TRUNCATE beside partitioned tables that have no partitions': [
+    `create table users (id int primary key); create table event (id int primary key, author int references users) partition by list (id);
+     create table note (event int references event); create table scratch (id int); insert into users values (1); insert into scratch values (1)`,
+    `create table whole (id int primary key) partition by list (id); create table one partition of whole for values in (1);
+     create table bare partition of whole for values in (2) partition by list (id); create table pointer (id int references bare)`,
+    `${bySql}; truncate scratch; truncate one`,
+    'truncate users cascade',
+    'truncate whole cascade',
+    'table users union all table scratch',
+  ],
   'CREATE TABLE AS under the name of a table that the transaction has written and renamed': [
     'create table log (line text)',
     `do $$ begin
@@ -291,7 +301,7 @@ test(
 
 test('a view or a rule’s condition with a constant that depends on the clock is rejected', { skip }, async () => {
   await onNode(1, [emptySchema, 'create table t (at timestamptz)'])
-  for (const constant of [`'[now,)'::tstzrange`, `'{now}'::date[]`, `'(now)'::t`])
+  for (const constant of [`'[now,)'::tstzrange`, `'{now}'::date[]`, `'(now)'::t`, `'now()'::timestamp`])
     await assert.rejects(onNode(1, [`create view v as select ${constant}`]), { code: '0A000' })
   for (const moment of [`'now'`, '$$today$$', `'12:00 tomorrow'`])
     await assert.rejects(onNode(1, [`create rule r as on insert to t where new.at > ${moment} do instead nothing`]), {
@@ -368,4 +378,10 @@ test('a publication of a partitioned table shows its TRUNCATE on another node', 
   await onNode(2, [`select pg_drop_replication_slot('feed')`, 'drop publication feed'])
   assert.equal(kinds.join('').replaceAll(/[^IT]/g, ''), 'ITTI')
   await assertHealthy()
+})
+
+test('a role that is valid until now expires at the same time on all nodes', { skip }, async () => {
+  await onNode(1, [`create role leaver valid until 'now'`, 'create role other', `alter role other valid until 'now'`])
+  const times = [`select rolvaliduntil::text from pg_roles where rolname in ('leaver', 'other') order by rolname`]
+  assert.deepEqual(await onNode(2, times), await onNode(1, times))
 })

@@ -131,6 +131,14 @@ test('an aborted transaction releases its reservation before the client ends it'
   assert.match(answers[0] ?? '', /^E C40001/)
 })
 
+test('an error releases the reservation, unless a savepoint keeps the locks', async () => {
+  await using bench = await open()
+  await bench.say('begin', 'alter table t add column x int', 'select 1 / 0')
+  assert.deepEqual(bench.log.splice(0), ['take allwrite.t', 'release'])
+  await bench.say('rollback', 'begin', 'alter table t add column x int', 'savepoint s', 'select 1 / 0')
+  assert.deepEqual(bench.log, ['take allwrite.t'])
+})
+
 test('a cancel ends the wait for a reservation and fails the statement', async () => {
   await using bench = await open()
   bench.nodeApi.reserveTables = (_tables, signal) =>

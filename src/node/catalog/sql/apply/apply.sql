@@ -81,12 +81,16 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE named oid[] := ARRAY(SELECT t::regclass::oid FROM unnest(tables) t);
 BEGIN
   EXECUTE '@applyMark@ TRUNCATE ' || (
-    SELECT string_agg(CASE c.relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || c.oid::regclass, ', ')
-      FROM pg_class c
-     WHERE c.oid = ANY (named)
-        OR c.relkind = 'p' AND (c.oid IN (SELECT pg_partition_ancestors(leaf)::oid FROM unnest(named) leaf)
-                                OR EXISTS (SELECT FROM pg_constraint f WHERE f.conrelid = c.oid AND f.contype = 'f'))
-           AND NOT EXISTS (SELECT FROM pg_partition_tree(c.oid) p WHERE p.isleaf AND p.relid <> ALL (named)));
+    WITH RECURSIVE ancestors AS MATERIALIZED (SELECT DISTINCT pg_partition_ancestors(leaf)::oid AS relation FROM unnest(named) leaf),
+    listed (relation) AS (
+      SELECT unnest(named)
+      -- Truncating an ancestor must reach nothing else: no other rows, and no partitioned table that a foreign key references.
+      UNION SELECT a.relation FROM ancestors a WHERE NOT EXISTS (
+        SELECT FROM pg_partition_tree(a.relation) p
+         WHERE p.relid NOT IN (SELECT relation FROM ancestors) AND (p.isleaf OR EXISTS (SELECT FROM pg_constraint f WHERE f.confrelid = p.relid AND f.conparentid = 0)))
+      UNION SELECT f.conrelid FROM listed l JOIN pg_constraint f ON f.confrelid = l.relation JOIN pg_class c ON c.oid = f.conrelid
+       WHERE c.relkind = 'p' AND NOT EXISTS (SELECT FROM pg_partition_tree(c.oid) p WHERE p.isleaf AND p.relid <> ALL (named)))
+    SELECT string_agg(CASE c.relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || c.oid::regclass, ', ') FROM listed l JOIN pg_class c ON c.oid = l.relation);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.truncate(text[]) FROM PUBLIC;
 

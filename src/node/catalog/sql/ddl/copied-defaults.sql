@@ -13,10 +13,10 @@ LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT statement ~* '\m(now|today|tomorrow|yesterday)\M'
 $$;
 
--- The same without calls of now(), for commands that are rejected if they store such a date.
+-- The same without calls of now() outside of quotes, for commands that are rejected if they store such a date.
 CREATE OR REPLACE FUNCTION allwrite.quotes_moment(statement text) RETURNS boolean
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT statement ~* '[''$][][({,"\s\d:.+-]*(now|today|tomorrow|yesterday)\M(?!\s*\()'
+  SELECT statement ~* '[''$][][({,"\s\d:.+-]*(now|today|tomorrow|yesterday)\M(?!\s*\((?!\s*\)\s*[''$]))'
 $$;
 
 -- actor: the role that ran the command. relations: those that it has changed. removed: the columns whose default the replay lacks.
