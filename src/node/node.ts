@@ -195,7 +195,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     if (options.peers().length === 0) return
     markForRebuild(nodeDir, 'diverged', what)
     const delayMs = recordDivergence(nodeDir, position ?? order.applied, options.wallClock())
-    if (delayMs > 0) log.warn({ delayMs }, 'the rebuild is delayed, because the previous one did not help')
+    if (delayMs > 0) log.warn({ delayMs }, 'the rebuild is delayed, because the node was rebuilt recently')
     setTimeout(
       () => fatal(new AllwriteError('unavailable', `the node was inconsistent: ${what}`)),
       inconsistentMs,

@@ -213,3 +213,15 @@ test('a backtrack of all tables crosses DDL that changes no table, however it is
   await client!.query('select * from allwrite.backtrack($1)', [at])
   assert.deepEqual((await client!.query('table crossed')).rows, [{ id: 1 }])
 })
+
+test('a backtrack restores NULL elements in a session with array_nulls off', { skip }, async () => {
+  const [client] = clients
+  await client!.query(
+    `create table listed (id int primary key, items text[]); insert into listed values (1, array['a', null])`,
+  )
+  const at = await latest(client!)
+  await client!.query('delete from listed; set array_nulls = off')
+  await client!.query(`select * from allwrite.backtrack($1, 'listed')`, [at])
+  await client!.query('reset array_nulls')
+  assert.deepEqual((await client!.query('select items from listed')).rows, [{ items: ['a', null] }])
+})

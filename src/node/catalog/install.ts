@@ -80,6 +80,10 @@ const installedFingerprint = async (client: SqlClient): Promise<unknown> => {
   return installed.rows[0]?.['sha256']
 }
 
+/** The installation locks system catalogs, so it can deadlock with an autovacuum worker. It is then repeated. */
+const attemptsMax = 5
+const isDeadlock = (thrown: unknown): boolean => thrown instanceof Error && 'code' in thrown && thrown.code === '40P01'
+
 /** Disables Allwrite's own event triggers, and avoids "$user", which would resolve to schema allwrite. */
 const quiet =
   'SET LOCAL session_replication_role = replica; SET LOCAL search_path = pg_catalog; SET LOCAL client_min_messages = warning'
@@ -118,7 +122,6 @@ export const installSchema = async (
     sqlFile('catalog/sql/apply/dropped-roles.sql'),
     sqlFile('catalog/sql/apply/apply.sql', { setExact: losslessSetClauses, applyMark }),
     sqlFile('catalog/sql/capture/catalog-writes.sql'),
-    sqlFile('catalog/sql/capture/catalog-guards.sql'),
     sqlFile('catalog/sql/ddl/enum-labels.sql'),
     sqlFile('catalog/sql/capture/streaming.sql'),
     sqlFile('catalog/sql/ddl/changed-objects.sql'),
@@ -151,6 +154,8 @@ export const installSchema = async (
     sqlFile('catalog/sql/session/leftover-state.sql'),
     sqlFile('catalog/sql/rebind-builtins.sql'),
     sqlFile('catalog/sql/identifier-quoting.sql'),
+    // Late, because it locks catalogs that every backend reads.
+    sqlFile('catalog/sql/capture/catalog-guards.sql'),
     `SELECT allwrite.settle_triggers(oid) FROM pg_class WHERE relnamespace = 'allwrite'::regnamespace AND relkind = 'r' AND relpersistence = 'p'`,
     `INSERT INTO allwrite.secret VALUES ('\\x${digest}') ON CONFLICT DO NOTHING`,
     `DELETE FROM allwrite.secret WHERE sha256 <> '\\x${digest}'`,
@@ -158,16 +163,19 @@ export const installSchema = async (
   const catalogSteps = features.flatMap((feature) => feature.catalogSteps ?? [])
   const sha256 = await fingerprint(client, [...catalogSteps, ...steps])
   if ((await installedFingerprint(client)) === sha256) return
-  try {
-    for (const sql of catalogSteps) await client.query(`BEGIN; ${quiet}; ${sql}; COMMIT`)
-    await client.query('BEGIN')
-    for (const step of steps) await client.query(step)
-    await client.query(
-      `DELETE FROM allwrite.installed; INSERT INTO allwrite.installed VALUES (${hashingVersion}, '${sha256}')`,
-    )
-    await client.query('COMMIT')
-  } catch (thrown) {
-    await client.query('ROLLBACK')
-    throw thrown
+  for (let attempt = 1; ; attempt++) {
+    try {
+      for (const sql of catalogSteps) await client.query(`BEGIN; ${quiet}; ${sql}; COMMIT`)
+      await client.query('BEGIN')
+      for (const step of steps) await client.query(step)
+      await client.query(
+        `DELETE FROM allwrite.installed; INSERT INTO allwrite.installed VALUES (${hashingVersion}, '${sha256}')`,
+      )
+      await client.query('COMMIT')
+      return
+    } catch (thrown) {
+      await client.query('ROLLBACK')
+      if (!isDeadlock(thrown) || attempt === attemptsMax) throw thrown
+    }
   }
 }

@@ -385,3 +385,18 @@ test('a role that is valid until now expires at the same time on all nodes', { s
   const times = [`select rolvaliduntil::text from pg_roles where rolname in ('leaver', 'other') order by rolname`]
   assert.deepEqual(await onNode(2, times), await onNode(1, times))
 })
+
+test('the copy that a failed REINDEX CONCURRENTLY leaves on one node can be dropped', { skip }, async () => {
+  await onNode(1, [emptySchema, 'create table t (id int); create index i on t (id); create index other on t (id)'])
+  await withClient(pair.cluster.urlOf(1), async (writer) => {
+    await writer.query('begin; insert into s.t values (1)')
+    await assert.rejects(onNode(1, [`set lock_timeout = '100ms'`, 'reindex index concurrently i']), { code: '55P03' })
+    await writer.query('commit')
+  })
+  // The agent drops an invalid copy after a while, but TRUNCATE makes it valid.
+  await onNode(1, ['truncate t'])
+  assert.match(await pair.cluster.command(['verify', '--fast']), /the nodes are equal/)
+  const copies = await onNode(1, [`select relname::text from pg_class where relname = 'i_ccnew'`])
+  await onNode(1, [`drop index ${['other', ...copies.flat()].join(', ')}`])
+  await assertHealthy()
+})

@@ -6,6 +6,7 @@ export const textSettings = {
   DateStyle: 'ISO, MDY',
   IntervalStyle: 'postgres',
   TimeZone: 'UTC',
+  array_nulls: 'on',
   bytea_output: 'hex',
   extra_float_digits: '1',
   xmloption: 'content',

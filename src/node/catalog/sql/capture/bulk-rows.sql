@@ -121,7 +121,7 @@ BEGIN
   END IF;
   RETURN jsonb_build_object('file', file, 'bytes', bytes, 'rows', rows, 'load', jsonb_build_object(
     'schema', source.nspname, 'name', source.relname, 'columns', source.names, 'generated', source.generated, 'existing', false, 'freeze', false,
-    'settings', '@exact@'::jsonb || jsonb_build_object('search_path', path, 'array_nulls', 'on', 'lc_monetary', current_setting('lc_monetary'))) || load);
+    'settings', '@exact@'::jsonb || jsonb_build_object('search_path', path, 'lc_monetary', current_setting('lc_monetary'))) || load);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.export_rows(oid, text, text, jsonb) FROM PUBLIC;
 

@@ -113,10 +113,9 @@ BEGIN
   IF allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL THEN PERFORM allwrite.await_decoding(); END IF;
   PERFORM allwrite.before_command(tg_tag, context);
   IF tg_tag IN ('ALTER SEQUENCE', 'ALTER TABLE') THEN PERFORM allwrite.before_alter(tg_tag, context || current_query()); END IF;
-  -- Other nodes run an extension's script without these triggers, so its commands must skip no OIDs.
   IF ((tg_tag ~ '^CREATE ' AND current_query() !~* '\mtemp(orary)?\M') OR tg_tag IN ('ALTER TABLE', 'ALTER EXTENSION', 'SELECT INTO', 'IMPORT FOREIGN SCHEMA'))
-     AND strpos(context, E'\nextension script file "') = 0 THEN
-    PERFORM allwrite.lead_oids(tg_tag);
+     AND allwrite.may_skip_oids(context) THEN
+    PERFORM allwrite.lead_oids();
   END IF;
   PERFORM allwrite.note_code(NOT is_top_level OR NOT allwrite.evaluates_nothing(tg_tag));
   -- An extension's script writes to tables that have no trigger yet. REINDEX may commit.
@@ -155,6 +154,8 @@ BEGIN
     INSERT INTO allwrite.command_count AS c VALUES (allwrite.raw_pg_current_xact_id(), counted, 1) ON CONFLICT (xid, source) DO UPDATE SET started = c.started + 1;
   END IF;
   IF tag = 'ALTER TABLE' THEN PERFORM allwrite.note_string_source(statement); END IF;
+  -- Idle nodes have level counters. Without this offset, enums that they create at the same time would conflict (enum-labels.sql).
+  IF tag = 'CREATE TYPE' AND allwrite.may_skip_oids(context) THEN PERFORM allwrite.consume_oids(1 + extract(microseconds FROM clock_timestamp())::bigint % 1000); END IF;
   IF tag = 'DROP OWNED' THEN PERFORM allwrite.empty_owned_large_objects(statement); END IF;
 END $$;
 
@@ -378,7 +379,7 @@ REVOKE ALL ON FUNCTION allwrite.journal_missing(oid[]) FROM PUBLIC;
 DROP FUNCTION IF EXISTS allwrite.on_drop(text, text, jsonb);
 CREATE OR REPLACE FUNCTION allwrite.on_drop(tag text, actor text, context text, settings jsonb) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE statement text; permanent bigint; temporary bigint; tables text[]; objects text[];
+DECLARE statement text; permanent bigint; temporary bigint; tables text[]; objects text[]; facts jsonb;
 BEGIN
   -- ALTER TABLE also drops objects, but ddl_end journals it. DROP OWNED fires both triggers.
   IF tag NOT LIKE 'DROP %' OR tag = 'DROP OWNED' OR allwrite.in_extension_script(context) THEN RETURN; END IF;
@@ -402,7 +403,13 @@ BEGIN
   IF statement IS NULL THEN
     RAISE EXCEPTION '% inside an SQL-language function is not supported in a cluster', tag USING ERRCODE = '0A000', HINT = 'Write the function in PL/pgSQL.';
   END IF;
-  PERFORM allwrite.journal(statement, actor, settings, tables || allwrite.locked_tables(), lower(tag), objects, allwrite.command_ordinal(context));
+  facts := allwrite.command_ordinal(context);
+  -- A failed REINDEX CONCURRENTLY leaves a copy of the index on its own node only, and PostgreSQL's manual says to drop it.
+  IF tag = 'DROP INDEX' AND EXISTS (SELECT FROM pg_event_trigger_dropped_objects() o WHERE o.original AND o.object_name ~ '_cc(new|old)[0-9]*$') THEN
+    SELECT format('DROP INDEX IF EXISTS %s CASCADE', string_agg(o.object_identity, ', ')), '{}' INTO statement, facts
+      FROM pg_event_trigger_dropped_objects() o WHERE o.original;
+  END IF;
+  PERFORM allwrite.journal(statement, actor, settings, tables || allwrite.locked_tables(), lower(tag), objects, facts);
   PERFORM allwrite.settle_tables();
   PERFORM allwrite.settle_sequences(true, statement);
   PERFORM allwrite.lock_elsewhere();

@@ -63,16 +63,17 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.oid_lead() FROM PUBLIC;
 
+-- Other nodes run an extension's script without the event triggers, so its commands must skip no OIDs. context: a trigger's PG_CONTEXT.
+CREATE OR REPLACE FUNCTION allwrite.may_skip_oids(context text) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN strpos(context, E'\nextension script file "') = 0;
+
 -- Called before a command that creates objects.
-DROP FUNCTION IF EXISTS allwrite.lead_oids();
-CREATE OR REPLACE FUNCTION allwrite.lead_oids(tag text) RETURNS void
+CREATE OR REPLACE FUNCTION allwrite.lead_oids() RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE is_first boolean := coalesce(current_setting('allwrite.led_oid', true), '') = '';
 BEGIN
   -- Raises 39P03 unless an event trigger is the caller.
   PERFORM count(*) FROM pg_event_trigger_ddl_commands();
-  -- Idle nodes have level counters. Without this offset, enums that they create at the same time would conflict (enum-labels.sql).
-  IF tag = 'CREATE TYPE' THEN PERFORM allwrite.consume_oids(1 + extract(microseconds FROM clock_timestamp())::bigint % 1000); END IF;
   PERFORM set_config('allwrite.led_oid', allwrite.consume_oids(CASE WHEN is_first THEN allwrite.oid_lead() ELSE 16 END)::text, true);
   IF is_first THEN PERFORM allwrite.note_oids_met(); END IF;
 END $$;

@@ -29,8 +29,9 @@ BEGIN
      AND NOT EXISTS (SELECT FROM pg_constraint k, allwrite.tree_functions(k.conbin::text) f WHERE k.contypid >= 16384 AND allwrite.may_change_session(f));
 END $$;
 
+-- The client's role may lack the privilege to read pg_proc.
 CREATE OR REPLACE FUNCTION allwrite.may_change_session(function oid) RETURNS boolean
-LANGUAGE sql STABLE RETURN function >= 16384
+LANGUAGE sql STABLE SECURITY DEFINER RETURN function >= 16384
   OR EXISTS (SELECT FROM pg_proc p WHERE p.oid = function AND p.provolatile = 'v' AND p.proname NOT IN ('nextval', 'gen_random_uuid'));
 
 -- Called after a command on these tables. Partition bounds, USING clauses and a default that the command has replaced leave no expression to examine.

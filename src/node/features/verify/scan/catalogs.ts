@@ -11,8 +11,8 @@ import { proxyRole } from '../../../../login/proxy-token.ts'
 /** Whether the schema `n` holds objects that are replicated. Only PostgreSQL and Allwrite can use the prefix `pg_`. */
 export const isUserSchema = `n.nspname !~ '^pg_' AND n.nspname NOT IN ('information_schema', 'allwrite')`
 
-/** Whether the index `c` is neither being dropped nor a transient copy of REINDEX (features/concurrent-indexes). */
-export const isLastingIndex = `c.relname !~ '^allwrite_dropped_' AND (i.indisvalid OR c.relname !~ '_cc(new|old)[0-9]*$')`
+/** Whether the index `c` is neither being dropped nor a copy that REINDEX has made on one node. A TRUNCATE makes such a copy valid. */
+export const isLastingIndex = `c.relname !~ '^allwrite_dropped_|_cc(new|old)[0-9]*$'`
 
 const inSchema = (column: string): string => `JOIN pg_namespace n ON n.oid = ${column} AND ${isUserSchema}`
 const onRelation = (column: string): string => `JOIN pg_class c ON c.oid = ${column} ${inSchema('c.relnamespace')}`
