@@ -12,7 +12,7 @@ CREATE OR REPLACE FUNCTION allwrite.aclitem_of_hex(cstring) RETURNS aclitem LANG
 CREATE OR REPLACE FUNCTION allwrite.printed_role(name text) RETURNS oid
 LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
   SELECT CASE WHEN name = '' THEN 0::oid
-              ELSE coalesce((SELECT r.oid FROM pg_roles r WHERE r.rolname = CASE WHEN starts_with(name, '"') THEN (parse_ident(name))[1] ELSE name END), name::oid) END
+              ELSE coalesce((SELECT r.oid FROM pg_roles r WHERE r.rolname = CASE WHEN starts_with(name, '"') THEN (parse_ident(name))[1] ELSE name END), substring(name, '^\d+$')::oid) END
 $$;
 
 CREATE OR REPLACE FUNCTION allwrite.aclitem_in(value allwrite.printed, type oid, modifier integer) RETURNS aclitem
