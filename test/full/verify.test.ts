@@ -138,8 +138,8 @@ test('equal nodes are reported as equal, whatever their tables contain', { skip 
 test('invalid arguments are rejected with a clear error', { skip }, async () => {
   for (const [options, code, message] of [
     ['--table missing', 1, /no table or materialized view "missing" in database "postgres"/],
-    ['--table a.b.c.d', 1, /table "a.b.c.d" does not exist/],
-    ['--table rich', 1, /table "rich" does not exist/],
+    ['--table a.b.c.d', 1, /no table or materialized view "a.b.c.d"/],
+    ['--table rich', 1, /no table or materialized view "rich"/],
     ['--database missing', 1, /database "missing" does not exist/],
     ['--trust n9', 1, /cannot trust n9/],
     ['--trust first', 2, /Expected a node name/],
@@ -248,9 +248,7 @@ test('duplicates, generated columns, hidden rows and empty rows are repaired onl
 test('a row that its constraints would reject today is repaired online', { skip }, async () => {
   await bench.setUp(
     'create table exempt (id int primary key, n int, granted aclitem)',
-    'create role leaver',
-    `insert into exempt values (1, -1, 'leaver=r/postgres')`,
-    'drop role leaver',
+    `insert into exempt values (1, -1, 'tenant=r/postgres')`,
     'alter table exempt add check (n > 0) not valid',
   )
   await tamper(3, 'delete from exempt')

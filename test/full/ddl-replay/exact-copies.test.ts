@@ -6,7 +6,7 @@ import { withClient } from '#testing/client.ts'
 import { needsCluster as skip } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
 import { startPair, type Pair } from '#testing/pair.ts'
-import { changeSilently } from '#testing/private-server.ts'
+import { changeSilently, connectBypassingAgent } from '#testing/private-server.ts'
 import { until } from '#testing/wait.ts'
 
 const declared = `'<?xml version="1.0" encoding="UTF-8"?>\n<a/>'`
@@ -398,5 +398,26 @@ test('the copy that a failed REINDEX CONCURRENTLY leaves on one node can be drop
   assert.match(await pair.cluster.command(['verify', '--fast']), /the nodes are equal/)
   const copies = await onNode(1, [`select relname::text from pg_class where relname = 'i_ccnew'`])
   await onNode(1, [`drop index ${['other', ...copies.flat()].join(', ')}`])
+  await assertHealthy()
+})
+
+test('a background index build gives way to a transaction that it waits for and then blocks', { skip }, async () => {
+  await onNode(1, [emptySchema, 'create table t (id int)'])
+  await onNode(2, ['table t'])
+  await withClient(pair.cluster.urlOf(2), async (client) => {
+    await client.query('begin; lock table s.t in row exclusive mode')
+    await onNode(1, ['create index concurrently i on t (id)'])
+    const waits = `select from pg_locks where locktype = 'virtualxid' and not granted and waitstart < clock_timestamp() - interval '100 ms'`
+    const observer = await connectBypassingAgent(pair.cluster, 2)
+    await until('the build on n2 waits', async () => (await observer.query(waits)).rows.length > 0).finally(() =>
+      observer.end(),
+    )
+    await client.query('lock table s.t in share mode')
+    await client.query('rollback')
+  })
+  await until(
+    'n2 has built the index',
+    async () => (await onNode(2, ['select from pg_index where not indisvalid'])).length === 0,
+  )
   await assertHealthy()
 })

@@ -33,9 +33,6 @@ import type pg from 'pg'
 export type WaivedChecks =
   'checks' | 'generated' | 'partition' | 'identity' | 'searches' | 'conflicts' | 'keys' | 'statements' | 'exact-text'
 
-/** Rows that were already in their table need no checks, and their generated columns take the origin's values. */
-export const ofExistingRows: readonly WaivedChecks[] = ['checks', 'generated', 'partition']
-
 export interface CheckBypass {
   /** Waives the checks for this table's rows from now on. @param table the quoted table name */
   begin(table: string, waived: ReadonlySet<WaivedChecks>): Promise<void>

@@ -11,7 +11,7 @@ import type { Load } from '../../catalog/bulk-loads.ts'
 import { statementsFor, tableOfRows } from '../../catalog/ddl.ts'
 import type { ApplySession } from './apply-session.ts'
 import { createAsOwner } from './as-owner.ts'
-import { createCheckBypass, ofExistingRows, type WaivedChecks } from './check-bypass.ts'
+import { createCheckBypass, type WaivedChecks } from './check-bypass.ts'
 import { createMessageJoiner, forEachMessage, slicesOf } from '../../catalog/frames.ts'
 import { openLoad, type OpenLoad } from './load-steps.ts'
 import { createRowSteps, agentSchema, type StepPosition } from './row-steps.ts'
@@ -48,6 +48,9 @@ export interface RecordSteps {
 
 const also = (waived: ReadonlySet<WaivedChecks>, ...more: readonly WaivedChecks[]): ReadonlySet<WaivedChecks> =>
   new Set([...waived, ...more])
+
+/** Rows that were already in their table need no checks, and their generated columns take the origin's values. */
+const ofExistingRows: readonly WaivedChecks[] = ['checks', 'generated', 'partition']
 
 export const createRecordSteps = (client: pg.Client, session: ApplySession, options: TableMetadata): RecordSteps => {
   const bypass = createCheckBypass(client)

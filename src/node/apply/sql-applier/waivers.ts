@@ -71,7 +71,8 @@ export const createWaivers = (): Waivers => {
       // A generated value that differs from the origin's shows as a row that is missing.
       if (error instanceof AllwriteError) waived.add('generated')
       if (waived.size > size) return true
-      if (waived.add('generated').add('partition').size > size) return true
+      // Replication slots notice these two, so the second is waived only if the first does not help.
+      if (waived.add('generated').size > size || waived.add('partition').size > size) return true
       if (error instanceof AllwriteError && waived.add('exact-text').size > size) return true
       const next = indexesMayRefuse(error) ? ofIndexes.shift() : undefined
       if (next === undefined) return false

@@ -5,12 +5,18 @@
  * @module
  */
 import pg from 'pg'
+import type { Query } from '../../util/query.ts'
 
 /**
  * A build checks for deadlocks long before a client does (PostgreSQL's default is 1 s), because the process that
  * detects a deadlock is the one aborted.
  */
 const deadlockMs = 10
+
+/** PostgreSQL checks only once in each wait, so the agent looks for a deadlock that arises later, at this interval in ms. */
+const deadlockPollMs = 200
+const cancelIfDeadlockedSql = `SELECT allwrite.raw_pg_cancel_backend($1) FROM pg_catalog.unnest(allwrite.raw_pg_blocking_pids($1)) AS blocker
+  WHERE $1 = ANY (allwrite.raw_pg_blocking_pids(blocker)) LIMIT 1`
 
 /** The role and settings of the session that issued the statement. */
 export interface Author {
@@ -42,11 +48,12 @@ const become = async (client: pg.Client, { role, settings }: Author): Promise<vo
 
 /**
  * Creates the function that starts builds.
+ * @param query runs on another connection than the builds
  * @param connect opens a connection whose loss does not stop the node
  * @param onChanged called when a statement has ended, since no journal record reports its catalog changes
  */
 export const createStartBuild =
-  (connect: () => Promise<pg.Client>, onChanged: () => void): StartBuild =>
+  (query: Query, connect: () => Promise<pg.Client>, onChanged: () => void): StartBuild =>
   async (sql, author) => {
     const notices: Build['notices'] = []
     let client: pg.Client | undefined
@@ -65,8 +72,13 @@ export const createStartBuild =
       // Use the extended protocol, so that the server itself rejects a second statement.
       const text: pg.QueryConfig & { readonly queryMode: string } = { text: sql, queryMode: 'extended' }
       const done = client.query(text).then(() => undefined, errorFrom)
-      void done.then(end).then(onChanged)
-      return { pid: rows[0]?.pid ?? 0, notices, done }
+      const pid = rows[0]?.pid ?? 0
+      const watch = setInterval(() => void query(cancelIfDeadlockedSql, [pid]).catch(() => undefined), deadlockPollMs)
+      void done
+        .then(() => clearInterval(watch))
+        .then(end)
+        .then(onChanged)
+      return { pid, notices, done }
     } catch (error) {
       await end()
       return { pid: 0, notices, done: Promise.resolve(errorFrom(error)) }

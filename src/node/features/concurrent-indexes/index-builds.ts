@@ -82,7 +82,7 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
   const { query, applier, log } = options
   /** The results that local clients are waiting for, by row id. */
   const asked = new Map<string, Deferred<BuildResult>>()
-  const start = createStartBuild(options.connect, options.onChanged)
+  const start = createStartBuild(query, options.connect, options.onChanged)
   const mending = createIndexRepairer({ query, start, log })
   let beginningPid: number | undefined
   let closed = false

@@ -14,7 +14,7 @@ import { join } from 'node:path'
 import { AllwriteError } from '../../../core/errors.ts'
 import { quoteIdentifier, quoteLiteral } from '../../../core/quote.ts'
 import { fsyncDirectory, replaceFile } from '../../../wire/durable-file.ts'
-import { createCheckBypass, ofExistingRows } from '../../apply/sql-applier/check-bypass.ts'
+import { createCheckBypass } from '../../apply/sql-applier/check-bypass.ts'
 import type { SqlApplier } from '../../apply/sql-applier/sql-applier.ts'
 import { queryOf } from '../../server/server.ts'
 import type { Query } from '../../util/query.ts'
@@ -113,7 +113,7 @@ export const replaceRows = (
     if (extra > 0) await change(deleteSql(name, difference), extra)
     if (missing === 0) return
     const bypass = createCheckBypass(client)
-    await bypass.begin(name, new Set(ofExistingRows))
+    await bypass.begin(name, new Set(['checks', 'generated']))
     await change(insertSql(name, difference), missing)
     await bypass.end()
   })
