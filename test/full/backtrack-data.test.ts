@@ -225,3 +225,14 @@ test('a backtrack restores NULL elements in a session with array_nulls off', { s
   await client!.query('reset array_nulls')
   assert.deepEqual((await client!.query('select items from listed')).rows, [{ items: ['a', null] }])
 })
+
+test('a backtrack undoes an exchange of deferred primary keys', { skip }, async () => {
+  const [client] = clients
+  await client!.query(`create table ranked (id int primary key deferrable initially deferred, name text);
+    insert into ranked values (1, 'a'), (2, 'b'), (3, 'c')`)
+  const rows = async () => (await client!.query('table ranked order by id')).rows
+  const [before, at] = [await rows(), await latest(client!)]
+  await client!.query('update ranked set id = 4 - id')
+  await client!.query(`select * from allwrite.backtrack($1, 'ranked')`, [at])
+  assert.deepEqual(await rows(), before)
+})

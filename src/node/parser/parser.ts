@@ -102,11 +102,17 @@ export interface Token {
   readonly text: string
 }
 
+/** libpg-query puts these characters into its JSON without escaping them, and then cannot parse it. */
+// oxlint-disable-next-line no-control-regex
+const unescaped = /[\u0001-\u0008\v\f\u000E-\u001F]/g
+
 /** Returns the tokens of a valid SQL string, without comments. */
 export function tokens(source: string): readonly Token[] {
-  return scanSync(source)
+  const scanned = source.replaceAll(unescaped, ' ')
+  const original = scanned === source ? undefined : Buffer.from(source)
+  return scanSync(scanned)
     .tokens.filter((token) => !token.text.startsWith('--') && !token.text.startsWith('/*'))
-    .map(({ start, end, text }) => ({ start, end, text }))
+    .map(({ start, end, text }) => ({ start, end, text: original?.toString('utf8', start, end) ?? text }))
 }
 
 /** Replaces a range of UTF-8 bytes. */

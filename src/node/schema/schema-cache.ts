@@ -57,6 +57,8 @@ export interface SchemaCache {
   readonly writingChecks: WritingChecks
   /** Names of the primary key's columns. */
   readonly keyNamesOf: (relation: StreamRelation) => ReadonlySet<string> | undefined
+  /** Returns true if the primary key is deferrable. It may then have duplicates within a transaction. */
+  readonly defersKey: (relation: StreamRelation) => boolean
   /** Returns the root partitioned table of a partition. */
   readonly rootOf: (relation: StreamRelation) => QualifiedName | undefined
   /** Returns the names of the relation's stored generated columns. */
@@ -221,6 +223,8 @@ export const createSchemaCache = async (
       const primary = state.relations.find(relation.schema, relation.name)?.indexes.find((index) => index.primary)
       return primary?.columns === undefined ? undefined : new Set(primary.columns)
     },
+    defersKey: ({ schema, name }) =>
+      state.relations.find(schema, name)?.indexes.some(({ primary, deferrable }) => primary && deferrable) === true,
     rootOf({ schema, name }) {
       const relation = state.relations.find(schema, name)
       return relation !== undefined && isPartition(relation) ? relation.root : undefined

@@ -12,6 +12,7 @@ test('COMMIT and ROLLBACK are recognized only as statements', () => {
   assert.equal(ends('begin insert into t values (1); commit; end'), true)
   assert.equal(ends('begin loop update t set a = 1; Rollback And Chain; end loop; end'), true)
   assert.equal(ends('begin if x then commit; end if; end'), true)
+  assert.equal(ends("begin perform 'é\u0001\f'; commit; end"), true)
   assert.equal(
     ends("declare commit int; begin commit := 1; raise notice 'commit;'; /* commit; */ end -- commit;"),
     false,

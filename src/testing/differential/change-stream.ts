@@ -80,7 +80,9 @@ const describeChange = (
       : columns.flatMap(({ name }, i) => (wanted(name) ? [`${name}=${show(values[i])}`] : [])).join(' ')
   // An UPDATE has no old row if its key is unchanged.
   const before = kind === 'update' ? (old ?? row) : old
-  return `${kind} ${table} (${fields(before, (name) => identity.has(`${table}.${name}`))}) (${fields(row, () => true)})`
+  // If an UPDATE assigns a TOAST value to itself, only the origin node stores and sends it again.
+  const after = row?.map((value, i) => (value === undefined && old?.[i] !== null ? old?.[i] : value))
+  return `${kind} ${table} (${fields(before, (name) => identity.has(`${table}.${name}`))}) (${fields(after, () => true)})`
 }
 
 /**

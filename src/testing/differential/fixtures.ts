@@ -69,7 +69,13 @@ export const fixtures = {
       `INSERT INTO h.audit SELECT tg_tag, object_identity FROM pg_event_trigger_dropped_objects() WHERE schema_name = 'h' AND object_type <> 'trigger'`,
     ),
   ],
-  audit_command: [plpgsql('audit_command() RETURNS event_trigger', 'INSERT INTO h.audit VALUES (tg_event, tg_tag)')],
+  // In a cluster, setval() can run ALTER SEQUENCE (docs/sql.md).
+  audit_command: [
+    plpgsql(
+      'audit_command() RETURNS event_trigger',
+      `INSERT INTO h.audit SELECT tg_event, tg_tag WHERE tg_tag <> 'ALTER SEQUENCE'`,
+    ),
+  ],
 } satisfies Record<string, readonly string[]>
 
 export type Fixture = keyof typeof fixtures

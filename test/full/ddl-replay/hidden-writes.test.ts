@@ -177,3 +177,14 @@ test(
     await assertAllEqual(cluster)
   },
 )
+
+test('a rewrite of a table whose index writes rebuilds no node', { skip: needsCluster }, async () => {
+  const { cluster } = pair
+  await run(cluster.urlOf(1), [
+    'create table rewritten (id int); create index on rewritten (indexing(id)); insert into rewritten values (1), (2)',
+    'alter table rewritten add negated int generated always as (-id) stored',
+    'insert into rewritten values (3)',
+  ])
+  await assertAllEqual(cluster)
+  assert.ok(cluster.changes.slice(changesAtStart).every(({ state }) => state !== 'starting'))
+})

@@ -34,7 +34,7 @@ export interface Range {
 
 export interface Scanner extends HistoryReader {
   readonly database: DatabaseId
-  readonly schema: Pick<SchemaCache, 'keyNamesOf' | 'generatedOf' | 'tableHash'>
+  readonly schema: Pick<SchemaCache, 'keyNamesOf' | 'defersKey' | 'generatedOf' | 'tableHash'>
 }
 
 /** The maximum number of rows in one backtrack. Each needs about 300 bytes of memory. */
@@ -119,7 +119,7 @@ export const computeCompensatingChanges = async (scanner: Scanner, range: Range)
     const name = tableName(relation.schema, relation.name)
     let table = found.get(name)
     if (table === undefined) {
-      const keys = schema.keyNamesOf(relation)
+      const keys = schema.defersKey(relation) ? undefined : schema.keyNamesOf(relation)
       table = { relation, keys, generated: schema.generatedOf(relation), net: createNetChanges(relation, keys) }
       found.set(name, table)
     }

@@ -140,14 +140,34 @@ LANGUAGE sql STABLE AS $$
     'NAME', '(?:"(?:[^"]|"")*"|[^\s".(]+)'), 'i'))[1])
 $$;
 
--- The second and third attempt at a command that may have failed to build an index. The second hides the rows, and builds the indexes afterwards
+-- Makes the indexes of these tables that call the user's functions invalid, unless they enforce a constraint. Returns their OIDs.
+CREATE OR REPLACE FUNCTION allwrite.invalidate_function_indexes(tables oid[]) RETURNS oid[]
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE indexes oid[] := ARRAY(
+  SELECT i.indexrelid FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid
+   WHERE i.indrelid = ANY (tables) AND c.relkind = 'i' AND i.indislive AND NOT i.indisunique AND NOT i.indisexclusion AND allwrite.by_functions(i.indexrelid));
+BEGIN
+  UPDATE pg_index SET indisvalid = false, indisready = false WHERE indexrelid = ANY (indexes);
+  RETURN indexes;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.invalidate_function_indexes(oid[]) FROM PUBLIC;
+
+CREATE OR REPLACE FUNCTION allwrite.set_live(indexes oid[], live boolean) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  UPDATE pg_index SET indislive = live WHERE indexrelid = ANY (indexes);
+  -- Only an update of pg_class makes this backend reload a table's list of indexes.
+  UPDATE pg_class SET relhasindex = true WHERE oid IN (SELECT i.indrelid FROM pg_index i WHERE i.indexrelid = ANY (indexes))
+$$;
+REVOKE ALL ON FUNCTION allwrite.set_live(oid[], boolean) FROM PUBLIC;
+
+-- The further attempts at a command that may have failed to build an index. The second hides the rows, and builds the indexes afterwards
 -- (show_rows). The third also stubs the user's IMMUTABLE functions, because the planner inlines them. A new index that calls them then stays invalid
--- until REINDEX. Returns false, with nothing changed, if neither helps.
+-- until REINDEX. The fourth is for a rewrite, and skips the existing indexes that call such functions. Returns false, with nothing changed, if none helps.
 -- These two functions run under the statement's search_path, so every name and operator is qualified.
 CREATE OR REPLACE FUNCTION allwrite.apply_unevaluated(target regclass, statement text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-  stubbed pg_catalog.bool; functions pg_catalog.text[]; invalid pg_catalog.bool;
+  stubbed pg_catalog.bool; functions pg_catalog.text[]; invalid pg_catalog.bool; skipped pg_catalog.oid[];
   tables pg_catalog.oid[] := ARRAY(SELECT target::pg_catalog.oid WHERE target IS NOT NULL UNION SELECT relid FROM pg_catalog.pg_partition_tree(target)
     UNION SELECT pg_catalog.json_array_elements_text(nullif(pg_catalog.current_setting('allwrite.indexed', true), '')::pg_catalog.json)::pg_catalog.regclass);
 BEGIN
@@ -164,7 +184,17 @@ BEGIN
       IF NOT allwrite.is_data_error(SQLSTATE) THEN RAISE; END IF;
     END;
   END LOOP;
-  RETURN false;
+  BEGIN
+    skipped := allwrite.invalidate_function_indexes(tables);
+    IF skipped OPERATOR(pg_catalog.=) '{}' THEN RETURN false; END IF;
+    PERFORM allwrite.set_live(skipped, false);
+    EXECUTE 'SELECT allwrite.as_role($1)' USING statement;
+    PERFORM allwrite.set_live(skipped, true);
+    RETURN true;
+  EXCEPTION WHEN OTHERS THEN
+    IF NOT allwrite.is_data_error(SQLSTATE) THEN RAISE; END IF;
+    RETURN false;
+  END;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.apply_unevaluated(regclass, text) FROM PUBLIC;
 

@@ -158,14 +158,15 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.journal_suspension(oid[], text[], text[]) FROM PUBLIC;
 
--- The tables on which the running command has built an index from rows, as settings for the replay (apply.sql, apply_unevaluated).
+-- The tables on which the running command has built an index from rows or that it has rewritten, as settings for the replay (apply.sql, apply_unevaluated).
 CREATE OR REPLACE FUNCTION allwrite.indexed_tables(relations oid[]) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
 DECLARE since bigint := allwrite.last_checkpoint();
 BEGIN
   RETURN (SELECT jsonb_strip_nulls(jsonb_build_object('allwrite.indexed', json_agg(DISTINCT i.indrelid::regclass::text)::text))
             FROM pg_index i JOIN pg_class c ON c.oid = i.indrelid
-           WHERE i.indrelid = ANY (relations) AND c.relpersistence <> 't' AND allwrite.written_after(i.xmin, i.cmin, since));
+           WHERE i.indrelid = ANY (relations) AND c.relpersistence <> 't'
+             AND (allwrite.written_after(i.xmin, i.cmin, since) OR i.indrelid IN (SELECT relation FROM allwrite.rewritten)));
 END $$;
 REVOKE ALL ON FUNCTION allwrite.indexed_tables(oid[]) FROM PUBLIC;
 
