@@ -21,7 +21,7 @@ test('a second lock on a directory fails until the first is released', async () 
 
 test('a process in another container, invisible from here, holds the lock until it is killed', async (t) => {
   using directory = temporaryDirectory()
-  const other = spawn('flock', ['-x', directory.path, 'sh', '-c', 'echo locked; exec sleep 600'], {
+  const other = spawn('flock', ['--no-fork', '-x', directory.path, 'sh', '-c', 'echo locked; exec sleep 600'], {
     stdio: ['ignore', 'pipe', 'ignore'],
     detached: true,
   })

@@ -16,7 +16,8 @@ const setUp = `
   SET session_replication_role = replica`
 
 const apply = async (client: pg.Client, ...statements: readonly (readonly [role: string, text: string])[]) => {
-  await client.query(['BEGIN', ...applyPreamble].join('; '))
+  // These statements record their role in a table, which the applier would reject as a hidden write.
+  await client.query(['BEGIN', ...applyPreamble, 'SET LOCAL allwrite.applying = off'].join('; '))
   for (const [role, text] of statements)
     for (const sql of statementsFor({ role, text, settings: {} })) await client.query(sql)
   await client.query(applyEpilogue)

@@ -69,11 +69,11 @@ export const fixtures = {
       `INSERT INTO h.audit SELECT tg_tag, object_identity FROM pg_event_trigger_dropped_objects() WHERE schema_name = 'h' AND object_type <> 'trigger'`,
     ),
   ],
-  // In a cluster, setval() can run ALTER SEQUENCE (docs/sql.md).
+  // In a cluster, setval() can fire an event trigger, and a concurrent index build fires none (docs/sql.md).
   audit_command: [
     plpgsql(
       'audit_command() RETURNS event_trigger',
-      `INSERT INTO h.audit SELECT tg_event, tg_tag WHERE tg_tag <> 'ALTER SEQUENCE'`,
+      `INSERT INTO h.audit SELECT tg_event, tg_tag WHERE tg_tag <> 'ALTER SEQUENCE' AND current_query() !~ 'CONCURRENTLY'`,
     ),
   ],
 } satisfies Record<string, readonly string[]>

@@ -409,9 +409,8 @@ test('a background index build gives way to a transaction that it waits for and 
     await onNode(1, ['create index concurrently i on t (id)'])
     const waits = `select from pg_locks where locktype = 'virtualxid' and not granted and waitstart < clock_timestamp() - interval '100 ms'`
     const observer = await connectBypassingAgent(pair.cluster, 2)
-    await until('the build on n2 waits', async () => (await observer.query(waits)).rows.length > 0).finally(() =>
-      observer.end(),
-    )
+    await until('the build on n2 waits', async () => (await observer.query(waits)).rows.length > 0)
+    await observer.end()
     await client.query('lock table s.t in share mode')
     await client.query('rollback')
   })

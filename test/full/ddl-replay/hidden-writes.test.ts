@@ -167,7 +167,8 @@ test(
     await assert.rejects(run(cluster.urlOf(1), ['create index concurrently on indexed (indexing(-id))']), rejection)
     const server = await connectBypassingAgent(cluster, 1)
     await server.query('alter system set autovacuum_naptime = 1')
-    await server.query('select pg_reload_conf()').finally(() => server.end())
+    await server.query('select pg_reload_conf()')
+    await server.end()
     await until('autovacuum has tried to analyze the table', () =>
       readFileSync(join(cluster.dir, 'n1', 'postgres.log'), 'utf8').includes(
         'automatic analyze of table "postgres.public.indexed"',
