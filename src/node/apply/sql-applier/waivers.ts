@@ -56,28 +56,33 @@ export interface Waivers {
   add(error: unknown): boolean
 }
 
+/**
+ * The waivers that have side effects, as alternatives in the order in which they are tried. Replication slots notice
+ * `generated` and `partition`, and waived indexes must be rebuilt.
+ */
+const ofRows: readonly (readonly WaivedChecks[])[] = [['generated'], ['generated', 'partition']]
+const ofIndexes: readonly (readonly WaivedChecks[])[] = [['searches'], ['keys'], ['searches', 'keys']]
+const alternatives = [...ofRows, ...ofIndexes, ...ofIndexes.map((indexes) => [...indexes, ...ofRows.flat()])]
+
 export const createWaivers = (): Waivers => {
-  const waived = new Set<WaivedChecks>()
-  // Waive indexes last, each kind separately and both only as a last resort, because waived indexes must be rebuilt.
-  const ofIndexes: (readonly WaivedChecks[])[] = [['searches'], ['keys'], ['searches', 'keys']]
+  /** The waivers that an error has called for. They stay. */
+  const required = new Set<WaivedChecks>()
+  let tried = 0
   return {
-    waived,
+    get waived() {
+      return new Set([...required, ...(alternatives[tried - 1] ?? [])])
+    },
     add(error) {
       if (isXidReused(error)) return true
-      const { size } = waived
-      waived.add('checks')
-      if (isConflict(error)) waived.add('conflicts')
-      if (isOfStatement(error) && isDataError(error)) waived.add('statements')
-      // A generated value that differs from the origin's shows as a row that is missing.
-      if (error instanceof AllwriteError) waived.add('generated')
-      if (waived.size > size) return true
-      // Replication slots notice these two, so the second is waived only if the first does not help.
-      if (waived.add('generated').size > size || waived.add('partition').size > size) return true
-      if (error instanceof AllwriteError && waived.add('exact-text').size > size) return true
-      const next = indexesMayRefuse(error) ? ofIndexes.shift() : undefined
-      if (next === undefined) return false
-      waived.delete('searches')
-      for (const each of next) waived.add(each)
+      const { size } = required
+      required.add('checks')
+      if (isConflict(error)) required.add('conflicts')
+      if (isOfStatement(error) && isDataError(error)) required.add('statements')
+      // A row that is missing may have a generated value or a text that differs from the origin's.
+      if (error instanceof AllwriteError) required.add(required.has('generated') ? 'exact-text' : 'generated')
+      if (required.size > size) return true
+      if (tried === alternatives.length || (tried === ofRows.length && !indexesMayRefuse(error))) return false
+      tried += 1
       return true
     },
   }
