@@ -150,6 +150,7 @@ export const newestSummary = (
 /** Describes the result in a few words, for the status and the console. */
 export function describeSummary({ outcome, differences, nodesNotChecked, unresolved }: VerificationSummary): string {
   if (unresolved.length > 0) return `unresolved: ${unresolved.join(', ')}`
-  if (outcome === 'different') return `found ${differences} ${differences === 1 ? 'difference' : 'differences'}`
+  if (outcome === 'different')
+    return `found ${differences} ${differences === 1 ? 'difference' : 'differences'}, none unresolved`
   return outcome === 'equal' ? 'the nodes are equal' : `incomplete on ${nodesNotChecked.join(', ')}`
 }

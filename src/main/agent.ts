@@ -18,7 +18,7 @@ import { findChildren } from '../control/supervisor/child.ts'
 import { configPathOf } from '../control/supervisor/helper-process.ts'
 import { deriveHttpToken } from '../control/http/http-access.ts'
 import { statusEveryMs, type AgentStatus, type ParentMessage } from '../control/ipc/messages.ts'
-import { formatLogLine } from '../control/log-text.ts'
+import { formatLogLine, serializeError } from '../control/log-text.ts'
 import { createNodeApi } from '../control/http/node-api.ts'
 import { holdsSocket } from '../control/http/socket-owner.ts'
 import { newestClusterVersion } from '../core/cluster-version.ts'
@@ -73,7 +73,10 @@ const run = async (): Promise<void> => {
   for (const name of ['agent.log', 'postgres.log']) startLogRotation(join(config.nodeDir, name))
   const logLines =
     config.logFormat === 'json' ? logFile : { write: (line: string) => void logFile.write(formatLogLine(line)) }
-  const log = pino({ base: { node: nodeName(config.node) }, level: config.logLevel }, logLines)
+  const log = pino(
+    { base: { node: nodeName(config.node) }, level: config.logLevel, serializers: { err: serializeError } },
+    logLines,
+  )
   let running: RunningNode | undefined
   let sessions: Sessions | undefined
   let ending = false

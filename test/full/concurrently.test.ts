@@ -11,6 +11,7 @@ import { fieldsOf, outcomeOf } from '#testing/errors.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
 import { waitForAllServing } from '#testing/convergence.ts'
 import { loadTable, describeErrors, longestGap, startLoad } from '#testing/load.ts'
+import { changeSilently } from '#testing/private-server.ts'
 import { signal } from '#testing/processes.ts'
 import { runFor, until } from '#testing/wait.ts'
 
@@ -235,6 +236,8 @@ test('a node that was down performs the index builds and drops that it missed', 
 })
 
 test('ALTER TABLE and DROP TABLE on another node during a build do not block the cluster', async () => {
+  // A client's only deadlock check could fall into the 10 ms before the build's. PostgreSQL would then abort the client.
+  for (const number of [2, 3]) await on(number).query(`set deadlock_timeout = '60s'`)
   const build = on(1).query('create index concurrently altered on big (t, v, id)')
   await until('the build has begun at n2', async () => (await stateAt(2, 'altered')) !== 'none', {
     msMax: 30_000,
@@ -285,5 +288,19 @@ test('a row that a node accepted before its index was ready is also applied on n
   await on(2).query('delete from wide')
   await on(2).query('drop index concurrently wide_t')
   await everywhere('wide_t', 'none')
+  await equalEverywhere()
+})
+
+test('the repair of an index that waits for an old snapshot does not hold up a TRUNCATE', async () => {
+  await on(1).query('create table mended (id int primary key, n int); create index mended_n on mended (n)')
+  await assertAllEqual(cluster)
+  const reader = await cluster.connect(2)
+  await reader.query('begin isolation level repeatable read; select 1')
+  await changeSilently(cluster, 2, `update pg_index set indisvalid = false where indexrelid = 'mended_n'::regclass`)
+  await until('the repair has begun', async () => (await stateAt(2, 'mended_n_ccnew')) !== 'none', { msMax: 60_000 })
+  for (const number of [1, 2])
+    await on(number).query(`set statement_timeout = '20s'; truncate mended; reset statement_timeout`)
+  await reader.end()
+  await everywhere('mended_n', 'valid')
   await equalEverywhere()
 })

@@ -123,6 +123,7 @@ export const installSchema = async (
     sqlFile('catalog/sql/apply/apply.sql', { setExact: losslessSetClauses, applyMark }),
     sqlFile('catalog/sql/capture/catalog-writes.sql'),
     sqlFile('catalog/sql/ddl/enum-labels.sql'),
+    sqlFile('catalog/sql/ddl/role-oids.sql'),
     sqlFile('catalog/sql/capture/streaming.sql'),
     sqlFile('catalog/sql/ddl/changed-objects.sql'),
     sqlFile('catalog/sql/ddl/copied-defaults.sql', {

@@ -3,9 +3,9 @@
  *
  * @module
  */
+import { setTimeout as delay } from 'node:timers/promises'
 import type pg from 'pg'
 import { catalogs } from '../equality.ts'
-import { until } from '../wait.ts'
 import { describeDifference, Failure, generalize, surplus } from './failure.ts'
 import { rowsOf } from './sessions.ts'
 
@@ -110,12 +110,7 @@ const catalogLines = async (client: pg.Client): Promise<string[]> =>
     lines.filter((line) => kind !== 'indexes' || !line.includes(writingIndex)).map((line) => `${kind}: ${line}`),
   )
 
-/** @throws Failure if the catalog of a replica differs from that of the plain server */
-export const compareCatalogs = async (plain: pg.Client, replicas: readonly Replica[]): Promise<void> => {
-  const invalid = `SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid AND strpos(pg_get_indexdef(indexrelid), '${writingIndex}') = 0`
-  const areValid = async (): Promise<boolean> => (await firstDifferent(plain, replicas, invalid)) === undefined
-  // The comparison below reports an index that stays invalid.
-  await until('all indexes are valid', areValid, { msMax: indexBuildMsMax, everyMs: 100 }).catch(() => undefined)
+const catalogFailure = async (plain: pg.Client, replicas: readonly Replica[]): Promise<Failure | undefined> => {
   const [expected = [], ...answers] = await Promise.all(
     [plain, ...replicas.map(({ client }) => client)].map(catalogLines),
   )
@@ -123,6 +118,18 @@ export const compareCatalogs = async (plain: pg.Client, replicas: readonly Repli
     const actual = answers[i] ?? []
     const [line] = [...surplus(expected, actual), ...surplus(actual, expected)]
     if (line !== undefined)
-      throw new Failure(`the catalogs differ in ${line.split(':')[0]}`, describeDifference(expected, actual, name))
+      return new Failure(`the catalogs differ in ${line.split(':')[0]}`, describeDifference(expected, actual, name))
+  }
+  return undefined
+}
+
+/** @throws Failure if the catalog of a replica differs from that of the plain server, once it has had time to repair its indexes */
+export const compareCatalogs = async (plain: pg.Client, replicas: readonly Replica[]): Promise<void> => {
+  const deadline = performance.now() + indexBuildMsMax
+  for (;;) {
+    const failure = await catalogFailure(plain, replicas)
+    if (failure === undefined) return
+    if (performance.now() > deadline) throw failure
+    await delay(250)
   }
 }

@@ -303,7 +303,14 @@ test('a view or a rule’s condition with a constant that depends on the clock i
   await onNode(1, [emptySchema, 'create table t (at timestamptz)'])
   for (const constant of [`'[now,)'::tstzrange`, `'{now}'::date[]`, `'(now)'::t`, `'now()'::timestamp`])
     await assert.rejects(onNode(1, [`create view v as select ${constant}`]), { code: '0A000' })
-  for (const moment of [`'now'`, '$$today$$', `'12:00 tomorrow'`])
+  for (const moment of [
+    `'now'`,
+    '$$today$$',
+    `'12:00 tomorrow'`,
+    `'1:00 pm today'`,
+    `'n'\n'ow'`,
+    String.raw`e'n\x6fw'`,
+  ])
     await assert.rejects(onNode(1, [`create rule r as on insert to t where new.at > ${moment} do instead nothing`]), {
       code: '0A000',
     })
@@ -393,11 +400,10 @@ test('the copy that a failed REINDEX CONCURRENTLY leaves on one node can be drop
     await assert.rejects(onNode(1, [`set lock_timeout = '100ms'`, 'reindex index concurrently i']), { code: '55P03' })
     await writer.query('commit')
   })
-  // The agent drops an invalid copy after a while, but TRUNCATE makes it valid.
+  // TRUNCATE makes the copy valid. The agent drops it after a while.
   await onNode(1, ['truncate t'])
   assert.match(await pair.cluster.command(['verify', '--fast']), /the nodes are equal/)
-  const copies = await onNode(1, [`select relname::text from pg_class where relname = 'i_ccnew'`])
-  await onNode(1, [`drop index ${['other', ...copies.flat()].join(', ')}`])
+  await onNode(1, ['drop index if exists other, i_ccnew'])
   await assertHealthy()
 })
 
@@ -418,5 +424,23 @@ test('a background index build gives way to a transaction that it waits for and 
     'n2 has built the index',
     async () => (await onNode(2, ['select from pg_index where not indisvalid'])).length === 0,
   )
+  await assertHealthy()
+})
+
+test('a value that names a dropped role is the same on all nodes', { skip }, async () => {
+  const skipOids = `select count(pg_nextoid('pg_transform', 'oid', 'pg_transform_oid_index')) from generate_series(1, 5000)`
+  await onNode(2, [emptySchema, skipOids])
+  await onNode(1, [
+    'create role team; create role "Top level" in role team role clerk; create table t (who regrole, n int)',
+    'do $$ begin create role nested in role team; create role second; end $$',
+    `insert into t select who::regrole, 0 from unnest(array['team', '"Top level"', 'nested', 'second']) who`,
+  ])
+  assert.deepEqual(
+    await onNode(2, [`select pg_has_role('clerk', 'team', 'member'), pg_has_role('nested', 'team', 'member')`]),
+    [[true, true]],
+  )
+  await onNode(2, ['drop role team, "Top level", nested, second', 'update t set n = 1'])
+  const values = ['select who::text, n from t order by 1']
+  assert.deepEqual(await onNode(2, values), await onNode(1, values))
   await assertHealthy()
 })

@@ -55,6 +55,12 @@ const cases: Readonly<Record<string, readonly string[]>> = {
     'create table wrapped (id int check (id <?> 0))',
     'insert into wrapped values (1)',
   ],
+  'an index whose table is truncated between two inserts': [
+    'create function keyed(n int) returns bool immutable language plpgsql as $$ begin return public.logged(n); end $$',
+    'create table emptied (id int primary key); create index keyed_id on emptied (keyed(id))',
+    'insert into emptied values (1); truncate emptied; insert into emptied values (2)',
+    'drop index keyed_id',
+  ],
   'a CHECK whose functions have standard SQL bodies': [
     'create function atomic_write(n int) returns bool begin atomic insert into calls values (n); select true; end',
     'create function atomic_call(n int) returns bool return atomic_write(n)',

@@ -142,6 +142,8 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
         return void (await client.query(step.sql.text, [...step.sql.values]))
       case 'truncate':
         for (const table of step.tables) truncated.add(table)
+        // TRUNCATE makes waived indexes valid again, so later rows need new waivers.
+        await bypass.end()
         return void (await client.query(step.sql.text, [...step.sql.values]))
       case 'load':
         return beginLoad(step.load, waived)

@@ -68,9 +68,10 @@ export const createWaivers = (): Waivers => {
   /** The waivers that an error has called for. They stay. */
   const required = new Set<WaivedChecks>()
   let tried = 0
+  const current = (): ReadonlySet<WaivedChecks> => new Set([...required, ...(alternatives[tried - 1] ?? [])])
   return {
     get waived() {
-      return new Set([...required, ...(alternatives[tried - 1] ?? [])])
+      return current()
     },
     add(error) {
       if (isXidReused(error)) return true
@@ -81,8 +82,11 @@ export const createWaivers = (): Waivers => {
       // A row that is missing may have a generated value or a text that differs from the origin's.
       if (error instanceof AllwriteError) required.add(required.has('generated') ? 'exact-text' : 'generated')
       if (required.size > size) return true
-      if (tried === alternatives.length || (tried === ofRows.length && !indexesMayRefuse(error))) return false
-      tried += 1
+      const failed = current()
+      do {
+        if (tried === alternatives.length || (tried === ofRows.length && !indexesMayRefuse(error))) return false
+        tried += 1
+      } while ([...current()].every((checks) => failed.has(checks)))
       return true
     },
   }

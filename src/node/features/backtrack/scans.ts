@@ -10,7 +10,7 @@ import { hashBytes, keyBytes, type WritesetRecord } from '../../../core/writeset
 import type { Relation } from '../../../wire/pgoutput/messages.ts'
 import { hashText, tableName } from '../../apply/table-set.ts'
 import type { SchemaCache } from '../../schema/schema-cache.ts'
-import { keepsTables } from './harmless-ddl.ts'
+import { keepsTables } from './crossable-ddl.ts'
 import { createNetChanges } from './net-changes.ts'
 import {
   readCommittedChanges,

@@ -18,6 +18,10 @@ const deadlockPollMs = 200
 const cancelIfDeadlockedSql = `SELECT allwrite.raw_pg_cancel_backend($1) FROM pg_catalog.unnest(allwrite.raw_pg_blocking_pids($1)) AS blocker
   WHERE $1 = ANY (allwrite.raw_pg_blocking_pids(blocker)) LIMIT 1`
 
+/** Cancels a build that waits, for example for an old snapshot, while another session waits for it. */
+const cancelIfInTheWaySql = `SELECT allwrite.raw_pg_cancel_backend($1) FROM pg_catalog.pg_lock_status() AS l
+  WHERE NOT l.granted AND $1 = ANY (allwrite.raw_pg_blocking_pids(l.pid)) AND allwrite.raw_pg_blocking_pids($1) <> '{}' LIMIT 1`
+
 /** The role and settings of the session that issued the statement. */
 export interface Author {
   readonly role: string
@@ -48,12 +52,13 @@ const become = async (client: pg.Client, { role, settings }: Author): Promise<vo
 
 /**
  * Creates the function that starts builds.
+ * @param kind a `command` holds up other sessions as it would on one server. No client expects a `repair`, so it gives way.
  * @param query runs on another connection than the builds
  * @param connect opens a connection whose loss does not stop the node
  * @param onChanged called when a statement has ended, since no journal record reports its catalog changes
  */
 export const createStartBuild =
-  (query: Query, connect: () => Promise<pg.Client>, onChanged: () => void): StartBuild =>
+  (kind: 'command' | 'repair', query: Query, connect: () => Promise<pg.Client>, onChanged: () => void): StartBuild =>
   async (sql, author) => {
     const notices: Build['notices'] = []
     let client: pg.Client | undefined
@@ -73,7 +78,8 @@ export const createStartBuild =
       const text: pg.QueryConfig & { readonly queryMode: string } = { text: sql, queryMode: 'extended' }
       const done = client.query(text).then(() => undefined, errorFrom)
       const pid = rows[0]?.pid ?? 0
-      const watch = setInterval(() => void query(cancelIfDeadlockedSql, [pid]).catch(() => undefined), deadlockPollMs)
+      const cancelSql = kind === 'repair' ? cancelIfInTheWaySql : cancelIfDeadlockedSql
+      const watch = setInterval(() => void query(cancelSql, [pid]).catch(() => undefined), deadlockPollMs)
       void done
         .then(() => clearInterval(watch))
         .then(end)

@@ -82,8 +82,9 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
   const { query, applier, log } = options
   /** The results that local clients are waiting for, by row id. */
   const asked = new Map<string, Deferred<BuildResult>>()
-  const start = createStartBuild(query, options.connect, options.onChanged)
-  const mending = createIndexRepairer({ query, start, log })
+  const start = createStartBuild('command', query, options.connect, options.onChanged)
+  const startRepair = createStartBuild('repair', query, options.connect, options.onChanged)
+  const mending = createIndexRepairer({ query, start: startRepair, log })
   let beginningPid: number | undefined
   let closed = false
 

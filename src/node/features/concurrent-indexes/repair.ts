@@ -47,18 +47,27 @@ export interface IndexRepairerOptions {
   readonly log: NodeLog
 }
 
+const leftOverName = '_cc(new|old)[0-9]*$'
+
 const stateSql = `SELECT i.indisvalid::text AS valid, c.oid::text AS oid FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
    JOIN pg_catalog.pg_index i ON i.indexrelid = c.oid WHERE n.nspname = $1 AND c.relname = $2`
+
+/** Whether the index `i` duplicates one with an ordinary name. A TRUNCATE makes the copy of an interrupted REINDEX valid. */
+const isCopy = `EXISTS (SELECT FROM pg_catalog.pg_index o JOIN pg_catalog.pg_class d ON d.oid = o.indexrelid
+   WHERE o.indrelid = i.indrelid AND d.relname !~ '${leftOverName}' AND d.relam = c.relam
+     AND (o.indisunique, o.indkey, o.indclass, o.indcollation, o.indoption, o.indexprs, o.indpred)::text
+       = (i.indisunique, i.indkey, i.indclass, i.indcollation, i.indoption, i.indexprs, i.indpred)::text)`
 
 /** Lists the indexes to rebuild or drop. `busy` marks those whose table is locked by other DDL or maintenance. */
 const todoSql = `SELECT i.indexrelid::text AS oid, pg_catalog.format('%I.%I', n.nspname, c.relname) AS name, x.ends::text,
          EXISTS (SELECT FROM pg_catalog.pg_locks l WHERE l.relation = i.indrelid AND l.granted AND l.mode IN
            ('ShareUpdateExclusiveLock', 'ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock'))::text AS busy
    FROM pg_catalog.pg_index i JOIN pg_catalog.pg_class c ON c.oid = i.indexrelid JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace,
-        LATERAL (SELECT c.relname ~ '^allwrite_dropped_' AS dropped, c.relname ~ '_cc(new|old)[0-9]*$' AS left_over) k,
+        LATERAL (SELECT c.relname ~ '^allwrite_dropped_' AS dropped, c.relname ~ '${leftOverName}' AS left_over) k,
         LATERAL (SELECT k.dropped OR k.left_over AS ends) x
   WHERE c.relkind = 'i' AND c.relpersistence = 'p' AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'allwrite')
-    AND (k.dropped OR NOT i.indisvalid AND (k.left_over OR NOT i.indisexclusion AND n.nspname <> 'pg_toast'))`
+    AND CASE WHEN k.dropped THEN true WHEN k.left_over THEN NOT i.indisvalid OR ${isCopy}
+             ELSE NOT i.indisvalid AND NOT i.indisexclusion AND n.nspname <> 'pg_toast' END`
 
 /** Matches DDL that fails or behaves differently if an index is invalid. */
 const asksForValid = /attach\s+partition|cluster\s+on|using\s+index/i

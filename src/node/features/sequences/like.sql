@@ -4,8 +4,10 @@
  * TABLE, would keep the node from leasing until the transaction ends, even for a temporary copy.
  */
 
+DROP FUNCTION IF EXISTS allwrite.liked_names(text);
+
 -- The unqualified names that follow the keyword LIKE. Some may be operands of the operator.
-CREATE OR REPLACE FUNCTION allwrite.liked_names(statement text) RETURNS name[]
+CREATE OR REPLACE FUNCTION allwrite.names_after_like(statement text) RETURNS name[]
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT ARRAY(SELECT (parse_ident(m[1]))[1]::name FROM regexp_matches(statement,
     '\mlike\M(?:\s|--[^\n]*\n|/\*(?:[^*]|\*+[^*/])*\*+/)*(?:(?:"(?:[^"]|"")+"|[[:alpha:]_][\w$]*)\s*\.\s*)*("(?:[^"]|"")+"|[[:alpha:]_][\w$]*)', 'gi') m)
@@ -24,7 +26,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off 
 DECLARE copied record; role text := current_setting('session_replication_role');
 BEGIN
   IF statement !~* '\mlike\M' THEN RETURN; END IF;
-  -- LIKE keeps its lock on the original. Equal bounds identify it, and so does its name if a lease has changed them meanwhile.
+  -- LIKE keeps its lock on the original. Its name identifies it, or equal bounds if the text does not show the name.
   FOR copied IN
     SELECT DISTINCT ON (1) (copy.sequence).seqrelid::regclass AS name, q.user_min, q.user_max, q.cycle
       FROM pg_event_trigger_ddl_commands() created, allwrite.identity_sequences(created.objid) copy,
@@ -33,7 +35,7 @@ BEGIN
      WHERE created.command_tag = 'CREATE TABLE' AND c.oid = ANY ((SELECT allwrite.locked_relations('AccessShareLock'))::oid[])
        AND g.sequence = (original.sequence).seqrelid AND NOT g.pending
        AND (copy.name, (copy.sequence).seqstart, (copy.sequence).seqincrement) = (original.name, (original.sequence).seqstart, (original.sequence).seqincrement)
-       AND coalesce(c.relname = ANY (allwrite.liked_names(statement)) OR statement IS NULL AND same_bounds, false)
+       AND coalesce(c.relname = ANY (allwrite.names_after_like(statement)) OR (statement IS NULL OR statement ~* '\mu&"') AND same_bounds, false)
      ORDER BY 1, same_bounds DESC LOOP
     PERFORM set_config('session_replication_role', 'replica', true);
     EXECUTE format('ALTER SEQUENCE %s MINVALUE %s MAXVALUE %s %s CYCLE', copied.name, copied.user_min, copied.user_max, CASE WHEN NOT copied.cycle THEN 'NO' END);

@@ -146,7 +146,9 @@ BEGIN
   FOREACH command IN ARRAY told LOOP
     number := number + 1;
     INSERT INTO allwrite.ddl (statement, role, settings, tables, kind, at)
-    VALUES (command, 'allwrite', allwrite.session_settings(), '{}', 'statement',
+    VALUES (command, 'allwrite',
+            allwrite.session_settings() || coalesce((SELECT allwrite.role_settings(r) FROM pg_authid r WHERE r.oid = to_regrole(substring(command, '^CREATE ROLE (.*)'))), '{}'),
+            '{}', 'statement',
             CASE WHEN alone OR number > cardinality(made) THEN pg_current_wal_insert_lsn() ELSE '0/0' END);
   END LOOP;
   RETURN to_json(told);

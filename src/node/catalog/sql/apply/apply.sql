@@ -220,7 +220,9 @@ DECLARE
   saved jsonb;
   enum pg_catalog.text := settings OPERATOR(pg_catalog.->>) 'allwrite.enum';
   labels pg_catalog.oid[];
+  new_role pg_catalog.text := settings OPERATOR(pg_catalog.->>) 'allwrite.new_role';
 BEGIN
+  IF pg_catalog.to_regrole(new_role) IS NOT NULL THEN new_role := NULL; END IF;
   IF enum IS NOT NULL THEN labels := allwrite.label_oids(pg_catalog.to_regtype(enum)); END IF;
   IF statement OPERATOR(pg_catalog.~*) '\malter\s+(sequence|table)\M'
      AND (allwrite.needs_open_sequences('ALTER TABLE', statement) OR allwrite.needs_open_sequences('ALTER SEQUENCE', statement)) THEN
@@ -251,6 +253,9 @@ BEGIN
   END IF;
   IF enum IS NOT NULL THEN
     PERFORM allwrite.adopt_label_oids(enum::pg_catalog.regtype, labels, (settings OPERATOR(pg_catalog.->>) 'allwrite.label_oids')::pg_catalog.oid[]);
+  END IF;
+  IF new_role IS NOT NULL THEN
+    PERFORM allwrite.adopt_role_oid(pg_catalog.to_regrole(new_role), (settings OPERATOR(pg_catalog.->>) 'allwrite.role_oid')::pg_catalog.oid);
   END IF;
   IF settings OPERATOR(pg_catalog.?) 'allwrite.oids' THEN
     PERFORM allwrite.compare_oids((settings OPERATOR(pg_catalog.->>) 'allwrite.first_oid')::pg_catalog.oid, settings OPERATOR(pg_catalog.->>) 'allwrite.oids');

@@ -99,12 +99,13 @@ BEGIN
   IF current_setting('allwrite.shared_write_count', true) IS DISTINCT FROM 'code' THEN
     PERFORM set_config('allwrite.shared_write_count', allwrite.shared_write_count(), true);
   END IF;
+  IF statement ~* '\mcreate\M' THEN settings := settings || allwrite.last_role_settings(); END IF;
   PERFORM allwrite.journal(statement, allwrite.session_role(), settings,
                            ARRAY(SELECT unnest(tables) UNION SELECT unnest(allwrite.locked_tables())), 'statement', '{}', allwrite.from_current(statement));
   -- Each node would parse VALID UNTIL 'now' as another time.
-  IF statement ~* '\mvalid\M' THEN
+  IF statement ~* '\mvalid\M' AND allwrite.names_moment(statement) THEN
     PERFORM allwrite.journal(format('ALTER ROLE %I VALID UNTIL %L', r.rolname, to_json(r.rolvaliduntil) #>> '{}'), 'allwrite', '{}', '{}', 'statement')
-       FROM pg_authid r WHERE r.rolvaliduntil IS NOT NULL AND allwrite.names_moment(statement) AND age(r.xmin) <= 0 AND allwrite.own_write(r.xmin);
+       FROM pg_authid r WHERE r.rolvaliduntil IS NOT NULL AND age(r.xmin) <= 0 AND allwrite.own_write(r.xmin);
   END IF;
   PERFORM pg_catalog.set_config('search_path', path, true);
 END $$;

@@ -3,7 +3,7 @@
  * function of a CHECK (ADR 86). No analysis of the code could find them all.
  *
  * In both situations the session has a replication origin, so its writes are not captured. Every table therefore has a statement trigger
- * that fires only in such a session (settle.sql):
+ * that fires in such a session (settle.sql):
  *
  * - On the origin node, it ends the command's exclusion from decoding, so that the write is replicated.
  * - On the other nodes, it rejects the write, because the record already has the origin's. The applier then tries again without

@@ -5,19 +5,24 @@
  * The defaults that origin-only.sql removes from the command's text are restored in the same way.
  */
 
-DROP FUNCTION IF EXISTS allwrite.note_missing(), allwrite.has_own_default(oid), allwrite.moments(), allwrite.moments(oid[], boolean), allwrite.journal_moments(text[]);
+DROP FUNCTION IF EXISTS allwrite.note_missing(), allwrite.has_own_default(oid), allwrite.moments(), allwrite.moments(oid[], boolean), allwrite.journal_moments(text[]),
+  allwrite.quotes_moment(text);
+
+-- Returns whether SQL text may match a pattern for words, even if a string constant has several parts or spells a letter with an escape.
+CREATE OR REPLACE FUNCTION allwrite.may_spell(statement text, pattern text) RETURNS boolean
+LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT regexp_replace(regexp_replace(statement, '\\[bfnrt]', ' ', 'g'), '''\s*\n\s*''|\\', '', 'g') ~* pattern OR statement ~* pattern
+      OR statement ~* '\mu&''|\me''[^'']*(?<!\\)\\(x[4-7]|1[0-7]{2}|u0+[4-7][0-9a-f])'
+$$;
 
 -- Returns whether a date in this text may depend on when it is parsed. A false positive only costs a statement that changes nothing.
 CREATE OR REPLACE FUNCTION allwrite.names_moment(statement text) RETURNS boolean
-LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT statement ~* '\m(now|today|tomorrow|yesterday)\M'
-$$;
+LANGUAGE sql IMMUTABLE RETURN allwrite.may_spell(statement, '\m(now|today|tomorrow|yesterday)\M');
 
 -- The same without calls of now() outside of quotes, for commands that are rejected if they store such a date.
-CREATE OR REPLACE FUNCTION allwrite.quotes_moment(statement text) RETURNS boolean
-LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT statement ~* '[''$][][({,"\s\d:.+-]*(now|today|tomorrow|yesterday)\M(?!\s*\((?!\s*\)\s*[''$]))'
-$$;
+CREATE OR REPLACE FUNCTION allwrite.may_have_relative_date(statement text) RETURNS boolean
+LANGUAGE sql IMMUTABLE
+RETURN allwrite.may_spell(statement, '[''$](?:[][(){},"\s\d:.+/-]|infinity|epoch|[ap]m|utc)*(now|today|tomorrow|yesterday)\M(?!\s*\((?!\s*\)\s*[''$]))');
 
 -- actor: the role that ran the command. relations: those that it has changed. removed: the columns whose default the replay lacks.
 DROP FUNCTION IF EXISTS allwrite.journal_defaults(text, oid[], name[], jsonb);

@@ -143,6 +143,8 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   rest text := context; statement text; ending integer;
 BEGIN
+  -- Finding the end of a statement with thousands of constants takes seconds.
+  IF strpos(context, 'extension script file "') = 0 THEN RETURN false; END IF;
   LOOP
     IF rest LIKE 'extension script file "%' THEN RETURN true; END IF;
     statement := allwrite.first_statement(rest);

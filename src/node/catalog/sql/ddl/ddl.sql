@@ -308,7 +308,7 @@ BEGIN
   END IF;
 
   -- PostgreSQL turns 'now' into a constant when it parses a command, so each node would store a different one. Only defaults and partition bounds can be copied.
-  IF tag <> 'CREATE MATERIALIZED VIEW' AND allwrite.quotes_moment(statement) AND allwrite.stores_clock_constant() THEN
+  IF tag <> 'CREATE MATERIALIZED VIEW' AND allwrite.may_have_relative_date(statement) AND allwrite.stores_clock_constant() THEN
     RAISE EXCEPTION '''now'' or ''today'' in % would evaluate to a different constant on each node', tag USING ERRCODE = '0A000',
       HINT = 'Use now() or current_date to get the time of each use, or specify the date explicitly.';
   END IF;

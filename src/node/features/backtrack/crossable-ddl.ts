@@ -10,14 +10,14 @@ import { list, names, unwrap, type Tree } from '../../parser/tree.ts'
 const setOf = (prefix: string, words: string): ReadonlySet<unknown> =>
   new Set(words.split(/\s+/).map((word) => prefix + word))
 
-const harmlessCommands = setOf(
+const crossableCommands = setOf(
   '',
   `IndexStmt ReindexStmt ViewStmt RefreshMatViewStmt CreateFunctionStmt AlterFunctionStmt CreateSeqStmt AlterSeqStmt
    CreateRoleStmt AlterRoleStmt AlterRoleSetStmt DropRoleStmt GrantStmt GrantRoleStmt CommentStmt CreatePolicyStmt
    AlterPolicyStmt CreatePublicationStmt AlterPublicationStmt CreateStatsStmt AlterStatsStmt CreateSchemaStmt`,
 )
 
-const harmlessObjects = setOf(
+const crossableObjects = setOf(
   'OBJECT_',
   'INDEX VIEW MATVIEW SEQUENCE FUNCTION PROCEDURE AGGREGATE ROLE POLICY PUBLICATION STATISTIC_EXT',
 )
@@ -49,5 +49,5 @@ export function keepsTables({ text }: Statement): boolean {
   const { type, body } = command
   if (type === 'SelectStmt') return refreshCalls.has(calledBy(body))
   const object = type === 'RenameStmt' && body['renameType'] === 'OBJECT_COLUMN' ? 'relationType' : objectFields[type]
-  return object === undefined ? harmlessCommands.has(type) : harmlessObjects.has(body[object])
+  return object === undefined ? crossableCommands.has(type) : crossableObjects.has(body[object])
 }
