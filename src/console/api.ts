@@ -201,6 +201,8 @@ export interface NodeInfo {
   readonly stopped: boolean
   /** True if the node is the writer of the single-writer (`pinned`) endpoints. */
   readonly isWriter: boolean
+  /** The databases whose write node this is. */
+  readonly writesOf: readonly string[]
   /** The reason for the state, or the progress of a rebuild. */
   readonly note: string | null
   readonly position: number
@@ -267,7 +269,7 @@ export interface Warning {
 
 export type NodeActionRequest =
   /** `kill` sends SIGKILL and exists only in demo mode. The node stays down until `start`. */
-  | { readonly action: 'drain' | 'undrain' | 'restart' | 'start' | 'kill'; readonly node: string }
+  | { readonly action: 'drain' | 'undrain' | 'restart' | 'start' | 'kill' | 'write-node'; readonly node: string }
   /** Adds one node on `machine` (default: the machine that serves this console). */
   | { readonly action: 'add'; readonly machine?: string }
 

@@ -80,6 +80,8 @@ export interface ClusterStatus {
   readonly paused: boolean
   /** The writer of the single-writer endpoints, or null if there has been none or it is unknown. */
   readonly pinned: { readonly epoch: number; readonly node: string } | null
+  /** The write node of each database that has one. `region` is set only if the cluster has several regions. */
+  readonly writeNodes?: readonly { readonly database: string; readonly node: string; readonly region?: string }[]
   readonly journalPosition: number
   /**
    * The earliest backtrack point that every node on this machine can reach. Set only if a backtrack window is

@@ -180,7 +180,7 @@ test('a long transaction aborts on a conflict far older than the window, and onl
   assert.deepEqual(certifier.renew(recordOf(5, 5)), { kind: 'append', record: recordOf(5, 1000) })
 })
 
-test('a renewed read position precedes the first chunk and never passes the last certified entry', () => {
+test('a renewed early position precedes the first chunk and never passes the last certified entry', () => {
   for (const [first, read] of [
     [900, 899],
     [1005, 1000],
@@ -189,7 +189,7 @@ test('a renewed read position precedes the first chunk and never passes the last
     const changes = { kind: 'chunked', transaction: 1, chunks: 1, first: from, last, byteLength: 1 } as const
     assert.deepEqual(behind(1000, { open }).renew({ ...recordOf(5, 5), changes }), {
       kind: 'append',
-      record: { ...recordOf(5, read), changes },
+      record: { ...recordOf(5, read), late: 1000, changes },
     })
   }
 })
@@ -319,4 +319,57 @@ test('conflicts are found across position 2^32', () => {
     `key 0 n1 ${start + 3}`,
     'commit',
   ])
+})
+
+test('a node excuses its record exactly if only its own records conflict with it', () => {
+  const seen = new Set<string>()
+  fc.assert(
+    fc.property(historyArbitrary, fc.array(keyArbitrary, { maxLength: 4 }), fc.nat({ max: 12 }), (all, keys, age) => {
+      const history = all.map((entry) => ({ ...entry, incarnation: incarnation(1) }))
+      const isOwn = ({ node }: Pick<Entry, 'node'>) => node === 1
+      const certifier = createCertifier({ window: 1000, isOwn })
+      const verdicts = judgeAll(certifier, history)
+      const record = {
+        ...recordOf(0, Math.max(0, history.length - age)),
+        keys: Uint8Array.from(
+          keys.flatMap((k) => [0, 0, 0, 0, 0, 0, 0, k.hash, k.mode | (k.flags & ~KeyFlag.checkOnly)]),
+        ),
+      }
+      const next = (one: WritesetRecord): GroupEntry => ({ ...history[0]!, kind: 'group', records: [one] })
+      // The history in which only the other nodes' records have committed.
+      const model = createModel(1000)
+      history.forEach((entry, i) => {
+        const committed = (_: unknown, r: number) => !isOwn(entry) && verdicts[i]![r] === 'commit'
+        model(i + 1, entry.kind === 'group' ? { ...entry, records: entry.records.filter(committed) } : entry)
+      })
+      const commits = model(history.length + 1, next(record))[0] === 'commit'
+      const excused = certifier.excuse(record, { bytes: record.keys.length, includesReads: false })
+      assert.equal(certifier.certify(position(history.length + 1), next(excused))[0]!.kind === 'commit', commits)
+      seen.add(`${excused !== record} ${commits}`)
+    }),
+    { numRuns: 400 },
+  )
+  assert.deepEqual([...seen].sort(), ['false false', 'false true', 'true true'])
+})
+
+test('unconfirmed reads, conditions and DDL are never excused', () => {
+  const id = { node: nodeId(1), incarnation: incarnation(1), number: 0 }
+  const isExcused = (
+    earlier: WritesetRecord,
+    record: WritesetRecord,
+    bytes = keyBytes,
+    includesReads = false,
+  ): boolean => {
+    const certifier = createCertifier({ isOwn: () => true })
+    certifier.certify(position(1), { ...id, kind: 'fence' })
+    certifier.certify(position(2), { ...id, kind: 'group', records: [earlier] })
+    return certifier.excuse(record, { bytes, includesReads }) !== record
+  }
+  const write = recordOf(7, 1)
+  assert.equal(isExcused(write, write), true)
+  assert.equal(isExcused({ ...write, schemaChange: true }, write), false)
+  assert.equal(isExcused(write, write, 0), false)
+  const read = { ...write, keys: write.keys.with(8, 3 | KeyFlag.early | KeyFlag.checkOnly) }
+  assert.equal(isExcused(write, read), false)
+  assert.equal(isExcused(write, read, keyBytes, true), true)
 })

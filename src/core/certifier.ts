@@ -40,6 +40,9 @@
  * advances the record's read positions to the last entry checked (`renew`). The outcome is the same as with an
  * unbounded window.
  *
+ * The origin node uses the same means to keep its own transactions from conflicting (`excuse`, ADR 89). No result depends on
+ * which entries a node counts as its own.
+ *
  * @module
  */
 import { AllwriteError, assert } from './errors.ts'
@@ -48,8 +51,8 @@ import type { Incarnation, NodeId, Position } from './ids.ts'
 import { createKeyIndex } from './key-index.ts'
 import type { KeyIndex } from './key-index.ts'
 import { retainedKeysMax, HistoryHorizon } from './history-horizon.ts'
-import { keyBytes, KeyFlag } from './writeset.ts'
-import type { Entry, GroupEntry, WritesetRecord } from './writeset.ts'
+import { keyBytes, KeyFlag, LockMode } from './writeset.ts'
+import type { AppendId, Entry, GroupEntry, WritesetRecord } from './writeset.ts'
 
 /** The version of the rules above. Any change to them needs a new version, which takes effect at a journal position. */
 export const certifierVersion = 1
@@ -105,6 +108,8 @@ export interface CertifierOptions {
   readonly fences?: Iterable<Fence>
   /** Returns the early positions of this node's open transactions, so that the history `renew` needs is retained. */
   readonly open?: () => readonly Position[]
+  /** Returns true for an entry that this agent has appended. */
+  readonly isOwn?: (entry: AppendId) => boolean
   /** @default keptMax */
   readonly keptMax?: number
 }
@@ -112,6 +117,14 @@ export interface CertifierOptions {
 /** The result of `renew`: the record to append, or the conflict that has already aborted it. */
 export type RenewalResult =
   { readonly kind: 'append'; readonly record: WritesetRecord } | Extract<CertificationResult, { kind: 'abort' }>
+
+/** The keys of a record for which its server has ordered it with the node's other transactions. */
+export interface OrderedKeys {
+  /** The length of the leading keys that may count. Check-only keys do not, because they stand for no lock. */
+  readonly bytes: number
+  /** True if the tables that a SERIALIZABLE transaction has read count too. */
+  readonly includesReads: boolean
+}
 
 export interface Certifier {
   /** Certifies an entry. Returns one result per record of a group, and an empty list for other entries. */
@@ -123,6 +136,11 @@ export interface Certifier {
    * unchanged if it is recent, or if it is older than the retained history.
    */
   renew(record: WritesetRecord): RenewalResult
+  /**
+   * Advances a local record's read positions to the last entry if it conflicts only with this agent's own records without DDL.
+   * Otherwise returns it unchanged. The caller must know that the server has ordered the transaction with each of those.
+   */
+  excuse(record: WritesetRecord, ordered: OrderedKeys): WritesetRecord
   /** The position of the last entry passed to `certify` or `restore`. */
   readonly position: Position
   /** The lowest early position with which a record of the *next* entry can still commit. */
@@ -179,8 +197,8 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
     return abort('certification', lost.keyIndex, winner, lost.position)
   }
 
-  const enter = (record: WritesetRecord): void => {
-    enterKeys(index, record, current, horizon.from)
+  const enter = (record: WritesetRecord, entry: GroupEntry): void => {
+    enterKeys(index, record, current, horizon.from, !record.schemaChange && options.isOwn?.(entry) === true)
     horizon.countKeys(record.keys.length / keyBytes)
   }
 
@@ -199,9 +217,17 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
       return certify(record)
     })
     group.records.forEach((record, i) => {
-      if (results[i]!.kind === 'commit') enter(record)
+      if (results[i]!.kind === 'commit') enter(record, group)
     })
     return results
+  }
+
+  /** Returns a record that has been checked against all entries so far. */
+  const advanced = (record: WritesetRecord): WritesetRecord => {
+    // The journal retains chunks for one window, so a record's early position must precede its first chunk
+    // (node/order/chunk-tracker.ts).
+    const read = record.changes.kind === 'chunked' ? Math.min(current, record.changes.first - 1) : current
+    return { ...record, early: position(Math.max(record.early, read)), late: position(Math.max(record.late, current)) }
   }
 
   return {
@@ -216,19 +242,19 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
       if (entry.kind !== 'group') return
       const aborted = new Set(abortedIndexes)
       entry.records.forEach((record, i) => {
-        if (!aborted.has(i)) enter(record)
+        if (!aborted.has(i)) enter(record, entry)
       })
     },
     renew(record) {
       // Leave half of the window as a margin for the time the record takes to reach the journal.
       if (record.early >= current - window / 2 || record.early < horizon.from) return { kind: 'append', record }
       const result = certify(record)
-      if (result.kind === 'abort') return result
-      // The journal retains chunks for one window, so a record's read position must precede its first chunk
-      // (node/order/chunk-tracker.ts).
-      const read = record.changes.kind === 'chunked' ? Math.min(current, record.changes.first - 1) : current
-      const [early, late] = [position(Math.max(record.early, read)), position(Math.max(record.late, read))]
-      return { kind: 'append', record: { ...record, early, late } }
+      return result.kind === 'abort' ? result : { kind: 'append', record: advanced(record) }
+    },
+    excuse(record, ordered) {
+      const isCheckable = horizon.from <= record.early && record.early < current
+      if (!isCheckable || firstConflict(index, record) === undefined) return record
+      return firstConflict(index, record, ordered) === undefined ? advanced(record) : record
     },
     get position() {
       return current
@@ -260,23 +286,36 @@ const unjudgeable = (at: Position, early: Position, after: Position): AllwriteEr
     hint: 'The node must be rebuilt from a copy of another node.',
   })
 
+const readTag = LockMode.update | KeyFlag.early | KeyFlag.checkOnly
+const noOrderedKeys: OrderedKeys = { bytes: 0, includesReads: false }
+
 const firstConflict = (
   index: KeyIndex,
   record: WritesetRecord,
+  { bytes, includesReads } = noOrderedKeys,
 ): { keyIndex: number; position: Position } | undefined => {
   const { keys, early, late } = record
   for (let at = 0; at < keys.length; at += keyBytes) {
-    const newest = index.conflict(halfAt(keys, at), halfAt(keys, at + 4), keys[at + 8]!, early, late)
+    const tag = keys[at + 8]!
+    const ignoresOwn = at < bytes && ((tag & KeyFlag.checkOnly) === 0 || (includesReads && tag === readTag))
+    const newest = index.conflict(halfAt(keys, at), halfAt(keys, at + 4), tag, early, late, ignoresOwn)
     if (newest !== 0) return { keyIndex: at / keyBytes, position: position(newest) }
   }
   return undefined
 }
 
-const enterKeys = (index: KeyIndex, record: WritesetRecord, position: Position, floor: Position): void => {
+const enterKeys = (
+  index: KeyIndex,
+  record: WritesetRecord,
+  position: Position,
+  floor: Position,
+  isOwn: boolean,
+): void => {
   const { keys } = record
   for (let at = 0; at < keys.length; at += keyBytes) {
     const tag = keys[at + 8]!
-    if ((tag & KeyFlag.checkOnly) === 0) index.enter(halfAt(keys, at), halfAt(keys, at + 4), tag, position, floor)
+    if ((tag & KeyFlag.checkOnly) === 0)
+      index.enter(halfAt(keys, at), halfAt(keys, at + 4), tag, position, floor, isOwn)
   }
 }
 

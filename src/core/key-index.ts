@@ -1,7 +1,7 @@
 /**
  * The certifier's index of where each key was last written or locked. It maps a key's hash to the newest journal
- * position per class, where a class is a lock mode with or without {@link KeyFlag.early}. It knows nothing about
- * records or certification results.
+ * position per class, where a class is a lock mode with or without {@link KeyFlag.early}. The caller's own entries have
+ * slots of their own, so that a lookup can ignore them. The index knows nothing about records or certification results.
  *
  * Layout: 256 shards, selected by the hash's top byte. Each shard is one `Int32Array` of 16-byte slots with linear
  * probing. The arrays contain no pointers, so the garbage collector never has to traverse ten million keys. Shards grow
@@ -44,11 +44,12 @@ const modeMask = 0x03
 const classMask = modeMask | KeyFlag.early
 
 /**
- * The words of a slot: hash high, hash low, position low, and `position high << 4 | used | class`. An unused slot is
+ * The words of a slot: hash high, hash low, position low, and `position high << 5 | own | used | class`. An unused slot is
  * all zero.
  */
 const slotWords = 4
 const used = 0x08
+const own = 0x10
 const shardCount = 256
 /**
  * The initial size of a shard. With 64 slots of 16 bytes, all shards total 256 KiB, which is negligible on an idle
@@ -74,12 +75,12 @@ export interface KeyIndex {
    * entry is early-flagged, or `keyClass` is early-flagged and not `locked`, positions above `early` count. Otherwise
    * positions above `late` count.
    */
-  conflict(high: number, low: number, keyClass: KeyClass, early: number, late: number): number
+  conflict(high: number, low: number, keyClass: KeyClass, early: number, late: number, ignoresOwn?: boolean): number
   /**
    * Records the key at `position`, which must not be lower than any position entered before. Slots at or below `floor`
    * may be evicted.
    */
-  enter(high: number, low: number, keyClass: KeyClass, position: number, floor: number): void
+  enter(high: number, low: number, keyClass: KeyClass, position: number, floor: number, isOwn?: boolean): void
   /** Returns the number of slots in use (including dead ones) and the total bytes of all shards, for metrics. */
   size(): { readonly slots: number; readonly bytes: number }
 }
@@ -87,42 +88,40 @@ export interface KeyIndex {
 export const createKeyIndex = (): KeyIndex => {
   const shards: Shard[] = Array.from({ length: shardCount }, () => emptyShard(shardSlotsMin))
 
-  const conflict = (high: number, low: number, keyClass: KeyClass, early: number, late: number): number => {
+  const conflict: KeyIndex['conflict'] = (high, low, keyClass, early, late, ignoresOwn = false) => {
     const { slots } = shards[high >>> 24]!
     const mask = slots.length - 1
     const conflicting = conflictsWith[keyClass & modeMask]!
-    const own = (keyClass & (KeyFlag.early | KeyFlag.locked)) === KeyFlag.early ? early : late
+    const ignored = ignoresOwn ? own : 0
+    const read = (keyClass & (KeyFlag.early | KeyFlag.locked)) === KeyFlag.early ? early : late
     let newest = 0
     for (let at = (low * slotWords) & mask; slots[at + 3] !== 0; at = (at + slotWords) & mask) {
       if (slots[at] !== (high | 0) || slots[at + 1] !== (low | 0)) continue
       const tag = slots[at + 3]!
-      if (((conflicting >> (tag & modeMask)) & 1) === 0) continue
+      if (((conflicting >> (tag & modeMask)) & 1) === 0 || (tag & ignored) !== 0) continue
       const position = positionAt(slots, at)
-      if (position > ((tag & KeyFlag.early) === 0 ? own : early) && position > newest) newest = position
+      if (position > ((tag & KeyFlag.early) === 0 ? read : early) && position > newest) newest = position
     }
     return newest
   }
 
-  const enter = (high: number, low: number, keyClass: KeyClass, position: number, floor: number): void => {
+  const enter: KeyIndex['enter'] = (high, low, keyClass, position, floor, isOwn = false) => {
+    const tag = (keyClass & classMask) | (isOwn ? own : 0)
     const shard = shards[high >>> 24]!
     const slots = shard.slots
     const mask = slots.length - 1
     let free = -1
     let at = (low * slotWords) & mask
     for (; slots[at + 3] !== 0; at = (at + slotWords) & mask) {
-      if (
-        slots[at] === (high | 0) &&
-        slots[at + 1] === (low | 0) &&
-        (slots[at + 3]! & classMask) === (keyClass & classMask)
-      ) {
-        put(slots, at, high, low, keyClass, position)
+      if (slots[at] === (high | 0) && slots[at + 1] === (low | 0) && (slots[at + 3]! & (classMask | own)) === tag) {
+        put(slots, at, high, low, tag, position)
         return
       }
       // Reusing a dead slot does not break a chain, because the slot stays in use. Keep probing, though: the key itself
       // may come later in the chain.
       if (free < 0 && positionAt(slots, at) <= floor) free = at
     }
-    put(slots, free < 0 ? at : free, high, low, keyClass, position)
+    put(slots, free < 0 ? at : free, high, low, tag, position)
     if (free >= 0) return
     shard.filled++
     if (shard.filled > (slots.length / slotWords) * fullMax) rebuild(shard, floor)
@@ -143,13 +142,13 @@ export const createKeyIndex = (): KeyIndex => {
 
 const emptyShard = (slots: number): Shard => ({ slots: new Int32Array(slots * slotWords), filled: 0 })
 
-const positionAt = (slots: Int32Array, at: number): number => (slots[at + 3]! >>> 4) * 2 ** 32 + (slots[at + 2]! >>> 0)
+const positionAt = (slots: Int32Array, at: number): number => (slots[at + 3]! >>> 5) * 2 ** 32 + (slots[at + 2]! >>> 0)
 
-const put = (slots: Int32Array, at: number, high: number, low: number, keyClass: KeyClass, position: number): void => {
+const put = (slots: Int32Array, at: number, high: number, low: number, tag: number, position: number): void => {
   slots[at] = high
   slots[at + 1] = low
   slots[at + 2] = position
-  slots[at + 3] = (Math.floor(position / 2 ** 32) << 4) | used | (keyClass & classMask)
+  slots[at + 3] = (Math.floor(position / 2 ** 32) << 5) | used | tag
 }
 
 /** Copies the slots above `floor` into a new array sized to fit them, which may be larger or smaller. */

@@ -27,7 +27,6 @@ import { nodeName } from '../core/ids.ts'
 import { verifyCommandType, type VerifyResponse } from '../core/verification.ts'
 import { connectFileJournal } from '../journal/file/client.ts'
 import { startLogRotation } from '../postgres/index.ts'
-import type { Pin } from '../proxy/index.ts'
 import { appVerifier } from '../node/server/app-role.ts'
 import type { RunningNode } from '../node/node.ts'
 import type { NodeStatus } from '../node/status.ts'
@@ -169,6 +168,7 @@ const run = async (): Promise<void> => {
       serverSilentMs: now?.serverSilentMs ?? 0,
       draining: sessions?.draining ?? false,
       pinned: sessions?.pinned.current ?? { epoch: 0, node: 0 },
+      ...(sessions && { writeNodes: sessions.writeNodes.current }),
       counts: sessions?.counts ?? [],
       uptimeMs: Math.round(performance.now()),
       ...(now?.earliest === undefined ? {} : { earliest: now.earliest }),
@@ -252,13 +252,13 @@ const run = async (): Promise<void> => {
       send({ type: 'progress', text, joining: false })
     }
   }
-  const take = async (epoch: number): Promise<Pin> => {
+  const takeOver = async <Result>(take: (serving: Sessions) => Promise<Result>): Promise<Result> => {
     if (sessions === undefined || ending || sessions.draining)
       throw new AllwriteError('unavailable', 'the node is not serving')
-    const pin = await sessions.pinned.take(epoch)
-    // Report the new writer now. The other proxies learn of it through the supervisor.
+    const result = await take(sessions)
+    // Report the change now. The other proxies learn of it through the supervisor.
     status()
-    return pin
+    return result
   }
   const cancelElsewhere = async (pid: number, secret: Buffer): Promise<void> => {
     const peer = readAgentConfig(path).peers.find(({ node }) => nodeBitsOf(node) === nodeBitsOfPid(pid))
@@ -288,7 +288,8 @@ const run = async (): Promise<void> => {
     onHttp: createNodeApi({
       name: nodeName(config.node),
       status: statusNow,
-      take,
+      take: (epoch) => takeOver(({ pinned }) => pinned.take(epoch)),
+      takeWrites: (move) => takeOver(({ writeNodes }) => writeNodes.take(move)),
       peers,
       verify: async (command) => (await peers.call(verifyCommandType, command)) as VerifyResponse,
       token: deriveHttpToken(config.agentSecret),

@@ -102,6 +102,8 @@ export interface Submission {
   readonly steady?: () => boolean | Promise<boolean>
   /** Set if the session would lose state when DDL aborts the transaction to get a table that it has only read. */
   readonly keepsState?: true
+  /** Calls `allwrite.has_current_reads()` in the transaction. Absent if its backend cannot run that before the outcome. */
+  readonly probeReads?: () => Promise<boolean>
   readonly participant: Participant
   /** The login role. Absent for the node's own transactions. */
   readonly user?: string
@@ -183,7 +185,7 @@ export interface NodeApi {
   schemaEpoch(): number
   /** Resolves when `applied() >= position`. */
   whenApplied(position: Position, signal?: AbortSignal): Promise<void>
-  /** Resolves to true when `applied() >= position`, or to false when further waiting is not worthwhile. */
+  /** Resolves to true when `applied() >= position`, or to false if that takes more than a moment. */
   reach(position: Position, signal: AbortSignal): Promise<boolean>
   /**
    * Resolves when everything that was committed anywhere before this call is applied here.

@@ -48,6 +48,7 @@ import { createOrder } from './order/order.ts'
 import { findDiscontinuity } from './recovery/continuation.ts'
 import { continueLineage } from './recovery/lineage.ts'
 import { pinnedTable } from './api/single-writer.ts'
+import { writeNodesTable } from './api/write-nodes.ts'
 import { createServerProbes } from './monitor/probes.ts'
 import { createSlotWatch, type SlotWatch } from './replication/slots.ts'
 import {
@@ -139,6 +140,8 @@ export interface RunningNode {
   readonly databases: Databases
   readonly inspector: Inspector
   readonly pinChanges: KeyChanges
+  readonly writeNodeChanges: KeyChanges
+  readonly clusterVersion: () => number
   readonly slots: SlotWatch
   readonly peers: PeerRequests
   readonly pidOffset: number
@@ -369,9 +372,13 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   )
   const lineage = await continueLineage(adminQuery, { node, incarnation }, order.fences, start)
   await databases.first.sessions()
-  const pinnedHash = databases.first.schema.tableHash(pinnedTable)
-  assert(pinnedHash !== undefined, 'the single-writer table must exist after installation')
-  const pinChanges = order.keys.of(pinnedHash)
+  const watchTable = (name: string): KeyChanges => {
+    const hash = databases.first.schema.tableHash(name)
+    assert(hash !== undefined, "the agents' tables exist after installation")
+    return order.keys.of(hash)
+  }
+  const pinChanges = watchTable(pinnedTable)
+  const writeNodeChanges = watchTable(writeNodesTable)
 
   const slots = createSlotWatch({ query: adminQuery, walBytesMax: options.slotWalBytesMax, log })
   const monitors = started.flatMap(({ monitor }) => monitor?.(services) ?? [])
@@ -433,6 +440,8 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     databases,
     inspector,
     pinChanges,
+    writeNodeChanges,
+    clusterVersion: services.clusterVersion,
     slots,
     peers,
     pidOffset,

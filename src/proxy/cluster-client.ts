@@ -1,5 +1,6 @@
 /**
- * The proxy's HTTP requests: it streams the cluster's state from the API, and asks a node to become the pinned writer.
+ * The proxy's HTTP requests: it streams the cluster's state from the API, and asks a node to become a write node or the
+ * pinned writer.
  *
  * @module
  */
@@ -7,6 +8,7 @@ import { get, request, type ClientRequest } from 'node:http'
 import { createInterface } from 'node:readline'
 import { deferred } from '../core/deferred.ts'
 import { AllwriteError } from '../core/errors.ts'
+import { noWriteNodes, parseWriteNodes, type WriteNodeMove, type WriteNodes } from '../core/write-nodes.ts'
 import { parsePin, parseView, type ClusterView, type NodeView, type Pin } from './view.ts'
 
 export interface WatchOptions {
@@ -26,8 +28,8 @@ const againMs = 250
  * that hangs.
  */
 const takeWithinMsMax = 5_000
-/** The maximum response size. A valid response contains only a few numbers. */
-const answerBytesMax = 4_096
+/** The maximum response size. A valid response has at most one short entry for each database and region. */
+const answerBytesMax = 1024 * 1024
 
 /**
  * Watches the cluster's state until the returned function is called. While the stream is down, the last view stays in
@@ -78,19 +80,34 @@ export function watchCluster({ url, onView, onLost }: WatchOptions): () => void 
 }
 
 /** Asks a node to become the pinned writer after `epoch`. @throws AllwriteError unavailable, with the node's message */
-export function requestWriterTakeover(
-  { host, port }: NodeView,
-  epoch: number,
+export const requestWriterTakeover = async (node: NodeView, epoch: number, token: string | undefined): Promise<Pin> =>
+  parsePin(await post(node, '/pinned', { epoch }, token))
+
+/** Asks a node to become a write node. @throws AllwriteError unavailable, with the node's message */
+export const requestWriteNodeMove = async (
+  node: NodeView,
+  move: WriteNodeMove,
   token: string | undefined,
-): Promise<Pin> {
-  const { promise, resolve, reject } = deferred<Pin>()
-  const body = JSON.stringify({ epoch })
+): Promise<WriteNodes> => parseWriteNodes(await post(node, '/write-node', move, token)) ?? noWriteNodes
+
+/** Returns the message of a node's error response. */
+function messageOf(text: string): string {
+  try {
+    return (JSON.parse(text) as { message?: string }).message ?? text.trim()
+  } catch {
+    return text.trim() || 'request rejected'
+  }
+}
+
+function post({ host, port }: NodeView, path: string, fields: object, token: string | undefined): Promise<unknown> {
+  const { promise, resolve, reject } = deferred<unknown>()
+  const body = JSON.stringify(fields)
   const headers = {
     'content-type': 'application/json',
     'content-length': Buffer.byteLength(body),
     ...(token !== undefined && { authorization: `Bearer ${token}` }),
   }
-  const options = { host, port, path: '/pinned', method: 'POST', headers, agent: false, timeout: takeWithinMsMax }
+  const options = { host, port, path, method: 'POST', headers, agent: false, timeout: takeWithinMsMax }
   const asked = request(options, (response) => {
     let text = ''
     response.setEncoding('utf8')
@@ -99,10 +116,9 @@ export function requestWriterTakeover(
       if (text.length > answerBytesMax) asked.destroy(new AllwriteError('protocol', 'the response is too long'))
     })
     response.once('end', () => {
-      if (response.statusCode !== 200)
-        return reject(new AllwriteError('unavailable', text.trim() || 'request rejected'))
+      if (response.statusCode !== 200) return reject(new AllwriteError('unavailable', messageOf(text)))
       try {
-        resolve(parsePin(JSON.parse(text)))
+        resolve(JSON.parse(text))
       } catch (thrown) {
         reject(AllwriteError.from(thrown, 'protocol'))
       }

@@ -9,7 +9,7 @@ import type { TableConflicts } from './view.ts'
 
 /**
  * The guarantee that an endpoint gives its clients.
- * - `cluster`: the least loaded node among those that are not lagging.
+ * - `cluster`: reads go to the least loaded node among those that are not lagging, and writes to a write node (ADR 88).
  * - `reader`: read-only sessions on nodes within the lag bound. Writes fail with 25006.
  * - `pinned`: all sessions go to the single writer that the journal names.
  * - `any`: any serving node, regardless of lag.
@@ -61,6 +61,12 @@ export interface EndpointRoutes {
   pick(avoid: ReadonlySet<number>): Target | undefined
   /** Returns the given node if it is eligible now. Used to keep a session on its current node. */
   at(node: number): Target | undefined
+  /** True for a cluster endpoint, once the cluster version allows for write nodes. */
+  readonly hasWriteNodes: boolean
+  /** Returns the node for a database's writes, or undefined if no node is eligible. */
+  writeNode(database: string): number | undefined
+  /** Returns the node for a routing key's writes, which depends only on the key and on the eligible nodes. */
+  keyNode(key: string): number | undefined
   /** Returns one step that evens out the load. Undefined if the load is even or this endpoint does not rebalance. */
   relief(): RebalanceStep | undefined
   /**

@@ -1,6 +1,6 @@
 /**
- * Assembles a proxy: its endpoints, the stream of cluster state that feeds them, and its part in choosing the pinned
- * writer.
+ * Assembles a proxy: its endpoints, the stream of cluster state that feeds them, and its part in choosing the write
+ * nodes and the pinned writer.
  *
  * @module
  */
@@ -8,7 +8,7 @@ import { dirname, join } from 'node:path'
 import { createAwsConfigSource } from '../aws/config.ts'
 import { deferred } from '../core/deferred.ts'
 import { AllwriteError } from '../core/errors.ts'
-import { requestWriterTakeover, watchCluster } from './cluster-client.ts'
+import { requestWriteNodeMove, requestWriterTakeover, watchCluster } from './cluster-client.ts'
 import type { EndpointKind } from './contract.ts'
 import { startEndpoint } from './endpoint.ts'
 import type { EndpointSpec } from './endpoint-spec.ts'
@@ -27,6 +27,7 @@ import {
   type PoolOptions,
   type PoolSettings,
 } from './pool/index.ts'
+import { createWriteNodeChoice } from './write-nodes.ts'
 import { emptyView, type ClusterView } from './view.ts'
 
 /** The options of pooling endpoints, which are all endpoints except those of kind `any`. */
@@ -121,6 +122,11 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
     now,
     log: options.log,
   })
+  const writeNodes = createWriteNodeChoice({
+    take: (node, move) => requestWriteNodeMove(node, move, options.token),
+    now,
+    log: options.log,
+  })
 
   const first = deferred<void>()
   let lost: Error | undefined
@@ -130,6 +136,7 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
       if (!connected) options.log('reconnected to the cluster API')
       connected = true
       view = next
+      writeNodes.update(next)
       writer.update(next)
       update()
       first.resolve()
@@ -145,6 +152,7 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
     const routes = createRoutes({
       kind: spec.kind,
       now,
+      writeNodes,
       ...(spec.members === undefined ? {} : { members: new Set(spec.members) }),
       ...(spec.excluded === undefined ? {} : { excluded: new Set(spec.excluded) }),
       ...(options.lagMax === undefined ? {} : { lagMax: options.lagMax }),

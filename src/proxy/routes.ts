@@ -6,6 +6,7 @@
  *
  * @module
  */
+import { chooseAffinityNode } from '../core/affinity.ts'
 import { assert } from '../core/errors.ts'
 import { encodePreamble } from '../core/preamble.ts'
 import type { EndpointKind, EndpointRoutes, RouteEvent, Target } from './contract.ts'
@@ -17,6 +18,7 @@ import {
   noPinnedWriterResponse,
   noServingNodeResponse,
 } from './rejections.ts'
+import type { WriteNodeChoice } from './write-nodes.ts'
 import { emptyView, topologyOfView, type ClusterView, type NodeView } from './view.ts'
 
 export interface RoutesOptions {
@@ -35,6 +37,8 @@ export interface RoutesOptions {
   readonly staleMsMax?: number
   /** A monotonic clock, in ms. */
   readonly now: () => number
+  /** If absent, the endpoint has no write nodes. */
+  readonly writeNodes?: Pick<WriteNodeChoice, 'of'>
   /** Called when a pinned endpoint needs a writer and has none. */
   readonly onWanted?: () => void
 }
@@ -118,6 +122,8 @@ export function createRoutes(options: RoutesOptions): Routes {
     node.far ? farCost.sessions + farCost.factor * loadOf(node) : loadOf(node)
   const isBad = ({ id }: NodeView): boolean => (badUntil.get(id) ?? 0) > now()
 
+  const isUsable = (node: NodeView): boolean => mayTake(node) && !isBad(node)
+
   /** Returns a sort key that is compared element by element. Smaller is better. */
   const rank = (node: NodeView): readonly number[] => [
     isBad(node) ? 1 : 0,
@@ -174,12 +180,21 @@ export function createRoutes(options: RoutesOptions): Routes {
     },
     at(number) {
       const node = view.paused ? undefined : view.nodes.find(({ id }) => id === number)
-      return node && mayTake(node) && !isBad(node) ? targetOf(node, preambleOf()) : undefined
+      return node && isUsable(node) ? targetOf(node, preambleOf()) : undefined
     },
+    get hasWriteNodes() {
+      return kind === 'cluster' && options.writeNodes !== undefined && view.writeNodes !== undefined
+    },
+    writeNode: (database) => options.writeNodes?.of(database, isUsable)?.id,
+    keyNode: (key) =>
+      chooseAffinityNode(
+        key,
+        view.nodes.filter(isUsable).map(({ id }) => id),
+      ),
     relief() {
       // A session that moves waits for the journal's end, which an isolated machine cannot read.
       if (kind === 'pinned' || view.paused || view.isolated) return undefined
-      const nodes = view.nodes.filter((node) => mayTake(node) && !isBad(node) && node.lag <= lagMax)
+      const nodes = view.nodes.filter((node) => isUsable(node) && node.lag <= lagMax)
       const from = nodes.toSorted((a, b) => openedAt(b) - openedAt(a))[0]
       const to = nodes.toSorted((a, b) => costOf(a) - costOf(b))[0]
       if (!from || !to) return undefined

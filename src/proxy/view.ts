@@ -4,6 +4,7 @@
  * @module
  */
 import { topologyOf, type Topology } from '../core/topology.ts'
+import { parseWriteNodes, type WriteNodes } from '../core/write-nodes.ts'
 
 /** The writer of pinned endpoints. Epoch 0 means that none has been chosen yet. */
 export interface Pin {
@@ -54,6 +55,8 @@ export interface TableConflicts {
 export interface ClusterView {
   readonly nodes: readonly NodeView[]
   readonly pin: Pin
+  /** Undefined while the cluster version is too low for write nodes. */
+  readonly writeNodes?: WriteNodes | undefined
   /** True while new work is paused. */
   readonly paused: boolean
   /**
@@ -84,10 +87,13 @@ export const emptyView: ClusterView = {
 
 /** Fields with an unexpected shape get default values. @throws SyntaxError if the line is not JSON */
 export function parseView(line: string): ClusterView {
-  const { nodes, pin, paused, isolated, tls, conflicts, region, primaryRegion, hasZone } = fieldsOf(JSON.parse(line))
+  const fields = fieldsOf(JSON.parse(line))
+  const { nodes, pin, paused, isolated, tls, conflicts, region, primaryRegion, hasZone } = fields
+  const writeNodes = parseWriteNodes(fields['writeNodes'])
   return {
     nodes: (Array.isArray(nodes) ? nodes : []).map(parseNode),
     pin: parsePin(pin),
+    ...(writeNodes && { writeNodes }),
     paused: paused === true,
     isolated: isolated === true,
     tls: tls === true,
@@ -103,6 +109,10 @@ export function parseView(line: string): ClusterView {
 /** Returns the nodes as seen from the region of the machine that reports the view. */
 export const topologyOfView = ({ region = '', primaryRegion = region, nodes }: ClusterView): Topology =>
   topologyOf({ region, primaryRegion, peers: nodes.map((node) => ({ node: node.id, region: node.region ?? region })) })
+
+/** Returns the region whose nodes a proxy uses: its own, or the primary region if its own has none. */
+export const regionInUse = ({ region = '', primaryRegion = region, nodes }: ClusterView): string =>
+  nodes.some((node) => (node.region ?? region) === region) ? region : primaryRegion
 
 export function parsePin(value: unknown): Pin {
   const { epoch, node } = fieldsOf(value)

@@ -106,6 +106,19 @@ export const stopPostgres = ofNode('postgres', server, 'SIGSTOP', serverHung)
 export const stopPostmaster = ofNode('postmaster', postmaster, 'SIGSTOP', serverHung)
 export const stopBackend = ofNode('backend', backend, 'SIGSTOP', serverHung)
 
+/** Affects only the clients of the cluster endpoint. */
+export const moveWriteNode: Fault = {
+  name: 'move of the write node',
+  async run({ cluster, random }) {
+    const { id } = random.pick(await cluster.status())
+    // The command fails if another fault has struck the node.
+    return cluster.command(['write-node', id]).then(
+      () => `write node moves to ${id}`,
+      () => undefined,
+    )
+  },
+}
+
 export const killJournal: Fault = {
   name: 'SIGKILL journal',
   run({ cluster }) {

@@ -236,3 +236,14 @@ test('a backtrack undoes an exchange of deferred primary keys', { skip }, async 
   await client!.query(`select * from allwrite.backtrack($1, 'ranked')`, [at])
   assert.deepEqual(await rows(), before)
 })
+
+test('a backtrack restores regclass values that name no relation', { skip }, async () => {
+  const [client] = clients
+  await client!.query(`create domain relation as regclass; create table named (id regclass primary key, other relation);
+    insert into named values (0, 4000000000::oid), ('named', 'pg_class')`)
+  const rows = async () => (await client!.query('select id::text, other::text from named order by id')).rows
+  const [before, at] = [await rows(), await latest(client!)]
+  await client!.query(`delete from named where id <> 0; update named set other = 'named'`)
+  await client!.query(`select * from allwrite.backtrack($1, 'named')`, [at])
+  assert.deepEqual(await rows(), before)
+})

@@ -27,6 +27,7 @@ const nodeOf = (index: number): NodeInfo => ({
   draining: false,
   stopped: false,
   isWriter: index === 0,
+  writesOf: index === 0 ? ['postgres'] : [],
   note: null,
   position: 48_211_907 - (index % 5),
   lag: index % 5,

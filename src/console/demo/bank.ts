@@ -14,6 +14,9 @@ import { Tally } from './tally.ts'
 
 const clientCount = 6
 const accountCount = 1_000
+/** A transfer stays within one branch, so the branch is a routing key, and all nodes take writes without conflicts. */
+const branchCount = 20
+const branchSize = accountCount / branchCount
 const openingBalance = 1_000
 const amountMax = 50
 /** A client pauses up to this long between transfers, so that the demo does not saturate a small machine, ms. */
@@ -128,10 +131,11 @@ export class Bank {
 }
 
 async function transfer(client: pg.Client, connection: number, number: number): Promise<void> {
-  const source = 1 + randomInt(accountCount)
-  const target = 1 + ((source + randomInt(accountCount - 1)) % accountCount)
+  const [branch, offset] = [randomInt(branchCount), randomInt(branchSize)]
+  const source = 1 + branch * branchSize + offset
+  const target = 1 + branch * branchSize + ((offset + 1 + randomInt(branchSize - 1)) % branchSize)
   const amount = 1 + randomInt(amountMax)
-  await client.query('BEGIN')
+  await client.query(`BEGIN; SET LOCAL allwrite.routing = 'key:branch ${branch}'`)
   // Locking in the order of the IDs avoids deadlocks.
   for (const id of [Math.min(source, target), Math.max(source, target)]) {
     await client.query('UPDATE accounts SET balance = balance + $1 WHERE id = $2', [

@@ -162,7 +162,7 @@ const withoutKeys = (conflicts: Conflicts): Conflicts => ({
 })
 
 function nodeActionOf(input: Input, cluster: Cluster): NodeActionRequest {
-  const action = input.oneOf('action', ['drain', 'undrain', 'restart', 'start', 'add', 'kill'])
+  const action = input.oneOf('action', ['drain', 'undrain', 'restart', 'start', 'add', 'kill', 'write-node'])
   if (action === 'kill' && cluster.demo === undefined)
     throw new HttpError(403, 'the console kills nodes only in demo mode', 'Use "allwrite kill".')
   const { nodes, machines } = cluster.snapshot()

@@ -15,6 +15,7 @@ import { addClusterVersion } from './commands/upgrade/cluster-version.ts'
 import { addConsole } from './commands/console.ts'
 import { addDemo } from './commands/demo.ts'
 import { addDrain } from './commands/drain.ts'
+import { addWriteNode } from './commands/write-node.ts'
 import { addJoin } from './commands/join.ts'
 import { addKey } from './commands/aws/key.ts'
 import { addKill } from './commands/kill.ts'
@@ -83,6 +84,7 @@ export async function runCli(argv: readonly string[], programs: Programs): Promi
   addUpgrade(program, programs)
   addClusterVersion(program)
   addDrain(program)
+  addWriteNode(program)
   addPause(program)
   addProxy(program)
   addPsql(program, done)

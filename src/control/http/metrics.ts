@@ -7,6 +7,7 @@
 import type { EventQueueCounts } from '../../core/event-queue.ts'
 import { latencyBoundsMs } from '../../core/latency.ts'
 import type { VerificationSummary } from '../../core/verification.ts'
+import type { WriteNodes } from '../../core/write-nodes.ts'
 import { voterCountFor } from '../../etcd/membership-plan.ts'
 import { inRegionOfEtcd } from '../machines/quorum.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
@@ -158,10 +159,11 @@ export interface ClusterSample {
   readonly journalPosition: number
   readonly paused: boolean
   readonly pinned: { readonly epoch: number; readonly node: number }
+  readonly writeNodes?: WriteNodes | undefined
 }
 
 /** Formats the cluster-wide metrics. */
-export function clusterMetrics({ journalPosition, paused, pinned }: ClusterSample): string {
+export function clusterMetrics({ journalPosition, paused, pinned, writeNodes }: ClusterSample): string {
   return [
     family('allwrite_journal_position', 'gauge', 'Last position of the journal.', [[{}, journalPosition]]),
     family('allwrite_paused', 'gauge', 'Whether client traffic is paused.', [[{}, flag(paused)]]),
@@ -172,6 +174,12 @@ export function clusterMetrics({ journalPosition, paused, pinned }: ClusterSampl
       'gauge',
       'The pinned writer, as a label; always 1.',
       pinned.epoch === 0 ? [] : [[{ node: `n${pinned.node}` }, 1]],
+    ),
+    family(
+      'allwrite_write_node',
+      'gauge',
+      'The write node of each database and region, as a label; always 1.',
+      (writeNodes?.assignments ?? []).map(({ database, region, node }) => [{ database, region, node: `n${node}` }, 1]),
     ),
   ].join('')
 }

@@ -1,6 +1,6 @@
 /**
- * A node's HTTP API: health checks for load balancers, metrics, verification, and taking over as the writer of the single-writer
- * endpoints. It is served on the same port as the PostgreSQL protocol. Any client that can reach the node can therefore
+ * A node's HTTP API: health checks for load balancers, metrics, verification, and taking over as a write node or as the writer of
+ * the single-writer endpoints. It is served on the same port as the PostgreSQL protocol. Any client that can reach the node can therefore
  * reach the API, and a hung node does not respond.
  *
  * @module
@@ -8,6 +8,7 @@
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
 import type { Socket } from 'node:net'
 import { AllwriteError } from '../../core/errors.ts'
+import { parseWriteNodeMove, type WriteNodeMove, type WriteNodes } from '../../core/write-nodes.ts'
 import { peerPathPrefix } from '../../login/node-login.ts'
 import type { Pin } from '../../proxy/index.ts'
 import { healthCode } from './health.ts'
@@ -22,6 +23,8 @@ export interface NodeApiOptions extends HttpAccess {
   readonly status: () => AgentStatus
   /** Tries to make this node the writer that succeeds `epoch`. Returns the resulting writer. */
   readonly take: (epoch: number) => Promise<Pin>
+  /** Tries to make this node a write node. Returns the resulting assignments. */
+  readonly takeWrites?: (move: WriteNodeMove) => Promise<WriteNodes>
   /** Starts, polls or cancels a verification (core/verification.ts). */
   readonly verify?: (command: object) => Promise<object>
   /** Serves the requests of other agents, and authenticates them itself. */
@@ -65,6 +68,14 @@ function serve(request: IncomingMessage, response: ServerResponse, options: Node
     return serveWriteRequest(response, options, async ({ epoch }) => {
       if (typeof epoch === 'number' && Number.isSafeInteger(epoch) && epoch >= 0) return options.take(epoch)
       throw new AllwriteError('configuration', 'invalid request: the epoch is missing or invalid')
+    })
+  }
+  const { takeWrites } = options
+  if (takeWrites && path === '/write-node' && request.method === 'POST') {
+    return serveWriteRequest(response, options, async (body) => {
+      const move = parseWriteNodeMove(body)
+      if (move !== undefined) return takeWrites(move)
+      throw new AllwriteError('configuration', 'invalid request: the database or the region is missing or invalid')
     })
   }
   if (options.verify && path === '/verify' && request.method === 'POST')

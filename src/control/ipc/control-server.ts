@@ -44,6 +44,8 @@ export interface ControlTarget {
    */
   drainNode(id: number, onProgress: ProgressCallback): Promise<void>
   undrainNode(id: number): Promise<void>
+  /** Makes the node the write node of a database, or of all databases, in its region. */
+  moveWriteNode(id: number, database: string | undefined): Promise<void>
   /** Makes the proxies hold back new work, or release it. */
   setPaused(wanted: boolean): Promise<void>
   /**
@@ -87,6 +89,7 @@ export const commands = [
   'restart',
   'drain',
   'undrain',
+  'write-node',
   'pause',
   'resume',
   'token',
@@ -106,6 +109,8 @@ export interface ControlRequest {
   readonly command: Command
   /** The node's name, for commands that apply to one node. */
   readonly node?: string
+  /** For `write-node`. */
+  readonly database?: string
   /** For `restart`: the names of the nodes. If absent, all nodes are restarted. */
   readonly nodes?: readonly string[]
   /** For `add`: the number of nodes. */
@@ -178,7 +183,7 @@ async function follow(controlled: ControlTarget, { send, gone }: LineClient): Pr
 }
 
 async function run(request: Fields, controlled: ControlTarget, onProgress: ProgressCallback): Promise<void> {
-  const { node, nodes, count, pgBin } = request
+  const { node, nodes, count, pgBin, database } = request
   const command = commands.find((known) => known === request['command'])
   switch (command) {
     case 'status':
@@ -206,6 +211,8 @@ async function run(request: Fields, controlled: ControlTarget, onProgress: Progr
       return controlled.drainNode(nodeOf(node), onProgress)
     case 'undrain':
       return controlled.undrainNode(nodeOf(node))
+    case 'write-node':
+      return controlled.moveWriteNode(nodeOf(node), typeof database === 'string' ? database : undefined)
     case 'pause':
     case 'resume':
       return controlled.setPaused(command === 'pause')

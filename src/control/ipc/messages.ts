@@ -7,6 +7,7 @@ import type { DatabaseCounters } from '../../console/server/cluster.ts'
 import type { EventQueueCounts } from '../../core/event-queue.ts'
 import { parseVerificationSummary, type VerificationSummary } from '../../core/verification.ts'
 import type { RegionJournalStatus } from '../../journal/regions/service.ts'
+import { parseWriteNodes, type WriteNodes } from '../../core/write-nodes.ts'
 import type { Pin, PoolStatus, ProxyStatus } from '../../proxy/index.ts'
 import { fieldsOf, type Fields } from '../json.ts'
 
@@ -42,6 +43,8 @@ export interface AgentStatus {
   readonly verification?: VerificationSummary
   /** The writer of the single-writer endpoints as of `position`. Epoch 0 means that there is none. */
   readonly pinned: Pin
+  /** The write nodes as of `position`. Absent if the agent is starting or belongs to an earlier release. */
+  readonly writeNodes?: WriteNodes
   readonly counts: readonly DatabaseCounts[]
   /** The time since the agent started. Absent if the agent belongs to an earlier release. */
   readonly uptimeMs?: number
@@ -184,6 +187,7 @@ export function parseChildMessage(value: unknown): ChildMessage | undefined {
       const state = agentStates.find((name) => name === fields['state'])
       const position = wholeNumber(fields['position'])
       if (state === undefined || position === undefined) return undefined
+      const writeNodes = parseWriteNodes(fields['writeNodes'])
       const verification = parseVerificationSummary(fields['verification'])
       return {
         type: 'status',
@@ -199,6 +203,7 @@ export function parseChildMessage(value: unknown): ChildMessage | undefined {
         serverSilentMs: wholeNumber(fields['serverSilentMs']) ?? 0,
         ...parseEarliest(fieldsOf(fields['earliest'])),
         ...(verification && { verification }),
+        ...(writeNodes && { writeNodes }),
         ...(typeof fields['note'] === 'string' ? { note: fields['note'] } : {}),
         pinned: parsePin(fields['pinned']),
         counts: list(fields['counts']).map(parseCounts),

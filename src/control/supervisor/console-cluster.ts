@@ -72,6 +72,7 @@ async function act(
     undrain: () => commands.undrainNode(id),
     restart: () => commands.restartNodes([id], undefined, onProgress),
     start: () => commands.startNode(id, onProgress),
+    'write-node': () => commands.moveWriteNode(id, undefined),
     kill: () => commands.killNode(id, onProgress),
   }
   return actions[request.action]()
@@ -124,7 +125,8 @@ function snapshotOf(parts: ConsoleClusterParts): ClusterSnapshot {
       const number = Number(id.slice(1))
       const word = reports.find((report) => report.id === number)?.word
       const sessions = state === 'down' ? 0 : node.sessions
-      const flags = { draining, stopped: node.stopped === true, isWriter: status.pinned?.node === id }
+      const writesOf = (status.writeNodes ?? []).flatMap((one) => (one.node === id ? one.database : []))
+      const flags = { draining, stopped: node.stopped === true, isWriter: status.pinned?.node === id, writesOf }
       return {
         info: { id, machine, address: addressOf(node.url), state, ...flags, note, position, lag, lagBytes, sessions },
         client: { node: number, host: listenHost, port: nodePort(cluster.file.basePort, number) },

@@ -10,6 +10,9 @@ import { deferred } from '../../core/deferred.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { openHbaSource, type HbaSource } from '../../login/hba-source.ts'
 import { openTlsSource, type TlsSource } from '../../login/tls.ts'
+import { requireClusterVersion } from '../../core/cluster-version.ts'
+import { newerWriteNodes, noWriteNodes, writeNodesVersion, type WriteNodes } from '../../core/write-nodes.ts'
+import { moveWriteNode } from './write-node-move.ts'
 import { newerPin, type ClusterView, type Pin, type ProxyStatus } from '../../proxy/index.ts'
 import { replaceFileSync } from '../../wire/durable-file.ts'
 import type { Child } from './child.ts'
@@ -38,7 +41,7 @@ import type { Machines } from '../machines/machines.ts'
 import { backtrackOf, lastPosition, verificationOf, type MachineDetails, type NodeReport } from './node-report.ts'
 import type { NodeSlot } from './node-slot.ts'
 import { slotOf, type Operations } from './operations.ts'
-import { endpointPorts, type UpOptions } from '../config/options.ts'
+import { database, endpointPorts, type UpOptions } from '../config/options.ts'
 import { clearOperatorState, writeOperatorState, type OperatorState } from '../data-dir/operator-state.ts'
 import { removeSocketDir } from '../data-dir/socket-dir.ts'
 import { createRdsApi } from '../rds/index.ts'
@@ -132,6 +135,12 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
 
   const pin = (): Pin => all().reduce((newest, { word }) => newerPin(newest, word?.pinned ?? newest), noPin)
 
+  /** Undefined while some machine may run a release without write nodes. */
+  const writeNodes = (): WriteNodes | undefined =>
+    machines.version.status.current < writeNodesVersion
+      ? undefined
+      : all().reduce((newest, { word }) => newerWriteNodes(newest, word?.writeNodes ?? newest), noWriteNodes)
+
   const status = (): ClusterStatus => {
     const nodes = all()
     const journalPosition = lastPosition(nodes)
@@ -157,6 +166,11 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       endpoints: [...options.endpoints, ...created].map(({ name, kind, port }) => ({ name, kind, url: urls.at(port) })),
       paused: isPaused(),
       pinned: epoch === 0 ? null : { epoch, node: `n${node}` },
+      writeNodes: (writeNodes()?.assignments ?? []).map((one) => ({
+        database: one.database,
+        node: `n${one.node}`,
+        ...(hasRegions && { region: one.region }),
+      })),
       journalPosition,
       ...backtrackOf(own()),
       ...verificationOf(nodes),
@@ -179,6 +193,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       staleMsOf,
       hasZone: machines.hasZone,
       pin: pin(),
+      writeNodes: writeNodes(),
       paused: isPaused(),
       tls: options.tlsCert !== null,
     })
@@ -197,7 +212,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     }))
     const proxyStatus = parts.proxyStatus()
     return [
-      clusterMetrics({ journalPosition, paused: isPaused(), pinned: pin() }),
+      clusterMetrics({ journalPosition, paused: isPaused(), pinned: pin(), writeNodes: writeNodes() }),
       machineMetrics(sampleMachine(cluster, options, Date.now())),
       quorumMetrics(machines.status ?? []),
       versionMetrics(
@@ -332,6 +347,12 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     restartNodes: (ids, pgBin, onProgress) => operations.restart(ids, pgBin, onProgress),
     drainNode: (id, onProgress) => operations.drain(id, onProgress),
     undrainNode: async (id) => operations.undrain(id),
+    async moveWriteNode(id, name) {
+      requireClusterVersion(machines.version.status.current, writeNodesVersion, 'a write node')
+      const token = deriveHttpToken(cluster.secrets.agentSecret)
+      await moveWriteNode({ view, token, firstDatabase: database }, id, name)
+      supervisor.changed()
+    },
     async setPaused(wanted) {
       pausedHere = wanted
       remember()

@@ -1,7 +1,7 @@
 /**
- * The bounded wait for a position. A statement waits for commits that its client may know about, because they were
- * acknowledged to other clients. This normally takes a few milliseconds. If the node is applying a large transaction,
- * the wait times out once, and no statement waits again until the node has passed that position.
+ * The brief wait for a position, after which a request is better served by another node. Reaching a commit that was just
+ * acknowledged normally takes a few milliseconds. If the node is applying a large transaction, the wait times out once, and
+ * then fails at once until the node has passed that position.
  *
  * @module
  */
@@ -9,11 +9,11 @@ import type { Position } from '../../core/ids.ts'
 import { timeLimit } from '../../journal/cancel.ts'
 import type { NodeApi } from '../contract.ts'
 
-/** The timeout in ms. A longer wait indicates a large transaction. */
-const reachMsMax = 1_000
+/** The timeout in ms. A longer wait indicates a large transaction or an overloaded node. */
+const reachMsMax = 50
 
 /**
- * Creates the bounded wait.
+ * Creates the wait.
  * @param order provides the node's applied position
  * @param hurry asks the journal to deliver its entries without batching them (journal/file/pacing.ts)
  */

@@ -50,7 +50,9 @@ async function pinnedOf(row: { now: WriterEpoch }) {
       run: (_sql, values = []) => {
         const [node, epoch] = values
         // Another node may have taken over first.
-        if (row.now.epoch === epoch) row.now = { epoch: row.now.epoch + 1, node: Number(node) }
+        if (row.now.epoch !== epoch) return Promise.resolve([])
+        row.now = { epoch: row.now.epoch + 1, node: Number(node) }
+        changes.see(change(changes.at + 1))
         return Promise.resolve([])
       },
     },

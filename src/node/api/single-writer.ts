@@ -20,9 +20,8 @@ import type { Binding } from '../../core/preamble.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeName, type NodeId } from '../../core/ids.ts'
 import type { InternalTransactions } from '../coordination/internal-transaction.ts'
-import type { KeyChanges } from '../order/key-changes.ts'
 import type { NodeApi, Restriction } from '../contract.ts'
-import type { Query } from '../util/query.ts'
+import { watchReplicatedRow, type ReplicatedRowOptions } from './replicated-row.ts'
 
 export interface WriterEpoch {
   /** 0 if no node has been the writer yet. */
@@ -55,15 +54,10 @@ export interface SingleWriter {
   take(epoch: number): Promise<WriterEpoch>
 }
 
-export interface SingleWriterOptions {
+export interface SingleWriterOptions extends ReplicatedRowOptions {
   readonly node: NodeId
-  readonly query: Query
   readonly internal: Pick<InternalTransactions, 'run'>
-  /** Reports changes to {@link pinnedTable}. */
-  readonly changes: KeyChanges
   readonly nodeApi: Pick<NodeApi, 'whenApplied' | 'serving'>
-  /** Called if the row cannot be read, which means that the server is gone. */
-  readonly onFatal: (error: Error) => void
   /** Called when the last session has ended. */
   readonly onEmpty: () => void
 }
@@ -74,29 +68,15 @@ export const pinnedTable = 'allwrite.pinned'
 const readSql = 'SELECT epoch::text, node::text FROM allwrite.pinned'
 
 export const createSingleWriter = async (options: SingleWriterOptions): Promise<SingleWriter> => {
-  const { node, query, changes, nodeApi } = options
+  const { node, changes, nodeApi } = options
   const stays = new Set<{ readonly since: number; over: () => void }>()
 
-  /** Returns the row and the position of the last change that it reflects. */
-  const read = async (): Promise<{ pin: WriterEpoch; at: number }> => {
-    for (;;) {
-      const at = changes.at
-      await nodeApi.whenApplied(at)
-      const [row] = await query(readSql, [])
-      const pin = { epoch: Number(row?.['epoch'] ?? 0), node: Number(row?.['node'] ?? 0) }
-      if (changes.at === at) return { pin, at }
-    }
-  }
-
-  let known = await read()
-  const refresh = async (): Promise<WriterEpoch> => {
-    known = await read()
-    return known.pin
-  }
-
+  const row = await watchReplicatedRow(options, readSql, (found): WriterEpoch => ({
+    epoch: Number(found?.['epoch'] ?? 0),
+    node: Number(found?.['node'] ?? 0),
+  }))
   changes.onChange(() => {
     for (const stay of stays) stay.over()
-    refresh().catch((error: unknown) => options.onFatal(AllwriteError.from(error, 'postgres')))
   })
 
   const refused = ({ epoch, node: writer }: WriterEpoch): AllwriteError =>
@@ -113,14 +93,14 @@ export const createSingleWriter = async (options: SingleWriterOptions): Promise<
 
   return {
     get current() {
-      return known.pin
+      return row.known.value
     },
     get sessions() {
       return stays.size
     },
     async enter({ epoch }) {
       // This check can miss a change that the node has not read yet. Certification catches that case.
-      const { pin, at } = known.at === changes.at ? known : await read()
+      const { value: pin, at } = await row.latest()
       if (pin.epoch !== epoch || pin.node !== node) throw refused(pin)
       let end: (() => void) | undefined
       const stay = { since: at, over: () => end?.() }
@@ -147,7 +127,7 @@ export const createSingleWriter = async (options: SingleWriterOptions): Promise<
         'UPDATE allwrite.pinned SET epoch = epoch + 1, node = $1 WHERE epoch = $2 RETURNING epoch',
         [node, epoch],
       )
-      return refresh()
+      return (await row.latest()).value
     },
   }
 }

@@ -125,6 +125,7 @@ export const installSchema = async (
     sqlFile('catalog/sql/ddl/enum-labels.sql'),
     sqlFile('catalog/sql/ddl/role-oids.sql'),
     sqlFile('catalog/sql/capture/streaming.sql'),
+    sqlFile('catalog/sql/capture/serializable.sql'),
     sqlFile('catalog/sql/ddl/changed-objects.sql'),
     sqlFile('catalog/sql/ddl/copied-defaults.sql', {
       setExact: losslessSetClauses,

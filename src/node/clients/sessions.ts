@@ -12,6 +12,7 @@ import { assert } from '../../core/errors.ts'
 import { clientAddressOf } from '../../wire/pgwire/client-address.ts'
 import type { SessionClient } from '../contract.ts'
 import { createSingleWriter, type SingleWriter } from '../api/single-writer.ts'
+import { createWriteNodeRegistry, type WriteNodeRegistry } from '../api/write-nodes.ts'
 import { createInternalTransactions } from '../coordination/internal-transaction.ts'
 import type { RunningNode } from '../node.ts'
 import type { NodeLog } from '../status.ts'
@@ -64,6 +65,7 @@ export interface Sessions {
   /** The number of sessions that are pool connections. */
   readonly pooled: number
   readonly pinned: Pick<SingleWriter, 'current' | 'sessions' | 'take'>
+  readonly writeNodes: WriteNodeRegistry
   /** Statistics for each database that has had a client. */
   readonly counts: readonly ({
     readonly database: string
@@ -117,14 +119,18 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
   await pinClient.query('SET default_transaction_read_only = off')
   await pinClient.query(`SET lock_timeout = '2s'`)
   const pinPid = Number((await queryOf(pinClient)('SELECT pg_backend_pid()::text AS pid'))[0]?.['pid'])
-  const pinned = await createSingleWriter({
+  const routing = {
     node: options.node,
     query: roles,
     internal: createInternalTransactions(pinClient, pinPid, first.sessions.nodeApi),
-    changes: running.pinChanges,
     nodeApi: running.nodeApi,
     onFatal: options.onFatal,
-    onEmpty: options.onPinnedEmpty,
+  }
+  const pinned = await createSingleWriter({ ...routing, changes: running.pinChanges, onEmpty: options.onPinnedEmpty })
+  const writeNodes = await createWriteNodeRegistry({
+    ...routing,
+    changes: running.writeNodeChanges,
+    clusterVersion: running.clusterVersion,
   })
 
   const sessions = new Map<Session, { readonly client: Socket; readonly database: string }>()
@@ -294,6 +300,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
       return pooled
     },
     pinned,
+    writeNodes,
     get counts() {
       return running.databases.all.flatMap(({ name, openSessions: opened }) => {
         if (opened === undefined) return []

@@ -146,7 +146,9 @@ const openSubmissions = (
   { order, inspector, pastSince, wallClock, topology }: SessionsContext,
   { id, schema, hooks }: Owner,
   capture: Capture,
+  connect: (purpose: string) => Promise<Query>,
 ): Submissions => {
+  let reader: Promise<Query> | undefined
   const sendAhead = hooks.find((feature) => feature.sendAhead)?.sendAhead
   const delayAppend = hooks.find((feature) => feature.delayAppend)?.delayAppend
   return order.openSubmissions({
@@ -168,6 +170,16 @@ const openSubmissions = (
     describeKey: (record, dependencies, keyIndex) => schema.describe(record, dependencies, keyIndex),
     ...(sendAhead && { sendAhead }),
     ...(delayAppend && { delayAppend }),
+    async whileReading(probe) {
+      const query = await (reader ??= connect('serializable reads'))
+      try {
+        await query('BEGIN ISOLATION LEVEL SERIALIZABLE READ WRITE')
+        await query('SELECT FROM allwrite.read_probe')
+        return await probe()
+      } finally {
+        await query('ROLLBACK')
+      }
+    },
     stillOpen: (pid, xid) => inspector.stillOpen(pid, xid),
     isAcrossRegions: (winner) => !topology().isPrimary && (winner === undefined || !topology().isNear(winner)),
   })
@@ -219,7 +231,7 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
   const watches: readonly CaptureWatch[] = owner.hooks.flatMap(
     ({ watchCapture }) => watchCapture?.(capture, connectQuery) ?? [],
   )
-  const submissions = openSubmissions(context, owner, capture)
+  const submissions = openSubmissions(context, owner, capture, connectQuery)
   /** The pending outcomes of transactions that have conditions besides their rows. */
   const conditional = new Set<Promise<unknown>>()
   const nodeApi = nodeApiOf(context, owner, capture, watches, {

@@ -46,7 +46,7 @@ export interface CertificationLoopOptions {
   readonly signal: AbortSignal
 }
 
-interface SeedOptions extends Pick<CertificationLoopOptions, 'applied'>, Pick<CertifierOptions, 'open'> {
+interface SeedOptions extends Pick<CertificationLoopOptions, 'applied'>, Pick<CertifierOptions, 'open' | 'isOwn'> {
   readonly verdicts: Pick<CertificationLog, 'remembered'>
   /** The first position that the journal still stores. */
   readonly first: Position

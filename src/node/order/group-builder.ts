@@ -185,8 +185,11 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
     if (ready.length === 0) return
     underWay = true
     const group = cut()
+    for (const pending of group) {
+      pending.appended = true
+      pending.record = pending.finalRecord?.(pending.record) ?? pending.record
+    }
     const records: readonly WritesetRecord[] = group.map((pending) => pending.record)
-    for (const pending of group) pending.appended = true
     const database = group[0]?.database
     const { number, done } = append((id) => ({
       kind: 'group',

@@ -96,7 +96,7 @@ export interface Order
   watch(see: (certified: CertifiedEntry) => void): () => void
   /** Creates the submission path to the journal for one database's transactions. */
   openSubmissions(
-    options: Omit<SubmissionsOptions, 'groups' | 'applied' | 'schemaSettled' | 'renew' | 'everyone'>,
+    options: Omit<SubmissionsOptions, 'groups' | 'applied' | 'schemaSettled' | 'renew' | 'excuse' | 'everyone'>,
   ): Submissions
   /** Returns the next sequence number for a large transaction in this incarnation. */
   readonly nextTransaction: () => number
@@ -137,6 +137,7 @@ export const createOrder = (options: OrderOptions): Order => {
     first: options.first,
     verdicts: certificationLog,
     open: () => [...participants].flatMap(({ openSince }) => openSince ?? []),
+    isOwn: (entry) => entry.node === node && entry.incarnation === incarnation,
   })
   const groups = createGroupBuilder({
     journal,
@@ -237,6 +238,7 @@ export const createOrder = (options: OrderOptions): Order => {
         groups,
         everyone: participants,
         renew: (record) => certifier.renew(record),
+        excuse: (record, ordered) => certifier.excuse(record, ordered),
         applied: () => tracker.applied,
         schemaSettled: () =>
           tracker

@@ -14,7 +14,9 @@ export interface Pending {
   readonly participant: Participant
   /** Absent for the node's own transactions. */
   readonly hasClient?: true
-  readonly record: WritesetRecord
+  record: WritesetRecord
+  /** Returns the record to append, just before that happens. */
+  readonly finalRecord?: (record: WritesetRecord) => WritesetRecord
   readonly outcome: Deferred<Outcome>
   /**
    * Returns the table and key of the record's n-th packed key for the error's DETAIL, or undefined if they are unknown.

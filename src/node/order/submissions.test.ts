@@ -58,6 +58,8 @@ const setUp = (locks?: string, sendAhead?: SubmissionsOptions['sendAhead']) => {
     capture: { captured: () => captured.promise } as unknown as Capture,
     groups,
     everyone: new Set(),
+    excuse: (record) => record,
+    whileReading: (probe) => probe(),
     renew: (record) => ({ kind: 'append', record }),
     applied: () => position(50),
     build: () => built.promise,

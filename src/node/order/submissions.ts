@@ -20,6 +20,7 @@ import type { Writeset } from '../capture/writeset.ts'
 import type { GroupBuilder } from './group-builder.ts'
 import { toConflict } from './certification-loop.ts'
 import { OutcomeCounters, type Counts } from './outcome-counters.ts'
+import { SerializableTurns, type SerializableTurnsOptions, type Turn } from './serializable-turns.ts'
 import type { Pending } from './pending.ts'
 import type { Conflict, Outcome, Participant, Submission } from '../contract.ts'
 
@@ -42,7 +43,7 @@ export interface AppendDelay {
   readonly forOthers: boolean
 }
 
-export interface SubmissionsOptions {
+export interface SubmissionsOptions extends SerializableTurnsOptions {
   /** The database of these transactions; absent for the first database. */
   readonly database?: DatabaseId
   readonly capture: Capture
@@ -50,6 +51,7 @@ export interface SubmissionsOptions {
   /** The set of participants across all databases. `register` adds to it. */
   readonly everyone: Set<Participant>
   readonly renew: Certifier['renew']
+  readonly excuse: Certifier['excuse']
   readonly applied: () => Position
   readonly build: (
     transaction: StreamedTransaction,
@@ -122,6 +124,7 @@ interface Underway {
   lost: Conflict | undefined
   pending: Pending | undefined
   ahead: SpeculativeApplyRequest | undefined
+  turn?: Turn
   /** Ends a delay after a brute-force abort. */
   interrupt?: () => void
   /** Rejected to fail a submission whose changes may never arrive. */
@@ -141,6 +144,38 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
   const participants = new Map<number, Participant>()
   const underway = new Map<Participant, Underway>()
   const heldBack = new Set<number>()
+  const turns = new SerializableTurns(options)
+
+  /** The number of appended records that have lost their locks here, and whose outcome is not known yet. */
+  let orphans = 0
+  /** The position of the newest such record that has committed. */
+  let orphanedAt = 0
+
+  /**
+   * Records that an appended transaction was rolled back here. If its record commits, it is applied like a remote one, so the
+   * server has not ordered it with the transactions that are open.
+   */
+  const orphaned = ({ outcome }: Pending): void => {
+    orphans += 1
+    void outcome.promise.then(
+      (result) => {
+        orphans -= 1
+        if (result.kind === 'committed') orphanedAt = Math.max(orphanedAt, result.position)
+      },
+      () => undefined,
+    )
+  }
+
+  /** Exempts a client's record from conflicts with the other transactions of this server (ADR 89). */
+  const excuse = (
+    record: WritesetRecord,
+    { user }: Submission,
+    { keys }: Writeset,
+    { turn }: Underway,
+  ): WritesetRecord =>
+    user !== undefined && orphans === 0 && orphanedAt <= record.early
+      ? options.excuse(record, { bytes: keys.length, includesReads: turn?.hasCurrentReads === true })
+      : record
 
   const located = (conflict: Conflict): Conflict =>
     options.isAcrossRegions?.(conflict.winner) === true ? { ...conflict, acrossRegions: true } : conflict
@@ -235,6 +270,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const writeset = written?.empty === false ? written : unwritten(dependencies, kind)
     if (writeset === undefined) return commitAlone(submission.participant)
     const ahead = await sendAhead(submission, state, writeset, changes)
+    if (captured.reads !== undefined) state.turn = await turns.take(submission.early, submission.probeReads)
     const { backendPid } = submission.participant
     let late = writeset.changes.kind === 'inline' ? submission.late : await renewLate(submission, captured)
     // Nothing is awaited between the last check and the group, so `whenAdmittedEnd` misses no record.
@@ -267,13 +303,16 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       const condition = conditions.find(({ keys }) => (at -= keys.length) < 0)
       return condition && { table: condition.names, key: undefined }
     }
-    const renewed = options.renew(record)
+    const finalRecord = (latest: WritesetRecord): WritesetRecord => excuse(latest, submission, writeset, state)
+    let renewed = options.renew(record)
+    if (renewed.kind === 'abort') renewed = options.renew(finalRecord(record))
     if (renewed.kind === 'abort') return { kind: 'aborted', conflict: toConflict({ describeKey }, renewed) }
     const pending: Pending = {
       ...(options.database === undefined ? {} : { database: options.database }),
       participant: submission.participant,
       ...(submission.user === undefined ? {} : { hasClient: true as const }),
       record: renewed.record,
+      finalRecord,
       outcome: deferred(),
       describeKey,
       // Members of a group are assumed not to conflict because they held their locks at the same time, but SIREAD locks
@@ -290,6 +329,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     if (changes !== undefined) {
       changes.onAborted = () => {
         if (options.groups.withdraw(pending)) pending.outcome.resolve(vanished)
+        else orphaned(pending)
       }
     }
     options.groups.add(pending)
@@ -306,8 +346,12 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       const state: Underway = { lost: undefined, pending: undefined, ahead: undefined, refused: deferred() }
       state.refused.promise.catch(() => undefined)
       underway.set(submission.participant, state)
+      let committed: Position | undefined
       try {
         const outcome = await submitCaptured(submission, state)
+        if (outcome.kind === 'committed') committed = outcome.position
+        // The capture stream may report the rollback only after the next turn has begun.
+        if (outcome.kind === 'committed' && !outcome.local) orphanedAt = Math.max(orphanedAt, outcome.position)
         if (outcome.kind !== 'committed') state.ahead?.withdraw()
         if (outcome.kind === 'committed')
           counters.countCommit(submission.transactions ?? 1, performance.now() - submittedMs)
@@ -324,6 +368,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
         await options.schemaSettled()
         return { kind: 'aborted', conflict: state.lost ?? schemaConflict }
       } finally {
+        state.turn?.end(committed)
         // An aborted attempt may finish after the next attempt has started.
         if (underway.get(submission.participant) === state) underway.delete(submission.participant)
       }

@@ -42,6 +42,7 @@ import { SettingsCache } from './backend/settings-cache.ts'
 import { StatementNames } from './protocol/names.ts'
 import { AgentPreparedStatements } from './backend/prepared.ts'
 import type { SessionOptions } from './session-options.ts'
+import { RequestPlacement } from './transaction/placement.ts'
 import { ProvenCode } from './transaction/proven-code.ts'
 import { SchemaVersionCheck } from './transaction/schema-version-check.ts'
 import { guardName } from '../statement/settings/read-only-guard.ts'
@@ -123,6 +124,7 @@ export class Core implements Participant, SessionHandle {
   readonly settings: SettingsCache
   readonly schemaCheck: SchemaVersionCheck
   readonly provenCode: ProvenCode = new ProvenCode(this)
+  readonly placement: RequestPlacement = new RequestPlacement(this)
   /** The agent's own prepared statements on the backend. */
   readonly prepared: AgentPreparedStatements
   /** The table reservation of an explicit transaction that runs DDL. */
@@ -330,6 +332,7 @@ export class Core implements Participant, SessionHandle {
     this.channel.requestEnded()
     this.out.mayBuffer = true
     this.isReplay = false
+    this.placement.requestEnded()
     for (const hook of this.hooks.onRequestEnd) hook(this.state !== 'idle')
     this.onAnswered?.()
   }
@@ -400,6 +403,7 @@ export class Core implements Participant, SessionHandle {
   ready(): void {
     this.channel.undefer()
     this.reportReadOnlySetting()
+    if (this.state === 'idle') this.placement.reportVisible()
     // Until the conflict is reported, the client must see its transaction as open.
     this.out.push(readyFrames[this.pendingConflict ? 'client' : this.state])
     this.out.flush()

@@ -43,6 +43,11 @@ export interface SessionHooks {
    * been sent an error, and the statements do not run.
    */
   readonly beforeStatements?: (plans: readonly Plan[]) => Promise<RoundTripResult | 'cancelled' | undefined>
+  /**
+   * Runs before DDL in an explicit transaction locks these tables. Resolves to true if the client has been sent an error instead.
+   * @param tables unquoted names with their schemas
+   */
+  readonly waitForWriters?: (tables: readonly string[]) => Promise<boolean>
   /** Sends a call in the same write as the statements, ahead of them. */
   readonly withStatements?: (plans: readonly Plan[]) => Promise<unknown> | undefined
   /** Runs just before a statement of the simple protocol is sent. Returns a result if it may be a bulk load. */
@@ -77,6 +82,7 @@ export const groupSessionHooks = (features: readonly SessionHooks[]): HookLists<
   groupHooks(features, {
     delays: [],
     beforeStatements: [],
+    waitForWriters: [],
     withStatements: [],
     planLoad: [],
     runCommand: [],

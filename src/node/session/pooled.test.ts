@@ -11,6 +11,7 @@ import {
   query,
   sync,
 } from '../../wire/pgwire/messages.ts'
+import { declinedStates, PlacementFlag, placementMessage } from '../../wire/pgwire/placement.ts'
 import { fakeSession, type FakeSession } from './testing/fake-backend.ts'
 import { show, FakeNodeApi } from './testing/fixtures.ts'
 
@@ -82,17 +83,49 @@ test('the response to an explicit COMMIT is not announced, because the pool alre
   assert.deepEqual(await told(fake, 'COMMIT'), ['allwrite.transactions 3', 'allwrite.position 1', 'COMMIT'])
 })
 
-test('the next statement waits for the position that a pool requests, and the pool is informed of a timeout', async () => {
+test('the next statement waits for the position that a pool requests, however long that takes', async () => {
   const nodeApi = new FakeNodeApi()
   await using fake = await fakeSession({ nodeApi }, '')
-  nodeApi.at = 5
+  Object.assign(nodeApi, { at: 5, catchesUp: true })
   fake.client.send(minPositionMessage(5))
   assert.deepEqual(await told(fake, 'SHOW work_mem'), ['SHOW'])
   assert.deepEqual(nodeApi.waits, [])
   fake.client.send(minPositionMessage(6))
-  assert.deepEqual(await told(fake, 'SHOW work_mem'), ['allwrite.position 5', 'SHOW'])
-  assert.deepEqual(nodeApi.waits, [6])
-  assert.deepEqual(await told(fake, 'SHOW work_mem'), ['SHOW'], 'it was for one statement')
+  assert.deepEqual(await told(fake, 'SHOW work_mem'), ['SHOW'])
+  assert.equal(nodeApi.at, 6)
+})
+
+/** Sends a statement under the given conditions. Returns the SQLSTATE of its error, or else its last command tag. */
+async function placed(fake: FakeSession, flags: number, text: string, seen = 0): Promise<string | undefined> {
+  fake.client.send(Buffer.concat([placementMessage({ flags, seen }), query(text)]))
+  const messages = await fake.client.until('Z')
+  const last = messages.findLast(({ type }) => type === 'E' || type === 'C')!
+  return last.type === 'E' ? show(last).slice(3, 8) : last.body.toString().slice(0, -1)
+}
+
+test('a lagging node declines a request that may move, and runs none of it', async () => {
+  const nodeApi = new FakeNodeApi()
+  await using fake = await fakeSession({ nodeApi }, '')
+  assert.equal(await placed(fake, PlacementFlag.mayMove, 'select 1', 6), declinedStates.behind)
+  assert.deepEqual(fake.backend.requests, [])
+})
+
+test('a request for reads is declined unless it provably only reads', async () => {
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() }, '')
+  for (const text of [
+    'update t set v = 1',
+    'select * from t for update',
+    'select unknown_function()',
+    'select 1; delete from t',
+    'listen x',
+    'begin read write',
+    'begin isolation level serializable, read only',
+    'begin read only; commit; delete from t',
+  ])
+    assert.equal(await placed(fake, PlacementFlag.onlyReads, text), declinedStates.mayWrite, text)
+  assert.deepEqual(fake.backend.requests, [])
+  assert.equal(await placed(fake, PlacementFlag.onlyReads, 'begin read only'), 'BEGIN')
+  assert.equal(await placed(fake, 0, 'set transaction read write'), declinedStates.mayWrite)
 })
 
 test('a failed transaction skips the wait for the pool’s position, and the next reading statement waits instead', async () => {
@@ -104,8 +137,9 @@ test('a failed transaction skips the wait for the pool’s position, and the nex
   fake.client.send(minPositionMessage(6))
   await told(fake, 'ROLLBACK')
   assert.deepEqual(nodeApi.waits, [])
+  nodeApi.catchesUp = true
   await told(fake, 'SHOW work_mem')
-  assert.deepEqual(nodeApi.waits, [6])
+  assert.equal(nodeApi.at, 6)
 })
 
 test('a position request from a client that is not a pool is a protocol violation', async () => {

@@ -35,6 +35,7 @@ import { AllwriteError, InvariantError } from '../../core/errors.ts'
 import { position } from '../../core/ids.ts'
 import { poolRules, typeByte } from '../../wire/pgwire/frames.ts'
 import { readMinPosition } from '../../wire/pgwire/messages.ts'
+import { readPlacement } from '../../wire/pgwire/placement.ts'
 import { readClientAddress } from '../../wire/pgwire/client-address.ts'
 import { parameterStatus, terminatedName } from '../../wire/pgwire/login-messages.ts'
 import {
@@ -84,6 +85,7 @@ const type = {
   atLeast: typeByte('w'),
   clientAddress: typeByte('a'),
   replayMark: typeByte('r'),
+  placement: typeByte('o'),
 } as const
 
 /**
@@ -126,6 +128,7 @@ export function runSession(
         if (options.pidOffset) frame.writeInt32BE(frame.readInt32BE(5) + options.pidOffset, 5)
         reportNotifyPosition(owner)
       },
+      beforeIdleReady: () => owner.placement.reportVisible(),
       onBackendError: () => owner.onBackendError(),
       idle: () => owner.idle(),
       broken: (error) => note(error, 'a malformed backend response'),
@@ -163,6 +166,7 @@ export function runSession(
       core.schemaCheck.reloading ||
       shared.hasUnparsed,
     atLeast: (least) => consistency.atLeast(least),
+    place: (placement) => consistency.place(placement),
     requestEnded: () => requestEnded(),
   })
   for (const [name, value] of start.parameters) core.settings.reported.set(name, value)
@@ -231,6 +235,10 @@ export function runSession(
         consistency.atLeast(position(readMinPosition(frame.bytes)))
         continue
       }
+      if (frame.type === type.placement) {
+        consistency.place(readPlacement(frame.bytes))
+        continue
+      }
       if (frame.type === type.replayMark) {
         core.isReplay = true
         continue
@@ -241,7 +249,7 @@ export function runSession(
       }
       if (core.bruteForce.passing) await core.bruteForce.passing
       if (core.aborting) await core.aborted()
-      if (consistency.due && !shared.willForward(frame)) await consistency.beforeRequest()
+      if (consistency.due && !shared.willForward(frame)) await consistency.beforeRequest(frame)
       if (core.guardBroken) await core.restoreGuard().catch(ignoreAbort)
       if (temporary.due) await temporary.refresh()
       if (core.state === 'client' && core.schemaCheck.reloading) await core.schemaCheck.settled()

@@ -28,6 +28,7 @@ import {
   setClauseRefusal,
 } from './settings/set-and-show.ts'
 import { codeOfDo, mayEnd, readTransactionControl } from './transaction-control.ts'
+import { readsNodeState } from './node-state.ts'
 import { commandTag } from './tags.ts'
 import { namesOwnRole, targetsOf, updatesDatabaseFlags, writesSystemTable } from './targets.ts'
 import { classifyTransaction } from './transaction.ts'
@@ -177,7 +178,9 @@ function classifyRole(piece: ParsedStatement, tag: string, deps: ClassifyDeps): 
 
 /** Classifies SELECT, EXPLAIN and COPY: `harmless` if provably read-only, otherwise the matching kind of write. */
 function classifyRead(piece: ParsedStatement, tag: string, deps: ClassifyDeps): ClassifiedStatement {
-  const statement = classifyQuery(piece, tag, deps)
+  const query = classifyQuery(piece, tag, deps)
+  const isOfNode = query.kind === 'harmless' && readsNodeState(piece.node, deps.harmless)
+  const statement = isOfNode ? { ...query, readsNodeState: true as const } : query
   const asks = (statement.kind === 'harmless' || statement.kind === 'write') && mayReadSettings(piece.source)
   return asks ? { ...statement, asksSettings: true } : statement
 }

@@ -34,6 +34,8 @@ export interface CatalogFacts {
    * `schema` works as in `isPlainRelation`.
    */
   isPlainTarget(schema: string | undefined, name: string): boolean
+  /** Returns true if the name may be that of a system relation or a sequence, whose contents differ between nodes. */
+  isNodeRelation?(schema: string | undefined, name: string): boolean
   /** Returns true if the system catalog has a relation of this name. */
   isSystemRelation(name: string): boolean
   /**
@@ -147,6 +149,8 @@ export interface ReadOnlyStatement extends Common {
   readonly copyOut: boolean
   /** The statement queries settings. Their names may be in its literals. */
   readonly asksSettings?: true
+  /** The result depends on the server, and not only on replicated data (node-state.ts). */
+  readonly readsNodeState?: true
   /** The catalog state that the proof is based on (StatementClassifier.state). */
   readonly catalogState: number
 }

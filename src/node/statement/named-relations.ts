@@ -233,6 +233,11 @@ export function createNamedRelations() {
       }
       return reached.size === 0 ? undefined : [...reached]
     },
+    isOfNode: (schema: string | undefined, name: string): boolean =>
+      bearersOf(schema, name).some(
+        (one) =>
+          one.oid < 16_384 || one.writable === undefined || one.schema === 'pg_catalog' || one.schema === 'allwrite',
+      ),
     isSystem: (name: string): boolean => bearersOf('pg_catalog', name).length > 0,
     /** Returns true if the name is a relation's row type or its array type. */
     hasType: (schema: string | undefined, name: string): boolean =>

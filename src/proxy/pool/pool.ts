@@ -39,6 +39,8 @@ import { recordInitialSettings } from './session/read-state.ts'
 import { ConnectionLost, ServerConnection } from './connections/server-connection.ts'
 import type { FailoverCounts, PoolLog, SessionContext } from './session/context.ts'
 import { abandonConnection } from './replay/abandon.ts'
+import { DeclinedQueries } from './routing/read-prediction.ts'
+import { routingDefaultsQuery } from './routing/router.ts'
 import { serveRequests } from './session/requests.ts'
 import { PooledSession } from './session/session.ts'
 import { validatePoolSettings, type PoolConfig, type RunningSettings } from './settings.ts'
@@ -188,6 +190,7 @@ class PoolListener implements Pool {
     this.#balancing = new ConflictBalancing({ routes: options.routes, settings: this.#settings })
     this.#context = {
       routes: options.routes,
+      progress: options.progress,
       connections: this.#connections,
       clientKinds: () => Array.from(this.#sessions.keys(), ({ kind }) => kind),
       settings: this.#settings,
@@ -455,6 +458,7 @@ class PoolListener implements Pool {
           parameters,
           codeChangesSessions: false,
           together,
+          declined: new DeclinedQueries(),
           traffic,
         }),
       )
@@ -525,7 +529,7 @@ class PoolListener implements Pool {
       target,
       id,
       database: kind.database,
-      sight: this.#options.progress.trackConnection(login.parameters),
+      sight: this.#options.progress.trackConnection(login.parameters, target.node),
       onClosed: () => this.#connections.closed(connection),
       onInTheWay: () => this.#leave(database),
       onOldDefaults: () => this.#retireKinds(),
@@ -539,6 +543,11 @@ class PoolListener implements Pool {
         if (error) throw firstStatementError(error)
       }
       if (this.#settings.InitQuery !== '') await recordInitialSettings(connection, this.#settings.InitQuery)
+      if (kind.defaults === undefined && connection.acceptsPlacement && this.#options.routes.kind === 'cluster') {
+        const { error, rows } = await connection.runInternal(routingDefaultsQuery)
+        if (error) throw firstStatementError(error)
+        kind.defaults = { routing: rows[0]?.[0] ?? '', isolation: rows[0]?.[1] ?? '' }
+      }
       return connection
     } catch (thrown) {
       connection.destroy()

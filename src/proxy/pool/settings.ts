@@ -6,6 +6,7 @@
  */
 import { parseDurationMs } from '../../core/duration.ts'
 import { AllwriteError } from '../../core/errors.ts'
+import { parseRouting, routingValues } from '../../core/routing.ts'
 import { isConflictPattern } from './replay/conflict.ts'
 
 export interface PoolSettings {
@@ -36,7 +37,9 @@ export interface PoolSettings {
    * can be `*`. Requires `replay`.
    */
   readonly maskConflicts: readonly string[]
-  /** If true, transactions that write a contended table are routed to its affinity node (ADR 44). */
+  /** The value of `allwrite.routing` for the sessions that have not set it. */
+  readonly routing: string
+  /** If true, `balanced` transactions that write a contended table are routed to its affinity node (ADR 44). */
   readonly conflictBalancing: boolean
   /** The percentage by which conflict balancing may raise a node's load above its fair share of transactions. */
   readonly conflictBalancingExcess: number
@@ -61,6 +64,7 @@ export const defaultSettings: PoolSettings = {
   nodeConnectionsMax: 100,
   replay: true,
   maskConflicts: ['*@*'],
+  routing: 'database',
   conflictBalancing: true,
   conflictBalancingExcess: 10_000,
 }
@@ -91,6 +95,10 @@ export function validatePoolSettings(wanted: Partial<PoolSettings>): PoolSetting
         hint: `The only supported filter is ${excludeVariableSets}.`,
       })
   }
+  if (parseRouting(settings.routing) === undefined)
+    throw new AllwriteError('configuration', `invalid value "${settings.routing}" of routing`, {
+      hint: `Available values: ${routingValues.join(', ')}.`,
+    })
   for (const pattern of settings.maskConflicts) {
     if (!isConflictPattern(pattern))
       throw new AllwriteError('configuration', `invalid entry "${pattern}" of maskConflicts`, {

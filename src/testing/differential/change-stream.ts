@@ -69,10 +69,14 @@ const show = (value: Value): string => {
     : JSON.stringify(Buffer.from(value).toString())
 }
 
-/** @param identity the columns whose old values are compared, as `table.column` */
+/**
+ * @param identity the columns whose old values are compared, as `table.column`
+ * @param fills whether an unchanged TOAST value is taken from the old row, if that has it
+ */
 const describeChange = (
   { kind, relation: { name: table, columns }, old, new: row }: Change,
   identity: ReadonlySet<string>,
+  fills: boolean,
 ): string => {
   const fields = (values: readonly Value[] | undefined, wanted: (name: string) => boolean): string =>
     values === undefined
@@ -81,7 +85,7 @@ const describeChange = (
   // An UPDATE has no old row if its key is unchanged.
   const before = kind === 'update' ? (old ?? row) : old
   // If an UPDATE assigns a TOAST value to itself, only the origin node stores and sends it again.
-  const after = row?.map((value, i) => (value === undefined && old?.[i] !== null ? old?.[i] : value))
+  const after = row?.map((value, i) => (fills && value === undefined && old?.[i] !== null ? old?.[i] : value))
   return `${kind} ${table} (${fields(before, (name) => identity.has(`${table}.${name}`))}) (${fields(after, () => true)})`
 }
 
@@ -96,10 +100,10 @@ export const compareChanges = async (plain: pg.Client, consumer: Replica): Promi
       relation.columns.filter(({ key }) => key).map(({ name }) => `${relation.name}.${name}`),
     ),
   )
-  const [wanted, found] = [
-    expected.map((one) => describeChange(one, identity)),
-    actual.map((one) => describeChange(one, identity)),
-  ]
+  const unfilled = (changes: readonly Change[]) => new Set(changes.map((one) => describeChange(one, identity, false)))
+  const describe = (changes: readonly Change[], others: ReadonlySet<string>): string[] =>
+    changes.map((one) => describeChange(one, identity, !others.has(describeChange(one, identity, false))))
+  const [wanted, found] = [describe(expected, unfilled(actual)), describe(actual, unfilled(expected))]
   const detail = describeDifference(wanted, found, consumer.name)
   if (detail === '') return expected.length
   const differIn = (part: (change: Change) => string): boolean =>

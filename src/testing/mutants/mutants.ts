@@ -82,6 +82,13 @@ export const mutants: readonly Mutant[] = [
     caughtBy: simulation(/no update is lost/),
   },
   {
+    name: 'a record is exempt from one that has lost its locks on the same node',
+    file: 'node/order/submissions.js',
+    original: 'orphans === 0 && orphanedAt <= record.early',
+    replacement: 'true',
+    caughtBy: simulation(/no update is lost/),
+  },
+  {
     name: 'records of replaced incarnations are certified',
     file: 'core/certifier.js',
     original: 'if (fence === undefined || fence.incarnation !== group.incarnation) {',
@@ -108,8 +115,8 @@ export const mutants: readonly Mutant[] = [
   {
     name: 'the early position is not looked at',
     file: 'core/key-index.js',
-    original: '(tag & KeyFlag.early) === 0 ? own : early',
-    replacement: 'own',
+    original: '(tag & KeyFlag.early) === 0 ? read : early',
+    replacement: 'read',
     caughtBy: brokenModel,
   },
   {

@@ -83,8 +83,10 @@ const operations: Record<string, (client: Client, key: number) => Promise<string
   },
 }
 
-/** Runs `allwrite verify` on a machine. Its journal messages and peer requests need cluster version 4. */
+/** Runs `allwrite write-node` and `allwrite verify` on a machine. Their rows, messages and requests need cluster version 4. */
 export const assertVerifies = async (dir: string, clusterVersion: number): Promise<void> => {
+  const moved = await run(allwriteBin, ['write-node', 'n2', '--data', dir])
+  assert.match(moved.stdout + moved.stderr, clusterVersion < 4 ? /requires cluster version 4/ : /n2 is the write node/)
   const { code, stdout, stderr } = await run(allwriteBin, ['verify', '--fast', '--data', dir])
   if (clusterVersion < 4)
     assert.match(stderr, /verification requires cluster version 4\n.*\nHINT: {2}Upgrade all machines/)

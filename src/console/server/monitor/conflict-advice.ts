@@ -28,7 +28,7 @@ export function conflictAdvice(
     : 'Several nodes write the same rows. Keep these transactions short.'
   const routing =
     affinityNode === null
-      ? 'Connect the writers through the cluster endpoint, which routes them to one node, or through the pinned endpoint.'
+      ? 'Connect the writers through the cluster endpoint with the default allwrite.routing, which sends them to one node.'
       : `Writers are now routed to ${affinityNode}. Explicit transactions that connect directly to another node still conflict.`
   return `${cause} ${routing}`
 }

@@ -26,6 +26,7 @@ export const nodeOf = (
     draining: false,
     stopped: false,
     isWriter: false,
+    writesOf: [],
     note: null,
     position: 0,
     lag: 0,

@@ -13,7 +13,8 @@ import { showToast } from './feedback.tsx'
 /** The running operations that this tab has started. */
 const pending = new Set<number>()
 
-export const describeOperation = ({ action, node }: Operation): string => `${capitalize(action)} ${node ?? 'node'}`
+export const describeOperation = ({ action, node }: Pick<Operation, 'action' | 'node'>): string =>
+  `${action === 'write-node' ? 'Send writes to' : capitalize(action)} ${node ?? 'node'}`
 
 export async function startNodeAction(request: NodeActionRequest): Promise<void> {
   pending.add((await command('nodes/action', request)).id)

@@ -27,6 +27,8 @@ const effects: Readonly<Record<Action, string>> = {
   restart:
     'The node is drained, restarted, and returned to service when it has caught up. Pooled sessions continue on other nodes; direct connections to the node are closed.',
   start: 'The node applies the journal entries that it missed, and then accepts sessions.',
+  'write-node':
+    'The cluster endpoint sends the writes of all databases in this region to the node. Open transactions finish where they are.',
   add: 'The new node copies the data of a running node and catches up with the journal. The cluster keeps serving meanwhile.',
 }
 
@@ -41,7 +43,7 @@ function ConfirmAction({
 }: Props & { readonly request: Request; readonly onClose: () => void }): VNode {
   const machines = cluster.machines.filter(({ state }) => state === 'up')
   const [machine, setMachine] = useState(machines.find(({ isLocal }) => isLocal)?.id ?? '')
-  const label = `${capitalize(request.action)} ${request.action === 'add' ? 'a node' : request.node}`
+  const label = request.action === 'add' ? 'Add a node' : describeOperation(request)
   const isLastServing =
     (request.action === 'drain' || request.action === 'restart') &&
     !cluster.nodes.some(({ id, state, draining }) => id !== request.node && state === 'serving' && !draining)
@@ -84,17 +86,18 @@ function columnsOf({ machines }: Overview, ask: (request: Request) => void): Col
     <button
       type="button"
       class="button small"
-      aria-label={`${capitalize(action)} ${node}`}
+      aria-label={describeOperation({ action, node })}
       onClick={() => ask({ action, node })}
     >
-      {capitalize(action)}
+      {action === 'write-node' ? 'Send writes' : capitalize(action)}
     </button>
   )
   const actions: Column<NodeInfo> = {
     title: 'Actions',
     kind: 'actions',
-    cell: ({ id, stopped, draining }) => (
+    cell: ({ id, state, stopped, draining }) => (
       <div class="toolbar">
+        {state === 'serving' && !draining && button('write-node', id)}
         {!stopped && button(draining ? 'undrain' : 'drain', id)}
         {button(stopped ? 'start' : 'restart', id)}
       </div>
@@ -112,6 +115,7 @@ function columnsOf({ machines }: Overview, ask: (request: Request) => void): Col
             <NodeStateBadge node={node} />
             {node.isWriter && <Badge>Pinned writer</Badge>}
           </span>
+          {node.writesOf.length > 0 && <small>Write node of {node.writesOf.join(', ')}</small>}
           {node.note !== null && <small>{node.note}</small>}
         </>
       ),

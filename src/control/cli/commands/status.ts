@@ -141,6 +141,14 @@ const regionLines = (regions: readonly RegionStatus[]): readonly string[] => {
   return columns([['region', 'role', 'epoch', 'position', 'lag', 'last contact'], ...rows], (column) => column >= 2)
 }
 
+/** Returns one line for each write node, with its databases. */
+export const writeNodeLines = ({ writeNodes = [] }: ClusterStatus): readonly string[] =>
+  [...new Set(writeNodes.map(({ node }) => node))].toSorted().map((node) => {
+    const own = writeNodes.filter((one) => one.node === node)
+    const region = own[0]?.region === undefined ? '' : ` in region ${own[0].region}`
+    return `${node} is the write node${region} of ${own.map(({ database }) => JSON.stringify(database)).join(', ')}`
+  })
+
 const versionLines = ({ release, clusterVersion }: ClusterStatus): readonly string[] =>
   clusterVersion === undefined
     ? ['', 'the supervisor runs a release before 0.4.0, which reports neither releases nor a cluster version']
@@ -185,6 +193,7 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
     paint.dim(title),
     ...lines.map((row, index) => paintState(row, status.nodes[index])),
     ...status.nodes.flatMap((node) => (node.note === undefined ? [] : [paint.dim(`${node.id}: ${node.note}`)])),
+    ...(status.writeNodes?.length ? ['', ...writeNodeLines(status)] : []),
     ...(status.backtrack === undefined ? [] : ['', `earliest backtrack point: ${status.backtrack.earliestTime}`]),
     ...(status.verification === undefined ? [] : ['', verificationLine(status.verification, paint)]),
     ...(status.state === 'unattended' ? ['', paint.red(unattendedWords)] : []),

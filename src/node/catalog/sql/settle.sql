@@ -121,7 +121,7 @@ BEGIN
       FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
      WHERE c.oid = ANY (relations) AND c.relkind IN ('r', 'p') AND c.relpersistence = 'p'
        AND n.nspname NOT IN ('pg_catalog', 'pg_toast', 'information_schema')
-       AND (n.nspname <> 'allwrite' OR c.relname IN ('sequence', 'heartbeat', 'notification', 'message', 'pinned', 'connection', 'access_key', 'lambda_event',
+       AND (n.nspname <> 'allwrite' OR c.relname IN ('sequence', 'heartbeat', 'notification', 'message', 'pinned', 'write_nodes', 'connection', 'access_key', 'lambda_event',
                                                       'subscription', 'subscription_progress', 'subscription_table',
                                                       'advisory_lock', 'lock_beat', 'numbering', 'living_session', 'transaction_term', 'transaction_floor',
                                                       'transaction_open', 'transaction_commit', 'large_object', 'large_object_pages'))

@@ -43,6 +43,14 @@ CREATE TABLE IF NOT EXISTS allwrite.pinned (
 );
 INSERT INTO allwrite.pinned (epoch, node) VALUES (0, 0) ON CONFLICT DO NOTHING;
 
+-- The write node of each database and region, as a JSON array (ADR 88). It is replicated in the same way.
+CREATE TABLE IF NOT EXISTS allwrite.write_nodes (
+  only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
+  epoch bigint NOT NULL,
+  assignments jsonb NOT NULL
+);
+INSERT INTO allwrite.write_nodes (epoch, assignments) VALUES (0, '[]') ON CONFLICT DO NOTHING;
+
 -- Only the apply worker writes this table, so that its origin advances while all transactions are local (RULES 10).
 CREATE TABLE IF NOT EXISTS allwrite.heartbeat (node integer PRIMARY KEY, position bigint NOT NULL);
 
@@ -90,6 +98,7 @@ CREATE TABLE IF NOT EXISTS allwrite.concurrent (
 -- epoch: increases when the sequence restarts, which voids older leases.
 -- shares: if not 0, DDL made the last change to this row and left a range for each of the nodes 1..shares. The origin
 -- node's range is first, and the last ends before "next".
+-- home: that origin node. If negative, the last claim instead (features/sequences/claims.ts).
 -- block: the number of values in each share, or in the last lease.
 CREATE TABLE IF NOT EXISTS allwrite.sequence (
   name text PRIMARY KEY,
@@ -136,6 +145,8 @@ ALTER TABLE allwrite.range ADD COLUMN IF NOT EXISTS runs text NOT NULL DEFAULT '
   ADD COLUMN IF NOT EXISTS kept_low bigint, ADD COLUMN IF NOT EXISTS kept_high bigint;
 -- leads: all values that other nodes may still allocate come after this range.
 ALTER TABLE allwrite.range ADD COLUMN IF NOT EXISTS leads boolean NOT NULL DEFAULT false;
+-- claim: the last claim of another node that "runs" reflects.
+ALTER TABLE allwrite.range ADD COLUMN IF NOT EXISTS claim integer NOT NULL DEFAULT 0;
 ALTER TABLE allwrite.range ALTER COLUMN runs SET DEFAULT 'elsewhere';
 CREATE INDEX IF NOT EXISTS range_unsettled ON allwrite.range (sequence) WHERE opened OR pending;
 

@@ -121,12 +121,20 @@ CREATE OR REPLACE FUNCTION allwrite.past_text(value anyelement) RETURNS text
 LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp @setExact@ AS $$ SELECT format('%s', value) $$;
 REVOKE ALL ON FUNCTION allwrite.past_text(anyelement) FROM PUBLIC;
 
+-- Returns the cast that turns a value's text back into the value. Casting text to regclass looks up a name instead, and rejects a number.
+CREATE OR REPLACE FUNCTION allwrite.past_cast(type oid, modifier integer) RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  WITH RECURSIVE chain (oid) AS (SELECT type UNION ALL SELECT t.typbasetype FROM chain JOIN pg_type t USING (oid) WHERE t.typbasetype <> 0)
+  SELECT concat(CASE WHEN 'regclass'::regtype IN (SELECT oid FROM chain) THEN 'bpchar::' END, format_type(type, modifier))
+$$;
+REVOKE ALL ON FUNCTION allwrite.past_cast(oid, integer) FROM PUBLIC;
+
 -- The primary key's columns, in the table's order. base_type has no domain and no modifier, so a cast to it neither truncates nor rounds.
 -- has_one_text is true if equal values always have the same text.
 CREATE OR REPLACE FUNCTION allwrite.past_key(target regclass)
 RETURNS TABLE (number bigint, name name, type text, base_type text, collate_clause text, has_one_text boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT row_number() OVER (ORDER BY a.attnum), a.attname, format_type(a.atttypid, a.atttypmod), format_type(base.oid, -1),
+  SELECT row_number() OVER (ORDER BY a.attnum), a.attname, format_type(a.atttypid, a.atttypmod), allwrite.past_cast(base.oid, -1),
          CASE WHEN c.oid IS NULL THEN '' ELSE concat(' COLLATE ', c.oid::regcollation) END,
          base.oid = ANY ('{int2,int4,int8,oid,bool,uuid,bytea,date,timestamp,timestamptz,text,varchar}'::regtype[]) AND c.collisdeterministic IS NOT FALSE
     FROM pg_constraint k JOIN pg_attribute a ON a.attrelid = k.conrelid AND a.attnum = ANY (k.conkey)
@@ -241,7 +249,7 @@ REVOKE ALL ON FUNCTION allwrite.lock_for_past(jsonb) FROM PUBLIC;
 -- operators, so it works for any key type.
 CREATE OR REPLACE FUNCTION allwrite.past_condition(target regclass, keys jsonb) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT string_agg(format('o.%I OPERATOR(%I.%s) p."row"[%s]::%s', a.attname, n.nspname, e.oprname, k.number, format_type(a.atttypid, a.atttypmod)), ' AND ')
+  SELECT string_agg(format('o.%I OPERATOR(%I.%s) p."row"[%s]::%s', a.attname, n.nspname, e.oprname, k.number, allwrite.past_cast(a.atttypid, a.atttypmod)), ' AND ')
     FROM jsonb_array_elements_text(keys) WITH ORDINALITY k (name, number)
     JOIN pg_attribute a ON a.attrelid = target AND a.attname = k.name
     JOIN pg_index i ON i.indrelid = target AND i.indisprimary
@@ -252,10 +260,10 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.past_condition(regclass, jsonb) FROM PUBLIC;
 
--- Lists the assignable columns, each with its type and an expression for its value as text.
+-- Lists the assignable columns, each with the cast to its type and an expression for its value as text.
 CREATE OR REPLACE FUNCTION allwrite.past_columns(target regclass) RETURNS TABLE (name name, text text, type text, always boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT a.attname, format('CASE WHEN num_nulls(o.%1$I) = 0 THEN concat(o.%1$I) END', a.attname), format_type(a.atttypid, a.atttypmod), a.attidentity = 'a'
+  SELECT a.attname, format('CASE WHEN num_nulls(o.%1$I) = 0 THEN concat(o.%1$I) END', a.attname), allwrite.past_cast(a.atttypid, a.atttypmod), a.attidentity = 'a'
     FROM pg_attribute a WHERE a.attrelid = target AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = '' ORDER BY a.attnum
 $$;
 REVOKE ALL ON FUNCTION allwrite.past_columns(regclass) FROM PUBLIC;

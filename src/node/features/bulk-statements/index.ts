@@ -1,6 +1,6 @@
 /**
  * Reserves tables for bulk statements in explicit transactions, which the node cannot retry (ADR 18): a statement that
- * changes many rows, and a copy under SERIALIZABLE. Meanwhile the other writers of those tables wait, on all nodes.
+ * changes many rows, a copy under SERIALIZABLE, and DDL. Meanwhile the other writers of those tables wait, on all nodes.
  *
  * A transaction gets a reservation at one of three points: before a statement that is predicted to need it
  * (prediction.ts), when the capture stream shows that it has changed many rows, or at COMMIT if its record conflicts with
@@ -29,7 +29,8 @@ import { ReservedTables } from './reserved-tables.ts'
 import { bulkStatementHooks } from './session.ts'
 import { TransactionReservation, type ReservationServices } from './transaction-reservation.ts'
 
-const writersSql = `SELECT l.pid::text, (extract(epoch FROM clock_timestamp() - a.xact_start) * 1000)::text AS age
+const writersSql = `SELECT l.pid::text, (extract(epoch FROM clock_timestamp() - a.xact_start) * 1000)::text AS age,
+    (a.wait_event_type = 'Lock')::text AS waits
   FROM pg_lock_status() l, pg_stat_get_activity(l.pid) a
   WHERE l.locktype = 'relation' AND l.mode <> 'AccessShareLock' AND l.mode <> 'ShareUpdateExclusiveLock' AND l.granted
     AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
@@ -68,8 +69,13 @@ const open = (host: DatabaseHost): DatabaseHooks => {
       if (sessions.size === 0) return []
       const names = tables.map((table) => `${quoteIdentifier(table.schema)}.${quoteIdentifier(table.name)}`)
       const rows = await host.query(writersSql, [names])
-      return rows.map((row) => ({ pid: Number(row['pid']), ageMs: Number(row['age']) }))
+      return rows.map((row) => ({
+        pid: Number(row['pid']),
+        ageMs: Number(row['age']),
+        waitsForLock: row['waits'] === 'true',
+      }))
     },
+    isIdle: () => [...sessions.values()].every(({ session }) => session.state === 'idle'),
     ownerOf: (number) => owners.get(number),
     isHeldBack: (pid) => host.submissions()?.isHeldBack(pid) === true,
     whenAppended: () => host.submissions()?.whenAdmittedEnd() ?? Promise.resolve(),
@@ -133,7 +139,7 @@ const open = (host: DatabaseHost): DatabaseHooks => {
     const local = sessions.get((await inspector.backendOf(transaction.xid)) ?? 0)
     // The transaction holds row locks already, so every further write of another transaction may abort it.
     if (local?.session.state === 'client' || (local?.session.state === 'submitted' && local.own.committing))
-      await local.own.acquire(tables, false)
+      await local.own.acquire(tables, { drain: false })
   }
 
   /** With too many rows for row keys, a record loses to any write to the table that is appended just before it. */
@@ -150,7 +156,7 @@ const open = (host: DatabaseHost): DatabaseHooks => {
       const family = schema.familyOf(table)
       return family !== undefined && locksWholeTable(keys, family.hash) && !own.covers(table)
     })
-    return tables.length > 0 ? own.acquire(tables, false) : own.acquiring
+    return tables.length > 0 ? own.acquire(tables, { drain: false }) : own.acquiring
   }
 
   return {
@@ -178,7 +184,12 @@ const open = (host: DatabaseHost): DatabaseHooks => {
         session(session) {
           const own = new TransactionReservation(services, session.backendPid)
           sessions.set(session.backendPid, { session, own })
-          return bulkStatementHooks(session, own, { reserved, predictor, holdBack: submissions.holdBack })
+          return bulkStatementHooks(session, own, {
+            reserved,
+            predictor,
+            holdBack: submissions.holdBack,
+            isAlone: () => others().length === 0,
+          })
         },
       }
     },

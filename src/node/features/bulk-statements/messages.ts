@@ -21,7 +21,11 @@ export interface Request {
   readonly tables: readonly QualifiedName[]
   /** Whether transactions that are writing the tables may finish first. */
   readonly drain: boolean
+  /** The tables are about to be altered. Their writers may take any time, and the origin node leaves its own to the server's locks. */
+  readonly ddl?: boolean
 }
+
+export type Terms = Pick<Request, 'drain' | 'ddl'>
 
 export type Message =
   /** The origin node requests the tables. It repeats the request for as long as it needs them. */

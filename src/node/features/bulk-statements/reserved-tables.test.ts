@@ -22,6 +22,7 @@ const setUp = () => {
     writersOf: () => Promise.resolve(state.writers()),
     ownerOf: (number) => 100 + number,
     isHeldBack: () => false,
+    isIdle: () => false,
     whenAppended: () => Promise.resolve(),
     whenApplied: () => Promise.resolve(),
     respond: ({ number }, say) => void state.responses.push(`${say} ${number}`),

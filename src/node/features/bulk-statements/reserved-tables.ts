@@ -5,7 +5,7 @@
  * Contract
  * 1. A reservation first *drains*: new statements on its tables wait, while transactions that were already open go on.
  *    Once those have ended, or after {@link drainMsMax}, it is *closed*: commits on its tables wait too. The node then
- *    acknowledges it.
+ *    acknowledges it. A reservation for DDL waits without that limit, except for transactions that wait for a lock themselves.
  * 2. A transaction that has a reservation waits only for reservations that precede its first one in the journal, so
  *    reservations never wait for each other in a cycle.
  * 3. A reservation ends when this node has applied its release, when its origin node restarts, or when it expires.
@@ -34,6 +34,7 @@ export interface Writer {
   readonly pid: number
   /** The age of its transaction, in ms. */
   readonly ageMs: number
+  readonly waitsForLock?: boolean
 }
 
 export interface ReservedTablesOptions {
@@ -41,6 +42,8 @@ export interface ReservedTablesOptions {
   /** Returns the table's hash, and the names of all tables that share it through partitioning. */
   readonly familyOf: (table: QualifiedName) => { hash: Uint8Array; members: readonly QualifiedName[] } | undefined
   readonly writersOf: (tables: readonly QualifiedName[]) => Promise<readonly Writer[]>
+  /** Returns true if no local session is in a transaction. */
+  readonly isIdle: () => boolean
   /** Returns the backend of one of this node's own requests. */
   readonly ownerOf: (number: number) => number | undefined
   readonly isHeldBack: (pid: number) => boolean
@@ -63,6 +66,7 @@ export interface Reservation {
   readonly tables: readonly QualifiedName[]
   readonly hashes: readonly Uint8Array[]
   readonly sinceMs: number
+  readonly isForDdl: boolean
   state: 'draining' | 'closed' | 'acknowledged'
   stopExpiring: () => void
 }
@@ -100,11 +104,12 @@ export class ReservedTables {
   }
 
   /** Handles a new or renewed request. */
-  request(id: RequestId, { first, tables, drain }: Request, position: Position): void {
+  request(id: RequestId, { first, tables, drain, ddl = false }: Request, position: Position): void {
     const { now, after, respond } = this.#options
     let reservation = this.#all.get(keyOf(id))
     if (reservation === undefined) {
-      const families = tables.flatMap((table) => this.#options.familyOf(table) ?? [])
+      const isLocalDdl = ddl && id.node === this.#options.node
+      const families = (isLocalDdl ? [] : tables).flatMap((table) => this.#options.familyOf(table) ?? [])
       reservation = {
         id,
         priority: this.#all.get(keyOf({ ...id, number: first }))?.priority ?? position,
@@ -112,7 +117,8 @@ export class ReservedTables {
         tables: families.flatMap(({ members }) => members),
         hashes: families.map(({ hash }) => hash),
         sinceMs: now(),
-        state: drain ? 'draining' : 'closed',
+        isForDdl: ddl,
+        state: drain && !isLocalDdl ? 'draining' : 'closed',
         stopExpiring: () => undefined,
       }
       this.#all.set(keyOf(id), reservation)
@@ -192,21 +198,28 @@ export class ReservedTables {
     if (this.#all.has(keyOf(reservation.id))) this.#options.respond(reservation.id, 'have')
   }
 
-  async #drain({ id, priority, tables, owner }: Reservation): Promise<void> {
+  async #drain({ id, priority, tables, owner, isForDdl }: Reservation): Promise<void> {
     const { now, writersOf, isHeldBack } = this.#options
     // The writers that wait for an earlier reservation go first, so that a series of bulk statements cannot starve them.
-    while ([...this.#all.values()].some((one) => one.priority < priority && hasAny(one, tables)))
-      await this.#change.promise
+    // The DDL of one node is ordered by its server, which can also detect a deadlock.
+    const goesFirst = (one: Reservation): boolean =>
+      one.priority < priority && hasAny(one, tables) && !(isForDdl && one.isForDdl && one.id.node === id.node)
+    while ([...this.#all.values()].some(goesFirst)) await this.#change.promise
+    if (isForDdl && this.#options.isIdle()) return
     const sinceMs = now()
     await this.#pause(inFlightMs)
-    while (this.#all.has(keyOf(id)) && now() - sinceMs < drainMsMax) {
+    while (this.#all.has(keyOf(id))) {
+      const isOverdue = now() - sinceMs >= drainMsMax
+      if (isOverdue && !isForDdl) return
       const passedMs = now() - sinceMs - inFlightMs
       const admissions = this.#admissions
-      const writers = this.#admitted.size > 0 ? undefined : await writersOf(tables)
+      const writers = this.#admitted.size > 0 && !isOverdue ? undefined : await writersOf(tables)
       // Later writers are those whose statements do not name the table. They would never stop coming.
-      const isDone = ({ pid, ageMs }: Writer): boolean => pid === owner || ageMs < passedMs || isHeldBack(pid)
+      // One that waits for a lock may be waiting for the reservation's owner.
+      const isDone = ({ pid, ageMs, waitsForLock = false }: Writer): boolean =>
+        pid === owner || ageMs < passedMs || isHeldBack(pid) || (isOverdue && waitsForLock)
       if (writers?.every(isDone) === true && admissions === this.#admissions) return
-      await this.#pause(drainPollMs)
+      await this.#pause(isOverdue ? 10 * drainPollMs : drainPollMs)
     }
   }
 

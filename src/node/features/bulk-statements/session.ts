@@ -1,14 +1,15 @@
 /**
  * Bulk reservations in a session. Before a statement runs, it waits for other transactions' reservations of the tables
- * that it writes. A bulk statement then reserves its own tables.
+ * that it writes. A bulk statement, or DDL in an explicit transaction, then reserves its own tables.
  *
  * @module
  */
+import { splitTableName } from '../../../core/quote.ts'
 import type { Submissions } from '../../order/submissions.ts'
 import type { RoundTripResult } from '../../session/backend/channel.ts'
 import type { SessionHandle } from '../../session/handle.ts'
 import type { SessionHooks } from '../../session/hooks.ts'
-import { waitOrCancel } from '../../session/protocol/cancellable-wait.ts'
+import { waitAsForLock, waitOrCancel } from '../../session/protocol/cancellable-wait.ts'
 import { withoutContext } from '../../session/protocol/errors.ts'
 import type { TransactionEffects } from '../../session/transaction/state.ts'
 import type { ClassifiedStatement, WriteStatement } from '../../statement/contract.ts'
@@ -21,6 +22,8 @@ export interface SessionServices {
   readonly reserved: ReservedTables
   readonly predictor: Predictor
   readonly holdBack: Submissions['holdBack']
+  /** Returns true if the region has no other node. */
+  readonly isAlone: () => boolean
 }
 
 type Stop = RoundTripResult | 'cancelled' | undefined
@@ -28,7 +31,7 @@ type Stop = RoundTripResult | 'cancelled' | undefined
 export const bulkStatementHooks = (
   session: SessionHandle,
   own: TransactionReservation,
-  { reserved, predictor, holdBack }: SessionServices,
+  { reserved, predictor, holdBack, isAlone }: SessionServices,
 ): SessionHooks => {
   const pid = session.backendPid
   /** The transaction that ran SET TRANSACTION … SERIALIZABLE. */
@@ -59,7 +62,7 @@ export const bulkStatementHooks = (
     for (;;) {
       const reservations = reserved.delayingStatement(waiter, tables)
       if (reservations.length === 0) break
-      if (await holdBack(pid, () => waitOrCancel(session, reserved.waitFor(pid, reservations)))) return 'cancelled'
+      if (await holdBack(pid, () => waitAsForLock(session, reserved.waitFor(pid, reservations)))) return 'cancelled'
     }
     reserved.started(pid, tables)
     return undefined
@@ -74,7 +77,7 @@ export const bulkStatementHooks = (
     if (prediction.length === 0) return undefined
     reserved.finished(pid)
     own.setWorking(true)
-    return (await waitOrCancel(session, own.acquire(prediction, true))) ? 'cancelled' : undefined
+    return (await waitOrCancel(session, own.acquire(prediction, { drain: true }))) ? 'cancelled' : undefined
   }
 
   return {
@@ -87,6 +90,15 @@ export const bulkStatementHooks = (
         if (stop) return stop
       }
       return undefined
+    },
+    async waitForWriters(names) {
+      if (isAlone()) return false
+      const tables = names
+        .flatMap((name) => splitTableName(name) ?? [])
+        .map(({ schema, table }) => ({ schema, name: table }))
+      reserved.finished(pid)
+      own.setWorking(true)
+      return waitAsForLock(session, own.acquire(tables, { drain: true, ddl: true }))
     },
     withStatements(plans) {
       for (const { statement } of plans)

@@ -7,6 +7,7 @@
 import type { Position } from '../../../core/ids.ts'
 import type { QualifiedName } from '../../catalog/relations.ts'
 import { renewMs } from '../../coordination/reservation.ts'
+import type { Terms } from './messages.ts'
 import type { OwnRequest, Requests } from './requests.ts'
 import type { ReservedTables } from './reserved-tables.ts'
 
@@ -72,18 +73,18 @@ export class TransactionReservation {
   }
 
   /** Resolves when no other transaction can commit a write to the tables, and this node has applied all earlier ones. */
-  acquire(tables: readonly QualifiedName[], drain: boolean): Promise<void> {
-    const acquiring = this.#request(tables, drain).finally(() => {
+  acquire(tables: readonly QualifiedName[], terms: Terms): Promise<void> {
+    const acquiring = this.#request(tables, terms).finally(() => {
       if (this.#acquiring === acquiring) this.#acquiring = undefined
     })
     return (this.#acquiring = acquiring)
   }
 
-  async #request(wanted: readonly QualifiedName[], drain: boolean): Promise<void> {
+  async #request(wanted: readonly QualifiedName[], terms: Terms): Promise<void> {
     const { requests, reserved, owners, now, whenApplied } = this.#services
     const tables = wanted.filter((table) => !this.covers(table))
     if (tables.length === 0) return
-    const request = requests.send({ tables, drain }, this.#held[0]?.request.number)
+    const request = requests.send({ tables, ...terms }, this.#held[0]?.request.number)
     owners.set(request.number, this.#pid)
     this.#progressMs = now()
     if (this.#held.push({ request, tables }) === 1) {

@@ -6,7 +6,8 @@
  * - here: this node has the active range, until another node requests it.
  * - elsewhere: this node requests the range before it allocates. Allocations that skip the request use the node's own
  *   share.
- * - everywhere: several nodes allocate concurrently. Each uses its own ranges, and none makes requests.
+ * - everywhere: several nodes allocate concurrently. Each uses its own ranges, and none makes requests, until one of them
+ *   claims the sequence (claims.ts).
  *
  * A range is handed over and taken over while the sequence is locked. No open transaction has then used the sequence,
  * so no session allocates with stale bounds.
@@ -20,8 +21,25 @@ CREATE TABLE IF NOT EXISTS allwrite.numbering (
 );
 REVOKE ALL ON allwrite.numbering FROM PUBLIC;
 
+-- Returns true if another node has claimed the sequence since this node's state was set. That state then counts as 'elsewhere'.
+CREATE OR REPLACE FUNCTION allwrite.is_claimed(home integer, claim integer) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT home < 0 AND home <> claim AND NOT EXISTS (SELECT FROM allwrite.node n WHERE n.node = -home % 65536)
+$$;
+REVOKE ALL ON FUNCTION allwrite.is_claimed(integer, integer) FROM PUBLIC;
+
+CREATE OR REPLACE FUNCTION allwrite.follow_claims(names text[]) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  UPDATE allwrite.range r SET runs = 'elsewhere', claim = claimed.home
+    FROM (SELECT g.sequence, q.home FROM allwrite.range g JOIN allwrite.sequence q USING (name)
+           WHERE name = ANY (names) AND allwrite.is_claimed(q.home, g.claim) FOR UPDATE OF g SKIP LOCKED) claimed
+   WHERE r.sequence = claimed.sequence
+$$;
+REVOKE ALL ON FUNCTION allwrite.follow_claims(text[]) FROM PUBLIC;
+
 -- Returns the sequences that a statement may use and that may need preparation, given the names in the statement
--- (allocation-scan.ts). elsewhere: the active range is on another node. scarce: too few values are left to lease in
+-- (allocation-scan.ts). If neither of the following is true, several nodes use the sequence.
+-- elsewhere: the active range is on another node. scarce: too few values are left to lease in
 -- advance. exhausted: the same, and this node's range is used up. Follows functions, triggers and views. Uses arrays and
 -- OFFSET 0 instead of joins, which might scan whole catalogs (catalog/lookups.ts).
 -- retryable: the agent can retry the statement. A range then does not count as exhausted while sessions may have cached
@@ -57,10 +75,10 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = 
   SELECT g.name, state.*, state.scarce AND coalesce((pg_sequence_last_value(g.sequence)::numeric + q.increment - g.high) * sign(q.increment) > 0, false)
          AND NOT (retryable AND (SELECT p.seqcache FROM pg_sequence_here p WHERE p.seqrelid = g.sequence) > 1)
     FROM allwrite.range g JOIN allwrite.sequence q ON q.name = g.name, LATERAL (
-    SELECT g.runs = 'elsewhere' AND (SELECT nodes FROM allwrite.node) > 1 AS elsewhere,
+    SELECT (g.runs = 'elsewhere' OR allwrite.is_claimed(q.home, g.claim)) AND (SELECT nodes FROM allwrite.node) > 1 AS elsewhere,
            CASE WHEN q.increment > 0 THEN allwrite.first_block(q.increment, q.next, q.user_max)
                 ELSE allwrite.first_block(q.increment, q.user_min, q.next) END = 0 AS scarce) state
-   WHERE g.sequence = ANY (ARRAY(SELECT oid FROM drawn)) AND (state.elsewhere OR state.scarce) AND NOT g.opened AND NOT g.pending
+   WHERE g.sequence = ANY (ARRAY(SELECT oid FROM drawn)) AND (state.elsewhere OR state.scarce OR g.runs = 'everywhere') AND NOT g.opened AND NOT g.pending
      -- A transaction that is altering the sequence will get the active range anyway.
      AND NOT EXISTS (SELECT FROM pg_lock_status() l WHERE l.relation = g.sequence AND l.locktype = 'relation' AND l.granted
                         AND l.mode IN ('ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock'))

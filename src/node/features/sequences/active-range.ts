@@ -12,7 +12,7 @@
  * 3. A node that takes over a range has applied everything that was committed before the range was handed over.
  * 4. If sessions on two nodes allocate concurrently, or the range moves too often, each node uses its own ranges from
  *    then on and stops requesting. So does a node that could not take a range that it was given. Otherwise, slow nodes
- *    would abandon one range after another.
+ *    would abandon one range after another. That lasts until one node claims the sequence (claims.ts).
  * 5. A request waits at most {@link answerMsMax} for an unresponsive node.
  * 6. A node in a secondary region allocates from its own share without a request, so that the range stays in the primary region.
  *
@@ -23,6 +23,7 @@ import type { Position } from '../../../core/ids.ts'
 import type { KeyChanges } from '../../order/key-changes.ts'
 import type { SessionSequences } from './session.ts'
 import { findAllocatingNames } from './allocation-scan.ts'
+import { reportEveryMs, type Claims } from './claims.ts'
 import { Channel, openMailbox, type MailboxOptions } from './mailbox.ts'
 
 export const sequenceTable = 'allwrite.sequence'
@@ -42,7 +43,7 @@ const waitMsMax = 3_000
  * hold its locks.
  */
 const busyMs = 4
-const pollsMax = 2
+const pollsMax = 12
 /**
  * If a range is handed over more often than this within `handoversMs`, several nodes are using the sequence
  * concurrently.
@@ -73,6 +74,7 @@ export interface ActiveRangesOptions extends MailboxOptions {
   /** Replaces the range of a sequence that has few values left, if that range is exhausted. */
   readonly replenish: (name: string) => Promise<void>
   readonly onHandover: (name: string) => void
+  readonly claims: Claims
 }
 
 /** A range as returned by allwrite.give_range(). */
@@ -107,13 +109,14 @@ const giveRange =
 const keepApart = `UPDATE allwrite.range SET runs = 'everywhere' WHERE sequence = (
   SELECT g.sequence FROM allwrite.range g JOIN ${sequenceTable} q USING (name) WHERE name = $1 AND q.epoch = $2 FOR UPDATE OF g SKIP LOCKED)`
 const keepRange = `SELECT allwrite.keep_range(name, $2, $3::numeric + CASE WHEN $4 THEN increment ELSE 0 END, $5) FROM ${sequenceTable} WHERE name = $1`
+const followClaims = 'SELECT allwrite.follow_claims($1)'
 const readUnprepared =
   'SELECT name, elsewhere::text, scarce::text, exhausted::text FROM allwrite.sequences_to_prepare($1, $2)'
 
 export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges => {
-  const { query, sequences } = options
-  /** Names that lead to no sequence that needs preparation. Valid until a sequence changes. */
-  const clear = new Set<string>()
+  const { query, sequences, claims } = options
+  /** Names that lead to no sequence that needs preparation, until the given time or until a sequence changes. */
+  const clear = new Map<string, number>()
   let clearAt = sequences.at
   /** Sequences whose active range has been requested but has not arrived. */
   const coming = new Map<string, Promise<void>>()
@@ -123,8 +126,8 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
   let asking: Promise<void> = Promise.resolve()
   let asked: Asked | undefined
   const handovers = new Map<string, number[]>()
-  /** The number of ranges that this node has handed over. */
-  let gifts = 0
+  /** The number of times that a sequence has stopped having its active range here. */
+  let losses = 0
   let closed = false
 
   const onError = (error: unknown): void => {
@@ -136,7 +139,14 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       clear.clear()
       clearAt = sequences.at
     }
-    return clear.has(name)
+    const untilMs = clear.get(name) ?? -Infinity
+    return untilMs === Infinity || options.now() < untilMs
+  }
+
+  const becameShared = (name: string): void => {
+    claims.shared(name)
+    losses += 1
+    clear.clear()
   }
 
   // --- requesting ---
@@ -144,6 +154,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
   const notTaken = async (name: string, range: Range): Promise<void> => {
     await query(keepRange, [name, ...range])
     await query(keepApart, [name, range[0]])
+    becameShared(name)
   }
 
   const takeOver = async (name: string, given: Given | undefined): Promise<void> => {
@@ -153,11 +164,10 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       if (row?.['taken'] === 'true') return
       await notTaken(name, given.range)
     }
-    // Fall back to the node's own share. If no node responded, that share becomes the active range.
-    await query(`UPDATE allwrite.range SET runs = $2 WHERE name = $1 AND runs = 'elsewhere'`, [
-      name,
-      given?.runs ?? 'here',
-    ])
+    const isUnowned = given?.runs !== 'everywhere' && given?.range === undefined
+    if (isUnowned && (await claims.claim(name).catch(onError))) return
+    await query(`UPDATE allwrite.range SET runs = 'everywhere' WHERE name = $1 AND runs = 'elsewhere'`, [name])
+    becameShared(name)
   }
 
   const ask = async (names: readonly string[]): Promise<void> => {
@@ -167,6 +177,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       asked = { question, given, answered }
     })
     try {
+      await query(followClaims, [names])
       const start = options.now()
       await mailbox.send(question)
       const least = names.some((name) => needed.has(name)) ? answerMsMax : answerMsMin
@@ -203,18 +214,21 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
 
   const bringNames = async (names: readonly string[], retryable: boolean): Promise<void> => {
     const { at } = sequences
-    const before = gifts
+    const before = losses
     const isNew = options.applied() >= at
     const rows = await query(readUnprepared, [names, retryable], 'sequences_to_prepare')
     await Promise.all(
-      rows.map(async ({ name, elsewhere, exhausted }) => {
+      rows.map(async ({ name, elsewhere, scarce, exhausted }) => {
         if (elsewhere === 'true' && !options.isSecondary()) await comes(name ?? '')
+        if (elsewhere !== 'true' && scarce !== 'true') await claims.used(name ?? '')
         if (exhausted === 'true') await options.replenish(name ?? '')
       }),
     )
     // The range of a scarce sequence is checked before every statement.
     if (rows.some(({ scarce }) => scarce === 'true')) return
-    if (isNew && at === sequences.at && before === gifts) for (const name of names) if (!isClear(name)) clear.add(name)
+    if (!isNew || at !== sequences.at || before !== losses) return
+    const untilMs = rows.some(({ elsewhere }) => elsewhere !== 'true') ? options.now() + reportEveryMs : Infinity
+    for (const name of names) if (!isClear(name)) clear.set(name, untilMs)
   }
 
   // --- responding ---
@@ -237,13 +251,14 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       if (runs === 'elsewhere') return undefined
       if (runs === 'everywhere') return { runs }
       if (runs !== 'here') continue
-      gifts += 1
+      losses += 1
       options.onHandover(name)
       clear.clear()
       if (epoch == null || stands == null || called == null || last == null) return { runs }
       return { runs, range: [epoch, stands, called, last], ...(leads === 'true' ? { leads: true } : {}) }
     }
     await query(`UPDATE allwrite.range SET runs = 'everywhere' WHERE name = $1 AND runs = 'here'`, [name])
+    becameShared(name)
     return { runs: 'everywhere' }
   }
 
@@ -253,6 +268,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     servesEarlier: false,
     async respond({ sequences: names }) {
       const given: Record<string, Given> = {}
+      await query(followClaims, [names])
       for (const name of names) {
         const one = await give(name)
         if (one !== undefined) given[name] = one

@@ -1,15 +1,17 @@
 /**
  * Assembles sequence handling for one database on this node: leases (leases.ts), range switches (range-switches.ts), the active
- * range (active-range.ts), other nodes' unused values (unused-values.ts) and upcalls from backends (headroom.ts, setval-upcall.ts).
+ * range (active-range.ts, claims.ts), other nodes' unused values (unused-values.ts) and upcalls from backends (headroom.ts, setval-upcall.ts).
  *
  * @module
  */
 import { AllwriteError, assert } from '../../../core/errors.ts'
-import type { Position } from '../../../core/ids.ts'
+import { clusterVersions } from '../../../core/cluster-version.ts'
+import type { DatabaseId, Position } from '../../../core/ids.ts'
 import { allocationPattern, findAllocatingNames } from './allocation-scan.ts'
 import { RangeSwitches } from './range-switches.ts'
 import { createSequenceLeaser, exhaustedSequence, pollIntervalMs } from './leases.ts'
 import { createActiveRanges, sequenceTable } from './active-range.ts'
+import { createClaims, type Claims } from './claims.ts'
 import { mailboxTable, waitsForValuesSql } from './mailbox.ts'
 import { createUnusedValues, type UnusedValues } from './unused-values.ts'
 import { headroomUpcall, createHeadroomHandler } from './headroom.ts'
@@ -19,7 +21,25 @@ import { moveBuiltinSql } from '../../catalog/sql/builtins.ts'
 import type { DatabaseHooks, DatabaseHost, Feature, ServingHooks, ServingHost } from '../../feature.ts'
 import { sequenceHooks, type SessionSequences } from './session.ts'
 
-const serve = async (options: ServingHost): Promise<ServingHooks> => {
+/** The type of the peer request that asks whether a node is using a sequence. */
+const inUseRequest = 'sequenceInUse'
+
+interface InUseRequest {
+  readonly database: DatabaseId
+  readonly name: string
+}
+
+/** A node that does not respond counts as not using the sequence. */
+const isUsedElsewhere = async (host: ServingHost, name: string): Promise<boolean> => {
+  if (host.nodeApi.isSecondary || host.clusterVersion() < clusterVersions['0.4.0']) return true
+  const { others, isNear } = host.topology()
+  const request: InUseRequest = { database: host.database, name }
+  const asked = others.filter(isNear).map((node) => host.peers.send(node, inUseRequest, request).catch(() => false))
+  return (await Promise.all(asked)).includes(true)
+}
+
+/** @param served the claims of each database that this node serves */
+const serve = async (options: ServingHost, served: Map<DatabaseId, Claims>): Promise<ServingHooks> => {
   const { nodeApi, query, internal, now, signal, onLost } = options
   const warn = (error: unknown, message: string): void => {
     if (!signal.aborted) options.log.warn({ err: error, database: options.name }, message)
@@ -44,8 +64,16 @@ const serve = async (options: ServingHost): Promise<ServingHooks> => {
     changes: options.watchTable(mailboxTable),
     whenApplied: (position: Position) => nodeApi.whenApplied(position),
   }
+  const claims = createClaims({
+    ...options,
+    advance: (name) => leaser.advance(name),
+    isUsedElsewhere: (name) => isUsedElsewhere(options, name),
+    onError: (error) => warn(error, 'could not claim a sequence'),
+  })
+  served.set(options.database, claims)
   const activeRanges = createActiveRanges({
     ...mail,
+    claims,
     sequences: options.watchTable(sequenceTable),
     applied: () => nodeApi.applied(),
     isSecondary: () => nodeApi.isSecondary,
@@ -61,6 +89,7 @@ const serve = async (options: ServingHost): Promise<ServingHooks> => {
     onError: (error) => warn(error, 'could not exchange unused values of a sequence'),
   })
   options.onClose(() => {
+    served.delete(options.database)
     activeRanges.close()
     unused.close()
   })
@@ -99,7 +128,7 @@ const serve = async (options: ServingHost): Promise<ServingHooks> => {
 }
 
 /** A node that has had no client still holds shares. It starts its services when another node needs those values. */
-const openDatabase = (host: DatabaseHost): DatabaseHooks => {
+const openDatabase = (host: DatabaseHost, served: Map<DatabaseId, Claims>): DatabaseHooks => {
   const { order, log } = host
   let started = false
   const hash = host.schema.tableHash(mailboxTable)
@@ -117,7 +146,7 @@ const openDatabase = (host: DatabaseHost): DatabaseHooks => {
   return {
     serve(serving) {
       started = true
-      return serve(serving)
+      return serve(serving, served)
     },
   }
 }
@@ -136,5 +165,12 @@ export const sequences: Feature = {
     sqlFile('features/sequences/headroom.sql', { aboutRoom: headroomUpcall }),
     sqlFile('features/sequences/views.sql'),
   ].join('\n'),
-  open: openDatabase,
+  start({ peers }) {
+    const served = new Map<DatabaseId, Claims>()
+    peers.handle(inUseRequest, (body) => {
+      const { database, name } = body as InUseRequest
+      return Promise.resolve(served.get(database)?.isInUse(name) === true)
+    })
+    return { open: (host) => openDatabase(host, served) }
+  },
 }

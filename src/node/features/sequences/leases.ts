@@ -46,6 +46,11 @@ export interface SequenceLeaser {
    * @param name the sequence's name in allwrite.range
    */
   replenish(name: string): Promise<void>
+  /**
+   * Moves to a range after all values that have been leased. Resolves to false if a running statement prevents that. A sequence
+   * with few values left stays in its range.
+   */
+  advance(name: string): Promise<boolean>
   /** Resolves when the values that are being leased or switched to are in this node's ranges. */
   settled(): Promise<void>
   /**
@@ -336,6 +341,19 @@ export const createSequenceLeaser = ({
     for (const { name } of await take(leaseSql(names, { wanted: blockMin, needed: 1 }))) await useSpare(name, true)
   }
 
+  const advance = async (name: string): Promise<boolean> => {
+    const [row] = await query(hasLastLeaseSql, [name])
+    if (row?.['available'] !== 'true') return row !== undefined
+    if (row['last'] !== 'true') await take(leaseSql([name], { wanted: blockMin, needed: 1 }))
+    const switched = await jumps.switchIfIdle(name, async () => {
+      let result: Switch
+      do result = await useSpare(name)
+      while (result === 'switched')
+      return result
+    })
+    return switched === 'none'
+  }
+
   /** Whether the sequence was leased recently or has a lease in reserve, and so does not need an initial lease. */
   const inUse = ({ name, spare }: Range): boolean =>
     spare !== undefined || now() - (memories.get(name)?.leasedAtMs ?? -Infinity) < quickMs
@@ -369,6 +387,12 @@ export const createSequenceLeaser = ({
       for (const range of ranges) if (range.exhausted) await once(range.name, () => refill(range.name, true))
     },
     replenish: (name) => once(name, () => refill(name, false)),
+    async advance(name) {
+      let isDone = false
+      while (running.has(name)) await Promise.allSettled([running.get(name)])
+      await once(name, async () => void (isDone = await advance(name)))
+      return isDone
+    },
     settled: async () => void (await Promise.allSettled(moving)),
     makeRoom: async (sequence, bound) => {
       for (let attempt = 0; attempt < attemptsMax; attempt++) {
@@ -426,6 +450,10 @@ const leaseSql = (names: readonly string[], { wanted, needed }: LeaseSize, usedU
     ` least(user_max, greatest(user_min, next - increment))::text AS last`
   )
 }
+
+const hasLastLeaseSql = `SELECT u.available::text, (q.next - q.increment IN (
+    SELECT u.high UNION ALL SELECT s.last FROM allwrite.spare_range s WHERE s.sequence = g.sequence AND s.epoch = q.epoch))::text AS last
+  FROM allwrite.range_use u JOIN allwrite.sequence q USING (name) JOIN allwrite.range g USING (name) WHERE name = $1`
 
 /** Returns PostgreSQL's own error for a sequence that has reached its bound. */
 const reachedBound = async (query: Query, name: string): Promise<AllwriteError> => {

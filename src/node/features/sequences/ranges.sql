@@ -204,7 +204,7 @@ BEGIN
   END IF;
 
   FOR s IN SELECT c.oid, format('%I.%I', n.nspname, c.relname) AS name, c.relfilenode, p.seqincrement, p.seqmin, p.seqmax, p.seqcycle,
-                  p.xmin AS written, g.sequence IS NOT NULL AS known, g.filenode, g.low, g.high, g.opened, g.pending, g.runs
+                  p.xmin AS written, g.sequence IS NOT NULL AS known, g.filenode, g.low, g.high, g.opened, g.pending, g.runs, g.claim
              FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_sequence_here p ON p.seqrelid = c.oid
              LEFT JOIN allwrite.range g ON g.sequence = c.oid
             WHERE c.oid = ANY (changed) AND c.relkind = 'S' AND c.relpersistence = 'p' AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'allwrite')
@@ -252,7 +252,7 @@ BEGIN
     restarted := NOT s.known OR s.pending OR statement IS NULL OR NOT called AND regexp_replace(statement, '"([^"]|"")*"', '', 'g') ~* '\mrestart\M';
     until := CASE WHEN declared.increment > 0 THEN least(s.high, declared.user_max) ELSE greatest(s.high, declared.user_min) END;
     room := trunc((until::numeric - position) / declared.increment);
-    IF NOT restarted AND s.runs <> 'elsewhere' AND sign(step) = sign(declared.increment)
+    IF NOT restarted AND s.runs <> 'elsewhere' AND NOT allwrite.is_claimed(declared.home, s.claim) AND sign(step) = sign(declared.increment)
        AND room >= least_room THEN
       -- The active range stays on this node. Other nodes get new shares after all leased values or, if those are now
       -- out of bounds, from this range.

@@ -116,6 +116,8 @@ export interface ChannelHooks {
   parameter(name: string, value: string, frame: Buffer): Buffer | undefined
   /** Called before a notification is forwarded. It may change the message in place. */
   notified(frame: Buffer): void
+  /** Called before a ReadyForQuery is forwarded that reports no open transaction. */
+  beforeIdleReady?(): void
   /** Called on an error that does not end the backend. */
   onBackendError(): void
   /**
@@ -348,6 +350,7 @@ export class Channel {
     this.#endsUntold = !roundTrip.options.ready
     if (roundTrip.options.ready && !roundTrip.discarded && !roundTrip.withheld) {
       roundTrip.result.readyShown = true
+      if (roundTrip.result.status === Status.idle) this.#hooks.beforeIdleReady?.()
       this.#out.append(buffer, start, end)
     }
     roundTrip.listener.resolve(roundTrip.result)

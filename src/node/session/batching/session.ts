@@ -129,6 +129,7 @@ export class SessionBatching {
       core.guardBroken ||
       core.aborting ||
       core.failure !== undefined ||
+      core.placement.isConditional ||
       core.readOnlySetting.value
     )
       return false
@@ -167,7 +168,7 @@ export class SessionBatching {
     if (forwarding === undefined || affinityNode === undefined) return undefined
     const { shared, position } = (await forwarding.run(member, affinityNode, settings)) ?? {}
     if (position !== undefined) this.#consistency.atLeast(position)
-    else if (this.#consistency.due) await this.#consistency.beforeRequest()
+    else if (this.#consistency.due) await this.#consistency.beforeRequest(undefined)
     return shared
   }
 }

@@ -5,8 +5,9 @@
  */
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { typeByte } from '../../../wire/pgwire/frames.ts'
-import { readBind, readExecute, readTarget } from '../../../wire/pgwire/messages.ts'
+import { readBind, readExecute, readParse, readQuery, readTarget } from '../../../wire/pgwire/messages.ts'
 import { ClientGone } from './copy.ts'
+import { decodeAndClassify } from './decode-sql.ts'
 import type { Core } from '../core.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { requestBytesMax } from '../transaction/retry.ts'
@@ -62,6 +63,30 @@ export function statementKindOf(
     default:
       return 'nothing'
   }
+}
+
+/** Returns the statement of the request that begins with `first`, if all of the request has arrived and it has only one. */
+export function onlyStatementOf(core: Core, first: ClientFrame): ClassifiedStatement | undefined {
+  const only = (sql: Buffer): ClassifiedStatement | undefined => {
+    const { statements } = decodeAndClassify(core, sql)
+    return statements.length === 1 ? statements[0] : undefined
+  }
+  if (first.type === type.query) return only(readQuery(first.bytes))
+  const found: (ClassifiedStatement | undefined)[] = []
+  let parsed: string | undefined
+  for (let at = 0, frame: ClientFrame | undefined = first; frame?.type !== type.sync; frame = core.input.peek(at++)) {
+    if (frame === undefined || frame.type === type.query || found.length > 1) return undefined
+    if (frame.type === type.parse) {
+      const { name, sql } = readParse(frame.bytes)
+      parsed = name
+      found.push(only(sql))
+    } else if (frame.type === type.bind) {
+      const { statement } = readBind(frame.bytes)
+      if (statement !== parsed) found.push(core.names.statement(statement))
+    } else if (frame.type === type.execute && found.length === 0)
+      found.push(core.names.portal(readExecute(frame.bytes)))
+  }
+  return found.length === 1 ? found[0] : undefined
 }
 
 /** The size in bytes above which a batch is forwarded before its Sync arrives, as if the client had sent Flush. */

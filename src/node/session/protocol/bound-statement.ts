@@ -6,8 +6,7 @@
  * @module
  */
 import { firstUnpinnedOid, type ClassifiedStatement, type ReadOnlyStatement } from '../../statement/contract.ts'
-import type { Core } from '../core.ts'
-import { reclassify } from './decode-sql.ts'
+import { reclassify, type ClassifyingSession } from './decode-sql.ts'
 
 /** Records on the statement whether a declared parameter type is not built in. @param types as encoded in Parse */
 export function withParameterTypes(statement: ClassifiedStatement, types: Buffer): ClassifiedStatement {
@@ -17,12 +16,12 @@ export function withParameterTypes(statement: ClassifiedStatement, types: Buffer
 }
 
 /** Returns true if reading the statement's parameters may run user code. The cached catalog omits temporary types. */
-export const hasCodedParameters = (core: Core, statement: ClassifiedStatement | undefined): boolean =>
+export const hasCodedParameters = (core: ClassifyingSession, statement: ClassifiedStatement | undefined): boolean =>
   statement?.declaresUserTypes === true && (core.temporaryObjects || core.options.hasCodedTypes())
 
 /** Returns the statement as its portal must be executed. Undefined stands for opaque code. */
 export function statementOfPortal(
-  core: Core,
+  core: ClassifyingSession,
   statement: ClassifiedStatement | undefined,
 ): ClassifiedStatement | undefined {
   if (statement?.kind === 'harmless' && !isStillReadOnly(core, statement)) {
@@ -39,7 +38,7 @@ export function statementOfPortal(
 const provenIn = new WeakMap<ClassifiedStatement, number>()
 
 /** Returns true if a statement that was provably read-only at Parse still is, with its parameters. */
-export function isStillReadOnly(core: Core, statement: ReadOnlyStatement): boolean {
+export function isStillReadOnly(core: ClassifyingSession, statement: ReadOnlyStatement): boolean {
   if (hasCodedParameters(core, statement)) return false
   const state = core.options.catalogState()
   if (!core.temporaryObjects && (statement.catalogState === state || provenIn.get(statement) === state)) return true

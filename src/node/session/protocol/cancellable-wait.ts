@@ -4,7 +4,9 @@
  *
  * @module
  */
-import { cancelledError } from '../../../core/errors.ts'
+import { setTimeout as delay } from 'node:timers/promises'
+import { sumDurationTerms } from '../../../core/duration.ts'
+import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import { errorFrame } from './errors.ts'
 import type { SessionHandle } from '../handle.ts'
 
@@ -21,9 +23,45 @@ export const whenCancelled = (session: SessionHandle): Promise<'cancelled'> =>
  */
 export async function waitOrCancel(session: SessionHandle, waited: Promise<void>): Promise<boolean> {
   const outcome = await Promise.race([waited, whenCancelled(session)]).finally(() => (session.onCancel = undefined))
-  if (outcome !== 'cancelled') return false
+  return outcome === 'cancelled' && fail(session, errorFrame(cancelledError()))
+}
+
+/** A wait that is shorter than this, in ms, does not read the session's timeouts. */
+const briefMs = 50
+
+const timeouts = [
+  { name: 'lock_timeout', message: 'canceling statement due to lock timeout', sqlState: '55P03' },
+  { name: 'statement_timeout', message: 'canceling statement due to statement timeout', sqlState: '57014' },
+] as const
+
+/** Like {@link waitOrCancel}, for a wait that one server would spend in a lock queue. The session's timeouts apply. */
+export async function waitAsForLock(session: SessionHandle, waited: Promise<void>): Promise<boolean> {
+  const over = new AbortController()
+  const after = <T>(ms: number, value: T): Promise<T> => delay(Math.max(0, ms), value, { signal: over.signal })
+  const ends = [waited.then(() => undefined), whenCancelled(session).then(() => cancelledError())]
+  try {
+    if ((await Promise.race([...ends, after(briefMs, 'long')])) === 'long') {
+      const limits: (readonly [ms: number, error: AllwriteError])[] = []
+      for (const { name, message, sqlState } of timeouts) {
+        const { value, errorFrame: failure } = await session.show(name)
+        if (failure) return await fail(session, failure)
+        const ms = sumDurationTerms(value ?? '')
+        if (ms) limits.push([ms, new AllwriteError('postgres', message, { sqlState })])
+      }
+      ends.push(...limits.map(([ms, error]) => after(ms - briefMs, error)))
+    }
+    const error = await Promise.race(ends)
+    session.onCancel = undefined
+    return error !== undefined && (await fail(session, errorFrame(error)))
+  } finally {
+    session.onCancel = undefined
+    over.abort()
+  }
+}
+
+async function fail(session: SessionHandle, frame: Buffer): Promise<true> {
   session.assertAlive()
-  session.out.push(errorFrame(cancelledError()))
+  session.out.push(frame)
   await (session.state === 'wrap' ? session.rollbackImplicit() : session.failClient())
   return true
 }

@@ -4,11 +4,21 @@
  * @module
  */
 import { isAscii, isUtf8 } from 'node:buffer'
-import type { Core } from '../core.ts'
+import type { TextEncoding } from '../../../wire/pgwire/messages.ts'
+import type { SessionOptions } from '../session-options.ts'
 import type { ClassifiedStatement, ReadOnlyStatement, WriteStatement } from '../../statement/contract.ts'
 
 /** The longest SQL string that the agent can inspect, in bytes. It is below V8's maximum string length. */
 const statementBytesMax = 256 * 1024 * 1024
+
+/** The session's state on which a classification depends. Implemented in core.ts. */
+export interface ClassifyingSession {
+  readonly options: Pick<SessionOptions, 'classify' | 'catalogState' | 'hasCodedTypes'>
+  readonly encoding: TextEncoding
+  readonly unsafeEncoding: boolean
+  readonly standardStrings: boolean
+  readonly temporaryObjects: boolean
+}
 
 /** A client's SQL string and its classified statements. */
 export interface DecodedSql {
@@ -20,7 +30,7 @@ export interface DecodedSql {
  * Decodes and classifies SQL. If the agent cannot read it exactly as the server does, it rejects it or lets the server
  * report the error.
  */
-export function decodeAndClassify(core: Core, bytes: Buffer): DecodedSql {
+export function decodeAndClassify(core: ClassifyingSession, bytes: Buffer): DecodedSql {
   if (bytes.length > statementBytesMax) return refusedText('a statement of this length', '54001')
   const ascii = isAscii(bytes)
   if (!ascii && core.unsafeEncoding) return refusedText('non-ASCII text in this client_encoding', '0A000')
@@ -36,12 +46,15 @@ export function decodeAndClassify(core: Core, bytes: Buffer): DecodedSql {
  * been created since.
  * @returns the new classification, or an empty list if the old one still applies
  */
-export function reclassify(core: Core, statement: WriteStatement | ReadOnlyStatement): readonly ClassifiedStatement[] {
+export function reclassify(
+  core: ClassifyingSession,
+  statement: WriteStatement | ReadOnlyStatement,
+): readonly ClassifiedStatement[] {
   if (statement.catalogState === core.options.catalogState() && !core.temporaryObjects) return []
   return classified(core, statement.text)
 }
 
-function classified(core: Core, text: string): readonly ClassifiedStatement[] {
+function classified(core: ClassifyingSession, text: string): readonly ClassifiedStatement[] {
   const facts = { standardConformingStrings: core.standardStrings, temporaryObjects: core.temporaryObjects }
   return core.options.classify(text, facts).statements
 }

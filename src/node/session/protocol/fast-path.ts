@@ -18,6 +18,7 @@ import { joinBytesMax } from '../../../wire/direct-io.ts'
 import { bindsNothing, calledName, callEnd, isFinalSync, messageEnd } from '../../../wire/pgwire/calls.ts'
 import { backendType, typeByte } from '../../../wire/pgwire/frames.ts'
 import { minPositionBytes, readMinPosition, Status } from '../../../wire/pgwire/messages.ts'
+import { placementBytes, readPlacement, type Placement } from '../../../wire/pgwire/placement.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
 import { planOf, type Plan } from '../../statement/plan.ts'
 import { beginText, sentText } from '../../statement/sent-text.ts'
@@ -40,6 +41,7 @@ import { DeferredBegin } from './deferred-begin.ts'
 import { errorForClient, withheldError } from './response-rewriting.ts'
 
 const minPositionType = typeByte('w')
+const placementType = typeByte('o')
 
 /** Queued batches with more frames take the general path. */
 const framesMax = 64
@@ -52,6 +54,8 @@ export interface FastPathHost {
   hasWorkDue(): boolean
   /** Receives the pool's minimum position for the next request. */
   atLeast(position: Position): void
+  /** Receives the pool's conditions for it. */
+  place(placement: Placement): void
   requestEnded(): void
 }
 
@@ -93,11 +97,16 @@ export class FastPath implements RoundTripListener {
   /** Takes a chunk of client input if it is exactly one eligible request. No earlier input may be waiting. */
   offer(chunk: Buffer): boolean {
     if (!this.#asleep || this.#running || this.#rest) return false
-    let request = chunk
+    let start = 0
     if (messageEnd(chunk, 0, minPositionType) === minPositionBytes) {
       this.#host.atLeast(position(readMinPosition(chunk)))
-      request = chunk.subarray(minPositionBytes)
+      start = minPositionBytes
     }
+    if (messageEnd(chunk, start, placementType) === start + placementBytes) {
+      this.#host.place(readPlacement(chunk, start))
+      start += placementBytes
+    }
+    const request = start === 0 ? chunk : chunk.subarray(start)
     if (!this.#isUndisturbed || this.#host.hasWorkDue()) return false
     this.#core.beginRequest()
     switch (request[0]) {
@@ -196,6 +205,7 @@ export class FastPath implements RoundTripListener {
     const { text, statement } = this.#classify(request.subarray(5, end - 1))
     if (statement === undefined || !isCertainlySingleStatement(request)) return false
     if (statement.kind === 'begin' && core.state === 'idle') {
+      if (core.placement.declines([statement])) return false
       core.names.queried()
       return this.#ended(this.#begin.defer(statement, beginText(statement, text, core.readOnlySetting.value)))
     }
@@ -212,7 +222,7 @@ export class FastPath implements RoundTripListener {
     if (end === 0 || !isFinalSync(request, end)) return false
     const name = calledName(request, 0)
     const statement = core.names.withoutParameters(name)
-    if (statement?.kind !== 'begin' || !bindsNothing(request, 0)) return false
+    if (statement?.kind !== 'begin' || !bindsNothing(request, 0) || core.placement.declines([statement])) return false
     const isDeferred = this.#begin.defer(statement, statement.text, request)
     if (isDeferred) core.names.bind('', statement)
     return this.#ended(isDeferred)
@@ -233,7 +243,8 @@ export class FastPath implements RoundTripListener {
 
   /** Returns the statement's plan if it is eligible for the fast path. */
   #planOf(statement: ClassifiedStatement | undefined): Plan | undefined {
-    const { state, hooks } = this.#core
+    const { state, hooks, placement } = this.#core
+    if (placement.isConditional && placement.declines([statement])) return undefined
     if (statement?.kind === 'write') {
       const { locksOnly, schemaTables, shownTag, notice } = statement
       if (state === 'idle' || locksOnly || schemaTables !== undefined || hasCodedParameters(this.#core, statement))

@@ -170,6 +170,8 @@ class BatchRequest extends Execution {
       case type.bind: {
         const { portal, statement } = readBind(bytes)
         const prepared = this.core.names.statement(statement)
+        const declined = this.core.placement.declines([prepared])
+        if (declined) return this.refuse(declined)
         recordPlanningEffects(this.core, prepared)
         this.core.names.bind(portal, statementOfPortal(this.core, prepared))
         const bindsCommit =
@@ -185,7 +187,12 @@ class BatchRequest extends Execution {
       case type.describe: {
         const { kind, name } = readTarget(bytes)
         const known = segment.knownResponses
-        if (kind === 'S') recordPlanningEffects(this.core, this.core.names.statement(name))
+        if (kind === 'S') {
+          const described = this.core.names.statement(name)
+          const declined = this.core.placement.declines([described])
+          if (declined) return this.refuse(declined)
+          recordPlanningEffects(this.core, described)
+        }
         segment.usesPortal ||= kind === 'P'
         segment.push(bytes)
         if (known && kind === 'P' && name === '') segment.knownResponses = [...known, noData]
@@ -222,6 +229,8 @@ class BatchRequest extends Execution {
     // The server rejects a Parse with several statements. Mark it invalid so that it never runs, whatever the server
     // responds.
     const classified: ClassifiedStatement = only && !second ? only : { kind: 'invalid', text, tag: '', offset: 0 }
+    const declined = core.placement.declines([withParameterTypes(classified, types)])
+    if (declined) return this.refuse(declined)
     const mayAsk = core.state !== 'failed' || core.pendingConflict !== undefined || core.failure !== undefined
     const refused = mayAsk && isRefusable(classified) ? planOf(classified) : undefined
     if (refused?.kind === 'refuse') return this.#refuseParse(refused.error)

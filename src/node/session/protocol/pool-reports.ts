@@ -14,6 +14,7 @@ export interface ReportingSession {
   readonly options: SessionOptions
   readonly out: BufferedOutput
   readonly pooled: string | undefined
+  readonly placement: { reported(position: Position): void }
 }
 
 /**
@@ -44,5 +45,7 @@ export function reportNotifyPosition(core: ReportingSession): void {
 }
 
 /** Reports the journal position that the connection has seen. */
-export const reportPosition = (core: ReportingSession, position: Position): void =>
+export function reportPosition(core: ReportingSession, position: Position): void {
+  core.placement.reported(position)
   core.out.pushFact(parameterStatus(positionName, String(position)))
+}

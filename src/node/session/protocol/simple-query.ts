@@ -14,6 +14,7 @@ import { parse, query, readQuery, sync } from '../../../wire/pgwire/messages.ts'
 import { withoutNotice, type RoundTripResult, type RoundTripOptions } from '../backend/channel.ts'
 import { firstResult } from '../../util/hooks.ts'
 import { runBulkLoad } from './bulk-load.ts'
+import { errorFrame } from './errors.ts'
 import { runCopy } from './copy.ts'
 import type { Core } from '../core.ts'
 import {
@@ -53,6 +54,11 @@ export async function runSimpleQuery(
 ): Promise<void> {
   const sql = readQuery(frame.bytes)
   const { text, statements } = decodeAndClassify(core, sql)
+  const declined = core.placement.declines(statements)
+  if (declined) {
+    core.out.push(errorFrame(declined))
+    return runRequest(core, () => core.failClient().then(() => unanswered))
+  }
   core.names.queried()
   const [only] = statements
   if (only?.kind === 'write' && only.sharedTargets && statements.length === 1 && (await shared.query(only, sql)))

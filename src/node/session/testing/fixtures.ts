@@ -249,10 +249,17 @@ export class FakeNodeApi implements NodeApi {
     this.waits.push(wanted)
     if (signal?.aborted) return Promise.reject(new Error('aborted'))
     if (wanted <= this.at) return Promise.resolve()
+    if (this.catchesUp) {
+      this.at = wanted
+      return Promise.resolve()
+    }
     return new Promise((_resolve, reject) => {
       signal?.addEventListener('abort', () => reject(new Error('aborted')))
     })
   }
+
+  /** If true, the node reaches a position as soon as a session has waited for it more than briefly. */
+  catchesUp = false
 
   reach(wanted: Position): Promise<boolean> {
     this.waits.push(wanted)

@@ -192,9 +192,19 @@ export class TransactionCommitter {
       early: this.#early(work),
       late: this.#late,
       steady: () => this.#core.schemaCheck.isStable(work),
+      ...(this.#paused ? {} : { probeReads: () => this.#probeReads() }),
       ...(work.sessionState ? { keepsState: true as const } : {}),
       ...(this.#locks === undefined ? {} : { locks: this.#locks }),
     })
+  }
+
+  async #probeReads(): Promise<boolean> {
+    const core = this.#core
+    if (this.#ended !== undefined) return false
+    const { value, error } = await core.call('has_current_reads', [])
+    // Only a cancel or a lost backend gets past the function's handler.
+    if (error) this.#ended ??= this.#rollBack()
+    return value === 't'
   }
 
   /**
@@ -539,7 +549,7 @@ export class TransactionCommitter {
  */
 export async function submit(
   core: Core,
-  captured: Pick<Submission, 'nonce' | 'early' | 'late' | 'locks' | 'steady' | 'keepsState' | 'transactions'>,
+  captured: Omit<Submission, 'participant' | 'user' | 'conditions'>,
 ): Promise<Outcome> {
   const { nodeApi, log } = core.options
   const conditions = core.conditions()

@@ -9,6 +9,9 @@
  *   and waits until it is applied.
  * - `eventual`: some prefix of the journal. On a single node this is the same as `session`.
  *
+ * A statement never runs on older data than its level allows. It waits, is declined so that the pool moves it (placement.ts), or
+ * fails. At every level, it sees what its session has seen on other nodes.
+ *
  * At every level, a node that was paused (api/pause-watch.ts) first catches up as for `cluster`.
  *
  * Any other value, which only ALTER ROLE, `set_config` and similar can set, is treated as the strongest level.
@@ -22,16 +25,24 @@ import type { Core } from '../core.ts'
 import { errorOf } from './non-transactional-steps.ts'
 import { cutOffError } from '../protocol/errors.ts'
 import { reportPosition } from '../protocol/pool-reports.ts'
-import type { Position } from '../../../core/ids.ts'
+import { position, type Position } from '../../../core/ids.ts'
+import type { ClientFrame } from '../../../login/client-input.ts'
+import type { Placement } from '../../../wire/pgwire/placement.ts'
+import { showSetting } from '../backend/show-setting.ts'
+import { onlyStatementOf } from '../protocol/batch.ts'
 
-/** How long a statement waits for its node to catch up, ms. */
-const waitMsMax = 10_000
+/** How long a statement waits for its node to reach the end of the journal, ms. */
+const catchUpMsMax = 10_000
+/** The same for a position that a pool requires. The client has not asked for this wait, so it outlasts the apply of most DDL. */
+const reachMsMax = 60_000
 
 export class Consistency {
   readonly #core: Core
   #level: 'session' | 'cluster' | 'eventual' = 'session'
   /** The minimum position that the next reading request must see, as set by the pool. */
   #least: Position | undefined
+  /** The part of it that applies at every level. */
+  #seen = position(0)
   /** True if the setting's value must be queried. */
   #unknown: boolean
 
@@ -64,15 +75,24 @@ export class Consistency {
   }
 
   /** Sets the minimum position that the pool requires for the next request. */
-  atLeast(position: Position): void {
-    this.#least = position
+  atLeast(least: Position): void {
+    if (this.#least === undefined || least > this.#least) this.#least = least
+  }
+
+  /** Takes the pool's conditions for the next request. */
+  place({ flags, seen }: Placement): void {
+    this.#core.placement.expect(flags)
+    this.#seen = position(seen)
+    if (seen > 0) this.atLeast(this.#seen)
   }
 
   /**
    * Waits before a request as the consistency level requires. A failure is reported by the request's first statement
-   * (`Core.failure`). @throws BackendLost
+   * (`Core.failure`).
+   * @param first the request's first message, if it has not been started
+   * @throws BackendLost
    */
-  async beforeRequest(): Promise<void> {
+  async beforeRequest(first: ClientFrame | undefined): Promise<void> {
     const core = this.#core
     // Clear an unreported failure of an earlier request that only prepared statements.
     core.failure = undefined
@@ -84,25 +104,36 @@ export class Consistency {
     const least = this.#least
     this.#least = undefined
     if (this.#level === 'cluster' || nodeApi.paused) {
-      if (!nodeApi.isCutOff) return this.#wait((signal) => nodeApi.catchUp(signal))
+      if (!nodeApi.isCutOff) return this.#wait(catchUpMsMax, (signal) => nodeApi.catchUp(signal))
       core.failure = cutOffError()
       return
     }
-    if (least === undefined || least <= nodeApi.applied()) return
-    await this.#wait(async (signal) => {
-      // Report the position actually reached, so that the pool requests its own again.
-      if (this.#level === 'eventual' || !(await nodeApi.reach(least, signal))) reportPosition(core, nodeApi.applied())
-    })
+    if (least === undefined) return
+    await this.#reach(this.#level === 'eventual' ? this.#seen : least, first)
+    // Report the position actually reached, so that the pool requests its own again.
+    if (least > nodeApi.applied()) reportPosition(core, nodeApi.applied())
   }
 
-  async #wait(wait: (signal: AbortSignal) => Promise<void>): Promise<void> {
+  async #reach(wanted: Position, first: ClientFrame | undefined): Promise<void> {
+    const core = this.#core
+    const { nodeApi } = core.options
+    const isDecided = (): boolean => wanted <= nodeApi.applied() || core.failure !== undefined || core.aborting
+    if (isDecided()) return
+    await this.#wait(reachMsMax, (signal) => nodeApi.reach(wanted, signal))
+    if (isDecided() || core.placement.declineAsBehind()) return
+    if (first !== undefined && (await readsNothingNew(core, first))) return
+    if (nodeApi.isCutOff) core.failure ??= cutOffError()
+    if (!isDecided()) await this.#wait(reachMsMax, (signal) => nodeApi.whenApplied(wanted, signal))
+  }
+
+  async #wait(msMax: number, wait: (signal: AbortSignal) => Promise<unknown>): Promise<void> {
     const core = this.#core
     const giveUp = new AbortController()
     const stop = (why: AllwriteError): void => {
       core.failure ??= why
       giveUp.abort()
     }
-    const timer = setTimeout(() => stop(behindError()), waitMsMax)
+    const timer = setTimeout(() => stop(behindError(msMax)), msMax)
     core.onCancel = () => stop(cancelledError())
     try {
       await wait(giveUp.signal)
@@ -135,8 +166,27 @@ export class Consistency {
   }
 }
 
-const behindError = (): AllwriteError =>
+/** Returns true if the request only ends its transaction, or runs under a snapshot that the transaction has already taken. */
+async function readsNothingNew(core: Core, first: ClientFrame): Promise<boolean> {
+  const kind = core.state === 'client' ? onlyStatementOf(core, first)?.kind : undefined
+  if (kind === undefined) return false
+  if (kind === 'commit' || kind === 'rollback') return true
+  if (core.work.early === undefined) return false
+  const answer = await showSetting(
+    { encoding: core.encoding, names: core.names, exchange: (bytes, options) => core.raw(bytes, options) },
+    'transaction_isolation',
+  )
+  if (core.aborting) return false
+  if (answer.error) {
+    // The client's cancel hit this query, but was meant for the client's statement.
+    core.failure = errorOf(answer.error)
+    core.followStatus(answer)
+  }
+  return answer.value === 'repeatable read' || answer.value === 'serializable'
+}
+
+const behindError = (waitedMs: number): AllwriteError =>
   new AllwriteError('conflict', 'this node did not catch up with the cluster in time', {
-    detail: `The statement waited ${waitMsMax / 1000} s for earlier commits to be applied. Either allwrite.consistency is 'cluster', or the node was paused.`,
+    detail: `The statement waited ${waitedMs / 1000} s for earlier commits to be applied.`,
     hint: 'Try again, or use another node.',
   })

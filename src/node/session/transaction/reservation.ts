@@ -78,7 +78,11 @@ export class TransactionReservation {
       const { relations, drops, onlyLocks } = statement.schemaTables
       if (onlyLocks && this.#careful === 0) continue
       if (onlyLocks) this.#careful -= 1
-      if (!(await this.#ask(await this.#locked(relations, drops)))) continue
+      const { tables, hasSnapshot } = await this.#locked(relations, drops)
+      // Under a fixed snapshot, the commits of the writers would fail this transaction.
+      if (!onlyLocks && !hasSnapshot && tables.length > 0)
+        for (const wait of core.hooks.waitForWriters) if (await wait(tables)) return true
+      if (!(await this.#ask(tables))) continue
       core.out.push(errorFrame(cancelledError()))
       await core.failClient()
       return true
@@ -103,18 +107,22 @@ export class TransactionReservation {
    * Returns the tables that the DDL will lock. The query runs in the client's transaction, because only that sees its
    * search_path and its renames.
    */
-  async #locked(relations: readonly string[], drops: boolean): Promise<readonly string[]> {
+  async #locked(
+    relations: readonly string[],
+    drops: boolean,
+  ): Promise<{ tables: readonly string[]; hasSnapshot: boolean }> {
     const core = this.#core
     const { nodeApi } = core.options
     const [early, since] = [nodeApi.applied(), nodeApi.walPassed()]
     const { value } = await core.call('turn_tables', [JSON.stringify(relations), String(drops)])
     const [level, ...tables] = typeof value === 'string' ? value.split('\n') : []
     // Above READ COMMITTED, this query took the transaction's snapshot.
-    if (level !== 'read committed' && core.work.early === undefined) {
+    const hasSnapshot = level !== 'read committed'
+    if (hasSnapshot && core.work.early === undefined) {
       core.work.early = early
       core.work.since = since
     }
-    return tables
+    return { tables, hasSnapshot }
   }
 
   /** Reserves the tables. Returns true if the client cancelled. */

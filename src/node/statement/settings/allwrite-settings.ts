@@ -4,12 +4,14 @@
  *
  * @module
  */
+import { parseRouting, routingName, routingValues } from '../../../core/routing.ts'
 
 /** See session/transaction/consistency.ts. */
 export const consistencyName = 'allwrite.consistency'
 
-const values: ReadonlyMap<string, readonly string[]> = new Map([
+const values: ReadonlyMap<string, readonly string[]> = new Map<string, readonly string[]>([
   [consistencyName, ['session', 'cluster', 'eventual']],
+  [routingName, routingValues],
   // features/advisory-locks/schema.sql
   ['allwrite.advisory_locks', ['cluster', 'node']],
   // features/aws/request.sql
@@ -29,7 +31,7 @@ export const invalidValue = (
   value: string,
 ): { readonly message: string; readonly hint: string } | undefined => {
   const known = values.get(name)
-  if (known === undefined || known.includes(value)) return undefined
+  if (known === undefined || (name === routingName ? parseRouting(value) : known.includes(value))) return undefined
   return {
     message: `invalid value for parameter "${name}": "${value}"`,
     hint: `Available values: ${known.join(', ')}.`,

@@ -10,32 +10,48 @@ import { minPositionMessage } from '../../../wire/pgwire/messages.ts'
 export class CommitProgress {
   /** The journal position of the latest acknowledged commit, or 0 if there is none yet. */
   position = 0
+  /** The node that acknowledged it. */
+  node = 0
 
   /**
    * Removes the agent's initial position from a new connection's parameters and returns a `VisiblePosition` for it. Returns
    * undefined if the agent reports no position, and so does not support this feature.
    */
-  trackConnection(parameters: Map<string, string>): VisiblePosition | undefined {
+  trackConnection(parameters: Map<string, string>, node: number): VisiblePosition | undefined {
     const first = parameters.get(positionName)
     parameters.delete(positionName)
-    return first === undefined ? undefined : new VisiblePosition(this, Number(first))
+    return first === undefined ? undefined : new VisiblePosition(this, node, Number(first))
   }
 }
 
 /** The journal position that one connection is known to see. */
 export class VisiblePosition {
   readonly #progress: CommitProgress
+  readonly #node: number
   #position: number
 
-  constructor(progress: CommitProgress, position: number) {
+  constructor(progress: CommitProgress, node: number, position: number) {
     this.#progress = progress
+    this.#node = node
     this.#position = position
   }
 
   /** Records a position that the agent reports after a commit, or when it could not wait for the requested position. */
   update(position: number): void {
     this.#position = position
-    if (position > this.#progress.position) this.#progress.position = position
+    if (position <= this.#progress.position) return
+    this.#progress.position = position
+    this.#progress.node = this.#node
+  }
+
+  /** Returns true if the agent must be asked for the position before the next statement. */
+  lacks(position: number): boolean {
+    return this.#position < position
+  }
+
+  /** Records that the agent has been asked for the position. It reports its own if it does not reach that one. */
+  expect(position: number): void {
+    if (position > this.#position) this.#position = position
   }
 
   /** Returns the message to send before the next statement, if one is needed. */

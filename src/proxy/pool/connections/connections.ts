@@ -20,6 +20,7 @@ import type { EndpointRoutes, Target } from '../../contract.ts'
 import { NodeConnections, OpenFailure, waitWithTimeout } from './node-connections.ts'
 import type { Borrower, ServerConnection } from './server-connection.ts'
 import { connectionsMax, idleConnectionsMax, type PoolSettings } from '../settings.ts'
+import type { DeclinedQueries } from '../routing/read-prediction.ts'
 import type { Traffic } from '../traffic.ts'
 
 /** A pool key and the state shared under it. All clients with the same key use the same object. */
@@ -35,6 +36,9 @@ export interface PoolKey {
    * each connection immediately sees the others' changes.
    */
   together: { home: CurrentNode | undefined } | undefined
+  /** The defaults of the settings that affect routing. Undefined unless its clients can be routed to write nodes. */
+  defaults?: { readonly routing: string; readonly isolation: string }
+  readonly declined: DeclinedQueries
   /** Counters shared by all pool keys with this role and database. */
   readonly traffic: Traffic
 }
@@ -49,6 +53,8 @@ export interface BorrowRequest {
   readonly kind: PoolKey
   /** The session's current node, or undefined if any node will do. */
   readonly home: CurrentNode | undefined
+  /** Returns the node on which the transaction must run, if any. That node can change while the request waits. */
+  readonly assigned?: () => number | undefined
   /** The session's previous connection, which is reused if it is free. */
   readonly last: ServerConnection | undefined
   /**
@@ -136,6 +142,8 @@ export class Connections {
         await this.#waitForNodes(left, signal)
         continue
       }
+      home = this.#assigned(request) ?? home
+      if (home && this.#isTakenUp(home.node, request)) tried.add(home.node)
       const stays = home && this.#stands(home) && !tried.has(home.node) ? routes.at(home.node) : undefined
       const target = stays ?? this.#pick(request, tried)
       if (target === undefined) {
@@ -157,6 +165,18 @@ export class Connections {
       routes.failed(target)
       tried.add(target.node)
     }
+  }
+
+  #assigned({ assigned }: BorrowRequest): CurrentNode | undefined {
+    const node = assigned?.()
+    return node === undefined ? undefined : this.currentNodeFor({ node })
+  }
+
+  /** Returns true if pinned sessions have all connections of an assigned node. No transaction's end would free one. */
+  #isTakenUp(number: number, { assigned }: BorrowRequest): boolean {
+    const node = this.#node(number)
+    if (assigned?.() !== number || node.canGrow || node.opening.length > 0) return false
+    return [...node.kinds.keys()].every(({ borrower }) => borrower?.pinned === true)
   }
 
   /**

@@ -30,6 +30,7 @@ import {
   Status,
   sync,
 } from '../../../wire/pgwire/messages.ts'
+import { acceptsPlacementName, PlacementFlag, placementMessage, visibleName } from '../../../wire/pgwire/placement.ts'
 import { announcementParameter, parseAnnouncement, type CommitAnnouncement } from '../../../login/outcome.ts'
 import type { Target } from '../../contract.ts'
 import {
@@ -74,6 +75,8 @@ const describedCall = expectedOf('bind', 'describe', 'execute', 'sync')
 export interface Borrower {
   /** True if the session leaves a node that is unresponsive but may recover. Otherwise it waits until the node is down. */
   readonly failsOverEarly: boolean
+  /** True if the session keeps the connection between transactions. */
+  readonly pinned?: boolean
   /** The message that tells the agent the client's address. */
   readonly addressMessage?: Buffer | undefined
   /** Closes the connection because the pool is leaving its node. If a request is running, fences it first. */
@@ -151,6 +154,11 @@ export class ServerConnection {
   outcome: Promise<number | undefined> | undefined
   /** True if a user has terminated the connection's backend, as with pg_terminate_backend(). */
   terminated = false
+  /** True if the agent accepts placements, and reports {@link visible}. */
+  readonly acceptsPlacement: boolean
+  /** The newest position whose changes a transaction on this connection may have seen. */
+  visible = 0
+  #hasPlaced = false
   readonly #acceptsAddress: boolean
   readonly #acceptsReplayMark: boolean
   /** The address that the agent has last been sent. */
@@ -195,6 +203,7 @@ export class ServerConnection {
     this.secret = options.secret
     this.sight = options.sight
     this.reported = new Map(options.parameters)
+    this.acceptsPlacement = this.reported.delete(acceptsPlacementName)
     this.#acceptsAddress = this.reported.delete(acceptsClientAddressName)
     this.#acceptsReplayMark = this.reported.delete(acceptsReplayMarkName)
     this.#onClosed = options.onClosed
@@ -278,6 +287,24 @@ export class ServerConnection {
   forwardCall(bytes: Buffer, describes: boolean): void {
     this.#node.add(bytes)
     for (const expected of describes ? describedCall : plainCall) this.#expect(expected)
+  }
+
+  /**
+   * Tells the agent which commits the next request must see, and under which conditions it may run.
+   * @param seen a position that the session has seen on another node
+   */
+  place(flags: number, seen: number): void {
+    const { sight } = this
+    if (sight === undefined) return
+    const lacksSeen = sight.lacks(seen)
+    const wait = sight.takeWaitMessage()
+    if (wait) this.#node.add(wait)
+    // Without a wait, the request cannot be declined for lag.
+    const needed = wait || lacksSeen ? flags : flags & ~PlacementFlag.mayMove
+    if (!this.acceptsPlacement || (needed === 0 && !lacksSeen && this.#hasPlaced)) return
+    this.#hasPlaced = true
+    sight.expect(seen)
+    this.#node.add(placementMessage({ flags: needed, seen }))
   }
 
   /** Tells the agent that the next request may already have run on a lost connection. */
@@ -537,8 +564,11 @@ export class ServerConnection {
       this.sequencesUsed = true
       if (!this.#current?.hidden) this.borrower?.allocated(value)
     } else if (name === 'allwrite.transactions') this.counted = Number(value)
-    else if (name === positionName) this.sight?.update(Number(value))
-    else if (name === announcementParameter) this.announced = parseAnnouncement(value)
+    else if (name === visibleName) this.visible = Number(value)
+    else if (name === positionName) {
+      this.visible = Math.max(this.visible, Number(value))
+      this.sight?.update(Number(value))
+    } else if (name === announcementParameter) this.announced = parseAnnouncement(value)
     else if (name === terminatedName) this.terminated = true
     else if (name === 'allwrite.in_the_way') this.#onInTheWay()
     else if (name === 'allwrite.old_defaults') this.#onOldDefaults?.()

@@ -2,7 +2,7 @@
  * Hides serialization failures (40001) from the client. The transaction is rolled back and replayed, and the error is
  * dropped if the replay reproduces everything that the client has already received. The number of replays is bounded,
  * and the last conflict is reported unchanged. The rejected import of another node's snapshot is hidden in the same way
- * (snapshot-import.ts).
+ * (snapshot-import.ts), and so is an agent's declining of a request (routing/router.ts).
  *
  * @module
  */
@@ -32,6 +32,7 @@ interface Owner {
   /** The effects that the agent has reported for the transaction. */
   readonly touches: ReadonlySet<string>
   readonly mayHaveCommitted: boolean
+  readonly router: { follows(sqlState: string): boolean }
 }
 
 /**
@@ -54,6 +55,8 @@ export class ConflictMasker {
   ended: number | undefined
   /** The node whose snapshot the transaction imports, once another node has rejected the import. */
   exporter: number | undefined
+  /** True if an agent has declined the request, which must move before its replay. */
+  isDeclined = false
   #frame: Buffer | undefined
   #count = 0
   #hint: string | undefined
@@ -64,12 +67,17 @@ export class ConflictMasker {
    */
   intercept(session: Owner, type: number, buffer: Buffer, start: number, end: number): boolean {
     const { context, kind, recording, touches, state } = session
-    if (type !== backendType.error || recording.lost || this.#count >= conflictsMax) return false
-    if (session.mayHaveCommitted) return false
-    // A rollback does not return a cursor of an earlier transaction to its previous position.
-    if (touches.has('cursor') && state.pins.has('a WITH HOLD cursor')) return false
+    if (type !== backendType.error || recording.lost) return false
     const frame = buffer.subarray(start, end)
     const fields = parseErrorFields(frame.subarray(5))
+    if (session.router.follows(fields.sqlState)) {
+      this.isDeclined = true
+      this.#frame = Buffer.from(frame)
+      return true
+    }
+    if (this.#count >= conflictsMax || session.mayHaveCommitted) return false
+    // A rollback does not return a cursor of an earlier transaction to its previous position.
+    if (touches.has('cursor') && state.pins.has('a WITH HOLD cursor')) return false
     const { replay, maskConflicts } = context.settings
     const exporter = this.exporter === undefined ? exporterOf(fields, state.pins) : undefined
     if (exporter !== undefined && context.routes.at(exporter) !== undefined) this.exporter = exporter
@@ -113,6 +121,7 @@ export class ConflictMasker {
   clear(): void {
     this.ended = undefined
     this.exporter = undefined
+    this.isDeclined = false
     this.#frame = undefined
     this.#count = 0
     this.#hint = undefined

@@ -31,7 +31,6 @@ import { framesOf } from '../connections/responses.ts'
 import { commitPattern, transactionEndPattern } from '../session/transaction-end.ts'
 import { borrowConnection, whileWaiting } from '../session/borrow.ts'
 import { sqlOfFrame } from '../affinity/conflict-balancing.ts'
-import type { CurrentNode } from '../connections/connections.ts'
 import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
 import { frontend, isCopy, isRollback, lastTypeOf } from '../session/forward.ts'
 import { ReplayComparison, type RecordedRequest } from './recording.ts'
@@ -96,6 +95,7 @@ export async function recoverSession(session: PooledSession): Promise<void> {
   if (server === undefined) return
   session.server = undefined
   server.borrower = undefined
+  session.router.lost()
   const { comparison } = session
   session.comparison = undefined
   const { counts } = session.context
@@ -245,9 +245,10 @@ export async function replayAfterConflict(session: PooledSession): Promise<void>
   const { server, conflicts } = session
   if (server === undefined) throw new ConnectionLost()
   const { open, ms } = conflicts.prepareReplay()
-  if (conflicts.exporter !== undefined && conflicts.exporter !== server.target.node) {
+  if (conflicts.isDeclined || (conflicts.exporter ?? server.target.node) !== server.target.node) {
+    conflicts.isDeclined = false
     session.comparison = undefined
-    return moveTo(session, server, session.context.connections.currentNodeFor({ node: conflicts.exporter }))
+    return moveTransaction(session, server)
   }
   const cancel = await cancellable(session, async (signal) => {
     if (open) await server.runInternal('ROLLBACK')
@@ -279,8 +280,8 @@ const beginningMax = 8
 const beginText = /^\s*(?:begin|start\s+transaction|savepoint|set(?!\s+transaction\s+snapshot))\b[^;]*;?\s*$/i
 
 /**
- * If a transaction has run only set-up statements, moves it to the affinity node of the table in its first real
- * statement (ADR 44), which then runs there. Returns undefined if the transaction stays.
+ * If a transaction has run only set-up statements, moves it to the node that its next statement needs: a write
+ * node (ADR 88), or the affinity node of its table (ADR 44). Returns undefined if the transaction stays.
  * @throws ConnectionLost, NoNode, AllwriteError, SessionEnd
  */
 export function moveTransactionStart(session: PooledSession, next: ClientFrame): Promise<void> | undefined {
@@ -293,19 +294,23 @@ export function moveTransactionStart(session: PooledSession, next: ClientFrame):
   // Search from the end, because the last request usually decides.
   recording.hasRunStatement = units.findLast((unit) => !isOnly(beginText, unit, session)) !== undefined
   if (recording.hasRunStatement) return undefined
-  const node = session.steering.routeNextStatement(next, session.state, server.target.node)
-  if (node === undefined || context.routes.at(node) === undefined) return undefined
-  return moveTo(session, server, context.connections.currentNodeFor({ node })).finally(() => {
+  if (!session.router.reroutes(next, server.target.node)) {
+    if (!session.router.isBalanced) return undefined
+    const node = session.steering.routeNextStatement(next, session.state, server.target.node)
+    if (node === undefined || context.routes.at(node) === undefined) return undefined
+    session.currentNode = context.connections.currentNodeFor({ node })
+  }
+  return moveTransaction(session, server).finally(() => {
     // The message is read and counted again.
     session.kind.traffic.received -= next.bytes.length
     session.input.putBack(next)
   })
 }
 
-async function moveTo(session: PooledSession, server: ServerConnection, home: CurrentNode): Promise<void> {
-  await server.runInternal('ROLLBACK')
+/** Rolls the transaction back, and replays it on the node that the session now borrows from. */
+async function moveTransaction(session: PooledSession, server: ServerConnection): Promise<void> {
+  if (server.status !== Status.idle) await server.runInternal('ROLLBACK')
   session.server = undefined
-  session.currentNode = home
   session.state.sequences.rewind()
   if (session.pinned && session.parked === undefined) {
     session.parked = { server, pins: session.state.pins }
@@ -370,8 +375,11 @@ async function restored(session: PooledSession, unit: RecordedRequest, was: Buff
 }
 
 /** Fails the transaction because its replay produced different results. */
-export const failMismatchedReplay = (session: PooledSession): Promise<void> =>
-  lose(session, session.conflicts.any ? session.conflicts.mismatchError() : differsError())
+export function failMismatchedReplay(session: PooledSession): Promise<void> {
+  if (!session.conflicts.any) return lose(session, differsError())
+  session.steering.recordReportedConflict()
+  return lose(session, session.conflicts.mismatchError())
+}
 
 /**
  * Resends a request's messages. If the request had completed before, waits for the end of its response. @throws
@@ -381,6 +389,7 @@ async function sendAgain(session: PooledSession, unit: RecordedRequest, open: bo
   const answered = (): boolean => session.comparison?.ready !== undefined || session.conflicts.ended !== undefined
   // The report of an external call may have been lost with the connection.
   if (session.losses > 0) session.server?.markReplay()
+  if (session.server) session.router.place(session.server)
   for (const frame of unit.frames) {
     if (isCopy(frame.type))
       await until(session, () => session.server?.copyIn === true || answered() || session.server?.readyDue === 0)

@@ -18,7 +18,8 @@ import { nodeLagTimeoutError, parameterFrame } from '../errors.ts'
  * @throws AllwriteError, NoNode or SessionEnd, as a rejection of the returned promise
  */
 export function borrowConnection(session: PooledSession, first?: ClientFrame): Promise<void> | undefined {
-  const request = requestOf(session, first && steered(session, first))
+  if (first) session.router.begin(first)
+  const request = requestOf(session, first)
   const server = session.context.connections.take(request)
   if (server === undefined) return whileWaiting(session, (signal) => waitForOne(session, request, signal))
   const furnishing = restoreStateFor(session, server)
@@ -128,8 +129,8 @@ async function unlessBehind(
   furnishing: Promise<void>,
 ): Promise<void> {
   if (session.node === server.target.node || lastHome(session) === undefined) return furnishing
-  // An exported snapshot exists on one node only, so its importer cannot go elsewhere.
-  if (session.conflicts.exporter !== undefined) return furnishing
+  // A writer must stay with the others, and an exported snapshot exists on one node only.
+  if (assignedNode(session) !== undefined) return furnishing
   const late = new AbortController()
   const tooLate = delay(session.steering.isRouted ? behindHomeMsMax : behindMsMax, undefined, {
     signal: late.signal,
@@ -139,12 +140,23 @@ async function unlessBehind(
   return Promise.race([furnishing, tooLate]).finally(() => late.abort())
 }
 
-const requestOf = (session: PooledSession, instead: CurrentNode | undefined): BorrowRequest => {
-  const { kind, currentNode: home, last } = session
-  const joined = session.conflicts.exporter === undefined ? kind.together?.home : undefined
+const countsNothing = (): undefined => undefined
+
+/** Returns the node on which the transaction must run instead of the session's own. */
+const assignedNode = ({ conflicts, router }: PooledSession): number | undefined => conflicts.exporter ?? router.node
+
+const requestOf = (session: PooledSession, first: ClientFrame | undefined): BorrowRequest => {
+  const { kind, currentNode: home, last, context } = session
+  const node = assignedNode(session)
+  const assigned = () => assignedNode(session)
+  if (node !== undefined)
+    return { kind, home: context.connections.currentNodeFor({ node }), assigned, last, chosen: countsNothing }
+  const instead = first && session.router.isBalanced ? steered(session, first) : undefined
+  const joined = kind.together?.home
   return {
     kind,
     home: joined ?? instead ?? home,
+    assigned,
     last: joined === undefined ? last : undefined,
     chosen: (target) => session.countLoadOn(target),
   }
@@ -172,8 +184,8 @@ async function timed<T>(session: PooledSession, wait: () => Promise<T>): Promise
 /** Starts to restore the session's state on the connection. Returns undefined if there is nothing to wait for. */
 function restoreStateFor(session: PooledSession, server: ServerConnection): Promise<void> | undefined {
   server.lendTo(session)
-  const moved = session.node !== undefined && session.node !== server.target.node
-  return restoreSessionState(server, session, moved)
+  const { router } = session
+  return restoreSessionState(server, session, router.needsCatchUp(server), router.isProvenOn(server))
 }
 
 function adopt(session: PooledSession, server: ServerConnection): void {
@@ -181,8 +193,10 @@ function adopt(session: PooledSession, server: ServerConnection): void {
     if (session.reportedParameters.get(name) !== value) session.fact(parameterFrame(name, value))
   session.server = server
   session.node = server.target.node
-  session.moveTo(server.target)
-  if (session.kind.together) session.kind.together.home = session.currentNode
+  if (assignedNode(session) === undefined || (session.router.isBalanced && session.conflicts.exporter !== undefined)) {
+    session.moveTo(server.target)
+    if (session.kind.together) session.kind.together.home = session.currentNode
+  }
   session.countedBefore = server.counted
   server.setPaused(session.output.blocked)
 }

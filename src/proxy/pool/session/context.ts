@@ -8,6 +8,7 @@ import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
 import type { EndpointRoutes } from '../../contract.ts'
 import type { ConflictBalancing } from '../affinity/conflict-balancing.ts'
 import { NoNodeError, type Connections, type PoolKey } from '../connections/connections.ts'
+import type { CommitProgress } from '../connections/commit-progress.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
 import type { PoolSettings } from '../settings.ts'
 import { errorFrame } from '../errors.ts'
@@ -19,7 +20,8 @@ export interface PoolLog {
 
 export interface SessionContext {
   /** A session counts as load on its current node. */
-  readonly routes: Pick<EndpointRoutes, 'opened' | 'at' | 'failed'>
+  readonly routes: Pick<EndpointRoutes, 'kind' | 'opened' | 'at' | 'failed' | 'hasWriteNodes' | 'writeNode' | 'keyNode'>
+  readonly progress: CommitProgress
   readonly connections: Connections
   /** Returns the pool key of every client, one entry per client. */
   readonly clientKinds: () => Iterable<PoolKey>

@@ -170,6 +170,8 @@ async function prepare(statement: Statement, connection: ServerConnection): Prom
   const { serverName, body, description } = statement
   const answer = await connection.prepare(serverName, body)
   if (answer.errorFrame) return { errorFrame: answer.errorFrame }
+  // The server has skipped the messages, because of an earlier error in the batch.
+  if (answer.description === undefined) return 'sent'
   if (serverName === '') connection.unnamed = statement
   else connection.remember(serverName, answer.description)
   return description === undefined || answer.description === description ? 'sent' : fail(connection)

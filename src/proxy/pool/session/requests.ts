@@ -158,7 +158,6 @@ function pass(session: PooledSession, frame: ClientFrame): Pending {
 /** Starts a request with its first message. */
 function begin(session: PooledSession, frame: ClientFrame): Pending {
   session.beginRequest()
-  const before = session.server?.sight?.takeWaitMessage()
-  if (before) session.server?.forward(undefined, before)
+  if (session.server) session.router.place(session.server)
   return pass(session, frame)
 }

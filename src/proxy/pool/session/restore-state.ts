@@ -7,7 +7,7 @@ import { randomBytes } from 'node:crypto'
 import { quoteString } from '../../../core/quote.ts'
 import { sequenceValuesName } from '../../../wire/pgwire/login-messages.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
-import type { SequenceValues } from './sequence-values.ts'
+import { SequenceValues } from './sequence-values.ts'
 import { settingChanges, type SessionState } from './state.ts'
 import { restoreStateError } from '../errors.ts'
 
@@ -19,9 +19,12 @@ export class NodeLaggingError extends Error {
   }
 }
 
+const noSequenceValues = new SequenceValues()
+
 /**
  * @param session the borrower, with the connection that it used last
- * @param moved true if the session was on another node before
+ * @param moved true if the node must first catch up with the whole cluster
+ * @param isProvenRead true for one provably read-only query. It needs no sequence values, and changes no session state.
  * @returns undefined if there is nothing to wait for
  * @throws ConnectionLost; Behind; AllwriteError if the state cannot be restored on this connection
  */
@@ -29,13 +32,15 @@ export function restoreSessionState(
   connection: ServerConnection,
   session: { readonly last: ServerConnection | undefined; readonly state: SessionState },
   moved: boolean,
+  isProvenRead = false,
 ): Promise<void> | undefined {
   const { applied, initial } = connection
-  const { settings: own, sequences } = session.state
+  const { settings: own } = session.state
+  const sequences = isProvenRead ? noSequenceValues : session.state.sequences
   const settings = initial.size === 0 ? own : new Map([...initial, ...own])
   // If the session has used another connection in between, its own state here is stale.
-  const continues = connection.lastUser === session && session.last === connection
-  connection.lastUser = session
+  const continues = !isProvenRead && connection.lastUser === session && session.last === connection
+  connection.lastUser = isProvenRead ? undefined : session
   const resets = !continues && connection.hasUnknownSettings
   if (resets) {
     connection.hasUnknownSettings = false

@@ -17,6 +17,7 @@ import { ClientOutput } from '../../../login/client-output.ts'
 import type { CurrentNode, PoolKey } from '../connections/connections.ts'
 import { ConflictMasker } from '../replay/conflict.ts'
 import { AffinityRouter, sqlOfFrame } from '../affinity/conflict-balancing.ts'
+import { SessionRouter } from '../routing/router.ts'
 import { errorFrame, readyFrame, restoreStateError, stateLostError } from '../errors.ts'
 import { endsRequest, forward, forwardCall, frontend, type Forwarded } from './forward.ts'
 import { Recording, type ReplayComparison, type RecordedRequest } from '../replay/recording.ts'
@@ -56,7 +57,7 @@ export class PooledSession implements Borrower {
   readonly closed: Promise<void>
   server: ServerConnection | undefined
   parked: ParkedConnection | undefined
-  /** The node for the next transaction, and the node that the session used last. */
+  /** The session's own node, on which it reads unless the router chooses another, and the node that it used last. */
   currentNode: CurrentNode | undefined
   node: number | undefined
   /** The transaction status that the client last received in ReadyForQuery. */
@@ -78,6 +79,7 @@ export class PooledSession implements Borrower {
   readonly touches = new Set<string>()
   readonly conflicts = new ConflictMasker()
   readonly steering: AffinityRouter
+  readonly router: SessionRouter = new SessionRouter(this)
   /** The `performance.now()` times at which the session opened, last became idle, and started its last request. */
   readonly openedAt = performance.now()
   idleSince = this.openedAt
@@ -330,7 +332,9 @@ export class PooledSession implements Borrower {
 
   #sent({ type }: ClientFrame, server: ServerConnection, forwarded: Forwarded): void {
     if (type === frontend.copyDone || type === frontend.copyFail) server.copyEnded()
-    if (forwarded !== 'sent') this.emit(forwarded.errorFrame, 0, forwarded.errorFrame.length)
+    if (forwarded === 'sent') return
+    const { errorFrame: error } = forwarded
+    if (!this.conflicts.intercept(this, backendType.error, error, 0, error.length)) this.emit(error, 0, error.length)
   }
 
   /** Sets the node for the next transaction. */
@@ -369,7 +373,7 @@ export class PooledSession implements Borrower {
     traffic.transactionUs += (now - this.#transactionBegan) * 1000
     if (this.state.pins.size === 0) {
       this.server = undefined
-      this.last = server
+      if (server.lastUser === this) this.last = server
       this.context.connections.release(server)
     }
   }
@@ -428,6 +432,7 @@ export class PooledSession implements Borrower {
         server.sequencesUsed = true
       this.countedBefore = server.counted
     }
+    this.router.ended(server)
     this.state.sequences.endTransaction()
     this.#sawError = false
     this.touches.clear()
@@ -480,6 +485,7 @@ export class PooledSession implements Borrower {
     const { server } = this
     this.server = undefined
     if (!server) return
+    this.router.lost()
     server.borrower = undefined
     server.destroy()
   }

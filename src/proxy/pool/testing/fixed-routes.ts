@@ -30,6 +30,9 @@ export function fixedRoutes(nodes: readonly FixedNode[]): EndpointRoutes {
         .sort((one, other) => Number(isBad(one)) - Number(isBad(other)) || load(one) - load(other))
       return best
     },
+    hasWriteNodes: false,
+    writeNode: () => undefined,
+    keyNode: () => undefined,
     relief: () => undefined,
     closed: () => undefined,
     refusal: () => noServingNodeResponse,

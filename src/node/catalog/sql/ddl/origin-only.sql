@@ -165,7 +165,7 @@ DECLARE since bigint := allwrite.last_checkpoint();
 BEGIN
   RETURN (SELECT jsonb_strip_nulls(jsonb_build_object('allwrite.indexed', json_agg(DISTINCT i.indrelid::regclass::text)::text))
             FROM pg_index i JOIN pg_class c ON c.oid = i.indrelid
-           WHERE i.indrelid = ANY (relations) AND c.relpersistence <> 't'
+           WHERE i.indrelid = ANY (relations) AND c.relpersistence <> 't' AND c.relkind <> 't'
              AND (allwrite.written_after(i.xmin, i.cmin, since) OR i.indrelid IN (SELECT relation FROM allwrite.rewritten)));
 END $$;
 REVOKE ALL ON FUNCTION allwrite.indexed_tables(oid[]) FROM PUBLIC;

@@ -206,6 +206,7 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
       throw new Error('simulated transactions do not lock rows without writing')
     },
     describeKey: () => undefined,
+    whileReading: (probe) => probe(),
     async stillOpen(_pid, xid) {
       await world.waitForStep(agent)
       return server.open.some((transaction) => transaction.xid === xid)
@@ -260,7 +261,7 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
       transactions.set(nonce, transaction)
       const told: ClientOutcome = { node: options.number, incarnation, xid: transaction.xid, outcome: undefined }
       options.told.push(told)
-      told.outcome = await submissions.submit({ nonce, early, late, participant })
+      told.outcome = await submissions.submit({ nonce, early, late, participant, user: 'client' })
     }
     server.rollback(transaction)
     running.delete(transaction)

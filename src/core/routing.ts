@@ -1,0 +1,29 @@
+/**
+ * The setting that selects where the cluster endpoint runs a session's writes (ADR 88).
+ *
+ * @module
+ */
+
+export const routingName = 'allwrite.routing'
+
+export type Routing =
+  /** On the database's write node. */
+  | { readonly by: 'database' }
+  /** On a node that depends only on the key. */
+  | { readonly by: 'key'; readonly key: string }
+  /** On the session's node, unless a table has an affinity node (ADR 44). */
+  | { readonly by: 'balanced' }
+
+export const routingValues = ['database', 'key:VALUE', 'balanced'] as const
+
+const byDatabase: Routing = { by: 'database' }
+const balanced: Routing = { by: 'balanced' }
+
+/** Returns undefined for an invalid value. */
+export function parseRouting(value: string): Routing | undefined {
+  if (value === 'database') return byDatabase
+  if (value === 'balanced') return balanced
+  const [, word = '', key] = /^\s*(\w+)(?::(.+)|\s*)$/s.exec(value) ?? []
+  if (key !== undefined) return word.toLowerCase() === 'key' ? { by: 'key', key } : undefined
+  return [byDatabase, balanced].find(({ by }) => by === word.toLowerCase())
+}

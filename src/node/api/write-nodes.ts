@@ -1,0 +1,72 @@
+/**
+ * This node's copy of the write nodes (core/write-nodes.ts), and its transaction for becoming one. The assignments are the only
+ * row of a replicated table, so all nodes agree at every position, and of two moves from the same node only one takes effect.
+ *
+ * @module
+ */
+import { requireClusterVersion } from '../../core/cluster-version.ts'
+import { AllwriteError } from '../../core/errors.ts'
+import { nodeName, type NodeId } from '../../core/ids.ts'
+import {
+  noWriteNodes,
+  parseWriteNodes,
+  writeNodesVersion,
+  type WriteNodeMove,
+  type WriteNodes,
+} from '../../core/write-nodes.ts'
+import type { NodeApi } from '../contract.ts'
+import type { InternalTransactions } from '../coordination/internal-transaction.ts'
+import { watchReplicatedRow, type ReplicatedRowOptions } from './replicated-row.ts'
+
+/** The table in the first database (catalog/sql/tables.sql). */
+export const writeNodesTable = 'allwrite.write_nodes'
+
+export interface WriteNodeRegistry {
+  readonly current: WriteNodes
+  /**
+   * Makes this node a database's write node.
+   * @returns the resulting assignments, which name another node if its move came first in the journal
+   * @throws AllwriteError if the database does not exist, the node is not serving or the cluster version is too low
+   */
+  take(move: WriteNodeMove): Promise<WriteNodes>
+}
+
+export interface WriteNodeRegistryOptions extends ReplicatedRowOptions {
+  readonly node: NodeId
+  readonly internal: Pick<InternalTransactions, 'run'>
+  readonly nodeApi: Pick<NodeApi, 'whenApplied' | 'serving'>
+  readonly clusterVersion: () => number
+}
+
+const readSql = `SELECT jsonb_build_object('epoch', epoch, 'assignments', assignments)::text AS value FROM ${writeNodesTable}`
+
+const entries = 'jsonb_to_recordset(w.assignments) AS a (database text, region text, node integer)'
+
+/** Also forgets the databases that have been dropped or renamed. */
+const takeSql = `UPDATE ${writeNodesTable} w SET epoch = epoch + 1, assignments = (
+    SELECT jsonb_agg(kept ORDER BY kept.database, kept.region) FROM (
+      SELECT a.* FROM ${entries} WHERE (a.database, a.region) <> ($1, $2) AND a.database IN (SELECT datname FROM pg_database)
+      UNION ALL SELECT $1::text, $2::text, $3::integer) kept)
+  WHERE coalesce($4::integer = coalesce((SELECT a.node FROM ${entries} WHERE (a.database, a.region) = ($1, $2)), 0), true)`
+
+export async function createWriteNodeRegistry(options: WriteNodeRegistryOptions): Promise<WriteNodeRegistry> {
+  const { node, query, internal, nodeApi } = options
+  const row = await watchReplicatedRow(
+    options,
+    readSql,
+    (found) => parseWriteNodes(JSON.parse(found?.['value'] ?? 'null')) ?? noWriteNodes,
+  )
+  return {
+    get current() {
+      return row.known.value
+    },
+    async take({ database, region, from }) {
+      requireClusterVersion(options.clusterVersion(), writeNodesVersion, 'a write node')
+      if (!nodeApi.serving) throw new AllwriteError('unavailable', `${nodeName(node)} is not serving`)
+      const found = await query('SELECT FROM pg_database WHERE datname = $1', [database])
+      if (found.length === 0) throw new AllwriteError('configuration', `database "${database}" does not exist`)
+      await internal.run(takeSql, [database, region, node, from ?? null])
+      return (await row.latest()).value
+    },
+  }
+}

@@ -1,0 +1,113 @@
+/**
+ * Returns a sequence to one ascending series once only one node uses it (ADR 51). That node *claims* the sequence: it moves to a
+ * range after all values that any node may have allocated, and makes that the active range. The claim is in the journal, so
+ * every other node requests the range before it allocates again, even if it was down at the time.
+ *
+ * Contract
+ * 1. Uniqueness does not depend on a claim. A claim that fails or is mistaken leaves only a gap.
+ * 2. Each claim skips values, so the interval between two claims of a sequence that several nodes keep using doubles each time.
+ *
+ * @module
+ */
+import { randomInt } from 'node:crypto'
+import { setTimeout as delay } from 'node:timers/promises'
+import type { InternalTransactions } from '../../coordination/internal-transaction.ts'
+import type { Query } from '../../util/query.ts'
+
+/** While a node uses a sequence without an active range, it reports that to {@link Claims.used} at least this often, in ms. */
+export const reportEveryMs = 500
+/** A node that has not reported a sequence for this many ms has stopped using it. */
+const quietMs = 3 * reportEveryMs
+const checkEveryMs = 1_000
+/** The longest interval between claims, in ms. It limits the skipped values to about ten million per node and year. */
+const backoffMsMax = 3_600_000
+/** How long the first statement after a pause waits for its check, in ms. */
+const waitMsMax = 500
+const namesMax = 10_000
+/** A claim is the negative of a node's number plus a random multiple of this (active-range.sql). */
+const nodesMax = 65_536
+
+export interface ClaimsOptions {
+  readonly node: number
+  readonly query: Query
+  readonly internal: Pick<InternalTransactions, 'run'>
+  /** Moves this node to a range after all others, and resolves to false if that is not possible now. */
+  readonly advance: (name: string) => Promise<boolean>
+  readonly isUsedElsewhere: (name: string) => Promise<boolean>
+  /** Returns monotonic time in ms. */
+  readonly now: () => number
+  readonly onError: (error: unknown) => void
+}
+
+export interface Claims {
+  /** Claims a sequence whose active range no node has handed over. Resolves to false if that is not possible now. */
+  claim(name: string): Promise<boolean>
+  /** Records that several nodes are using a sequence right now. */
+  shared(name: string): void
+  /** Records that a statement is about to use such a sequence, and claims it if the other nodes have stopped. Never rejects. */
+  used(name: string): Promise<void>
+  isInUse(name: string): boolean
+}
+
+interface Use {
+  usedMs: number
+  checkAtMs: number
+  claimedMs: number
+  backoffMs: number
+}
+
+const activateSql = `UPDATE allwrite.range SET runs = 'here' WHERE name = $1 AND runs <> 'here'`
+const publishSql = 'UPDATE allwrite.sequence SET home = $2, shares = 0 WHERE name = $1'
+
+export const createClaims = (options: ClaimsOptions): Claims => {
+  const { query, now } = options
+  const uses = new Map<string, Use>()
+
+  const useOf = (name: string): Use => {
+    if (uses.size > namesMax) uses.clear()
+    const use = uses.get(name) ?? { usedMs: -Infinity, checkAtMs: 0, claimedMs: -Infinity, backoffMs: 0 }
+    uses.set(name, use)
+    return use
+  }
+
+  const claim = async (name: string): Promise<boolean> => {
+    if (!(await options.advance(name))) return false
+    await query(activateSql, [name])
+    options.internal.run(publishSql, [name, -(options.node + nodesMax * randomInt(2 ** 15))]).catch(options.onError)
+    return true
+  }
+
+  const check = async (name: string, use: Use): Promise<void> => {
+    if (await options.isUsedElsewhere(name)) return
+    const recurs = now() - use.claimedMs < Math.max(60_000, 4 * use.backoffMs)
+    use.backoffMs = recurs ? Math.min(backoffMsMax, 2 * use.backoffMs) : checkEveryMs
+    use.claimedMs = now()
+    use.checkAtMs = now() + use.backoffMs
+    await claim(name)
+  }
+
+  const isInUse = (name: string): boolean => now() - (uses.get(name)?.usedMs ?? -Infinity) < quietMs
+
+  return {
+    claim,
+    isInUse,
+    shared(name) {
+      const use = useOf(name)
+      use.usedMs = now()
+      use.checkAtMs = Math.max(use.checkAtMs, now() + checkEveryMs)
+    },
+    async used(name) {
+      const afterPause = !isInUse(name)
+      const use = useOf(name)
+      use.usedMs = now()
+      if (now() < use.checkAtMs) return
+      use.checkAtMs = now() + checkEveryMs
+      const checked = check(name, use).catch(options.onError)
+      if (!afterPause) return
+      const enough = new AbortController()
+      await Promise.race([checked, delay(waitMsMax, undefined, { signal: enough.signal })]).finally(() =>
+        enough.abort(),
+      )
+    },
+  }
+}

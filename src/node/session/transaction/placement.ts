@@ -1,0 +1,122 @@
+/**
+ * The conditions under which a pool has sent a request to this node, and the reports that let it move a session between nodes
+ * (wire/pgwire/placement.ts, ADR 88).
+ *
+ * Contract
+ * 1. A statement that does not meet the conditions is declined before it is parsed, bound or run. If one statement of a Query is
+ *    declined, none of them runs.
+ * 2. The conditions apply to one request outside a transaction. A READ ONLY transaction that they have admitted runs to its end,
+ *    unless it changes its mode before its first query.
+ *
+ * @module
+ */
+import { AllwriteError } from '../../../core/errors.ts'
+import type { Position } from '../../../core/ids.ts'
+import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
+import { declinedStates, PlacementFlag, visibleName } from '../../../wire/pgwire/placement.ts'
+import type { ClassifiedStatement, TransactionModes } from '../../statement/contract.ts'
+import { isStillReadOnly } from '../protocol/bound-statement.ts'
+import type { ClassifyingSession } from '../protocol/decode-sql.ts'
+import type { BufferedOutput } from '../protocol/output-buffer.ts'
+import type { SessionOptions } from '../session-options.ts'
+import type { TransactionEffects, TransactionState } from './state.ts'
+
+/** Implemented in core.ts. */
+interface PlacedSession extends ClassifyingSession {
+  readonly options: SessionOptions
+  readonly state: TransactionState
+  readonly work: TransactionEffects
+  readonly out: BufferedOutput
+}
+
+/** The client sees these errors only if the pool cannot move its request. */
+const hint = 'Retry the transaction.'
+const mayWrite = new AllwriteError('conflict', 'the statement must run on the write node', {
+  sqlState: declinedStates.mayWrite,
+  hint,
+})
+const behind = new AllwriteError('conflict', 'this node lags behind the commits that the session must see', {
+  sqlState: declinedStates.behind,
+  hint,
+})
+
+/** PostgreSQL detects serialization anomalies only among the transactions of one server. */
+const needsWriteNode = ({ readOnly, isolation }: TransactionModes): boolean =>
+  readOnly === false || isolation === 'serializable'
+
+const isEnd = (statement: ClassifiedStatement): boolean => statement.kind === 'commit' || statement.kind === 'rollback'
+
+export class RequestPlacement {
+  readonly #core: PlacedSession
+  #flags = 0
+  #isBehind = false
+  /** True from the admission of a BEGIN READ ONLY to the end of its transaction. */
+  #inReadOnlyBlock = false
+  /** The position that the pool has last been sent. Undefined unless the pool has asked for reports. */
+  #reported: number | undefined
+
+  constructor(core: PlacedSession) {
+    this.#core = core
+  }
+
+  /** Sets the conditions for the next request. */
+  expect(flags: number): void {
+    this.#flags = this.#core.state === 'idle' ? flags : 0
+    this.#reported ??= -1
+  }
+
+  /** True if the next request may be declined. */
+  get isConditional(): boolean {
+    return this.#isBehind || this.#inReadOnlyBlock || (this.#flags & PlacementFlag.onlyReads) !== 0
+  }
+
+  /** Makes the next request be declined because the node lags. Returns false if the pool cannot move it. */
+  declineAsBehind(): boolean {
+    return (this.#isBehind = (this.#flags & PlacementFlag.mayMove) !== 0)
+  }
+
+  /**
+   * Returns the error with which the statements are declined, if they are.
+   * @param statements all those of a Query, or one of a batch. Undefined stands for unknown code.
+   */
+  declines(statements: readonly (ClassifiedStatement | undefined)[]): AllwriteError | undefined {
+    if (!this.isConditional) return undefined
+    if (this.#isBehind) return behind
+    if (this.#inReadOnlyBlock) return this.#changesMode(statements, this.#core.work) ? mayWrite : undefined
+    const [first, ...rest] = statements
+    if (first?.kind !== 'begin') return statements.every((one) => this.#runsAnywhere(one)) ? undefined : mayWrite
+    const goesOn = rest.slice(0, -1).some((one) => one === undefined || isEnd(one))
+    if (needsWriteNode(first) || goesOn || this.#changesMode(rest)) return mayWrite
+    this.#inReadOnlyBlock = true
+    return undefined
+  }
+
+  #runsAnywhere(statement: ClassifiedStatement | undefined): boolean {
+    return statement?.kind === 'harmless' && statement.readsNodeState !== true && isStillReadOnly(this.#core, statement)
+  }
+
+  #changesMode(statements: readonly (ClassifiedStatement | undefined)[], work?: TransactionEffects): boolean {
+    if (this.#core.state === 'failed' || (this.#core.state === 'client' && work?.early !== undefined)) return false
+    return statements.some((one) => one?.kind === 'setting' && one.modes !== undefined && needsWriteNode(one.modes))
+  }
+
+  requestEnded(): void {
+    this.#flags = 0
+    this.#isBehind = false
+    if (this.#core.state === 'idle') this.#inReadOnlyBlock = false
+  }
+
+  /** Called before the ReadyForQuery that ends a transaction. */
+  reportVisible(): void {
+    if (this.#reported === undefined) return
+    const visible = this.#core.options.nodeApi.visible()
+    if (visible <= this.#reported) return
+    this.#reported = visible
+    this.#core.out.pushFact(parameterStatus(visibleName, String(visible)))
+  }
+
+  /** Records a position that the pool has been sent with a commit. */
+  reported(position: Position): void {
+    if (this.#reported !== undefined && position > this.#reported) this.#reported = position
+  }
+}

@@ -1,0 +1,225 @@
+/**
+ * Chooses the node for each transaction of a session (ADR 88).
+ *
+ * Contract
+ * 1. Unless the session's routing is `balanced`, a transaction runs on its *write node*: that of the database, or that of the
+ *    routing key. Only what an agent accepts as a read runs on the session's own node.
+ * 2. A request that an agent declines is sent to one more node for each of the two reasons.
+ * 3. A request sees everything that its session has seen on other nodes.
+ *
+ * @module
+ */
+import { parseRouting, routingName, type Routing } from '../../../core/routing.ts'
+import type { ClientFrame, ClientInput } from '../../../login/client-input.ts'
+import { Status } from '../../../wire/pgwire/messages.ts'
+import { declinedStates, PlacementFlag } from '../../../wire/pgwire/placement.ts'
+import { sqlOfFrame } from '../affinity/conflict-balancing.ts'
+import type { PoolKey } from '../connections/connections.ts'
+import type { ServerConnection } from '../connections/server-connection.ts'
+import { importBytesMax, recordedBytesMax } from '../replay/recording.ts'
+import type { SessionContext } from '../session/context.ts'
+import type { SessionState } from '../session/state.ts'
+import { executedBy, mayPinOrLock, predict, type Prediction } from './read-prediction.ts'
+
+const balanced: Routing = { by: 'balanced' }
+const isolationName = 'default_transaction_isolation'
+
+/** Matches a SET of the routing in the transaction itself. The session's state shows it only afterwards, if at all. */
+const setsRouting =
+  /\bset\s+(?:local\s+|session\s+)?"?allwrite"?\."?routing"?\s*(?:=|\bto\b)\s*(?:'((?:[^']|'')*)'|(\w+))/i
+
+/** Asks for the defaults of a pool key's sessions that affect their routing. */
+export const routingDefaultsQuery = `SELECT pg_catalog.current_setting('${routingName}', true), pg_catalog.current_setting('${isolationName}')`
+
+/** Implemented in session/session.ts. */
+interface RoutedSession {
+  readonly context: SessionContext
+  readonly kind: PoolKey
+  readonly state: SessionState
+  readonly input: ClientInput
+  readonly steering: { readonly isRouted: boolean }
+  /** The node that the session used last. */
+  readonly node: number | undefined
+}
+
+interface Seen {
+  readonly position: number
+  readonly node: number
+}
+
+export class SessionRouter {
+  readonly #session: RoutedSession
+  /** The routing that the open transaction has set for itself. */
+  #own: Routing | undefined
+  /** How the open transaction was predicted to begin, for as long as it runs as a read. */
+  #read: Exclude<Prediction, 'other'> | undefined
+  /** The SQL of the first request, if that was predicted to be a query. */
+  #sql = ''
+  /** True if the first request may move to another node once more because its node lags. */
+  #mayMove = false
+  /** The node to which the transaction has moved for that reason. */
+  #ahead: number | undefined
+  /** The placement flags that the transaction has sent to its current node. */
+  #sent = 0
+  /** The newest position that the session may have seen, and the node of its last transaction. */
+  #seen: Seen = { position: 0, node: 0 }
+  /** The same when the session last changed its node. */
+  #carried = this.#seen
+  /** False if the session may have seen more than `#seen`, because an agent has not reported it. */
+  #isSeenKnown = true
+
+  constructor(session: RoutedSession) {
+    this.#session = session
+  }
+
+  get #routing(): Routing {
+    const { context, kind, state } = this.#session
+    if (kind.defaults === undefined || !context.routes.hasWriteNodes) return balanced
+    const value = state.settings.get(routingName) || kind.defaults.routing
+    return (
+      this.#own ??
+      (value === '' ? undefined : parseRouting(value)) ??
+      parseRouting(context.settings.routing) ??
+      balanced
+    )
+  }
+
+  /** Undefined if the session's writes are balanced, or no node is eligible. */
+  get #writeNode(): number | undefined {
+    const { routes } = this.#session.context
+    const { database } = this.#session.kind
+    const routing = this.#routing
+    if (routing.by === 'database') return routes.writeNode(database)
+    if (routing.by === 'balanced') return undefined
+    return routes.keyNode(`${database}\0${routing.key}`)
+  }
+
+  /** True if the session's writes are spread over the nodes. */
+  get isBalanced(): boolean {
+    return this.#routing.by === 'balanced'
+  }
+
+  /** The node on which the open transaction must run. Undefined if it runs on the session's own node. */
+  get node(): number | undefined {
+    return this.#ahead ?? (this.#read === undefined ? this.#writeNode : undefined)
+  }
+
+  /** Analyzes the first message of a transaction, before a connection is borrowed for it. */
+  begin(first: ClientFrame): void {
+    const { context, kind, state, input } = this.#session
+    if (context.routes.kind === 'pinned') return
+    const executes = executedBy(first, input, context.settings.replay ? recordedBytesMax : importBytesMax)
+    this.#mayMove = executes !== undefined
+    if (kind.defaults === undefined) return
+    const sql = sqlOfFrame(first, state)
+    this.#noteRouting(sql)
+    if (this.isBalanced) return
+    const prediction = executes === undefined || executes === 0 ? 'other' : predict(sql)
+    const isRead =
+      prediction === 'query'
+        ? executes === 1 && !kind.declined.has(sql, performance.now())
+        : prediction === 'block' && (executes ?? 0) <= 2
+    // The connections of one pg_dump or pg_restore share snapshots and locks.
+    const isTied =
+      kind.together !== undefined || (state.settings.get(isolationName) ?? kind.defaults.isolation) === 'serializable'
+    this.#read = isRead && !isTied && prediction !== 'other' ? prediction : undefined
+    this.#sql = sql
+    this.#mayMove &&= this.#read !== undefined
+  }
+
+  /**
+   * Analyzes a request of a transaction that has run only BEGIN, SET and SAVEPOINT so far.
+   * @returns true if the transaction should move to {@link node} first
+   */
+  reroutes(next: ClientFrame, current: number): boolean {
+    const sql = sqlOfFrame(next, this.#session.state)
+    const isRerouted = this.#noteRouting(sql)
+    if (this.#read === undefined ? !isRerouted : !mayPinOrLock(sql)) return false
+    this.#toWriteNode()
+    return (this.node ?? current) !== current
+  }
+
+  #noteRouting(sql: string): boolean {
+    if (!/^\s*(?:set|begin|start)\b/i.test(sql) || this.#session.kind.defaults === undefined) return false
+    const [, literal, word] = setsRouting.exec(sql) ?? []
+    const routing = parseRouting(literal?.replaceAll("''", "'") ?? word ?? '')
+    this.#own = routing ?? this.#own
+    return routing !== undefined
+  }
+
+  #toWriteNode(): void {
+    this.#read = undefined
+    this.#ahead = undefined
+    this.#mayMove = false
+    this.#sent = 0
+  }
+
+  /** Returns true if the transaction is one query, and the agent of this connection runs it only if it is provably read-only. */
+  isProvenOn({ target }: ServerConnection): boolean {
+    return this.#read === 'query' && target.node !== this.#writeNode
+  }
+
+  /** Returns true if the connection's node must first catch up with the whole cluster. Call it before the session uses the connection. */
+  needsCatchUp({ target, acceptsPlacement }: ServerConnection): boolean {
+    const { node } = this.#session
+    return node !== undefined && node !== target.node && !(this.#isSeenKnown && acceptsPlacement)
+  }
+
+  /** Sends what must precede a request: the positions that it needs, and its conditions. */
+  place(server: ServerConnection): void {
+    const { node } = server.target
+    let flags = 0
+    if (server.status === Status.idle) {
+      if (this.#read !== undefined && node !== this.#writeNode) flags |= PlacementFlag.onlyReads
+      const ahead = this.#mayMove && !this.#session.steering.isRouted ? this.#nodeAhead(node) : undefined
+      if (ahead !== undefined && ahead !== node && this.#session.context.routes.at(ahead))
+        flags |= PlacementFlag.mayMove
+      this.#sent = flags
+    }
+    server.place(flags, this.#seenBefore(node).position)
+  }
+
+  /** Returns what the session has seen on other nodes than this one. */
+  #seenBefore(node: number): Seen {
+    return node === this.#seen.node ? this.#carried : this.#seen
+  }
+
+  /** Returns a node that has everything that the session may miss on this one. */
+  #nodeAhead(node: number): number {
+    const { progress } = this.#session.context
+    const seen = this.#seenBefore(node)
+    return seen.position > progress.position ? seen.node : progress.node
+  }
+
+  /** Returns true if an error is an agent's declining of the transaction, which must then move to {@link node}. */
+  follows(sqlState: string): boolean {
+    if (sqlState === declinedStates.mayWrite && (this.#sent & PlacementFlag.onlyReads) !== 0) {
+      if (this.#read === 'query') this.#session.kind.declined.add(this.#sql, performance.now())
+      this.#toWriteNode()
+      return true
+    }
+    if (sqlState !== declinedStates.behind || (this.#sent & PlacementFlag.mayMove) === 0) return false
+    this.#ahead = this.#nodeAhead(this.#session.node ?? 0)
+    this.#mayMove = false
+    this.#sent = 0
+    return true
+  }
+
+  /** Records that the session has lost a connection, whose last results came without a report. The transaction continues on the write node. */
+  lost(): void {
+    this.#isSeenKnown = false
+    this.#toWriteNode()
+  }
+
+  /** Clears the state of a transaction. @param server its connection, unless that has been lost */
+  ended(server: ServerConnection | undefined): void {
+    this.#toWriteNode()
+    this.#own = undefined
+    if (server === undefined) return
+    this.#isSeenKnown = server.acceptsPlacement
+    const { visible, target } = server
+    if (target.node !== this.#seen.node) this.#carried = this.#seen
+    if (visible > this.#seen.position || target.node !== this.#seen.node)
+      this.#seen = { position: Math.max(visible, this.#seen.position), node: target.node }
+  }
+}

@@ -1,0 +1,127 @@
+/**
+ * Decides on the write node of each database (ADR 88). A database gets one at its first use, and another one only if that node
+ * stops serving. There is no automatic failback.
+ *
+ * Contract
+ * 1. A failover does not wait for the journal. The proxy uses its choice at once, and meanwhile asks that node to record it.
+ * 2. Proxies with the same view choose the same node. If they have chosen differently, all follow the first move in the journal.
+ *
+ * @module
+ */
+import { AllwriteError } from '../core/errors.ts'
+import {
+  newerWriteNodes,
+  noWriteNodes,
+  writeNodeOf,
+  type Assignment,
+  type WriteNodeMove,
+  type WriteNodes,
+} from '../core/write-nodes.ts'
+import { emptyView, regionInUse, type ClusterView, type NodeView } from './view.ts'
+
+export interface WriteNodeChoiceOptions {
+  /** Asks a node to become a write node. @returns the resulting assignments */
+  readonly take: (node: NodeView, move: WriteNodeMove) => Promise<WriteNodes>
+  readonly now: () => number
+  readonly log: (message: string) => void
+}
+
+export interface WriteNodeChoice {
+  update(view: ClusterView): void
+  /**
+   * Returns the database's write node in this proxy's region. If the caller cannot use that node, returns the one that would
+   * replace it. Returns undefined if no node is usable, or if the cluster version is too low for write nodes.
+   */
+  of(database: string, isUsable: (node: NodeView) => boolean): NodeView | undefined
+}
+
+/** The least time between two requests for one database, in ms. It bounds the moves between proxies that see different nodes. */
+const takeEveryMs = 1_000
+
+/** A node that lags by more journal entries than this is chosen last. */
+const lagMax = 1_000
+
+const isEligible = ({ serving, draining }: NodeView): boolean => serving && !draining
+
+/** Returns the node that is the write node of the fewest databases. */
+export function leastAssigned(nodes: readonly NodeView[], assignments: readonly Assignment[]): NodeView | undefined {
+  const countOf = ({ id }: NodeView): number => assignments.filter(({ node }) => node === id).length
+  return nodes.toSorted(
+    (one, other) =>
+      Number(one.lag > lagMax) - Number(other.lag > lagMax) || countOf(one) - countOf(other) || one.id - other.id,
+  )[0]
+}
+
+export function createWriteNodeChoice({ take, now, log }: WriteNodeChoiceOptions): WriteNodeChoice {
+  let view = emptyView
+  let region = ''
+  let known = noWriteNodes
+  /** The write nodes of the current view, by database. */
+  const chosen = new Map<string, NodeView>()
+  /** The choices that are not in the journal yet, by database. */
+  const proposed = new Map<string, { readonly node: number; askedMs: number; hasFailed: boolean }>()
+
+  const learn = (other: WriteNodes): void => {
+    known = newerWriteNodes(known, other)
+    chosen.clear()
+  }
+
+  const eligible = (id: number | undefined): NodeView | undefined =>
+    view.nodes.find((node) => node.id === id && isEligible(node))
+
+  const replacement = (database: string, isUsable: (node: NodeView) => boolean): NodeView | undefined => {
+    const others = [
+      ...known.assignments.filter((one) => !proposed.has(one.database)),
+      ...Array.from(proposed, ([name, { node }]) => ({ database: name, region, node })),
+    ].filter((one) => one.database !== database)
+    return leastAssigned(view.nodes.filter(isUsable), others)
+  }
+
+  const propose = (database: string, from: number): NodeView | undefined => {
+    const earlier = proposed.get(database)
+    const node =
+      eligible(earlier?.node) ?? replacement(database, (one) => isEligible(one) && (one.region ?? region) === region)
+    if (node === undefined) return undefined
+    const proposal =
+      earlier?.node === node.id ? earlier : { node: node.id, askedMs: earlier?.askedMs ?? -Infinity, hasFailed: false }
+    proposed.set(database, proposal)
+    if (now() - proposal.askedMs < takeEveryMs) return node
+    proposal.askedMs = now()
+    take(node, { database, region, from }).then(
+      (answer) => {
+        learn(answer)
+        log(`the write node of database "${database}" is n${writeNodeOf(known, database, region)}`)
+      },
+      (thrown: unknown) => {
+        if (!proposal.hasFailed) log(`n${node.id} did not become a write node: ${AllwriteError.from(thrown).message}`)
+        proposal.hasFailed = true
+      },
+    )
+    return node
+  }
+
+  const choose = (database: string): NodeView | undefined => {
+    const recorded = writeNodeOf(known, database, region)
+    const node = eligible(recorded) ?? propose(database, recorded ?? 0)
+    if (node !== undefined) chosen.set(database, node)
+    return node
+  }
+
+  return {
+    update(next) {
+      view = next
+      region = regionInUse(next)
+      learn(next.writeNodes ?? noWriteNodes)
+      for (const [database, { askedMs }] of proposed) {
+        const isSettled = eligible(writeNodeOf(known, database, region)) !== undefined
+        // The second condition forgets a database that has been dropped.
+        if (isSettled || now() - askedMs > 60 * takeEveryMs) proposed.delete(database)
+      }
+    },
+    of(database, isUsable) {
+      if (view.writeNodes === undefined) return undefined
+      const node = chosen.get(database) ?? choose(database)
+      return node !== undefined && isUsable(node) ? node : replacement(database, isUsable)
+    },
+  }
+}

@@ -1,0 +1,50 @@
+/**
+ * Allwrite's own messages with which a pool runs a request on a node only under conditions (ADR 88). The agent *declines* a
+ * request that does not meet them before it runs any part of it, and the pool sends it to another node.
+ *
+ * @module
+ */
+import { AllwriteError } from '../../core/errors.ts'
+import { frame } from './messages.ts'
+
+/** The login parameter with which an agent tells a pool that it accepts {@link placementMessage}. */
+export const acceptsPlacementName = 'allwrite.accepts_placement'
+
+/**
+ * The ParameterStatus with the newest position whose changes the session may have seen. After the first placement, the agent sends
+ * it at the end of each transaction in which it has changed.
+ */
+export const visibleName = 'allwrite.visible'
+
+export const PlacementFlag = {
+  /** Decline the request unless it provably only reads. */
+  onlyReads: 0x01,
+  /** Decline the request if the node lags, instead of waiting. */
+  mayMove: 0x02,
+} as const
+
+/** The SQLSTATEs of the errors with which an agent declines a request. */
+export const declinedStates = { mayWrite: 'AW010', behind: 'AW011' } as const
+
+/** The conditions for the next request. */
+export interface Placement {
+  readonly flags: number
+  /** A position that the session has seen on another node. The request needs it at every consistency level. */
+  readonly seen: number
+}
+
+export const placementBytes = 14
+
+export function placementMessage({ flags, seen }: Placement): Buffer {
+  const body = Buffer.allocUnsafe(placementBytes - 5)
+  body[0] = flags
+  body.writeDoubleBE(seen, 1)
+  return frame('o', body)
+}
+
+/** Reads the message that begins at `start`. @throws AllwriteError protocol */
+export function readPlacement(bytes: Buffer, start = 0): Placement {
+  const seen = bytes.readUInt32BE(start + 1) === placementBytes - 1 ? bytes.readDoubleBE(start + 6) : Number.NaN
+  if (!Number.isSafeInteger(seen) || seen < 0) throw new AllwriteError('protocol', 'invalid message format')
+  return { flags: bytes[start + 5] ?? 0, seen }
+}

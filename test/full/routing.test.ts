@@ -1,0 +1,220 @@
+/** Checks that the cluster endpoint behaves like one PostgreSQL server (ADR 88, 89), also while its write node moves. */
+import assert from 'node:assert/strict'
+import { after, afterEach, before, test } from 'node:test'
+import { setTimeout as delay } from 'node:timers/promises'
+import type { Client } from 'pg'
+import { connectTo } from '#testing/cluster-client.ts'
+import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
+import { waitForAllServing, waitForRowOnAllNodes } from '#testing/convergence.ts'
+import { assertAllEqual } from '#testing/equality.ts'
+import { outcomeOf } from '#testing/errors.ts'
+import { until } from '#testing/wait.ts'
+
+const skip = needsCluster
+let cluster: Cluster
+const opened: Client[] = []
+
+/** Connects to a node, or to the cluster endpoint. The connection lasts until the end of the test. */
+const open = async (node?: number, database?: string): Promise<Client> => {
+  const client = await connectTo(node === undefined ? cluster.url : cluster.urlOf(node), database)
+  opened.push(client)
+  return client
+}
+const openMany = (count: number): Promise<Client[]> => Promise.all(Array.from({ length: count }, () => open()))
+const value = async (client: Client, text: string): Promise<unknown> =>
+  [await client.query({ text, rowMode: 'array' })].flat().findLast(({ rows }) => rows.length > 0)?.rows[0]![0]
+const nodeSql = 'select node from allwrite.node'
+const writeNodeOf = (client: Client) => value(client, `begin; ${nodeSql}; commit`)
+const readNodeOf = (client: Client) => value(client, `begin read only; ${nodeSql}; commit`)
+const moveTo = (node: number, ...args: string[]) => cluster.command(['write-node', `n${node}`, ...args])
+const blockedOn = async (node: number): Promise<void> => {
+  const watcher = await open(node)
+  await until('a session waits', () => value(watcher, 'select exists (select from pg_locks where not granted)'))
+}
+
+before(async () => {
+  if (skip) return
+  cluster = await startCluster({ nodes: 3 })
+  await (
+    await open()
+  ).query(`create table item (id int primary key, n int not null default 0);
+    create table note (id bigserial primary key, what text);
+    insert into item select generate_series(1, 20);
+    create function take(i int) returns int language sql as 'select n from item where id = i for update'`)
+  await waitForRowOnAllNodes(cluster, 'select from item')
+})
+afterEach(() => Promise.all(opened.splice(0).map((client) => client.end())))
+after(async () => {
+  if (skip) return
+  await using stopping = cluster
+  await assertAllEqual(stopping)
+})
+
+test('writers share the write node, readers use all nodes, and a command moves the writers', { skip }, async () => {
+  const clients = await openMany(6)
+  for (const node of [2, 3]) {
+    assert.match(await moveTo(node), new RegExp(`n${node} is the write node of "postgres"`))
+    for (const client of clients) await until('it has moved', async () => (await writeNodeOf(client)) === node)
+  }
+  assert.equal(new Set(await Promise.all(clients.map(readNodeOf))).size, 3)
+  await assert.rejects(moveTo(2, '--database', 'missing'), /database "missing" does not exist/)
+})
+
+test('another database gets another write node', { skip }, async () => {
+  const client = await open()
+  await client.query('create database second')
+  assert.notEqual(await writeNodeOf(await open(undefined, 'second')), await writeNodeOf(client))
+})
+
+test('a routing key keeps its writers together, and keys spread over the nodes', { skip }, async () => {
+  const [one, other] = await openMany(2)
+  const nodes = new Set<unknown>()
+  for (let key = 0; key < 20; key++) {
+    await one!.query(`set allwrite.routing = 'key:${key}'`)
+    await other!.query('begin')
+    await other!.query(`set local allwrite.routing = 'key:${key}'`)
+    const node = await value(other!, nodeSql)
+    await other!.query('commit')
+    assert.equal(await writeNodeOf(one!), node)
+    nodes.add(node)
+  }
+  assert.equal(nodes.size, 3)
+  assert.equal(await outcomeOf(one!.query(`set allwrite.routing = 'tenant'`)), '22023')
+})
+
+test('balanced sessions write on their own nodes', { skip }, async () => {
+  const clients = await openMany(6)
+  for (const client of clients) await client.query(`set allwrite.routing = 'balanced'`)
+  assert.equal(new Set(await Promise.all(clients.map(writeNodeOf))).size, 3)
+})
+
+test('a lock excludes every client, even if it is taken after a read or in a function', { skip }, async () => {
+  const [holder, ...others] = await openMany(4)
+  await holder!.query('begin; select count(*) from item')
+  await holder!.query('select take(1)')
+  for (const other of others) {
+    await other.query(`set lock_timeout = '50ms'`)
+    assert.equal(await outcomeOf(other.query('select take(1)')), '55P03')
+  }
+})
+
+test('of racing inserts of one key, the losers wait and get a unique violation', { skip }, async () => {
+  const [first, ...others] = await openMany(4)
+  await first!.query('begin; insert into item values (100)')
+  const losers = others.map((other) => outcomeOf(other.query('begin; insert into item values (100)')))
+  await blockedOn(1)
+  await first!.query('commit')
+  assert.deepEqual(await Promise.all(losers), ['23505', '23505', '23505'])
+})
+
+test('a transaction can lock a row that another one of its node has changed since it began', { skip }, async () => {
+  const [reader, writer] = [await open(2), await open(2)]
+  await reader.query(`begin; insert into note (what) values ('began'); select n from item where id = 2`)
+  await writer.query('update item set n = 5 where id = 2')
+  assert.equal(await value(reader, 'select take(2)'), 5)
+  assert.equal((await reader.query('commit')).command, 'COMMIT')
+})
+
+test(
+  'SERIALIZABLE transactions on different rows do not fail, but one with an outdated read does',
+  { skip },
+  async () => {
+    const clients = [await open(1), await open(1), await open(1), await open(1)]
+    await clients[0]!.query(`create table account (id int primary key, n int not null) with (fillfactor = 10);
+    insert into account select i, 0 from generate_series(1, 5000) i; analyze account`)
+    await Promise.all(
+      clients.map(async (client, i) => {
+        for (let round = 0; round < 20; round++) {
+          const id = 1 + i * 1200 + round
+          await client.query(`begin isolation level serializable; select n from account where id in (${id}, ${id + 1})`)
+          await client.query(`update account set n = n + 1 where id = ${id}`)
+          await client.query('commit')
+        }
+      }),
+    )
+    const [one, other] = clients
+    await one!.query('begin isolation level serializable; select n from account where id = 1')
+    await other!.query('begin isolation level serializable; update account set n = 9 where id = 1; commit')
+    await one!.query('update account set n = 9 where id = 4000')
+    assert.equal(
+      await outcomeOf(one!.query('commit')),
+      '40001',
+      'it would have to precede the other in the commit order',
+    )
+  },
+)
+
+test('no statement runs on old data while a node lags for seconds', { skip }, async () => {
+  await moveTo(1)
+  const clients = await openMany(6)
+  // A node builds an index inside its commit order, and this one takes three seconds on each.
+  await clients[0]!.query(`create table slow (id int); insert into slow values (1);
+    create function slowly(i int) returns int immutable language sql as 'select i from pg_sleep(3)'`)
+  await clients[0]!.query('create index on slow (slowly(id))')
+  await clients[0]!.query('insert into item values (200)')
+  const found = await Promise.all(clients.map((client) => value(client, 'select id from item where id = 200')))
+  assert.deepEqual(found, Array(6).fill(200))
+  await moveTo(2)
+  assert.equal((await clients[1]!.query('update item set n = 1 where id = 200')).rowCount, 1)
+  await clients[0]!.query('drop table slow')
+})
+
+test('DDL in a transaction block waits for an open writer on another node', { skip }, async () => {
+  const [writer, migration] = [await open(1), await open(2)]
+  await writer.query('begin; update item set n = 7 where id = 3')
+  const hurried = migration.query(`begin; set local lock_timeout = '200ms'; alter table item add extra int`)
+  assert.equal(await outcomeOf(hurried), '55P03')
+  await migration.query('rollback')
+  const altered = outcomeOf(migration.query('begin; alter table item add extra int; commit'))
+  assert.equal(await Promise.race([altered, delay(6_000, 'waiting')]), 'waiting')
+  await writer.query('update item set n = 7 where id = 4')
+  assert.equal((await writer.query('commit')).command, 'COMMIT')
+  assert.equal(await altered, 'ok')
+})
+
+const insert = async (client: Client): Promise<number> =>
+  Number(await value(client, 'insert into note default values returning id'))
+
+/** Inserts with each client in turn, and checks that the IDs are consecutive and above all earlier ones. */
+const assertAscends = async (clients: readonly Client[]): Promise<void> => {
+  const highest = Number(await value(clients[0]!, `select max(id) from note`))
+  const ids: number[] = []
+  for (const client of [...clients, ...clients]) ids.push(await insert(client))
+  assert(ids[0]! > highest, `${ids[0]} follows ${highest}`)
+  assert.deepEqual(ids, ids.toSorted((a, b) => a - b)) // prettier-ignore
+}
+
+test('a sequence returns to one ascending series after several nodes have used it at once', { skip }, async () => {
+  const nodes = [await open(1), await open(2), await open(3)]
+  for (const node of nodes) await node.query('begin; insert into note default values')
+  for (const node of nodes) await node.query('commit')
+  await delay(2_000)
+  await assertAscends(nodes)
+})
+
+test('a sequence ascends in a copy of a template, on whichever node', { skip }, async () => {
+  const client = await open()
+  await client.query('create database original')
+  const original = await cluster.connect(3, 'original')
+  await original.query(
+    `create table note (id serial primary key); insert into note select from generate_series(1, 70000)`,
+  )
+  await original.end()
+  await client.query('create database copied template original')
+  await assertAscends([await open(1, 'copied'), await open(3, 'copied'), await open(2, 'copied')])
+})
+
+test('after a failover the new write node stays, and a sequence keeps ascending', { skip }, async () => {
+  await moveTo(3)
+  const clients = await openMany(3)
+  await until('it has moved', async () => (await writeNodeOf(clients[0]!)) === 3)
+  await clients[0]!.query('insert into note select from generate_series(1, 70000)')
+  await cluster.command(['kill', 'n3'])
+  await assertAscends(clients)
+  const successor = await writeNodeOf(clients[0]!)
+  await cluster.command(['start', 'n3'])
+  await waitForAllServing(cluster)
+  for (const client of clients) assert.equal(await writeNodeOf(client), successor)
+  await moveTo(3)
+  await assertAscends(clients)
+})
