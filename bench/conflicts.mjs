@@ -36,7 +36,7 @@ const counters = 10
 const warmUpMs = 20_000
 
 const systems = {
-  off: [],
+  off: ['--pool', 'conflictBalancing=off'],
   'on, excess 100': ['--pool', 'conflictBalancing=on'],
   'on, excess 300': ['--pool', 'conflictBalancing=on', '--pool', 'conflictBalancingExcess=300'],
 }
@@ -81,7 +81,7 @@ const work = async (url) => {
 }
 
 const measure = async (name, args) => {
-  const proxy = await startProxy(cluster, 'cluster', args)
+  const proxy = await startProxy(cluster, 'cluster', ['--pool', 'routing=balanced', ...args])
   over = false
   const running = Promise.all(Array.from({ length: clients }, () => work(proxy.url)))
   await delay(warmUpMs)

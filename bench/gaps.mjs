@@ -54,8 +54,10 @@ const connect = async () => {
   return client
 }
 
-/** Returns a client that the cluster endpoint has routed to node `id`. */
+/** Returns a client whose writes the cluster endpoint routes to node `id`. */
 const clientAt = async (id) => {
+  // Releases before 0.4.0 have no write node.
+  await cluster.command(['write-node', id]).catch(() => undefined)
   const others = []
   try {
     for (;;) {

@@ -166,6 +166,7 @@ test('a reader session fails over to another node when its node is killed, and s
  */
 const nodesOf = async (url: string): Promise<string[]> => {
   const clients = await Promise.all(Array.from({ length: 12 }, () => connect(url)))
+  for (const client of clients) await client.query('begin read only')
   const seen = await Promise.all(clients.map(nodeOf))
   await Promise.all(clients.map((client) => client.end()))
   return [...new Set(seen)].sort()

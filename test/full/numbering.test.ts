@@ -104,6 +104,7 @@ test('nodes that repeatedly respond late do not exhaust a sequence', { skip: nee
   await step(cluster.urlOf(1), (client) => client.query('create table late (id serial primary key)'))
   await assertAllEqual(cluster)
   const agents = (await cluster.status()).map(({ agentPid }) => agentPid!)
+  const start = performance.now()
   for (let turn = 0; turn < 30; turn++) {
     const other = agents[turn % 2]!
     await step(cluster.urlOf(2 - (turn % 2)), async (client) => {
@@ -113,7 +114,9 @@ test('nodes that repeatedly respond late do not exhaust a sequence', { skip: nee
     await assertAllEqual(cluster)
   }
   const ids = await idsOf('late')
-  assert.ok(ids.filter((id) => !ids.includes(id - 1)).length <= 4, `gaps: ${ids.join(', ')}`)
+  // Each of the two nodes claims the sequence at intervals that double from one second.
+  const gapsMax = 2 * (2 + Math.log2((performance.now() - start) / 1000))
+  assert.ok(ids.filter((id) => !ids.includes(id - 1)).length <= gapsMax, `gaps: ${ids.join(', ')}`)
 })
 
 test(

@@ -61,7 +61,8 @@ test('a rename aborts the writers whose rows or keys contain the old name', { sk
     ['insert into child values (1)', 'alter table keyed_id rename to keyed_pkey'],
     [
       'insert into blue.t values (1)',
-      'begin; alter schema blue rename to retired; alter schema green rename to blue; commit',
+      // At READ COMMITTED, it would wait for the writer.
+      'begin isolation level repeatable read; alter schema blue rename to retired; alter schema green rename to blue; commit',
     ],
   ] as const)
     assert.equal(await across(write, rename), '40001', rename)

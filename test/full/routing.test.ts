@@ -144,6 +144,80 @@ test(
   },
 )
 
+test('a session goes on after it has reset a setting of Allwrite', { skip }, async () => {
+  for (const client of await openMany(3))
+    for (const sql of [
+      `set allwrite.routing = 'key:a'`,
+      `set allwrite.consistency = 'cluster'`,
+      'reset all',
+      'select 1',
+      'update item set n = n where id = 5',
+    ])
+      await client.query(sql)
+})
+
+test('SERIALIZABLE inserts do not conflict through the pool’s own table', { skip }, async () => {
+  const clients = await openMany(3)
+  await clients[0]!.query('analyze')
+  const insertAll = async (client: Client): Promise<void> => {
+    for (let round = 0; round < 20; round++) {
+      await client.query('begin isolation level serializable; insert into note default values returning id, random()')
+      await client.query('commit')
+    }
+  }
+  await Promise.all(clients.map(insertAll))
+})
+
+test('a session that outgrows a READ ONLY transaction continues on the write node', { skip }, async () => {
+  await moveTo(1)
+  for (const [i, sql] of ['select pg_backend_pid()', 'listen jobs', 'commit; begin'].entries()) {
+    for (let session = 0; session < 3; session++) {
+      // The pool learns for each application.
+      const client = await connectTo(`${cluster.url}?application_name=outgrows${i}${session}`)
+      opened.push(client)
+      for (const text of ['begin read only', 'select count(*) from item', sql]) await client.query(text)
+      assert.equal(await value(client, nodeSql), 1, sql)
+      await client.query('commit')
+    }
+  }
+})
+
+test('a READ ONLY transaction can commit what PostgreSQL allows in it', { skip }, async () => {
+  const client = await open()
+  await client.query('create temporary table scratch (n int)')
+  for (const sql of ['insert into scratch values (1)', 'select txid_current()', 'lock table item', 'analyze item'])
+    assert.equal(await outcomeOf(client.query(`begin read only; ${sql}; commit`)), 'ok', sql)
+  assert.equal(await value(client, 'table scratch'), 1)
+  for (const sql of ['update item set n = 1 where id = 6', 'truncate note'])
+    assert.equal(await outcomeOf(client.query(`begin; ${sql}; set transaction read only; commit`)), '0A000', sql)
+})
+
+test('a large UPDATE delays no writer of other rows, and neither fails', { skip }, async () => {
+  const [bulk, other] = await openMany(2)
+  await bulk!.query(
+    'create table wide as select generate_series(1, 9000) as id, 0 as n; alter table wide add primary key (id)',
+  )
+  await bulk!.query('analyze wide')
+  await other!.query(`set lock_timeout = '2s'; begin; update wide set n = 2 where id = 9000`)
+  await bulk!.query(`set lock_timeout = '2s'; begin; update wide set n = 1 where id <= 6000`)
+  await other!.query('commit; begin; update wide set n = 2 where id = 8999')
+  await bulk!.query('commit')
+  await other!.query('commit')
+  assert.equal(await value(bulk!, 'select sum(n) from wide'), '6004')
+})
+
+test('inserts under an exclusion constraint do not conflict on one node', { skip }, async () => {
+  const clients = [await open(1), await open(1), await open(1), await open(1)]
+  await clients[0]!.query('create table booking (during int4range, exclude using gist (during with &&))')
+  const book = async (client: Client, i: number): Promise<void> => {
+    for (let slot = i * 100; slot < i * 100 + 30; slot++) {
+      await client.query(`begin; insert into booking values (int4range(${slot}, ${slot + 1}))`)
+      await client.query('commit')
+    }
+  }
+  await Promise.all(clients.map(book))
+})
+
 test('no statement runs on old data while a node lags for seconds', { skip }, async () => {
   await moveTo(1)
   const clients = await openMany(6)
@@ -187,12 +261,26 @@ const assertAscends = async (clients: readonly Client[]): Promise<void> => {
 test('a sequence returns to one ascending series after several nodes have used it at once', { skip }, async () => {
   const nodes = [await open(1), await open(2), await open(3)]
   for (const node of nodes) await node.query('begin; insert into note default values')
-  for (const node of nodes) await node.query('commit')
+  for (const node of nodes) await node.query(`commit; set allwrite.consistency = 'cluster'`)
   await delay(2_000)
   await assertAscends(nodes)
 })
 
-test('a sequence ascends in a copy of a template, on whichever node', { skip }, async () => {
+test('a sequence ascends again after a statement has used its node’s own share', { skip }, async () => {
+  const [one, other] = [await open(1), await open(2)]
+  await one.query('drop table note; create table note (id bigserial primary key, what text)')
+  await assertAllEqual(cluster)
+  const late = one.query(`insert into note (id) select nextval('note_id_seq') from pg_sleep(1)`)
+  await delay(300)
+  await insert(other)
+  await late
+  await delay(2_000)
+  await insert(other)
+  await delay(2_000)
+  await assertAscends([other])
+})
+
+test('a sequence continues without a gap in a copy of a template, on whichever node', { skip }, async () => {
   const client = await open()
   await client.query('create database original')
   const original = await cluster.connect(3, 'original')
@@ -201,7 +289,8 @@ test('a sequence ascends in a copy of a template, on whichever node', { skip }, 
   )
   await original.end()
   await client.query('create database copied template original')
-  await assertAscends([await open(1, 'copied'), await open(3, 'copied'), await open(2, 'copied')])
+  const next = Number(await value(await open(3, 'original'), 'select max(id) + 1 from note'))
+  for (const [i, node] of [1, 3, 2].entries()) assert.equal(await insert(await open(node, 'copied')), next + i)
 })
 
 test('after a failover the new write node stays, and a sequence keeps ascending', { skip }, async () => {

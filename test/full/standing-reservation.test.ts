@@ -33,7 +33,8 @@ const migrate = async (client: Client, alter: string): Promise<void> => {
 
 /** Runs a migration, and returns whether it got its table while the journal was stopped. */
 const needsNoGrant = async (client: Client, alter: string): Promise<boolean> => {
-  await client.query('begin')
+  // At READ COMMITTED, it would also need the journal to wait for the table's writers.
+  await client.query('begin isolation level repeatable read')
   // A transaction's first DDL reads the journal to catch up. This one reserves no table.
   await client.query(`comment on schema public is 'migrated'`)
   let altered: Promise<unknown> = Promise.resolve()

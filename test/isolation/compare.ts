@@ -1,5 +1,5 @@
 /**
- * Runs one isolation spec on a bare PostgreSQL and through an agent, with all sessions on one node. After each
+ * Runs one isolation spec on a bare PostgreSQL and through the cluster endpoint. After each
  * permutation, compares the output and the table contents. All nodes of the cluster must also be equal at that point.
  *
  * @module
@@ -64,7 +64,7 @@ export const compareSpec = async (
   for (let attempt = 0; attempt <= againMax && permutations.length > 0; attempt++) {
     const [expected, printed] = await Promise.all([
       runSpec({ ...spec, permutations }, () => bare.url, bareContent),
-      runSpec({ ...spec, permutations }, () => cluster.urlOf(1), clusterContent),
+      runSpec({ ...spec, permutations }, () => cluster.url, clusterContent),
     ])
     different = []
     permutations = permutations.filter((_, index) => {

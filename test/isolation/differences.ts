@@ -1,6 +1,5 @@
 /**
- * Lists PostgreSQL's isolation specs whose output differs through an agent (all sessions on one node), with the
- * reasons.
+ * Lists PostgreSQL's isolation specs whose output differs through the cluster endpoint, with the reasons.
  *
  * @module
  */

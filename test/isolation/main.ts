@@ -1,7 +1,7 @@
 /**
  * `npm run isolation -- folder [name …] [--out DIR]` runs the isolation specs in a directory (src/test/isolation/specs
- * in PostgreSQL's sources), or the named ones in the given order. Each runs on a bare PostgreSQL and through an agent,
- * with all sessions on one node. The command prints the differences, and writes every differing permutation to DIR.
+ * in PostgreSQL's sources), or the named ones in the given order. Each runs on a bare PostgreSQL and through the
+ * cluster endpoint. The command prints the differences, and writes every differing permutation to DIR.
  *
  * The exit code is 1 if a difference is not listed, if a node leaves service or diverges, or if a spec does not finish.
  * Such a failure is reported, and the next spec runs.
@@ -77,7 +77,8 @@ if (folder === undefined) {
   const wanted = names.length > 0 ? names : all.filter((name) => notRun[name] === undefined)
   for (const name of all.filter((each) => !wanted.includes(each) && names.length === 0))
     say(`${name}: not run, ${notRun[name] ?? ''}`)
-  await using targets = await startTargets()
+  // The pool would otherwise hide the serialization failures that the specs provoke.
+  await using targets = await startTargets(['--pool', 'maskConflicts='])
   let right = 0
   for (const name of wanted) if (await runOne(folder, name, targets, values.out)) right += 1
   if (right < wanted.length) process.exitCode = 1

@@ -28,9 +28,10 @@ export interface Targets extends Pair {
 /**
  * Starts a bare server and a two-node cluster. With `node`, suites connect to the first node, and the second must
  * replicate from it.
+ * @param args further options of `allwrite up`
  */
-export const startTargets = async (): Promise<Targets> => {
-  const pair = await startPair({ nodes: 2 })
+export const startTargets = async (args: readonly string[] = []): Promise<Targets> => {
+  const pair = await startPair({ nodes: 2, args })
   const { cluster } = pair
   return { ...pair, urls: { node: cluster.urlOf(1), cluster: cluster.url, pinned: cluster.pinnedUrl } }
 }

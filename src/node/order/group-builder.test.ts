@@ -95,9 +95,25 @@ test('groups are limited in records, bytes and keys, and every transaction is ev
     for (let i = 0; i < expected.length; i++) {
       await settleTasks()
       appends[i]?.answer(i + 1)
+      builder.take(i)
     }
     deepEqual(sizes(), expected)
   }
+})
+
+test('a record that may conflict with the previous group waits until that has been certified', async () => {
+  const { appends, builder, sizes } = newBuilder()
+  for (const [i, row] of ['a', 'b', 'b'].entries()) {
+    builder.add(makePending(makeRecord({ keys: [packKey(row)] })))
+    await settleTasks()
+    appends[i]?.answer(i + 1)
+    await settleTasks()
+  }
+  deepEqual(sizes(), [1, 1])
+  builder.take(0)
+  builder.take(1)
+  await settleTasks()
+  deepEqual(sizes(), [1, 1, 1])
 })
 
 test('a schema change gets its own group and keeps its place in the queue', async () => {

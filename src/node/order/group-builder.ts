@@ -24,7 +24,7 @@ import { AllwriteError, assert } from '../../core/errors.ts'
 import type { AppendId, Entry, ReservationScope, WritesetRecord } from '../../core/writeset.ts'
 import type { Incarnation, NodeId, Position } from '../../core/ids.ts'
 import { encodeEntry, recordByteLength } from '../../core/entry.ts'
-import { keyBytes } from '../../core/writeset.ts'
+import { keyBytes, LockMode } from '../../core/writeset.ts'
 import type { Journal } from '../../journal/contract.ts'
 import type { Pending } from './pending.ts'
 
@@ -71,6 +71,22 @@ export interface GroupBuilderOptions {
   readonly onFatal: (error: Error) => void
   /** Returns whether a record must wait for another node's schema change. */
   readonly isHeld: (record: WritesetRecord, pending: Pending) => boolean
+}
+
+/** Calls `visit` with part of each key's hash and its lock mode, until it returns true. */
+const someKey = (group: readonly Pending[], visit: (hash: number, mode: number) => boolean): boolean =>
+  group.some(({ record: { keys } }) => {
+    for (let at = 0; at < keys.length; at += keyBytes)
+      if (visit((keys[at]! << 16) | (keys[at + 1]! << 8) | keys[at + 2]!, keys[at + keyBytes - 1]! & LockMode.update))
+        return true
+    return false
+  })
+
+/** Returns false if no record of one list conflicts with a record of the other. */
+const mayConflict = (earlier: readonly Pending[], later: readonly Pending[]): boolean => {
+  const modes = new Map<number, number>()
+  someKey(earlier, (hash, mode) => !modes.set(hash, mode | (modes.get(hash) ?? 0)))
+  return someKey(later, (hash, mode) => modes.has(hash) && (mode | modes.get(hash)!) !== LockMode.keyShare)
 }
 
 export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder => {
@@ -183,6 +199,8 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
     if (underWay || refused !== undefined) return
     sortOut()
     if (ready.length === 0) return
+    // A record can be exempted only from records that this node has already certified (ADR 89).
+    if (appended.size > 0 && mayConflict([...appended.values()].flat(), ready)) return
     underWay = true
     const group = cut()
     for (const pending of group) {
@@ -247,6 +265,7 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
     take(appendNumber) {
       const group = appended.get(appendNumber)
       appended.delete(appendNumber)
+      if (ready.length > 0 && !underWay) queueMicrotask(flush)
       return group
     },
     get waiting() {

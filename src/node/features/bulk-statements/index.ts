@@ -1,6 +1,6 @@
 /**
  * Reserves tables for bulk statements in explicit transactions, which the node cannot retry (ADR 18): a statement that
- * changes many rows, a copy under SERIALIZABLE, and DDL. Meanwhile the other writers of those tables wait, on all nodes.
+ * changes many rows, a copy under SERIALIZABLE, and DDL. Meanwhile the writers of those tables wait on the other nodes.
  *
  * A transaction gets a reservation at one of three points: before a statement that is predicted to need it
  * (prediction.ts), when the capture stream shows that it has changed many rows, or at COMMIT if its record conflicts with
@@ -75,6 +75,7 @@ const open = (host: DatabaseHost): DatabaseHooks => {
         waitsForLock: row['waits'] === 'true',
       }))
     },
+    isCommitting: (pid) => sessions.get(pid)?.session.state === 'submitted',
     isIdle: () => [...sessions.values()].every(({ session }) => session.state === 'idle'),
     ownerOf: (number) => owners.get(number),
     isHeldBack: (pid) => host.submissions()?.isHeldBack(pid) === true,

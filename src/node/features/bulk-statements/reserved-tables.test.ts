@@ -23,6 +23,7 @@ const setUp = () => {
     ownerOf: (number) => 100 + number,
     isHeldBack: () => false,
     isIdle: () => false,
+    isCommitting: () => true,
     whenAppended: () => Promise.resolve(),
     whenApplied: () => Promise.resolve(),
     respond: ({ number }, say) => void state.responses.push(`${say} ${number}`),
@@ -80,6 +81,7 @@ test('a writer that has waited for one reservation runs before the next', async 
   const { reserved, want, over, state, now, pass, statementWaits } = setUp()
   want(2, 1, 'a')
   const began = now()
+  void reserved.waitFor(7, reserved.delayingStatement({ pid: 7 }, [table('a')]))
   await pass(100)
   want(2, 2, 'a', true)
   await pass(500)
@@ -119,7 +121,7 @@ test('a reservation ends if it is not renewed, or if its node restarts', async (
 })
 
 test('an owner waits only for transactions that asked before it, and its blockers do not wait for it', () => {
-  const { reserved, want, statementWaits } = setUp()
+  const { reserved, want, statementWaits, commitWaits } = setUp()
   want(2, 1, 'a')
   want(1, 1, 'b')
   want(3, 1, 'c')
@@ -128,7 +130,11 @@ test('an owner waits only for transactions that asked before it, and its blocker
     ['a', 'b', 'c', 'd'].map((name) => statementWaits(101, name)),
     [true, false, false, true],
   )
-  assert.ok(statementWaits(7, 'b'))
+  assert.deepEqual(
+    [statementWaits(7, 'b'), commitWaits(7, keyOf('b'))],
+    [false, true],
+    'local writers wait only to commit',
+  )
   reserved.setBlockers(101, [7])
-  assert.deepEqual([statementWaits(7, 'b'), statementWaits(8, 'b')], [false, true])
+  assert.deepEqual([commitWaits(7, keyOf('b')), commitWaits(8, keyOf('b'))], [false, true])
 })

@@ -8,7 +8,9 @@
  *    acknowledges it. A reservation for DDL waits without that limit, except for transactions that wait for a lock themselves.
  * 2. A transaction that has a reservation waits only for reservations that precede its first one in the journal, so
  *    reservations never wait for each other in a cycle.
- * 3. A reservation ends when this node has applied its release, when its origin node restarts, or when it expires.
+ * 3. On the owner's node, the server's locks order the writers (ADR 89). There, a reservation delays only commits, and only while
+ *    its owner commits.
+ * 4. A reservation ends when this node has applied its release, when its origin node restarts, or when it expires.
  *
  * @module
  */
@@ -47,6 +49,7 @@ export interface ReservedTablesOptions {
   /** Returns the backend of one of this node's own requests. */
   readonly ownerOf: (number: number) => number | undefined
   readonly isHeldBack: (pid: number) => boolean
+  readonly isCommitting: (pid: number) => boolean
   /** Resolves when the commits that have passed {@link ReservedTables.delayingCommit} are in the journal. */
   readonly whenAppended: () => Promise<unknown>
   readonly whenApplied: (position: Position) => Promise<void>
@@ -93,6 +96,7 @@ export class ReservedTables {
   /** The backends whose running statement was let through to a draining table. It may have no lock yet. */
   readonly #admitted = new Set<number>()
   #admissions = 0
+  #waiters = 0
   #change: Deferred<void> = deferred()
 
   constructor(options: ReservedTablesOptions) {
@@ -108,17 +112,17 @@ export class ReservedTables {
     const { now, after, respond } = this.#options
     let reservation = this.#all.get(keyOf(id))
     if (reservation === undefined) {
-      const isLocalDdl = ddl && id.node === this.#options.node
-      const families = (isLocalDdl ? [] : tables).flatMap((table) => this.#options.familyOf(table) ?? [])
+      const isLocal = id.node === this.#options.node
+      const families = (isLocal && ddl ? [] : tables).flatMap((table) => this.#options.familyOf(table) ?? [])
       reservation = {
         id,
         priority: this.#all.get(keyOf({ ...id, number: first }))?.priority ?? position,
-        owner: id.node === this.#options.node ? this.#options.ownerOf(id.number) : undefined,
+        owner: isLocal ? this.#options.ownerOf(id.number) : undefined,
         tables: families.flatMap(({ members }) => members),
         hashes: families.map(({ hash }) => hash),
         sinceMs: now(),
         isForDdl: ddl,
-        state: drain && !isLocalDdl ? 'draining' : 'closed',
+        state: drain && !isLocal ? 'draining' : 'closed',
         stopExpiring: () => undefined,
       }
       this.#all.set(keyOf(id), reservation)
@@ -156,7 +160,7 @@ export class ReservedTables {
   /** Returns the reservations for which a statement on these tables must wait. */
   delayingStatement({ pid, beganMs = Infinity }: Waiter, names: readonly ObjectName[]): Reservation[] {
     return this.#applyingTo(pid).filter(
-      (one) => (one.state !== 'draining' || beganMs > one.sinceMs) && hasAny(one, names),
+      (one) => !this.#isLocal(one) && (one.state !== 'draining' || beganMs > one.sinceMs) && hasAny(one, names),
     )
   }
 
@@ -173,12 +177,20 @@ export class ReservedTables {
 
   /** Returns the reservations for which a record with these keys must wait. */
   delayingCommit(pid: number, keys: Uint8Array): Reservation[] {
-    return this.#applyingTo(pid).filter(({ state, hashes }) => state !== 'draining' && writesAnyTable(keys, hashes))
+    const isClosed = (one: Reservation): boolean =>
+      this.#isLocal(one) ? this.#options.isCommitting(one.owner ?? 0) : one.state !== 'draining'
+    return this.#applyingTo(pid).filter((one) => isClosed(one) && writesAnyTable(keys, one.hashes))
   }
 
   /** Resolves when none of the reservations delays the backend any more. */
   async waitFor(pid: number, reservations: readonly Reservation[]): Promise<void> {
+    this.#waiters += 1
     while (this.#applyingTo(pid).some((reservation) => reservations.includes(reservation))) await this.#change.promise
+    this.#waiters -= 1
+  }
+
+  #isLocal({ id }: Reservation): boolean {
+    return id.node === this.#options.node
   }
 
   #applyingTo(pid: number): Reservation[] {
@@ -198,12 +210,12 @@ export class ReservedTables {
     if (this.#all.has(keyOf(reservation.id))) this.#options.respond(reservation.id, 'have')
   }
 
-  async #drain({ id, priority, tables, owner, isForDdl }: Reservation): Promise<void> {
+  async #drain({ id, priority, tables, isForDdl }: Reservation): Promise<void> {
     const { now, writersOf, isHeldBack } = this.#options
     // The writers that wait for an earlier reservation go first, so that a series of bulk statements cannot starve them.
-    // The DDL of one node is ordered by its server, which can also detect a deadlock.
+    // Without such writers, the transactions of one node are left to its server, which can also detect a deadlock.
     const goesFirst = (one: Reservation): boolean =>
-      one.priority < priority && hasAny(one, tables) && !(isForDdl && one.isForDdl && one.id.node === id.node)
+      one.priority < priority && hasAny(one, tables) && (one.id.node !== id.node || (!isForDdl && this.#waiters > 0))
     while ([...this.#all.values()].some(goesFirst)) await this.#change.promise
     if (isForDdl && this.#options.isIdle()) return
     const sinceMs = now()
@@ -217,7 +229,7 @@ export class ReservedTables {
       // Later writers are those whose statements do not name the table. They would never stop coming.
       // One that waits for a lock may be waiting for the reservation's owner.
       const isDone = ({ pid, ageMs, waitsForLock = false }: Writer): boolean =>
-        pid === owner || ageMs < passedMs || isHeldBack(pid) || (isOverdue && waitsForLock)
+        ageMs < passedMs || isHeldBack(pid) || (isOverdue && waitsForLock)
       if (writers?.every(isDone) === true && admissions === this.#admissions) return
       await this.#pause(isOverdue ? 10 * drainPollMs : drainPollMs)
     }

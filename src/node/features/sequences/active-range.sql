@@ -29,12 +29,15 @@ $$;
 REVOKE ALL ON FUNCTION allwrite.is_claimed(integer, integer) FROM PUBLIC;
 
 CREATE OR REPLACE FUNCTION allwrite.follow_claims(names text[]) RETURNS void
-LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-  UPDATE allwrite.range r SET runs = 'elsewhere', claim = claimed.home
-    FROM (SELECT g.sequence, q.home FROM allwrite.range g JOIN allwrite.sequence q USING (name)
-           WHERE name = ANY (names) AND allwrite.is_claimed(q.home, g.claim) FOR UPDATE OF g SKIP LOCKED) claimed
-   WHERE r.sequence = claimed.sequence
-$$;
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE claimed record;
+BEGIN
+  FOR claimed IN SELECT g AS held, q AS declared, g.sequence, q.home FROM allwrite.range g JOIN allwrite.sequence q USING (name)
+                  WHERE name = ANY (names) AND allwrite.is_claimed(q.home, g.claim) FOR UPDATE OF g SKIP LOCKED LOOP
+    PERFORM allwrite.release_share(claimed.held, claimed.declared);
+    UPDATE allwrite.range SET runs = 'elsewhere', claim = claimed.home WHERE sequence = claimed.sequence;
+  END LOOP;
+END $$;
 REVOKE ALL ON FUNCTION allwrite.follow_claims(text[]) FROM PUBLIC;
 
 -- Returns the sequences that a statement may use and that may need preparation, given the names in the statement

@@ -50,6 +50,8 @@ const pollsMax = 12
  */
 const handoversMax = 12
 const handoversMs = 1_000
+/** After a handover, a statement that had already started may still use the node's own share. It is checked after these delays, in ms. */
+const strayChecksMs = [200, 1_800]
 /** The maximum number of cached names. */
 const namesMax = 10_000
 
@@ -75,6 +77,8 @@ export interface ActiveRangesOptions extends MailboxOptions {
   readonly replenish: (name: string) => Promise<void>
   readonly onHandover: (name: string) => void
   readonly claims: Claims
+  /** Starts the services of a node that has one of these active ranges, but has had no client. Resolves to false if there is none. */
+  readonly wakeOwner: (names: readonly string[]) => Promise<boolean>
 }
 
 /** A range as returned by allwrite.give_range(). */
@@ -110,6 +114,8 @@ const keepApart = `UPDATE allwrite.range SET runs = 'everywhere' WHERE sequence 
   SELECT g.sequence FROM allwrite.range g JOIN ${sequenceTable} q USING (name) WHERE name = $1 AND q.epoch = $2 FOR UPDATE OF g SKIP LOCKED)`
 const keepRange = `SELECT allwrite.keep_range(name, $2, $3::numeric + CASE WHEN $4 THEN increment ELSE 0 END, $5) FROM ${sequenceTable} WHERE name = $1`
 const followClaims = 'SELECT allwrite.follow_claims($1)'
+const shareIfUsed = `UPDATE allwrite.range SET runs = 'everywhere'
+  WHERE name = $1 AND runs = 'elsewhere' AND low <> high AND pg_sequence_last_value(sequence) IS NOT NULL RETURNING name`
 const readUnprepared =
   'SELECT name, elsewhere::text, scarce::text, exhausted::text FROM allwrite.sequences_to_prepare($1, $2)'
 
@@ -126,6 +132,8 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
   let asking: Promise<void> = Promise.resolve()
   let asked: Asked | undefined
   const handovers = new Map<string, number[]>()
+  /** The sequences whose active range this node has handed over, and not requested since. */
+  const lent = new Set<string>()
   /** The number of times that a sequence has stopped having its active range here. */
   let losses = 0
   let closed = false
@@ -149,6 +157,22 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     clear.clear()
   }
 
+  /** Treats the sequence as shared if this node has used its own share since it handed over the active range. */
+  const checkForStrays = async (name: string): Promise<void> => {
+    if (!lent.has(name) || (await query(shareIfUsed, [name])).length === 0) return
+    becameShared(name)
+    await claims.recall(name)
+  }
+
+  const watchForStrays = async (name: string): Promise<void> => {
+    if (lent.size > namesMax) lent.clear()
+    lent.add(name)
+    for (const ms of strayChecksMs) {
+      await delay(ms, undefined, { ref: false })
+      if (!closed) await checkForStrays(name)
+    }
+  }
+
   // --- requesting ---
 
   const notTaken = async (name: string, range: Range): Promise<void> => {
@@ -158,6 +182,8 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
   }
 
   const takeOver = async (name: string, given: Given | undefined): Promise<void> => {
+    await checkForStrays(name)
+    lent.delete(name)
     if (given?.range !== undefined) {
       const values = [name, ...given.range, given.leads === true]
       const [row] = await query('SELECT allwrite.take_range($1, $2, $3, $4, $5, $6)::text AS taken', values)
@@ -170,7 +196,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     becameShared(name)
   }
 
-  const ask = async (names: readonly string[]): Promise<void> => {
+  const request = async (names: readonly string[]): Promise<ReadonlyMap<string, Given>> => {
     const question: Question = { sequences: names }
     const given = new Map<string, Given>()
     const complete = new Promise<void>((answered) => {
@@ -187,7 +213,15 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     } finally {
       asked = undefined
     }
-    for (const name of names) await takeOver(name, given.get(name))
+    return given
+  }
+
+  const ask = async (names: readonly string[]): Promise<void> => {
+    const given = await request(names)
+    for (const [name, one] of given) await takeOver(name, one)
+    const missing = names.filter((name) => !given.has(name))
+    const late = missing.length > 0 && (await options.wakeOwner(missing)) ? await request(missing) : undefined
+    for (const name of missing) await takeOver(name, late?.get(name))
   }
 
   /** Requests a sequence's active range. If a request is already in flight, the sequence is added to the next one. */
@@ -253,6 +287,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       if (runs !== 'here') continue
       losses += 1
       options.onHandover(name)
+      watchForStrays(name).catch(onError)
       clear.clear()
       if (epoch == null || stands == null || called == null || last == null) return { runs }
       return { runs, range: [epoch, stands, called, last], ...(leads === 'true' ? { leads: true } : {}) }
@@ -276,11 +311,10 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       return Object.keys(given).length === 0 ? undefined : { given }
     },
     async receive(_from, { given }, current) {
-      const request = current ? asked : undefined
-      const unwanted = Object.entries(given).filter(([name]) => request?.given.has(name) !== false)
-      for (const [name, one] of Object.entries(given))
-        if (request?.given.has(name) === false) request.given.set(name, one)
-      if (request !== undefined && request.given.size === request.question.sequences.length) request.answered()
+      const open = current ? asked : undefined
+      const unwanted = Object.entries(given).filter(([name]) => open?.given.has(name) !== false)
+      for (const [name, one] of Object.entries(given)) if (open?.given.has(name) === false) open.given.set(name, one)
+      if (open !== undefined && open.given.size === open.question.sequences.length) open.answered()
       for (const [name, { range }] of unwanted) if (range !== undefined) await notTaken(name, range)
     },
   })

@@ -10,7 +10,6 @@
  * @module
  */
 import { randomInt } from 'node:crypto'
-import { setTimeout as delay } from 'node:timers/promises'
 import type { InternalTransactions } from '../../coordination/internal-transaction.ts'
 import type { Query } from '../../util/query.ts'
 
@@ -21,8 +20,6 @@ const quietMs = 3 * reportEveryMs
 const checkEveryMs = 1_000
 /** The longest interval between claims, in ms. It limits the skipped values to about ten million per node and year. */
 const backoffMsMax = 3_600_000
-/** How long the first statement after a pause waits for its check, in ms. */
-const waitMsMax = 500
 const namesMax = 10_000
 /** A claim is the negative of a node's number plus a random multiple of this (active-range.sql). */
 const nodesMax = 65_536
@@ -42,9 +39,14 @@ export interface ClaimsOptions {
 export interface Claims {
   /** Claims a sequence whose active range no node has handed over. Resolves to false if that is not possible now. */
   claim(name: string): Promise<boolean>
+  /** Makes the other nodes request the active range again, so that they learn that there is none. */
+  recall(name: string): Promise<void>
   /** Records that several nodes are using a sequence right now. */
   shared(name: string): void
-  /** Records that a statement is about to use such a sequence, and claims it if the other nodes have stopped. Never rejects. */
+  /**
+   * Records that a statement is about to use such a sequence, and claims it if the other nodes have stopped. Only the first
+   * statement after a pause waits for that. Never rejects.
+   */
   used(name: string): Promise<void>
   isInUse(name: string): boolean
 }
@@ -57,7 +59,8 @@ interface Use {
 }
 
 const activateSql = `UPDATE allwrite.range SET runs = 'here' WHERE name = $1 AND runs <> 'here'`
-const publishSql = 'UPDATE allwrite.sequence SET home = $2, shares = 0 WHERE name = $1'
+/** If few values are left, the node has not moved, and the other nodes must go on using theirs. */
+const publishSql = `UPDATE allwrite.sequence SET home = $2, shares = 0 WHERE name = $1 AND (SELECT available FROM allwrite.range_use WHERE name = $1)`
 
 export const createClaims = (options: ClaimsOptions): Claims => {
   const { query, now } = options
@@ -70,26 +73,33 @@ export const createClaims = (options: ClaimsOptions): Claims => {
     return use
   }
 
-  const claim = async (name: string): Promise<boolean> => {
-    if (!(await options.advance(name))) return false
-    await query(activateSql, [name])
-    options.internal.run(publishSql, [name, -(options.node + nodesMax * randomInt(2 ** 15))]).catch(options.onError)
-    return true
-  }
+  const publish = async (name: string): Promise<void> =>
+    void (await options.internal
+      .run(publishSql, [name, -(options.node + nodesMax * randomInt(2 ** 15))])
+      .catch(options.onError))
 
-  const check = async (name: string, use: Use): Promise<void> => {
-    if (await options.isUsedElsewhere(name)) return
-    const recurs = now() - use.claimedMs < Math.max(60_000, 4 * use.backoffMs)
+  const claim = async (name: string): Promise<boolean> => {
+    const use = useOf(name)
+    const sinceMs = now() - use.claimedMs
+    if (sinceMs < use.backoffMs || !(await options.advance(name))) return false
+    const recurs = sinceMs < Math.max(60_000, 4 * use.backoffMs)
     use.backoffMs = recurs ? Math.min(backoffMsMax, 2 * use.backoffMs) : checkEveryMs
     use.claimedMs = now()
     use.checkAtMs = now() + use.backoffMs
-    await claim(name)
+    await query(activateSql, [name])
+    await publish(name)
+    return true
+  }
+
+  const check = async (name: string): Promise<void> => {
+    if (!(await options.isUsedElsewhere(name))) await claim(name)
   }
 
   const isInUse = (name: string): boolean => now() - (uses.get(name)?.usedMs ?? -Infinity) < quietMs
 
   return {
     claim,
+    recall: publish,
     isInUse,
     shared(name) {
       const use = useOf(name)
@@ -102,12 +112,8 @@ export const createClaims = (options: ClaimsOptions): Claims => {
       use.usedMs = now()
       if (now() < use.checkAtMs) return
       use.checkAtMs = now() + checkEveryMs
-      const checked = check(name, use).catch(options.onError)
-      if (!afterPause) return
-      const enough = new AbortController()
-      await Promise.race([checked, delay(waitMsMax, undefined, { signal: enough.signal })]).finally(() =>
-        enough.abort(),
-      )
+      const checked = check(name).catch(options.onError)
+      if (afterPause) await checked
     },
   }
 }

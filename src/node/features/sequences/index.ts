@@ -5,7 +5,6 @@
  * @module
  */
 import { AllwriteError, assert } from '../../../core/errors.ts'
-import { clusterVersions } from '../../../core/cluster-version.ts'
 import type { DatabaseId, Position } from '../../../core/ids.ts'
 import { allocationPattern, findAllocatingNames } from './allocation-scan.ts'
 import { RangeSwitches } from './range-switches.ts'
@@ -13,6 +12,7 @@ import { createSequenceLeaser, exhaustedSequence, pollIntervalMs } from './lease
 import { createActiveRanges, sequenceTable } from './active-range.ts'
 import { createClaims, type Claims } from './claims.ts'
 import { mailboxTable, waitsForValuesSql } from './mailbox.ts'
+import { answerPeers, isUsedElsewhere, wakeOwner, type Answers } from './peer-requests.ts'
 import { createUnusedValues, type UnusedValues } from './unused-values.ts'
 import { headroomUpcall, createHeadroomHandler } from './headroom.ts'
 import { setvalUpcall, createSetvalHandler } from './setval-upcall.ts'
@@ -21,25 +21,8 @@ import { moveBuiltinSql } from '../../catalog/sql/builtins.ts'
 import type { DatabaseHooks, DatabaseHost, Feature, ServingHooks, ServingHost } from '../../feature.ts'
 import { sequenceHooks, type SessionSequences } from './session.ts'
 
-/** The type of the peer request that asks whether a node is using a sequence. */
-const inUseRequest = 'sequenceInUse'
-
-interface InUseRequest {
-  readonly database: DatabaseId
-  readonly name: string
-}
-
-/** A node that does not respond counts as not using the sequence. */
-const isUsedElsewhere = async (host: ServingHost, name: string): Promise<boolean> => {
-  if (host.nodeApi.isSecondary || host.clusterVersion() < clusterVersions['0.4.0']) return true
-  const { others, isNear } = host.topology()
-  const request: InUseRequest = { database: host.database, name }
-  const asked = others.filter(isNear).map((node) => host.peers.send(node, inUseRequest, request).catch(() => false))
-  return (await Promise.all(asked)).includes(true)
-}
-
-/** @param served the claims of each database that this node serves */
-const serve = async (options: ServingHost, served: Map<DatabaseId, Claims>): Promise<ServingHooks> => {
+/** @param onClaims receives the claims, which know the sequences in use */
+const serve = async (options: ServingHost, onClaims: (claims: Claims) => void): Promise<ServingHooks> => {
   const { nodeApi, query, internal, now, signal, onLost } = options
   const warn = (error: unknown, message: string): void => {
     if (!signal.aborted) options.log.warn({ err: error, database: options.name }, message)
@@ -70,10 +53,11 @@ const serve = async (options: ServingHost, served: Map<DatabaseId, Claims>): Pro
     isUsedElsewhere: (name) => isUsedElsewhere(options, name),
     onError: (error) => warn(error, 'could not claim a sequence'),
   })
-  served.set(options.database, claims)
+  onClaims(claims)
   const activeRanges = createActiveRanges({
     ...mail,
     claims,
+    wakeOwner: (names) => wakeOwner(options, names),
     sequences: options.watchTable(sequenceTable),
     applied: () => nodeApi.applied(),
     isSecondary: () => nodeApi.isSecondary,
@@ -89,7 +73,6 @@ const serve = async (options: ServingHost, served: Map<DatabaseId, Claims>): Pro
     onError: (error) => warn(error, 'could not exchange unused values of a sequence'),
   })
   options.onClose(() => {
-    served.delete(options.database)
     activeRanges.close()
     unused.close()
   })
@@ -127,8 +110,10 @@ const serve = async (options: ServingHost, served: Map<DatabaseId, Claims>): Pro
   }
 }
 
+const ownsSql = `SELECT FROM allwrite.range WHERE name = ANY ($1) AND runs = 'here' LIMIT 1`
+
 /** A node that has had no client still holds shares. It starts its services when another node needs those values. */
-const openDatabase = (host: DatabaseHost, served: Map<DatabaseId, Claims>): DatabaseHooks => {
+const openDatabase = (host: DatabaseHost, answers: Map<DatabaseId, Answers>): DatabaseHooks => {
   const { order, log } = host
   let started = false
   const hash = host.schema.tableHash(mailboxTable)
@@ -142,11 +127,20 @@ const openDatabase = (host: DatabaseHost, served: Map<DatabaseId, Claims>): Data
     if (started || !host.serving()) return
     startIfAsked().catch((error: unknown) => log.info({ err: error }, 'could not check for sequence requests'))
   })
-  host.onClose(() => order.keys.forget(changes))
+  let claims: Claims | undefined
+  answers.set(host.database, {
+    isInUse: (names) => names.some((name) => claims?.isInUse(name) === true),
+    isDormantOwner: async (names) => !started && host.serving() && (await host.query(ownsSql, [names])).length > 0,
+    wake: () => host.openNodeApi().then(() => true),
+  })
+  host.onClose(() => {
+    answers.delete(host.database)
+    order.keys.forget(changes)
+  })
   return {
     serve(serving) {
       started = true
-      return serve(serving, served)
+      return serve(serving, (own) => (claims = own))
     },
   }
 }
@@ -165,12 +159,8 @@ export const sequences: Feature = {
     sqlFile('features/sequences/headroom.sql', { aboutRoom: headroomUpcall }),
     sqlFile('features/sequences/views.sql'),
   ].join('\n'),
-  start({ peers }) {
-    const served = new Map<DatabaseId, Claims>()
-    peers.handle(inUseRequest, (body) => {
-      const { database, name } = body as InUseRequest
-      return Promise.resolve(served.get(database)?.isInUse(name) === true)
-    })
-    return { open: (host) => openDatabase(host, served) }
+  start(node) {
+    const answers = answerPeers(node)
+    return { open: (host) => openDatabase(host, answers) }
   },
 }

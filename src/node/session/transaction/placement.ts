@@ -6,7 +6,7 @@
  * 1. A statement that does not meet the conditions is declined before it is parsed, bound or run. If one statement of a Query is
  *    declined, none of them runs.
  * 2. The conditions apply to one request outside a transaction. A READ ONLY transaction that they have admitted runs to its end,
- *    unless it changes its mode before its first query.
+ *    unless it changes its mode before its first query, or the request that ends it goes on with more than reads.
  *
  * @module
  */
@@ -52,6 +52,8 @@ export class RequestPlacement {
   #isBehind = false
   /** True from the admission of a BEGIN READ ONLY to the end of its transaction. */
   #inReadOnlyBlock = false
+  /** True once the current request has had a statement that ends that transaction. */
+  #hasEnded = false
   /** The position that the pool has last been sent. Undefined unless the pool has asked for reports. */
   #reported: number | undefined
 
@@ -82,13 +84,21 @@ export class RequestPlacement {
   declines(statements: readonly (ClassifiedStatement | undefined)[]): AllwriteError | undefined {
     if (!this.isConditional) return undefined
     if (this.#isBehind) return behind
-    if (this.#inReadOnlyBlock) return this.#changesMode(statements, this.#core.work) ? mayWrite : undefined
+    if (this.#inReadOnlyBlock)
+      return this.#changesMode(statements, this.#core.work) || this.#leavesBlock(statements) ? mayWrite : undefined
     const [first, ...rest] = statements
     if (first?.kind !== 'begin') return statements.every((one) => this.#runsAnywhere(one)) ? undefined : mayWrite
-    const goesOn = rest.slice(0, -1).some((one) => one === undefined || isEnd(one))
-    if (needsWriteNode(first) || goesOn || this.#changesMode(rest)) return mayWrite
+    if (needsWriteNode(first) || this.#leavesBlock(rest) || this.#changesMode(rest)) return mayWrite
     this.#inReadOnlyBlock = true
     return undefined
+  }
+
+  #leavesBlock(statements: readonly (ClassifiedStatement | undefined)[]): boolean {
+    for (const one of statements) {
+      if (one !== undefined && isEnd(one)) this.#hasEnded = true
+      else if (this.#hasEnded && !this.#runsAnywhere(one)) return true
+    }
+    return false
   }
 
   #runsAnywhere(statement: ClassifiedStatement | undefined): boolean {
@@ -103,6 +113,7 @@ export class RequestPlacement {
   requestEnded(): void {
     this.#flags = 0
     this.#isBehind = false
+    this.#hasEnded = false
     if (this.#core.state === 'idle') this.#inReadOnlyBlock = false
   }
 

@@ -31,7 +31,9 @@ export const invalidValue = (
   value: string,
 ): { readonly message: string; readonly hint: string } | undefined => {
   const known = values.get(name)
-  if (known === undefined || (name === routingName ? parseRouting(value) : known.includes(value))) return undefined
+  // After RESET, a custom setting is empty, and the pool restores that value on other connections.
+  if (known === undefined || value === '' || (name === routingName ? parseRouting(value) : known.includes(value)))
+    return undefined
   return {
     message: `invalid value for parameter "${name}": "${value}"`,
     hint: `Available values: ${known.join(', ')}.`,

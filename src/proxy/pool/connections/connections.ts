@@ -39,6 +39,8 @@ export interface PoolKey {
   /** The defaults of the settings that affect routing. Undefined unless its clients can be routed to write nodes. */
   defaults?: { readonly routing: string; readonly isolation: string }
   readonly declined: DeclinedQueries
+  /** Set once a READ ONLY transaction has had to move after its start. From then on, they all run on the write node. */
+  keepsBlocks?: true
   /** Counters shared by all pool keys with this role and database. */
   readonly traffic: Traffic
 }

@@ -281,21 +281,22 @@ const beginText = /^\s*(?:begin|start\s+transaction|savepoint|set(?!\s+transacti
 
 /**
  * If a transaction has run only set-up statements, moves it to the node that its next statement needs: a write
- * node (ADR 88), or the affinity node of its table (ADR 44). Returns undefined if the transaction stays.
+ * node (ADR 88), or the affinity node of its table (ADR 44). A READ ONLY transaction can also move later. Returns undefined if the
+ * transaction stays.
  * @throws ConnectionLost, NoNode, AllwriteError, SessionEnd
  */
 export function moveTransactionStart(session: PooledSession, next: ClientFrame): Promise<void> | undefined {
-  const { recording, server, context, kind } = session
+  const { recording, server, context, kind, router } = session
   const { units } = recording
-  if (recording.hasRunStatement || units.length > beginningMax || server === undefined || !session.movable)
-    return undefined
   // Cooperating sessions stay on one node.
-  if (kind.together !== undefined) return undefined
+  if (server === undefined || !session.movable || kind.together !== undefined) return undefined
   // Search from the end, because the last request usually decides.
-  recording.hasRunStatement = units.findLast((unit) => !isOnly(beginText, unit, session)) !== undefined
-  if (recording.hasRunStatement) return undefined
-  if (!session.router.reroutes(next, server.target.node)) {
-    if (!session.router.isBalanced) return undefined
+  recording.hasRunStatement ||=
+    units.length > beginningMax || units.findLast((unit) => !isOnly(beginText, unit, session)) !== undefined
+  if (recording.hasRunStatement) {
+    if (!router.reroutesLate(next, server.target.node)) return undefined
+  } else if (!router.reroutes(next, server.target.node)) {
+    if (!router.isBalanced) return undefined
     const node = session.steering.routeNextStatement(next, session.state, server.target.node)
     if (node === undefined || context.routes.at(node) === undefined) return undefined
     session.currentNode = context.connections.currentNodeFor({ node })

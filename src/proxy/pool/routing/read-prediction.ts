@@ -21,9 +21,14 @@ export const predict = (sql: string): Prediction => {
   return blockStart.test(sql) ? 'block' : 'other'
 }
 
-/** Returns true if a statement that a READ ONLY transaction allows would pin its session to the node, or take a lock there. */
-export const mayPinOrLock = (sql: string): boolean =>
-  /^\s*(?:listen|prepare|lock)\b|\bpg_backend_pid\b|\bpg_(?:try_)?advisory_|\bwith\s+hold\b/i.test(sql)
+const staysOnNode = new RegExp(
+  String.raw`(?:^|;)${comments}(?:listen|prepare|lock)\b|\bwith\s+hold\b|` +
+    String.raw`\b(?:pg_backend_pid|pg_(?:try_)?advisory_lock\w*|setseed|pg_export_snapshot|pg_sequences|is_called)\b|\blast_value\b(?!\s*\()`,
+  'i',
+)
+
+/** Returns true if a statement that a READ ONLY transaction allows would tie a session to its node, or depends on that node. */
+export const needsWriteNode = (sql: string): boolean => staysOnNode.test(sql)
 
 /** The maximum number of messages in a request that may be declined. */
 const framesMax = 16
