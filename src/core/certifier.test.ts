@@ -352,7 +352,7 @@ test('a node excuses its record exactly if only its own records conflict with it
   assert.deepEqual([...seen].sort(), ['false false', 'false true', 'true true'])
 })
 
-test('unconfirmed reads, conditions and DDL are never excused', () => {
+test('unconfirmed reads, conditions and concurrent DDL are never excused', () => {
   const id = { node: nodeId(1), incarnation: incarnation(1), number: 0 }
   const isExcused = (
     earlier: WritesetRecord,
@@ -368,6 +368,10 @@ test('unconfirmed reads, conditions and DDL are never excused', () => {
   const write = recordOf(7, 1)
   assert.equal(isExcused(write, write), true)
   assert.equal(isExcused({ ...write, schemaChange: true }, write), false)
+  const backfill = { ...write, schemaChange: true, keys: write.keys.with(8, 3 | KeyFlag.early) }
+  assert.equal(isExcused(backfill, write), false)
+  assert.equal(isExcused(backfill, { ...write, late: position(2) }), true, 'it was captured after the DDL')
+  assert.equal(isExcused(backfill, { ...write, late: position(2), schemaChange: true }), false)
   assert.equal(isExcused(write, write, 0), false)
   const read = { ...write, keys: write.keys.with(8, 3 | KeyFlag.early | KeyFlag.checkOnly) }
   assert.equal(isExcused(write, read), false)

@@ -48,7 +48,7 @@
 import { AllwriteError, assert } from './errors.ts'
 import { nodeId, position } from './ids.ts'
 import type { Incarnation, NodeId, Position } from './ids.ts'
-import { createKeyIndex } from './key-index.ts'
+import { createKeyIndex, Origin } from './key-index.ts'
 import type { KeyIndex } from './key-index.ts'
 import { retainedKeysMax, HistoryHorizon } from './history-horizon.ts'
 import { keyBytes, KeyFlag, LockMode } from './writeset.ts'
@@ -137,7 +137,7 @@ export interface Certifier {
    */
   renew(record: WritesetRecord): RenewalResult
   /**
-   * Advances a local record's read positions to the last entry if it conflicts only with this agent's own records without DDL.
+   * Advances a local record's read positions to the last entry if it conflicts only with this agent's own row changes and locks.
    * Otherwise returns it unchanged. The caller must know that the server has ordered the transaction with each of those.
    */
   excuse(record: WritesetRecord, ordered: OrderedKeys): WritesetRecord
@@ -198,7 +198,8 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
   }
 
   const enter = (record: WritesetRecord, entry: GroupEntry): void => {
-    enterKeys(index, record, current, horizon.from, !record.schemaChange && options.isOwn?.(entry) === true)
+    const own = record.schemaChange ? Origin.ownDdl : Origin.own
+    enterKeys(index, record, current, horizon.from, options.isOwn?.(entry) === true ? own : Origin.other)
     horizon.countKeys(record.keys.length / keyBytes)
   }
 
@@ -295,10 +296,11 @@ const firstConflict = (
   { bytes, includesReads } = noOrderedKeys,
 ): { keyIndex: number; position: Position } | undefined => {
   const { keys, early, late } = record
+  const own = record.schemaChange ? Origin.own : Origin.own | Origin.ownDdl
   for (let at = 0; at < keys.length; at += keyBytes) {
     const tag = keys[at + 8]!
-    const ignoresOwn = at < bytes && ((tag & KeyFlag.checkOnly) === 0 || (includesReads && tag === readTag))
-    const newest = index.conflict(halfAt(keys, at), halfAt(keys, at + 4), tag, early, late, ignoresOwn)
+    const isOrdered = at < bytes && ((tag & KeyFlag.checkOnly) === 0 || (includesReads && tag === readTag))
+    const newest = index.conflict(halfAt(keys, at), halfAt(keys, at + 4), tag, early, late, isOrdered ? own : 0)
     if (newest !== 0) return { keyIndex: at / keyBytes, position: position(newest) }
   }
   return undefined
@@ -309,13 +311,13 @@ const enterKeys = (
   record: WritesetRecord,
   position: Position,
   floor: Position,
-  isOwn: boolean,
+  origin: Origin,
 ): void => {
   const { keys } = record
   for (let at = 0; at < keys.length; at += keyBytes) {
     const tag = keys[at + 8]!
     if ((tag & KeyFlag.checkOnly) === 0)
-      index.enter(halfAt(keys, at), halfAt(keys, at + 4), tag, position, floor, isOwn)
+      index.enter(halfAt(keys, at), halfAt(keys, at + 4), tag, position, floor, origin)
   }
 }
 

@@ -44,12 +44,17 @@ const modeMask = 0x03
 const classMask = modeMask | KeyFlag.early
 
 /**
- * The words of a slot: hash high, hash low, position low, and `position high << 5 | own | used | class`. An unused slot is
+ * The words of a slot: hash high, hash low, position low, and `position high << 6 | origin | used | class`. An unused slot is
  * all zero.
  */
 const slotWords = 4
 const used = 0x08
-const own = 0x10
+
+/** Who has entered a key, as far as {@link KeyIndex.conflict} distinguishes it. */
+export const Origin = { other: 0x00, own: 0x10, ownDdl: 0x20 } as const
+export type Origin = (typeof Origin)[keyof typeof Origin]
+const originMask = Origin.own | Origin.ownDdl
+
 const shardCount = 256
 /**
  * The initial size of a shard. With 64 slots of 16 bytes, all shards total 256 KiB, which is negligible on an idle
@@ -74,13 +79,14 @@ export interface KeyIndex {
    * Returns the newest position at which the key is held in a conflicting mode, or 0 if there is none. If the index
    * entry is early-flagged, or `keyClass` is early-flagged and not `locked`, positions above `early` count. Otherwise
    * positions above `late` count.
+   * @param exempt a set of origins. `own` entries in it are ignored, and `ownDdl` entries in it count as not early-flagged.
    */
-  conflict(high: number, low: number, keyClass: KeyClass, early: number, late: number, ignoresOwn?: boolean): number
+  conflict(high: number, low: number, keyClass: KeyClass, early: number, late: number, exempt?: number): number
   /**
    * Records the key at `position`, which must not be lower than any position entered before. Slots at or below `floor`
    * may be evicted.
    */
-  enter(high: number, low: number, keyClass: KeyClass, position: number, floor: number, isOwn?: boolean): void
+  enter(high: number, low: number, keyClass: KeyClass, position: number, floor: number, origin?: Origin): void
   /** Returns the number of slots in use (including dead ones) and the total bytes of all shards, for metrics. */
   size(): { readonly slots: number; readonly bytes: number }
 }
@@ -88,32 +94,36 @@ export interface KeyIndex {
 export const createKeyIndex = (): KeyIndex => {
   const shards: Shard[] = Array.from({ length: shardCount }, () => emptyShard(shardSlotsMin))
 
-  const conflict: KeyIndex['conflict'] = (high, low, keyClass, early, late, ignoresOwn = false) => {
+  const conflict: KeyIndex['conflict'] = (high, low, keyClass, early, late, exempt = 0) => {
     const { slots } = shards[high >>> 24]!
     const mask = slots.length - 1
     const conflicting = conflictsWith[keyClass & modeMask]!
-    const ignored = ignoresOwn ? own : 0
     const read = (keyClass & (KeyFlag.early | KeyFlag.locked)) === KeyFlag.early ? early : late
     let newest = 0
     for (let at = (low * slotWords) & mask; slots[at + 3] !== 0; at = (at + slotWords) & mask) {
       if (slots[at] !== (high | 0) || slots[at + 1] !== (low | 0)) continue
       const tag = slots[at + 3]!
-      if (((conflicting >> (tag & modeMask)) & 1) === 0 || (tag & ignored) !== 0) continue
+      if (((conflicting >> (tag & modeMask)) & 1) === 0 || (tag & exempt) === Origin.own) continue
       const position = positionAt(slots, at)
-      if (position > ((tag & KeyFlag.early) === 0 ? read : early) && position > newest) newest = position
+      const isEarly = (tag & KeyFlag.early) !== 0 && (tag & exempt) === 0
+      if (position > (isEarly ? early : read) && position > newest) newest = position
     }
     return newest
   }
 
-  const enter: KeyIndex['enter'] = (high, low, keyClass, position, floor, isOwn = false) => {
-    const tag = (keyClass & classMask) | (isOwn ? own : 0)
+  const enter: KeyIndex['enter'] = (high, low, keyClass, position, floor, origin = Origin.other) => {
+    const tag = (keyClass & classMask) | origin
     const shard = shards[high >>> 24]!
     const slots = shard.slots
     const mask = slots.length - 1
     let free = -1
     let at = (low * slotWords) & mask
     for (; slots[at + 3] !== 0; at = (at + slotWords) & mask) {
-      if (slots[at] === (high | 0) && slots[at + 1] === (low | 0) && (slots[at + 3]! & (classMask | own)) === tag) {
+      if (
+        slots[at] === (high | 0) &&
+        slots[at + 1] === (low | 0) &&
+        (slots[at + 3]! & (classMask | originMask)) === tag
+      ) {
         put(slots, at, high, low, tag, position)
         return
       }
@@ -142,13 +152,13 @@ export const createKeyIndex = (): KeyIndex => {
 
 const emptyShard = (slots: number): Shard => ({ slots: new Int32Array(slots * slotWords), filled: 0 })
 
-const positionAt = (slots: Int32Array, at: number): number => (slots[at + 3]! >>> 5) * 2 ** 32 + (slots[at + 2]! >>> 0)
+const positionAt = (slots: Int32Array, at: number): number => (slots[at + 3]! >>> 6) * 2 ** 32 + (slots[at + 2]! >>> 0)
 
 const put = (slots: Int32Array, at: number, high: number, low: number, tag: number, position: number): void => {
   slots[at] = high
   slots[at + 1] = low
   slots[at + 2] = position
-  slots[at + 3] = (Math.floor(position / 2 ** 32) << 5) | used | tag
+  slots[at + 3] = (Math.floor(position / 2 ** 32) << 6) | used | tag
 }
 
 /** Copies the slots above `floor` into a new array sized to fit them, which may be larger or smaller. */

@@ -115,7 +115,7 @@ export const mutants: readonly Mutant[] = [
   {
     name: 'the early position is not looked at',
     file: 'core/key-index.js',
-    original: '(tag & KeyFlag.early) === 0 ? read : early',
+    original: 'isEarly ? early : read',
     replacement: 'read',
     caughtBy: brokenModel,
   },
