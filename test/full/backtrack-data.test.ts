@@ -240,10 +240,10 @@ test('a backtrack undoes an exchange of deferred primary keys', { skip }, async 
 test('a backtrack restores regclass values that name no relation', { skip }, async () => {
   const [client] = clients
   await client!.query(`create domain relation as regclass; create table named (id regclass primary key, other relation);
-    insert into named values (0, 4000000000::oid), ('named', 'pg_class')`)
+    insert into named values (0, 4000000000::oid), ('pg_type', 'pg_class')`)
   const rows = async () => (await client!.query('select id::text, other::text from named order by id')).rows
   const [before, at] = [await rows(), await latest(client!)]
-  await client!.query(`delete from named where id <> 0; update named set other = 'named'`)
+  await client!.query(`delete from named where id <> 0; update named set other = 'pg_type'`)
   await client!.query(`select * from allwrite.backtrack($1, 'named')`, [at])
   assert.deepEqual(await rows(), before)
 })

@@ -218,6 +218,26 @@ test('inserts under an exclusion constraint do not conflict on one node', { skip
   await Promise.all(clients.map(book))
 })
 
+test('a writer that has waited for an ALTER and its backfill commits', { skip }, async () => {
+  const [migration, writer] = [await open(1), await open(1)]
+  await migration.query('begin; alter table item add filled int; update item set filled = 1 where id = 8')
+  const waiting = writer.query('begin; update item set n = n + 1 where id = 9')
+  await blockedOn(1)
+  await migration.query('commit')
+  await waiting
+  assert.equal((await writer.query('commit')).command, 'COMMIT')
+})
+
+test('a serialization failure at COMMIT is reported as one after concurrent DDL', { skip }, async () => {
+  const [one, other] = await openMany(2)
+  await one!.query(`create table sale (n int); insert into sale values (1);
+    create materialized view total as select sum(n) from sale; create unique index on total (sum); insert into sale values (2)`)
+  await one!.query('begin isolation level serializable; refresh materialized view concurrently total')
+  await other!.query('begin isolation level serializable; table total; update sale set n = n + 1')
+  await one!.query('commit')
+  assert.equal(await outcomeOf(other!.query('commit')), '40001')
+})
+
 test('no statement runs on old data while a node lags for seconds', { skip }, async () => {
   await moveTo(1)
   const clients = await openMany(6)

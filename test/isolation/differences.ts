@@ -12,13 +12,6 @@ export interface KnownDifference {
   readonly shows: RegExp
 }
 
-const waiters: KnownDifference = {
-  reason:
-    'Who gets a lock behind somebody else, and does not write, loses to that one (40001), unless it is a SELECT … FOR UPDATE that begins a READ ' +
-    'COMMITTED transaction (docs/sql.md, Row locks).',
-  shows: /could not serialize access/,
-}
-
 const detached: KnownDifference = {
   reason:
     'DETACH PARTITION CONCURRENTLY runs without the word, and says so (ADR 21): it waits for locks that it does without in PostgreSQL.',
@@ -27,8 +20,7 @@ const detached: KnownDifference = {
 
 const serializable: KnownDifference = {
   reason:
-    'Of SERIALIZABLE transactions that overlap one that reads what another writes loses (40001), also where there is an order for both: reads are ' +
-    'judged by table (ADR 12).',
+    'A SERIALIZABLE transaction fails if another has committed a change to what it has read, because the commit order must be a serial order (ADR 89).',
   shows: /could not serialize access/,
 }
 
@@ -47,41 +39,27 @@ const temporary: KnownDifference = {
 export const differences: Readonly<Record<string, KnownDifference>> = {
   'alter-table-1': schemaChange,
   'alter-table-2': schemaChange,
-  'classroom-scheduling': serializable,
   'create-trigger': schemaChange,
-  'deadlock-hard': waiters,
-  'deadlock-soft-2': waiters,
   'detach-partition-concurrently-1': detached,
   'detach-partition-concurrently-2': detached,
   'detach-partition-concurrently-3': detached,
   'detach-partition-concurrently-4': detached,
   'eval-plan-qual': {
-    reason: `${waiters.reason} Writing to system tables is refused.`,
+    reason: 'Writing to system tables is rejected (docs/sql.md).',
     shows: /could not serialize access|writing to a system table/,
   },
-  'index-only-scan': serializable,
-  'lock-committed-keyupdate': waiters,
-  'lock-committed-update': waiters,
   'multiple-row-versions': serializable,
-  'partial-index': serializable,
   'predicate-gin': serializable,
   'predicate-gist': serializable,
-  'predicate-lock-hot-tuple': serializable,
-  'project-manager': serializable,
   'read-only-anomaly-2': serializable,
   'read-only-anomaly-3': serializable,
-  'referential-integrity': serializable,
   'serializable-parallel': serializable,
-  'simple-write-skew': serializable,
-  'skip-locked': waiters,
   stats: {
     reason:
       'A table of its own keeps OIDs, which each server gives out by itself. PREPARE TRANSACTION is refused (docs/sql.md).',
     shows: /test_stat_oid|two-phase commit is not supported/,
   },
   'temp-schema-cleanup': temporary,
-  'temporal-range-integrity': serializable,
-  'total-cash': serializable,
 }
 
 const systemTables = 'it renames system tables by an UPDATE, which is refused (docs/sql.md)'
@@ -89,6 +67,12 @@ const twoPhase = 'PREPARE TRANSACTION is refused (docs/sql.md)'
 
 /** Maps a spec's name to the reason why it cannot be compared. */
 export const notRun: Readonly<Record<string, string>> = {
+  'cluster-conflict-partition':
+    'outside a transaction block, the notices of a statement that waits arrive when it ends',
+  'drop-index-concurrently-1':
+    'the agent runs the command on its own connection, so the session does not appear to wait',
+  'intra-grant-inplace': 'it writes to system tables, which is rejected (docs/sql.md)',
+  'multiple-cic': 'the predicate of its index waits for an advisory lock, which stalls the node until the session ends',
   'prepared-transactions': twoPhase,
   'prepared-transactions-cic': twoPhase,
   'reindex-concurrently-toast': systemTables,

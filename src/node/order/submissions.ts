@@ -299,7 +299,9 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     }
     const describeKey: Pending['describeKey'] = (keyIndex) => {
       let at = keyIndex * keyBytes - writeset.keys.length
-      if (at < 0) return options.describeKey(record, dependencies, keyIndex)
+      // A large record's keys cannot be described. Without DDL, it has most likely not lost on the schema.
+      const unknown = record.schemaChange ? undefined : { table: '', key: undefined }
+      if (at < 0) return options.describeKey(record, dependencies, keyIndex) ?? unknown
       const condition = conditions.find(({ keys }) => (at -= keys.length) < 0)
       return condition && { table: condition.names, key: undefined }
     }

@@ -35,6 +35,9 @@ import {
 } from './state.ts'
 import { firstResult } from '../../util/hooks.ts'
 
+/** The SQLSTATE of a call that follows a failed one. */
+const inFailedTransaction = '25P02'
+
 /** The interval between attempts to query a COMMIT's status, in ms. The server is probably restarting. */
 const statusRetryMs = 100
 
@@ -257,7 +260,8 @@ export class TransactionCommitter {
       const values = core.work.allocates || isOutdated ? await this.#sequenceValues : undefined
       if (core.aborting) throw new TransactionAborted()
       if (typeof values?.value === 'string') reportSequenceValues(core, values.value)
-      const failed = [capture, count, values, ...checks.slice(2)].findLast((answer) => answer?.error)
+      const failures = [capture, count, values, ...checks.slice(2)].filter((answer) => answer?.error)
+      const failed = failures.findLast((answer) => answer?.error?.sqlState !== inFailedTransaction) ?? failures[0]
       if (failed?.error && failed.errorFrame)
         return await this.#fail({ kind: 'error', frame: failed.errorFrame, fields: failed.error })
       if (typeof unseen?.value === 'string') return await this.#fail(failureOf(undecodableWriteError(unseen.value)))
