@@ -180,7 +180,7 @@ test('a long transaction aborts on a conflict far older than the window, and onl
   assert.deepEqual(certifier.renew(recordOf(5, 5)), { kind: 'append', record: recordOf(5, 1000) })
 })
 
-test('a renewed early position precedes the first chunk and never passes the last certified entry', () => {
+test('before cluster version 4, a renewed early position precedes the first chunk and never passes the last certified entry', () => {
   for (const [first, read] of [
     [900, 899],
     [1005, 1000],
@@ -191,6 +191,21 @@ test('a renewed early position precedes the first chunk and never passes the las
       kind: 'append',
       record: { ...recordOf(5, read), late: 1000, changes },
     })
+  }
+})
+
+test('a large record can pass its chunks, but aborts once its first chunk has left the window', () => {
+  for (const [first, outcome] of [
+    [995, 'commit'],
+    [500, 'abort'],
+  ] as const) {
+    const certifier = behind(1000, { open, mayPassChunks: () => true })
+    const at = position(first)
+    const changes = { kind: 'chunked', transaction: 1, chunks: 1, first: at, last: at, byteLength: 1 } as const
+    const record = { ...recordOf(5, 1000), changes }
+    assert.deepEqual(certifier.renew({ ...recordOf(5, 5), changes }), { kind: 'append', record })
+    const id = { node: nodeId(1), incarnation: incarnation(1), number: 0 }
+    assert.equal(certifier.certify(position(1001), { ...id, kind: 'group', records: [record] })[0]!.kind, outcome)
   }
 })
 
@@ -321,7 +336,7 @@ test('conflicts are found across position 2^32', () => {
   ])
 })
 
-test('a node excuses its record exactly if only its own records conflict with it', () => {
+test('a node exempts its record exactly if only its own records conflict with it', () => {
   const seen = new Set<string>()
   fc.assert(
     fc.property(historyArbitrary, fc.array(keyArbitrary, { maxLength: 4 }), fc.nat({ max: 12 }), (all, keys, age) => {
@@ -343,18 +358,18 @@ test('a node excuses its record exactly if only its own records conflict with it
         model(i + 1, entry.kind === 'group' ? { ...entry, records: entry.records.filter(committed) } : entry)
       })
       const commits = model(history.length + 1, next(record))[0] === 'commit'
-      const excused = certifier.excuse(record, { bytes: record.keys.length, includesReads: false })
-      assert.equal(certifier.certify(position(history.length + 1), next(excused))[0]!.kind === 'commit', commits)
-      seen.add(`${excused !== record} ${commits}`)
+      const exempted = certifier.exempt(record, { bytes: record.keys.length, includesReads: false })
+      assert.equal(certifier.certify(position(history.length + 1), next(exempted))[0]!.kind === 'commit', commits)
+      seen.add(`${exempted !== record} ${commits}`)
     }),
     { numRuns: 400 },
   )
   assert.deepEqual([...seen].sort(), ['false false', 'false true', 'true true'])
 })
 
-test('unconfirmed reads, conditions and concurrent DDL are never excused', () => {
+test('unconfirmed reads, conditions and concurrent DDL are never exempted', () => {
   const id = { node: nodeId(1), incarnation: incarnation(1), number: 0 }
-  const isExcused = (
+  const isExempted = (
     earlier: WritesetRecord,
     record: WritesetRecord,
     bytes = keyBytes,
@@ -363,17 +378,17 @@ test('unconfirmed reads, conditions and concurrent DDL are never excused', () =>
     const certifier = createCertifier({ isOwn: () => true })
     certifier.certify(position(1), { ...id, kind: 'fence' })
     certifier.certify(position(2), { ...id, kind: 'group', records: [earlier] })
-    return certifier.excuse(record, { bytes, includesReads }) !== record
+    return certifier.exempt(record, { bytes, includesReads }) !== record
   }
   const write = recordOf(7, 1)
-  assert.equal(isExcused(write, write), true)
-  assert.equal(isExcused({ ...write, schemaChange: true }, write), false)
+  assert.equal(isExempted(write, write), true)
+  assert.equal(isExempted({ ...write, schemaChange: true }, write), false)
   const backfill = { ...write, schemaChange: true, keys: write.keys.with(8, 3 | KeyFlag.early) }
-  assert.equal(isExcused(backfill, write), false)
-  assert.equal(isExcused(backfill, { ...write, late: position(2) }), true, 'it was captured after the DDL')
-  assert.equal(isExcused(backfill, { ...write, late: position(2), schemaChange: true }), false)
-  assert.equal(isExcused(write, write, 0), false)
+  assert.equal(isExempted(backfill, write), false)
+  assert.equal(isExempted(backfill, { ...write, late: position(2) }), true, 'it was captured after the DDL')
+  assert.equal(isExempted(backfill, { ...write, late: position(2), schemaChange: true }), false)
+  assert.equal(isExempted(write, write, 0), false)
   const read = { ...write, keys: write.keys.with(8, 3 | KeyFlag.early | KeyFlag.checkOnly) }
-  assert.equal(isExcused(write, read), false)
-  assert.equal(isExcused(write, read, keyBytes, true), true)
+  assert.equal(isExempted(write, read), false)
+  assert.equal(isExempted(write, read, keyBytes, true), true)
 })

@@ -21,7 +21,8 @@
  *    late position is never below its early position. The check uses the early position for every record, not only for
  *    those with early-flagged keys, because any key may conflict with an early-flagged *index entry*, and index entries
  *    below the low-water mark are evicted. For example, deleting a parent row conflicts with the KEY SHARE lock taken
- *    for a child row written on another node.
+ *    for a child row written on another node. The journal retains chunks for one window, so a large record's first chunk
+ *    must be above the mark too.
  * 3. *certification*: for one of the record's keys, an earlier committed record holds the same key in a conflicting
  *    mode above the read position. The read position is the early one if the index entry is early-flagged, or if the
  *    key is early-flagged and not `locked`; otherwise it is the late one. The result names the first such key and the
@@ -40,7 +41,7 @@
  * advances the record's read positions to the last entry checked (`renew`). The outcome is the same as with an
  * unbounded window.
  *
- * The origin node uses the same means to keep its own transactions from conflicting (`excuse`, ADR 89). No result depends on
+ * The origin node uses the same means to keep its own transactions from conflicting (`exempt`, ADR 89). No result depends on
  * which entries a node counts as its own.
  *
  * @module
@@ -110,6 +111,11 @@ export interface CertifierOptions {
   readonly open?: () => readonly Position[]
   /** Returns true for an entry that this agent has appended. */
   readonly isOwn?: (entry: AppendId) => boolean
+  /**
+   * Returns true if a large record's early position may advance past its first chunk. Release 0.3.0 assumes that it never does, and
+   * so does not check the age of that chunk.
+   */
+  readonly mayPassChunks?: () => boolean
   /** @default keptMax */
   readonly keptMax?: number
 }
@@ -140,7 +146,7 @@ export interface Certifier {
    * Advances a local record's read positions to the last entry if it conflicts only with this agent's own row changes and locks.
    * Otherwise returns it unchanged. The caller must know that the server has ordered the transaction with each of those.
    */
-  excuse(record: WritesetRecord, ordered: OrderedKeys): WritesetRecord
+  exempt(record: WritesetRecord, ordered: OrderedKeys): WritesetRecord
   /** The position of the last entry passed to `certify` or `restore`. */
   readonly position: Position
   /** The lowest early position with which a record of the *next* entry can still commit. */
@@ -213,8 +219,9 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
     const results = group.records.map((record): CertificationResult => {
       if (record.early > record.late || record.late >= current)
         return abort('void', undefined, group.node, fence.position)
-      if (record.keys.length > 0 && record.early < floor) return abort('too_old', undefined, undefined, floor)
-      if (record.keys.length > 0 && record.early < after) throw unjudgeable(current, record.early, after)
+      const oldest = beforeChunks(record, record.early)
+      if (record.keys.length > 0 && oldest < floor) return abort('too_old', undefined, undefined, floor)
+      if (record.keys.length > 0 && oldest < after) throw unjudgeable(current, oldest, after)
       return certify(record)
     })
     group.records.forEach((record, i) => {
@@ -225,9 +232,7 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
 
   /** Returns a record that has been checked against all entries so far. */
   const advanced = (record: WritesetRecord): WritesetRecord => {
-    // The journal retains chunks for one window, so a record's early position must precede its first chunk
-    // (node/order/chunk-tracker.ts).
-    const read = record.changes.kind === 'chunked' ? Math.min(current, record.changes.first - 1) : current
+    const read = options.mayPassChunks?.() === true ? current : beforeChunks(record, current)
     return { ...record, early: position(Math.max(record.early, read)), late: position(Math.max(record.late, current)) }
   }
 
@@ -252,7 +257,7 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
       const result = certify(record)
       return result.kind === 'abort' ? result : { kind: 'append', record: advanced(record) }
     },
-    excuse(record, ordered) {
+    exempt(record, ordered) {
       const isCheckable = horizon.from <= record.early && record.early < current
       if (!isCheckable || firstConflict(index, record) === undefined) return record
       return firstConflict(index, record, ordered) === undefined ? advanced(record) : record
@@ -267,6 +272,10 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
     size: () => index.size(),
   }
 }
+
+/** Returns `at`, or the position before a large record's first chunk if that is earlier. */
+const beforeChunks = ({ changes }: WritesetRecord, at: Position): Position =>
+  changes.kind === 'chunked' ? position(Math.min(at, changes.first - 1)) : at
 
 const commit: CertificationResult = { kind: 'commit' }
 

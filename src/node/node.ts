@@ -293,6 +293,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
 
   const order = createOrder({
     verdictsFrom,
+    clusterVersion: options.clusterVersion,
     node,
     incarnation,
     journal,

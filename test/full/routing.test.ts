@@ -206,6 +206,22 @@ test('a large UPDATE delays no writer of other rows, and neither fails', { skip 
   assert.equal(await value(bulk!, 'select sum(n) from wide'), '6004')
 })
 
+test('a large insert with a foreign key commits beside writers of both tables', { skip }, async () => {
+  const [bulk, other] = await openMany(2)
+  await bulk!.query(`create table parent as select generate_series(1, 3000) as id, 0 as n;
+    alter table parent add primary key (id); create table child (id int primary key, parent int references parent)`)
+  const load = { isDone: false }
+  const loaded = bulk!
+    .query('begin; insert into child select -g, 2 + g % 2999 from generate_series(1, 40000) g; commit')
+    .finally(() => (load.isDone = true))
+  const write = async (): Promise<void> => {
+    for (let id = 1; !load.isDone; id++)
+      await other!.query(`begin; update parent set n = n + 1 where id = 1; insert into child values (${id}, 7); commit`)
+  }
+  await Promise.all([loaded, write()])
+  assert.equal(await value(bulk!, 'select count(*) from child where id < 0'), '40000')
+})
+
 test('inserts under an exclusion constraint do not conflict on one node', { skip }, async () => {
   const clients = [await open(1), await open(1), await open(1), await open(1)]
   await clients[0]!.query('create table booking (during int4range, exclude using gist (during with &&))')

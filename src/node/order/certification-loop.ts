@@ -46,7 +46,8 @@ export interface CertificationLoopOptions {
   readonly signal: AbortSignal
 }
 
-interface SeedOptions extends Pick<CertificationLoopOptions, 'applied'>, Pick<CertifierOptions, 'open' | 'isOwn'> {
+interface SeedOptions
+  extends Pick<CertificationLoopOptions, 'applied'>, Pick<CertifierOptions, 'open' | 'isOwn' | 'mayPassChunks'> {
   readonly verdicts: Pick<CertificationLog, 'remembered'>
   /** The first position that the journal still stores. */
   readonly first: Position

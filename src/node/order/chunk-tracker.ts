@@ -2,9 +2,8 @@
  * Tracks the chunks of large writesets that no record refers to yet. The journal must retain these entries even after
  * this node has applied past them, because the record that needs them comes later.
  *
- * Tracking expires, because a transaction may be lost after its chunks were sent, in which case no record follows. A
- * record's early position precedes its first chunk, so once that chunk is older than the certification window, the
- * record could only abort.
+ * Tracking expires, because a transaction may be lost after its chunks were sent, in which case no record follows.
+ * Once the first chunk is older than the certification window, the record could only abort.
  *
  * @module
  */

@@ -15,6 +15,7 @@
  * @module
  */
 import { windowDefault } from '../../core/certifier.ts'
+import { clusterVersions } from '../../core/cluster-version.ts'
 import { decodeEntry } from '../../core/entry.ts'
 import { AllwriteError, assert } from '../../core/errors.ts'
 import { nodeName, position as toPosition, type Incarnation, type NodeId, type Position } from '../../core/ids.ts'
@@ -63,6 +64,7 @@ export interface OrderOptions
    * (features/backtrack). If it is absent or returns undefined, no extra results are retained.
    */
   readonly verdictsFrom?: () => Position | undefined
+  readonly clusterVersion: () => number
   readonly onFatal: (error: Error) => void
   readonly signal: AbortSignal
 }
@@ -96,7 +98,7 @@ export interface Order
   watch(see: (certified: CertifiedEntry) => void): () => void
   /** Creates the submission path to the journal for one database's transactions. */
   openSubmissions(
-    options: Omit<SubmissionsOptions, 'groups' | 'applied' | 'schemaSettled' | 'renew' | 'excuse' | 'everyone'>,
+    options: Omit<SubmissionsOptions, 'groups' | 'applied' | 'schemaSettled' | 'renew' | 'exempt' | 'everyone'>,
   ): Submissions
   /** Returns the next sequence number for a large transaction in this incarnation. */
   readonly nextTransaction: () => number
@@ -138,6 +140,7 @@ export const createOrder = (options: OrderOptions): Order => {
     verdicts: certificationLog,
     open: () => [...participants].flatMap(({ openSince }) => openSince ?? []),
     isOwn: (entry) => entry.node === node && entry.incarnation === incarnation,
+    mayPassChunks: () => options.clusterVersion() >= clusterVersions['0.4.0'],
   })
   const groups = createGroupBuilder({
     journal,
@@ -238,7 +241,7 @@ export const createOrder = (options: OrderOptions): Order => {
         groups,
         everyone: participants,
         renew: (record) => certifier.renew(record),
-        excuse: (record, ordered) => certifier.excuse(record, ordered),
+        exempt: (record, ordered) => certifier.exempt(record, ordered),
         applied: () => tracker.applied,
         schemaSettled: () =>
           tracker

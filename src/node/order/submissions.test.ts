@@ -58,7 +58,7 @@ const setUp = (locks?: string, sendAhead?: SubmissionsOptions['sendAhead']) => {
     capture: { captured: () => captured.promise } as unknown as Capture,
     groups,
     everyone: new Set(),
-    excuse: (record) => record,
+    exempt: (record) => record,
     whileReading: (probe) => probe(),
     renew: (record) => ({ kind: 'append', record }),
     applied: () => position(50),

@@ -51,7 +51,7 @@ export interface SubmissionsOptions extends SerializableTurnsOptions {
   /** The set of participants across all databases. `register` adds to it. */
   readonly everyone: Set<Participant>
   readonly renew: Certifier['renew']
-  readonly excuse: Certifier['excuse']
+  readonly exempt: Certifier['exempt']
   readonly applied: () => Position
   readonly build: (
     transaction: StreamedTransaction,
@@ -167,14 +167,14 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
   }
 
   /** Exempts a client's record from conflicts with the other transactions of this server (ADR 89). */
-  const excuse = (
+  const exempt = (
     record: WritesetRecord,
     { user }: Submission,
     { keys }: Writeset,
     { turn }: Underway,
   ): WritesetRecord =>
     user !== undefined && orphans === 0 && orphanedAt <= record.early
-      ? options.excuse(record, { bytes: keys.length, includesReads: turn?.hasCurrentReads === true })
+      ? options.exempt(record, { bytes: keys.length, includesReads: turn?.hasCurrentReads === true })
       : record
 
   const located = (conflict: Conflict): Conflict =>
@@ -305,7 +305,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       const condition = conditions.find(({ keys }) => (at -= keys.length) < 0)
       return condition && { table: condition.names, key: undefined }
     }
-    const finalRecord = (latest: WritesetRecord): WritesetRecord => excuse(latest, submission, writeset, state)
+    const finalRecord = (latest: WritesetRecord): WritesetRecord => exempt(latest, submission, writeset, state)
     let renewed = options.renew(record)
     if (renewed.kind === 'abort') renewed = options.renew(finalRecord(record))
     if (renewed.kind === 'abort') return { kind: 'aborted', conflict: toConflict({ describeKey }, renewed) }

@@ -98,7 +98,7 @@ export const mutants: readonly Mutant[] = [
   {
     name: 'what was read before the window is certified',
     file: 'core/certifier.js',
-    original: 'record.early < floor',
+    original: 'oldest < floor',
     replacement: 'false',
     caughtBy: brokenModel,
   },

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { newestClusterVersion } from '../../../../core/cluster-version.ts'
 import { assert } from '../../../../core/errors.ts'
 import {
   firstDatabase,
@@ -144,6 +145,7 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
     first: toPosition(1),
     verdictsFile: options.verdictPath,
     durable: false,
+    clusterVersion: () => newestClusterVersion,
     targetOf: () => target,
     tableHash: (_database, name) => packKey(name).subarray(0, hashBytes),
     async committed(xid) {
