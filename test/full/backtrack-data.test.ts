@@ -237,13 +237,19 @@ test('a backtrack undoes an exchange of deferred primary keys', { skip }, async 
   assert.deepEqual(await rows(), before)
 })
 
-test('a backtrack restores regclass values that name no relation', { skip }, async () => {
+test('a backtrack restores regclass values, also those that name no relation', { skip }, async () => {
   const [client] = clients
   await client!.query(`create domain relation as regclass; create table named (id regclass primary key, other relation);
-    insert into named values (0, 4000000000::oid), ('pg_type', 'pg_class')`)
+    insert into named values (0, 4000000000::oid), ('named', 'pg_class');
+    create table unkeyed (id regclass)`)
   const rows = async () => (await client!.query('select id::text, other::text from named order by id')).rows
   const [before, at] = [await rows(), await latest(client!)]
-  await client!.query(`delete from named where id <> 0; update named set other = 'pg_type'`)
-  await client!.query(`select * from allwrite.backtrack($1, 'named')`, [at])
+  await client!.query(
+    `delete from named where id <> 0; update named set other = 'named'; insert into unkeyed values ('named')`,
+  )
+  const history = await client!.query(`select what from allwrite.history('named', 'named') where position > $1`, [at])
+  assert.deepEqual(history.rows, [{ what: 'delete' }])
+  await client!.query('select * from allwrite.backtrack($1)', [at])
+  assert.equal((await client!.query('table unkeyed')).rowCount, 0)
   assert.deepEqual(await rows(), before)
 })

@@ -121,6 +121,12 @@ CREATE OR REPLACE FUNCTION allwrite.past_text(value anyelement) RETURNS text
 LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp @setExact@ AS $$ SELECT format('%s', value) $$;
 REVOKE ALL ON FUNCTION allwrite.past_text(anyelement) FROM PUBLIC;
 
+-- Selects the search_path under which the journal names objects in reg* values, or the usual one again. Anyone may own schema public,
+-- so a statement that runs under the former must qualify each function and operator without an exact match in pg_catalog.
+CREATE OR REPLACE FUNCTION allwrite.use_journal_path(wanted boolean) RETURNS text
+LANGUAGE sql VOLATILE RETURN set_config('search_path', CASE WHEN wanted THEN 'pg_catalog, public, pg_temp' ELSE 'pg_catalog, pg_temp' END, true);
+REVOKE ALL ON FUNCTION allwrite.use_journal_path(boolean) FROM PUBLIC;
+
 -- Returns the cast that turns a value's text back into the value. Casting text to regclass looks up a name instead, and rejects a number.
 CREATE OR REPLACE FUNCTION allwrite.past_cast(type oid, modifier integer) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -150,14 +156,15 @@ REVOKE ALL ON FUNCTION allwrite.past_key(regclass) FROM PUBLIC;
 -- The staged keys that equal the wanted key by the primary key's operators. Keys from before a change of the type can be invalid now.
 CREATE OR REPLACE FUNCTION allwrite.equal_keys(target regclass, request uuid, wanted text[]) RETURNS jsonb
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp @setExact@ AS $$
-DECLARE spellings jsonb;
+DECLARE statement text; spellings jsonb;
 BEGIN
-  EXECUTE (SELECT format('SELECT coalesce(jsonb_agg(p."row"), ''[]'') FROM (SELECT %s) o, (SELECT s."row" FROM allwrite.past_row s WHERE s.request = $1 AND %s OFFSET 0) p WHERE %s',
+  statement := (SELECT format('SELECT coalesce(pg_catalog.jsonb_agg(p."row"), ''[]'') FROM (SELECT %s) o, (SELECT s."row" FROM allwrite.past_row s WHERE s.request = $1 AND %s OFFSET 0) p WHERE %s',
                          string_agg(format('$2[%s]::%s%s AS %I', k.number, k.base_type, k.collate_clause, k.name), ', '),
                          string_agg(format('pg_input_is_valid(s."row"[%s], %L)', k.number, k.type), ' AND '),
                          allwrite.past_condition(target, jsonb_agg(k.name ORDER BY k.number)))
-             FROM allwrite.past_key(target) k)
-    INTO spellings USING request, wanted;
+             FROM allwrite.past_key(target) k);
+  PERFORM allwrite.use_journal_path(true);
+  EXECUTE statement INTO spellings USING request, wanted;
   RETURN spellings;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.equal_keys(regclass, uuid, text[]) FROM PUBLIC;
@@ -172,12 +179,15 @@ DECLARE
                       WHERE k.contype = 'p' AND (k.conrelid = of_table OR k.conrelid IN (SELECT p.relid FROM pg_partition_tree(of_table) p))
                       ORDER BY k.conrelid <> of_table, k.conrelid LIMIT 1);
   width bigint := (SELECT count(*) FROM allwrite.past_key(keyed));
-  part record; exact text; wanted text[] := '{}'; columns jsonb := '[]'; has_one_text boolean := true; question jsonb; answer jsonb;
+  part record; statement text; exact text; wanted text[] := '{}'; columns jsonb := '[]'; has_one_text boolean := true; question jsonb; answer jsonb;
 BEGIN
   IF keyed IS NULL THEN RAISE EXCEPTION 'table "%" has no primary key', of_table USING ERRCODE = '42P10'; END IF;
   IF cardinality(key) IS DISTINCT FROM width THEN RAISE EXCEPTION 'the primary key has % columns', width USING ERRCODE = '22023'; END IF;
   FOR part IN SELECT * FROM allwrite.past_key(keyed) LOOP
-    EXECUTE format('SELECT allwrite.past_text($1::%s)', part.base_type) INTO exact USING key[part.number];
+    statement := format('SELECT allwrite.past_text($1::%s)', part.base_type);
+    PERFORM allwrite.use_journal_path(true);
+    EXECUTE statement INTO exact USING key[part.number];
+    PERFORM allwrite.use_journal_path(false);
     IF exact IS NULL THEN RETURN; END IF;
     wanted := wanted || exact;
     columns := columns || jsonb_build_object('name', part.name, 'text', CASE WHEN part.has_one_text THEN exact END);
@@ -263,7 +273,7 @@ REVOKE ALL ON FUNCTION allwrite.past_condition(regclass, jsonb) FROM PUBLIC;
 -- Lists the assignable columns, each with the cast to its type and an expression for its value as text.
 CREATE OR REPLACE FUNCTION allwrite.past_columns(target regclass) RETURNS TABLE (name name, text text, type text, always boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT a.attname, format('CASE WHEN num_nulls(o.%1$I) = 0 THEN concat(o.%1$I) END', a.attname), allwrite.past_cast(a.atttypid, a.atttypmod), a.attidentity = 'a'
+  SELECT a.attname, format('CASE WHEN pg_catalog.num_nulls(o.%1$I) = 0 THEN pg_catalog.concat(o.%1$I) END', a.attname), allwrite.past_cast(a.atttypid, a.atttypmod), a.attidentity = 'a'
     FROM pg_attribute a WHERE a.attrelid = target AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = '' ORDER BY a.attnum
 $$;
 REVOKE ALL ON FUNCTION allwrite.past_columns(regclass) FROM PUBLIC;
@@ -274,7 +284,7 @@ CREATE OR REPLACE FUNCTION allwrite.backtrack_rows(target text, only_table regcl
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp @setExact@ AS $$
 DECLARE
   answer jsonb := allwrite.ask_past(jsonb_build_object('do', 'rows', 'target', allwrite.past_target(target), 'tables', allwrite.past_tables(only_table), 'rowsMax', rows_max));
-  difference jsonb; qualified text; names jsonb; texts text[]; present jsonb;
+  difference jsonb; qualified text; statement text; names jsonb; texts text[]; present jsonb;
 BEGIN
   "position" := answer->'position';
   total := answer->'total';
@@ -284,10 +294,12 @@ BEGIN
     present := difference->'current';
     IF present IS NULL AND difference->>'action' <> 'insert' THEN
       SELECT jsonb_agg(k.key), array_agg(k.value) INTO names, texts FROM jsonb_each_text(difference->'key') k;
-      EXECUTE (SELECT format('SELECT jsonb_object(%L::text[], ARRAY[%s]::text[]) FROM ONLY %s o, (SELECT $1 AS "row") p WHERE %s',
+      statement := (SELECT format('SELECT jsonb_object(%L::text[], ARRAY[%s]::text[]) FROM ONLY %s o, (SELECT $1 AS "row") p WHERE %s',
                              coalesce(array_agg(c.name), '{}'), string_agg(c.text, ', '), qualified::regclass, allwrite.past_condition(qualified::regclass, names))
-                 FROM allwrite.past_columns(qualified::regclass) c)
-        INTO present USING texts;
+                 FROM allwrite.past_columns(qualified::regclass) c);
+      PERFORM allwrite.use_journal_path(true);
+      EXECUTE statement INTO present USING texts;
+      PERFORM allwrite.use_journal_path(false);
     END IF;
     differences := differences || jsonb_build_array(difference - 'schema' || jsonb_build_object('table', qualified, 'current', present));
   END LOOP;
@@ -312,8 +324,8 @@ BEGIN
     statement := format($sql$
       WITH wanted AS (SELECT p."row", count(*) AS number FROM allwrite.past_row p WHERE p.request = $1 AND p.shape = $2 GROUP BY p."row"),
            here AS (SELECT o.place, o."row", row_number() OVER (PARTITION BY o."row") AS number FROM (SELECT o.ctid AS place, ARRAY[%s]::text[] AS "row" FROM ONLY %s o) o)
-      DELETE FROM ONLY %s t USING here, wanted WHERE t.ctid = here.place AND here."row" = wanted."row" AND here.number <= wanted.number$sql$,
-      (SELECT string_agg(format('CASE WHEN num_nulls(o.%1$I) = 0 THEN concat(o.%1$I) END', k.name), ', ' ORDER BY k.number)
+      DELETE FROM ONLY %s t USING here, wanted WHERE t.ctid = here.place AND here."row" OPERATOR(pg_catalog.=) wanted."row" AND here.number <= wanted.number$sql$,
+      (SELECT string_agg(format('CASE WHEN pg_catalog.num_nulls(o.%1$I) = 0 THEN pg_catalog.concat(o.%1$I) END', k.name), ', ' ORDER BY k.number)
          FROM jsonb_array_elements_text(keys) WITH ORDINALITY k (name, number)), target, target);
   ELSIF part = 1 AND kind = 'delete' THEN
     statement := format('DELETE FROM ONLY %s o USING allwrite.past_row p WHERE p.request = $1 AND p.shape = $2 AND %s', target, condition);
@@ -339,8 +351,10 @@ BEGIN
   ELSE
     RETURN NULL;
   END IF;
+  PERFORM allwrite.use_journal_path(true);
   EXECUTE statement USING request, number;
   GET DIAGNOSTICS met = ROW_COUNT;
+  PERFORM allwrite.use_journal_path(false);
   IF met <> (SELECT count(*) FROM allwrite.past_row p WHERE p.request = put_back.request AND p.shape = number) THEN
     RAISE EXCEPTION 'rows of table % do not match the journal', target USING ERRCODE = 'XX000';
   END IF;
