@@ -51,7 +51,7 @@ const pollsMax = 12
 const handoversMax = 12
 const handoversMs = 1_000
 /** After a handover, a statement that had already started may still use the node's own share. It is checked after these delays, in ms. */
-const strayChecksMs = [200, 1_800]
+const lateUseChecksMs = [200, 1_800]
 /** The maximum number of cached names. */
 const namesMax = 10_000
 
@@ -133,9 +133,9 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
   let asked: Asked | undefined
   const handovers = new Map<string, number[]>()
   /** The sequences whose active range this node has handed over, and not requested since. */
-  const lent = new Set<string>()
+  const handedOver = new Set<string>()
   /** The number of times that a sequence has stopped having its active range here. */
-  let losses = 0
+  let rangesLost = 0
   let closed = false
 
   const onError = (error: unknown): void => {
@@ -153,23 +153,23 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
 
   const becameShared = (name: string): void => {
     claims.shared(name)
-    losses += 1
+    rangesLost += 1
     clear.clear()
   }
 
   /** Treats the sequence as shared if this node has used its own share since it handed over the active range. */
-  const checkForStrays = async (name: string): Promise<void> => {
-    if (!lent.has(name) || (await query(shareIfUsed, [name])).length === 0) return
+  const checkForLateUse = async (name: string): Promise<void> => {
+    if (!handedOver.has(name) || (await query(shareIfUsed, [name])).length === 0) return
     becameShared(name)
-    await claims.recall(name)
+    await claims.republish(name)
   }
 
-  const watchForStrays = async (name: string): Promise<void> => {
-    if (lent.size > namesMax) lent.clear()
-    lent.add(name)
-    for (const ms of strayChecksMs) {
+  const watchForLateUse = async (name: string): Promise<void> => {
+    if (handedOver.size > namesMax) handedOver.clear()
+    handedOver.add(name)
+    for (const ms of lateUseChecksMs) {
       await delay(ms, undefined, { ref: false })
-      if (!closed) await checkForStrays(name)
+      if (!closed) await checkForLateUse(name)
     }
   }
 
@@ -182,8 +182,8 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
   }
 
   const takeOver = async (name: string, given: Given | undefined): Promise<void> => {
-    await checkForStrays(name)
-    lent.delete(name)
+    await checkForLateUse(name)
+    handedOver.delete(name)
     if (given?.range !== undefined) {
       const values = [name, ...given.range, given.leads === true]
       const [row] = await query('SELECT allwrite.take_range($1, $2, $3, $4, $5, $6)::text AS taken', values)
@@ -248,7 +248,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
 
   const bringNames = async (names: readonly string[], retryable: boolean): Promise<void> => {
     const { at } = sequences
-    const before = losses
+    const before = rangesLost
     const isNew = options.applied() >= at
     const rows = await query(readUnprepared, [names, retryable], 'sequences_to_prepare')
     await Promise.all(
@@ -260,7 +260,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     )
     // The range of a scarce sequence is checked before every statement.
     if (rows.some(({ scarce }) => scarce === 'true')) return
-    if (!isNew || at !== sequences.at || before !== losses) return
+    if (!isNew || at !== sequences.at || before !== rangesLost) return
     const untilMs = rows.some(({ elsewhere }) => elsewhere !== 'true') ? options.now() + reportEveryMs : Infinity
     for (const name of names) if (!isClear(name)) clear.set(name, untilMs)
   }
@@ -285,9 +285,9 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       if (runs === 'elsewhere') return undefined
       if (runs === 'everywhere') return { runs }
       if (runs !== 'here') continue
-      losses += 1
+      rangesLost += 1
       options.onHandover(name)
-      watchForStrays(name).catch(onError)
+      watchForLateUse(name).catch(onError)
       clear.clear()
       if (epoch == null || stands == null || called == null || last == null) return { runs }
       return { runs, range: [epoch, stands, called, last], ...(leads === 'true' ? { leads: true } : {}) }

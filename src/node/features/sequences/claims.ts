@@ -40,7 +40,7 @@ export interface Claims {
   /** Claims a sequence whose active range no node has handed over. Resolves to false if that is not possible now. */
   claim(name: string): Promise<boolean>
   /** Makes the other nodes request the active range again, so that they learn that there is none. */
-  recall(name: string): Promise<void>
+  republish(name: string): Promise<void>
   /** Records that several nodes are using a sequence right now. */
   shared(name: string): void
   /**
@@ -99,7 +99,7 @@ export const createClaims = (options: ClaimsOptions): Claims => {
 
   return {
     claim,
-    recall: publish,
+    republish: publish,
     isInUse,
     shared(name) {
       const use = useOf(name)

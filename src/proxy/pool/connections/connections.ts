@@ -40,7 +40,7 @@ export interface PoolKey {
   defaults?: { readonly routing: string; readonly isolation: string }
   readonly declined: DeclinedQueries
   /** Set once a READ ONLY transaction has had to move after its start. From then on, they all run on the write node. */
-  keepsBlocks?: true
+  readsBlocksOnWriteNode?: true
   /** Counters shared by all pool keys with this role and database. */
   readonly traffic: Traffic
 }

@@ -28,7 +28,7 @@ const staysOnNode = new RegExp(
 )
 
 /** Returns true if a statement that a READ ONLY transaction allows would tie a session to its node, or depends on that node. */
-export const needsWriteNode = (sql: string): boolean => staysOnNode.test(sql)
+export const dependsOnNode = (sql: string): boolean => staysOnNode.test(sql)
 
 /** The maximum number of messages in a request that may be declined. */
 const framesMax = 16

@@ -19,7 +19,7 @@ import type { ServerConnection } from '../connections/server-connection.ts'
 import { importBytesMax, recordedBytesMax } from '../replay/recording.ts'
 import type { SessionContext } from '../session/context.ts'
 import type { SessionState } from '../session/state.ts'
-import { executedBy, needsWriteNode, predict, type Prediction } from './read-prediction.ts'
+import { executedBy, dependsOnNode, predict, type Prediction } from './read-prediction.ts'
 
 const balanced: Routing = { by: 'balanced' }
 const isolationName = 'default_transaction_isolation'
@@ -119,7 +119,7 @@ export class SessionRouter {
     const isRead =
       prediction === 'query'
         ? executes === 1 && !kind.declined.has(sql, performance.now())
-        : prediction === 'block' && (executes ?? 0) <= 2 && kind.keepsBlocks !== true && !needsWriteNode(sql)
+        : prediction === 'block' && (executes ?? 0) <= 2 && kind.readsBlocksOnWriteNode !== true && !dependsOnNode(sql)
     // The connections of one pg_dump or pg_restore share snapshots and locks.
     const isTied =
       kind.together !== undefined || (state.settings.get(isolationName) ?? kind.defaults.isolation) === 'serializable'
@@ -135,15 +135,15 @@ export class SessionRouter {
   reroutes(next: ClientFrame, current: number): boolean {
     const sql = sqlOfFrame(next, this.#session.state)
     const isRerouted = this.#noteRouting(sql)
-    if (this.#read === undefined ? !isRerouted : !needsWriteNode(sql)) return false
+    if (this.#read === undefined ? !isRerouted : !dependsOnNode(sql)) return false
     this.#toWriteNode()
     return (this.node ?? current) !== current
   }
 
   /** The same for a later request of a transaction. Its replay may fail, so later blocks of this pool key do not risk one. */
   reroutesLate(next: ClientFrame, current: number): boolean {
-    if (this.#read !== 'block' || !needsWriteNode(sqlOfFrame(next, this.#session.state))) return false
-    this.#session.kind.keepsBlocks = true
+    if (this.#read !== 'block' || !dependsOnNode(sqlOfFrame(next, this.#session.state))) return false
+    this.#session.kind.readsBlocksOnWriteNode = true
     this.#toWriteNode()
     return (this.node ?? current) !== current
   }
@@ -205,7 +205,7 @@ export class SessionRouter {
     if (sqlState === declinedStates.mayWrite && (this.#sent & PlacementFlag.onlyReads) !== 0) {
       const { kind, status } = this.#session
       if (this.#read === 'query') kind.declined.add(this.#sql, performance.now())
-      else if (status !== Status.idle) kind.keepsBlocks = true
+      else if (status !== Status.idle) kind.readsBlocksOnWriteNode = true
       this.#toWriteNode()
       return true
     }

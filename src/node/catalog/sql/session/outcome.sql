@@ -20,7 +20,7 @@ $$;
 
 -- A read-only transaction cannot be counted. That is harmless if it has written only temporary tables or statistics, because
 -- the pool may then repeat it.
-CREATE OR REPLACE FUNCTION allwrite.assert_repeatable() RETURNS void
+CREATE OR REPLACE FUNCTION allwrite.reject_if_written() RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   IF EXISTS (SELECT FROM pg_lock_status() l LEFT JOIN LATERAL (SELECT k.xmin, k.relpersistence, k.relkind FROM pg_class k WHERE k.oid = l.relation OFFSET 0) c ON true
@@ -30,7 +30,7 @@ BEGIN
       DETAIL = 'The connection pool must record the commit in the same transaction.', HINT = 'Leave the transaction in READ WRITE mode.';
   END IF;
 END $$;
-REVOKE ALL ON FUNCTION allwrite.assert_repeatable() FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.reject_if_written() FROM PUBLIC;
 
 -- The agent calls this before the capture, once in each write transaction. It has no SET clause because it runs often.
 CREATE OR REPLACE FUNCTION allwrite.count_transaction(id text) RETURNS text
@@ -40,7 +40,7 @@ DECLARE
 BEGIN
   IF allwrite.raw_pg_current_xact_id_if_assigned() IS NULL THEN RETURN NULL; END IF;
   IF pg_catalog.current_setting('transaction_read_only') OPERATOR(pg_catalog.=) 'on' THEN
-    PERFORM allwrite.assert_repeatable();
+    PERFORM allwrite.reject_if_written();
     RETURN NULL;
   ELSIF pg_catalog.current_setting('transaction_isolation') OPERATOR(pg_catalog.=) 'serializable' THEN
     -- A scan would take predicate locks that cover other connections' rows. A missing row is inserted as closed.
