@@ -50,7 +50,9 @@ const createsTableSql = `SELECT 1 FROM pg_proc WHERE proname = $1 AND prosrc ~* 
 
 const nameOf = ({ schema, name }: QualifiedName): QualifiedName => ({ schema, name })
 
-export const createPredictor = ({ tablesNamed, query, now }: PredictionOptions): Predictor => {
+export const createPredictor = ({ tablesNamed, query: ask, now }: PredictionOptions): Predictor => {
+  /** A query that fails, for example on its lock timeout, must not fail the client's statement. */
+  const query: Query = (sql, values) => ask(sql, values).catch(() => [])
   /** When a table or a statement was last found to be small. */
   const smallAt = new Map<object, number>()
   const isSmall = (what: object): boolean => now() - (smallAt.get(what) ?? -Infinity) < smallForMs
@@ -78,7 +80,7 @@ export const createPredictor = ({ tablesNamed, query, now }: PredictionOptions):
 
   const sizeOf = async (table: Relation): Promise<Size> => {
     const [row] = await query(sizeSql, [table.schema, table.name])
-    const size = { rows: Number(row?.['rows'] ?? 0), analyzed: row?.['analyzed'] === 'true' }
+    const size = { rows: Number(row?.['rows'] ?? Infinity), analyzed: row?.['analyzed'] === 'true' }
     if (size.rows < bulkRowsMin) markSmall(table)
     return size
   }
