@@ -204,7 +204,7 @@ test('a large record can pass its chunks, but aborts once its first chunk has le
     const changes = { kind: 'chunked', transaction: 1, chunks: 1, first: at, last: at, byteLength: 1 } as const
     const record = { ...recordOf(5, 1000), changes }
     assert.deepEqual(certifier.renew({ ...recordOf(5, 5), changes }), { kind: 'append', record })
-    const id = { node: nodeId(1), incarnation: incarnation(1), number: 0 }
+    const id = { node: nodeId(2), incarnation: incarnation(1), number: 0 }
     assert.equal(certifier.certify(position(1001), { ...id, kind: 'group', records: [record] })[0]!.kind, outcome)
   }
 })

@@ -115,6 +115,22 @@ test('rows without a key are changed as on the origin, including duplicates, nul
   }
 })
 
+test('rows without a key are found exactly, whatever the collations of their columns', async () => {
+  await client.query(`CREATE COLLATION loose (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+    CREATE TABLE words (word text COLLATE loose, name name); SELECT allwrite.settle();
+    INSERT INTO words VALUES ('a', 'x'), ('A', 'x'), ('b', 'x'), ('B', 'x'), ('c', 'x'), ('C', 'x')`)
+  const words = relationMessage(
+    0,
+    relationBody('public', 'words', 'f', [
+      ['word', 25, true],
+      ['name', 19, true],
+    ]),
+  )
+  await apply(words, deleteMessage(0, 'O', ['A', 'x']))
+  await apply(words, deleteMessage(0, 'O', ['B', 'x']), deleteMessage(0, 'O', ['c', 'x']))
+  deepEqual(await rowsOf('SELECT word FROM words'), ['["C"]', '["a"]', '["b"]'])
+})
+
 test('thousands of rows without a key are found in a few table scans', async () => {
   await client.query(`TRUNCATE bag; INSERT INTO bag SELECT to_json(i), point(i, i) FROM generate_series(1, 2000) i`)
   const before = await scans('bag')

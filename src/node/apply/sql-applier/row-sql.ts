@@ -43,9 +43,10 @@ const builtinOids = 16_384
 
 /**
  * Returns an expression for a column's text as its output function produces it, which is the form in the stream. A cast
- * differs for bool, char(n) and inet. `concat` uses the output function and returns '' for null.
+ * differs for bool, char(n) and inet. `concat` uses the output function and returns '' for null. Its result would have the
+ * column's collation, which can be nondeterministic or conflict with that of another column.
  */
-export const outputOf = (name: string): string => `pg_catalog.concat(${quoteIdentifier(name)})`
+export const outputOf = (name: string): string => `pg_catalog.concat(${quoteIdentifier(name)}) COLLATE pg_catalog."C"`
 
 const outputIs = (name: string, place: string): string => `${outputOf(name)} OPERATOR(pg_catalog.=) ${place}`
 

@@ -325,7 +325,7 @@ BEGIN
       WITH wanted AS (SELECT p."row", count(*) AS number FROM allwrite.past_row p WHERE p.request = $1 AND p.shape = $2 GROUP BY p."row"),
            here AS (SELECT o.place, o."row", row_number() OVER (PARTITION BY o."row") AS number FROM (SELECT o.ctid AS place, ARRAY[%s]::text[] AS "row" FROM ONLY %s o) o)
       DELETE FROM ONLY %s t USING here, wanted WHERE t.ctid = here.place AND here."row" OPERATOR(pg_catalog.=) wanted."row" AND here.number <= wanted.number$sql$,
-      (SELECT string_agg(format('CASE WHEN pg_catalog.num_nulls(o.%1$I) = 0 THEN pg_catalog.concat(o.%1$I) END', k.name), ', ' ORDER BY k.number)
+      (SELECT string_agg(format('CASE WHEN pg_catalog.num_nulls(o.%1$I) = 0 THEN pg_catalog.concat(o.%1$I) COLLATE pg_catalog."C" END', k.name), ', ' ORDER BY k.number)
          FROM jsonb_array_elements_text(keys) WITH ORDINALITY k (name, number)), target, target);
   ELSIF part = 1 AND kind = 'delete' THEN
     statement := format('DELETE FROM ONLY %s o USING allwrite.past_row p WHERE p.request = $1 AND p.shape = $2 AND %s', target, condition);
