@@ -124,8 +124,8 @@ export const createUpcallTracker = (options: {
 const none: readonly Condition[] = []
 
 /**
- * Combines the upcall handlers of a session. One of them handles each upcall. Their other hooks are skipped until the
- * session makes its first upcall.
+ * Combines the upcall handlers of a session. One of them handles each upcall. The hooks that run for every request are skipped until
+ * the session makes its first upcall.
  */
 export const combineUpcallHandlers = (parts: readonly SessionUpcalls[]): SessionUpcalls => {
   let hasAsked = false
@@ -139,7 +139,7 @@ export const combineUpcallHandlers = (parts: readonly SessionUpcalls[]): Session
       if (hasAsked) for (const part of parts) part.idle()
     },
     closed() {
-      if (hasAsked) for (const part of parts) part.closed()
+      for (const part of parts) part.closed()
     },
     transactionEnded() {
       if (hasAsked) for (const part of parts) part.transactionEnded?.()
