@@ -68,6 +68,22 @@ async function connect(base: string) {
 const setting = (name: string): string => `SELECT coalesce(current_setting('${name}', true), '')`
 const tenant = setting('app.tenant')
 
+test('clients with many application names share connections, and each keeps its own name', { skip }, async () => {
+  const clients = []
+  for (let i = 0; i < 12; i++) clients.push(await connect(`${cluster.url}?application_name=job${i}`))
+  const backends = new Set<unknown>()
+  for (const reset of ['SELECT', 'RESET ALL', 'DISCARD ALL', 'SET ROLE other'])
+    for (const [i, { value }] of clients.entries()) {
+      await value(reset)
+      assert.equal(await value('SHOW application_name'), `job${i}`, reset)
+      backends.add(await value('SELECT allwrite.raw_pg_backend_pid()'))
+    }
+  assert.equal(backends.size, 5)
+  await using unnamed = await connect(cluster.url)
+  assert.equal(await unnamed.value('SHOW application_name'), '')
+  await Promise.all(clients.map(({ client }) => client.end()))
+})
+
 /** How to set `app.tenant` to `a`: the schema, and the client's statement. */
 const ways: Readonly<Record<string, readonly [schema: string, statement: string]>> = {
   'a DO block': ['', 'DO $$ BEGIN SET app.tenant = a; END $$'],

@@ -39,7 +39,7 @@ import { recordInitialSettings } from './session/read-state.ts'
 import { ConnectionLost, ServerConnection } from './connections/server-connection.ts'
 import type { FailoverCounts, PoolLog, SessionContext } from './session/context.ts'
 import { abandonConnection } from './replay/abandon.ts'
-import { DeclinedQueries } from './routing/read-prediction.ts'
+import { PoolKeys, type AssignedKey } from './pool-keys.ts'
 import { routingDefaultsQuery } from './routing/router.ts'
 import { serveRequests } from './session/requests.ts'
 import { PooledSession } from './session/session.ts'
@@ -109,10 +109,6 @@ const backlog = 1024
 const preAuthMax = 1_000
 /** The timeout for resolving the outcome of a lost connection's transactions, in ms. */
 const outcomeMsMax = 10_000
-/** The number of pool keys to remember. Above it, unused keys are evicted. */
-const kindsMax = 1_000
-/** The application names of PostgreSQL's programs that use several connections in parallel. */
-const sideBySide: ReadonlySet<string> = new Set(['pg_dump', 'pg_restore'])
 /** The interval between checks for idle clients and conflicts, in ms. */
 const sweepMs = 1_000
 
@@ -136,9 +132,7 @@ class PoolListener implements Pool {
   readonly #context: SessionContext
   readonly #balancing: ConflictBalancing
   readonly #cancels = new CancelRegistry()
-  readonly #kinds = new Map<string, PoolKey>()
-  /** Pool keys whose connections have outdated defaults. Only their existing clients use them. */
-  readonly #retired = new Set<PoolKey>()
+  readonly #kinds: PoolKeys
   /** The parameters that clients receive at login, by pool key. */
   readonly #parameters = new WeakMap<PoolKey, ReadonlyMap<string, string>>()
   /** The SCRAM keys of the roles that have logged in. The pool uses them to log in to nodes as those roles. */
@@ -181,6 +175,11 @@ class PoolListener implements Pool {
       routes: options.routes,
       settings: this.#settings,
       open: (target, kind) => this.#connect(target, kind),
+    })
+    this.#kinds = new PoolKeys({
+      connections: this.#connections,
+      traffics: this.#traffics,
+      inUse: () => this.#context.clientKinds(),
     })
     this.#balance = new Rebalancer({
       routes: options.routes,
@@ -307,7 +306,7 @@ class PoolListener implements Pool {
     this.#balancing.poll()
     this.#traffics.tick(performance.now())
     this.#closeControlConnections()
-    this.#closeRetired()
+    this.#kinds.sweep(performance.now())
     const { IdleClientTimeout } = this.#settings
     if (IdleClientTimeout === 0) return
     const before = performance.now() - IdleClientTimeout * 1000
@@ -362,9 +361,10 @@ class PoolListener implements Pool {
     }
     this.#administration.checkDatabaseEnabled(startup.database)
     this.#learn(startup.user, keys)
-    const kind = this.#kindOf(startup)
-    const parameters = this.#parameters.get(kind) ?? (await this.#firstOf(kind, channel))
-    this.#begin(channel, startup.minor, kind, parameters)
+    const { kind, applicationName } = this.#kinds.of(startup, performance.now())
+    const parameters = new Map(this.#parameters.get(kind) ?? (await this.#firstOf(kind, channel)))
+    if (applicationName !== undefined) parameters.set('application_name', applicationName)
+    this.#begin(channel, startup.minor, { kind, applicationName }, parameters)
   }
 
   #openConsole(channel: Channel, startup: StartupMessage, role: RoleRecord | undefined): void {
@@ -393,20 +393,21 @@ class PoolListener implements Pool {
   async #firstOf(kind: PoolKey, channel: Channel): Promise<ReadonlyMap<string, string>> {
     const request = { kind, home: undefined, last: undefined, chosen: () => undefined }
     const connection = await this.#connections.borrow(request, channel.reader.gone)
-    const parameters = new Map(connection.reported)
+    // Another client of the pool key may have come first, and changed this connection's settings.
+    const parameters = this.#parameters.get(kind) ?? new Map(connection.reported)
     this.#parameters.set(kind, parameters)
     this.#connections.release(connection)
     return parameters
   }
 
-  #begin(channel: Channel, minor: number, kind: PoolKey, parameters: ReadonlyMap<string, string>): void {
+  #begin(channel: Channel, minor: number, assigned: AssignedKey, parameters: ReadonlyMap<string, string>): void {
     const { socket } = channel
     const key = this.#cancels.open(minor, () => session.cancel())
     socket.write(greeting(parameters, key))
     const session: PooledSession = new PooledSession({
       client: socket,
       leftover: channel.reader.release(),
-      kind,
+      ...assigned,
       parameters,
       context: this.#context,
       serve: serveRequests,
@@ -435,70 +436,6 @@ class PoolListener implements Pool {
     }
   }
 
-  /** Returns the object shared by all clients with the same pool key. */
-  #kindOf(startup: StartupMessage): PoolKey {
-    const { user, database, options, replication } = startup
-    if (replication !== undefined && replication !== 'false')
-      throw new AllwriteError('unsupported', 'replication connections are not supported by the pool')
-    const parameters = [...startup.settings]
-      .filter(([name]) => !ownParameters.has(name))
-      .sort(([one], [other]) => (one < other ? -1 : one > other ? 1 : 0))
-    if (options !== '') parameters.push(['options', options])
-    const key = JSON.stringify([user, database, parameters])
-    let kind = this.#kinds.get(key)
-    if (kind === undefined) {
-      const traffic = this.#traffics.of(user, database, performance.now())
-      const program = parameters.find(([name]) => name === 'application_name')?.[1] ?? ''
-      const together = sideBySide.has(program) ? { home: undefined } : undefined
-      this.#kinds.set(
-        key,
-        (kind = {
-          user,
-          database,
-          parameters,
-          codeChangesSessions: false,
-          together,
-          declined: new DeclinedQueries(),
-          traffic,
-        }),
-      )
-      if (this.#kinds.size > kindsMax) this.#forgetKinds()
-    }
-    return kind
-  }
-
-  /** Evicts the pool keys that no client is using. */
-  #forgetKinds(): void {
-    const used = new Set([...this.#sessions.keys()].map(({ kind }) => kind))
-    this.#forget((kind) => !used.has(kind))
-  }
-
-  /** Gives future clients new connections. As in PostgreSQL, connected clients keep their defaults where possible. */
-  #retireKinds(): void {
-    if (this.#kinds.size === 0) return
-    for (const kind of this.#kinds.values()) this.#retired.add(kind)
-    this.#kinds.clear()
-    this.#closeRetired()
-  }
-
-  /** Closes the connections of the retired pool keys that have no client left. */
-  #closeRetired(): void {
-    if (this.#retired.size === 0) return
-    const used = new Set(this.#context.clientKinds())
-    for (const kind of this.#retired) if (!used.has(kind)) this.#connections.closeFree(kind)
-    const open = new Set([...this.#connections.kinds.values(), ...this.#connections.opening])
-    for (const kind of this.#retired) if (!used.has(kind) && !open.has(kind)) this.#retired.delete(kind)
-  }
-
-  #forget(isMeant: (kind: PoolKey) => boolean): void {
-    for (const [key, kind] of this.#kinds) {
-      if (!isMeant(kind)) continue
-      this.#kinds.delete(key)
-      this.#parameters.delete(kind)
-      this.#connections.closeFree(kind)
-    }
-  }
-
   /**
    * Stores a role's keys. Different keys may mean that the role was dropped and recreated, so the old role's
    * connections are not reused.
@@ -506,7 +443,9 @@ class PoolListener implements Pool {
   #learn(user: string, keys: ScramKeys): void {
     const known = this.#keys.get(user)
     this.#keys.set(user, keys)
-    if (known !== undefined && !known.clientKey.equals(keys.clientKey)) this.#forget((kind) => kind.user === user)
+    if (known === undefined || known.clientKey.equals(keys.clientKey)) return
+    this.#kinds.forget((kind) => kind.user === user)
+    for (const kind of this.#context.clientKinds()) if (kind.user === user) this.#connections.closeFree(kind)
   }
 
   async #connect(target: Target, kind: PoolKey): Promise<ServerConnection> {
@@ -532,7 +471,7 @@ class PoolListener implements Pool {
       sight: this.#options.progress.trackConnection(login.parameters, target.node),
       onClosed: () => this.#connections.closed(connection),
       onInTheWay: () => this.#leave(database),
-      onOldDefaults: () => this.#retireKinds(),
+      onOldDefaults: () => this.#kinds.retireAll(),
     })
     connection.onceClosed(() => {
       if (id !== undefined) this.#controlConnectionOf(kind.database).forget(id)
@@ -585,9 +524,6 @@ const greeting = (parameters: ReadonlyMap<string, string>, key: CancelKey): Buff
     backendKeyData(key.pid, key.secret),
     readyForQueryIdle(),
   ])
-
-/** Start-up parameters that only the pool may send to a node. */
-const ownParameters: ReadonlySet<string> = new Set(['allwrite.connection', proxyTokenParameter])
 
 /** A conflict or a node shutdown is reported as `unavailable`, because a retry may succeed. */
 const firstStatementError = ({ sqlState, message }: ErrorFields): AllwriteError =>

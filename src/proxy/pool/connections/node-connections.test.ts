@@ -192,7 +192,7 @@ test('a connection that is in use when sessions are moved off the node is closed
   equal(await open(), await late)
 })
 
-test('the number of free connections is bounded', async () => {
+test('the number of free connections is bounded, and the one that has been free longest is closed', async () => {
   const { node, wait, open } = nodeOf(10, 1)
   const waits = [wait('app'), wait('app')]
   const connections = [await open(), await open()]
@@ -200,8 +200,8 @@ test('the number of free connections is bounded', async () => {
   for (const connection of connections) node.putBack(connection)
   deepEqual(
     connections.map(({ lost }) => lost),
-    [false, true],
+    [true, false],
   )
-  equal(node.take('app', connections[0]), connections[0])
+  equal(node.take('app', connections[0]), connections[1])
   equal(node.take('app', undefined), undefined)
 })

@@ -2,8 +2,8 @@
  * Tracks the pool's connections to one node (open, free and being opened), and the clients waiting for one.
  *
  * Contract
- * 1. The number of connections, including those being opened, never exceeds the limit. A free connection with another
- *    pool key is closed to make room.
+ * 1. The number of connections, including those being opened, never exceeds the limit. To make room for another connection,
+ *    open or free, the one that has been free longest is closed.
  * 2. Waiters with the same pool key are served in arrival order. A waiter gets a released connection or a newly opened
  *    one, whichever is available first.
  * 3. Connections are opened one at a time, or two if the first is slow. When a node fails, many clients arrive on the
@@ -70,7 +70,8 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   #slow = 0
   /** Connections of an earlier generation, which are closed when they are released. */
   readonly #left = new WeakSet<Connection>()
-  #freeCount = 0
+  /** The free connections, in the order in which they were released. */
+  readonly #idle = new Set<Connection>()
   #waiters: Waiter<Connection, PoolKey>[] = []
   #generation = 0
 
@@ -93,7 +94,7 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   }
 
   get counts(): { readonly open: number; readonly free: number; readonly waiting: number } {
-    return { open: this.#open, free: this.#freeCount, waiting: this.#waiters.length }
+    return { open: this.#open, free: this.#idle.size, waiting: this.#waiters.length }
   }
 
   get #open(): number {
@@ -112,13 +113,13 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     if (free === undefined) return undefined
     const at = last === undefined ? -1 : free.indexOf(last)
     const [connection] = at >= 0 ? free.splice(at, 1) : free.splice(-1)
-    if (connection !== undefined) this.#freeCount--
+    if (connection !== undefined) this.#idle.delete(connection)
     return connection
   }
 
   /** True if another connection can be opened. */
   get canGrow(): boolean {
-    return this.#open < this.#options.max() || this.#freeCount > 0
+    return this.#open < this.#options.max() || this.#idle.size > 0
   }
 
   /**
@@ -158,19 +159,23 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
       return
     }
     const isInTheWay = this.#waiters.length > 0 && this.#open >= this.#options.max()
-    if (isInTheWay || this.#freeCount >= this.#options.freeMax()) {
+    if (isInTheWay) {
       connection.destroy()
       return
     }
     const free = this.#free.get(kind)
     if (free) free.push(connection)
     else this.#free.set(kind, [connection])
-    this.#freeCount++
+    this.#idle.add(connection)
+    for (const oldest of this.#idle) {
+      if (this.#idle.size <= this.#options.freeMax()) break
+      this.#drop(oldest)
+    }
   }
 
   closeFree(concerns: (kind: PoolKey) => boolean): void {
-    for (const [kind, free] of this.#free)
-      if (concerns(kind)) for (let one = free[0]; one; one = free[0]) this.#drop(one)
+    for (const [connection, kind] of this.#kinds)
+      if (this.#idle.has(connection) && concerns(kind)) this.#drop(connection)
   }
 
   /** Must be called when a connection has closed. */
@@ -228,12 +233,9 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   /** Returns true if another connection may be opened. At the limit, closes a free connection with another pool key. */
   #makeRoom(): boolean {
     if (this.#open < this.#options.max()) return true
-    for (const [oldest] of this.#free.values()) {
-      if (oldest === undefined) continue
-      this.#drop(oldest)
-      return true
-    }
-    return false
+    const [oldest] = this.#idle
+    if (oldest !== undefined) this.#drop(oldest)
+    return oldest !== undefined
   }
 
   /** Opens a connection. Returns false if that failed or the connection is no longer needed. */
@@ -291,7 +293,7 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     const at = free?.indexOf(connection) ?? -1
     if (free && at >= 0) {
       free.splice(at, 1)
-      this.#freeCount--
+      this.#idle.delete(connection)
     }
     if (free?.length === 0) this.#free.delete(kind)
     return true

@@ -5,7 +5,14 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import { isCancel } from '../../../wire/pgwire/errors.ts'
-import { findSettingsQuery, updateSessionState, settingHints, stateQuery, type SessionState } from './state.ts'
+import {
+  findSettingsQuery,
+  restoreApplicationName,
+  updateSessionState,
+  settingHints,
+  stateQuery,
+  type SessionState,
+} from './state.ts'
 import type { InternalResponse } from '../connections/responses.ts'
 import type { PoolKey } from '../connections/connections.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
@@ -94,6 +101,7 @@ export async function refreshSessionState(
   if (touches.has('code') || touches.has('incidental'))
     kind.codeChangesSessions ||= !isDeepStrictEqual(before, [state.settings, state.pins])
   setApplied(server, state.settings)
+  restoreApplicationName(state)
   server.hasUnknownSettings = state.hasUnknownSettings
   const prepared = rows.find(([rowKind]) => rowKind === 'prepared')?.[1]
   if (prepared != null && Number(prepared) < server.statements.size) await server.forgetAll()

@@ -47,7 +47,7 @@ export class PooledSession implements Borrower {
   readonly addressMessage: Buffer | undefined
   readonly kind: PoolKey
   readonly context: SessionContext
-  readonly state: SessionState = freshState()
+  readonly state: SessionState
   /** The parameter values last reported to the client, by name. */
   readonly reportedParameters: Map<string, string>
   readonly recording = new Recording()
@@ -118,6 +118,7 @@ export class PooledSession implements Borrower {
     readonly client: Socket
     readonly leftover: Buffer
     readonly kind: PoolKey
+    readonly applicationName: string | undefined
     readonly parameters: ReadonlyMap<string, string>
     readonly context: SessionContext
     readonly serve: (session: PooledSession) => Promise<void>
@@ -127,6 +128,7 @@ export class PooledSession implements Borrower {
     const address = clientAddressOf(this.client)
     this.addressMessage = address && clientAddressMessage(address)
     this.kind = options.kind
+    this.state = freshState(options.applicationName)
     this.context = options.context
     this.abandon = (server) => void options.abandon(this, server)
     this.reportedParameters = new Map(options.parameters)

@@ -56,10 +56,13 @@ export interface SessionState {
   /** The session has seeded its connection's random number generator. */
   seeded: boolean
   readonly sequences: SequenceValues
+  /** The client's start-up value of `application_name`, unless that is a part of its pool key (pool-keys.ts). */
+  readonly applicationName: string | undefined
 }
 
-export const freshState = (): SessionState => ({
-  settings: new Map(),
+export const freshState = (applicationName?: string): SessionState => ({
+  applicationName,
+  settings: new Map(applicationName === undefined ? [] : [['application_name', applicationName]]),
   statements: new Map(),
   unnamed: undefined,
   pins: new Set(),
@@ -69,6 +72,12 @@ export const freshState = (): SessionState => ({
   sequences: new SequenceValues(),
 })
 
+/** Gives the session its start-up name again if it has reset `application_name`. Its next transaction gets the setting. */
+export function restoreApplicationName({ settings, applicationName }: SessionState): void {
+  if (applicationName !== undefined && !settings.has('application_name'))
+    settings.set('application_name', applicationName)
+}
+
 /** The prefix of every pool-assigned statement name. */
 export const namePrefix = 'allwrite_'
 
@@ -77,7 +86,7 @@ export function namedStatement(state: SessionState, body: Buffer): Statement {
   const hash = createHash('sha256').update(body)
   // The same SQL can mean a different statement under other settings, such as search_path or the role.
   for (const [name, value] of [...state.settings].sort(([one], [other]) => (one < other ? -1 : 1)))
-    hash.update(`\0${name}\0${value}`)
+    if (name !== 'application_name') hash.update(`\0${name}\0${value}`)
   return { serverName: namePrefix + hash.digest('hex').slice(0, 32), body: Buffer.from(body), description: undefined }
 }
 
@@ -183,6 +192,7 @@ export function discardSessionState(state: SessionState, tag: string): void {
   state.hasUnknownSettings = false
   state.seeded = false
   state.sequences.forget()
+  restoreApplicationName(state)
 }
 
 /**

@@ -1,0 +1,126 @@
+/**
+ * Assigns each client its pool key, and forgets the keys that are no longer used, together with their connections (ADR 28).
+ *
+ * @module
+ */
+import { AllwriteError } from '../../core/errors.ts'
+import { proxyTokenParameter } from '../../login/proxy-token.ts'
+import type { StartupMessage } from '../../wire/pgwire/startup.ts'
+import type { Connections, PoolKey } from './connections/connections.ts'
+import { DeclinedQueries } from './routing/read-prediction.ts'
+import type { TrafficRegistry } from './traffic.ts'
+
+export interface PoolKeysOptions {
+  readonly connections: Pick<Connections, 'kinds' | 'opening' | 'closeFree'>
+  readonly traffics: Pick<TrafficRegistry, 'of'>
+  /** Returns the pool keys of the connected clients. */
+  readonly inUse: () => Iterable<PoolKey>
+}
+
+export interface AssignedKey {
+  readonly kind: PoolKey
+  /** The client's `application_name`, if that is not among the parameters of `kind`. */
+  readonly applicationName: string | undefined
+}
+
+/** The number of pool keys to remember. Above it, unused keys are evicted. */
+const keysMax = 1_000
+/** The number of pool keys that may differ only in their `application_name`. */
+const namesMax = 4
+/** How long a pool key without clients keeps its connections, in ms. */
+const unusedMsMax = 5 * 60_000
+/** The application names of PostgreSQL's programs that use several connections in parallel. */
+const sideBySide: ReadonlySet<string> = new Set(['pg_dump', 'pg_restore'])
+/** Start-up parameters that only the pool may send to a node. */
+const ownParameters: ReadonlySet<string> = new Set(['allwrite.connection', proxyTokenParameter])
+/** Matches the application names that the server stores unchanged. */
+const plainName = /^[ -~]{1,63}$/
+
+type Parameters = PoolKey['parameters']
+
+const withoutName = (parameters: Parameters): Parameters => parameters.filter(([name]) => name !== 'application_name')
+
+export class PoolKeys {
+  readonly #options: PoolKeysOptions
+  /** `unnamed` identifies the pool key that has the same parameters, but no `application_name`. */
+  readonly #keys = new Map<string, { readonly kind: PoolKey; readonly unnamed: string; usedAtMs: number }>()
+  /** Pool keys whose connections are outdated. Only their existing clients use them. */
+  readonly #retired = new Set<PoolKey>()
+
+  constructor(options: PoolKeysOptions) {
+    this.#options = options
+  }
+
+  /** Returns the object shared by all clients with the same pool key. @throws AllwriteError unsupported */
+  of({ user, database, settings, options, replication }: StartupMessage, nowMs: number): AssignedKey {
+    if (replication !== undefined && replication !== 'false')
+      throw new AllwriteError('unsupported', 'replication connections are not supported by the pool')
+    const all = [...settings]
+      .filter(([name]) => !ownParameters.has(name))
+      .sort(([one], [other]) => (one < other ? -1 : one > other ? 1 : 0))
+    if (options !== '') all.push(['options', options])
+    const name = all.findLast(([one]) => one === 'application_name')?.[1] ?? ''
+    const named = JSON.stringify([user, database, all])
+    const unnamed = JSON.stringify([user, database, withoutName(all)])
+    const isShared = !this.#keys.has(named) && plainName.test(name) && !sideBySide.has(name) && this.#isFull(unnamed)
+    let entry = this.#keys.get(isShared ? unnamed : named)
+    if (entry === undefined) {
+      if (this.#keys.size >= keysMax) this.#forgetUnused()
+      const kind: PoolKey = {
+        user,
+        database,
+        parameters: isShared ? withoutName(all) : all,
+        codeChangesSessions: false,
+        together: sideBySide.has(name) ? { home: undefined } : undefined,
+        declined: new DeclinedQueries(),
+        traffic: this.#options.traffics.of(user, database, nowMs),
+      }
+      this.#keys.set(isShared ? unnamed : named, (entry = { kind, unnamed, usedAtMs: nowMs }))
+    }
+    entry.usedAtMs = nowMs
+    return { kind: entry.kind, applicationName: isShared ? name : undefined }
+  }
+
+  /** Gives future clients new connections. As in PostgreSQL, connected clients keep their defaults where possible. */
+  retireAll(): void {
+    this.forget(() => true)
+  }
+
+  /** Like {@link retireAll}, for some pool keys. */
+  forget(isMeant: (kind: PoolKey, usedAtMs: number) => boolean): void {
+    for (const [key, { kind, usedAtMs }] of this.#keys) {
+      if (!isMeant(kind, usedAtMs)) continue
+      this.#keys.delete(key)
+      this.#retired.add(kind)
+    }
+    this.#closeRetired()
+  }
+
+  /** Forgets the pool keys that have had no client for a while. Call it periodically. */
+  sweep(nowMs: number): void {
+    const used = new Set(this.#options.inUse())
+    for (const entry of this.#keys.values()) if (used.has(entry.kind)) entry.usedAtMs = nowMs
+    this.forget((_, usedAtMs) => nowMs - usedAtMs > unusedMsMax)
+  }
+
+  #isFull(unnamed: string): boolean {
+    let names = 0
+    for (const [key, entry] of this.#keys) if (entry.unnamed === unnamed && key !== unnamed) names++
+    return names >= namesMax
+  }
+
+  #forgetUnused(): void {
+    const used = new Set(this.#options.inUse())
+    this.forget((kind) => !used.has(kind))
+  }
+
+  /** Closes the connections of the retired pool keys that have no client left. */
+  #closeRetired(): void {
+    if (this.#retired.size === 0) return
+    const { connections, inUse } = this.#options
+    const used = new Set(inUse())
+    for (const kind of this.#retired) if (!used.has(kind)) connections.closeFree(kind)
+    const open = new Set([...connections.kinds.values(), ...connections.opening])
+    for (const kind of this.#retired) if (!used.has(kind) && !open.has(kind)) this.#retired.delete(kind)
+  }
+}
