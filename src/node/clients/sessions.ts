@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { clusterVersions } from '../../core/cluster-version.ts'
 import type { Socket } from 'node:net'
 import type { AwsConfig } from '../../aws/config.ts'
 import type { EventQueueCounts } from '../../core/event-queue.ts'
@@ -206,6 +207,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
         catalogState: () => database.classifier.state,
         hasCodedTypes: () => database.classifier.hasCodedTypes,
         settingsVersion: running.server.settingsVersion,
+        mayRenameRow: () => running.clusterVersion() >= clusterVersions['0.4.0'],
         functions: services.functions,
         journalSecret: options.agentSecret,
         hasDeferrable: () => database.schema.hasDeferrable,

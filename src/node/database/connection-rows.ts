@@ -16,8 +16,8 @@ const sweepEveryMs = 10 * 60_000
 /** The most rows that one sweep removes, which keeps its transaction small. */
 const rowsMax = 4_000
 
-const listSql =
-  'SELECT id FROM allwrite.connection WHERE starts_with(id, $1) AND id <> ALL ($2::text[]) ORDER BY id LIMIT $3'
+const listSql = `SELECT i.id FROM allwrite.connection c, split_part(c.id, 'n', 1) AS i (id)
+  WHERE starts_with(i.id, $1) AND i.id <> ALL ($2::text[]) ORDER BY i.id LIMIT $3`
 
 export interface ConnectionRowsOptions {
   readonly node: number

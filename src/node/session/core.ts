@@ -24,6 +24,7 @@ import {
   type TextEncoding,
 } from '../../wire/pgwire/messages.ts'
 import { TransactionReservation } from './transaction/reservation.ts'
+import type { ConnectionRow } from './transaction/connection-row.ts'
 import { BruteForceAbort } from './transaction/abort.ts'
 import {
   BackendLost,
@@ -85,7 +86,7 @@ export class Core implements Participant, SessionHandle {
   readonly input: ClientInput
   readonly channel: Channel
   readonly backendPid: number
-  readonly pooled: string | undefined
+  readonly row: ConnectionRow | undefined
   readonly readOnlySetting: RequestedReadOnly
   readonly names = new StatementNames()
   state: TransactionState = 'idle'
@@ -144,10 +145,15 @@ export class Core implements Participant, SessionHandle {
   readonly gone: Promise<void>
   #resolveGone: () => void = () => undefined
 
+  /** The key of the connection's row. Undefined unless the client is a pool, or another node that forwards statements. */
+  get pooled(): string | undefined {
+    return this.row?.key
+  }
+
   constructor(options: SessionOptions, start: CoreStart) {
     this.options = options
     this.backendPid = start.backendPid
-    this.pooled = start.pooled
+    this.row = start.row
     this.readOnlySetting = new RequestedReadOnly(start.requestedReadOnly, start.reader)
     this.input = start.input
     this.out = start.out
@@ -615,7 +621,7 @@ export interface CoreStart {
   readonly backendPid: number
   readonly requestedReadOnly: boolean
   readonly reader: boolean
-  readonly pooled: string | undefined
+  readonly row: ConnectionRow | undefined
   readonly input: ClientInput
   readonly out: BufferedOutput
   readonly openChannel: (core: Core) => Channel

@@ -51,6 +51,7 @@ import { runFunctionCall } from './protocol/function-call.ts'
 import { Consistency } from './transaction/consistency.ts'
 import { ClientGone } from './protocol/copy.ts'
 import { Core } from './core.ts'
+import { ConnectionRow } from './transaction/connection-row.ts'
 import { TransactionCommitter, OutcomeUnknown } from './transaction/commit.ts'
 import { TransactionAborted } from './transaction/state.ts'
 import { ClientInput, waitForClientClose, type ClientFrame } from '../../login/client-input.ts'
@@ -139,12 +140,14 @@ export function runSession(
         backendClosed()
       },
     })
+  // Forwarded statements run only in batches, which rename no row.
+  const mayRenameRow = (): boolean => start.forwarded !== true && options.mayRenameRow?.() === true
   let procedures!: ProcedureRunner
   const core: Core = new Core(options, {
     backendPid: start.backendPid,
     requestedReadOnly: start.requestedReadOnly,
     reader: options.restriction?.kind === 'reader',
-    pooled: start.pooled,
+    row: start.pooled === undefined ? undefined : new ConnectionRow(start.pooled, mayRenameRow),
     input,
     out,
     openChannel,

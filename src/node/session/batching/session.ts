@@ -130,6 +130,7 @@ export class SessionBatching {
       core.aborting ||
       core.failure !== undefined ||
       core.placement.isConditional ||
+      core.row?.nextKey !== undefined ||
       core.readOnlySetting.value
     )
       return false

@@ -14,6 +14,7 @@ export interface ReportingSession {
   readonly options: SessionOptions
   readonly out: BufferedOutput
   readonly pooled: string | undefined
+  readonly row: { counted(): void } | undefined
   readonly placement: { reported(position: Position): void }
 }
 
@@ -23,7 +24,10 @@ export interface ReportingSession {
  */
 export function reportCommit(core: ReportingSession, count: string | undefined): void {
   if (core.pooled === undefined) return
-  if (count !== undefined) core.out.pushFact(parameterStatus('allwrite.transactions', count))
+  if (count !== undefined) {
+    core.row?.counted()
+    core.out.pushFact(parameterStatus('allwrite.transactions', count))
+  }
   const { nodeApi } = core.options
   const committing = nodeApi.committing()
   const applied = nodeApi.applied()

@@ -102,6 +102,8 @@ export class TransactionCommitter {
   #state: RoundTripResult['value']
   /** The result of `count_transaction()`. It is reported to the pool after the commit. */
   #count: RoundTripResult['value']
+  /** True if the transaction has changed the key of the connection's row. */
+  #hasRenamedRow = false
   /** The call for the sequence values that was sent with the latest capture call. */
   #sequenceValues: Promise<RoundTripResult> | undefined
   #ended: Promise<boolean> | undefined
@@ -171,6 +173,7 @@ export class TransactionCommitter {
     this.#locks = locks
     this.#state = undefined
     this.#count = undefined
+    this.#hasRenamedRow = false
     this.#submitted(nonce, xid, 'COMMIT')
     return this.#settle(await this.#submit(work, transactions), false, work)
   }
@@ -254,6 +257,7 @@ export class TransactionCommitter {
       const [capture, count, state, unseen] = checks
       this.#state = state?.value
       this.#count = count?.value
+      this.#hasRenamedRow = typeof this.#count === 'string' && core.row?.nextKey !== undefined
       // A default that was added meanwhile may have used another sequence.
       const isOutdated = core.pooled !== undefined && core.work.sequences !== undefined && core.provenCode.isOutdated
       if (isOutdated) this.#readSequenceValues()
@@ -377,8 +381,10 @@ export class TransactionCommitter {
     const { allocates, sequences } = core.work
     if (allocates && (!core.pooled || sequences === undefined)) this.#readSequenceValues()
     if (!core.pooled) return undefined
-    if (!allocates || sequences === undefined) return core.call('count_transaction', [core.pooled])
-    const both = core.call('count_with_sequences', [core.pooled, `{${sequences.join(',')}}`])
+    const nextKey = core.row?.nextKey
+    const keys = nextKey === undefined ? core.pooled : `${core.pooled} ${nextKey}`
+    if (!allocates || sequences === undefined) return core.call('count_transaction', [keys])
+    const both = core.call('count_with_sequences', [keys, `{${sequences.join(',')}}`])
     this.#sequenceValues = both.then((answer) => ({ ...answer, value: answer.value?.replace(/^\d* /, '') ?? null }))
     this.#sequenceValues.catch(() => undefined)
     return both.then((answer) => ({ ...answer, value: /^\d+/.exec(answer.value ?? '')?.[0] ?? null }))
@@ -512,6 +518,7 @@ export class TransactionCommitter {
     this.#ended = undefined
     await core.bruteForce.waitForCancels(outcome.kind === 'aborted' ? outcome.conflict : undefined)
     if (outcome.kind === 'committed') {
+      if (this.#hasRenamedRow) core.row?.renamed()
       reportCommit(core, this.#count ?? undefined)
       core.readOnlySetting.ended(true)
       core.follow('ended')

@@ -2,6 +2,8 @@
  * Counts the committed transactions of each pooled connection in one row (ADR 29). The row is replicated with the
  * transaction that changes it, so every node knows the count. It is certified like any other row, so of an increment
  * and a concurrent removal, only the first commits.
+ *
+ * A row's key is the connection's ID, which may be followed by 'n' and a number (session/transaction/connection-row.ts).
  */
 
 CREATE TABLE IF NOT EXISTS allwrite.connection (
@@ -33,6 +35,7 @@ END $$;
 REVOKE ALL ON FUNCTION allwrite.reject_if_written() FROM PUBLIC;
 
 -- The agent calls this before the capture, once in each write transaction. It has no SET clause because it runs often.
+-- id: the row's key. If a space and a second key follow, the row gets that key.
 CREATE OR REPLACE FUNCTION allwrite.count_transaction(id text) RETURNS text
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER AS $$
 DECLARE
@@ -42,10 +45,11 @@ BEGIN
   IF pg_catalog.current_setting('transaction_read_only') OPERATOR(pg_catalog.=) 'on' THEN
     PERFORM allwrite.reject_if_written();
     RETURN NULL;
-  ELSIF pg_catalog.current_setting('transaction_isolation') OPERATOR(pg_catalog.=) 'serializable' THEN
+  ELSIF pg_catalog.strpos($1, ' ') OPERATOR(pg_catalog.>) 0 OR pg_catalog.current_setting('transaction_isolation') OPERATOR(pg_catalog.=) 'serializable' THEN
     -- A scan would take predicate locks that cover other connections' rows. A missing row is inserted as closed.
-    INSERT INTO allwrite.connection AS c VALUES ($1, 0, true, pg_catalog.now())
-    ON CONFLICT ON CONSTRAINT connection_pkey DO UPDATE SET transactions = c.transactions OPERATOR(pg_catalog.+) 1 WHERE NOT c.closed
+    INSERT INTO allwrite.connection AS c VALUES (pg_catalog.split_part($1, ' ', 1), 0, true, pg_catalog.now())
+    ON CONFLICT ON CONSTRAINT connection_pkey
+    DO UPDATE SET id = pg_catalog.split_part($1, ' ', -1), transactions = c.transactions OPERATOR(pg_catalog.+) 1 WHERE NOT c.closed
     RETURNING CASE WHEN NOT c.closed THEN c.transactions::pg_catalog.text END INTO counted;
   ELSE
     UPDATE allwrite.connection AS c SET transactions = c.transactions OPERATOR(pg_catalog.+) 1
@@ -77,11 +81,12 @@ END $$;
 -- unknown connection returns no row.
 CREATE OR REPLACE FUNCTION allwrite.close_connections(ids text[]) RETURNS TABLE (id text, counted text)
 LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-  UPDATE allwrite.connection AS c SET closed = true WHERE c.id = ANY (ids) RETURNING c.id, c.transactions::text
+  UPDATE allwrite.connection AS c SET closed = true FROM unnest(ids) AS i (id)
+   WHERE c.id >= i.id AND c.id < i.id || 'o' AND split_part(c.id, 'n', 1) = i.id RETURNING i.id, c.transactions::text
 $$;
 
 -- Deletes the rows of connections whose outcome is no longer needed.
 CREATE OR REPLACE FUNCTION allwrite.forget_connections(ids text[]) RETURNS void
 LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-  DELETE FROM allwrite.connection AS c WHERE c.id = ANY ($1)
+  DELETE FROM allwrite.connection AS c USING unnest(ids) AS i (id) WHERE c.id >= i.id AND c.id < i.id || 'o' AND split_part(c.id, 'n', 1) = i.id
 $$;
