@@ -156,6 +156,34 @@ test('a session goes on after it has reset a setting of Allwrite', { skip }, asy
       await client.query(sql)
 })
 
+test('a connection’s commits are still counted after its row has changed its key', { skip }, async () => {
+  const client = await connectTo(`${cluster.url}?application_name=renamed`)
+  opened.push(client)
+  for (let i = 0; i < 215; i++) await client.query(`update item set n = n + 1 where id = 20`)
+  const admin = await open(Number(await writeNodeOf(client)))
+  const key = String(await value(admin, `select id from allwrite.connection where transactions >= 215`))
+  assert.match(key, /^[0-9a-f]{32}n1$/)
+  const close = (id: string) => value(admin, `select counted from allwrite.close_connections('{${id}}')`)
+  assert.equal(await close(key.slice(0, 31)), undefined)
+  assert(Number(await close(key.slice(0, 32))) >= 215)
+  await admin.query(`select allwrite.forget_connections('{${key.slice(0, 32)}}')`)
+  assert.equal(await value(admin, `select count(*) from allwrite.connection where id = '${key}'`), '0')
+  client.on('error', () => undefined)
+})
+
+test('an insert through the search_path moves only that schema’s sequence', { skip }, async () => {
+  const [one, other] = [await open(1), await open(2)]
+  for (const schema of ['a', 'b', 'c'])
+    await one.query(`create schema ${schema}; create table ${schema}.orders (id serial)`)
+  await other.query(`set allwrite.consistency = 'cluster'`)
+  for (const schema of ['a', 'b']) {
+    await other.query(`set search_path = ${schema}`)
+    assert.equal(await value(other, 'insert into orders default values returning id'), 1)
+  }
+  const kept = `select string_agg(name, ' ') from allwrite.range where name like '%.orders_id_seq' and runs = 'here'`
+  assert.equal(await value(one, kept), 'c.orders_id_seq')
+})
+
 test('SERIALIZABLE inserts do not conflict through the pool’s own table', { skip }, async () => {
   const clients = await openMany(3)
   await clients[0]!.query('analyze')

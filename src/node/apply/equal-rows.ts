@@ -39,6 +39,5 @@ export const equalRowsSql = (which: RelationFilter): string => `WITH
     UNION SELECT i.indrelid FROM pg_catalog.pg_index i
      WHERE ${which('i.indrelid')} AND (i.indexprs IS NOT NULL OR i.indpred IS NOT NULL) AND allwrite.by_functions(i.indexrelid)
        AND NOT EXISTS (SELECT FROM pg_catalog.pg_index k WHERE k.indrelid = i.indrelid AND k.indisprimary))
-  SELECT t.oid, n.nspname AS schema, t.relname AS name, rn.nspname AS root_schema, r.relname AS root_name
-    FROM tables t JOIN found ON found.oid = t.oid JOIN pg_catalog.pg_namespace n ON n.oid = t.relnamespace
-    JOIN pg_catalog.pg_class r ON r.oid = coalesce(pg_catalog.pg_partition_root(t.oid)::oid, t.oid) JOIN pg_catalog.pg_namespace rn ON rn.oid = r.relnamespace`
+  SELECT t.oid, n.nspname AS schema, t.relname AS name
+    FROM tables t JOIN found ON found.oid = t.oid JOIN pg_catalog.pg_namespace n ON n.oid = t.relnamespace`

@@ -22,9 +22,7 @@ export const createRepeatedScanDetector = (
   let unindexed: TableSet | undefined
   const read = (): TableSet =>
     tableSetOf(
-      catalog.relations
-        .filter(({ indexed }) => !indexed)
-        .map(({ schema, name, root }) => ({ schema, name, root_schema: root.schema, root_name: root.name })),
+      catalog.relations.filter(({ indexed }) => !indexed),
       database,
     )
   return (record) => writesTo(record, (unindexed ??= read()), true, scansMin)

@@ -10,7 +10,7 @@ import { hashBytes, keyBytes, LockMode, type WrittenTables } from '../../core/wr
 import { MessageType, parseRelationName } from '../../wire/pgoutput/messages.ts'
 import { nameHash } from '../capture/key-plan.ts'
 import { countMessages, forEachMessage } from '../catalog/frames.ts'
-import type { Query } from '../util/query.ts'
+import type { Relation } from '../catalog/relations.ts'
 
 export interface TableSet {
   /** The names as they appear in a record. See {@link tableName}. */
@@ -32,15 +32,12 @@ export const packedHash = (hash: HashWords): Uint8Array => {
   return bytes
 }
 
-/** @param rows columns schema, name, root_schema, root_name */
-export const tableSetOf = (rows: Awaited<ReturnType<Query>>, database: DatabaseId): TableSet => ({
-  tables: new Set(rows.map((row) => tableName(row['schema'], row['name']))),
-  hashes: new Set(
-    rows.map((row) => {
-      const root = { schema: row['root_schema'] ?? '', name: row['root_name'] ?? '' }
-      return hashText(packedHash(nameHash(database, 'table', root)))
-    }),
-  ),
+export const tableSetOf = (
+  tables: readonly Pick<Relation, 'schema' | 'name' | 'root'>[],
+  database: DatabaseId,
+): TableSet => ({
+  tables: new Set(tables.map(({ schema, name }) => tableName(schema, name))),
+  hashes: new Set(tables.map(({ root }) => hashText(packedHash(nameHash(database, 'table', root))))),
 })
 
 /** Whether any of a record's keys has one of these hashes. */

@@ -21,10 +21,7 @@ import type { RelationFilter } from '../catalog/table-query-cache.ts'
 /** The OIDs of bytea, float4, float8 and the float-based types point, lseg, path, box, polygon, line and circle. */
 const textBySettings = '17|700|701|600|601|602|603|604|628|718'
 
-/**
- * In the result, `computed` is true if a stored generated column is affected, and `root_…` names the topmost
- * partitioned table.
- */
+/** In the result, `computed` is true if a stored generated column is affected. */
 export const userCodeSql = (which: RelationFilter): string => `WITH
   code AS MATERIALIZED (
     SELECT p.oid FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_language l ON l.oid = p.prolang
@@ -56,8 +53,7 @@ export const userCodeSql = (which: RelationFilter): string => `WITH
     UNION ALL
     SELECT t.relid, false FROM calling JOIN pg_catalog.pg_partitioned_table p ON calling.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND p.partrelid = calling.objid
       CROSS JOIN pg_catalog.pg_partition_tree(p.partrelid) t)
-  SELECT c.oid, n.nspname AS schema, c.relname AS name, rn.nspname AS root_schema, r.relname AS root_name, pg_catalog.bool_or(found.computed)::text AS computed
+  SELECT c.oid, n.nspname AS schema, c.relname AS name, pg_catalog.bool_or(found.computed)::text AS computed
     FROM found JOIN pg_catalog.pg_class c ON c.oid = found.oid JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-    JOIN pg_catalog.pg_class r ON r.oid = coalesce(pg_catalog.pg_partition_root(c.oid)::oid, c.oid) JOIN pg_catalog.pg_namespace rn ON rn.oid = r.relnamespace
    WHERE ${which('c.oid')} AND c.relkind IN ('r', 'p') AND c.relpersistence <> 't'
-   GROUP BY 1, 2, 3, 4, 5`
+   GROUP BY 1, 2, 3`

@@ -22,9 +22,9 @@ export const createWritingChecks = (catalog: () => RelationCatalog, database: Da
 
   const build = (current: RelationCatalog): TableSet => {
     const rows = [...observed].flatMap(([key, { schema, name }]) => {
-      const root = current.find(schema, name)?.root
-      if (root === undefined) observed.delete(key)
-      return root === undefined ? [] : { schema, name, root_schema: root.schema, root_name: root.name }
+      const table = current.find(schema, name)
+      if (table === undefined) observed.delete(key)
+      return table ?? []
     })
     return tableSetOf(rows, database)
   }

@@ -114,22 +114,23 @@ const subcommands = tableOf<Subcommand>('AT_', [
   [
     `AddColumn DropColumn AlterColumnType ColumnDefault SetNotNull DropNotNull SetExpression DropExpression SetStorage
      SetCompression AddIdentity SetIdentity DropIdentity AddConstraint AlterConstraint DropConstraint ChangeOwner
-     ReplicaIdentity SetAccessMethod DropOids GenericOptions AlterColumnGenericOptions`,
+     ReplicaIdentity SetAccessMethod DropOids GenericOptions AlterColumnGenericOptions
+     EnableRowSecurity DisableRowSecurity ForceRowSecurity NoForceRowSecurity`,
     { reload: 'locked', admits: 'none' },
   ],
-  ['SetStatistics ValidateConstraint', { reload: 'locked', admits: 'writers' }],
   [
-    `ClusterOn DropCluster SetOptions ResetOptions SetRelOptions ResetRelOptions
-     AttachPartition DetachPartition DetachPartitionFinalize`,
-    { reload: 'all', admits: 'writers' },
+    'SetStatistics ValidateConstraint ClusterOn DropCluster SetOptions ResetOptions SetRelOptions ResetRelOptions',
+    { reload: 'locked', admits: 'writers' },
   ],
+  // A foreign table among the partitions affects all of its ancestors, which the command does not lock.
+  ['AttachPartition DetachPartition DetachPartitionFinalize', { reload: 'all', admits: 'writers' }],
   [
     `EnableTrig EnableAlwaysTrig EnableReplicaTrig EnableTrigAll EnableTrigUser DisableTrig DisableTrigAll DisableTrigUser`,
-    { reload: 'all', admits: 'readers' },
+    { reload: 'locked', admits: 'readers' },
   ],
   [
     `AddInherit DropInherit AddOf DropOf SetLogged SetUnLogged SetTableSpace EnableRule EnableAlwaysRule EnableReplicaRule
-     DisableRule EnableRowSecurity DisableRowSecurity ForceRowSecurity NoForceRowSecurity`,
+     DisableRule`,
     { reload: 'all', admits: 'none' },
   ],
 ])
@@ -146,15 +147,14 @@ function ofAlterTable({ body }: ParsedStatement): DdlScopes {
   const scopes = ofObject(body['objtype'])
   switch (text(body['objtype']) ?? '') {
     case 'OBJECT_TABLE':
+    case 'OBJECT_VIEW':
+    case 'OBJECT_MATVIEW':
+    case 'OBJECT_SEQUENCE':
       // DETACH PARTITION CONCURRENTLY runs partly outside its transaction.
       if (cmds.some(({ def }) => unwrap(def).body['concurrent'] === true)) return { ...scopes, conflict: 'all' }
       return cmds.every((command) => subcommandOf(command)?.reload === 'locked' && !cascades(command))
         ? locked(scopes)
         : scopes
-    case 'OBJECT_VIEW':
-    case 'OBJECT_MATVIEW':
-    case 'OBJECT_SEQUENCE':
-      return scopes
     default:
       return { ...scopes, conflict: 'all' }
   }
@@ -170,6 +170,8 @@ function ofDrop({ body }: ParsedStatement): DdlScopes {
   return ['OBJECT_FUNCTION', 'OBJECT_PROCEDURE', 'OBJECT_ROUTINE'].includes(type) ? surroundings(scopes) : scopes
 }
 
+const relationObjects = tableOf('OBJECT_', [['TABLE TABCONSTRAINT INDEX VIEW MATVIEW SEQUENCE', true]])
+
 /**
  * A rename locks the tables whose rows or keys contain the name (sql/ddl/changed-objects.sql), and its record also has
  * the keys of their former names (capture/schema-names.ts).
@@ -181,8 +183,10 @@ function ofRename(command: ParsedStatement): DdlScopes {
   if (scopes.beyond === 'cluster') return scopes
   const rename = renameOf(command)
   if (rename === undefined) return { ...databaseWide, renamesUnnamed: true }
+  // The body of a function can refer to a relation.
+  const reloaded = relationObjects.has(renameType ?? objectType) ? surroundings(scopes) : scopes
   return {
-    ...(isColumn && relationType === 'OBJECT_TABLE' ? locked(scopes) : scopes),
+    ...(isColumn && relationType === 'OBJECT_TABLE' ? locked(scopes) : reloaded),
     conflict: scopes.conflict === 'none' ? 'none' : 'statements',
     // Other commands use an attribute without naming its type.
     beyond: rename.kind === 'member' ? 'database' : 'nothing',
@@ -245,22 +249,19 @@ const commands = tableOf<DdlScopes | ((command: ParsedStatement) => DdlScopes)>(
   ['SelectStmt', ofAgentQuery],
 
   // Relations and schemas.
-  [
-    'CreateStmt',
-    ({ body }) => (hasAny(body, ['inhRelations', 'partspec', 'partbound', 'ofTypename']) ? storage : locked(storage)),
-  ],
+  ['CreateStmt', ({ body }) => (hasAny(body, ['ofTypename']) ? storage : locked(storage))],
   ['IndexStmt', ({ body }) => (body['concurrent'] === true ? { ...storage, conflict: 'all' } : locked(storage))],
   ['CreateSeqStmt AlterSeqStmt', locked(storage)],
   ['CreateTableAsStmt', storage],
   ['RefreshMatViewStmt', annotation],
-  ['CreateSchemaStmt', ({ body }) => (hasAny(body, ['schemaElts']) ? code : annotation)],
+  ['CreateSchemaStmt', ({ body }) => (hasAny(body, ['schemaElts']) ? code : locked(annotation))],
   ['AlterTableMoveAllStmt CreateForeignTableStmt', implicit],
 
   // Code and types.
-  ['ViewStmt', locked(code)],
+  ['ViewStmt CreatePolicyStmt AlterPolicyStmt', locked(code)],
   ['CreateTrigStmt', ({ body }) => (body['isconstraint'] === true ? code : locked(code))],
   ['CreateFunctionStmt AlterFunctionStmt CreateDomainStmt CreateEnumStmt CompositeTypeStmt', surroundings(code)],
-  ['RuleStmt CreatePolicyStmt AlterPolicyStmt AlterDomainStmt CreateRangeStmt', code],
+  ['RuleStmt AlterDomainStmt CreateRangeStmt', code],
   // Other commands use a label without naming its type.
   ['AlterEnumStmt', ({ body }) => surroundings(hasAny(body, ['oldVal']) ? implicit : code)],
   ['AlterTypeStmt', { ...code, conflict: 'all' }],

@@ -67,7 +67,7 @@ test('after a schema change, the cost of a full reload is linear in the number o
       all: await count(() => schema.reload(allChanged)),
       shared: await count(() => createBatchableTables(query, () => 0).allow([])),
       one: await count(() => schema.reload({ relations: one, surroundings: false })),
-      numbering: await count(() => query(`SELECT allwrite.sequences_to_prepare('{t1}', true)`)),
+      numbering: await count(() => query(`SELECT allwrite.unprepared_sequences('{t1}', true, '{public}')`)),
     }
   }
   const [few, many] = [await costsAt(40), await costsAt(400)]

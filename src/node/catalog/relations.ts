@@ -223,23 +223,22 @@ const knownOf = (raw: RawCatalog): Known => {
 
 /**
  * Merges changed tables into the cache. Returns undefined if other tables may depend on the change: partitions use
- * their parents' names, row types use their tables' names, and every table that references an index must know whether
- * it is coarse.
+ * the names of their root and its indexes, and every table that has or references an index must know whether it is coarse.
  */
 const patched = (before: Known, part: RawCatalog, changes: ReadonlySet<number>): Known | undefined => {
   const rebuilt = new Set([...changes, ...part.relations.map(({ oid }) => oid)])
   const old = [...rebuilt].flatMap((oid) => before.tables.get(oid) ?? [])
-  const isSingle = ({ partitioned, schema, name, rootSchema, rootName }: RawRelation): boolean =>
-    !partitioned && schema === rootSchema && name === rootName
-  if (!old.every(({ raw }) => isSingle(raw)) || !part.relations.every(isSingle)) return undefined
   // REINDEX CONCURRENTLY is not a schema change, but it creates indexes with new OIDs.
   const indexes = new Set(part.indexes.map(({ oid }) => oid))
   if (!part.foreignKeys.every(({ index }) => indexes.has(index) || before.indexes.has(index))) return undefined
-  const renamed = ({ oid, schema, name }: RawRelation): boolean => {
-    const was = before.tables.get(oid)?.raw
-    return was !== undefined && (was.schema !== schema || was.name !== name)
-  }
-  if (part.relations.some(renamed)) return undefined
+  const isRenamed = (was: QualifiedName | undefined, { schema, name }: QualifiedName): boolean =>
+    was !== undefined && (was.schema !== schema || was.name !== name)
+  const partitioned = new Set(part.relations.flatMap((table) => (table.partitioned ? table.oid : [])))
+  if (
+    part.relations.some((table) => table.partitioned && isRenamed(before.tables.get(table.oid)?.raw, table)) ||
+    part.indexes.some((one) => partitioned.has(one.relation) && isRenamed(before.indexes.get(one.oid)?.raw, one))
+  )
+    return undefined
   // Copy the map, so that catalogs returned earlier do not change.
   const known: Known = { ...before, byName: new Map(before.byName) }
   const wasCoarse = new Set(known.coarse.keys())
@@ -249,7 +248,7 @@ const patched = (before: Known, part: RawCatalog, changes: ReadonlySet<number>):
     known.byName.delete(nameKey(table.raw.schema, table.raw.name))
     for (const { oid } of table.indexes) {
       known.indexes.delete(oid)
-      ownIndexes.add(oid)
+      if (!table.raw.partitioned) ownIndexes.add(oid)
     }
     for (const root of table.coarsens) {
       const left = (known.coarse.get(root) ?? 0) - 1
@@ -258,7 +257,7 @@ const patched = (before: Known, part: RawCatalog, changes: ReadonlySet<number>):
     }
   }
   add(known, part)
-  for (const { oid } of part.indexes) ownIndexes.add(oid)
+  for (const { oid, relation } of part.indexes) if (!partitioned.has(relation)) ownIndexes.add(oid)
   const turned = [...known.coarse.keys()].filter((oid) => !wasCoarse.delete(oid))
   return [...turned, ...wasCoarse].every((oid) => ownIndexes.has(oid)) ? known : undefined
 }

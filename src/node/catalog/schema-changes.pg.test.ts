@@ -6,7 +6,7 @@ import type { Client } from 'pg'
 import { createRandom, testSeed } from '../../core/testing/random.ts'
 import { startTestServer, type TestServer } from '../server/testing/server.ts'
 import { equalRowsSql } from '../apply/equal-rows.ts'
-import { specialTablesSql } from '../apply/special-tables.ts'
+import { deferringTablesSql, refusedTablesSql } from '../apply/special-tables.ts'
 import { userCodeSql } from '../apply/user-code.ts'
 import type { WritesetRecord } from '../../core/writeset.ts'
 import { payloadOf } from '../../wire/pgoutput/testing/fixtures.ts'
@@ -18,7 +18,7 @@ import { createRelationReader, type RelationCatalog } from './relations.ts'
 import { createTableQueryCache } from './table-query-cache.ts'
 import type { Query } from '../util/query.ts'
 
-const changesMin = 60
+const changesMin = Number(process.env['ALLWRITE_TEST_CHANGES'] ?? 60)
 
 let server: TestServer
 let client: Client
@@ -80,6 +80,10 @@ const randomChange = (random: Random): string => {
     `ALTER TABLE ${table} ADD CHECK (f(${column}) > 0)`,
     `CREATE TABLE ${table} (id int, a int, PRIMARY KEY (id)) PARTITION BY RANGE (id)`,
     `CREATE TABLE ${table} PARTITION OF ${another} DEFAULT`,
+    `CREATE TABLE ${table} PARTITION OF ${another} FOR VALUES FROM (0) TO (9) PARTITION BY RANGE (id)`,
+    `ALTER ${pick(['INDEX ' + table + '_pkey RENAME', `TABLE ${table} RENAME CONSTRAINT ${name}_pkey`])} TO ${name}_k`,
+    `ALTER TABLE ${table} ${pick(['FORCE ROW LEVEL SECURITY', 'DISABLE TRIGGER ALL', 'SET (fillfactor = 90)'])}`,
+    `CREATE POLICY p ON ${table} USING (f(id) > 0)`,
     `CREATE TABLE ${table} (c ${type}) INHERITS (${another})`,
     `DROP TABLE ${table} CASCADE`,
     `DROP TABLE ${table}`,
@@ -138,9 +142,10 @@ type Reader = (changes: SchemaChanges) => Promise<unknown>
 const newReaders = async (): Promise<Reader[]> => {
   const relations = createRelationReader(query)
   const context = createContextReader(asArrays, await loadBuiltins(asArrays))
-  const tables = [equalRowsSql, userCodeSql, specialTablesSql].map((sql): Reader => {
+  const tables = [equalRowsSql, deferringTablesSql, userCodeSql, refusedTablesSql].map((sql, i): Reader => {
+    const toRead = (changes: SchemaChanges) => (i < 2 ? changes.relations : affectedTables(changes))
     const read = createTableQueryCache(query, sql, (row) => Number(row['oid']))
-    return async (changes) => new Map([...(await read(affectedTables(changes)))].toSorted(([a], [b]) => a - b))
+    return async (changes) => new Map([...(await read(toRead(changes)))].toSorted(([a], [b]) => a - b))
   })
   return [
     async (changes) => sorted(await relations(changes.relations)),

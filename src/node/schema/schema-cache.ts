@@ -22,8 +22,16 @@ import { forEachMessage } from '../catalog/frames.ts'
 import { isReorderable } from '../apply/sql-applier/bulk-changes.ts'
 import { createRepeatedScanDetector } from '../apply/repeated-scans.ts'
 import { createRootChangeDetector } from '../apply/moved-rows.ts'
-import { specialTablesSql } from '../apply/special-tables.ts'
-import { hasAnyKeyHash, hashText, packedHash, tableName, tableSetOf, writesTo } from '../apply/table-set.ts'
+import { deferringTablesSql, refusedTablesSql } from '../apply/special-tables.ts'
+import {
+  hasAnyKeyHash,
+  hashText,
+  packedHash,
+  tableName,
+  tableSetOf,
+  writesTo,
+  type TableSet,
+} from '../apply/table-set.ts'
 import { userCodeSql } from '../apply/user-code.ts'
 import { createWritingChecks, type WritingChecks } from '../apply/writing-checks.ts'
 import { narrowToPrimaryKey, type NarrowedRelation } from '../capture/old-values.ts'
@@ -32,7 +40,13 @@ import { createKeyExtractor, keyAt, type KeyDescription, type KeyExtractor, type
 import { loadMarkerHash, nameHash } from '../capture/key-plan.ts'
 import { affectedTables, allChanged, type SchemaChanges } from '../catalog/schema-changes.ts'
 import { createQueryBatcher } from '../catalog/query-batcher.ts'
-import { createRelationReader, isPartition, type QualifiedName, type Relation } from '../catalog/relations.ts'
+import {
+  createRelationReader,
+  isPartition,
+  type CatalogChanges,
+  type QualifiedName,
+  type Relation,
+} from '../catalog/relations.ts'
 import { createTableQueryCache, type RelationFilter } from '../catalog/table-query-cache.ts'
 import { createContextReader, loadBuiltins, type StatementClassifier } from '../statement/index.ts'
 import type { Query } from '../util/query.ts'
@@ -151,20 +165,27 @@ export const createSchemaCache = async (
 
   const rowsOf = (sqlOf: (which: RelationFilter) => string) => {
     const read = createTableQueryCache(ask, sqlOf, (row) => Number(row['oid']))
-    return async (changes: SchemaChanges) => [...(await read(affectedTables(changes))).values()].flat()
+    return async (changes: CatalogChanges) => [...(await read(changes)).values()].flat()
   }
   const readRelations = createRelationReader(ask)
   const readContext = createContextReader(asArrays, await loadBuiltins(asArrays))
-  const [readSpecial, readEqualRows, readCode] = [rowsOf(specialTablesSql), rowsOf(equalRowsSql), rowsOf(userCodeSql)]
+  const [readDeferring, readEqualRows] = [rowsOf(deferringTablesSql), rowsOf(equalRowsSql)]
+  const [readRefused, readCode] = [rowsOf(refusedTablesSql), rowsOf(userCodeSql)]
 
   const load = async (changes: SchemaChanges) => {
-    const [relations, harmless, special, equal, code] = await Promise.all([
+    const [relations, harmless, deferring, equal, refused, code] = await Promise.all([
       readRelations(changes.relations),
       readContext(changes),
-      readSpecial(changes),
-      readEqualRows(changes),
-      readCode(changes),
+      readDeferring(changes.relations),
+      readEqualRows(changes.relations),
+      readRefused(affectedTables(changes)),
+      readCode(affectedTables(changes)),
     ])
+    const setOf = (rows: typeof code): TableSet =>
+      tableSetOf(
+        rows.flatMap((row) => relations.find(row['schema'] ?? '', row['name'] ?? '') ?? []),
+        database,
+      )
     classifier.setContext(harmless)
     return {
       relations,
@@ -172,16 +193,11 @@ export const createSchemaCache = async (
       keys: createKeyExtractor(relations, database),
       manyScans: createRepeatedScanDetector(relations, database),
       rootChanges: createRootChangeDetector(relations, database),
-      deferrable: special.some((row) => row['deferring'] === 'true'),
-      refused: new Set(
-        special.filter((row) => row['refused'] === 'true').map((row) => tableName(row['schema'], row['name'])),
-      ),
-      equalRows: tableSetOf(equal, database),
-      coded: tableSetOf(code, database),
-      computed: tableSetOf(
-        code.filter((row) => row['computed'] === 'true'),
-        database,
-      ),
+      deferrable: deferring.length > 0,
+      refused: setOf(refused).tables,
+      equalRows: setOf(equal),
+      coded: setOf(code),
+      computed: setOf(code.filter((row) => row['computed'] === 'true')),
     }
   }
   let state = await load(allChanged)
@@ -263,16 +279,21 @@ export const createSchemaCache = async (
       return found
     },
     tableHash(name) {
-      const relation = state.relations.relations.find((one) => `${one.schema}.${one.name}` === name)
+      // Both the schema's name and the table's may contain dots.
+      const [relation] = [...name.matchAll(/\./g)].flatMap(
+        ({ index }) => state.relations.find(name.slice(0, index), name.slice(index + 1)) ?? [],
+      )
       return relation === undefined ? undefined : packedHash(nameHash(database, 'table', relation.root))
     },
     tablesNamed: (name) => (byName ??= indexByName(state.relations.relations)).get(name) ?? [],
     familyOf({ schema, name }) {
-      const root = state.relations.find(schema, name)?.root
-      if (root === undefined) return undefined
-      const members = state.relations.relations.filter(
-        (one) => one.root.schema === root.schema && one.root.name === root.name,
-      )
+      const table = state.relations.find(schema, name)
+      if (table === undefined) return undefined
+      const { root } = table
+      const members =
+        table.partitioned || isPartition(table)
+          ? state.relations.relations.filter((one) => one.root.schema === root.schema && one.root.name === root.name)
+          : [table]
       return { hash: packedHash(nameHash(database, 'table', root)), members }
     },
     describe(record, dependencies, keyIndex) {

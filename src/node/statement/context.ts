@@ -110,16 +110,17 @@ const functionsSql = `
 
 /** Lists all types except the row types of user relations and their array types. */
 const typesSql = `
+  WITH own AS (
+    SELECT t.oid, t.typarray FROM pg_catalog.pg_type t WHERE t.oid >= 16384 AND t.typrelid = 0 AND (t.typelem = 0 OR t.typarray <> 0)
+    UNION ALL SELECT t.oid, t.typarray FROM pg_catalog.pg_class c, ${rowOf('pg_type', 'c.reltype')} t WHERE c.oid >= 16384 AND c.relkind = 'c')
   SELECT n.nspname, t.typname,
     (CASE WHEN t.oid < 16384 THEN t.typtype IN ('b', 'r', 'm') AND n.nspname = 'pg_catalog'
          ELSE t.typtype = 'e' OR (t.typtype = 'b' AND t.typelem = 0 AND l.lanname IN ('c', 'internal')) END)::text AS plain
-  FROM pg_catalog.pg_type t
-  JOIN pg_catalog.pg_namespace n ON n.oid = t.typnamespace
-  LEFT JOIN pg_catalog.pg_proc p ON p.oid = t.typinput
-  LEFT JOIN pg_catalog.pg_language l ON l.oid = p.prolang
-  LEFT JOIN pg_catalog.pg_type e ON e.oid = t.typelem
-  LEFT JOIN pg_catalog.pg_class c ON c.oid = coalesce(nullif(t.typrelid, 0), e.typrelid)
-  WHERE t.oid < 16384 OR c.relkind IS NULL OR c.relkind = 'c'`
+  FROM (SELECT * FROM pg_catalog.pg_type WHERE oid < 16384
+        UNION ALL SELECT * FROM pg_catalog.pg_type WHERE oid = ANY (ARRAY(SELECT pg_catalog.unnest(ARRAY[oid, typarray]) FROM own))) t
+  CROSS JOIN ${rowOf('pg_namespace', 't.typnamespace')} n
+  LEFT JOIN ${rowOf('pg_proc', 't.typinput')} p ON true
+  LEFT JOIN pg_catalog.pg_language l ON l.oid = p.prolang`
 
 /**
  * Computes the database-wide flags. Only a superuser can install C and internal functions, and those that implement
@@ -136,12 +137,12 @@ const flagsSql = (running: string): string => {
     WHERE p.oid >= 16384 AND (l.lanname NOT IN ('c', 'internal') OR p.provolatile = 'v')),
   types AS (
     SELECT EXISTS (SELECT FROM pg_catalog.pg_constraint k, pg_catalog.regexp_matches(k.conbin::text, ':funcid (\\d+)', 'g') m
-                   WHERE k.contypid <> 0 AND (m[1]::pg_catalog.oid >= 16384 OR ${hasSideEffects('m[1]')}))
+                   WHERE k.contypid > 0 AND (m[1]::pg_catalog.oid >= 16384 OR ${hasSideEffects('m[1]')}))
         OR EXISTS (SELECT FROM pg_catalog.pg_range r WHERE ${isCode('r.rngsubdiff')} OR ${isCode('r.rngcanonical')}) AS coded)
   SELECT (SELECT coded FROM types)::text AS types,
     (EXISTS (SELECT FROM (SELECT * FROM pg_catalog.pg_operator WHERE oid >= 16384 OFFSET 0) o WHERE ${isCode('o.oprcode')}
                 OR (SELECT coded FROM types) AND (${isDerivedType('o.oprleft')} OR ${isDerivedType('o.oprright')} OR ${isDerivedType('o.oprresult')}))
-      OR EXISTS (SELECT FROM pg_catalog.pg_amproc a WHERE a.amproc IN (SELECT oid FROM code)))::text AS operators,
+      OR EXISTS (SELECT a.amproc::oid FROM pg_catalog.pg_amproc a INTERSECT SELECT oid FROM code))::text AS operators,
     (EXISTS (SELECT FROM (SELECT * FROM pg_catalog.pg_cast WHERE oid >= 16384 OFFSET 0) c WHERE ${isCode('c.castfunc')}))::text AS casts,
     (EXISTS (SELECT FROM pg_catalog.pg_extension e WHERE e.extname IN ('dblink', 'postgres_fdw', 'file_fdw', 'pg_cron', 'pg_background', 'adminpack', 'pg_net', 'http'))
       OR EXISTS (SELECT FROM pg_catalog.pg_foreign_server)
@@ -149,15 +150,11 @@ const flagsSql = (running: string): string => {
                  WHERE p.oid >= 16384 AND NOT l.lanpltrusted AND l.lanname NOT IN ('c', 'internal')))::text AS effects`
 }
 
-/**
- * Lists procedures that may end transactions, excluding the agent's instrumented copies. The CASE prevents PostgreSQL
- * from first searching the source of every function.
- */
+/** Lists procedures that may end transactions, excluding the agent's instrumented copies. */
 const proceduresSql = `
-  SELECT p.proname, p.prosrc FROM pg_catalog.pg_proc p
-  JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace JOIN pg_catalog.pg_language l ON l.oid = p.prolang
-  WHERE l.lanname = 'plpgsql' AND n.nspname !~ '^(pg_)?allwrite'
-    AND CASE WHEN p.prokind = 'p' THEN p.prosrc ~* '\\m(commit|rollback|call)\\M' ELSE false END`
+  SELECT p.proname, p.prosrc FROM (SELECT * FROM pg_catalog.pg_proc WHERE oid >= 16384 AND prokind = 'p' OFFSET 0) p,
+    ${rowOf('pg_namespace', 'p.pronamespace')} n, ${rowOf('pg_language', 'p.prolang')} l
+  WHERE l.lanname = 'plpgsql' AND n.nspname !~ '^(pg_)?allwrite' AND p.prosrc ~* '\\m(commit|rollback|call)\\M'`
 
 /** Returns the names of procedures that end transactions, directly or through the procedures that they call. */
 function endingProcedures(rows: readonly (readonly (string | null)[])[]): ReadonlySet<string> {

@@ -46,7 +46,7 @@ export const isDerivedType = (oid: string): string => `(${oid} >= ${firstUnpinne
  */
 export const relationsSql = (running: string, hasCodedTypes: boolean, which: RelationFilter): string => `
   WITH RECURSIVE above_foreign AS (
-    SELECT i.inhparent AS oid FROM pg_catalog.pg_inherits i JOIN pg_catalog.pg_class c ON c.oid = i.inhrelid WHERE c.relkind = 'f'
+    SELECT i.inhparent AS oid FROM pg_catalog.pg_foreign_table f, ${rowsOf('pg_inherits', 'inhrelid', 'f.ftrelid')} i
     UNION
     SELECT i.inhparent FROM pg_catalog.pg_inherits i JOIN above_foreign a ON a.oid = i.inhrelid),
   part AS (

@@ -40,6 +40,18 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.follow_claims(text[]) FROM PUBLIC;
 
+-- Predicts the relations that a name, given by its parts, refers to in a session with these schemas in its search_path.
+CREATE OR REPLACE FUNCTION allwrite.relations_named(parts text[], path name[]) RETURNS oid[]
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
+DECLARE wanted name := parts[cardinality(parts)]; qualifier name := parts[cardinality(parts) - 1]; first oid;
+BEGIN
+  SELECT c.oid INTO first FROM unnest(CASE WHEN qualifier IS NULL THEN path ELSE ARRAY[qualifier] END) WITH ORDINALITY AS p (name, nth), LATERAL (
+    SELECT oid FROM pg_class WHERE relname = wanted AND relnamespace = (SELECT n.oid FROM pg_namespace n WHERE n.nspname = p.name) OFFSET 0) c
+   ORDER BY p.nth LIMIT 1;
+  RETURN CASE WHEN first IS NOT NULL OR qualifier IS NOT NULL THEN ARRAY[first] ELSE ARRAY(SELECT c.oid FROM pg_class c WHERE c.relname = wanted) END;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.relations_named(text[], name[]) FROM PUBLIC;
+
 -- Returns the sequences that a statement may use and that may need preparation, given the names in the statement
 -- (allocation-scan.ts). If neither of the following is true, several nodes use the sequence.
 -- elsewhere: the active range is on another node. scarce: too few values are left to lease in
@@ -47,27 +59,26 @@ REVOKE ALL ON FUNCTION allwrite.follow_claims(text[]) FROM PUBLIC;
 -- OFFSET 0 instead of joins, which might scan whole catalogs (catalog/lookups.ts).
 -- retryable: the agent can retry the statement. A range then does not count as exhausted while sessions may have cached
 -- values, because a switch to an earlier range discards them.
-DROP FUNCTION IF EXISTS allwrite.numbered_elsewhere(text[]);
-DROP FUNCTION IF EXISTS allwrite.sequences_to_prepare(text[]);
-CREATE OR REPLACE FUNCTION allwrite.sequences_to_prepare(names text[], retryable boolean) RETURNS TABLE (name text, elsewhere boolean, scarce boolean, exhausted boolean)
+-- path: the schemas in the session's search_path. An unqualified name that none of them has stands for those of all schemas.
+DROP FUNCTION IF EXISTS allwrite.numbered_elsewhere(text[]), allwrite.sequences_to_prepare(text[]), allwrite.sequences_to_prepare(text[], boolean);
+CREATE OR REPLACE FUNCTION allwrite.unprepared_sequences(names text[], retryable boolean, path name[]) RETURNS TABLE (name text, elsewhere boolean, scarce boolean, exhausted boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
   WITH RECURSIVE reached (name) AS (
     SELECT unnest(names)
     UNION SELECT more.name FROM reached r, parse_ident(ltrim(r.name, '*'), false) AS part, LATERAL (
       SELECT coalesce(found[1], found[3], found[4], '*' || found[2]) AS name
         FROM (SELECT p.prosrc, p.pronamespace FROM pg_proc p WHERE p.proname = part[cardinality(part)] AND p.oid >= 16384
-              UNION ALL SELECT p.prosrc, p.pronamespace FROM pg_class c JOIN pg_trigger t ON t.tgrelid = c.oid JOIN pg_proc p ON p.oid = t.tgfoid
-               WHERE c.relname = part[cardinality(part)] AND NOT t.tgisinternal) code, regexp_matches(code.prosrc COLLATE "default", $pattern$@drawing@$pattern$, 'gi') AS found
+              UNION ALL SELECT p.prosrc, p.pronamespace FROM pg_trigger t JOIN pg_proc p ON p.oid = t.tgfoid
+               WHERE t.tgrelid = ANY (allwrite.relations_named(part, path)) AND NOT t.tgisinternal) code, regexp_matches(code.prosrc COLLATE "default", $pattern$@drawing@$pattern$, 'gi') AS found
        WHERE code.pronamespace <> 'allwrite'::regnamespace
       UNION ALL SELECT format('%I.%I', s.nspname, seen.relname) COLLATE "default"
         FROM pg_class c JOIN pg_rewrite w ON w.ev_class = c.oid JOIN pg_depend d ON d.classid = 'pg_rewrite'::regclass AND d.objid = w.oid
         JOIN pg_class seen ON d.refclassid = 'pg_class'::regclass AND seen.oid = d.refobjid AND seen.oid <> c.oid JOIN pg_namespace s ON s.oid = seen.relnamespace
-       WHERE c.relname = part[cardinality(part)] AND c.relkind = 'v' AND c.oid >= 16384) more),
+       WHERE c.oid = ANY (allwrite.relations_named(part, path)) AND c.relkind = 'v' AND c.oid >= 16384) more),
   named AS (
     SELECT c.oid, c.relkind FROM reached r, parse_ident(r.name, false) AS part,
-           LATERAL (SELECT * FROM pg_class WHERE relname = part[cardinality(part)] OFFSET 0) c JOIN pg_namespace s ON s.oid = c.relnamespace
-     WHERE left(r.name, 1) <> '*' AND c.relkind IN ('r', 'p', 'S')
-       AND s.nspname = coalesce(part[cardinality(part) - 1], s.nspname)),
+           LATERAL (SELECT * FROM pg_class WHERE oid = ANY (allwrite.relations_named(part, path)) OFFSET 0) c
+     WHERE left(r.name, 1) <> '*' AND c.relkind IN ('r', 'p', 'S')),
   drawn AS (
     SELECT oid FROM named WHERE relkind = 'S'
     UNION SELECT d.objid FROM pg_depend d
@@ -86,7 +97,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = 
      AND NOT EXISTS (SELECT FROM pg_lock_status() l WHERE l.relation = g.sequence AND l.locktype = 'relation' AND l.granted
                         AND l.mode IN ('ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock'))
 $$;
-REVOKE ALL ON FUNCTION allwrite.sequences_to_prepare(text[], boolean) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.unprepared_sequences(text[], boolean, name[]) FROM PUBLIC;
 
 -- Blocks allocations until this transaction ends. LOCK TABLE does not accept sequences, so this uses an ALTER that
 -- changes nothing. Fails with 55P03 if an open transaction has used the sequence.

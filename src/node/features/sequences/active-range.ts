@@ -20,6 +20,7 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import type { Position } from '../../../core/ids.ts'
+import { namesIn } from '../../catalog/mentioned-names.ts'
 import type { KeyChanges } from '../../order/key-changes.ts'
 import type { SessionSequences } from './session.ts'
 import { findAllocatingNames } from './allocation-scan.ts'
@@ -117,11 +118,11 @@ const followClaims = 'SELECT allwrite.follow_claims($1)'
 const shareIfUsed = `UPDATE allwrite.range SET runs = 'everywhere'
   WHERE name = $1 AND runs = 'elsewhere' AND low <> high AND pg_sequence_last_value(sequence) IS NOT NULL RETURNING name`
 const readUnprepared =
-  'SELECT name, elsewhere::text, scarce::text, exhausted::text FROM allwrite.sequences_to_prepare($1, $2)'
+  'SELECT name, elsewhere::text, scarce::text, exhausted::text FROM allwrite.unprepared_sequences($1, $2, $3)'
 
 export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges => {
   const { query, sequences, claims } = options
-  /** Names that lead to no sequence that needs preparation, until the given time or until a sequence changes. */
+  /** Names, each with a search_path, that lead to no sequence that needs preparation, until the given time or until a sequence changes. */
   const clear = new Map<string, number>()
   let clearAt = sequences.at
   /** Sequences whose active range has been requested but has not arrived. */
@@ -142,12 +143,12 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     if (!closed) options.onError(error)
   }
 
-  const isClear = (name: string): boolean => {
+  const isClear = (name: string, path: string): boolean => {
     if (clearAt !== sequences.at || clear.size > namesMax) {
       clear.clear()
       clearAt = sequences.at
     }
-    const untilMs = clear.get(name) ?? -Infinity
+    const untilMs = clear.get(`${path}\0${name}`) ?? -Infinity
     return untilMs === Infinity || options.now() < untilMs
   }
 
@@ -246,11 +247,11 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     return asking
   }
 
-  const bringNames = async (names: readonly string[], retryable: boolean): Promise<void> => {
+  const bringNames = async (names: readonly string[], path: string, retryable: boolean): Promise<void> => {
     const { at } = sequences
     const before = rangesLost
     const isNew = options.applied() >= at
-    const rows = await query(readUnprepared, [names, retryable], 'sequences_to_prepare')
+    const rows = await query(readUnprepared, [names, retryable, namesIn(path)], 'unprepared_sequences')
     await Promise.all(
       rows.map(async ({ name, elsewhere, scarce, exhausted }) => {
         if (elsewhere === 'true' && !options.isSecondary()) await comes(name ?? '')
@@ -262,7 +263,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     if (rows.some(({ scarce }) => scarce === 'true')) return
     if (!isNew || at !== sequences.at || before !== rangesLost) return
     const untilMs = rows.some(({ elsewhere }) => elsewhere !== 'true') ? options.now() + reportEveryMs : Infinity
-    for (const name of names) if (!isClear(name)) clear.set(name, untilMs)
+    for (const name of names) if (!isClear(name, path)) clear.set(`${path}\0${name}`, untilMs)
   }
 
   // --- responding ---
@@ -325,12 +326,12 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       return comes(name).finally(() => needed.delete(name))
     },
     settled: () => asking,
-    wants: (statement) => findAllocatingNames(statement).some((name) => !isClear(name)),
-    async bring(statements, retryable) {
-      const names = statements.flatMap(findAllocatingNames).filter((name) => !isClear(name))
+    wants: (statement, path) => findAllocatingNames(statement).some((name) => !isClear(name, path)),
+    async bring(statements, path, retryable) {
+      const names = statements.flatMap(findAllocatingNames).filter((name) => !isClear(name, path))
       if (names.length === 0 || closed) return
       const enough = new AbortController()
-      const brought = bringNames([...new Set(names)], retryable).catch(onError)
+      const brought = bringNames([...new Set(names)], path, retryable).catch(onError)
       await Promise.race([brought, delay(waitMsMax, undefined, { signal: enough.signal })]).finally(() =>
         enough.abort(),
       )

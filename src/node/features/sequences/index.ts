@@ -86,10 +86,10 @@ const serve = async (options: ServingHost, onClaims: (claims: Claims) => void): 
   const open = async () => ({ answers: await options.openAnswers() })
 
   const ranges: SessionSequences = {
-    wants: (statement) =>
-      (jumps.inProgress && findAllocatingNames(statement).length > 0) || activeRanges.wants(statement),
-    async bring(statements, retryable) {
-      await activeRanges.bring(statements, retryable)
+    wants: (statement, path) =>
+      (jumps.inProgress && findAllocatingNames(statement).length > 0) || activeRanges.wants(statement, path),
+    async bring(statements, path, retryable) {
+      await activeRanges.bring(statements, path, retryable)
       await jumps.waitUntilDone()
     },
     switchedMs: () => jumps.lastMs,

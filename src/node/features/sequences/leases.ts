@@ -67,6 +67,8 @@ export interface SequenceLeaser {
 }
 
 export const pollIntervalMs = 250
+/** The number of sequences that a poll reads on average. If there are more, most polls read only those in use. */
+const polledMax = 100
 /**
  * The default number of values in a lease. The server raises it to 4,096 for large sequences (allwrite.first_block).
  */
@@ -168,6 +170,8 @@ interface Memory {
   /** The value of performance.now() when the last range was granted. */
   grantedAtMs: number
   position: bigint | undefined
+  /** When a poll last found that the position had moved. */
+  movedAtMs?: number
   /** When the sequence last turned out to be used up, and its epoch at that time. */
   usedUp?: { readonly epoch: number; readonly atMs: number }
 }
@@ -196,6 +200,8 @@ export const createSequenceLeaser = ({
   const moving = new Set<Promise<unknown>>()
   /** The server's WAL position at the last successful poll. */
   let polledAt: string | undefined
+  /** The number of polls until all sequences are read again. */
+  let pollsToWhole = 0
 
   const memoryOf = (name: string): Memory => {
     let memory = memories.get(name)
@@ -374,9 +380,21 @@ export const createSequenceLeaser = ({
       if (range.exhausted || !range.available) continue
       const memory = memoryOf(range.name)
       const drawing = memory.position !== undefined && range.position !== memory.position
+      if (drawing) memory.movedAtMs = now()
       if (drawing) await tried(once(range.name, () => ahead(range, false)))
       memory.position = range.position
     }
+  }
+
+  /** Forgets the idle sequences, and schedules the next poll of all sequences. */
+  const afterWholePoll = async (due: readonly Range[]): Promise<void> => {
+    const names = new Set(due.map((range) => range.name))
+    for (const [name, memory] of memories) {
+      const idle = now() - memory.leasedAtMs > quickMs
+      if (idle && !names.has(name) && !running.has(name)) memories.delete(name)
+    }
+    const [row] = await query('SELECT count(*)::text AS sequences FROM allwrite.range', [], 'count_ranges')
+    pollsToWhole = Math.ceil(Number(row?.['sequences']) / polledMax)
   }
 
   return {
@@ -407,23 +425,30 @@ export const createSequenceLeaser = ({
       return false
     },
     poll: async () => {
+      const isWhole = --pollsToWhole <= 0
+      const active = [...memories].flatMap(([name, { leasedAtMs, movedAtMs = -Infinity }]) =>
+        now() - Math.max(leasedAtMs, movedAtMs) < quickMs ? quoteLiteral(name) : [],
+      )
+      if (!isWhole && active.length === 0) return
       const rows = await query(`SELECT pg_current_wal_insert_lsn()::text AS written`)
       const written = field(rows[0] ?? {}, 'written')
       // nextval writes WAL at least every 32 values, so without new WAL no large range has advanced much.
       if (written === polledAt) return
-      const ranges = await readRanges(query, `WHERE used >= ${leaseAt} OR exhausted`, 'used_ranges')
-      const names = new Set(ranges.map((range) => range.name))
-      for (const [name, memory] of memories) {
-        const idle = now() - memory.leasedAtMs > quickMs
-        if (idle && !names.has(name) && !running.has(name)) memories.delete(name)
-      }
+      const isDue = `(used >= ${leaseAt} OR exhausted)`
+      const ranges = isWhole
+        ? await readRanges(query, `WHERE ${isDue}`, 'used_ranges')
+        : await readRanges(query, `WHERE name IN (${active.join(', ')}) AND ${isDue}`)
+      if (isWhole) await afterWholePoll(ranges)
       // A failure on one sequence must not affect the others. It is thrown at the end, and the next poll retries.
       const failures: unknown[] = []
       const tried: Tried = (work) => work.then(() => undefined).catch((error: unknown) => void failures.push(error))
       await fillEmpty(ranges, tried)
       await leaseAhead(ranges, tried)
-      if (failures.length > 0) throw AllwriteError.from(failures[0])
-      polledAt = written
+      if (failures.length > 0) {
+        pollsToWhole = 0
+        throw AllwriteError.from(failures[0])
+      }
+      if (isWhole) polledAt = written
     },
   }
 }

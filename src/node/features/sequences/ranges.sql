@@ -108,18 +108,20 @@ REVOKE ALL ON FUNCTION allwrite.take_share(oid, allwrite.sequence, xid) FROM PUB
 -- Temporarily restores the declared bounds of the sequences that an ALTER statement names, directly or through their
 -- table.
 CREATE OR REPLACE FUNCTION allwrite.open_sequences(statement text) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE target record;
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
+DECLARE
+  target record; named oid[]; names name[] := allwrite.names_in(statement);
+  -- A comment or a quoted name could contain the dot.
+  unqualified name[] := CASE WHEN statement ~ '--|/\*|"' THEN names ELSE allwrite.names_in(regexp_replace(statement, '\.\s*\w+', '', 'g')) END;
 BEGIN
+  named := CASE WHEN statement ~* '\mU&|""' THEN allwrite.every_sequence() ELSE ARRAY(
+    SELECT c.oid FROM pg_class c WHERE c.relname = ANY (names)
+       AND (c.relname = ANY (unqualified) OR (SELECT n.nspname FROM pg_namespace n WHERE n.oid = c.relnamespace) = ANY (names))) END;
+  named := named || ARRAY(SELECT d.objid FROM pg_depend d
+    WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = ANY (named) AND d.classid = 'pg_class'::regclass AND d.deptype IN ('a', 'i'));
   FOR target IN
-    SELECT g.sequence, q.user_min, q.user_max, q.cycle
-      FROM allwrite.range g JOIN allwrite.sequence q ON q.name = g.name JOIN pg_class c ON c.oid = g.sequence
-     WHERE NOT g.opened AND NOT g.pending
-       AND (statement ~* '\mU&' OR strpos(lower(statement), lower(c.relname)) > 0
-            OR EXISTS (SELECT FROM pg_depend d JOIN pg_class t ON t.oid = d.refobjid
-                        WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.refclassid = 'pg_class'::regclass
-                          AND d.deptype IN ('a', 'i') AND strpos(lower(statement), lower(t.relname)) > 0))
-       FOR UPDATE OF g LOOP
+    SELECT g.sequence, q.user_min, q.user_max, q.cycle FROM allwrite.range g JOIN allwrite.sequence q ON q.name = g.name
+     WHERE g.sequence = ANY (named) AND NOT g.opened AND NOT g.pending FOR UPDATE OF g LOOP
     UPDATE pg_sequence_here SET seqmin = target.user_min, seqmax = target.user_max, seqcycle = target.cycle WHERE seqrelid = target.sequence;
     UPDATE allwrite.range SET opened = true WHERE sequence = target.sequence;
   END LOOP;
@@ -301,12 +303,15 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.every_sequence() FROM PUBLIC;
 
--- Returns all sequences if this transaction has changed a schema, and NULL otherwise. PostgreSQL locks the sequences
--- that a command affects, except when it renames their schema, so any sequence may then have a new name.
+-- Like changed_relations(), with the relations of the schemas that this transaction has changed. Returns NULL if it has changed none.
+-- PostgreSQL locks the sequences that a command affects, except when it renames their schema.
 CREATE OR REPLACE FUNCTION allwrite.moved_sequences() RETURNS oid[]
-LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-  SELECT allwrite.every_sequence() WHERE EXISTS (SELECT FROM pg_namespace n WHERE age(n.xmin) <= 0 AND allwrite.own_write(n.xmin))
-$$;
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  RETURN (SELECT allwrite.changed_relations() || ARRAY(
+           SELECT d.objid FROM pg_depend d WHERE d.refclassid = 'pg_namespace'::regclass AND d.refobjid = ANY (s.changed) AND d.classid = 'pg_class'::regclass)
+    FROM (SELECT array_agg(n.oid) FROM pg_namespace n WHERE age(n.xmin) <= 0 AND allwrite.own_write(n.xmin)) AS s (changed) WHERE s.changed IS NOT NULL);
+END $$;
 REVOKE ALL ON FUNCTION allwrite.moved_sequences() FROM PUBLIC;
 
 -- Updates the ranges at the end of a command.

@@ -17,12 +17,12 @@ import type { SessionHooks } from '../../session/hooks.ts'
 /** The node's sequence ranges, as a session sees them. */
 export interface SessionSequences {
   /** Returns true if the statement may use a sequence whose active range is on another node or is being switched. */
-  wants(statement: ClassifiedStatement | undefined): boolean
+  wants(statement: ClassifiedStatement | undefined, searchPath: string): boolean
   /**
    * Resolves when the statements may run. Never rejects.
    * @param retryable whether the agent can retry the statements if a range runs out
    */
-  bring(statements: readonly (ClassifiedStatement | undefined)[], retryable: boolean): Promise<void>
+  bring(statements: readonly (ClassifiedStatement | undefined)[], searchPath: string, retryable: boolean): Promise<void>
   /** Returns the performance.now() time of the most recent range switch. */
   switchedMs(): number
   /** Handles an exhausted range. Resolves when the node can allocate values again. @throws if it gets no new range */
@@ -37,6 +37,8 @@ export function sequenceHooks(session: SessionHandle, ranges: SessionSequences):
   const hasOldBounds = ({ state, work }: SessionHandle): boolean =>
     state !== 'idle' && work.early !== undefined && (work.boundsMs ?? work.beganMs) < ranges.switchedMs()
 
+  const searchPath = (): string => session.settings.reported.get('search_path') ?? ''
+
   /** Requests a new range for the sequence that an error names. Returns false if there is none. */
   const leaseRange = async ({ message, detail }: ErrorFields): Promise<boolean> => {
     try {
@@ -50,13 +52,13 @@ export function sequenceHooks(session: SessionHandle, ranges: SessionSequences):
 
   return {
     delays: (statement) =>
-      ranges.wants(statement) || (hasOldBounds(session) && findAllocatingNames(statement).length > 0),
+      ranges.wants(statement, searchPath()) || (hasOldBounds(session) && findAllocatingNames(statement).length > 0),
     // Waits for the active ranges that the statements need, and refreshes stale bounds.
     async beforeStatements(plans) {
       const statements = plans.map(({ statement }) => statement)
       const retryable = session.state === 'idle' && statements.every((statement) => statement?.kind !== 'begin')
       for (;;) {
-        if (await waitOrCancel(session, ranges.bring(statements, retryable))) return 'cancelled'
+        if (await waitOrCancel(session, ranges.bring(statements, searchPath(), retryable))) return 'cancelled'
         if (!hasOldBounds(session)) return undefined
         session.work.boundsMs = performance.now()
         const answer = await session.call('see_bounds', [])
