@@ -24,6 +24,8 @@ export interface StreamedTransaction {
   readonly log: ChangeLog
   /** The number of row and TRUNCATE messages, including those of rolled-back savepoints. */
   rows: number
+  /** The savepoints that have changed rows and were not rolled back. Decoding a row visits all of them. */
+  readonly savepoints: Set<number>
   /** The number of row messages of each relation in `announced`, and how many of them are updates or deletes. */
   readonly writtenRows: number[]
   readonly changedRows: number[]
@@ -74,7 +76,7 @@ export interface CaptureMessage {
 export interface DecoderEvents {
   /** Called when a capture message arrives. `transaction` is undefined if none of its changes were streamed. */
   onCapture(message: CaptureMessage, transaction: StreamedTransaction | undefined): void
-  /** Called after every {@link grownRows} rows of a running transaction. */
+  /** Called after every few milliseconds' worth of a running transaction's rows. */
   onGrown(transaction: StreamedTransaction): void
   /** Called when the transaction has committed on this server. */
   onCommit(transaction: StreamedTransaction): void
@@ -135,6 +137,8 @@ export const isDatabaseTable = (relation: Relation): boolean =>
 
 /** The rows between two `onGrown` events, which is a few milliseconds of decoding. */
 const grownRows = 100
+/** The number of savepoints that add as much to the cost of decoding a row as the row itself costs. */
+export const savepointsPerRow = 500
 
 /**
  * Matches a capture message: the nonce, the 64-bit transaction ID, `p` after a probe, and the session fields of {@link CaptureMessage}.
@@ -170,6 +174,7 @@ export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) =>
         xid,
         log: new ChangeLog(spoolPath(xid)),
         rows: 0,
+        savepoints: new Set(),
         writtenRows: [],
         changedRows: [],
         sealed: false,
@@ -231,7 +236,9 @@ export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) =>
     transaction.rows += 1
     transaction.writtenRows[local] = (transaction.writtenRows[local] ?? 0) + 1
     if (frame[0] !== MessageType.insert) transaction.changedRows[local] = (transaction.changedRows[local] ?? 0) + 1
-    if (transaction.rows % grownRows === 0) events.onGrown(transaction)
+    if (subxid !== transaction.xid) transaction.savepoints.add(subxid)
+    const interval = Math.ceil(grownRows / (1 + Math.floor(transaction.savepoints.size / savepointsPerRow)))
+    if (transaction.rows % interval === 0) events.onGrown(transaction)
   }
 
   const truncate = (transaction: StreamedTransaction, bytes: Buffer, start: number, end: number): void => {
@@ -277,6 +284,7 @@ export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) =>
       transaction.onAborted?.()
       return forget(transaction)
     }
+    transaction.savepoints.delete(subxid)
     if (!transaction.sealed) transaction.log.abortSubtransaction(subxid)
   }
 

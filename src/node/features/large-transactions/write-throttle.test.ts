@@ -13,8 +13,9 @@ const bench = (options: { readonly locked?: boolean; readonly unanswered?: boole
   const signals: string[] = []
   const marks: Deferred<void>[] = []
   const errors: unknown[] = []
+  const runs: number[] = []
   let prompt = false
-  const transaction = { xid: 7, sealed: false, aborted: false } as StreamedTransaction
+  const transaction = { xid: 7, sealed: false, aborted: false, savepoints: new Set() } as StreamedTransaction
   const make = (): WalMarker => {
     const read = deferred<void>()
     marks.push(read)
@@ -30,7 +31,7 @@ const bench = (options: { readonly locked?: boolean; readonly unanswered?: boole
     suspects: () => [writerPid],
     signal: (pid, name) => void signals.push(`${name} ${pid}`),
     isRunning: (pid) => pid === writerPid,
-    pause: () => undefined,
+    pause: (ms) => void runs.push(ms),
     now: () => performance.now(),
     onError: (error) => void errors.push(error),
   })
@@ -40,6 +41,8 @@ const bench = (options: { readonly locked?: boolean; readonly unanswered?: boole
   return {
     brake,
     signals,
+    runs,
+    marks,
     errors,
     transaction,
     seen,
@@ -63,6 +66,18 @@ test('a backend that writes faster than decoding reads is paused until decoding 
   const count = (signal: string): number => signals.filter((one) => one === signal).length
   assert(count(stop) <= count(goOn))
   assert.deepEqual(errors, [])
+})
+
+test('a backend runs more briefly if the stream needs long for its rows', async () => {
+  const { brake, transaction, seen, runs, marks } = bench()
+  brake.grown(transaction)
+  await seen(stop)
+  await delay(60)
+  brake.grown(transaction)
+  marks.at(-1)!.resolve()
+  while (marks.length < 3) await delay(1)
+  brake.close()
+  assert(runs.at(-1)! < 0.5, String(runs))
 })
 
 test('a long-running writer is paused before the server has identified the transaction’s backend', async () => {

@@ -19,15 +19,20 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import { deferred } from '../../../core/deferred.ts'
 import type { Capture } from '../../capture/capture.ts'
-import type { StreamedTransaction } from '../../capture/decoder.ts'
+import { savepointsPerRow, type StreamedTransaction } from '../../capture/decoder.ts'
 import type { Query } from '../../util/query.ts'
 
 /** How long a commit may have to wait for the stream before a writer is paused, in ms. */
 const behindMsMax = 3
 /** The interval between checks while no backend is paused, in ms. */
 const restMs = 5
-/** How long a backend runs between two pauses, in ms. A statement changes at most a thousand rows in that time. */
-const runMs = 1
+/**
+ * How long a backend runs between two pauses, in ms. A statement changes at most a thousand rows in the longest time. The time
+ * shrinks if the stream needs more than {@link catchUpMsMax} for those rows, as it does after many savepoints.
+ */
+const runMsMax = 1
+const runMsMin = 0.02
+const catchUpMsMax = 25
 /**
  * The longest pause, in ms. The second constant is the interval at which the throttle checks whether the paused backend
  * blocks WAL writes.
@@ -151,13 +156,15 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
   }
 
   /**
-   * Returns the backends to pause. A waiting backend writes nothing and is skipped. The processes still exist, because
-   * the stream has not shown the end of their transactions.
+   * Returns the backends to pause. One that waits is skipped, unless its rows are so expensive that a client can send them faster
+   * than they are decoded. The processes still exist, because the stream has not shown the end of their transactions.
    */
-  const writers = (): readonly number[] => {
-    const pids = stillGrowing().flatMap((one) => (backends.has(one) ? (backends.get(one) ?? []) : options.suspects()))
-    return pids.filter((pid) => options.isRunning(pid))
-  }
+  const writers = (): readonly number[] =>
+    stillGrowing().flatMap((one) => {
+      const pid = backends.get(one)
+      if (pid !== undefined && one.savepoints.size > 10 * savepointsPerRow) return pid
+      return (backends.has(one) ? [pid ?? []].flat() : options.suspects()).filter((each) => options.isRunning(each))
+    })
 
   const stop = (pids: readonly number[]): void => {
     stopped = pids
@@ -190,10 +197,14 @@ export const createWriteThrottle = (options: WriteThrottleOptions): WriteThrottl
   const slowDown = async (marks: WalMarkers): Promise<void> => {
     try {
       stop(writers())
-      for (let idle = 0; idle < idleTicks && stopped.length > 0 && !closed; idle = grew ? 0 : idle + 1) {
+      let runMs = runMsMax
+      for (let idle = 0; idle < idleTicks && stopped.length > 0 && !closed;) {
         grew = false
-        const mark = marks.make()
-        while (!closed && !(await passes(mark, marks))) resumeBackend(unlockMs)
+        const [mark, markedMs] = [marks.make(), options.now()]
+        while (!closed && !(await passes(mark, marks))) resumeBackend(Math.min(unlockMs, runMs))
+        idle = grew || runMs < runMsMax ? 0 : idle + 1
+        const factor = grew ? Math.min(2, catchUpMsMax / (options.now() - markedMs)) : 2
+        runMs = Math.min(runMsMax, Math.max(runMsMin, runMs * factor))
         resumeBackend(runMs)
       }
     } finally {
