@@ -22,7 +22,7 @@ import type { NodeAddress } from '../login/node-login.ts'
 import type { SqlApplier } from './apply/sql-applier/sql-applier.ts'
 import type { Capture, CaptureOptions } from './capture/capture.ts'
 import type { FeatureSql } from './catalog/install.ts'
-import type { HelperConnections } from './coordination/helper-connections.ts'
+import type { Helper, HelperConnections } from './coordination/helper-connections.ts'
 import type { LeaseServices } from './coordination/lease.ts'
 import type { LockReporter } from './util/lock-reports.ts'
 import type { RemoteWritesSettled } from './coordination/remote-writes.ts'
@@ -122,6 +122,8 @@ export interface DatabaseHost extends NodeServices {
   readonly schema: SchemaCache
   readonly applier: SqlApplier
   readonly helpers: HelperConnections
+  /** Takes over the helper connection that holds locks for another node's transaction. The caller must release it. */
+  readonly takeOverLocks: (origin: NodeId, xid: string) => Helper | undefined
   /** Returns the catalog version, which increases with each change. */
   readonly catalogState: () => number
   /** Reports a catalog change that no record describes. */
@@ -156,6 +158,8 @@ export interface DatabaseHooks {
   readonly applyingPid?: () => number | undefined
   /** Releases the locks of one of the feature's backends. Returns undefined for any other backend. */
   readonly releaseLocks?: (pid: number) => Promise<void> | undefined
+  /** Gives up the helper connection that holds locks for another node's transaction, and returns its PID. */
+  readonly yieldLocks?: (origin: NodeId, xid: string) => number | undefined
   /** Runs before a local writeset is appended, and may delay it. */
   readonly sendAhead?: SubmissionsOptions['sendAhead']
   /** Delays a local record while its tables are reserved. */

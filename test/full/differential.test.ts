@@ -7,7 +7,7 @@ const skip = needsCluster
 
 test('random histories leave three nodes equal to one PostgreSQL server', { skip }, async (context) => {
   const report = await assertNoDifference(context, { nodes: 3, histories: 40, omit: ['restore'] })
-  assertRoutesTaken(report, ['apply-worker', 'sql-applier', 'bulk-load', 'speculative-apply', 'cdc'])
+  assertRoutesTaken(report, ['apply-worker', 'sql-applier', 'bulk-load', 'speculative-apply', 'speculative-ddl', 'cdc'])
 })
 
 test('batched and forwarded statements have the same effect as on one PostgreSQL server', { skip }, async (context) => {

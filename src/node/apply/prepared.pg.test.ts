@@ -14,6 +14,7 @@ import {
 import { originPosition, sqlOriginName } from '../recovery/progress.ts'
 import { queryOf } from '../server/server.ts'
 import { startTestServer, type TestServer } from '../server/testing/server.ts'
+import { makeRecord } from '../order/testing/fixtures.ts'
 import { createSqlApplier, type SqlApplier } from './sql-applier/sql-applier.ts'
 
 let server: TestServer
@@ -52,12 +53,14 @@ before(async () => {
 })
 after(() => server[Symbol.asyncDispose]())
 
+const prepare = (chunks: AsyncIterable<Uint8Array>): Promise<void> => applier.prepare(chunks, false)
+
 test('speculatively applied rows are invisible until they are committed at their position', async () => {
   await client.query(`TRUNCATE bag; INSERT INTO bag VALUES ('a'), ('a'), ('b')`)
-  await applier.prepare(chunksOf(relationMessage(0, bag), deleteMessage(0, 'O', ['a']), insertMessage(0, ['c'])))
+  await prepare(chunksOf(relationMessage(0, bag), deleteMessage(0, 'O', ['a']), insertMessage(0, ['c'])))
   await client.query(`INSERT INTO bag VALUES ('d')`)
   deepEqual(await values(), ['a', 'a', 'b', 'd'])
-  await applier.commit(position(7))
+  await applier.commit(position(7), makeRecord({}))
   deepEqual(await values(), ['a', 'b', 'c', 'd'])
   equal(await originPosition(queryOf(client)), 7)
 })
@@ -67,7 +70,7 @@ test('a concurrent change to one of its rows fails a speculative apply and rolls
   const other = await server.connect()
   await other.query(`BEGIN; UPDATE bag SET v = 'mine' WHERE v = 'b'`)
   const refused = rejects(
-    applier.prepare(
+    prepare(
       chunksOf(
         relationMessage(0, bag),
         insertMessage(0, ['c']),
@@ -118,7 +121,7 @@ test('a combined change by primary key preserves the text of values of every typ
     ')',
   ]
   const nothing = (id: string) => [id, 'x', null, null, null, null, null, null, null]
-  await applier.prepare(
+  await prepare(
     chunksOf(
       relationMessage(0, kinds),
       ...['1', '2', '3'].map((id) => updateMessage(0, undefined, row(id))),
@@ -126,7 +129,7 @@ test('a combined change by primary key preserves the text of values of every typ
       ...['4', '5'].map((id) => deleteMessage(0, 'K', nothing(id))),
     ),
   )
-  await applier.commit(position(9))
+  await applier.commit(position(9), makeRecord({}))
   const texts = await client.query<string[]>({
     text: `SET timezone = 'UTC'; SELECT id::text, part, n::text, j::text, a::text, m::text, b::text, at::text, c::text FROM kinds ORDER BY id`,
     rowMode: 'array',
@@ -144,7 +147,7 @@ test('a missing row in a combined change is an error', async () => {
     ['v', 25, false],
   ])
   const updates = ['1', '2', '3'].map((id) => updateMessage(0, undefined, [id, 'x']))
-  await rejects(applier.prepare(chunksOf(relationMessage(0, few), ...updates)), /matched 2 rows instead of 3/)
+  await rejects(prepare(chunksOf(relationMessage(0, few), ...updates)), /matched 2 rows instead of 3/)
   equal((await client.query('SELECT FROM few WHERE v IS NULL')).rowCount, 2)
 })
 
@@ -155,7 +158,7 @@ test('if rows are rejected, the first error is reported, whatever was pipelined 
   const tables = ['one', 'two'].map((name) => relationBody('public', name, 'd', [['id', 23, true]]))
   const definitions = tables.map((body, i) => relationMessage(i, body))
   const inserts = ['1', '2', '3'].map((id, i) => insertMessage(i % 2, [id]))
-  await rejects(applier.prepare(chunksOf(...definitions, ...inserts)), { code: '23505' })
+  await rejects(prepare(chunksOf(...definitions, ...inserts)), { code: '23505' })
   await applier.apply(position(10), [])
   equal((await client.query('SELECT FROM one, two')).rowCount, 0)
 })
@@ -191,7 +194,7 @@ test('a transaction that waits for a row moving to another partition gets 40001,
     ])
     const twice = String(2 * Number(id))
     const old = isKey ? [id, null, null, null] : [id, 'open', twice, 'a']
-    await applier.prepare(
+    await prepare(
       chunksOf(
         relationMessage(0, open),
         relationMessage(1, done),
@@ -204,7 +207,7 @@ test('a transaction that waits for a row moving to another partition gets 40001,
       routine: 'heapam_tuple_lock',
     })
     while ((await client.query(waiting)).rowCount === 0) await new Promise((resolve) => setTimeout(resolve, 5))
-    await applier.commit(position(10 + Number(id)))
+    await applier.commit(position(10 + Number(id)), makeRecord({}))
     await refused
   }
   await other.end()
@@ -223,10 +226,8 @@ test('an update that changed nothing on the origin changes nothing here, even wi
     ['a', 23, true],
     ['b', 23, true],
   ])
-  await applier.prepare(
-    chunksOf(relationMessage(0, sums), updateMessage(0, { mark: 'O', row: ['1', '2'] }, ['1', '2'])),
-  )
-  await applier.commit(position(13))
+  await prepare(chunksOf(relationMessage(0, sums), updateMessage(0, { mark: 'O', row: ['1', '2'] }, ['1', '2'])))
+  await applier.commit(position(13), makeRecord({}))
   deepEqual((await client.query('SELECT a, b FROM sums')).rows, [{ a: 1, b: 2 }])
 })
 
@@ -253,7 +254,7 @@ test('consecutive moves to other partitions preserve the rows, with or without a
       relationBody('public', `task_all_${name}`, identity, columns(isKey)),
     )
     const lost = relationBody('public', 'task_all_lost', identity, [...columns(isKey)].toReversed())
-    await applier.prepare(
+    await prepare(
       chunksOf(
         ...[open!, done!, lost].map((body, i) => relationMessage(i, body)),
         ...['1', '2', '3', '4'].flatMap((id) => [
@@ -262,7 +263,7 @@ test('consecutive moves to other partitions preserve the rows, with or without a
         ]),
       ),
     )
-    await applier.commit(position(isKey ? 14 : 15))
+    await applier.commit(position(isKey ? 14 : 15), makeRecord({}))
     const { rows } = await client.query<{ row: string }>(
       `SELECT concat_ws(' ', tableoid::regclass, id, note) AS row FROM task_all ORDER BY id`,
     )

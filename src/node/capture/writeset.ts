@@ -45,7 +45,7 @@ import {
 } from '../catalog/bulk-loads.ts'
 import { parseCopyRows } from '../catalog/copy-text.ts'
 import { identifierColumns, rejectTemporaryNames } from '../catalog/object-identifiers.ts'
-import { describeStatement } from '../catalog/describe-ddl.ts'
+import { describeStatement, mayNeedValidIndex } from '../catalog/describe-ddl.ts'
 import type { RecordKeys } from './keys.ts'
 import { roleNames, schemaNames } from './schema-names.ts'
 import type { CapturedStatement } from './statement-row.ts'
@@ -73,10 +73,18 @@ export const writesetBytesMax = 4 * 1024 * 1024 * 1024
  */
 const rowsPerRunMin = 64
 
+/** The number of statements whose replay takes about 200 ms. */
+const slowStatementsMin = 32
+
 export interface Writeset {
   readonly changes: InlineChanges | ChunkedChanges
   readonly keys: Uint8Array
   readonly schemaChange: boolean
+  /**
+   * Present if the writeset has DDL that takes long to replay, and that other nodes can run before its position (ADR 56). These
+   * chunks hold the same bytes as `changes`.
+   */
+  readonly slowDdl?: ChunkedChanges
   /** Whether the writeset contains notifications. */
   readonly notifies?: boolean
   /** Whether tables were truncated. Set only for a chunked writeset. */
@@ -195,6 +203,10 @@ class Translator implements FrameReader {
   /** Whether the record has schema changes other than journaled statements. */
   #beyondStatements = false
   #writesUserTables = false
+  /** Whether the replay of a statement scans a large table. */
+  #scans = false
+  /** Whether a statement must be replayed exactly at the record's position. */
+  #needsPosition = false
   #rows = 0
   /** The number of SQL statements needed to apply the rows, ignoring the size limit of a statement. */
   #runs = 0
@@ -235,6 +247,11 @@ class Translator implements FrameReader {
 
   get together(): boolean {
     return this.#rows >= this.#runs * rowsPerRunMin
+  }
+
+  get hasSlowDdl(): boolean {
+    const isSlow = this.#scans || this.#statements.loadBytes > chunkBytes || this.#placed >= slowStatementsMin
+    return isSlow && !this.#needsPosition && !this.#beyondStatements
   }
 
   message(message: Buffer, at: number): void {
@@ -378,13 +395,15 @@ class Translator implements FrameReader {
     )
   }
 
-  #journaled({ statement, tables, kind, objects, exported }: CapturedStatement): void {
+  #journaled({ statement, tables, kind, objects, exported, scans }: CapturedStatement): void {
+    this.#scans ||= scans === true
     this.#keyed = true
     this.schemaChange = true
     this.empty = false
     // The rows of a rewritten table refer to no schema objects.
     if (kind !== 'rows') {
-      const { conflict, renamesUnnamed } = describeStatement(statement)
+      const { conflict, renamesUnnamed, beyond } = describeStatement(statement)
+      this.#needsPosition ||= beyond !== 'nothing' || conflict === 'all' || mayNeedValidIndex(statement.text)
       this.#renamesUnknown ||= renamesUnnamed
       this.#scope = widestConflictScope(this.#scope, conflict)
     }
@@ -465,18 +484,30 @@ const findInlineStatements = (transaction: StreamedTransaction, options: Writese
   return finder.found()
 }
 
-const buildInline = (transaction: StreamedTransaction, options: WritesetOptions, statements: Statements): Writeset => {
+const buildInline = (
+  transaction: StreamedTransaction,
+  options: WritesetOptions,
+  statements: Statements,
+): Writeset | Promise<Writeset> => {
   const out = new Payload(transaction.log.byteLength + statements.loadBytes)
   const translator = new Translator(transaction, options, out, statements)
   transaction.log.forEach(translator)
   while (translator.placeStatement(Infinity));
-  return {
+  const writeset: Writeset = {
     changes: { kind: 'inline', bytes: out.bytes },
     keys: translator.pack(),
     schemaChange: translator.schemaChange,
     notifies: translator.notifies,
     empty: translator.empty,
   }
+  return translator.hasSlowDdl ? appendCopy(out.bytes, options).then((slowDdl) => ({ ...writeset, slowDdl })) : writeset
+}
+
+/** Appends an inline writeset as a chunk too, so that the other nodes have it before its record. */
+const appendCopy = async (bytes: Uint8Array, options: WritesetOptions): Promise<ChunkedChanges> => {
+  const transaction = options.transactionNumber()
+  const at = await options.appendChunk(transaction, 0, bytes)
+  return { kind: 'chunked', transaction, chunks: 1, first: at, last: at, byteLength: bytes.length }
 }
 
 const findChunkedStatements = async (
@@ -522,8 +553,10 @@ const buildChunked = async (transaction: StreamedTransaction, options: WritesetO
   while (translator.placeStatement(Infinity)) await pause()
   await appendWhole()
   if (out.byteLength > 0) await append(out.byteLength)
+  const changes: ChunkedChanges = { kind: 'chunked', transaction: number, chunks, first, last, byteLength }
   return {
-    changes: { kind: 'chunked', transaction: number, chunks, first, last, byteLength },
+    changes,
+    ...(translator.hasSlowDdl ? { slowDdl: changes } : {}),
     keys: translator.pack(),
     schemaChange: translator.schemaChange,
     notifies: translator.notifies,

@@ -30,6 +30,8 @@ export interface JournaledStatement {
   readonly exported?: ExportedRows
   /** The OID of a table whose earlier row changes must not be replicated, because a bulk load with all of its rows follows. */
   readonly replaces?: number
+  /** Present if the replay of the command scans a large table. */
+  readonly scans?: true
 }
 
 /**
@@ -110,10 +112,11 @@ const entryOf = (entry: Readonly<Record<string, unknown>>): JournaledStatement =
     isTexts(objects)
   ) {
     const named = { tables: Object.values(tables), objects: Object.values(objects) }
-    const { exported, replaces } = (facts ?? {}) as Pick<JournaledStatement, 'exported' | 'replaces'>
+    const { exported, replaces, scans } = (facts ?? {}) as Pick<JournaledStatement, 'exported' | 'replaces' | 'scans'>
     if (exported !== undefined) return { at, statement: { text: statement, role, settings }, kind, ...named, exported }
     const text = resolveStatement(statement, kind, facts ?? {})
-    return { at, statement: { text, role, settings }, kind, ...named, ...(replaces === undefined ? {} : { replaces }) }
+    const known = { ...(replaces === undefined ? {} : { replaces }), ...(scans && { scans }) }
+    return { at, statement: { text, role, settings }, kind, ...named, ...known }
   }
   throw new AllwriteError('protocol', 'captured statement has a missing or invalid field')
 }

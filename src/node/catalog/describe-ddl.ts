@@ -71,6 +71,9 @@ export function parseJournaled(source: string): ParsedStatement | undefined {
   return entry.command
 }
 
+/** Predicts whether DDL fails or behaves differently while an index is still being built. */
+export const mayNeedValidIndex = (sql: string): boolean => /attach\s+partition|cluster\s+on|using\s+index/i.test(sql)
+
 /** Describes a journaled statement. It gets the widest scopes unless the agent can read it exactly as the server does. */
 export function describeStatement({ text: source, settings }: Statement): DdlDescription {
   const isAmbiguous = settings['standard_conforming_strings'] === 'off' && source.includes('\\')

@@ -33,19 +33,19 @@ export interface SpeculativeApplyConnection {
    * Applies the changes without committing.
    * @throws the server's error
    */
-  prepare(chunks: AsyncIterable<Uint8Array>): Promise<void>
+  readonly prepare: SqlApplier['prepare']
   /**
    * Commits the changes at this position.
    * @throws on failure, after rolling back
    */
-  commit(position: Position): Promise<void>
+  readonly commit: SqlApplier['commit']
   /** Interrupts `prepare`. */
   cancel(): Promise<void>
   rollback(): Promise<void>
 }
 
 /** A helper connection, which can do either job. */
-type Helper = LockingConnection & SpeculativeApplyConnection
+export type Helper = LockingConnection & SpeculativeApplyConnection
 
 /** Allocates and releases numbers, smallest first. */
 export interface NumberAllocator {
@@ -80,8 +80,8 @@ export interface HelperConnections {
   /** Acquires a helper connection. Resolves with undefined if the limit has been reached. */
   acquire(): Promise<Helper | undefined>
   release(helper: { readonly pid: number }): void
-  /** Whether this backend is a helper connection. */
-  has(pid: number): boolean
+  /** Returns the helper connection with this backend, if it is one. */
+  of(pid: number): Helper | undefined
 }
 
 export const createHelperConnections = (options: HelperConnectionsOptions): HelperConnections => {
@@ -98,13 +98,13 @@ export const createHelperConnections = (options: HelperConnectionsOptions): Help
         await cancelled
         await applier.begin(`SELECT allwrite.lock_for_other(ARRAY[${tables.map(quoteLiteral).join(', ')}]::text[])`)
       },
-      async prepare(chunks) {
+      async prepare(chunks, hasDdl) {
         await cancelled
-        await applier.prepare(chunks)
+        await applier.prepare(chunks, hasDdl)
       },
-      async commit(position) {
+      async commit(position, record) {
         await cancelled
-        await applier.commit(position)
+        await applier.commit(position, record)
       },
       cancel: () => (cancelled = options.cancel(applier.backendPid)),
       async rollback() {
@@ -141,6 +141,6 @@ export const createHelperConnections = (options: HelperConnectionsOptions): Help
         one.close()
       }
     },
-    has: (pid) => hired.has(pid),
+    of: (pid) => hired.get(pid)?.helper,
   }
 }

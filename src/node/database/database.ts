@@ -43,7 +43,7 @@ import type { Query } from '../util/query.ts'
 import { createHelperConnections, type NumberAllocator } from '../coordination/helper-connections.ts'
 import type { DatabaseHooks, DatabaseHost, Feature } from '../feature.ts'
 import { statementRules } from '../features.ts'
-import { firstResult, groupHooks } from '../util/hooks.ts'
+import { firstResult, groupHooks, type HookLists } from '../util/hooks.ts'
 
 /** The interval between queries for the apply worker's pid, in ms. */
 const findWorkerMs = 50
@@ -219,6 +219,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     schema,
     applier,
     helpers,
+    takeOverLocks: (from, xid) => helpers.of(firstResult(hookLists.yieldLocks, from, xid) ?? 0),
     catalogState: () => classifier.state,
     onCatalogChanged: () => void (changes = allChanged),
     connect,
@@ -228,7 +229,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     onClose: (close) => void closers.push(close),
   }
   const hooks = features.flatMap(({ open, serve }): DatabaseHooks | [] => open?.(host) ?? (serve ? { serve } : []))
-  const hookLists = groupHooks(hooks, {
+  const hookLists: HookLists<DatabaseHooks> = groupHooks(hooks, {
     claims: [],
     commitPrepared: [],
     beforeSqlApply: [],
@@ -237,6 +238,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     startCommands: [],
     applyingPid: [],
     releaseLocks: [],
+    yieldLocks: [],
     sendAhead: [],
     delayAppend: [],
     watchCapture: [],
@@ -322,7 +324,11 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     requiresSqlApply: schema.requiresSqlApply,
     needsOwnTransaction: (record) => firstResult(hookLists.claims, record) === true,
     async commitPrepared(position, record) {
-      for (const hook of hookLists.commitPrepared) if (await hook(position, record)) return true
+      for (const commit of hookLists.commitPrepared) {
+        if (!(await commit(position, record))) continue
+        for (const hook of hookLists.afterSqlApply) hook()
+        return true
+      }
       return false
     },
     applyBySql,
@@ -414,7 +420,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
         firstResult(hookLists.releaseLocks, pid) ??
         // A helper connection that has finished releases its locks itself. Treated as an unknown backend, it would be
         // terminated, which would stop the node.
-        (helpers.has(pid) ? Promise.resolve() : undefined) ??
+        (helpers.of(pid) && Promise.resolve()) ??
         sessions?.submissions.abort(pid, describeBruteForceAbort(order.applying, waited, schema.keyNamesOf), askedMs)
       )
     },

@@ -197,7 +197,8 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
   const applyNow = async ({ position, entry }: CertifiedEntry, records: readonly WritesetRecord[]): Promise<void> => {
     await enter(databaseOf(entry))
     await drain()
-    if (await commitPrepared(position, records)) return
+    const changesSchema = records.some((record) => record.schemaChange)
+    if (await commitPrepared(position, records)) return changesSchema ? schemaChanged() : undefined
     if (records.some((record) => isBarrier(record, current) || needsSql(record, current))) {
       options.onBusy(true)
       try {
@@ -205,7 +206,7 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
       } finally {
         options.onBusy(false)
       }
-      if (records.some((record) => record.schemaChange)) await schemaChanged()
+      if (changesSchema) await schemaChanged()
     } else {
       send(createBatch(position, records, options.readChunks))
       await drain()

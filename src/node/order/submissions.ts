@@ -69,7 +69,7 @@ export interface SubmissionsOptions extends SerializableTurnsOptions {
   /** Resolves when the schema change being applied counts as applied, or after a short timeout. */
   readonly schemaSettled: () => Promise<void>
   /** Asks the other nodes to apply a large transaction speculatively. Returns undefined if that is not worthwhile. */
-  readonly sendAhead?: (writeset: Writeset, early: Position) => SpeculativeApplyRequest | undefined
+  readonly sendAhead?: (writeset: Writeset, xid: bigint) => SpeculativeApplyRequest | undefined
   /** Called before a record is built, and again after each delay that it returns. */
   readonly delayAppend?: (
     backendPid: number,
@@ -227,15 +227,12 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
    * do not apply the transaction speculatively.
    */
   const sendAhead = async (
-    { early }: Submission,
     state: Underway,
     writeset: Writeset,
-    changes: StreamedTransaction | undefined,
+    { xid, changes }: CapturedTransaction,
   ): Promise<boolean> => {
-    if (writeset.changes.kind === 'inline' || writeset.schemaChange || writeset.truncates === true) return false
-    // Loading generated values changes catalog rows, which a speculative apply must not keep locked.
-    if (writeset.loads?.some(({ generated }) => generated) === true) return false
-    const ahead = (state.ahead = options.sendAhead?.(writeset, early))
+    if (writeset.changes.kind === 'inline' && writeset.slowDdl === undefined) return false
+    const ahead = (state.ahead = options.sendAhead?.(writeset, xid))
     if (ahead === undefined) return false
     if (changes !== undefined) changes.onAborted = () => ahead.withdraw()
     if (state.lost !== undefined || changes?.aborted === true) ahead.withdraw()
@@ -269,10 +266,10 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const written = changes === undefined ? undefined : await build(changes, dependencies, kind, submission.user ?? '')
     const writeset = written?.empty === false ? written : unwritten(dependencies, kind)
     if (writeset === undefined) return commitAlone(submission.participant)
-    const ahead = await sendAhead(submission, state, writeset, changes)
+    const ahead = await sendAhead(state, writeset, captured)
     if (captured.reads !== undefined) state.turn = await turns.take(submission.early, submission.probeReads)
     const { backendPid } = submission.participant
-    let late = writeset.changes.kind === 'inline' ? submission.late : await renewLate(submission, captured)
+    let late = writeset.changes.kind === 'inline' && !ahead ? submission.late : await renewLate(submission, captured)
     // Nothing is awaited between the last check and the group, so `whenAdmittedEnd` misses no record.
     while (state.lost === undefined && late !== undefined) {
       const delay = options.delayAppend?.(backendPid, writeset, changes)

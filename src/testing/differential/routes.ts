@@ -37,7 +37,7 @@ export interface RouteContext {
   /** The first of 10,000 IDs that no other step uses. */
   readonly firstId: number
   readonly write: (form: Form, options?: ActionOptions) => readonly Statement[]
-  readonly schemaChange: (form: Form) => readonly Statement[]
+  readonly schemaChange: (form: Form, options?: ActionOptions) => readonly Statement[]
 }
 
 export interface Route extends Generator {
@@ -128,6 +128,27 @@ export const routes: Readonly<Record<string, Route>> = {
         step('insert'),
         step('update', 'update-twice', 'merge', 'upsert', 'delete-and-insert'),
         { ...step('delete'), route: 'clean-up' },
+      ]
+    },
+    wasTaken: ({ isSpeculative }) => isSpeculative,
+  },
+  // DDL is applied speculatively if it scans a table of 1 MiB.
+  'speculative-ddl': {
+    weight: 0.7,
+    make: ({ random, nodes, firstId, write, schemaChange }) => {
+      const rows = { fresh: `${firstId}, ${firstId + 700}`, width: 1800, among: ['insert'] }
+      const most = { some: `id >= ${firstId + 20} AND id <= ${firstId + 700}`, among: ['delete'] }
+      const among = ['create-index', 'change-type', 'volatile-default', 'add-stored-column', 'replace-key']
+      const statements = [
+        ...write('transaction'),
+        ...schemaChange('transaction', { among }),
+        ...times(random.int(2), () => schemaChange('transaction')),
+        ...write('transaction'),
+      ]
+      return [
+        { port: random.pick(nodes), route: 'apply-worker', form: 'autocommit', statements: write('autocommit', rows) },
+        { port: random.pick(nodes), form: 'transaction', statements },
+        { port: random.pick(nodes), route: 'clean-up', form: 'autocommit', statements: write('autocommit', most) },
       ]
     },
     wasTaken: ({ isSpeculative }) => isSpeculative,

@@ -27,7 +27,7 @@ import { createWaivers } from './waivers.ts'
 const beginSql = 'BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE'
 /**
  * Other transactions commit during a speculative apply. REPEATABLE READ makes it fail if one of them has changed one of
- * its rows.
+ * its rows. DDL needs READ COMMITTED instead, because the functions that replay it must see the current catalogs.
  */
 const beginPreparedSql = 'BEGIN ISOLATION LEVEL REPEATABLE READ READ WRITE'
 /** ROLLBACK leaves the origin position set in the session, so the next commit, even a sweep, would record it. */
@@ -42,12 +42,13 @@ export interface SqlApplier {
    */
   begin(sql: string): Promise<void>
   /**
-   * Speculatively applies the rows of a large record, in a transaction that stays open until `commit` or `rollback`.
+   * Speculatively applies a record, in a transaction that stays open until `commit` or `rollback`. That is the transaction of
+   * `begin`, if there is one.
    * @throws after rolling back
    */
-  prepare(chunks: AsyncIterable<Uint8Array>): Promise<void>
+  readonly prepare: (chunks: AsyncIterable<Uint8Array>, hasDdl: boolean) => Promise<void>
   /** Commits the speculative apply at the given position. @throws after rolling back */
-  commit(position: Position): Promise<void>
+  readonly commit: (position: Position, record: WritesetRecord) => Promise<void>
   /** Rolls back the open transaction. */
   rollback(): Promise<void>
   /**
@@ -185,14 +186,20 @@ export const createSqlApplier = async (options: SqlApplierOptions): Promise<SqlA
         throw error
       }
     },
-    prepare: (chunks) =>
+    prepare: (chunks, hasDdl) =>
       orUndo(async () => {
-        await session.begin(beginPreparedSql)
+        if (!begun) await session.begin(hasDdl ? beginSql : beginPreparedSql)
+        begun = false
         await steps.run([chunks], new Set())
       }),
-    commit: (position) => orUndo(async () => void (await session.end(positionSql(position), 'COMMIT'))),
+    commit: (position, record) =>
+      orUndo(async () => {
+        if (record.schemaChange) await commitSchemaChange(position, [record])
+        else await session.end(positionSql(position), 'COMMIT')
+      }),
     async rollback() {
       begun = false
+      steps.forget()
       await session.end('ROLLBACK')
     },
     async sweep() {

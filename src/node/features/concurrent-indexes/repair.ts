@@ -12,6 +12,7 @@ import { AllwriteError } from '../../../core/errors.ts'
 import type { WritesetRecord } from '../../../core/writeset.ts'
 import { isResourceError, raisedLimits } from '../../apply/sql-applier/remedies.ts'
 import { isDataError } from '../../apply/sql-applier/waivers.ts'
+import { mayNeedValidIndex } from '../../catalog/describe-ddl.ts'
 import { postgresError } from '../../server/postgres-error.ts'
 import type { BuildResult } from '../../session/session-options.ts'
 import { agentRole } from '../../statement/targets.ts'
@@ -69,11 +70,8 @@ const todoSql = `SELECT i.indexrelid::text AS oid, pg_catalog.format('%I.%I', n.
     AND CASE WHEN k.dropped THEN true WHEN k.left_over THEN NOT i.indisvalid OR ${isCopy}
              ELSE NOT i.indisvalid AND NOT i.indisexclusion AND n.nspname <> 'pg_toast' END`
 
-/** Matches DDL that fails or behaves differently if an index is invalid. */
-const asksForValid = /attach\s+partition|cluster\s+on|using\s+index/i
-
 const asks = ({ schemaChange, changes }: WritesetRecord): boolean =>
-  schemaChange && changes.kind === 'inline' && asksForValid.test(Buffer.from(changes.bytes).toString('latin1'))
+  schemaChange && changes.kind === 'inline' && mayNeedValidIndex(Buffer.from(changes.bytes).toString('latin1'))
 
 export const quoteQualifiedName = (schema: string, name: string): string =>
   `${pg.escapeIdentifier(schema)}.${pg.escapeIdentifier(name)}`

@@ -3,9 +3,11 @@
  *
  * @module
  */
+import { clusterVersions } from '../../../core/cluster-version.ts'
 import type { WrittenTables } from '../../../core/writeset.ts'
 import { processActivity, sendSignal } from '../../../postgres/index.ts'
 import type { Capture } from '../../capture/capture.ts'
+import type { Writeset } from '../../capture/writeset.ts'
 import { createWriteThrottle, openWalMarkers, type WriteThrottle } from './write-throttle.ts'
 import { createLargeTransactions } from './large-transactions.ts'
 import { createLongWriters } from './long-writers.ts'
@@ -21,13 +23,19 @@ const workerBytesMax = 2 * 1024 * 1024
 
 const sizeOf = ({ changes }: WrittenTables): number => (changes.kind === 'chunked' ? changes.byteLength : 0)
 
+const isWorthIt = ({ schema, clusterVersion }: DatabaseHost, writeset: Writeset): boolean => {
+  if (writeset.schemaChange) return writeset.slowDdl !== undefined && clusterVersion() >= clusterVersions['0.4.0']
+  // Loading generated values changes catalog rows, which a speculative apply of rows must not keep locked.
+  if (writeset.truncates === true || writeset.loads?.some(({ generated }) => generated) === true) return false
+  return (writeset.together === true && sizeOf(writeset) > workerBytesMax) || schema.requiresSqlApply(writeset)
+}
+
 const open = (host: DatabaseHost): DatabaseHooks => {
   const { database, helpers, inspector, log, order } = host
   let closed = false
   const transactions = createLargeTransactions({
     ...host,
-    isWorthIt: (writeset) =>
-      (writeset.together === true && sizeOf(writeset) > workerBytesMax) || host.schema.requiresSqlApply(writeset),
+    isWorthIt: (writeset) => isWorthIt(host, writeset),
     after: callLater,
     others: () => host.topology().others.filter(host.topology().awaits),
     read: () => order.read,
@@ -58,7 +66,7 @@ const open = (host: DatabaseHost): DatabaseHooks => {
     commitPrepared: applier.commit,
     applyingPid: () => applier.committingPid,
     releaseLocks: (pid) => applier.preempt(pid),
-    sendAhead: (writeset, early) => transactions.send(writeset, early),
+    sendAhead: (writeset, xid) => transactions.send(writeset, xid),
     watchCapture: (capture, connect) => openThrottle(host, capture, () => connect('brake')),
   }
 }

@@ -77,6 +77,7 @@ const createPair = (listening = true) => {
         return () => void (timers = timers.filter((one) => one !== timer))
       },
       acquireConnection: () => Promise.resolve(helper),
+      takeOverLocks: () => undefined,
       releaseConnection: () => void log.push('dismiss'),
       whenApplied: () => Promise.resolve(),
       async *readChunks() {},
@@ -87,7 +88,7 @@ const createPair = (listening = true) => {
     members.set(node, { parts, log, work })
   }
   const [home, other] = [...members.values()] as [Member, Member]
-  const sent = home.parts.send({ ...record, empty: false }, position(1))!
+  const sent = home.parts.send({ ...record, empty: false }, 1n)!
   let ready = false
   void sent.ready.then(() => (ready = true))
   return {

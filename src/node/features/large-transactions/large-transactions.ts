@@ -1,7 +1,7 @@
 /**
  * Speculative apply of large transactions (ADR 56). The other nodes apply a large transaction before its record is
  * appended. When the record is next in the commit order, they only have to commit it, so no other commit waits for its
- * rows. The origin node delays the record for as long as the other nodes report that they are still working.
+ * rows or its DDL. The origin node delays the record for as long as the other nodes report that they are still working.
  *
  * The mechanism is advisory, and no certification result depends on it. If a node has not applied the transaction
  * speculatively, it applies the record normally.
@@ -36,11 +36,8 @@ export interface LargeTransactions {
   readonly applier: Pick<SpeculativeApplier, 'has' | 'commit' | 'committingPid' | 'preempt'>
   /** Must be called for every certified entry, in order. */
   handleEntry(certified: CertifiedEntry): void
-  /**
-   * Requests speculative apply from the other nodes. Returns undefined if that is not worthwhile.
-   * @param early the transaction's early read position
-   */
-  send(writeset: Writeset, early: Position): SpeculativeApplyRequest | undefined
+  /** Requests speculative apply from the other nodes. Returns undefined if that is not worthwhile. */
+  send(writeset: Writeset, xid: bigint): SpeculativeApplyRequest | undefined
   close(): void
 }
 
@@ -67,26 +64,22 @@ export const createLargeTransactions = (options: LargeTransactionsOptions): Larg
         } else if (entry.node === node) return
         else if (message.say === 'over') applier.handleRelease({ ...from, transaction: message.transaction })
         else if (message.say === 'want' && options.listening())
-          applier.handleRequest({ ...from, transaction: message.changes.transaction }, message.changes, position)
+          applier.handleRequest({ ...from, transaction: message.changes.transaction }, message, position)
       } else if (entry.node === node) return
       else if (entry.kind === 'fence') applier.forget(entry.node)
       else if (entry.kind === 'group') {
         waiting.markResponsive(entry.node)
         if (applier.count === 0) return
-        for (const [i, record] of entry.records.entries()) {
-          const { changes } = record
-          if (changes.kind === 'chunked')
-            applier.handleCertificationResult(
-              { ...from, transaction: changes.transaction },
-              record,
-              committed.includes(i),
-            )
-        }
+        for (const [i, record] of entry.records.entries())
+          applier.handleCertificationResult(from, record, committed.includes(i))
       }
     },
-    send(writeset, early) {
-      const { changes } = writeset
-      return changes.kind === 'chunked' && options.isWorthIt(writeset) ? waiting.send(changes, early) : undefined
+    send(writeset, xid) {
+      const { changes, slowDdl } = writeset
+      if (!options.isWorthIt(writeset)) return undefined
+      if (slowDdl !== undefined)
+        return waiting.send({ changes: slowDdl, ddlXid: String(xid) }, changes.kind === 'inline')
+      return changes.kind === 'chunked' ? waiting.send({ changes }, false) : undefined
     },
     close() {
       waiting.close()

@@ -14,13 +14,20 @@ export interface LargeTransactionId {
   readonly transaction: number
 }
 
+/** The changes to apply speculatively. */
+export interface Offer {
+  readonly changes: ChunkedChanges
+  /** The transaction's ID, if it has DDL. Its record may then have the same changes inline. Needs cluster version 4. */
+  readonly ddlXid?: string
+}
+
 interface Envelope {
   readonly database: DatabaseId
 }
 
 export type LargeTransactionMessage =
   /** The origin node requests speculative apply. It repeats the request for as long as it waits. */
-  | ({ readonly say: 'want'; readonly changes: ChunkedChanges } & Envelope)
+  | ({ readonly say: 'want' } & Offer & Envelope)
   /** The transaction has ended without a record. */
   | ({ readonly say: 'over'; readonly transaction: number } & Envelope)
   /** Another node has done all that it can before the record arrives (`have`), or is still working (`wait`). */

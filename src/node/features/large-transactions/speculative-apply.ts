@@ -9,7 +9,7 @@
  */
 import type { NodeId, Position } from '../../../core/ids.ts'
 import type { ChunkedChanges, WritesetRecord } from '../../../core/writeset.ts'
-import type { LargeTransactionId } from './messages.ts'
+import type { LargeTransactionId, Offer } from './messages.ts'
 import { cancelUntilSettled, IncomingRequests, type IncomingRequest } from '../../coordination/reservation.ts'
 import { createPoller } from '../../util/timers.ts'
 import type { SpeculativeApplyConnection } from '../../coordination/helper-connections.ts'
@@ -25,6 +25,8 @@ const stuckMs = 1_000
 export interface SpeculativeApplierOptions {
   /** Acquires a helper connection. Resolves with undefined if none is free. */
   readonly acquireConnection: () => Promise<SpeculativeApplyConnection | undefined>
+  /** Takes over the helper connection that holds the table locks of a transaction's DDL, if there is one. */
+  readonly takeOverLocks: (origin: NodeId, xid: string) => SpeculativeApplyConnection | undefined
   readonly releaseConnection: (helper: SpeculativeApplyConnection) => void
   /** Resolves when the entries before this position have been applied. */
   readonly whenApplied: (position: Position) => Promise<void>
@@ -45,6 +47,7 @@ export interface SpeculativeApplierOptions {
 
 interface SpeculativeApply extends IncomingRequest {
   readonly id: LargeTransactionId
+  readonly offer: Offer
   helper: SpeculativeApplyConnection | undefined
   /** Resolves with true if all changes were applied. */
   work: Promise<boolean>
@@ -59,14 +62,14 @@ export interface SpeculativeApplier {
    * Handles a request for speculative apply.
    * @param at the position of the request; everything that the transaction has seen precedes it
    */
-  handleRequest(id: LargeTransactionId, changes: ChunkedChanges, at: Position): void
+  handleRequest(id: LargeTransactionId, offer: Offer, at: Position): void
   handleRelease(id: LargeTransactionId): void
   /**
    * Discards a node's uncertified transactions after its agent has restarted, because their records will never arrive.
    */
   forget(node: NodeId): void
-  /** Handles the certification result of a record with chunked changes. */
-  handleCertificationResult(id: LargeTransactionId, record: WritesetRecord, committed: boolean): void
+  /** Handles the certification result of another agent's record. */
+  handleCertificationResult(from: Agent, record: WritesetRecord, committed: boolean): void
   has(record: WritesetRecord): boolean
   /**
    * Waits until the record's changes are applied, then commits them. Returns false if the record must be applied
@@ -84,6 +87,13 @@ export interface SpeculativeApplier {
   close(): void
 }
 
+type Agent = Omit<LargeTransactionId, 'transaction'>
+
+const isFor = ({ id, offer }: SpeculativeApply, from: Agent, { changes, xid }: WritesetRecord): boolean =>
+  id.node === from.node &&
+  id.incarnation === from.incarnation &&
+  (changes.kind === 'chunked' ? changes.transaction === id.transaction : offer.ddlXid === String(xid))
+
 const nameOf = ({ node, incarnation, transaction }: LargeTransactionId): string =>
   `${node}/${incarnation}/${transaction}`
 
@@ -100,12 +110,14 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
     options.releaseConnection(helper)
   }
 
-  const applyChanges = async (one: SpeculativeApply, changes: ChunkedChanges, at: Position): Promise<boolean> => {
+  const applyChanges = async (one: SpeculativeApply, at: Position): Promise<boolean> => {
+    const { changes, ddlXid } = one.offer
     try {
       await options.whenApplied(at)
-      if (!one.over) one.helper = await options.acquireConnection()
+      if (!one.over && ddlXid !== undefined) one.helper = options.takeOverLocks(one.origin, ddlXid)
+      if (!one.over) one.helper ??= await options.acquireConnection()
       if (one.over || one.helper === undefined) return false
-      await one.helper.prepare(options.readChunks(one.id, changes))
+      await one.helper.prepare(options.readChunks(one.id, changes), ddlXid !== undefined)
       return !one.over
     } catch (error) {
       if (!one.over) options.onError(error)
@@ -139,9 +151,10 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
   }
   const poller = createPoller({ ...options, intervalMs: pollMs, isNeeded: () => all.size > 0, poll })
 
-  const start = (id: LargeTransactionId, changes: ChunkedChanges, at: Position): void => {
+  const start = (id: LargeTransactionId, offer: Offer, at: Position): void => {
     const one: SpeculativeApply = {
       id,
+      offer,
       origin: id.node,
       helper: undefined,
       work: Promise.resolve(false),
@@ -152,7 +165,7 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
       over: false,
     }
     all.set(nameOf(id), one)
-    one.work = applyChanges(one, changes, at)
+    one.work = applyChanges(one, at)
     void one.work.then((done) => {
       options.answer(id, 'have')
       if (!done) endLater(one)
@@ -164,9 +177,9 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
     blockedSince !== undefined && options.now() - blockedSince > stuckMs
 
   return {
-    handleRequest(id, changes, at) {
+    handleRequest(id, offer, at) {
       const one = all.get(nameOf(id))
-      if (one === undefined) return start(id, changes, at)
+      if (one === undefined) return start(id, offer, at)
       one.renewedAt = options.now()
       options.answer(id, one.working && !isStuck(one) ? 'wait' : 'have')
     },
@@ -176,8 +189,8 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
       if (one?.certified === false) endLater(one)
     },
     forget: (node) => all.forget(node),
-    handleCertificationResult(id, record, committed) {
-      const one = all.get(nameOf(id))
+    handleCertificationResult(from, record, committed) {
+      const one = [...all.values()].find((candidate) => isFor(candidate, from, record))
       if (one === undefined) return
       if (!committed) return endLater(one)
       one.certified = true
@@ -193,7 +206,7 @@ export const createSpeculativeApplier = (options: SpeculativeApplierOptions): Sp
         const done = await one.work
         const { helper } = one
         if (!done || one.over || helper === undefined) return false
-        await helper.commit(position)
+        await helper.commit(position, record)
         one.helper = undefined
         options.releaseConnection(helper)
         return true

@@ -5,13 +5,12 @@
  */
 import { deferred, type Deferred } from '../../../core/deferred.ts'
 import type { NodeId, Position } from '../../../core/ids.ts'
-import type { ChunkedChanges } from '../../../core/writeset.ts'
 import { windowDefault } from '../../../core/certifier.ts'
-import type { LocalLargeTransactionMessage } from './messages.ts'
+import type { LocalLargeTransactionMessage, Offer } from './messages.ts'
 import type { SpeculativeApplyRequest } from '../../order/submissions.ts'
 import { renewMs, Responders, type RespondersOptions, type Unacknowledged } from '../../coordination/reservation.ts'
 
-/** How many positions the journal may advance during the wait. A record whose read position is too old aborts. */
+/** How many positions the journal may advance during the wait. A record whose first chunk is too old aborts. */
 const positionsMax = windowDefault / 4
 
 export interface SpeculativeRequestsOptions extends RespondersOptions {
@@ -24,9 +23,9 @@ export interface SpeculativeRequestsOptions extends RespondersOptions {
 export interface SpeculativeRequests {
   /**
    * Requests speculative apply.
-   * @param early the transaction's early read position
+   * @param isInline true if the record will not refer to the chunks
    */
-  send(changes: ChunkedChanges, early: Position): SpeculativeApplyRequest
+  send(offer: Offer, isInline: boolean): SpeculativeApplyRequest
   handleResponse(node: NodeId, transaction: number, say: 'have' | 'wait'): void
   /** Marks a node as responsive after any entry from it. */
   markResponsive(node: NodeId): void
@@ -34,8 +33,9 @@ export interface SpeculativeRequests {
 }
 
 interface OwnRequest {
-  readonly changes: ChunkedChanges
-  readonly early: Position
+  readonly offer: Offer
+  /** The journal position at which the wait ends. */
+  readonly deadline: number
   readonly missing: Unacknowledged
   readonly ready: Deferred<void>
   stopClock: () => void
@@ -47,23 +47,24 @@ export const createSpeculativeRequests = (options: SpeculativeRequestsOptions): 
 
   const settle = (one: OwnRequest): void => {
     one.stopClock()
-    all.delete(one.changes.transaction)
+    all.delete(one.offer.changes.transaction)
     one.ready.resolve()
   }
 
   const sendRequest = (one: OwnRequest): void => {
-    options.tell({ say: 'want', changes: one.changes })
+    options.tell({ say: 'want', ...one.offer })
     one.stopClock = options.after(renewMs, () => {
-      if (responders.expire(one.missing) || options.read() - one.early > positionsMax) settle(one)
+      if (responders.expire(one.missing) || options.read() > one.deadline) settle(one)
       else sendRequest(one)
     })
   }
 
   return {
-    send(changes, early) {
+    send(offer, isInline) {
+      const { changes } = offer
       const one: OwnRequest = {
-        changes,
-        early,
+        offer,
+        deadline: isInline ? Infinity : changes.first + positionsMax,
         missing: responders.expected(),
         ready: deferred(),
         stopClock: () => undefined,

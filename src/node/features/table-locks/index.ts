@@ -49,6 +49,7 @@ export const tableLocks: Feature = {
       claims: (record) => locks.remoteLocks.has(record),
       applyBySql: (position, records) => locks.remoteLocks.apply(position, records),
       releaseLocks: (pid) => locks.remoteLocks.preempt(pid),
+      yieldLocks: (origin, xid) => locks.remoteLocks.yield(origin, xid)?.pid,
       serve: () => ({
         upcalls: ({ pid }) => [
           {

@@ -70,7 +70,7 @@ test('a record is not applied on a helper connection that was released while the
   const { remoteLocks, want, done } = remoteLocksWith({})
   await want(1, '1 t')
   const record = makeRecord({ xid: 5, schemaChange: true })
-  deepEqual(remoteLocks.committed(nodeId(2), record), locker)
+  deepEqual(remoteLocks.committed(nodeId(2), record, position(2)), locker)
   remoteLocks.handleRelease(locker)
   await turn()
   deepEqual(remoteLocks.apply(position(2), [record]), undefined)

@@ -71,7 +71,9 @@ export interface RemoteLocks {
   /** Expires requests that have not been renewed. */
   sweep(): void
   /** Handles a committed record. If locks are held for its transaction, they are now reserved for the record. */
-  committed(origin: NodeId, record: WritesetRecord): LockerId | undefined
+  committed(origin: NodeId, record: WritesetRecord, at: Position): LockerId | undefined
+  /** Hands over the connection that holds a transaction's locks. They count as held until that transaction ends. */
+  yield(origin: NodeId, xid: string): LockingConnection | undefined
   /** Whether the record's locks were held when it was certified. */
   has(record: WritesetRecord): boolean
   /**
@@ -218,6 +220,9 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
     wake()
   }
 
+  const ofTransaction = (origin: NodeId, xid: string): RemoteLock | undefined =>
+    [...remoteLocks.values()].find((one) => one.xid === xid && !one.certified && one.origin === origin)
+
   const ofPid = (pid: number): RemoteLock | undefined =>
     [...remoteLocks.values()].find(({ helper }) => helper?.pid === pid)
 
@@ -269,7 +274,7 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
         return
       }
       remoteLock.round = round
-      if (remoteLock.held && tables.every((table) => remoteLock.tables.has(table)))
+      if (remoteLock.held && remoteLock.helper !== undefined && tables.every((table) => remoteLock.tables.has(table)))
         return options.answer(locker, round, 'have')
       remoteLock.held = false
       for (const table of tables) remoteLock.tables.add(table)
@@ -284,16 +289,23 @@ export const createRemoteLocks = (options: RemoteLocksOptions): RemoteLocks => {
     forget: (node) => remoteLocks.forget(node),
     recheckWaiting: wake,
     sweep: () => remoteLocks.expire(options.now()),
-    committed(origin, record) {
-      const xid = String(record.xid)
-      const remoteLock = [...remoteLocks.values()].find(
-        (one) => one.xid === xid && !one.certified && one.origin === origin,
-      )
+    committed(origin, record, at) {
+      const remoteLock = ofTransaction(origin, String(record.xid))
       if (remoteLock === undefined) return undefined
       remoteLock.certified = true
       if (remoteLock.held) records.set(record, remoteLock)
       else end(remoteLock)
+      // A speculative apply commits the record without a call of `apply`.
+      options.whenApplied(at).then(() => end(remoteLock), options.onError)
       return remoteLock.locker
+    },
+    yield(origin, xid) {
+      const remoteLock = ofTransaction(origin, xid)
+      if (remoteLock?.held !== true) return undefined
+      const { helper } = remoteLock
+      remoteLock.helper = undefined
+      remoteLock.begun = false
+      return helper
     },
     has: (record) => records.has(record),
     apply(position, some) {

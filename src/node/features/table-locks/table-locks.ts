@@ -71,7 +71,7 @@ export interface TableLocksOptions
 
 export interface TableLocks {
   /** The locks held here on behalf of other nodes. */
-  readonly remoteLocks: Pick<RemoteLocks, 'has' | 'apply' | 'preempt' | 'lockReports'>
+  readonly remoteLocks: Pick<RemoteLocks, 'has' | 'apply' | 'yield' | 'preempt' | 'lockReports'>
   /** Must be called for every certified entry, in order. */
   handleEntry(certified: CertifiedEntry): void
   /** Handles a notice from a session's backend. Returns false if it is not a table lock upcall. */
@@ -229,7 +229,8 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
       if (from === node ? requests.all.length === 0 : remoteLocks.count === 0) return
       for (const index of committed) {
         const record = entry.records[index]!
-        const locker = from === node ? requests.committed(String(record.xid)) : remoteLocks.committed(from, record)
+        const locker =
+          from === node ? requests.committed(String(record.xid)) : remoteLocks.committed(from, record, position)
         if (locker !== undefined) waits.forget(locker)
       }
     },

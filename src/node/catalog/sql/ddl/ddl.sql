@@ -178,6 +178,13 @@ BEGIN
   END IF;
 END $$;
 
+-- Predicts whether the replay of a command on these relations takes long enough to be worth a speculative apply (ADR 56).
+CREATE OR REPLACE FUNCTION allwrite.has_scanned(relations oid[]) RETURNS boolean
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  SELECT sum(pg_relation_size(r)) >= 1024 * 1024 FROM unnest(relations) r WHERE pg_stat_get_xact_numscans(r) > 0
+$$;
+REVOKE ALL ON FUNCTION allwrite.has_scanned(oid[]) FROM PUBLIC;
+
 -- Journals the commands in pg_event_trigger_ddl_commands(), except those on temporary objects. Uses generic plans,
 -- because planning its queries takes longer than running them.
 -- actor: the role that ran the command. facts: for catalog/resolve.ts.
@@ -333,6 +340,10 @@ BEGIN
     objects := objects || labels.objects;
   END LOOP;
   origin_only := allwrite.plan_origin_only(tag, statement, made, relations);
+  -- The other nodes skip the scans that only validate.
+  IF tag IN ('CREATE INDEX', 'ALTER TABLE') AND (origin_only IS DISTINCT FROM '{"suspended": true}' OR settings ? 'allwrite.indexed') AND allwrite.has_scanned(relations) THEN
+    facts := facts || '{"scans": true}';
+  END IF;
   PERFORM allwrite.journal(statement, actor, settings || allwrite.first_oid(), tables, CASE WHEN created <> '{}' THEN 'create table' ELSE lower(tag) END, objects, facts || coalesce(origin_only, '{}'));
   -- The recorded OID applies only to this command.
   IF current_setting('allwrite.led_oid', true) <> '' THEN PERFORM set_config('allwrite.led_oid', '0', true); END IF;
