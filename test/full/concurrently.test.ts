@@ -193,11 +193,8 @@ test('errors match those of PostgreSQL, and a failed command leaves no index on 
   await equalEverywhere()
 })
 
-test('a unique index is created and dropped at a single journal position, and CONCURRENTLY is ignored', async () => {
-  const notices: string[] = []
-  on(1).on('notice', ({ message }) => notices.push(message ?? ''))
+test('a unique index takes effect and is dropped at a single journal position', async () => {
   await on(1).query('create unique index concurrently big_t on big (t)')
-  assert.match(notices.join(), /CONCURRENTLY is ignored/)
   await assertAllEqual(cluster)
   assert.equal(await outcomeOf(on(2).query(`insert into big values (-1, 1, md5('1'))`)), '23505')
   await on(3).query('drop index concurrently big_t')

@@ -215,7 +215,8 @@ const ofCreateRole = ({ body }: ParsedStatement): DdlScopes =>
 /** The functions of the schema `allwrite` whose calls the agent journals beside a DDL command. */
 const agentCalls = tableOf<DdlScopes>('allwrite.', [
   [
-    `set_missing empty_table compare_digest suspend_evaluation resume_evaluation invalidate_constraint block_writers`,
+    `set_missing empty_table compare_digest suspend_evaluation resume_evaluation invalidate_constraint block_writers
+     make_unique`,
     locked(storage),
   ],
   ['begin_refresh end_refresh', annotation],

@@ -7,6 +7,7 @@
  * @module
  */
 import type { ClientInput } from '../../login/client-input.ts'
+import type { Conflict } from '../contract.ts'
 import type { Channel, RoundTripResult } from './backend/channel.ts'
 import type { SettingsCache } from './backend/settings-cache.ts'
 import type { BufferedOutput } from './protocol/output-buffer.ts'
@@ -32,5 +33,6 @@ export interface SessionHandle {
   rollbackImplicit(): Promise<void>
   failClient(): Promise<void>
   end(): Promise<EndResult>
+  aborted(): Promise<Conflict | undefined>
   assertAlive(): void
 }

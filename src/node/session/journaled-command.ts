@@ -36,6 +36,14 @@ export async function runJournaled(
   session: SessionHandle,
   command: JournaledCommand,
 ): Promise<AllwriteError | undefined> {
+  return respond(session, command.tag, await executeJournaled(session, command))
+}
+
+/** Runs the command without responding to the client. */
+export async function executeJournaled(
+  session: SessionHandle,
+  command: JournaledCommand,
+): Promise<BuildResult | AllwriteError> {
   const journaled = await journal(session, command)
     .catch((thrown: unknown) => {
       session.onCancel = undefined
@@ -43,16 +51,23 @@ export async function runJournaled(
     })
     .finally(command.onJournaled)
   if (journaled instanceof AllwriteError) return journaled
-  const result =
-    typeof journaled === 'string'
-      ? skipped(journaled)
-      : await awaitUnlessCancelled(session, journaled.result, journaled.cancel)
+  return typeof journaled === 'string'
+    ? skipped(journaled)
+    : awaitUnlessCancelled(session, journaled.result, journaled.cancel)
+}
+
+/** Sends the response for a command's result, or returns its error. */
+export async function respond(
+  session: SessionHandle,
+  tag: string,
+  result: BuildResult | AllwriteError,
+): Promise<AllwriteError | undefined> {
   if (result instanceof AllwriteError) return result
   const notices = result.notices.length > 0 && (await wantsNotices(session)) ? result.notices : []
   for (const notice of notices) session.out.push(noticeResponse({ severity: 'NOTICE', ...notice }))
   if (result.left !== undefined) await dropLeft(session, result.left)
   if (result.error) return result.error
-  session.out.push(commandComplete(command.tag))
+  session.out.push(commandComplete(tag))
   session.channel.undefer()
   return undefined
 }

@@ -230,6 +230,9 @@ export interface ConcurrentRequest {
   readonly columns?: readonly string[]
   readonly statement: string
   readonly tail?: string
+  /** For a unique index, the statement from its keyword ON to its end. */
+  readonly uniqueOn?: string
+  readonly ifNotExists?: boolean
   /** The statement without CONCURRENTLY. Used for temporary tables, for which PostgreSQL ignores the keyword. */
   readonly plain: string
 }

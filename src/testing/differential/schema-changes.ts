@@ -67,7 +67,7 @@ export const schemaChanges: Readonly<Record<string, Action>> = {
   'concurrent-index': {
     forms: ['autocommit'],
     fits: ({ isPartitioned }) => !isPartitioned,
-    make: () => ['CREATE INDEX CONCURRENTLY ON t (n, id)'],
+    make: ({ random }) => [`CREATE ${random.pick(['', 'UNIQUE '])}INDEX CONCURRENTLY ON t (n, id)`],
   },
   // The index's expression fails for a deleted row, which an old snapshot can still see.
   'index-after-cleanup': {

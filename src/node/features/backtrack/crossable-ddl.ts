@@ -33,8 +33,9 @@ const objectFields: Readonly<Record<string, string>> = {
   RenameStmt: 'renameType',
 }
 
+/** The calls that refresh a materialized view, or that complete a unique index. */
+const crossableCalls = setOf('allwrite.', 'begin_refresh end_refresh make_unique')
 /** These statements carry the rows of a materialized view (features/materialized-views). */
-const refreshCalls = setOf('allwrite.', 'begin_refresh end_refresh')
 const refreshedRows = 'INSERT INTO allwrite.refreshed_rows ('
 
 const calledBy = ({ targetList }: Tree): string =>
@@ -47,7 +48,7 @@ export function keepsTables({ text }: Statement): boolean {
   const command = parseJournaled(text)
   if (command === undefined) return false
   const { type, body } = command
-  if (type === 'SelectStmt') return refreshCalls.has(calledBy(body))
+  if (type === 'SelectStmt') return crossableCalls.has(calledBy(body))
   const object = type === 'RenameStmt' && body['renameType'] === 'OBJECT_COLUMN' ? 'relationType' : objectFields[type]
   return object === undefined ? crossableCommands.has(type) : crossableObjects.has(body[object])
 }

@@ -42,6 +42,8 @@ export interface IndexBuilds {
   result(id: string): Promise<BuildResult>
   /** Waits for all builds if these records depend on an index being valid, as it was on their origin node. */
   ready(records: readonly WritesetRecord[]): Promise<void>
+  /** Resolves to true if the index exists, and is not valid yet but can become so. */
+  isBuilding(name: IndexName): Promise<boolean>
   /** Signals that an index may need repair. */
   scheduleRepair(): void
   /** The backend that `begin` waits for. */
@@ -222,6 +224,7 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
       asked.set(id, waiting)
       return waiting.promise
     },
+    isBuilding: (name) => mending.isPending(name),
     ready: (records) => mending.ready(records),
     scheduleRepair: () => mending.schedule(),
     get beginningPid() {

@@ -1,31 +1,31 @@
 /** CREATE INDEX, DROP INDEX and DETACH PARTITION with CONCURRENTLY (index-builds.ts). */
+import { clusterVersions } from '../../../core/cluster-version.ts'
+import type { DatabaseId } from '../../../core/ids.ts'
 import { sqlFile } from '../../catalog/sql-file.ts'
-import type { Feature } from '../../feature.ts'
+import { losslessSetClauses } from '../../catalog/sql/value-settings.ts'
+import type { DatabaseHooks, DatabaseHost, Feature } from '../../feature.ts'
 import type { SessionHandle } from '../../session/handle.ts'
 import type { SessionHooks } from '../../session/hooks.ts'
-import { runJournaled, type JournaledCommand } from '../../session/journaled-command.ts'
+import { runJournaled } from '../../session/journaled-command.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
 import type { ParsedStatement } from '../../parser/parser.ts'
 import { refuse } from '../../statement/unsupported.ts'
-import { createIndexBuilds } from './index-builds.ts'
-import { classifyCreate, classifyDrop, detachesConcurrently, withoutConcurrently } from './statement.ts'
+import { createIndexBuilds, type IndexBuilds } from './index-builds.ts'
+import type { IndexName } from './repair.ts'
+import { classifyCreate, classifyDrop, detachesConcurrently, isSearchable, withoutConcurrently } from './statement.ts'
+import { createUniqueIndex, ignoredNotice, type UniqueIndexServices } from './unique.ts'
 
 type AsWrite = (piece: ParsedStatement, tag: string) => ClassifiedStatement
 
-/**
- * Classifies CREATE INDEX CONCURRENTLY. A unique index constrains rows and produces certification keys, so it must take
- * effect at the same position on all nodes. It is therefore built without CONCURRENTLY, while writes to the table are
- * blocked.
- */
+/** Classifies CREATE INDEX CONCURRENTLY. A unique index that unique.ts cannot create is built while the table's writers wait. */
 function classifyIndex(piece: ParsedStatement, asWrite: AsWrite): ClassifiedStatement {
-  if (piece.body['unique'] !== true) return classifyCreate(piece)
+  const concurrent = classifyCreate(piece)
+  if (piece.body['unique'] !== true || (concurrent.kind === 'concurrently' && isSearchable(piece.body)))
+    return concurrent
   const plain = withoutConcurrently(piece)
   return plain === undefined || plain.body['concurrent'] === true
     ? refuse(piece.source, 'CREATE INDEX', piece.offset, 'this form of CREATE UNIQUE INDEX CONCURRENTLY')
-    : withNotice(
-        asWrite(plain, 'CREATE INDEX'),
-        'CONCURRENTLY is ignored: a unique index takes effect on all nodes atomically',
-      )
+    : withNotice(asWrite(plain, 'CREATE INDEX'), ignoredNotice)
 }
 
 /**
@@ -45,15 +45,60 @@ function classifyDetach(piece: ParsedStatement, asWrite: AsWrite): ClassifiedSta
 const withNotice = (statement: ClassifiedStatement, notice: string): ClassifiedStatement =>
   statement.kind === 'write' ? { ...statement, notice } : statement
 
-export const indexHooks = (session: SessionHandle, result: JournaledCommand['result']): SessionHooks => ({
-  runCommand: ({ tag, request }) =>
-    request.kind === 'database' || request.kind === 'subscription'
-      ? undefined
-      : runJournaled(session, { tag, request, journal: 'journal_concurrently', result }),
+export const indexHooks = (session: SessionHandle, services: UniqueIndexServices): SessionHooks => ({
+  runCommand({ tag, request }) {
+    if (request.kind === 'database' || request.kind === 'subscription') return undefined
+    return request.uniqueOn === undefined
+      ? runJournaled(session, { tag, request, journal: 'journal_concurrently', result: services.result })
+      : createUniqueIndex(session, request, services)
+  },
 })
 
+const peerRequestType = 'index-builds'
+
+/** Asks whether a node has yet to begin or to finish the build of an index. */
+interface BuildQuestion extends IndexName {
+  readonly database: DatabaseId
+  /** A position at or after the one at which the build began. */
+  readonly position: number
+}
+
+function open(host: DatabaseHost, databases: Map<DatabaseId, IndexBuilds>): DatabaseHooks {
+  const { database, peers } = host
+  const builds = createIndexBuilds({
+    ...host,
+    connect: () => host.server.connectSpare('indexes', host.name),
+    onChanged: host.onCatalogChanged,
+  })
+  databases.set(database, builds)
+  host.onClose(() => {
+    databases.delete(database)
+    builds.close()
+  })
+  const services: UniqueIndexServices = {
+    result: (id) => builds.result(id),
+    isSupported: () => host.clusterVersion() >= clusterVersions['0.4.0'],
+    async isBuilding(name, position) {
+      const question: BuildQuestion = { ...name, database, position }
+      const { others, awaits } = host.topology()
+      const remote = others.filter(awaits).map((node) => peers.send(node, peerRequestType, question).catch(() => false))
+      return (await Promise.all([builds.isBuilding(name), ...remote])).includes(true)
+    },
+  }
+  return {
+    beforeSqlApply: (records) => builds.ready(records),
+    afterSqlApply: () => builds.scheduleRepair(),
+    startCommands: (resumed) => builds.begin(resumed),
+    applyingPid: () => builds.beginningPid,
+    serve: () => ({ session: (session) => indexHooks(session, services) }),
+  }
+}
+
 export const concurrentIndexes: Feature = {
-  sql: sqlFile('features/concurrent-indexes/schema.sql'),
+  sql: [
+    sqlFile('features/concurrent-indexes/schema.sql'),
+    sqlFile('features/concurrent-indexes/unique.sql', { setExact: losslessSetClauses }),
+  ].join('\n'),
   statements: {
     classify(piece, _tag, asWrite) {
       const { type, body } = piece
@@ -66,19 +111,12 @@ export const concurrentIndexes: Feature = {
           : undefined
     },
   },
-  open(host) {
-    const builds = createIndexBuilds({
-      ...host,
-      connect: () => host.server.connectSpare('indexes', host.name),
-      onChanged: host.onCatalogChanged,
+  start({ peers, order }) {
+    const databases = new Map<DatabaseId, IndexBuilds>()
+    peers.handle(peerRequestType, async (body) => {
+      const question = body as BuildQuestion
+      return order.applied < question.position || databases.get(question.database)?.isBuilding(question) || false
     })
-    host.onClose(() => builds.close())
-    return {
-      beforeSqlApply: (records) => builds.ready(records),
-      afterSqlApply: () => builds.scheduleRepair(),
-      startCommands: (resumed) => builds.begin(resumed),
-      applyingPid: () => builds.beginningPid,
-      serve: () => ({ session: (session) => indexHooks(session, (id) => builds.result(id)) }),
-    }
+    return { open: (host) => open(host, databases) }
   },
 }

@@ -35,6 +35,7 @@ export interface IndexRepairer {
   finish(name: IndexName, notices: Build['notices'], answer: (result: BuildResult) => void): void
   /** Records that the index cannot be built because of the table's data. */
   markUnbuildable(oid: string, error: Error): void
+  isPending(name: IndexName): Promise<boolean>
   /** Signals that an index may need repair. */
   schedule(): void
   /** Waits for all builds if these records depend on an index being valid, as it was on their origin node. */
@@ -176,6 +177,10 @@ export const createIndexRepairer = ({ query, start, log }: IndexRepairerOptions)
       unfinished.add({ name, notices, answer })
     },
     markUnbuildable: (oid, error) => void hopeless.set(oid, error),
+    async isPending(name) {
+      const found = await findIndex(query, name)
+      return found?.valid === false && !hopeless.has(found.oid)
+    },
     schedule: () => void (due = true),
     async ready(records) {
       if (!records.some(asks)) return

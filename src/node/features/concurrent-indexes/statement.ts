@@ -133,7 +133,18 @@ const distinct = (columns: readonly string[]): string[] => {
   return taken
 }
 
-/** Classifies a non-unique CREATE INDEX CONCURRENTLY. */
+/** Returns true for a unique index whose duplicates a query can find (unique.sql). */
+export const isSearchable = (body: Tree): boolean =>
+  body['accessMethod'] === 'btree' && body['nulls_not_distinct'] !== true
+
+const uniqueParts = ({ body, source }: ParsedStatement): Pick<ConcurrentRequest, 'uniqueOn' | 'ifNotExists'> => {
+  const on = body['unique'] === true ? tokens(source).find((token) => token.text.toLowerCase() === 'on') : undefined
+  return on === undefined
+    ? {}
+    : { uniqueOn: Buffer.from(source).toString('utf8', on.start), ifNotExists: body['if_not_exists'] === true }
+}
+
+/** Classifies CREATE INDEX CONCURRENTLY. */
 export const classifyCreate = (piece: ParsedStatement): ClassifiedStatement => {
   const { body, source } = piece
   const tag = 'CREATE INDEX'
@@ -142,6 +153,7 @@ export const classifyCreate = (piece: ParsedStatement): ClassifiedStatement => {
     kind: 'create' as const,
     ...(text(relation['schemaname']) === undefined ? {} : { schema: text(relation['schemaname']) ?? '' }),
     name: text(relation['relname']) ?? '',
+    ...uniqueParts(piece),
   }
   const index = text(body['idxname'])
   if (index !== undefined && reservedName.test(index)) {

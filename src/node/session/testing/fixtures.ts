@@ -447,7 +447,11 @@ export const testFeatures = (options: Partial<TestOptions>): SessionFeatures => 
     subscriptionHooks(core, options.publishers ?? { prepare: noNotices, dropSlot: () => Promise.resolve() }),
     replicaRoleHooks(core),
     sharedObjectHooks(core, options.sharedFacts ?? (() => Promise.resolve('[]'))),
-    indexHooks(core, options.buildResult ?? noNotices),
+    indexHooks(core, {
+      result: options.buildResult ?? noNotices,
+      isSupported: () => true,
+      isBuilding: () => Promise.resolve(false),
+    }),
     databaseHooks(core, { databaseResult: noNotices, clearPools: () => () => undefined, ...options }),
     uniqueViolationHooks(core, options.keyTaken ?? (() => Promise.resolve(undefined))),
   ],

@@ -91,7 +91,11 @@ BEGIN
     RETURN ARRAY(SELECT unnest(coalesce(locked, allwrite.locked_relations('RowExclusiveLock'))) INTERSECT SELECT unnest(allwrite.watched_catalogs()));
   END IF;
   -- This catalog cannot have a guard. No DDL command keeps its lock, so the lock is evidence until the commit.
-  IF 'pg_index'::regclass = ANY (locked) THEN RETURN '{pg_index}'; END IF;
+  IF 'pg_index'::regclass = ANY (locked) AND NOT EXISTS (
+       -- The agent's own transaction that completes a unique index (features/concurrent-indexes).
+       SELECT FROM allwrite.ddl d WHERE d.xid = allwrite.raw_pg_current_xact_id_if_assigned() AND starts_with(d.statement, 'SELECT allwrite.make_unique(')) THEN
+    RETURN '{pg_index}';
+  END IF;
   SELECT * INTO checkpoint FROM allwrite.catalog_checkpoint k WHERE k.xid = allwrite.raw_pg_current_xact_id_if_assigned() ORDER BY k.attempts DESC LIMIT 1;
   -- A later checkpoint was rolled back, and a DDL command with it.
   rolled_back := pg_stat_get_xact_tuples_inserted('allwrite.catalog_checkpoint'::regclass) <> checkpoint.attempts;
