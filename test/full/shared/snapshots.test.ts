@@ -95,7 +95,7 @@ test('SERIALIZABLE transactions that store their ID and snapshot do not conflict
   )
   await bench.withClient(1, async (other) => {
     const clients = [await bench.on(1), other]
-    for (let round = 0; round < 3; round++) {
+    for (let round = 0; round < 12; round++) {
       for (const sql of ['begin isolation level serializable', 'insert into revisions default values', 'commit'])
         for (const client of clients) await client.query(sql)
     }

@@ -9,11 +9,14 @@ CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.read_probe ();
 REVOKE ALL ON allwrite.read_probe FROM PUBLIC;
 
 -- Returns false if there is such a change, or after any other error. Any user may call it, because it leaves no row.
+-- The subtransaction must commit: an aborted ID makes later SERIALIZABLE snapshots read a table that their peers write (features/transaction-ids).
 CREATE OR REPLACE FUNCTION allwrite.has_current_reads() RETURNS boolean
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_tidscan = on AS $$
+DECLARE place tid;
 BEGIN
-  INSERT INTO allwrite.read_probe DEFAULT VALUES;
-  RAISE no_data_found;
+  INSERT INTO allwrite.read_probe DEFAULT VALUES RETURNING ctid INTO place;
+  DELETE FROM allwrite.read_probe p WHERE p.ctid = place;
+  RETURN true;
 EXCEPTION WHEN OTHERS THEN
-  RETURN SQLSTATE = 'P0002';
+  RETURN false;
 END $$;
