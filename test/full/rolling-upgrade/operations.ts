@@ -45,6 +45,13 @@ const operations: Record<string, (client: Client, key: number) => Promise<string
       alter table migrated_${key} add check (id > 0); alter table migrated_${key} add token uuid default gen_random_uuid()`)
     return `exists (select from migrated_${key} where token is not null)`
   },
+  /** Version 4 builds the first index speculatively, and the second one concurrently. */
+  async indexes(client, key) {
+    await client.query(`create table indexed_${key} as select g, repeat('x', 1000) from generate_series(1, 1100) g`)
+    await client.query(`create index on indexed_${key} (g); delete from indexed_${key} where g > 9`)
+    await client.query(`create unique index concurrently unique_${key} on indexed_${key} (g)`)
+    return `exists (select from pg_index where indexrelid = 'unique_${key}'::regclass and indisunique and indisvalid)`
+  },
   /** Before version 4, only the origin node stores the declaration, so the row must not remain. */
   async xmlWithoutKey(client, key) {
     await client.query(
