@@ -7,7 +7,7 @@ import { rmSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { assert } from '../core/errors.ts'
 import { nodeName } from '../core/ids.ts'
-import { createProgressReporter } from '../node/join/copy.ts'
+import { createProgressReporter, describeTransfer } from '../core/progress.ts'
 import type { Donor } from '../node/join/donor.ts'
 import { connectAsAgent, queryOf } from '../node/server/server.ts'
 import { takeBaseBackup } from '../postgres/index.ts'
@@ -69,7 +69,7 @@ const copyData = async (
       fsync,
       rateBytesMax: cluster.copyRate,
       label: 'allwrite clone',
-      onProgress: createProgressReporter({ now: cluster.wallClock, onProgress }, name),
+      onProgress: createProgressReporter({ now: cluster.wallClock, onProgress }, describeTransfer(`copying ${name}`)),
       signal,
     })
   }

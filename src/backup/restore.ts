@@ -7,6 +7,7 @@ import { mkdirSync, rmSync } from 'node:fs'
 import { pipeline } from 'node:stream/promises'
 import { AllwriteError } from '../core/errors.ts'
 import type { Position } from '../core/ids.ts'
+import { createProgressReporter, describeTransfer } from '../core/progress.ts'
 import { createUnpacker, ensureOwned, serverIdentity } from '../postgres/index.ts'
 import { damagedBackupError, readBackupFile, certificationResultsFile, type StoredBackup } from './archive/catalog.ts'
 import { codecMethods } from './archive/compression.ts'
@@ -66,18 +67,23 @@ const restoreOnce = async (
 }
 
 const unpackData = async (
-  { dataDir, fsync, signal }: NewNodeOptions,
+  { dataDir, fsync, onProgress, signal }: NewNodeOptions,
   place: Destination,
   copy: StoredBackup,
 ): Promise<void> => {
   mkdirSync(dataDir, { mode: 0o700 })
   ensureOwned(dataDir, serverIdentity())
   using unpacker = createUnpacker(dataDir, fsync)
+  const report = createProgressReporter({ now: () => performance.now(), onProgress }, describeTransfer('unpacking'))
   await pipeline(
     readPieces(place, copy),
     codecMethods(copy.codec).decompressor(),
     async (chunks: AsyncIterable<Buffer>) => {
-      for await (const chunk of chunks) unpacker.push(chunk)
+      let bytes = 0
+      for await (const chunk of chunks) {
+        unpacker.push(chunk)
+        report((bytes += chunk.length), copy.dataBytes)
+      }
     },
     { signal },
   ).catch((thrown: unknown) => {

@@ -12,8 +12,8 @@ import { basename } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { AllwriteError } from '../core/errors.ts'
 import { nodeName, position as toPosition, type Position } from '../core/ids.ts'
+import { createProgressReporter, describeTransfer } from '../core/progress.ts'
 import { waitForDrain } from '../node/util/drained.ts'
-import { createProgressReporter } from '../node/join/copy.ts'
 import type { Donor } from '../node/join/donor.ts'
 import { createTarReader, streamBaseBackup } from '../postgres/index.ts'
 import { openArchiveWriter } from './archive/writer.ts'
@@ -110,7 +110,10 @@ const archiveData = async (options: BackupOptions, donor: Donor): Promise<Copied
         socket: await donor.replication(signal),
         rateBytesMax: options.copyRate,
         label: 'allwrite backup',
-        onProgress: createProgressReporter({ now: options.wallClock, onProgress: options.onProgress }, name),
+        onProgress: createProgressReporter(
+          { now: options.wallClock, onProgress: options.onProgress },
+          describeTransfer(`copying ${name}`),
+        ),
         signal,
       },
       async (chunk) => {

@@ -26,6 +26,7 @@ import {
   type NodeId,
   type Position,
 } from '../core/ids.ts'
+import { createProgressReporter } from '../core/progress.ts'
 import { topologyOf, type Placement, type Topology } from '../core/topology.ts'
 import type { Journal } from '../journal/contract.ts'
 import type { NodeAddress } from '../login/node-login.ts'
@@ -79,6 +80,8 @@ const inconsistentMs = 2_000
  * it. That is some tens of seconds of work.
  */
 const farBehind = windowDefault
+/** The interval at which the progress of catching up is checked, in ms. */
+const catchUpPollMs = 2_000
 /** How long the topology is cached, in ms. It is read from a file, and consulted for every journal entry. */
 const topologyCacheMs = 250
 
@@ -407,12 +410,21 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   const behind = tail.last - start
   const read = behind > farBehind ? `reading ${behind} entries of the journal` : 'reading the journal'
   options.onProgress(read, behind > farBehind)
+  const report = createProgressReporter(
+    { now: options.now, onProgress: (text) => options.onProgress(text, behind > farBehind) },
+    (done, total) => `reading the journal: ${done} of ${total} entries`,
+  )
+  const reporting = setInterval(
+    () => state === 'catching_up' && report(order.applied - start, behind),
+    catchUpPollMs,
+  ).unref()
   const fenced = order.startCertifying(lineage)
   await databases.resume()
   order.execute()
   await databases.first.enable()
   const fence = await fenced
   await order.whenApplied(fence, closing.signal)
+  clearInterval(reporting)
   await databases.live()
   await voucher.begin(adminQuery)
   log.info({ position: fence }, 'caught up')

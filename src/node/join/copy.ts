@@ -21,15 +21,13 @@ import { existsSync, renameSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeName, type NodeId } from '../../core/ids.ts'
+import { createProgressReporter, describeTransfer } from '../../core/progress.ts'
 import type { Journal } from '../../journal/contract.ts'
 import { stopLeftoverServer, takeBaseBackup } from '../../postgres/index.ts'
 import { fsyncDirectory, replaceFile } from '../../wire/durable-file.ts'
 import { readCopyMarker, writeCopyMarker } from './copy-marker.ts'
 import { certificationLogFile, type Donor } from './donor.ts'
 import type { RetentionPin } from './retention-pin.ts'
-
-/** The interval between progress reports, in ms. */
-const progressMs = 1_000
 
 export interface CopyOptions {
   readonly node: NodeId
@@ -66,7 +64,7 @@ export const copyDonor = async (options: CopyOptions, donor: Donor, keep = false
     fsync,
     rateBytesMax: options.copyRate,
     label: `allwrite ${nodeName(node)}`,
-    onProgress: createProgressReporter(options, name),
+    onProgress: createProgressReporter(options, describeTransfer(`copying ${name}`)),
     signal,
     beforeRename: async (directory) => {
       const certificationLog = join(nodeDir, `${certificationLogFile}.copy`)
@@ -90,18 +88,4 @@ export const copyDonor = async (options: CopyOptions, donor: Donor, keep = false
     },
   })
   rmSync(old, { recursive: true, force: true })
-}
-
-/** Returns a rate-limited progress callback for a copy. */
-export const createProgressReporter = (
-  options: Pick<CopyOptions, 'now' | 'onProgress'>,
-  donor: string,
-): ((bytes: number, total: number) => void) => {
-  const mib = (bytes: number): string => (bytes / 2 ** 20).toFixed(0)
-  let toldAt = options.now()
-  return (bytes, total) => {
-    if (options.now() - toldAt < progressMs) return
-    toldAt = options.now()
-    options.onProgress(`copying ${donor}: ${mib(bytes)} of ${mib(Math.max(bytes, total))} MiB`)
-  }
 }

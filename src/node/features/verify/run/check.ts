@@ -14,11 +14,14 @@ import { openRound, resultsAt, roundsMax, splitResults } from './round.ts'
 
 export interface CheckContext extends ResolveContext {
   readonly findings: Findings
+  /** Returns a suffix for progress messages. @param fraction how much of the batch has been checked */
+  readonly describeOverall?: (fraction: number) => string
 }
 
 const progressOf = (context: CheckContext, labels: readonly string[]) => (done: number) => {
   const label = labels[Math.floor(done)]
-  if (label !== undefined) context.onProgress(`${label}, ${Math.floor((done % 1) * 100)}%`)
+  const overall = context.describeOverall?.(done / labels.length) ?? ''
+  if (label !== undefined) context.onProgress(`${label}, ${Math.floor((done % 1) * 100)}%${overall}`)
 }
 
 const recordCoverage = (

@@ -91,14 +91,14 @@ export const listRelations = async (
 }
 
 /** Divides relations among rounds. */
-export const batchesOf = (relations: readonly Relation[]): readonly (readonly string[])[] => {
-  const batches: string[][] = []
+export const batchesOf = (relations: readonly Relation[]): readonly (readonly Relation[])[] => {
+  const batches: Relation[][] = []
   let total = 0
-  for (const { name, bytes } of relations) {
+  for (const relation of relations) {
     const last = batches.at(-1)
-    total += bytes
-    if (last !== undefined && last.length < roundRelationsMax && total <= roundBytesMax) last.push(name)
-    else [batches[batches.length], total] = [[name], bytes]
+    total += relation.bytes
+    if (last !== undefined && last.length < roundRelationsMax && total <= roundBytesMax) last.push(relation)
+    else [batches[batches.length], total] = [[relation], relation.bytes]
   }
   return batches
 }

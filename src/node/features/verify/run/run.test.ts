@@ -193,7 +193,10 @@ test('small tables share a round, and a large table has its own', () => {
     name: `t${index}`,
     bytes: mebibytes * 2 ** 20,
   }))
-  deepEqual(batchesOf(relations), [['t0', 't1'], ['t2'], ['t3', 't4'], ['t5']])
+  deepEqual(
+    batchesOf(relations).map((batch) => batch.map(({ name }) => name)),
+    [['t0', 't1'], ['t2'], ['t3', 't4'], ['t5']],
+  )
 })
 
 test('after a burst, the nodes of a machine share 8% of its CPU time, unless a snapshot is old', () => {

@@ -7,19 +7,23 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../../../core/errors.ts'
+import { timeLeftText } from '../../../../core/progress.ts'
 import type { VerifyOptions } from '../../../../core/verification.ts'
 import type { NodeServices } from '../../../feature.ts'
 import type { Target } from '../messages.ts'
 import { catalogNames } from '../scan/catalogs.ts'
 import { failureOf } from '../scan/snapshot.ts'
 import { checkIndexes, checkTargets, type CheckContext } from './check.ts'
-import { batchesOf, listDatabases, listRelations, type Inventory } from './inventory.ts'
+import { batchesOf, listDatabases, listRelations, type Inventory, type Relation } from './inventory.ts'
 
 /** A database is closed while it is copied. Listing it is attempted this often, with this delay in ms. */
 const listingsMax = 5
 const listAgainMs = 500
 
 type Node = Pick<NodeServices, 'server' | 'query'>
+
+const namesOf = (relations: readonly Relation[]): string[] => relations.map(({ name }) => name)
+const bytesOf = (relations: readonly Relation[]): number => relations.reduce((sum, { bytes }) => sum + bytes, 0)
 
 /** Returns undefined if the database cannot be read, which is recorded. */
 const readInventory = async (node: Node, context: CheckContext, table?: string): Promise<Inventory | undefined> => {
@@ -48,14 +52,20 @@ const verifyDatabase = async (node: Node, context: CheckContext, options: Verify
     if (inventory === undefined) return
     const tables = inventory.tables.filter(({ name }) => !seen.has(name))
     const total = seen.size + tables.length
+    const [begunMs, totalBytes] = [context.now(), bytesOf(tables)]
+    let doneBytes = 0
     for (const batch of batchesOf(tables)) {
-      const onProgress = (text: string): void => context.onProgress(`${text} (${seen.size} of ${total} tables done)`)
-      await checkTargets({ ...context, onProgress }, targetsOf('table', batch))
-      for (const name of batch) seen.add(name)
+      const describeOverall = (fraction: number): string => {
+        const left = timeLeftText(context.now() - begunMs, doneBytes + fraction * bytesOf(batch), totalBytes)
+        return ` (${seen.size} of ${total} tables done${left})`
+      }
+      await checkTargets({ ...context, describeOverall }, targetsOf('table', namesOf(batch)))
+      for (const { name } of batch) seen.add(name)
+      doneBytes += bytesOf(batch)
     }
   }
   if (options.amcheck === true)
-    for (const batch of batchesOf(inventory?.indexes ?? [])) await checkIndexes(context, batch)
+    for (const batch of batchesOf(inventory?.indexes ?? [])) await checkIndexes(context, namesOf(batch))
 }
 
 export const verifyDatabases = async (
