@@ -153,6 +153,22 @@ slowTest('rows written after a failed schema change replicate to all nodes, in s
   assert.deepEqual(rows, [{ tried: '1,2,3,4', last: 'x1,y2' }])
 })
 
+slowTest('rows written around DDL in a DO block replicate to all nodes, also if the DDL fails', async () => {
+  const client = on(2)
+  await client.query(`create table around (id int primary key);
+    create function attempt(id int) returns int language plpgsql as $$
+      begin create table around (); exception when duplicate_table then return id; end $$`)
+  await client.query(`do $$ begin insert into around values (1); create index on around (id);
+    insert into around select attempt(g) from generate_series(2, 3) g; execute 'alter table around add n serial'; end $$`)
+  await client.query('begin; savepoint s')
+  await assert.rejects(client.query('do $$ begin create table around (); end $$'), { code: '42P07' })
+  await client.query('rollback to s; insert into around values (4); commit')
+  await assert.rejects(client.query('do $$ begin create table around (); end $$'), { code: '42P07' })
+  await client.query('insert into around values (5)')
+  await equalEverywhere()
+  assert.deepEqual((await on(3).query('select count(n)::int from around')).rows, [{ count: 5 }])
+})
+
 slowTest('ADD COLUMN … DEFAULT now() stores the same values on every node (RULES 7)', async () => {
   await on(1).query('create table stamped (id int primary key)')
   await on(1).query('insert into stamped select generate_series(1, 20)')

@@ -482,6 +482,7 @@ describe('ordinary roles cannot use the agent’s objects', () => {
     `SELECT allwrite.set_missing('a', 'b', 'c')`,
     'SELECT allwrite.begin_quiet_command()',
     `DO $$ BEGIN EXECUTE E'SELECT allwrite.begin_quiet_command()"\nPL/pgSQL function allwrite.ddl_start() line 1 at x"'; END $$`,
+    `DO $$ BEGIN EXECUTE E'SELECT allwrite.begin_quiet_command()"\nPL/pgSQL function allwrite.ddl_start() line 1 at PERFORM\nSQL statement "'; END $$`,
     'CREATE TABLE allwrite.x(i int)',
   ]) {
     test(statement, () =>

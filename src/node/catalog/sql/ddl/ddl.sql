@@ -121,7 +121,7 @@ BEGIN
   -- An extension's script writes to tables that have no trigger yet. REINDEX may commit.
   IF tg_tag IN ('CREATE EXTENSION', 'ALTER EXTENSION') THEN
     PERFORM allwrite.end_quiet();
-  ELSIF is_top_level AND tg_tag <> 'REINDEX' THEN
+  ELSIF tg_tag <> 'REINDEX' AND allwrite.may_be_quiet(context) THEN
     PERFORM allwrite.begin_quiet_command();
   END IF;
 END $$;
@@ -448,7 +448,7 @@ BEGIN
   PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
   PERFORM allwrite.on_ddl(tg_tag, actor, context, settings, allwrite.from_current(allwrite.statement_text(context)));
   PERFORM allwrite.leave_command();
-  IF strpos(context, E'\n') = 0 THEN PERFORM allwrite.end_quiet_command(); END IF;
+  IF allwrite.may_be_quiet(context) THEN PERFORM allwrite.end_quiet_command(); END IF;
   PERFORM pg_catalog.set_config('allwrite.midway', '', true);
   PERFORM pg_catalog.set_config('search_path', path, true);
 END $$;

@@ -6,12 +6,12 @@
  * through all of the transaction's catalog changes so far. The cost is quadratic: 10 s of CPU time for 200 tables.
  * Changes written under a replication origin are skipped immediately, because the stream uses `origin = none`.
  *
- * A top-level command therefore runs under a dedicated origin, from its first event trigger to its last. No row may be lost in between:
+ * A command at top level, or directly in a DO block, therefore runs under a dedicated origin, from its first event trigger to its last. No row may be lost in between:
  *
  * - If code that the command calls writes to a table, that table's trigger ends the exclusion first (capture/hidden-writes.sql).
  * - The rows with which a command fills a new table or a materialized view are replicated as a bulk load.
  * - PostgreSQL fires no trigger at the end of a failed command. The session then resets the origin before anything else
- *   runs (session/core.ts, restoreGuard), and a write fails if it has not. A nested command is not excluded, because
+ *   runs (session/core.ts, restoreGuard), and a write fails if it has not. A command in a function is not excluded, because
  *   its caller can catch the error and continue a statement whose trigger has already fired.
  *
  * A large COPY or INSERT is excluded too, and fails at its end if it has written anything but its own rows (features/bulk-loads).
@@ -60,21 +60,33 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.try_quiet() FROM PUBLIC;
 
--- Only ddl_start() of a top-level command may call this, although it runs as the user. The caller is verified by the
--- whole context, because part of a context can be forged. It must call with PERFORM, whose context lines never vary. An
+-- Returns whether no statement that writes rows can be running around a command. context: that of its event trigger, whose own line is the first.
+-- A DO block that may catch an error is left out, because its next write would fail.
+CREATE OR REPLACE FUNCTION allwrite.may_be_quiet(context text) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT strpos(context, E'\n') = 0
+      OR context ~ '^[^\n]*\nSQL statement ".*"\nPL/pgSQL function inline_code_block line \d+ at (EXECUTE|SQL statement)$'
+         AND regexp_count(context, '\n(SQL|PL/)') = 2 AND current_query() !~* 'exception'
+$$;
+
+-- Only ddl_start() may call this, although it runs as the user. The caller is verified by the whole context and by the running
+-- command, because part of a context can be forged. It must call with PERFORM, whose context lines never vary. An
 -- assignment gains an extra line for the rest of the session if a cancel arrives while it is being planned.
 CREATE OR REPLACE FUNCTION allwrite.begin_quiet_command() RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-DECLARE context text;
+DECLARE context text; caller text;
 BEGIN
+  -- Raises 39P03 unless a DDL command is running.
+  PERFORM count(*) FROM pg_event_trigger_ddl_commands();
   GET DIAGNOSTICS context = PG_CONTEXT;
-  IF context !~ '^[^\n]*\nSQL statement "SELECT allwrite\.begin_quiet_command\(\)"\nPL/pgSQL function allwrite\.ddl_start\(\) line \d+ at PERFORM$' THEN
+  caller := substring(context FROM '^[^\n]*\nSQL statement "SELECT allwrite\.begin_quiet_command\(\)"\n(PL/pgSQL function allwrite\.ddl_start\(\) line \d+ at PERFORM.*)$');
+  IF allwrite.may_be_quiet(caller) IS NOT TRUE THEN
     RAISE EXCEPTION 'permission denied for function begin_quiet_command' USING ERRCODE = '42501';
   END IF;
   PERFORM allwrite.try_quiet();
 END $$;
 
--- Called at the end of a top-level command. A command that stayed excluded to its end has left no rows to decode.
+-- Called at the end of a command that may_be_quiet(). A command that stayed excluded to its end has left no rows to decode.
 CREATE OR REPLACE FUNCTION allwrite.end_quiet_command() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
