@@ -125,6 +125,28 @@ test(
   },
 )
 
+test('a second unique index widens the identity only while certification needs its old values', { skip }, async () => {
+  await bench.setUp(
+    'create table page (id int primary key, slug varchar(80) unique, title text); create unique index on page (lower(title))',
+    'create table period (id int primary key, length interval unique)',
+    'create table seat (id int primary key, place int unique deferrable)',
+    'create table sliced (id int primary key, code int, unique (id, code)) partition by hash (id)',
+    'create table slice partition of sliced for values with (modulus 1, remainder 0)',
+  )
+  const identities = async (): Promise<string> => {
+    let all = ''
+    for (const table of ['page', 'period', 'seat', 'slice']) all += await identityOf(table)
+    return all
+  }
+  assert.equal(await identities(), 'dffd')
+  await bench.setUp(
+    'create table link (slug text references page (slug))',
+    'create publication filtered for table sliced where (code > 0) with (publish_via_partition_root)',
+  )
+  assert.equal(await identities(), 'ffff')
+  await bench.setUp('drop publication filtered')
+})
+
 test('an identity that cannot be used is reported, and takes effect once it can', { skip }, async () => {
   await bench.setUp(
     'create table narrow (id int primary key, code text not null unique)',
@@ -136,12 +158,12 @@ test('an identity that cannot be used is reported, and takes effect once it can'
     await client.query('alter table narrow replica identity using index narrow_code_key')
     await client.query('alter table computed replica identity full')
     assert.deepEqual(notices, [
-      'table "narrow" uses REPLICA IDENTITY FULL in a cluster',
+      'table "narrow" uses REPLICA IDENTITY DEFAULT in a cluster',
       'table "computed" uses REPLICA IDENTITY DEFAULT in a cluster',
     ])
   })
   await bench.setUp('insert into computed values (1); update computed set id = 2')
-  assert.deepEqual([await identityOf('narrow'), await identityOf('computed')], ['f narrow_code_key', 'd'])
+  assert.deepEqual([await identityOf('narrow'), await identityOf('computed')], ['d narrow_code_key', 'd'])
   await bench.setUp('alter table narrow drop constraint narrow_pkey; alter table computed drop column twice')
   assert.deepEqual([await identityOf('narrow'), await identityOf('computed')], ['i narrow_code_key', 'f'])
 })

@@ -291,20 +291,33 @@ test('the boundaries between a key’s columns affect its hash', () => {
   assert.ok(conflict(insert('pair', 'ab', 'c'), insert('pair', 'ab', 'c')))
 })
 
-test('if the stream lacks old values, the key covers the whole table so that no conflict is missed', () => {
-  const blind = change(
-    'account',
-    { kind: 'update', old: undefined, oldIsKey: false, new: tuple(['1', 'new@example.org', '1']) },
-    'id',
-  )
-  assert.ok(conflict(blind, insert('account', '9', 'whatever@example.org', '0')))
-  assert.ok(conflict(insert('account', '9', 'whatever@example.org', '0'), blind))
-  const blindDelete = change(
-    'account',
-    { kind: 'delete', old: tuple(['1', null, null]), oldIsKey: true, new: undefined },
-    'id',
-  )
-  assert.ok(conflict(insert('account', '9', 'whatever@example.org', '0'), blindDelete))
+/** Changes of a table whose replica identity is its column `id`. */
+const updateById = (name: string, ...cells: Cell[]): Feed =>
+  change(name, { kind: 'update', old: undefined, oldIsKey: false, new: tuple(cells) }, 'id')
+const removeById = (name: string, ...cells: Cell[]): Feed =>
+  change(name, { kind: 'delete', old: tuple(cells), oldIsKey: true, new: undefined }, 'id')
+
+test('if the stream lacks the old values of a referenced index, the key covers the whole table', () => {
+  for (const write of [updateById('member', '1', 'new'), removeById('member', '1', null)]) {
+    assert.ok(conflict(write, insert('badge', 'old')))
+    assert.ok(conflict(insert('badge', 'old'), write))
+  }
+})
+
+test('without the old values of a unique index, an update conflicts only on its row and its new values', () => {
+  const renamed = updateById('account', '1', 'new@example.org', '1')
+  const removed = removeById('account', '1', null, null)
+  for (const other of [
+    insert('account', '9', 'new@example.org', '0'),
+    updateById('account', '2', 'new@example.org', '0'),
+    removed,
+  ])
+    assert.deepEqual([conflict(renamed, other), conflict(other, renamed)], [true, true])
+  for (const other of [insert('account', ...bob), updateById('account', ...bob), insert('payment', '1', '1', '')])
+    assert.deepEqual([conflict(renamed, other), conflict(other, renamed)], [false, false])
+  assert.ok(!conflict(removed, insert('account', ...bob)))
+  assert.ok(conflict(removed, insert('payment', '1', '1', '')))
+  assert.ok(conflict(updateById('job', '1', 'w', 'f'), insert('job', '2', 'w', 'f')))
 })
 
 test('if the primary key is the only unique index, the default replica identity gives exact keys', () => {

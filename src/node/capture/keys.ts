@@ -8,7 +8,9 @@
  *    distinct from all others.
  * 2. Update: the row's identity, which is its primary key or otherwise every unique index that identifies it. The mode
  *    is NO KEY UPDATE, or UPDATE if a key column changed, as in heap_update. In addition, the old and new values of
- *    each changed unique index, in UPDATE mode.
+ *    each changed unique index, in UPDATE mode. The stream may lack the old values of an index that is neither referenced
+ *    nor deferrable. They need no key, because a node accepts a value again only after it has applied its removal. Every
+ *    update then counts as a change of that index, but not of a key column.
  * 3. A foreign key that an insert or update sets: the parent's key, in KEY SHARE mode. The parent is only locked, and
  *    applying this record does not block its deletion on another node, so the key has the `early` flag. It also has the
  *    `locked` flag, because the foreign key check on the origin node found and locked the parent, and a deletion
@@ -390,8 +392,10 @@ const changeKeys = (sink: Sink, everyTable: TablePlan, layout: Layout, change: R
       return
     case 'delete': {
       const old = change.oldIsKey ? identityOnly(layout, change.old) : change.old
-      if (!identify(sink, layout, old, LockMode.update, anyIndex)) wholeRow(sink, layout, old, LockMode.update)
-      for (const index of layout.indexes) if (index.partial) indexKey(sink, index, old, LockMode.update)
+      const wanted = (index: IndexPlan): boolean => hasOldKey(index, old)
+      if (!identify(sink, layout, old, LockMode.update, wanted)) wholeRow(sink, layout, old, LockMode.update)
+      for (const index of layout.indexes)
+        if (index.partial && wanted(index)) indexKey(sink, index, old, LockMode.update)
       return
     }
     case 'update':
@@ -400,7 +404,8 @@ const changeKeys = (sink: Sink, everyTable: TablePlan, layout: Layout, change: R
 }
 
 const updateKeys = (sink: Sink, layout: Layout, old: readonly Value[], sent: readonly Value[]): void => {
-  const mode = anyChanged(old, sent, layout.keyColumns) ? LockMode.update : LockMode.noKeyUpdate
+  const changesKey = layout.keyColumns.some((at) => old[at] !== undefined && hasChanged(old[at], sent[at]))
+  const mode = changesKey ? LockMode.update : LockMode.noKeyUpdate
   const fresh = sent.includes(undefined) ? sent.map((value, at) => (value === undefined ? old[at] : value)) : sent
   // The primary key identifies the row to all other transactions. Changed indexes get their own keys below.
   const wanted = layout.primary === undefined ? anyIndex : isPrimary
@@ -410,7 +415,7 @@ const updateKeys = (sink: Sink, layout: Layout, old: readonly Value[], sent: rea
   }
   for (const index of layout.indexes) {
     if (!concerns(index, old, sent)) continue
-    indexKey(sink, index, old, LockMode.update)
+    if (hasOldKey(index, old)) indexKey(sink, index, old, LockMode.update)
     indexKey(sink, index, fresh, LockMode.update)
   }
   for (const index of layout.foreignKeys) if (concerns(index, old, sent)) parentKey(sink, index, fresh)
@@ -418,6 +423,10 @@ const updateKeys = (sink: Sink, layout: Layout, old: readonly Value[], sent: rea
 
 const anyIndex = (): boolean => true
 const isPrimary = (index: IndexPlan): boolean => index.primary
+
+/** Whether the old values of an index get a key (rule 2). If they are needed but unknown, that is the table's key. */
+const hasOldKey = (index: IndexPlan, old: readonly Value[]): boolean =>
+  index.primary || index.referenced || index.deferrable || index.at.every((at) => old[at] !== undefined)
 
 const concerns = (index: IndexPlan, old: readonly Value[], sent: readonly Value[]): boolean =>
   index.anyColumn ? sent.some((value, at) => hasChanged(old[at], value)) : anyChanged(old, sent, index.at)

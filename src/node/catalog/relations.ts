@@ -307,7 +307,6 @@ const relationOf = (
   keyColumns: new Set(indexes.filter(isHeapKey).flatMap(({ columns }) => columns.flatMap(({ name }) => name ?? []))),
 })
 
-/** Mirrors how allwrite.settle_identities() decides whether the primary key suffices. */
 const onlyKey = ({ inherits }: RawRelation, [index, another]: readonly RawIndex[]): ReadonlySet<string> | undefined =>
   index?.primary === true && index.immediate && !index.exclusion && another === undefined && !inherits
     ? new Set(index.columns.flatMap(({ name }) => name ?? []))

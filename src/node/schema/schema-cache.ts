@@ -208,7 +208,14 @@ export const createSchemaCache = async (
   /** Built on first use, because a migration reloads the catalog many times in a row. */
   let byName: ReadonlyMap<string, readonly Relation[]> | undefined
   /** Caches the result for the most recent table, which may have many changed rows. */
-  let asked: { readonly relation: StreamRelation; readonly state: unknown; readonly isStored: boolean } | undefined
+  let asked:
+    | {
+        readonly relation: StreamRelation
+        readonly state: unknown
+        readonly isStored: boolean
+        readonly hasOnlyKey: boolean
+      }
+    | undefined
 
   return {
     get epoch() {
@@ -257,9 +264,9 @@ export const createSchemaCache = async (
         const known = state.relations.find(relation.schema, relation.name)
         // The stream omits virtual generated columns.
         const isStored = known?.generated.size === 0 && known.columns.length === relation.columns.length
-        asked = { relation, state, isStored }
+        asked = { relation, state, isStored, hasOnlyKey: known?.onlyKey !== undefined }
       }
-      return asked.isStored && isReorderable(relation, change)
+      return asked.isStored && isReorderable(relation, change, asked.hasOnlyKey)
     },
     requiresSqlApply(record) {
       if (record.changes.kind === 'chunked' && hasAnyKeyHash(record.keys, loadMarker)) return true

@@ -41,6 +41,25 @@ const cases: readonly Case[] = [
     right: 'update k2 set slot = 5 where id = 1',
   },
   {
+    name: 'rows with a second unique key are updated, deleted and referenced independently',
+    setUp: [
+      'create table k2a (id int primary key, slot int unique, n int); create table k2b (id int references k2a)',
+      'insert into k2a values (1, 1), (2, 2), (3, 3)',
+    ],
+    left: 'update k2a set n = 1 where id = 1; delete from k2a where id = 3',
+    right: 'update k2a set n = 2 where id = 2; insert into k2b values (1)',
+    wins: 'both',
+  },
+  {
+    name: 'a second unique key is changed while a new foreign key references its old value',
+    setUp: [
+      'create table k2c (id int primary key, slot int unique); insert into k2c values (1, 1)',
+      'create table k2d (slot int references k2c (slot))',
+    ],
+    left: 'update k2c set slot = 2',
+    right: 'insert into k2d values (1)',
+  },
+  {
     name: 'no primary key: the same row deleted and updated',
     setUp: ['create table k3 (a int, b text)', `insert into k3 values (1, 'x'), (2, 'y')`],
     left: 'delete from k3 where a = 1',
@@ -475,6 +494,18 @@ test(
     }
   },
 )
+
+test('updates that pass a unique value from row to row keep their order beside DDL (RULES 6)', { skip }, async () => {
+  await bench.setUp(
+    'create table queue (id int primary key, place int unique); insert into queue select g, g from generate_series(1, 500) g',
+    `do $$ begin
+       create table beside_queue ();
+       for i in reverse 500 .. 1 loop update queue set place = place + 1 where id = i; end loop;
+     end $$`,
+  )
+  await assertAllEqual(bench.cluster())
+  assert.equal(await bench.everywhere('select min(place) from queue'), '2')
+})
 
 test(
   'creating a unique index while another node inserts duplicates never yields a violated index (RULES 6, 7)',

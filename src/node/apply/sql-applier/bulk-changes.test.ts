@@ -38,21 +38,24 @@ test('updates of different rows of one table become one statement, with values p
 test('a combined statement ends at a different kind of change, a different table or a repeated row', () => {
   const other = { ...t, name: 'u' }
   const steps = [update('1', 'a'), update('2', 'a'), update('1', 'b'), remove('1'), remove('2')].map((one) => step(one))
-  equal(collectCombinableSteps(steps, 0).length, 2)
-  equal(collectCombinableSteps(steps, 2).length, 1)
-  equal(collectCombinableSteps(steps, 3).length, 2)
-  equal(collectCombinableSteps([step(remove('1')), step(remove('2'), other)], 0).length, 1)
+  equal(collectCombinableSteps(steps, 0, true).length, 2)
+  equal(collectCombinableSteps(steps, 2, true).length, 1)
+  equal(collectCombinableSteps(steps, 3, true).length, 2)
+  equal(collectCombinableSteps([step(remove('1')), step(remove('2'), other)], 0, true).length, 1)
 })
 
 test('order matters if the primary key alone does not identify rows, or a value was not sent', () => {
-  equal(isReorderable(t, update('1', 'a')), true)
-  equal(isReorderable({ ...t, identity: 'f' }, update('1', 'a')), false)
-  equal(isReorderable(t, { kind: 'update', old: tuple('1', null), oldIsKey: true, new: tuple('2', 'a') }), false)
+  equal(isReorderable(t, update('1', 'a'), true), true)
+  // Another unique index would reject updates that pass a value from one row to the next.
+  equal(isReorderable(t, update('1', 'a'), false), false)
+  equal(isReorderable(t, remove('1'), false), true)
+  equal(isReorderable({ ...t, identity: 'f' }, update('1', 'a'), true), false)
+  equal(isReorderable(t, { kind: 'update', old: tuple('1', null), oldIsKey: true, new: tuple('2', 'a') }, true), false)
   equal(
-    isReorderable(t, { kind: 'update', old: undefined, oldIsKey: false, new: [Buffer.from('1'), undefined] }),
+    isReorderable(t, { kind: 'update', old: undefined, oldIsKey: false, new: [Buffer.from('1'), undefined] }, true),
     false,
   )
-  equal(isReorderable({ ...t, columns: [column('id', true, 99_999)] }, remove('1')), false)
+  equal(isReorderable({ ...t, columns: [column('id', true, 99_999)] }, remove('1'), true), false)
 })
 
 test('a relation is not whole if the table has columns that the stream omits', () => {

@@ -1,6 +1,6 @@
 /**
- * Combines consecutive updates or deletes into one statement. Their order does not matter if the primary key is the
- * table's only unique index. Updated rows are sent as an array of the table's row type, so that each column's input
+ * Combines consecutive updates or deletes into one statement. The order of updates does not matter if the primary key is
+ * the table's only unique index. Updated rows are sent as an array of the table's row type, so that each column's input
  * function parses its text.
  *
  * @module
@@ -24,16 +24,19 @@ const keyPlaces = (relation: Relation): readonly number[] => {
   if (places === undefined) {
     const { columns, identity } = relation
     places = columns.flatMap(({ key }, i) => (key ? i : []))
-    // If the table has more than a primary key to protect, its replica identity is all columns.
     if (identity !== 'd' || !columns.every((column) => !column.key || hasBuiltInEquality(column))) places = []
     placesByRelation.set(relation, places)
   }
   return places
 }
 
-/** Returns true if the change can be reordered among changes of the same table and kind. */
-export const isReorderable = (relation: Relation, change: RowChange): boolean => {
+/**
+ * Returns true if the change can be reordered among changes of the same table and kind.
+ * @param hasOnlyKey whether the primary key is the table's only unique index
+ */
+export const isReorderable = (relation: Relation, change: RowChange, hasOnlyKey: boolean): boolean => {
   if (change.kind === 'insert') return true
+  if (change.kind === 'update' && !hasOnlyKey) return false
   if (change.kind === 'update' && (change.old !== undefined || change.new.includes(undefined))) return false
   return keyPlaces(relation).length > 0
 }
@@ -47,13 +50,17 @@ const keysOf = ({ change, relation }: ChangeStep): string => {
 }
 
 /** Returns the step at `index` and the following steps that one statement can apply. Each row appears at most once. */
-export const collectCombinableSteps = (steps: readonly Step[], index: number): readonly ChangeStep[] => {
+export const collectCombinableSteps = (
+  steps: readonly Step[],
+  index: number,
+  hasOnlyKey: boolean,
+): readonly ChangeStep[] => {
   const alike: ChangeStep[] = []
   const rows = new Set<string>()
   let first: ChangeStep | undefined
   for (let at = index; alike.length < rowsMax; at++) {
     const step = steps[at]
-    if (step?.kind !== 'change' || !isReorderable(step.relation, step.change)) break
+    if (step?.kind !== 'change' || !isReorderable(step.relation, step.change, hasOnlyKey)) break
     first ??= step
     if (step.relation !== first.relation || step.change.kind !== first.change.kind) break
     const row = keysOf(step)

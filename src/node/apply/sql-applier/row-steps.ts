@@ -49,8 +49,8 @@ interface Columns {
   readonly key: ReadonlySet<string> | undefined
   /** True if a column's values may contain object identifiers, whose text depends on the search_path. */
   readonly namesObjects: boolean
-  /** True if the table has a unique index or an exclusion constraint. */
-  readonly unique: boolean
+  /** The number of unique indexes and exclusion constraints. */
+  readonly uniques: number
 }
 const ownColumns: Columns = {
   all: [],
@@ -58,7 +58,7 @@ const ownColumns: Columns = {
   identities: [],
   key: undefined,
   namesObjects: false,
-  unique: true,
+  uniques: 1,
 }
 
 /** The stream's own key flags apply unless it identifies rows by all of their columns. */
@@ -121,7 +121,7 @@ export const createRowSteps = (
         identity: string
         key: string
         names: string
-        unique: string
+        uniques: string
       }>('SELECT * FROM allwrite.applied_columns($1, $2)', [table, identifierTypes])
       const generated = rows.filter((row) => row.generated === 's')
       const key = rows.flatMap((row) => (row.key === 'true' ? row.name : []))
@@ -131,7 +131,7 @@ export const createRowSteps = (
         identities: rows.flatMap(({ name, identity }) => (identity === 'a' ? name : [])),
         key: key.length === 0 ? undefined : new Set(key),
         namesObjects: rows.some(({ names }) => names === 'true'),
-        unique: rows[0]?.unique === 'true',
+        uniques: Number(rows[0]?.uniques ?? 0),
       }
       columns.set(table, known)
     }
@@ -149,7 +149,7 @@ export const createRowSteps = (
     byBuiltInText: boolean,
   ): Promise<{ readonly sql: SqlStatement | undefined; readonly rows: number }> => {
     const { relation, change, table } = step
-    const { all, generated: names, identities, unique } = there
+    const { all, generated: names, identities, uniques } = there
     const keys = keysOf(relation, there)
     const sought = buildRowSearchKey(relation, change, keys, names)
     // A row that is found by its text may share a statement that assigns all columns.
@@ -159,11 +159,11 @@ export const createRowSteps = (
     }
     const alike =
       sought === undefined && names.size === 0 && hasAllColumns(relation, all)
-        ? collectCombinableSteps(steps, index)
+        ? collectCombinableSteps(steps, index, uniques <= 1)
         : []
     if (alike.length > 1) return { sql: bulkChangesSql(alike), rows: alike.length }
     const at = sought && (await search.locate(step, sought, followingRows(steps, index, table, keys, names)))
-    const wholeRows = names.size === 0 && !unique && hasAllColumns(relation, all)
+    const wholeRows = names.size === 0 && uniques === 0 && hasAllColumns(relation, all)
     const found = at === undefined ? undefined : buildChangesByCtid(steps, index, search, at, wholeRows)
     return (
       found ?? { sql: rowChangeSql(relation, change, { keyNames: keys, generated: names, at, byBuiltInText }), rows: 1 }

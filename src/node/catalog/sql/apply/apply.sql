@@ -96,15 +96,15 @@ REVOKE ALL ON FUNCTION allwrite.truncate(text[]) FROM PUBLIC;
 
 -- Describes a table's columns as the applying transaction sees them (apply/sql-applier/row-steps.ts). Flags are text, like all of the agent's results.
 CREATE OR REPLACE FUNCTION allwrite.applied_columns(target regclass, identifier_types oid[])
-RETURNS TABLE (name name, generated "char", identity "char", key text, names text, "unique" text)
+RETURNS TABLE (name name, generated "char", identity "char", key text, names text, uniques text)
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
 DECLARE
   key_columns smallint[] := (SELECT k.conkey FROM pg_constraint k WHERE k.conrelid = target AND k.contype = 'p' AND NOT k.condeferrable);
-  has_unique boolean := EXISTS (SELECT FROM pg_index i WHERE i.indrelid = target AND (i.indisunique OR i.indisexclusion));
+  unique_count bigint := (SELECT count(*) FROM pg_index i WHERE i.indrelid = target AND (i.indisunique OR i.indisexclusion));
 BEGIN
   RETURN QUERY
   SELECT a.attname, a.attgenerated, a.attidentity, (a.attnum = ANY (key_columns))::text,
-         (identifier_types && CASE WHEN t.oid < 16384 THEN ARRAY[t.oid, t.typelem] WHEN t.typtype <> 'e' THEN allwrite.contained_types(ARRAY[t.oid]) END)::text, has_unique::text
+         (identifier_types && CASE WHEN t.oid < 16384 THEN ARRAY[t.oid, t.typelem] WHEN t.typtype <> 'e' THEN allwrite.contained_types(ARRAY[t.oid]) END)::text, unique_count::text
     FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid WHERE a.attrelid = target AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.applied_columns(regclass, oid[]) FROM PUBLIC;

@@ -105,3 +105,9 @@ BEGIN
    WHERE NOT EXISTS (SELECT FROM pg_cast k WHERE k.castsource = 'tsquery'::regtype AND k.casttarget = c.target);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.use_exact_output() FROM PUBLIC;
+
+-- Returns whether the agent has switched this database to the formats of cluster version 4 (database/prepare.ts).
+CREATE OR REPLACE FUNCTION allwrite.uses_version_4_formats() RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT t.typoutput = 'allwrite.xml_out'::regproc FROM pg_type t WHERE t.oid = 'xml'::regtype
+$$;

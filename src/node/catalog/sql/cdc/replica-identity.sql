@@ -2,7 +2,8 @@
  * Chooses each table's replica identity (ADR 70). A table gets the identity that its owner declared, unless certification or backtrack needs more old
  * values (RULES 6), or PostgreSQL would reject its updates.
  *
- * The effective identity depends only on the declared one and on the schema, so all nodes arrive at the same. The declared identity is kept in the catalogs:
+ * The effective identity depends only on the declared one and on the schema, so all nodes arrive at the same, apart from needs_old_unique_values(). The
+ * declared identity is kept in the catalogs:
  *
  * - USING INDEX: pg_index.indisreplident, which PostgreSQL ignores while relreplident is not 'i'.
  * - FULL: a dependency of the table on the column pg_class.relreplident. PostgreSQL removes it with the table, and pg_dump ignores it.
@@ -34,10 +35,39 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
                           AND (i.indisexclusion OR NOT i.indimmediate OR i.indpred IS NOT NULL OR NOT (i.indkey::int2[])[0:i.indnkeyatts - 1] <@ identity.columns)))
 $$;
 
+/*
+ * Whether a table with a primary key needs FULL for its other unique indexes (capture/keys.ts, rule 2). An index needs it if it is referenced, if it is
+ * deferrable, or if it has one key for all values, which every update would otherwise take. Release 0.3.0 reorders the updates of any table without FULL.
+ *
+ * When a reason ends, nodes may switch at different times. So FULL also stays wherever the identity decides whether a publication allows an UPDATE.
+ */
+CREATE OR REPLACE FUNCTION allwrite.needs_old_unique_values(target oid) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
+DECLARE hashed CONSTANT oid[] := '{int2, int4, int8, numeric, text, bpchar, uuid, bytea, bool, date, timestamp, timestamptz, anyenum}'::regtype[];
+BEGIN
+  RETURN NOT allwrite.uses_version_4_formats()
+    OR EXISTS (SELECT FROM pg_index i WHERE i.indrelid = target AND NOT i.indisprimary AND (i.indisunique OR i.indisexclusion) AND (
+         i.indisexclusion OR NOT i.indimmediate
+         OR EXISTS (SELECT FROM pg_depend d WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = i.indexrelid AND d.classid = 'pg_constraint'::regclass)
+         OR i.indexprs IS NULL AND EXISTS (
+           SELECT FROM generate_series(0, i.indnkeyatts - 1) k
+            WHERE (SELECT o.opcnamespace <> 'pg_catalog'::regnamespace OR o.opcintype <> ALL (hashed) FROM pg_opclass o WHERE o.oid = i.indclass[k])
+               OR (SELECT NOT c.collisdeterministic FROM pg_collation c WHERE c.oid = i.indcollation[k])
+               OR (SELECT t.typnamespace <> 'pg_catalog'::regnamespace AND t.typtype = 'b' FROM pg_attribute a JOIN pg_type t ON t.oid = pg_basetype(a.atttypid)
+                    WHERE a.attrelid = target AND a.attnum = i.indkey[k]))))
+    OR EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attgenerated <> '' AND NOT a.attisdropped)
+    OR EXISTS (SELECT FROM pg_publication_rel r WHERE r.prrelid = ANY (target || ARRAY(SELECT a.relid::oid FROM pg_partition_ancestors(target) a))
+                  AND (r.prqual IS NOT NULL OR r.prattrs IS NOT NULL));
+END $$;
+
 CREATE OR REPLACE FUNCTION allwrite.settle_identities(relations oid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
 DECLARE target record; key "char"; effective "char";
 BEGIN
+  -- A new foreign key also concerns the referenced table, and a publication concerns the partitions of its tables.
+  relations := relations
+    || ARRAY(SELECT k.confrelid FROM pg_constraint k WHERE k.conrelid = ANY (relations) AND k.contype = 'f' AND allwrite.own_write(k.xmin))
+    || ARRAY(SELECT p.relid::oid FROM pg_publication_rel r, pg_partition_tree(r.prrelid) p WHERE r.prrelid = ANY (relations) AND allwrite.own_write(r.xmin));
   FOR target IN
     SELECT c.oid, c.relreplident, i.*, EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attgenerated = 'v' AND NOT a.attisdropped) AS has_virtual,
            NOT c.relispartition AND EXISTS (SELECT FROM pg_inherits h WHERE h.inhrelid = c.oid) AS inherits
@@ -51,7 +81,8 @@ BEGIN
       WHEN key IS NULL THEN 'f'
       -- Under FULL, PostgreSQL rejects the updates of a table with a virtual column. Unknown old values then cause a table-level key.
       WHEN target.has_virtual THEN key
-      WHEN key = 'd' AND target.has_other OR target.inherits OR allwrite.keeps_past(target.oid) THEN 'f'
+      WHEN key = 'd' AND target.has_other AND allwrite.needs_old_unique_values(target.oid) THEN 'f'
+      WHEN target.inherits OR allwrite.keeps_past(target.oid) THEN 'f'
       WHEN allwrite.declares_full_identity(target.oid) THEN 'f'
       ELSE key END;
     IF effective <> target.relreplident THEN UPDATE pg_class SET relreplident = effective WHERE oid = target.oid; END IF;
@@ -80,4 +111,4 @@ BEGIN
       ELSE 'Under FULL, PostgreSQL rejects updates of a replicated table that has a virtual generated column.' END;
   END LOOP;
 END $$;
-REVOKE ALL ON FUNCTION allwrite.set_declares_full_identity(regclass, boolean), allwrite.settle_identities(oid[]), allwrite.declare_identity(text, oid[]) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.needs_old_unique_values(oid), allwrite.set_declares_full_identity(regclass, boolean), allwrite.settle_identities(oid[]), allwrite.declare_identity(text, oid[]) FROM PUBLIC;
