@@ -126,8 +126,8 @@ export interface DatabaseHost extends NodeServices {
   readonly takeOverLocks: (origin: NodeId, xid: string) => Helper | undefined
   /** Returns the catalog version, which increases with each change. */
   readonly catalogState: () => number
-  /** Reports a catalog change that no record describes. */
-  readonly onCatalogChanged: () => void
+  /** Reports a catalog change that no record describes. @param table its OID, if only this table and its indexes have changed */
+  readonly onCatalogChanged: (table?: number) => void
   /** Opens a connection that is closed with the database. */
   readonly connect: (purpose: string) => Promise<pg.Client>
   /** Called when a connection that the node depends on is lost. */

@@ -19,13 +19,12 @@ export const lockedRelationsSql = `SELECT coalesce(pg_catalog.string_agg(DISTINC
  WHERE l.pid = $1::pg_catalog.int4 AND l.locktype = 'relation' AND l.granted AND l.relation >= 16384
    AND l.mode IN ('ShareUpdateExclusiveLock', 'ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')`
 
-/** Rows in these tables trigger work outside the transaction (features/concurrent-indexes, features/databases). */
-const commandTables: ReadonlySet<string> = new Set(['concurrent', 'database_command'])
-
 export interface SchemaChanges {
   readonly relations: CatalogChanges
   /** True if functions, types or privileges may have changed. */
   readonly surroundings: boolean
+  /** True if there may be a concurrent index command to start, which reports its own changes. `all` relations imply it. */
+  readonly commands?: true
 }
 
 export const nothingChanged: SchemaChanges = { relations: new Set(), surroundings: false }
@@ -41,12 +40,14 @@ export const mergeSchemaChanges = (some: SchemaChanges, others: SchemaChanges): 
     : {
         relations: new Set([...some.relations, ...others.relations]),
         surroundings: some.surroundings || others.surroundings,
+        ...((some.commands ?? others.commands) && { commands: true }),
       }
 
 /** Returns what the records change in addition to the relations that their transaction locked. */
 const beyondLocks = (records: readonly WritesetRecord[]): SchemaChanges => {
   let surroundings = false
   let anything = false
+  let commands: Pick<SchemaChanges, 'commands'> = {}
   for (const { changes } of records) {
     if (changes.kind !== 'inline') return allChanged
     forEachMessage(changes.bytes, (message) => {
@@ -57,11 +58,13 @@ const beyondLocks = (records: readonly WritesetRecord[]): SchemaChanges => {
         anything = reload === 'all'
       } else if (message[0] === MessageType.relation) {
         const { schema, name } = parseRelation(message.subarray(5))
-        anything = schema === 'allwrite' && commandTables.has(name)
+        // Rows in these tables trigger work outside the transaction (features/databases, features/concurrent-indexes).
+        anything = schema === 'allwrite' && name === 'database_command'
+        if (schema === 'allwrite' && name === 'concurrent') commands = { commands: true }
       }
     })
   }
-  return anything ? allChanged : { ...nothingChanged, surroundings }
+  return anything ? allChanged : { ...nothingChanged, surroundings, ...commands }
 }
 
 /** @param relations comma-separated OIDs */

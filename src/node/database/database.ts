@@ -221,7 +221,11 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     helpers,
     takeOverLocks: (from, xid) => helpers.of(firstResult(hookLists.yieldLocks, from, xid) ?? 0),
     catalogState: () => classifier.state,
-    onCatalogChanged: () => void (changes = allChanged),
+    onCatalogChanged(table) {
+      const reported: SchemaChanges =
+        table === undefined ? allChanged : { relations: new Set([table]), surroundings: false, commands: true }
+      changes = mergeSchemaChanges(changes ?? nothingChanged, reported)
+    },
     connect,
     onLost,
     submissions: () => sessions?.submissions,
@@ -334,9 +338,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     applyBySql,
     onSchemaChanging: changing,
     async onSchemaChange() {
-      // If the changed tables are known, the transaction requested no index build or database command
-      // (catalog/schema-changes.ts).
-      if (changes === undefined || changes.relations === 'all') {
+      if (changes === undefined || changes.relations === 'all' || changes.commands) {
         await database.startCommands(false)
         await context.onCommands(database)
       }

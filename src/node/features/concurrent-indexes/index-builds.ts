@@ -24,7 +24,7 @@ import { isDataError } from '../../apply/sql-applier/waivers.ts'
 import type { NodeLog } from '../../status.ts'
 import { postgresError } from '../../server/postgres-error.ts'
 import type { BuildResult } from '../../session/session-options.ts'
-import { createStartBuild, type Author, type Build } from './build.ts'
+import { createStartBuild, type Author, type Build, type StartBuild } from './build.ts'
 import { createIndexRepairer, findIndex, isDroppedError, quoteQualifiedName, type IndexName } from './repair.ts'
 import type { Query } from '../../util/query.ts'
 
@@ -58,8 +58,8 @@ export interface IndexBuildsOptions {
   readonly connect: () => Promise<pg.Client>
   /** Reports when *begin* is running. It may wait for a lock, so the node looks for blockers meanwhile. */
   readonly onBusy: (busy: boolean) => void
-  /** Called when a statement has ended, since no journal record reports its catalog changes. */
-  readonly onChanged: () => void
+  /** Called when a statement has begun or ended, since no journal record reports its catalog changes. @param table its OID, if known */
+  readonly onChanged: (table?: number) => void
   readonly log: NodeLog
 }
 
@@ -67,9 +67,12 @@ interface Row extends IndexName, Author {
   readonly id: string
   readonly kind: string
   readonly statement: string
+  /** The OID of the index's table. */
+  readonly table: number | undefined
 }
 
-const rowsSql = `SELECT id::text, kind, statement, schema_name, index_name, role, settings::text FROM allwrite.concurrent ORDER BY id`
+const rowsSql = `SELECT id::text, kind, statement, schema_name, index_name, role, settings::text,
+  pg_catalog.to_regclass(pg_catalog.format('%I.%I', schema_name, table_name))::pg_catalog.oid::text AS table FROM allwrite.concurrent ORDER BY id`
 
 /**
  * Determines whether an index needs a plain, immediate DROP, because DDL, a constraint or a parent index may depend on
@@ -84,8 +87,9 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
   const { query, applier, log } = options
   /** The results that local clients are waiting for, by row id. */
   const asked = new Map<string, Deferred<BuildResult>>()
-  const start = createStartBuild('command', query, options.connect, options.onChanged)
-  const startRepair = createStartBuild('repair', query, options.connect, options.onChanged)
+  const startFor = (row: Row): StartBuild =>
+    createStartBuild('command', query, options.connect, () => options.onChanged(row.table))
+  const startRepair = createStartBuild('repair', query, options.connect, () => options.onChanged())
   const mending = createIndexRepairer({ query, start: startRepair, log })
   let beginningPid: number | undefined
   let closed = false
@@ -135,7 +139,7 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
       return forget(row)
     }
     for (;;) {
-      const build = await start(row.statement, row)
+      const build = await startFor(row)(row.statement, row)
       beginningPid = build.pid
       // If the index already existed, the server reports that promptly.
       const begun = before === undefined && (await isBegun(row, build))
@@ -172,7 +176,7 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
       const whole = found?.plain ?? true
       await client.query(whole ? `DROP INDEX ${name}` : `ALTER INDEX ${name} RENAME TO ${hidden}`)
       await client.query('RESET ROLE')
-      if (whole) await client.query('SELECT allwrite.settle()')
+      if (whole) await client.query('SELECT allwrite.settle_tables()')
       return whole ? undefined : hidden
     })
 
@@ -182,7 +186,7 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
       try {
         const hidden = await unname(row)
         if (hidden === undefined) return answer(row, { notices: [] })
-        const build = await start(`DROP INDEX CONCURRENTLY ${quoteQualifiedName(row.schema, hidden)}`)
+        const build = await startFor(row)(`DROP INDEX CONCURRENTLY ${quoteQualifiedName(row.schema, hidden)}`)
         // The index is gone when the statement ends. If the statement was interrupted, the repair drops it.
         void build.done.then(() => {
           mending.schedule()
@@ -207,13 +211,17 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
         statement: row['statement'] ?? '',
         schema: row['schema_name'] ?? '',
         index: row['index_name'] ?? '',
+        table: row['table'] == null ? undefined : Number(row['table']),
         role: row['role'] ?? '',
         settings: JSON.parse(row['settings'] ?? '{}') as Row['settings'],
       }))
       if (rows.length === 0) return
       options.onBusy(true)
       try {
-        for (const row of rows) await (row.kind === 'create' ? create(row, resumed) : drop(row))
+        for (const row of rows) {
+          await (row.kind === 'create' ? create(row, resumed) : drop(row))
+          options.onChanged(row.table)
+        }
       } finally {
         beginningPid = undefined
         options.onBusy(false)
