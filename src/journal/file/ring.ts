@@ -20,8 +20,11 @@ export interface RecordRun {
  */
 export const ringBytesDefault = 32 * 1024 * 1024
 
-/** The bytes charged per run in addition to its data, which bounds the number of tiny runs. */
-const runOverheadBytes = 256
+/**
+ * The bytes charged per run in addition to its data. A small buffer keeps a whole slab of Node's buffer pool alive. The default
+ * ring therefore has at most 4,096 runs, each of which is one group commit.
+ */
+const runOverheadBytes = 8 * 1024
 
 /**
  * Returns the part of a run from position `from` to at most `to`, limited to `bytesMax` bytes but containing at least
