@@ -7,7 +7,7 @@
  *   node bench/bulk.mjs --loads generate,parallel,single --rounds 1
  */
 import assert from 'node:assert/strict'
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { parseArgs } from 'node:util'
@@ -20,6 +20,7 @@ import { processesOf } from '../dist/testing/processes.js'
 import { condaForgeBinDir, libpqEnv, run } from '../dist/testing/tools.js'
 import { until } from '../dist/testing/wait.js'
 import { median } from './median.mjs'
+import { takePeakMiB } from './peak-memory.mjs'
 
 const { values: options } = parseArgs({
   options: {
@@ -102,16 +103,6 @@ const measure = async ({ url, servers, settle, processes }, command) => {
     )
   return { seconds, cpu }
 }
-
-/** Returns the highest peak resident set size of the processes since the last call, in MiB (proc(5)). */
-const takePeakMiB = (pids) =>
-  Math.max(
-    ...pids.map((pid) => {
-      const [, kibibytes] = /^VmHWM:\s*(\d+)/m.exec(readFileSync(`/proc/${pid}/status`, 'latin1'))
-      writeFileSync(`/proc/${pid}/clear_refs`, '5')
-      return Math.round(Number(kibibytes) / 1024)
-    }),
-  )
 
 const server = await startPlainServer()
 let cluster

@@ -231,7 +231,7 @@ describe('the web console in a browser', { skip: needsCluster || needsBrowser },
     await page.getByLabel('Cluster health').getByText('Healthy').waitFor()
   })
 
-  test('nodes are drained, restarted and added after a confirmation', async () => {
+  test('nodes get the writes, and are drained, restarted and added after a confirmation', async () => {
     await using tab = await openByLink('Nodes')
     const { page } = tab
     const act = async (button: string, confirmation = button): Promise<void> => {
@@ -239,6 +239,8 @@ describe('the web console in a browser', { skip: needsCluster || needsBrowser },
       await confirm(page, confirmation)
       await page.getByRole('listitem', { name: button, exact: true }).getByText('Done', { exact: true }).waitFor()
     }
+    await act('Send writes to n2')
+    assert.match(await cluster.command(['write-node']), /postgres\s+n2/)
     await act('Drain n2')
     await rowWith(page, 'Nodes', 'n2').getByText('Drained').waitFor()
     await act('Undrain n2')

@@ -38,8 +38,6 @@ const temporary: KnownDifference = {
 /** Maps a spec's name to the reason why it differs. */
 export const differences: Readonly<Record<string, KnownDifference>> = {
   'alter-table-1': schemaChange,
-  'alter-table-2': schemaChange,
-  'create-trigger': schemaChange,
   'detach-partition-concurrently-1': detached,
   'detach-partition-concurrently-2': detached,
   'detach-partition-concurrently-3': detached,
@@ -63,12 +61,18 @@ export const differences: Readonly<Record<string, KnownDifference>> = {
 }
 
 const systemTables = 'it renames system tables by an UPDATE, which is refused (docs/sql.md)'
+const rowLockers =
+  'its DDL also waits for a transaction that has only locked rows (docs/sql.md), so some steps never end'
 const twoPhase = 'PREPARE TRANSACTION is refused (docs/sql.md)'
 
 /** Maps a spec's name to the reason why it cannot be compared. */
 export const notRun: Readonly<Record<string, string>> = {
+  'alter-table-2': rowLockers,
+  'alter-table-3': rowLockers,
+  'create-trigger': rowLockers,
   'cluster-conflict-partition':
     'outside a transaction block, the notices of a statement that waits arrive when it ends',
+  'deadlock-parallel': 'it takes advisory locks in parallel workers, which cannot ask the agent for them',
   'drop-index-concurrently-1':
     'the agent runs the command on its own connection, so the session does not appear to wait',
   'intra-grant-inplace': 'it writes to system tables, which is rejected (docs/sql.md)',
