@@ -32,7 +32,7 @@ const goBackIn = async (database: Database, server: RunningNode['server'], to: P
     const nothing = (): void => undefined
     const answers = upcalls({ pid, end: nothing, touched: nothing, admitExternalCall: () => undefined })
     client.on('notice', ({ code = '', message = '', where }) => {
-      answers.told({ severity: 'NOTICE', sqlState: code, message, ...(where === undefined ? {} : { where }) })
+      answers.handleNotice({ severity: 'NOTICE', sqlState: code, message, ...(where === undefined ? {} : { where }) })
     })
     const transactions = createInternalTransactions(client, pid, nodeApi)
     const [range] = await transactions.run('SELECT earliest_position AS earliest FROM allwrite.backtrack_reach()')

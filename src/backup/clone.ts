@@ -26,12 +26,12 @@ export const cloneNode = (options: NewNodeOptions, cluster: CloneOptions): Promi
   copyLiveNode(
     cluster,
     (donor) => copyData(options, cluster, donor),
-    ({ position, verdicts, ...copy }) =>
+    ({ position, certificationLog, ...copy }) =>
       initializeNode(options, {
         copy: { ...copy, position },
         to: position,
         back: cluster.past,
-        verdicts,
+        certificationLog,
         entries: (from, to) => cluster.journal.read(from, { to, signal: options.signal }),
       }),
   )

@@ -44,20 +44,20 @@ const stallMsMax = 1_000
  * @throws AllwriteError any error of `takeBackup`, the journal or the destination
  */
 export const followJournal = async (options: BackupOptions): Promise<void> => {
-  const { place } = options
-  await openArchive(place, options.identity)
+  const { destination } = options
+  await openArchive(destination, options.identity)
   const next = toPosition((await joinArchive(options)) + 1)
   const ending = new AbortController()
   const failure = deferred<never>()
-  let recorded = await readEnd(place)
+  let recorded = await readEnd(destination)
   let recording = Promise.resolve()
   // Runs concurrently with frame writes. Each step records the newest end, so steps that are already queued after it do
   // nothing.
-  const writer = openArchiveWriter(place, next, () => {
+  const writer = openArchiveWriter(destination, next, () => {
     recording = recording.then(async () => {
       if (writer.end <= recorded) return
       recorded = writer.end
-      await writeEnd(place, writer.end)
+      await writeEnd(destination, writer.end)
     })
     recording.catch(failure.reject)
   })
@@ -80,22 +80,22 @@ export const followJournal = async (options: BackupOptions): Promise<void> => {
 
 /** Returns the archive's last position, after taking a new base backup if the journal cannot be followed from there. */
 const joinArchive = async (options: BackupOptions): Promise<Position> => {
-  const { place, journal, signal } = options
+  const { destination, journal, signal } = options
   // Pin the journal, so that nothing is trimmed from now on.
-  using hold = createRetentionPin(journal, followReporter)
-  await hold.begin(signal)
+  using retentionPin = createRetentionPin(journal, followReporter)
+  await retentionPin.begin(signal)
   const { first } = await journal.tail(signal)
-  const end = await archiveEnd(place)
+  const end = await archiveEnd(destination)
   if (end !== undefined && end + 1 >= first) return end
   await takeBackup(options)
-  const begun = await archiveEnd(place)
+  const begun = await archiveEnd(destination)
   assert(begun !== undefined, 'a new base backup is restorable')
   return begun
 }
 
 /** Returns the last position to which the newest backup can be restored, or undefined if there is none. */
-const archiveEnd = async (place: Destination): Promise<Position | undefined> => {
-  const archive = await readArchive(place)
+const archiveEnd = async (destination: Destination): Promise<Position | undefined> => {
+  const archive = await readArchive(destination)
   const newest = archive.copies.at(-1)
   return newest && latestRestorePoint(archive, newest)?.position
 }
@@ -129,7 +129,7 @@ const copyEntries = async ({ journal, wallClock, signal }: BackupOptions, writer
 
 /** Reports the archive's progress to the journal, the archive and monitoring, and warns if the journal does not respond. */
 const createTeller = (options: BackupOptions, writer: ArchiveWriter): (() => Promise<void>) => {
-  const { place, journal, wallClock, signal, onProgress } = options
+  const { destination, journal, wallClock, signal, onProgress } = options
   /** The Unix time at which the pending request to the journal was sent. */
   let asked: number | undefined
   let isSilent = false
@@ -159,6 +159,6 @@ const createTeller = (options: BackupOptions, writer: ArchiveWriter): (() => Pro
     // If the archive has reached the journal's end, it contains everything that was committed by `ms`.
     if (tail?.last !== writer.end || ms - seen < seenMs) return
     seen = ms
-    await writeSeen(place, { position: tail.last, ms })
+    await writeSeen(destination, { position: tail.last, ms })
   }
 }

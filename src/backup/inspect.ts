@@ -25,15 +25,16 @@ export const inspectBackup = async (
   copy: StoredBackup,
   readsFrames: boolean,
 ): Promise<Inspection> => {
-  const { place, frames } = archive
-  const damaged = await damagedFrames(place, readsFrames ? framesFrom(frames, copy.from) : [])
+  const { destination, frames } = archive
+  const damaged = await damagedFrames(destination, readsFrames ? framesFrom(frames, copy.from) : [])
   const usable = { ...archive, frames: frames.filter((frame) => !damaged.has(frame)) }
   const problems = [...damaged.values()]
   const mustReach = copy === archive.copies.at(-1) ? archive.end : copy.position
   const gaps = gapsAfter(archive.gaps, copy).filter(({ first }) => first <= mustReach)
   if (gaps.length > 0) problems.push(gapError(gaps, latestRestorePoint(usable, copy)?.position))
-  const [missing] = await missingFiles(place, copy)
-  if (missing !== undefined) problems.push(damagedBackupError(copy, `"${missing}" in "${place.name}" is missing.`))
+  const [missing] = await missingFiles(destination, copy)
+  if (missing !== undefined)
+    problems.push(damagedBackupError(copy, `"${missing}" in "${destination.name}" is missing.`))
   return { usable, problems }
 }
 

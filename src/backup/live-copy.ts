@@ -47,7 +47,7 @@ export interface CopiedData<Data> {
 
 export interface LiveCopy<Data> extends Pick<BackupManifest, 'from' | 'position' | 'ms' | 'nodes'> {
   readonly node: Donor['node']
-  readonly verdicts: Buffer
+  readonly certificationLog: Buffer
   readonly data: Data
 }
 
@@ -64,8 +64,8 @@ export const copyLiveNode = async <Data, Result>(
   use: (copy: LiveCopy<Data>) => Promise<Result>,
 ): Promise<Result> => {
   const { journal, signal } = options
-  using hold = createRetentionPin(journal, copyReporter)
-  await hold.begin(signal)
+  using retentionPin = createRetentionPin(journal, copyReporter)
+  await retentionPin.begin(signal)
   for (let attempt = 1; ; attempt++) {
     await using donor = await findDonor({ ...options, node: copyReporter, peers: () => options.nodes })
     if (donor === undefined) {
@@ -74,7 +74,7 @@ export const copyLiveNode = async <Data, Result>(
       })
     }
     try {
-      return await use(await copyFrom(options, donor, hold, copyData))
+      return await use(await copyFrom(options, donor, retentionPin, copyData))
     } catch (error) {
       if (attempt === attemptsMax || signal.aborted) throw error
       options.onProgress(`the copy failed, trying again: ${AllwriteError.from(error).message}`)
@@ -85,11 +85,11 @@ export const copyLiveNode = async <Data, Result>(
 const copyFrom = async <Data>(
   { journal, past, wallClock, signal }: LiveCopyOptions,
   donor: Donor,
-  hold: RetentionPin,
+  retentionPin: RetentionPin,
   copyData: (donor: Donor) => Promise<CopiedData<Data>>,
 ): Promise<LiveCopy<Data>> => {
   const begun = await donor.position()
-  hold.from(begun)
+  retentionPin.from(begun)
   const { first } = await journal.tail(signal)
   // Never include the first entry. A node whose journal has it starts from the cluster's template, which the copy lacks
   // (node/join/provision.ts).
@@ -114,7 +114,7 @@ const copyFrom = async <Data>(
     position: last,
     ms,
     nodes: [...nodes].map(([node, { incarnation, number }]) => [node, incarnation, number]),
-    verdicts: certificationLog,
+    certificationLog,
     data,
   }
 }

@@ -25,7 +25,7 @@ export interface NewNodeOptions extends ReplayNode, ReplayCallbacks {}
 /** The journal state that belongs to the data already in the node's directory. */
 export interface InitialJournalState {
   readonly copy: Pick<BackupManifest, 'node' | 'from' | 'position' | 'nodes'>
-  readonly verdicts: Buffer
+  readonly certificationLog: Buffer
   /** The last position that the cluster will contain. It must not be before the copy's position. */
   readonly to: Position
   /** If set, the cluster is then backtracked to this position. The copied node must have had a backtrack window. */
@@ -37,8 +37,8 @@ export interface InitialJournalState {
 
 /** @throws any error of `replayJournal` or `entries` */
 export const initializeNode = async (options: NewNodeOptions, beginning: InitialJournalState): Promise<void> => {
-  const { copy, verdicts, to, back, entries, diagnosticApply } = beginning
-  replaceFileSync(join(options.nodeDir, certificationLogFile), verdicts, { durable: options.fsync })
+  const { copy, certificationLog, to, back, entries, diagnosticApply } = beginning
+  replaceFileSync(join(options.nodeDir, certificationLogFile), certificationLog, { durable: options.fsync })
   writeCopyMarker(options.dataDir, { donor: nodeId(copy.node), verdictsAt: copy.position }, options.fsync)
   options.onProgress(`restoring the journal up to position ${to}`)
   await writeSuccessor({

@@ -15,7 +15,7 @@ import { positionAt, readSeen, timeText } from './archive/times.ts'
 
 /** A snapshot of an archive's contents. */
 export interface Archive {
-  readonly place: Destination
+  readonly destination: Destination
   /** Sorted oldest first. */
   readonly copies: readonly StoredBackup[]
   readonly frames: readonly ArchivedFrame[]
@@ -33,19 +33,19 @@ const listingsMax = 4
  *
  * @throws AllwriteError configuration if the destination contains no archive
  */
-export const readArchive = async (place: Destination): Promise<Archive> => {
-  const copies = await listBackups(place)
+export const readArchive = async (destination: Destination): Promise<Archive> => {
+  const copies = await listBackups(destination)
   // Read this before listing the frames, so that the listing includes every entry up to `seen`.
-  const seen = await readSeen(place)
-  const recorded = Math.max(await readEnd(place), seen?.position ?? 0, copies.at(-1)?.position ?? 0)
+  const seen = await readSeen(destination)
+  const recorded = Math.max(await readEnd(destination), seen?.position ?? 0, copies.at(-1)?.position ?? 0)
   // A listing is not atomic, so it can miss frames that a follower is compacting. A gap counts if two listings in a row show it.
   let previous: readonly Gap[] = []
   for (let listings = 1; ; listings++) {
-    const frames = await listFrames(place)
+    const frames = await listFrames(destination)
     const end = frames.reduce((highest, { last }) => Math.max(highest, last), recorded)
     const gaps = findGaps(copies, frames, end)
     if (gaps.length === 0 || isDeepStrictEqual(gaps, previous) || listings === listingsMax) {
-      return { place, copies, frames, seen, end, gaps }
+      return { destination, copies, frames, seen, end, gaps }
     }
     previous = gaps
   }

@@ -49,11 +49,11 @@ export const restoreNode = async (options: NewNodeOptions, source: RestoreSource
 
 const restoreOnce = async (
   options: NewNodeOptions,
-  { archive: { place }, copy, to }: RestoreSource,
+  { archive: { destination }, copy, to }: RestoreSource,
   diagnosticApply?: 'sql',
 ): Promise<void> => {
   options.onProgress(`restoring the base backup at position ${copy.position}`)
-  await unpackData(options, place, copy)
+  await unpackData(options, destination, copy)
   const certificationLog = copy.files.find(({ name }) => name === certificationResultsFile)
   if (certificationLog === undefined)
     throw damagedBackupError(copy, `The file "${certificationResultsFile}" is missing.`)
@@ -61,14 +61,14 @@ const restoreOnce = async (
     copy,
     to,
     diagnosticApply,
-    verdicts: await readBackupFile(place, copy, certificationLog),
-    entries: (from, last) => readEntries(place, from, last),
+    certificationLog: await readBackupFile(destination, copy, certificationLog),
+    entries: (from, last) => readEntries(destination, from, last),
   })
 }
 
 const unpackData = async (
   { dataDir, fsync, onProgress, signal }: NewNodeOptions,
-  place: Destination,
+  destination: Destination,
   copy: StoredBackup,
 ): Promise<void> => {
   mkdirSync(dataDir, { mode: 0o700 })
@@ -76,7 +76,7 @@ const unpackData = async (
   using unpacker = createUnpacker(dataDir, fsync)
   const report = createProgressReporter({ now: () => performance.now(), onProgress }, describeTransfer('unpacking'))
   await pipeline(
-    readPieces(place, copy),
+    readPieces(destination, copy),
     codecMethods(copy.codec).decompressor(),
     async (chunks: AsyncIterable<Buffer>) => {
       let bytes = 0

@@ -39,7 +39,7 @@ import { clearLeftovers, pruneArchive, removePrefix } from './archive/prune.ts'
 const archiveRoundsMax = 5
 
 export interface BackupOptions extends LiveCopyOptions {
-  readonly place: Destination
+  readonly destination: Destination
   /** The unique identity of this cluster's journal. */
   readonly identity: string
   /** The rate limit for reading from a donor, bytes per second. */
@@ -60,16 +60,16 @@ export interface BackupOptions extends LiveCopyOptions {
  * @throws AllwriteError configuration if the destination is not an archive, or belongs to another cluster
  */
 export const takeBackup = async (options: BackupOptions): Promise<string> => {
-  const { place, keep: count, wallClock } = options
-  await openArchive(place, options.identity)
-  await clearLeftovers(place, wallClock())
+  const { destination, keep: count, wallClock } = options
+  await openArchive(destination, options.identity)
+  await clearLeftovers(destination, wallClock())
   const begun = new Date(wallClock())
   const name = await copyLiveNode(
     options,
     (donor) => archiveData(options, donor),
     (copy) => archiveCopy(options, copy, begun),
   )
-  if (count !== undefined) await pruneArchive(place, count)
+  if (count !== undefined) await pruneArchive(destination, count)
   return name
 }
 
@@ -77,28 +77,30 @@ export const takeBackup = async (options: BackupOptions): Promise<string> => {
 type ArchivedData = Pick<BackupManifest, 'id' | 'pieces' | 'dataBytes'>
 
 const archiveCopy = async (options: BackupOptions, copy: LiveCopy<ArchivedData>, begun: Date): Promise<string> => {
-  const { place } = options
-  const { data, verdicts, ...facts } = copy
+  const { destination } = options
+  const { data, certificationLog, ...facts } = copy
   await archiveEntries(options, copy)
   const directory = dataPrefixOf(data)
-  const files: BackupFile[] = [await writeBackupFile(place, directory, certificationResultsFile, verdicts)]
+  const files: BackupFile[] = [
+    await writeBackupFile(destination, directory, certificationResultsFile, certificationLog),
+  ]
   for (const path of options.clusterFiles.filter((path) => existsSync(path))) {
-    files.push(await writeBackupFile(place, directory, basename(path), readFileSync(path)))
+    files.push(await writeBackupFile(destination, directory, basename(path), readFileSync(path)))
   }
   const whole: BackupManifest = { version: 1, ...facts, ...data, codec: bestCodec, files }
-  await requireAllFiles(place, whole)
-  const name = await writeManifest(place, whole, begun)
+  await requireAllFiles(destination, whole)
+  const name = await writeManifest(destination, whole, begun)
   options.onState('backup', whole)
   return name
 }
 
 const archiveData = async (options: BackupOptions, donor: Donor): Promise<CopiedData<ArchivedData>> => {
-  const { place, signal } = options
+  const { destination, signal } = options
   const name = nodeName(donor.node)
   options.onProgress(`copying ${name}`)
   const id = randomUUID()
   const compressor = codecMethods(bestCodec).compressor()
-  const target = createPieceWriter(place, dataPrefixOf({ id }))
+  const target = createPieceWriter(destination, dataPrefixOf({ id }))
   const written = pipeline(compressor, target)
   // A failure is reported below, where it fails the backup.
   written.catch(() => undefined)
@@ -132,7 +134,7 @@ const archiveData = async (options: BackupOptions, donor: Donor): Promise<Copied
     return { data: { id, pieces: target.pieces, dataBytes: bytes }, end: await end }
   } catch (error) {
     compressor.destroy()
-    await removePrefix(place, dataPrefixOf({ id })).catch(() => undefined)
+    await removePrefix(destination, dataPrefixOf({ id })).catch(() => undefined)
     throw error
   }
 }
@@ -143,18 +145,18 @@ const archiveData = async (options: BackupOptions, donor: Donor): Promise<Copied
  */
 export const archiveEntries = async (
   {
-    place,
+    destination,
     journal,
     wallClock,
     onProgress,
     signal,
-  }: Pick<BackupOptions, 'place' | 'journal' | 'wallClock' | 'onProgress' | 'signal'>,
+  }: Pick<BackupOptions, 'destination' | 'journal' | 'wallClock' | 'onProgress' | 'signal'>,
   { from, position, ms }: Pick<BackupManifest, 'from' | 'position' | 'ms'>,
 ): Promise<void> => {
   for (let round = 1; ; round++) {
-    const frames = await listFrames(place)
+    const frames = await listFrames(destination)
     const needed = framesFrom(frames, from).filter(({ first }) => first <= position)
-    const damaged = await damagedFrames(place, needed)
+    const damaged = await damagedFrames(destination, needed)
     const intact = frames.filter((frame) => !damaged.has(frame))
     const next = toPosition(contiguousEnd(intact, from) + 1)
     const to = toPosition(Math.max(position, ...[...damaged.keys()].map(({ last }) => last)))
@@ -162,16 +164,16 @@ export const archiveEntries = async (
     if (round === archiveRoundsMax) {
       throw new AllwriteError(
         'unavailable',
-        `"${place.name}" does not return the journal entries that were written to it`,
+        `"${destination.name}" does not return the journal entries that were written to it`,
       )
     }
     if (next <= to) {
-      const writer = openArchiveWriter(place, next)
+      const writer = openArchiveWriter(destination, next)
       const committedBy = to === position ? ms : wallClock()
       for await (const entries of journal.read(next, { to, signal })) await writer.add(entries, committedBy, false)
       await writer.flush()
     }
     for (const { message } of damaged.values()) onProgress(`${message}; replacing the entries that this backup needs`)
-    await place.remove([...damaged.keys()].map(({ name }) => name))
+    await destination.remove([...damaged.keys()].map(({ name }) => name))
   }
 }

@@ -122,7 +122,7 @@ export const openEtcdMember = (options: MemberOptions): LocalEtcdMember => {
 
   /** Resolves when the cluster lists this machine as a member that has not started yet. */
   const added = async (etcd: EtcdAddress, signal: AbortSignal): Promise<MemberList> => {
-    let isTold = false
+    let isReported = false
     return retried(signal, async () => {
       const all = await listMembers(etcd, signal)
       const found = all.members.find((member) => member.peer === peer)
@@ -142,8 +142,8 @@ export const openEtcdMember = (options: MemberOptions): LocalEtcdMember => {
       } catch (error) {
         const [reason] = (error instanceof AllwriteError && notYet.exec(error.detail ?? '')) || []
         if (reason === undefined) throw error
-        if (!isTold) notify(`etcd cannot accept a new member yet (${reason}); waiting`)
-        isTold = true
+        if (!isReported) notify(`etcd cannot accept a new member yet (${reason}); waiting`)
+        isReported = true
         return undefined
       }
     })

@@ -30,7 +30,7 @@ export interface Machine {
 const connectWithinMs = 5_000
 
 /** Opens a stream to the service that `machine` offers under `name`. @throws as {@link dial} */
-const reach = async (
+const openService = async (
   machine: Machine,
   name: string,
   credentials: Credentials,
@@ -48,7 +48,7 @@ const reach = async (
  */
 export const isRevokedBy = async (machine: Machine, credentials: Credentials, withinMs: number): Promise<boolean> => {
   try {
-    const stream = await reach(machine, revocationCheck.name, credentials, withinMs)
+    const stream = await openService(machine, revocationCheck.name, credentials, withinMs)
     stream.setTimeout(withinMs, () => stream.destroy())
     return (await text(stream)) === revocationCheck.revoked
   } catch {
@@ -75,7 +75,7 @@ export const openTunnel = async ({ at, machine, name }: Tunnel, credentials: Cre
     socket.once('close', () => open.delete(socket))
     configureSocket(socket)
     socket.on('error', () => undefined)
-    reach(machine, name, credentials).then(
+    openService(machine, name, credentials).then(
       (stream) => pipeSockets(socket, stream),
       () => socket.destroy(),
     )

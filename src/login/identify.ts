@@ -61,7 +61,7 @@ export const identifyClient = async (
     return { keys, role }
   }
   const rule = admittingRule({ ...channel, address }, startup, role, admission.rules())
-  await waitTurn(throttle.enter(address, user, now()), user, channel.reader.gone)
+  await waitForThrottle(throttle.enter(address, user, now()), user, channel.reader.gone)
   const wrongCertificate = hasWrongCertificate(rule, channel, user)
   const isMember = (await tokens?.appliesTo(user, role)) ?? role?.memberOf.includes(iamRole) === true
   const exchange = async (): Promise<ScramKeys> => {
@@ -123,7 +123,7 @@ export const identifyByPassword = async (
   const waitMs = throttle.enter(peer.address, user, now())
   // The attempt counts as failed until it succeeds. Otherwise concurrent attempts would all pass before the first failed.
   if (waitMs !== undefined) throttle.failed(peer.address, user, now())
-  await waitTurn(waitMs, user, gone)
+  await waitForThrottle(waitMs, user, gone)
   const logsInByToken = role?.logsInByToken ?? role?.memberOf.includes(iamRole) === true
   const { verifier, sealedKeys } = passwordOf(role, logsInByToken, vouchKey)
   const stored = role?.expired === false && verifier ? parseVerifier(verifier) : undefined
@@ -171,7 +171,7 @@ export const hasWrongCertificate = (
  * Waits for the delay that the throttle has imposed.
  * @throws AllwriteError 53300 if the throttle rejected the attempt; ClosedError if the client disconnects
  */
-const waitTurn = async (waitMs: number | undefined, user: string, gone: AbortSignal): Promise<void> => {
+const waitForThrottle = async (waitMs: number | undefined, user: string, gone: AbortSignal): Promise<void> => {
   if (waitMs === undefined)
     throw new AllwriteError('unavailable', `too many failed logins of role "${user}" from this address`, {
       sqlState: '53300',

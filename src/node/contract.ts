@@ -99,7 +99,7 @@ export interface Submission {
    * Returns true if no relevant DDL was applied on this node between the classification and execution of the
    * statements.
    */
-  readonly steady?: () => boolean | Promise<boolean>
+  readonly isSchemaStable?: () => boolean | Promise<boolean>
   /** Set if the session would lose state when DDL aborts the transaction to get a table that it has only read. */
   readonly keepsState?: true
   /** Calls `allwrite.has_current_reads()` in the transaction. Absent if its backend cannot run that before the outcome. */
@@ -186,7 +186,7 @@ export interface NodeApi {
   /** Resolves when `applied() >= position`. */
   whenApplied(position: Position, signal?: AbortSignal): Promise<void>
   /** Resolves to true when `applied() >= position`, or to false if that takes more than a moment. */
-  reach(position: Position, signal: AbortSignal): Promise<boolean>
+  waitBrieflyFor(position: Position, signal: AbortSignal): Promise<boolean>
   /**
    * Resolves when everything that was committed anywhere before this call is applied here.
    * @throws AllwriteError cancelled when the signal aborts first
@@ -233,4 +233,19 @@ export interface NodeApi {
   register(participant: Participant): () => void
   /** True if the node is caught up and consistent. While false, new sessions are rejected with 57P03. */
   readonly serving: boolean
+}
+
+/**
+ * Waits until the local COMMITs in flight count as applied. One of them may have released a lock that the caller now holds, so
+ * this must precede the sampling of a read position (RULES 11). Returns undefined if none is in flight.
+ */
+export const waitForLocalCommits = (nodeApi: NodeApi): Promise<void> | undefined => {
+  const committing = nodeApi.committing()
+  return committing > nodeApi.applied() ? nodeApi.whenApplied(committing) : undefined
+}
+
+/** Returns the late position of a transaction that holds all its locks. Call it before the capture call is sent. */
+export const sampleLate = async (nodeApi: NodeApi): Promise<Position> => {
+  await waitForLocalCommits(nodeApi)
+  return nodeApi.applied()
 }

@@ -161,7 +161,7 @@ export interface DatabaseHooks {
   /** Gives up the helper connection that holds locks for another node's transaction, and returns its PID. */
   readonly yieldLocks?: (origin: NodeId, xid: string) => number | undefined
   /** Runs before a local writeset is appended, and may delay it. */
-  readonly sendAhead?: SubmissionsOptions['sendAhead']
+  readonly requestSpeculativeApply?: SubmissionsOptions['requestSpeculativeApply']
   /** Delays a local record while its tables are reserved. */
   readonly delayAppend?: SubmissionsOptions['delayAppend']
   /** Observes the capture stream. @param connect opens a dedicated connection */

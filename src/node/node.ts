@@ -277,7 +277,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   /** The journal's first position, as of the last poll. */
   let { first } = tail
   /** Backtrack needs the results of all retained entries, and so does the report of a failover's lost transactions. */
-  const verdictsFrom = (): Position | undefined => {
+  const keepResultsFrom = (): Position | undefined => {
     if (options.keepsPast !== true && !topology().hasRegions) return undefined
     const poll = async (): Promise<void> => void ({ first } = await journal.tail(closing.signal))
     poll().catch(() => undefined)
@@ -295,14 +295,14 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   const isServing = (): boolean => state === 'serving' && quarantine.reason === undefined
 
   const order = createOrder({
-    verdictsFrom,
+    keepResultsFrom,
     clusterVersion: options.clusterVersion,
     node,
     incarnation,
     journal,
     start,
     first: tail.first,
-    verdictsFile: join(nodeDir, certificationLogFile),
+    certificationLogPath: join(nodeDir, certificationLogFile),
     durable: options.server.fsync,
     diagnosticApply: options.diagnosticApply,
     targetOf(database) {

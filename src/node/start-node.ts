@@ -21,12 +21,12 @@ const replacementsMax = 3
 export const startNode = async (options: NodeOptions): Promise<RunningNode> => {
   const { dataDir, fsync, database, templateDir } = options.server
   // Pin the journal until the node's own housekeeping reports its position.
-  using hold = createRetentionPin(options.journal, options.node)
+  using retentionPin = createRetentionPin(options.journal, options.node)
   await using regionLock = createRegionLock(() => options.placement().region, { ...options, database })
   const signal = new AbortController().signal
   const onProgress = (text: string): void => options.onProgress(text, true)
   const data = { dataDir, fsync, database, hasTemplate: templateDir !== null }
-  const providing: ProvisionOptions = { ...options, ...data, onProgress, hold, regionLock, signal }
+  const providing: ProvisionOptions = { ...options, ...data, onProgress, retentionPin, regionLock, signal }
   await provisionData(providing)
   for (let attempt = 1; ; attempt++) {
     const begun: { server?: LocalServer } = {}

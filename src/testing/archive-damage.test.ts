@@ -29,9 +29,9 @@ after(() => rmSync(root, { recursive: true, force: true }))
 
 const idOf = (at: number) => ({ node: nodeId(1), incarnation: incarnation(1), number: at - 1 })
 
-const addBackup = (place: Destination, from: number, at: number): Promise<string> =>
+const addBackup = (destination: Destination, from: number, at: number): Promise<string> =>
   writeManifest(
-    place,
+    destination,
     {
       version: 1,
       id: String(at),
@@ -51,16 +51,16 @@ const addBackup = (place: Destination, from: number, at: number): Promise<string
 /** A backup at position 10, and frames with positions 1-10, 11-20, 21-30 and 31-40. The format is that of release 1a45dd7. */
 const newArchive = async (keyFile?: string) => {
   const where = mkdtempSync(join(root, 'archive-'))
-  const place = await openDestination({ where, keyFile })
-  await openArchive(place, 'a journal')
-  const writer = openArchiveWriter(place, position(1))
+  const destination = await openDestination({ where, keyFile })
+  await openArchive(destination, 'a journal')
+  const writer = openArchiveWriter(destination, position(1))
   for (let at = 1; at <= 40; at++) {
     await writer.add([{ position: position(at), id: idOf(at), payload: Buffer.from('x') }], at, true)
     if (at % 10 === 0) await writer.flush()
   }
-  await addBackup(place, 2, 10)
+  await addBackup(destination, 2, 10)
   const frames = readdirSync(join(where, 'journal')).sort()
-  return { where, place, frame: (index: number): string => join(where, 'journal', frames[index]!) }
+  return { where, destination, frame: (index: number): string => join(where, 'journal', frames[index]!) }
 }
 
 const fails = async (args: readonly string[], message: RegExp): Promise<string> => {
@@ -70,8 +70,8 @@ const fails = async (args: readonly string[], message: RegExp): Promise<string> 
   return stdout
 }
 
-const problemsOf = async (place: Destination): Promise<string[]> => {
-  const archive = await readArchive(place)
+const problemsOf = async (destination: Destination): Promise<string[]> => {
+  const archive = await readArchive(destination)
   return (await inspectBackup(archive, archive.copies.at(-1)!, true)).problems.map(({ message }) => message)
 }
 
@@ -91,7 +91,7 @@ const lists = async (where: string, problem: RegExp): Promise<string> => {
 }
 
 test('verify and restore fail on a missing frame and name the gap, and list shows it', async () => {
-  const { where, place, frame } = await newArchive()
+  const { where, destination, frame } = await newArchive()
   rmSync(frame(2))
   const [gap, target] = [/gap: positions 21 to 30 are missing/, join(root, 'restored')]
   await fails(['backup', 'verify', where], gap)
@@ -103,7 +103,7 @@ test('verify and restore fail on a missing frame and name the gap, and list show
     /21 to 30 are missing/,
   )
   equal(existsSync(target), false)
-  equal((await chooseBackup(await readArchive(place), { kind: 'position', position: position(20) })).to, 20)
+  equal((await chooseBackup(await readArchive(destination), { kind: 'position', position: position(20) })).to, 20)
 })
 
 test('verify fails on a truncated frame that is newer than the backup, and list shows it', async () => {
@@ -116,28 +116,28 @@ test('verify fails on a truncated frame that is newer than the backup, and list 
 test('a truncated encrypted frame is reported as damage, not as a wrong key', async () => {
   const keyFile = join(root, 'key')
   writeFileSync(keyFile, await newKey())
-  const { place, frame } = await newArchive(keyFile)
+  const { destination, frame } = await newArchive(keyFile)
   truncateSync(frame(1), 200)
-  deepEqual(await problemsOf(place), ['positions 11 to 20 are damaged in the archive'])
+  deepEqual(await problemsOf(destination), ['positions 11 to 20 are damaged in the archive'])
 })
 
 test('a gap before the newest backup is reported but is not an error', async () => {
-  const { where, place, frame } = await newArchive()
-  await addBackup(place, 31, 35)
+  const { where, destination, frame } = await newArchive()
+  await addBackup(destination, 31, 35)
   rmSync(frame(2))
   const { code, stderr } = await run(allwriteBin, ['backup', 'list', where])
   equal(code, 0)
   match(stderr, /positions 21 to 30 are missing/)
-  equal((await chooseBackup(await readArchive(place), { kind: 'end' })).to, 40)
+  equal((await chooseBackup(await readArchive(destination), { kind: 'end' })).to, 40)
 })
 
 test('a listing that misses frames during compaction is not mistaken for a gap', async () => {
-  const { place } = await newArchive()
+  const { destination } = await newArchive()
   let listings = 0
   const racing: Destination = {
-    ...place,
+    ...destination,
     async list(folder) {
-      const objects = await place.list(folder)
+      const objects = await destination.list(folder)
       return folder === 'journal/' && ++listings === 1 ? objects.filter(({ name }) => !name.includes('21-30')) : objects
     },
   }
@@ -145,13 +145,13 @@ test('a listing that misses frames during compaction is not mistaken for a gap',
 })
 
 test('the loss of the newest frame that a follower wrote is detected', async () => {
-  const { where, place } = await newArchive()
+  const { where, destination } = await newArchive()
   await using journal = await newJournal()
   await journal.append(idOf(41), Buffer.from('x'))
   const stop = new AbortController()
   let archived = 0
   const options: BackupOptions = {
-    place,
+    destination,
     journal,
     identity: 'a journal',
     copyRate: 0,
@@ -168,24 +168,24 @@ test('the loss of the newest frame that a follower wrote is detected', async () 
   const following = followJournal(options)
   await until('the follower reports position 41', () => archived === 41).finally(() => stop.abort())
   await following
-  deepEqual(await problemsOf(place), [])
+  deepEqual(await problemsOf(destination), [])
   rmSync(join(where, 'journal', readdirSync(join(where, 'journal')).sort().at(-1)!))
-  deepEqual(await problemsOf(place), ['the archived journal has a gap: positions 41 to 41 are missing'])
+  deepEqual(await problemsOf(destination), ['the archived journal has a gap: positions 41 to 41 are missing'])
 })
 
 test('a new backup replaces the damaged frames that it depends on', async () => {
-  const { place, frame } = await newArchive()
+  const { destination, frame } = await newArchive()
   truncateSync(frame(2), 20)
   await using journal = await newJournal()
   const options = {
-    place,
+    destination,
     journal,
     wallClock: Date.now,
     onProgress: () => undefined,
     signal: new AbortController().signal,
   }
   await archiveEntries(options, { from: position(2), position: position(25), ms: 25 })
-  await addBackup(place, 2, 25)
-  deepEqual(await problemsOf(place), [])
-  equal((await chooseBackup(await readArchive(place), { kind: 'end' })).to, 40)
+  await addBackup(destination, 2, 25)
+  deepEqual(await problemsOf(destination), [])
+  equal((await chooseBackup(await readArchive(destination), { kind: 'end' })).to, 40)
 })

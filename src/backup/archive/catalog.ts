@@ -73,66 +73,67 @@ export const dataPrefixOf = ({ id }: Pick<BackupManifest, 'id'>): string => `${d
  *
  * @throws AllwriteError configuration if the destination contains no archive
  */
-export const listBackups = async (place: Destination): Promise<readonly StoredBackup[]> => {
-  if ((await readIdentity(place)) === undefined) {
-    throw new AllwriteError('configuration', `there are no backups in "${place.name}"`, {
+export const listBackups = async (destination: Destination): Promise<readonly StoredBackup[]> => {
+  if ((await readIdentity(destination)) === undefined) {
+    throw new AllwriteError('configuration', `there are no backups in "${destination.name}"`, {
       hint: 'Take a backup with "allwrite backup --to".',
     })
   }
-  const objects = await place.list(copiesFolder)
-  const copies = await Promise.all(objects.map(({ name }) => readCopy(place, name)))
+  const objects = await destination.list(copiesFolder)
+  const copies = await Promise.all(objects.map(({ name }) => readCopy(destination, name)))
   return copies.flat().sort((a, b) => a.position - b.position || a.ms - b.ms)
 }
 
-const readCopy = async (place: Destination, path: string): Promise<StoredBackup[]> => {
+const readCopy = async (destination: Destination, path: string): Promise<StoredBackup[]> => {
   const name = namePattern.exec(path)?.[1]
-  const facts = name === undefined ? undefined : ((await readJson(place, path)) as BackupManifest | undefined)
+  const facts = name === undefined ? undefined : ((await readJson(destination, path)) as BackupManifest | undefined)
   // Another backup may have just pruned it.
   if (name === undefined || facts === undefined) return []
   if (facts.version !== 1) {
-    throw new AllwriteError('configuration', `"${path}" in "${place.name}" was written by a newer Allwrite`)
+    throw new AllwriteError('configuration', `"${path}" in "${destination.name}" was written by a newer Allwrite`)
   }
   return [{ ...facts, name }]
 }
 
 /** Writes the manifest that turns the objects in `data/` into a base backup. Returns the backup's unique name. */
-export const writeManifest = async (place: Destination, facts: BackupManifest, begun: Date): Promise<string> => {
-  const taken = new Set((await place.list(copiesFolder)).map((object) => object.name))
+export const writeManifest = async (destination: Destination, facts: BackupManifest, begun: Date): Promise<string> => {
+  const taken = new Set((await destination.list(copiesFolder)).map((object) => object.name))
   const time = begun.toISOString().replaceAll(/[-:]|\.\d+/g, '')
   let name = time
   for (let i = 2; taken.has(pathOf(name)); i++) name = `${time}-${i}`
-  await writeJson(place, pathOf(name), facts)
+  await writeJson(destination, pathOf(name), facts)
   return name
 }
 
 const pathOf = (name: string): string => `${copiesFolder}${name}.json`
 
 /** Deletes the manifests, so that these backups no longer exist. Their data objects remain. */
-export const deleteManifests = (place: Destination, copies: readonly StoredBackup[]): Promise<void> =>
-  place.remove(copies.map(({ name }) => pathOf(name)))
+export const deleteManifests = (destination: Destination, copies: readonly StoredBackup[]): Promise<void> =>
+  destination.remove(copies.map(({ name }) => pathOf(name)))
 
 /** Writes an object of a backup that is in progress, and returns its size and checksum. */
 export const writeBackupFile = async (
-  place: Destination,
+  destination: Destination,
   dir: string,
   name: string,
   bytes: Buffer,
 ): Promise<BackupFile> => {
-  await place.write(dir + name, bytes)
+  await destination.write(dir + name, bytes)
   return { name, bytes: bytes.length, sha256: sha256(bytes) }
 }
 
 /** Returns the names of the copy's objects that do not exist. */
-export const missingFiles = async (place: Destination, facts: BackupManifest): Promise<readonly string[]> => {
+export const missingFiles = async (destination: Destination, facts: BackupManifest): Promise<readonly string[]> => {
   const dir = dataPrefixOf(facts)
-  const present = new Set((await place.list(dir)).map((object) => object.name))
+  const present = new Set((await destination.list(dir)).map((object) => object.name))
   return [...facts.pieces, ...facts.files].map(({ name }) => dir + name).filter((name) => !present.has(name))
 }
 
 /** @throws AllwriteError unavailable: an object was deleted during the backup, for example by a lifecycle rule of the bucket */
-export const requireAllFiles = async (place: Destination, facts: BackupManifest): Promise<void> => {
-  const [missing] = await missingFiles(place, facts)
-  if (missing !== undefined) throw new AllwriteError('unavailable', `"${missing}" has disappeared from "${place.name}"`)
+export const requireAllFiles = async (destination: Destination, facts: BackupManifest): Promise<void> => {
+  const [missing] = await missingFiles(destination, facts)
+  if (missing !== undefined)
+    throw new AllwriteError('unavailable', `"${missing}" has disappeared from "${destination.name}"`)
 }
 
 /**
@@ -141,15 +142,15 @@ export const requireAllFiles = async (place: Destination, facts: BackupManifest)
  * @throws AllwriteError configuration if the object is missing or damaged
  */
 export const readBackupFile = async (
-  place: Destination,
+  destination: Destination,
   copy: StoredBackup,
   { name, sha256: expected }: BackupFile,
 ): Promise<Buffer> => {
-  const bytes = await place.read(dataPrefixOf(copy) + name)
+  const bytes = await destination.read(dataPrefixOf(copy) + name)
   if (bytes !== undefined && sha256(bytes) === expected) return bytes
   throw damagedBackupError(
     copy,
-    `"${dataPrefixOf(copy)}${name}" in "${place.name}" is ${bytes ? 'corrupt' : 'missing'}.`,
+    `"${dataPrefixOf(copy)}${name}" in "${destination.name}" is ${bytes ? 'corrupt' : 'missing'}.`,
   )
 }
 
@@ -167,37 +168,37 @@ const sha256 = (bytes: Buffer): string => createHash('sha256').update(bytes).dig
  *
  * @throws AllwriteError configuration if it contains other files, or the backups of another cluster
  */
-export const openArchive = async (place: Destination, identity: string): Promise<void> => {
-  if ((await readIdentity(place)) === undefined) {
-    if (!(await place.isEmpty())) {
-      throw new AllwriteError('configuration', `"${place.name}" is not empty and contains no backups`, {
+export const openArchive = async (destination: Destination, identity: string): Promise<void> => {
+  if ((await readIdentity(destination)) === undefined) {
+    if (!(await destination.isEmpty())) {
+      throw new AllwriteError('configuration', `"${destination.name}" is not empty and contains no backups`, {
         hint: 'Choose another destination with --to.',
       })
     }
-    await writeJson(place, archiveFile, { version: 1, journal: identity })
+    await writeJson(destination, archiveFile, { version: 1, journal: identity })
   }
-  if ((await readIdentity(place)) === identity) return
-  throw new AllwriteError('configuration', `"${place.name}" contains the backups of another cluster`, {
+  if ((await readIdentity(destination)) === identity) return
+  throw new AllwriteError('configuration', `"${destination.name}" contains the backups of another cluster`, {
     detail: 'A restored cluster counts as a different cluster, because its positions continue from the restore point.',
     hint: 'Choose another destination with --to.',
   })
 }
 
-const readIdentity = async (place: Destination): Promise<string | undefined> => {
-  const facts = (await readJson(place, archiveFile)) as { readonly journal: string } | undefined
+const readIdentity = async (destination: Destination): Promise<string | undefined> => {
+  const facts = (await readJson(destination, archiveFile)) as { readonly journal: string } | undefined
   return facts?.journal
 }
 
-export const writeJson = (place: Destination, name: string, value: object): Promise<void> =>
-  place.write(name, Buffer.from(`${JSON.stringify(value, undefined, 2)}\n`))
+export const writeJson = (destination: Destination, name: string, value: object): Promise<void> =>
+  destination.write(name, Buffer.from(`${JSON.stringify(value, undefined, 2)}\n`))
 
 /** Reads a JSON object that Allwrite wrote, or returns undefined if it is absent. Only the syntax is validated. */
-export const readJson = async (place: Destination, name: string): Promise<unknown> => {
-  const bytes = await place.read(name)
+export const readJson = async (destination: Destination, name: string): Promise<unknown> => {
+  const bytes = await destination.read(name)
   try {
     return bytes === undefined ? undefined : JSON.parse(bytes.toString())
   } catch (thrown) {
-    throw new AllwriteError('configuration', `"${name}" in "${place.name}" is damaged`, {
+    throw new AllwriteError('configuration', `"${name}" in "${destination.name}" is damaged`, {
       detail: AllwriteError.from(thrown).message,
       cause: thrown,
     })

@@ -21,12 +21,12 @@ export interface Gap {
 const endFile = 'end.json'
 
 /** Records that the archive has reached this position. Without this record, the loss of the newest frames would leave no trace. */
-export const writeEnd = (place: Destination, position: Position): Promise<void> =>
-  writeJson(place, endFile, { position })
+export const writeEnd = (destination: Destination, position: Position): Promise<void> =>
+  writeJson(destination, endFile, { position })
 
 /** Returns 0 if no follower has recorded an end. */
-export const readEnd = async (place: Destination): Promise<number> =>
-  ((await readJson(place, endFile)) as { readonly position: number } | undefined)?.position ?? 0
+export const readEnd = async (destination: Destination): Promise<number> =>
+  ((await readJson(destination, endFile)) as { readonly position: number } | undefined)?.position ?? 0
 
 /**
  * Returns the gaps between the first position that any backup needs and `end`, in ascending order.

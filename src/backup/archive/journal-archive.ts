@@ -27,8 +27,8 @@ export const frameName = ({ first, last, ms, isLive }: FrameHead): string =>
   `${directory}${String(first).padStart(16, '0')}-${last}-${ms}-${isLive ? 'live' : 'late'}`
 
 /** Returns all frames, sorted by their first position. */
-export const listFrames = async (place: Destination): Promise<readonly ArchivedFrame[]> => {
-  const objects = await place.list(directory)
+export const listFrames = async (destination: Destination): Promise<readonly ArchivedFrame[]> => {
+  const objects = await destination.list(directory)
   return objects
     .flatMap(({ name }) => {
       const [, first, last, ms, kind] = namePattern.exec(name) ?? []
@@ -74,33 +74,33 @@ export const contiguousEnd = (frames: readonly ArchivedFrame[], from: Position):
  *
  * @throws AllwriteError journal_corrupt, naming the positions
  */
-export const readFrame = async (place: Destination, wanted: ArchivedFrame): Promise<Frame> => {
+export const readFrame = async (destination: Destination, wanted: ArchivedFrame): Promise<Frame> => {
   const { name, first, last } = wanted
-  const bytes = await place.read(name).catch((thrown: unknown) => {
+  const bytes = await destination.read(name).catch((thrown: unknown) => {
     // The key was checked when the archive was opened, so the object is damaged.
     if (thrown instanceof UndecryptableError) return Buffer.alloc(0)
     throw thrown
   })
   if (bytes === undefined) {
-    const frames = (await listFrames(place)).filter((frame) => frame.name !== name)
+    const frames = (await listFrames(destination)).filter((frame) => frame.name !== name)
     const longer = frames.find((frame) => frame.first <= first && frame.last >= last)
-    if (longer !== undefined) return readFrame(place, longer)
+    if (longer !== undefined) return readFrame(destination, longer)
   }
   const frame = bytes && decodeFrame(bytes)
   if (frame !== undefined && frameName(frame) === name) return frame
   throw new AllwriteError('journal_corrupt', `positions ${first} to ${last} are damaged in the archive`, {
-    detail: `"${name}" in "${place.name}" is ${bytes ? 'truncated or corrupt' : 'missing'}.`,
+    detail: `"${name}" in "${destination.name}" is ${bytes ? 'truncated or corrupt' : 'missing'}.`,
     hint: `If the cluster is still running, take a new backup. A restore cannot go past position ${first - 1}.`,
   })
 }
 
 /** Reads the frames, and returns those that are damaged or have disappeared, in order, each with its error. */
 export const damagedFrames = async (
-  place: Destination,
+  destination: Destination,
   frames: readonly ArchivedFrame[],
 ): Promise<ReadonlyMap<ArchivedFrame, AllwriteError>> => {
   const check = (frame: ArchivedFrame): Promise<(readonly [ArchivedFrame, AllwriteError])[]> =>
-    readFrame(place, frame).then(
+    readFrame(destination, frame).then(
       () => [],
       (thrown: unknown) => {
         if (thrown instanceof AllwriteError && thrown.code === 'journal_corrupt') return [[frame, thrown]]
@@ -120,14 +120,14 @@ export const damagedFrames = async (
  * @throws AllwriteError position_trimmed if some of them are not in the archive
  */
 export async function* readEntries(
-  place: Destination,
+  destination: Destination,
   from: Position,
   to: Position,
 ): AsyncGenerator<readonly StoredEntry[]> {
   let next = from
   // A listing is not atomic, so it can miss frames that a follower is compacting. The next listing has the compacted frame.
   for (let misses = 0; next <= to;) {
-    const frames = framesFrom(await listFrames(place), next)
+    const frames = framesFrom(await listFrames(destination), next)
     misses = frames.length === 0 ? misses + 1 : 0
     if (misses > 1) {
       throw new AllwriteError('position_trimmed', `the archive is missing journal entries starting at position ${next}`)
@@ -135,7 +135,7 @@ export async function* readEntries(
     for (const listed of frames) {
       if (next > to) return
       if (listed.last < next) continue
-      const { entries, last } = await readFrame(place, listed)
+      const { entries, last } = await readFrame(destination, listed)
       yield entries.filter(({ position }) => position >= next && position <= to)
       next = toPosition(last + 1)
     }

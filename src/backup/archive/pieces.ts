@@ -16,7 +16,7 @@ export interface PieceWriter extends Writable {
 }
 
 /** Returns a stream that uploads one piece while it fills the next. */
-export const createPieceWriter = (place: Destination, directory: string): PieceWriter => {
+export const createPieceWriter = (destination: Destination, directory: string): PieceWriter => {
   const pieces: BackupFile[] = []
   let chunks: Buffer[] = []
   let bytes = 0
@@ -30,7 +30,7 @@ export const createPieceWriter = (place: Destination, directory: string): PieceW
     number += 1
     const name = String(number).padStart(5, '0')
     await writing
-    writing = writeBackupFile(place, directory, name, piece).then((kept) => void pieces.push(kept))
+    writing = writeBackupFile(destination, directory, name, piece).then((kept) => void pieces.push(kept))
     // A failure is reported when the next piece is sent.
     writing.catch(() => undefined)
   }
@@ -56,12 +56,12 @@ export const createPieceWriter = (place: Destination, directory: string): PieceW
  *
  * @throws AllwriteError configuration if the backup is damaged
  */
-export async function* readPieces(place: Destination, copy: StoredBackup): AsyncGenerator<Buffer> {
-  let next = copy.pieces[0] && readBackupFile(place, copy, copy.pieces[0])
+export async function* readPieces(destination: Destination, copy: StoredBackup): AsyncGenerator<Buffer> {
+  let next = copy.pieces[0] && readBackupFile(destination, copy, copy.pieces[0])
   for (let i = 1; next !== undefined; i++) {
     const bytes = await next
     const piece = copy.pieces[i]
-    next = piece && readBackupFile(place, copy, piece)
+    next = piece && readBackupFile(destination, copy, piece)
     // A failed prefetch is reported when its piece is awaited.
     next?.catch(() => undefined)
     yield bytes

@@ -15,11 +15,12 @@ import type { Destination } from '../destination/destination.ts'
 const seenFile = 'seen.json'
 
 /** Records a time at which the archive contained every commit. */
-export const writeSeen = (place: Destination, seen: TimedPosition): Promise<void> => writeJson(place, seenFile, seen)
+export const writeSeen = (destination: Destination, seen: TimedPosition): Promise<void> =>
+  writeJson(destination, seenFile, seen)
 
 /** Returns the last time recorded by `writeSeen`, or undefined if the journal was never followed. */
-export const readSeen = async (place: Destination): Promise<TimedPosition | undefined> => {
-  const seen = (await readJson(place, seenFile)) as TimedPosition | undefined
+export const readSeen = async (destination: Destination): Promise<TimedPosition | undefined> => {
+  const seen = (await readJson(destination, seenFile)) as TimedPosition | undefined
   return seen && { position: toPosition(seen.position), ms: seen.ms }
 }
 
@@ -27,7 +28,7 @@ export const readSeen = async (place: Destination): Promise<TimedPosition | unde
 export const timeText = (ms: number): string => new Date(ms).toISOString()
 
 interface Timed {
-  readonly place: Destination
+  readonly destination: Destination
   readonly copies: readonly StoredBackup[]
   readonly frames: readonly ArchivedFrame[]
   readonly seen: TimedPosition | undefined
@@ -40,7 +41,7 @@ interface Timed {
  * @param ms Unix time
  * @throws AllwriteError position_trimmed, with the reason, if the archive cannot determine the position
  */
-export const positionAt = async ({ place, copies, frames, seen, gaps }: Timed, ms: number): Promise<Position> => {
+export const positionAt = async ({ destination, copies, frames, seen, gaps }: Timed, ms: number): Promise<Position> => {
   const copy = copies.findLast((one) => one.ms <= ms)
   if (copy === undefined) {
     const oldest = copies[0]
@@ -49,7 +50,7 @@ export const positionAt = async ({ place, copies, frames, seen, gaps }: Timed, m
   let known: TimedPosition = copy
   for (const frame of framesFrom(frames, copy.from)) {
     if (frame.last <= copy.position) continue
-    if (frame.ms > ms) return within(place, frame, known, ms)
+    if (frame.ms > ms) return within(destination, frame, known, ms)
     known = { position: frame.last, ms: frame.ms }
   }
   if (seen !== undefined && seen.position === known.position && ms <= seen.ms) return known.position
@@ -64,23 +65,27 @@ export const positionAt = async ({ place, copies, frames, seen, gaps }: Timed, m
  * Returns the last time for which {@link positionAt} gives at most `position`.
  * @param copy a base backup from which the journal is archived beyond that position
  */
-export const lastTimeAt = async ({ place, frames }: Timed, copy: StoredBackup, position: Position): Promise<number> => {
+export const lastTimeAt = async (
+  { destination, frames }: Timed,
+  copy: StoredBackup,
+  position: Position,
+): Promise<number> => {
   const chain = framesFrom(frames, copy.from)
   const next = chain.find(({ last }) => last > position)
   if (next?.isLive !== true) return Math.max(copy.ms, chain.findLast(({ last }) => last <= position)?.ms ?? 0)
-  const { moments } = await readFrame(place, next)
+  const { moments } = await readFrame(destination, next)
   const arrival = moments.find((moment) => moment.position > position) ?? next
   return Math.max(copy.ms, arrival.ms - 1)
 }
 
 const within = async (
-  place: Destination,
+  destination: Destination,
   frame: ArchivedFrame,
   before: TimedPosition,
   ms: number,
 ): Promise<Position> => {
   if (frame.isLive) {
-    const { moments } = await readFrame(place, frame)
+    const { moments } = await readFrame(destination, frame)
     return moments.findLast((moment) => moment.ms <= ms)?.position ?? before.position
   }
   throw unknown(

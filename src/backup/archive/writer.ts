@@ -41,7 +41,7 @@ interface Batch extends FrameParts {
  * @param next the position of the first entry that will be added, which the archive must lack
  * @param onDurable called each time `end` advances
  */
-export const openArchiveWriter = (place: Destination, next: Position, onDurable?: () => void): ArchiveWriter => {
+export const openArchiveWriter = (destination: Destination, next: Position, onDurable?: () => void): ArchiveWriter => {
   let end = toPosition(next - 1)
   let added: number = end
   const waiting: Batch[] = []
@@ -57,13 +57,13 @@ export const openArchiveWriter = (place: Destination, next: Position, onDurable?
   const compact = async (batches: readonly Batch[]): Promise<void> => {
     isCompacting = true
     const joined = join(batches)
-    await place.write(frameName(joined), encodeFrame(joined))
-    await place.remove(batches.map(frameName))
+    await destination.write(frameName(joined), encodeFrame(joined))
+    await destination.remove(batches.map(frameName))
     isCompacting = false
   }
 
   const write = async (batch: Batch): Promise<void> => {
-    await place.write(frameName(batch), encodeFrame(batch))
+    await destination.write(frameName(batch), encodeFrame(batch))
     end = batch.last
     onDurable?.()
     if (small.at(-1)?.isLive !== batch.isLive) small = []

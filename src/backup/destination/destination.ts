@@ -36,15 +36,15 @@ export interface Destination {
 }
 
 /** Returns a destination whose reads reject as soon as the signal aborts. The underlying requests are abandoned. */
-export const withCancellableReads = (place: Destination, signal: AbortSignal): Destination => {
+export const withCancellableReads = (destination: Destination, signal: AbortSignal): Destination => {
   const cancellable = <T>(work: Promise<T>): Promise<T> =>
     new Promise((resolve, reject) => {
       const removeListener = whenAborted(signal, reject)
       void work.then(resolve, reject).finally(removeListener)
     })
   return {
-    ...place,
-    list: (directory) => cancellable(place.list(directory)),
-    read: (name) => cancellable(place.read(name)),
+    ...destination,
+    list: (directory) => cancellable(destination.list(directory)),
+    read: (name) => cancellable(destination.read(name)),
   }
 }

@@ -31,7 +31,7 @@ export const readKey = (path: string): string => {
 }
 
 /** @throws AllwriteError configuration if the key is invalid */
-export const encryptedDestination = async (place: Destination, key: string): Promise<Destination> => {
+export const encryptedDestination = async (destination: Destination, key: string): Promise<Destination> => {
   const [encrypter, decrypter] = [new Encrypter(), new Decrypter()]
   try {
     encrypter.addRecipient(await identityToRecipient(key))
@@ -42,26 +42,26 @@ export const encryptedDestination = async (place: Destination, key: string): Pro
     })
   }
   return {
-    name: place.name,
-    isEmpty: () => place.isEmpty(),
+    name: destination.name,
+    isEmpty: () => destination.isEmpty(),
     async list(directory) {
-      const objects = await place.list(directory)
+      const objects = await destination.list(directory)
       return objects.flatMap(({ name, ms }) =>
         name.endsWith(suffix) ? [{ name: name.slice(0, -suffix.length), ms }] : [],
       )
     },
     async read(name) {
-      const bytes = await place.read(name + suffix)
+      const bytes = await destination.read(name + suffix)
       if (bytes === undefined) return undefined
       return Buffer.from(
         await decrypter.decrypt(bytes).catch((thrown: unknown) => {
-          throw new UndecryptableError('configuration', `the key cannot decrypt the backups in "${place.name}"`, {
+          throw new UndecryptableError('configuration', `the key cannot decrypt the backups in "${destination.name}"`, {
             detail: `"${name}" was encrypted with another key, or is damaged: ${AllwriteError.from(thrown).message}.`,
           })
         }),
       )
     },
-    write: async (name, bytes) => place.write(name + suffix, Buffer.from(await encrypter.encrypt(bytes))),
-    remove: (names) => place.remove(names.map((name) => name + suffix)),
+    write: async (name, bytes) => destination.write(name + suffix, Buffer.from(await encrypter.encrypt(bytes))),
+    remove: (names) => destination.remove(names.map((name) => name + suffix)),
   }
 }

@@ -25,22 +25,22 @@ export interface DestinationOptions {
  */
 export const openDestination = async ({ where, keyFile }: DestinationOptions): Promise<Destination> => {
   // Import lazily: the S3 client takes about 250 ms to load, and the encryption library about 100 ms.
-  const place = where.startsWith('s3://')
+  const destination = where.startsWith('s3://')
     ? await (await import('./s3.ts')).s3Destination(where)
     : directoryDestination(resolve(where))
-  const isEncrypted = (await place.read(`${archiveFile}.age`)) !== undefined
+  const isEncrypted = (await destination.read(`${archiveFile}.age`)) !== undefined
   if (keyFile === undefined) {
-    if (!isEncrypted) return place
-    throw new AllwriteError('configuration', `the backups in "${place.name}" are encrypted`, {
+    if (!isEncrypted) return destination
+    throw new AllwriteError('configuration', `the backups in "${destination.name}" are encrypted`, {
       hint: 'Specify the key file with --key-file.',
     })
   }
   const { encryptedDestination, readKey } = await import('./encrypted.ts')
-  const encrypted = await encryptedDestination(place, readKey(keyFile))
+  const encrypted = await encryptedDestination(destination, readKey(keyFile))
   // This read fails if the key is wrong.
   if (isEncrypted) await encrypted.read(archiveFile)
-  else if ((await place.read(archiveFile)) !== undefined) {
-    throw new AllwriteError('configuration', `the backups in "${place.name}" are not encrypted`, {
+  else if ((await destination.read(archiveFile)) !== undefined) {
+    throw new AllwriteError('configuration', `the backups in "${destination.name}" are not encrypted`, {
       hint: 'Omit --key-file, or choose another destination for encrypted backups.',
     })
   }

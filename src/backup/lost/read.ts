@@ -89,7 +89,7 @@ const findAborted = async ({ journal, certificationLogs }: LostSource): Promise<
   const remembered = stored ?? { aborted: new Map(), fences: new Map() }
   const aborted = new Map(remembered.aborted)
   const applied = toPosition(Math.max(0, Math.min(last, lastLogged(remembered) - 1)))
-  const certifier = seedCertifier({ applied, first, verdicts: { remembered } })
+  const certifier = seedCertifier({ applied, first, certificationLog: { remembered } })
   for await (const batch of journal.read(toPosition(certifier.position + 1), { to: last })) {
     for (const { id, position, payload } of batch) {
       const entry = decodeEntry(id, payload)

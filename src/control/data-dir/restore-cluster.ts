@@ -19,14 +19,16 @@ export async function restoreClusterDir(
   command: string,
 ): Promise<void> {
   const { readBackupFile, restoreNode, withCancellableReads } = await import('../../backup/index.ts')
-  const place = withCancellableReads(archive.place, options.signal)
+  const destination = withCancellableReads(archive.destination, options.signal)
   await makeCluster(options, {
     async bringFiles(directory) {
       for (const file of copy.files) {
-        replaceFileSync(join(directory, file.name), await readBackupFile(place, copy, file), { durable: options.fsync })
+        replaceFileSync(join(directory, file.name), await readBackupFile(destination, copy, file), {
+          durable: options.fsync,
+        })
       }
     },
     numbers: copy.nodes.map(([node]) => node),
-    begin: (node) => restoreNode(node, { archive: { ...archive, place }, copy, to, command }),
+    begin: (node) => restoreNode(node, { archive: { ...archive, destination }, copy, to, command }),
   })
 }

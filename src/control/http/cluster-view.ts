@@ -30,14 +30,17 @@ export function clusterView(
   const endIn = (region: string | undefined): number =>
     region === regions?.primary
       ? lastPosition(slots)
-      : Math.max(0, ...nodesIn(region).map(({ slot, state }) => (isAlive(state) ? (slot.word?.position ?? 0) : 0)))
+      : Math.max(
+          0,
+          ...nodesIn(region).map(({ slot, state }) => (isAlive(state) ? (slot.agentStatus?.position ?? 0) : 0)),
+        )
   return {
     ...rest,
     ...(regions && { region: regions.own, primaryRegion: regions.primary }),
     conflicts: conflictsOf(slots),
     isolated: servingStateIn(regions?.own) === 'isolated',
     nodes: nodes.map(({ slot, state, region }) => {
-      const position = slot.word?.position ?? 0
+      const position = slot.agentStatus?.position ?? 0
       const staleMs = staleMsOf?.(position)
       return {
         id: slot.id,
@@ -51,9 +54,9 @@ export function clusterView(
         draining: slot.draining,
         lag: Math.max(endIn(region) - position, 0),
         ...(staleMs !== undefined && { staleMs }),
-        sessions: slot.word?.sessions ?? 0,
-        pooled: slot.word?.pooled ?? 0,
-        pinnedSessions: slot.word?.pinnedSessions ?? 0,
+        sessions: slot.agentStatus?.sessions ?? 0,
+        pooled: slot.agentStatus?.pooled ?? 0,
+        pinnedSessions: slot.agentStatus?.pinnedSessions ?? 0,
       }
     }),
   }
@@ -64,7 +67,7 @@ const conflictTablesMax = 256
 
 function conflictsOf(slots: readonly NodeReport[]): ClusterView['conflicts'] {
   const sums = new Map<string, { database: string; table: string; count: number }>()
-  for (const { database, conflicts } of slots.flatMap(({ word }) => word?.counts ?? []))
+  for (const { database, conflicts } of slots.flatMap(({ agentStatus }) => agentStatus?.counts ?? []))
     for (const { table, count } of conflicts) {
       const key = JSON.stringify([database, table])
       const sum = sums.get(key)

@@ -36,7 +36,7 @@ const unreadBytesMax = 1024 * 1024
 /** How often a process without a supervisor checks that the cluster directory still exists, in ms. */
 const pollEveryMs = 2_000
 /** How long the final message waits for a supervisor to connect, in ms. A supervisor connects as soon as it can. */
-const lastWordsMsMax = 500
+const finalMessageMsMax = 500
 
 /** Opens the process's end of the channel. Call it before anything that may fail. */
 export const openChannel = async ({ path, dir, onMessage }: ChannelOptions): Promise<Channel> => {
@@ -89,7 +89,7 @@ export const openChannel = async ({ path, dir, onMessage }: ChannelOptions): Pro
       if (listeners.size === 0) {
         await new Promise<void>((resolve) => {
           heard = resolve
-          setTimeout(resolve, lastWordsMsMax)
+          setTimeout(resolve, finalMessageMsMax)
         })
       }
       await Promise.all([...listeners].map((socket) => new Promise<void>((resolve) => socket.end(() => resolve()))))

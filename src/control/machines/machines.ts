@@ -253,7 +253,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
     await etcd.kill()
     etcd = createEtcd()
     registry.closeEtcd()
-    toldAddress = ''
+    announcedAddress = ''
     if (cluster.file.journal !== undefined) cluster.change({ journal: undefined })
     const [path, { removed }] = [join(dir, 'etcd'), pathsOf(dir)]
     if (!keep || !existsSync(path)) return rmSync(path, { recursive: true, force: true })
@@ -263,13 +263,13 @@ export const openMachines = (options: MachinesOptions): Machines => {
 
   const admit = createJoinHandler({ cluster, registry, moveJournalToEtcd })
 
-  let toldAddress = ''
+  let announcedAddress = ''
   let isStarted = false
   /** Applies the current registry to the journal, the link, etcd and the list of followed machines. */
   const apply = (): void => {
     const address = usesEtcd() ? etcdAddress() : ''
-    if (toldAddress !== '' && address !== '' && address !== toldAddress) options.moveJournal(address)
-    toldAddress = address
+    if (announcedAddress !== '' && address !== '' && address !== announcedAddress) options.moveJournal(address)
+    announcedAddress = address
     if (isStarted && usesEtcd() && cluster.file.journal === ownEtcd) etcd.run()
 
     link.reload()

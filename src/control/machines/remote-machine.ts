@@ -142,7 +142,7 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
         name: `n${id}`,
         state,
         draining: reported?.draining ?? false,
-        word: reported?.word ?? undefined,
+        agentStatus: reported?.word ?? undefined,
         isFar,
         status(journalPosition) {
           const position = reported?.status.position ?? 0

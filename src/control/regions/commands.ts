@@ -149,8 +149,8 @@ const switchoverObstacle = (context: CommandContext, region: string): string | u
     return `${names(away)} in that region ${away.length === 1 ? 'is' : 'are'} not following the journal`
   const running = nodesOn(context, targets).filter(({ state }) => state !== 'down')
   if (!running.some(({ state }) => state === 'serving')) return 'no node of that region is serving'
-  for (const { name, word } of running) {
-    const lagMs = word === undefined ? 0 : context.monitor.lagOf(word.position, performance.now())
+  for (const { name, agentStatus } of running) {
+    const lagMs = agentStatus === undefined ? 0 : context.monitor.lagOf(agentStatus.position, performance.now())
     if (lagMs > switchoverLagMsMax)
       return `${name} is ${seconds(lagMs)} behind, and the limit is ${seconds(switchoverLagMsMax)}`
   }

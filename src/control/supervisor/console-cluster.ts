@@ -123,7 +123,7 @@ function snapshotOf(parts: ConsoleClusterParts): ClusterSnapshot {
     nodes: status.nodes.map((node): NodeSnapshot => {
       const { id, state, draining, position, lag, lagBytes, machine = local, note = null } = node
       const number = Number(id.slice(1))
-      const word = reports.find((report) => report.id === number)?.word
+      const word = reports.find((report) => report.id === number)?.agentStatus
       const sessions = state === 'down' ? 0 : node.sessions
       const writesOf = (status.writeNodes ?? []).flatMap((one) => (one.node === id ? one.database : []))
       const flags = { draining, stopped: node.stopped === true, isWriter: status.pinned?.node === id, writesOf }

@@ -133,13 +133,17 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   }, pollEveryMs)
   const stopped = deferred<Successor | undefined>()
 
-  const pin = (): Pin => all().reduce((newest, { word }) => newerPin(newest, word?.pinned ?? newest), noPin)
+  const pin = (): Pin =>
+    all().reduce((newest, { agentStatus }) => newerPin(newest, agentStatus?.pinned ?? newest), noPin)
 
   /** Undefined while some machine may run a release without write nodes. */
   const writeNodes = (): WriteNodes | undefined =>
     machines.version.status.current < writeNodesVersion
       ? undefined
-      : all().reduce((newest, { word }) => newerWriteNodes(newest, word?.writeNodes ?? newest), noWriteNodes)
+      : all().reduce(
+          (newest, { agentStatus }) => newerWriteNodes(newest, agentStatus?.writeNodes ?? newest),
+          noWriteNodes,
+        )
 
   const status = (): ClusterStatus => {
     const nodes = all()
@@ -148,8 +152,8 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     const created = runtimeConfigOf(machines.rds.stored, cluster.file.basePort)?.endpoints ?? []
     const regionStatus = regions.status()
     const hasRegions = regionStatus.length > 1
-    const regionFieldsOf = ({ id, word }: NodeReport) => {
-      const staleMs = word && staleMsOf(word.position)
+    const regionFieldsOf = ({ id, agentStatus }: NodeReport) => {
+      const staleMs = agentStatus && staleMsOf(agentStatus.position)
       return hasRegions && { region: regions.regionOfNode(id), ...(staleMs !== undefined && { staleMs }) }
     }
     const trouble = regions.trouble ?? parts.journalWatch.trouble
@@ -208,7 +212,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       lag: nodes[index]?.lag ?? 0,
       sessions: nodes[index]?.sessions ?? 0,
       rebuildAt: nodes[index]?.rebuildAt,
-      counts: slot.word?.counts ?? [],
+      counts: slot.agentStatus?.counts ?? [],
     }))
     const proxyStatus = parts.proxyStatus()
     return [
@@ -372,8 +376,8 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       details: details(),
       software: machines.version.software,
       nodes: own().map((slot) => {
-        const { id, state, draining, word = null } = slot
-        return { id, state, draining, word, status: slot.status(lastPosition(all())) }
+        const { id, state, draining, agentStatus = null } = slot
+        return { id, state, draining, word: agentStatus, status: slot.status(lastPosition(all())) }
       }),
     }),
     async serveControl(sockets) {

@@ -19,7 +19,7 @@ export interface NodeReport {
   /** True if the node was told to drain or is stopping. */
   readonly draining: boolean
   /** The agent's latest status report, or undefined if it has sent none since it started. */
-  readonly word: AgentStatus | undefined
+  readonly agentStatus: AgentStatus | undefined
   /** True if the node is on another machine in a different zone. */
   readonly isFar: boolean
   status(journalPosition: number): NodeStatus
@@ -37,6 +37,7 @@ export interface MachineReport {
     readonly id: number
     readonly state: NodeState
     readonly draining: boolean
+    /** The agent's latest status. Earlier releases read this name. */
     readonly word: AgentStatus | null
     readonly status: Omit<NodeStatus, 'url'>
   }[]
@@ -53,7 +54,9 @@ export const wouldServe = (state: NodeState): boolean => state === 'serving' || 
 
 /** Returns the earliest backtrack point that every serving node can reach. */
 export const backtrackOf = (nodes: readonly NodeReport[]): Pick<ClusterStatus, 'backtrack'> => {
-  const reaches = nodes.flatMap(({ state, word }) => (state === 'serving' && word?.earliest ? [word.earliest] : []))
+  const reaches = nodes.flatMap(({ state, agentStatus }) =>
+    state === 'serving' && agentStatus?.earliest ? [agentStatus.earliest] : [],
+  )
   const [latest] = reaches.toSorted((one, other) => other.position - one.position)
   if (latest === undefined) return {}
   return { backtrack: { earliestPosition: latest.position, earliestTime: new Date(latest.ms).toISOString() } }
@@ -61,13 +64,13 @@ export const backtrackOf = (nodes: readonly NodeReport[]): Pick<ClusterStatus, '
 
 /** Returns the result of the latest verification that any of the nodes knows of. */
 export const verificationOf = (nodes: readonly NodeReport[]): Pick<ClusterStatus, 'verification'> => {
-  const verification = newestSummary(nodes.map(({ word }) => word?.verification))
+  const verification = newestSummary(nodes.map(({ agentStatus }) => agentStatus?.verification))
   return verification === undefined ? {} : { verification }
 }
 
 /** Returns the highest journal position that any of the nodes knows of. */
 export const lastPosition = (nodes: readonly NodeReport[]): number =>
-  Math.max(0, ...nodes.map(({ word }) => word?.journalPosition ?? 0))
+  Math.max(0, ...nodes.map(({ agentStatus }) => agentStatus?.journalPosition ?? 0))
 
 /** Returns true if a node other than `id` is serving and not draining, so that it can take over the sessions. */
 export const isAnotherNodeServing = (nodes: readonly NodeReport[], id: number): boolean =>

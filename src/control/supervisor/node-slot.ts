@@ -76,7 +76,7 @@ export interface NodeSlotOptions {
 }
 
 /** The agent's latest status report and the time at which it arrived. */
-type LastWord = { readonly status: AgentStatus; readonly at: number } | undefined
+type LatestStatus = { readonly status: AgentStatus; readonly at: number } | undefined
 
 /** The time that the proxies get to move sessions off a node before its agent closes the remaining ones, in ms. */
 const drainNoticeMs = 500
@@ -99,7 +99,7 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
   const paths = pathsOf(cluster.dir)
   const directory = paths.node(id)
   const url = urlsOf(cluster).node(id)
-  let last: LastWord
+  let last: LatestStatus
   let postgresPid: number | null = null
   let reported: NodeState = 'down'
   /** The reason why the last agent failed. It is cleared when an agent is ready again. */
@@ -291,7 +291,7 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
       // Notify the agent later than the proxies, so that they can move their sessions before it closes them.
       drainTimer = setTimeout(() => child.send({ type: 'drain', wanted }), wanted ? drainNoticeMs : 0)
     },
-    get word() {
+    get agentStatus() {
       return last?.status
     },
     checkState: poll,

@@ -235,8 +235,8 @@ export function createOperations(options: OperationsOptions): Operations {
     const until = performance.now() + drainMs
     // Wait for a fresh status report. Earlier reports count sessions that the agent had not yet been told to close.
     await delay(drainPollMs * 4)
-    while ((slot.word?.sessions ?? 0) > 0 && performance.now() < until && isUp()) await delay(drainPollMs)
-    const left = slot.word?.sessions ?? 0
+    while ((slot.agentStatus?.sessions ?? 0) > 0 && performance.now() < until && isUp()) await delay(drainPollMs)
+    const left = slot.agentStatus?.sessions ?? 0
     onProgress(left === 0 ? `${slot.name} is drained` : `${slot.name}: ${left} sessions are still in a transaction`)
   }
 

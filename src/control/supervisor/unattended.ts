@@ -53,7 +53,7 @@ export const unattendedStatus = async (cluster: ClusterDir): Promise<ClusterStat
   if (left === undefined) return undefined
   const down = downStatus(cluster)
   const statuses = new Map<string, AgentReport | undefined>()
-  await Promise.all([...left.agents].map(async ([node, agent]) => statuses.set(`n${node}`, await wordOf(agent))))
+  await Promise.all([...left.agents].map(async ([node, agent]) => statuses.set(`n${node}`, await reportOf(agent))))
   const positions = [...statuses.values()].map((status) => (status?.type === 'status' ? status.journalPosition : 0))
   const journalPosition = Math.max(0, ...positions)
   const nodes = down.nodes.map((node): NodeStatus => {
@@ -74,7 +74,7 @@ export const unattendedStatus = async (cluster: ClusterDir): Promise<ClusterStat
   return { ...down, state: 'unattended', journalPosition, nodes }
 }
 
-const wordOf = async ({ pid }: FoundProcess): Promise<AgentReport | undefined> => {
+const reportOf = async ({ pid }: FoundProcess): Promise<AgentReport | undefined> => {
   const path = processCommand(pid)[3]
   if (path === undefined) return undefined
   const timer = new AbortController()

@@ -37,7 +37,7 @@ const silentMs = 10_000
 /** The delay before all donors are tried again, in ms. */
 const pauseMs = 1_000
 /** The interval between progress reports, in ms. */
-const tellMs = 1_000
+const reportEveryMs = 1_000
 
 export interface CopyOptions {
   readonly members: Members
@@ -171,13 +171,13 @@ const copyEntries = async (donor: FileJournal, store: Store, to: number, { progr
   if (first > to) return
   const silence = new AbortController()
   const timer = setTimeout(() => silence.abort(), silentMs)
-  let toldMs = performance.now()
+  let reportedMs = performance.now()
   try {
     for await (const entries of donor.read(asPosition(first), { to: asPosition(to), signal: silence.signal })) {
       timer.refresh()
       await Promise.all(entries.map((entry) => keep(store, entry)))
-      if (performance.now() - toldMs < tellMs) continue
-      toldMs = performance.now()
+      if (performance.now() - reportedMs < reportEveryMs) continue
+      reportedMs = performance.now()
       const done = store.tail().last - first + 1
       progress(`copying the journal from another machine: ${Math.floor((100 * done) / (to - first + 1))} %`)
     }

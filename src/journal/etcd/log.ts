@@ -112,14 +112,14 @@ export class EtcdLog {
     const parts = batch.length > partBytes ? Math.ceil(batch.length / partBytes) : 0
     for (let at = 0; at < parts; at++) {
       const part = batch.subarray(at * partBytes, (at + 1) * partBytes)
-      await this.#behindLast(name, [put(keys.part(this.#machine, at), part)])
+      await this.#putOnce(name, [put(keys.part(this.#machine, at), part)])
     }
     const value = parts > 0 ? partsHead(parts, this.#machine) : Buffer.concat([Buffer.of(0), batch])
-    this.#last = await this.#behindLast(name, [put(keys.last(this.#machine), name), put(keys.log, value)])
+    this.#last = await this.#putOnce(name, [put(keys.last(this.#machine), name), put(keys.log, value)])
   }
 
   /** Executes `puts` unless the batch with this name is already stored. Returns the revision of the write. */
-  async #behindLast(name: string, puts: Transaction['then']): Promise<number> {
+  async #putOnce(name: string, puts: Transaction['then']): Promise<number> {
     const [claimKey, lastKey] = [keys.claim(this.#machine), keys.last(this.#machine)]
     for (;;) {
       const { held, revision, found } = await this.transact({

@@ -170,7 +170,7 @@ export class Members {
       const others = new AbortController()
       let round: readonly Member[] = []
       let waitMs = nextMsMin
-      let underWay = 0
+      let inFlight = 0
       /** True if an attempt ended without a response, so that it may have been executed. */
       let isInDoubt = isRepeat
       let timer: NodeJS.Timeout | undefined
@@ -181,7 +181,7 @@ export class Members {
         clearTimeout(timer)
         signal.removeEventListener('abort', cancel)
         settle()
-        if (underWay > 0 || isLooking) others.abort()
+        if (inFlight > 0 || isLooking) others.abort()
       }
       const cancel = (): void =>
         finish(() => reject(new AllwriteError('cancelled', 'the call was cancelled', { cause: signal.reason })))
@@ -208,22 +208,22 @@ export class Members {
         if (leader !== undefined && !isOver) send(leader, pauseMs)
       }
       const send = (member: Member, againMs: number): void => {
-        underWay++
+        inFlight++
         member.request(method, request, others.signal).then(
           (answer) => {
-            underWay--
+            inFlight--
             finish(() => resolve(answer))
           },
           (error: unknown) => {
-            underWay--
+            inFlight--
             if (isOver) return
             const isFull = error instanceof EtcdError && error.isFull
             const isFinal = error instanceof EtcdError && finalStatuses.has(error.status)
-            if (isFinal || (isFull && underWay === 0 && !isInDoubt)) return finish(() => reject(error))
+            if (isFinal || (isFull && inFlight === 0 && !isInDoubt)) return finish(() => reject(error))
             this.deprioritize(member, error instanceof Error ? error.message : String(error))
             isInDoubt ||= !isFull && !(error instanceof EtcdError && error.isFromLearner)
             // If no other attempt is in flight, try the next member immediately, but pause after a full round.
-            if (underWay > 0) return
+            if (inFlight > 0) return
             clearTimeout(timer)
             timer = setTimeout(askNext, againMs)
           },

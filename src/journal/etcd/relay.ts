@@ -91,7 +91,7 @@ export class Relay implements Appender, AsyncDisposable {
   /** The point up to which the store has the log. */
   #place: CopyCheckpoint
   /** False while the store has no space for the entries in etcd. */
-  #hasRoom = true
+  #hasSpace = true
   readonly #space: SpaceMonitor
   readonly #troubles: EtcdProblems
   /**
@@ -181,7 +181,7 @@ export class Relay implements Appender, AsyncDisposable {
   }
 
   #full(): AllwriteError | undefined {
-    if (!this.#hasRoom) return noRoom()
+    if (!this.#hasSpace) return noSpaceError()
     return this.#space.isFull ? etcdFullError({ detail: 'It is nearly full.' }) : undefined
   }
 
@@ -283,8 +283,8 @@ export class Relay implements Appender, AsyncDisposable {
       new Promise((resolve) => this.#store.append(id, payload, resolve))
     for (;;) {
       const outcomes = await Promise.all(items.map(keep))
-      this.#hasRoom = !outcomes.some((outcome) => !outcome.ok && outcome.error.code === 'journal_full')
-      if (this.#hasRoom) {
+      this.#hasSpace = !outcomes.some((outcome) => !outcome.ok && outcome.error.code === 'journal_full')
+      if (this.#hasSpace) {
         let { position } = this.#place
         for (const [at, outcome] of outcomes.entries()) {
           if (outcome.ok) position = Math.max(position, outcome.position)
@@ -413,7 +413,7 @@ const isNext = (id: AppendId, before: AppendId): boolean =>
 
 const damaged = (message: string): AllwriteError => new AllwriteError('journal_corrupt', message)
 
-const noRoom = (): AllwriteError =>
+const noSpaceError = (): AllwriteError =>
   new AllwriteError('journal_full', 'no space left for another journal entry', {
     hint: 'Free space on the file system of the cluster.',
   })

@@ -40,7 +40,7 @@ export interface SharedNodeApi extends Pick<
   | 'committing'
   | 'visible'
   | 'whenApplied'
-  | 'reach'
+  | 'waitBrieflyFor'
   | 'catchUp'
   | 'paused'
   | 'serving'
@@ -104,7 +104,7 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     committing: () => order.committing,
     visible: () => position(Math.max(order.applied, order.committing, order.applying.at(-1)?.position ?? 0)),
     whenApplied: (position, signal) => order.whenApplied(position, signal),
-    reach: createPositionWait(order, undefined, hurry),
+    waitBrieflyFor: createPositionWait(order, undefined, hurry),
     catchUp,
     get paused() {
       return pauseWatch.paused || serverWatch.silentMs >= unresponsiveMs

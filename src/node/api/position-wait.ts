@@ -10,7 +10,7 @@ import { timeLimit } from '../../journal/cancel.ts'
 import type { NodeApi } from '../contract.ts'
 
 /** The timeout in ms. A longer wait indicates a large transaction or an overloaded node. */
-const reachMsMax = 50
+const waitMsMax = 50
 
 /**
  * Creates the wait.
@@ -19,9 +19,9 @@ const reachMsMax = 50
  */
 export const createPositionWait = (
   order: { readonly applied: Position; whenApplied(position: Position, signal: AbortSignal): Promise<void> },
-  msMax = reachMsMax,
+  msMax = waitMsMax,
   hurry: (position: Position) => void = () => undefined,
-): NodeApi['reach'] => {
+): NodeApi['waitBrieflyFor'] => {
   /** The position for which a wait timed out. */
   let late: Position | undefined
   return async (position, signal) => {

@@ -217,7 +217,7 @@ test('a row without a key is found by the output text of all its columns, and on
 test('a key of a user-defined type is compared as text, because its operator may be in any schema', () => {
   const moods = parseRelation(relationBody('public', 'moods', 'd', [['mood', 16_400, true]]))
   const sql = rowChangeSql(moods, parseRowChange(deleteMessage(0, 'K', ['sad'])))
-  match(sql?.text ?? '', /WHERE pg_catalog\.concat\("mood"\) OPERATOR\(pg_catalog\.=\) \$1$/)
+  match(sql?.text ?? '', /WHERE pg_catalog\.concat\("mood"\) COLLATE pg_catalog\."C" OPERATOR\(pg_catalog\.=\) \$1$/)
 })
 
 test('a truncate names all its tables at once', () => {

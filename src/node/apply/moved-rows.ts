@@ -66,14 +66,14 @@ type RootRow = readonly Value[]
  * rows use the same two relations.
  */
 const createReader = (columns: readonly string[]): ((relation: Relation, row: readonly Value[]) => RootRow) => {
-  const places = new Map<Relation, readonly number[]>()
+  const columnIndexes = new Map<Relation, readonly number[]>()
   return (relation, row) => {
-    let known = places.get(relation)
+    let known = columnIndexes.get(relation)
     if (known === undefined) {
       const names = relation.columns.map(({ name }) => name)
-      places.set(relation, (known = columns.map((name) => names.indexOf(name))))
+      columnIndexes.set(relation, (known = columns.map((name) => names.indexOf(name))))
     }
-    return known.map((place) => row[place])
+    return known.map((columnIndex) => row[columnIndex])
   }
 }
 

@@ -192,13 +192,13 @@ export const startCapture = async (options: CaptureOptions): Promise<Capture> =>
     clearInterval(timer)
     socket.destroy()
     const { current } = decoder
-    const told =
+    const reported =
       current !== undefined && error instanceof AllwriteError && isUnreadable(error)
         ? options.onUnreadable(current, error)
         : Promise.resolve()
     pinged?.reject(error)
     pinged = undefined
-    void told.finally(() => options.onLost(error))
+    void reported.finally(() => options.onLost(error))
   }
 
   const copyData = (bytes: Buffer, start: number, end: number): void => {

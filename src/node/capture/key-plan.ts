@@ -153,7 +153,7 @@ const makeLayout = (
   if (stream.columns.some(({ name }) => !columnOf.has(name))) return undefined
   // Generated columns may be absent. They have no equality, and indexes on them are coarse.
   if (relation.columns.some(({ name, equality }) => equality.form !== 'none' && !position.has(name))) return undefined
-  const places = (columns: readonly string[] | undefined): number[] =>
+  const positionsOf = (columns: readonly string[] | undefined): number[] =>
     (columns ?? []).flatMap((name) => position.get(name) ?? [])
 
   const plan = (index: UniqueIndex, table: TablePlan, columns: readonly string[] | undefined): IndexPlan => ({
@@ -165,10 +165,10 @@ const makeLayout = (
     partial: index.partial,
     deferrable: index.deferrable,
     nullsNotDistinct: index.nullsNotDistinct,
-    at: places(columns),
+    at: positionsOf(columns),
     equalities: index.equalities,
     columns: index.columns ?? [],
-    anyColumn: index.columns === undefined || index.partial || places(columns).length !== columns?.length,
+    anyColumn: index.columns === undefined || index.partial || positionsOf(columns).length !== columns?.length,
   })
 
   const table = tablePlan(relation.root)
@@ -179,7 +179,7 @@ const makeLayout = (
     indexes,
     primary: indexes.find(({ primary }) => primary),
     foreignKeys: relation.foreignKeys.map(({ index, table, columns }) => plan(index, tablePlan(table), columns)),
-    keyColumns: places([...relation.keyColumns]),
+    keyColumns: positionsOf([...relation.keyColumns]),
     identity: stream.columns.map(({ key }) => key),
     equalities: stream.columns.map(({ name }) => columnOf.get(name)?.equality ?? none),
     rowHash: nameHash(database, 'row', relation.root),

@@ -149,9 +149,9 @@ export class KeySet {
     const mode = tag & modeMask
     if ((tag & oneRow) === 0) return mode
     const isLock = (tag & KeyFlag.early) !== 0
-    const twin = this.#find(keys[i]!, keys[i + 1]!, oneRow | (isLock ? 0 : KeyFlag.early))
-    if (twin < 0) return mode
-    return isLock ? undefined : Math.max(mode, keys[twin + 2]! & modeMask)
+    const sameRow = this.#find(keys[i]!, keys[i + 1]!, oneRow | (isLock ? 0 : KeyFlag.early))
+    if (sameRow < 0) return mode
+    return isLock ? undefined : Math.max(mode, keys[sameRow + 2]! & modeMask)
   }
 
   /**

@@ -99,8 +99,8 @@ const both =
   (record) =>
     feeds.forEach((feed) => feed(record))
 
-const pack = (feed: Feed, schemaChange = false, steady = false, keepsState = false): Uint8Array => {
-  const record = extractor.begin({ schemaChange, steady, keepsState })
+const pack = (feed: Feed, schemaChange = false, isSchemaStable = false, keepsState = false): Uint8Array => {
+  const record = extractor.begin({ schemaChange, isSchemaStable, keepsState })
   feed(record)
   return record.pack()
 }
@@ -112,7 +112,7 @@ const pack = (feed: Feed, schemaChange = false, steady = false, keepsState = fal
 const judge = (
   first: Feed,
   second: Feed,
-  options: { seen?: boolean; ddl?: 'first' | 'second' | 'both'; steady?: boolean; keepsState?: boolean } = {},
+  options: { seen?: boolean; ddl?: 'first' | 'second' | 'both'; isSchemaStable?: boolean; keepsState?: boolean } = {},
 ) => {
   const certifier = createCertifier()
   let at = 0
@@ -131,7 +131,7 @@ const judge = (
   give(1, pack(first, options.ddl !== undefined && options.ddl !== 'second'))
   return give(
     2,
-    pack(second, options.ddl !== undefined && options.ddl !== 'first', options.steady, options.keepsState),
+    pack(second, options.ddl !== undefined && options.ddl !== 'first', options.isSchemaStable, options.keepsState),
     options.seen === true ? 3 : 2,
   )[0]!
 }
@@ -368,8 +368,8 @@ test('DDL aborts every concurrent later record, even if that record’s node app
 
 test('the reach of DDL determines which writers it aborts', () => {
   const write = insert('log', 'a', '1', '{}')
-  const loses = (reach: ConflictScope, steady: boolean): boolean =>
-    conflict((record) => record.reach(reach), write, { ddl: 'first', seen: true, steady })
+  const loses = (reach: ConflictScope, isSchemaStable: boolean): boolean =>
+    conflict((record) => record.setConflictScope(reach), write, { ddl: 'first', seen: true, isSchemaStable })
   assert.deepEqual(
     (['none', 'statements', 'all'] as const).map((reach) => [loses(reach, true), loses(reach, false)]),
     [
@@ -383,7 +383,12 @@ test('the reach of DDL determines which writers it aborts', () => {
 test('a transaction with session state aborts only on DDL that its node has not applied yet', () => {
   const write = insert('log', 'a', '1', '{}')
   const loses = (reach: ConflictScope, seen: boolean): boolean =>
-    conflict((record) => record.reach(reach), write, { ddl: 'first', seen, steady: true, keepsState: true })
+    conflict((record) => record.setConflictScope(reach), write, {
+      ddl: 'first',
+      seen,
+      isSchemaStable: true,
+      keepsState: true,
+    })
   assert.deepEqual([loses('statements', false), loses('statements', true), loses('none', false)], [true, false, false])
 })
 

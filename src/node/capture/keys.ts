@@ -104,7 +104,7 @@ export interface RecordKeys {
    */
   lockRow(relation: StreamRelation, values: readonly Value[], mode: LockMode): void
   /** Sets which transactions DDL conflicts with, in addition to the users of its tables. The default is all. */
-  reach(scope: ConflictScope): void
+  setConflictScope(scope: ConflictScope): void
   /** Adds the names that one DDL command changes and depends on. */
   schema(names: SchemaNames): void
   /** Returns the packed keys. Call it once, last. */
@@ -125,7 +125,7 @@ export interface RecordKind {
   /** Whether the record contains DDL. */
   readonly schemaChange: boolean
   /** True if no DDL reached this node between the classification and the execution of any of its statements. */
-  readonly steady?: boolean
+  readonly isSchemaStable?: boolean
   /**
    * Whether the session has state that ends with the transaction. The client would lose it if the transaction were
    * rolled back here and applied from the journal.
@@ -216,7 +216,7 @@ interface Sink {
 class CollectedKeys implements RecordKeys {
   readonly #own: Own
   readonly #schemaChange: boolean
-  readonly #steady: boolean
+  readonly #isSchemaStable: boolean
   readonly #keepsState: boolean
   readonly #sink: Sink
   #scope: ConflictScope = 'all'
@@ -228,10 +228,10 @@ class CollectedKeys implements RecordKeys {
   /** The partition from which the previous change deleted a row. */
   #left: Layout | undefined
 
-  constructor(own: Own, { schemaChange, steady = false, keepsState = false }: RecordKind, sink: Sink) {
+  constructor(own: Own, { schemaChange, isSchemaStable = false, keepsState = false }: RecordKind, sink: Sink) {
     this.#own = own
     this.#schemaChange = schemaChange
-    this.#steady = steady && !(schemaChange && keepsState)
+    this.#isSchemaStable = isSchemaStable && !(schemaChange && keepsState)
     this.#keepsState = keepsState
     this.#sink = sink
   }
@@ -316,7 +316,7 @@ class CollectedKeys implements RecordKeys {
     if (!identify(this.#sink, layout, values, tag, wanted)) wholeRow(this.#sink, layout, values, tag)
   }
 
-  reach(scope: ConflictScope): void {
+  setConflictScope(scope: ConflictScope): void {
     this.#scope = scope
   }
 
@@ -325,13 +325,13 @@ class CollectedKeys implements RecordKeys {
   }
 
   pack(): Uint8Array {
-    const usedMode = this.#steady ? LockMode.keyShare : LockMode.noKeyUpdate
+    const usedMode = this.#isSchemaStable ? LockMode.keyShare : LockMode.noKeyUpdate
     if (this.#schemaChange) {
       this.#sink.table(everySchema, LockMode.keyShare | KeyFlag.early)
       this.#sink.table(this.#own.names, LockMode.keyShare | KeyFlag.early)
       if (this.#scope !== 'none') this.#sink.table(this.#own.coming, LockMode.share)
       // Its row statements may have been classified against an older version of user-defined code.
-      if (!this.#steady && this.#usesRows)
+      if (!this.#isSchemaStable && this.#usesRows)
         this.#sink.table(this.#own.code, LockMode.noKeyUpdate | KeyFlag.early | KeyFlag.checkOnly)
     } else if (this.#keepsState) this.#sink.table(this.#own.coming, LockMode.noKeyUpdate | KeyFlag.checkOnly)
     // The schema key goes after the table keys, because the first conflicting key is the one reported.
@@ -363,17 +363,18 @@ const nameKey = (sink: Sink, names: TablePlan, name: string, mode: LockMode): vo
   sink.row(names, hash, mode | KeyFlag.early)
 }
 
-const schemaKeys = (sink: Sink, own: Own, told: SchemaNames): void => {
-  if (told.beyond !== 'nothing') {
-    const tables = [own.names, own.code, ...(told.beyond === 'cluster' ? [everySchema] : [])]
+const schemaKeys = (sink: Sink, own: Own, schemaNames: SchemaNames): void => {
+  if (schemaNames.beyond !== 'nothing') {
+    const tables = [own.names, own.code, ...(schemaNames.beyond === 'cluster' ? [everySchema] : [])]
     for (const table of tables) sink.table(table, LockMode.update | KeyFlag.early)
   }
-  if (told.ofCode) sink.table(own.code, LockMode.share | KeyFlag.early)
-  const changed = told.ofRole ? everySchema : own.names
-  for (const name of told.former) for (const table of own.plans.matching(name)) sink.table(table, LockMode.update)
-  for (const name of told.names) nameKey(sink, own.names, name, LockMode.share)
-  for (const name of told.roles) nameKey(sink, everySchema, name, LockMode.share)
-  for (const name of told.changes) nameKey(sink, changed, name, LockMode.update)
+  if (schemaNames.ofCode) sink.table(own.code, LockMode.share | KeyFlag.early)
+  const changed = schemaNames.ofRole ? everySchema : own.names
+  for (const name of schemaNames.former)
+    for (const table of own.plans.matching(name)) sink.table(table, LockMode.update)
+  for (const name of schemaNames.names) nameKey(sink, own.names, name, LockMode.share)
+  for (const name of schemaNames.roles) nameKey(sink, everySchema, name, LockMode.share)
+  for (const name of schemaNames.changes) nameKey(sink, changed, name, LockMode.update)
 }
 
 const staleCatalog = ({ schema, name }: QualifiedName): AllwriteError =>

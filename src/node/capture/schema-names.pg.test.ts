@@ -34,8 +34,8 @@ after(() => pair.close())
 
 const keysOf = (changes: readonly JournaledStatement[]): Uint8Array => {
   const catalog = buildCatalog({ relations: [], indexes: [], foreignKeys: [] })
-  const keys = createKeyExtractor(catalog).begin({ schemaChange: true, steady: true })
-  keys.reach('none')
+  const keys = createKeyExtractor(catalog).begin({ schemaChange: true, isSchemaStable: true })
+  keys.setConflictScope('none')
   for (const change of changes) {
     const tables = change.tables.map((table) => {
       const [schema = '', name = ''] = table.split('.')

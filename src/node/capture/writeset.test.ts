@@ -75,7 +75,7 @@ const build = async (transaction: StreamedTransaction, onChunk?: (parsed: number
     everyTable: () => undefined,
     databases: (dropped) => void seen.push(`databases ${dropped ?? ''}`),
     lockRow: () => undefined,
-    reach: (reach) => void seen.push(`reaches ${reach}`),
+    setConflictScope: (reach) => void seen.push(`reaches ${reach}`),
     schema: ({ changes }) => void seen.push(`changes ${changes.join()}`),
     pack: () => Uint8Array.of(1),
   }

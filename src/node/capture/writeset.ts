@@ -135,14 +135,14 @@ class Payload {
 
   add(message: Uint8Array): void {
     const added = 4 + message.length
-    if (this.#at + added > this.#buffer.length) this.#makeRoom(added)
+    if (this.#at + added > this.#buffer.length) this.#ensureCapacity(added)
     this.#buffer.writeUInt32BE(message.length, this.#at)
     this.#buffer.set(message, this.#at + 4)
     this.#at += added
   }
 
   /** Moves the unconsumed bytes to the front, or into a new buffer if this one is too small. */
-  #makeRoom(added: number): void {
+  #ensureCapacity(added: number): void {
     const needed = this.byteLength + added
     const buffer =
       needed > this.#buffer.length
@@ -282,7 +282,7 @@ class Translator implements FrameReader {
   pack(): Uint8Array {
     const { keys, dependencies } = this.#options
     if (this.#writesUserTables && this.#renamesUnknown) keys.everyTable()
-    if (this.#placed > 0 && !this.#beyondStatements) keys.reach(this.#scope)
+    if (this.#placed > 0 && !this.#beyondStatements) keys.setConflictScope(this.#scope)
     if (!this.empty && !this.#keyed && !holdsLocks(dependencies) && dependencies.reads.length === 0)
       return new Uint8Array(0)
     addDependencyKeys(dependencies, keys)
@@ -327,10 +327,10 @@ class Translator implements FrameReader {
       this.#out.add(message)
       return
     }
-    const told = narrowChange(message, change, narrowed)
-    this.#count(narrowed.relation, told.change)
-    if (told.past !== undefined) this.#out.add(told.past)
-    this.#out.add(told.message)
+    const split = narrowChange(message, change, narrowed)
+    this.#count(narrowed.relation, split.change)
+    if (split.past !== undefined) this.#out.add(split.past)
+    this.#out.add(split.message)
   }
 
   /** Handles the row that announces the rows of a large COPY. The row is deleted immediately. */

@@ -68,7 +68,7 @@ const partitionsSql = `WITH ${changedCollations}
     AND (EXISTS (SELECT FROM changed WHERE oid = ANY (p.partcollation)) OR ${mentions('p.partexprs')})
   GROUP BY 1, 2 ORDER BY 1`
 
-const noteSql = `DO $$ DECLARE changed regcollation; BEGIN
+const recordVersionsSql = `DO $$ DECLARE changed regcollation; BEGIN
   FOR changed IN SELECT oid FROM pg_collation WHERE collversion <> pg_collation_actual_version(oid) LOOP
     EXECUTE format('ALTER COLLATION %s REFRESH VERSION', changed);
   END LOOP;
@@ -106,7 +106,7 @@ export const reindexChangedCollations = async (client: SqlClient, context: Colla
   }
   // Leave the old versions recorded, so that PostgreSQL keeps warning and the next start tries again.
   if (!complete) return
-  await client.query(noteSql)
+  await client.query(recordVersionsSql)
   const ms = Math.round(performance.now() - begun)
   log.info(
     { database, indexes: indexes.length, ms },

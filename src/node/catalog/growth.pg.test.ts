@@ -50,7 +50,7 @@ test('after a schema change, the cost of a full reload is linear in the number o
     (await control.query<Record<string, string>>({ text, values: [...values], ...(name && { name }) })).rows
   const classifier = createStatementClassifier({
     rules: statementRules,
-    harmless: emptyCatalogFacts,
+    catalogFacts: emptyCatalogFacts,
     cacheBytesMax: 1024,
   })
   const schema = await createSchemaCache(query, classifier, 0 as DatabaseId)

@@ -12,21 +12,25 @@ const arrayTypes: readonly number[] = [1008, 2207, 2208, 2209, 2210, 2211, 3735,
 
 /** Returns the positions of the columns that have such a type or an array of one. */
 export const identifierColumns = ({ columns }: Relation): readonly number[] =>
-  columns.flatMap(({ typeOid }, place) =>
-    identifierTypes.includes(typeOid) || arrayTypes.includes(typeOid) ? place : [],
+  columns.flatMap(({ typeOid }, columnIndex) =>
+    identifierTypes.includes(typeOid) || arrayTypes.includes(typeOid) ? columnIndex : [],
   )
 
 /** A WAL sender has no temporary schema, so it qualifies the name of every temporary object. */
 const temporarySchema = /(?:^|[{(,"])pg_(?:toast_)?temp_\d+\b/
 
 /**
- * @param places the result of {@link identifierColumns}
+ * @param columnIndexes the result of {@link identifierColumns}
  * @throws AllwriteError unsupported if the row names a temporary object, which other nodes could not look up
  */
-export const rejectTemporaryNames = (relation: Relation, places: readonly number[], row: readonly Value[]): void => {
-  for (const place of places) {
-    if (!temporarySchema.test(Buffer.from(row[place] ?? []).toString('utf8'))) continue
-    const column = `${relation.schema}.${relation.name}.${relation.columns[place]?.name}`
+export const rejectTemporaryNames = (
+  relation: Relation,
+  columnIndexes: readonly number[],
+  row: readonly Value[],
+): void => {
+  for (const columnIndex of columnIndexes) {
+    if (!temporarySchema.test(Buffer.from(row[columnIndex] ?? []).toString('utf8'))) continue
+    const column = `${relation.schema}.${relation.name}.${relation.columns[columnIndex]?.name}`
     throw new AllwriteError('unsupported', `a temporary object in column ${column} is not supported in a cluster`, {
       detail: 'The object does not exist on other nodes.',
       hint: 'Store its name as text, or its OID as oid.',

@@ -11,6 +11,7 @@ import type { NodeId } from '../../core/ids.ts'
 import { xid as toXid } from '../../core/ids.ts'
 import { assert } from '../../core/errors.ts'
 import { clientAddressOf } from '../../wire/pgwire/client-address.ts'
+import { soleHook } from '../util/hooks.ts'
 import type { SessionClient } from '../contract.ts'
 import { createSingleWriter, type SingleWriter } from '../api/single-writer.ts'
 import { createWriteNodeRegistry, type WriteNodeRegistry } from '../api/write-nodes.ts'
@@ -165,7 +166,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
    */
   const clearPools = (wanted: string): (() => void) => {
     const ask = (): void => {
-      for (const [session, { database }] of sessions) if (database === wanted) session.inTheWay()
+      for (const [session, { database }] of sessions) if (database === wanted) session.blocksDatabaseCommand()
     }
     ask()
     const timer = setInterval(ask, clearEveryMs)
@@ -307,7 +308,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
       return running.databases.all.flatMap(({ name, openSessions: opened }) => {
         if (opened === undefined) return []
         const { count = 0, affinities = [] } = opened.services?.forwarding ?? {}
-        const events = opened.services?.hooks.find(({ eventQueue }) => eventQueue)?.eventQueue?.()
+        const events = soleHook(opened.services?.hooks ?? [], 'eventQueue')?.()
         return [{ database: name, visits: count, affinities, ...(events && { events }), ...opened.submissions.counts }]
       })
     },

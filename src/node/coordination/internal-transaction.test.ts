@@ -61,7 +61,7 @@ const setUp = () => {
     remoteWritesSettled: () => Promise.resolve(),
     schemaEpoch: () => 0,
     whenApplied: () => Promise.resolve(),
-    reach: () => Promise.resolve(true),
+    waitBrieflyFor: () => Promise.resolve(true),
     walPassed: () => 0n,
     writes: () => undefined,
     wrote: () => undefined,

@@ -7,7 +7,7 @@
  */
 import type pg from 'pg'
 import { AllwriteError } from '../../core/errors.ts'
-import type { Condition, Conflict, NodeApi, Participant } from '../contract.ts'
+import { sampleLate, type Condition, type Conflict, type NodeApi, type Participant } from '../contract.ts'
 
 /**
  * The maximum number of attempts. A lease can conflict only with another node's lease of the same sequence, and one of
@@ -139,8 +139,7 @@ export const createInternalTransactions = (
     try {
       const result = await work(inOpen)
       assertOpen()
-      if (nodeApi.committing() > nodeApi.applied()) await nodeApi.whenApplied(nodeApi.committing())
-      const late = nodeApi.applied()
+      const late = await sampleLate(nodeApi)
       const captured = await inOpen((connection) =>
         connection.query<{ xid: string | null }>('SELECT allwrite.capture($1) AS xid', [nonce]),
       )

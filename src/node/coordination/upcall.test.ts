@@ -5,7 +5,7 @@ import { combineUpcallHandlers } from './upcall.ts'
 test('every handler learns of the end of a session that has made no upcall', () => {
   const closed: number[] = []
   const parts = [1, 2].map((number) => ({
-    told: () => false,
+    handleNotice: () => false,
     idle: () => undefined,
     closed: () => void closed.push(number),
     conditions: [],

@@ -130,8 +130,8 @@ const none: readonly Condition[] = []
 export const combineUpcallHandlers = (parts: readonly SessionUpcalls[]): SessionUpcalls => {
   let hasAsked = false
   return {
-    told(notice) {
-      const isOurs = parts.some((part) => part.told(notice))
+    handleNotice(notice) {
+      const isOurs = parts.some((part) => part.handleNotice(notice))
       hasAsked ||= isOurs
       return isOurs
     },

@@ -27,6 +27,7 @@ import { rowTooLargeError } from '../session/protocol/errors.ts'
 import type { NodeApi } from '../contract.ts'
 import { loadFunctionOids, type FunctionOids } from '../session/backend/functions.ts'
 import type { SessionUpcalls } from '../session/session-options.ts'
+import { soleHook } from '../util/hooks.ts'
 import type { Query } from '../util/query.ts'
 import { callLater } from '../util/timers.ts'
 import { combineUpcallHandlers } from '../coordination/upcall.ts'
@@ -110,7 +111,7 @@ const nodeApiOf = (
     visible: () => nodeApi().visible(),
     schemaEpoch: () => schema.epoch,
     whenApplied: (position, signal) => nodeApi().whenApplied(position, signal),
-    reach: (position, signal) => nodeApi().reach(position, signal),
+    waitBrieflyFor: (position, signal) => nodeApi().waitBrieflyFor(position, signal),
     catchUp: (signal) => nodeApi().catchUp(signal),
     get paused() {
       return nodeApi().paused
@@ -149,8 +150,8 @@ const openSubmissions = (
   connect: (purpose: string) => Promise<Query>,
 ): Submissions => {
   let reader: Promise<Query> | undefined
-  const sendAhead = hooks.find((feature) => feature.sendAhead)?.sendAhead
-  const delayAppend = hooks.find((feature) => feature.delayAppend)?.delayAppend
+  const requestSpeculativeApply = soleHook(hooks, 'requestSpeculativeApply')
+  const delayAppend = soleHook(hooks, 'delayAppend')
   return order.openSubmissions({
     ...(id === firstDatabase ? {} : { database: id }),
     capture,
@@ -168,7 +169,7 @@ const openSubmissions = (
     buildUnwritten: (dependencies, kind) =>
       buildLockOnlyWriteset(schema.keys.begin({ ...kind, schemaChange: false }), dependencies),
     describeKey: (record, dependencies, keyIndex) => schema.describe(record, dependencies, keyIndex),
-    ...(sendAhead && { sendAhead }),
+    ...(requestSpeculativeApply && { requestSpeculativeApply }),
     ...(delayAppend && { delayAppend }),
     async whileReading(probe) {
       const query = await (reader ??= connect('serializable reads'))
@@ -338,7 +339,7 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
     }
     const hooks: ServingHooks[] = []
     for (const { serve } of owner.hooks) if (serve) hooks.push(await serve(host))
-    const procedures = hooks.find((feature) => feature.procedures)?.procedures
+    const procedures = soleHook(hooks, 'procedures')
     assert(procedures, 'one feature runs procedures')
     services = {
       nodeApi,
@@ -347,7 +348,7 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
       functions: await loadFunctionOids(async (text) => (await grantClient.query({ text, rowMode: 'array' })).rows),
       hooks,
       upcalls: (source) => combineUpcallHandlers(hooks.flatMap(({ upcalls }) => upcalls?.(source) ?? [])),
-      forwarding: hooks.find(({ forwarding }) => forwarding)?.forwarding,
+      forwarding: soleHook(hooks, 'forwarding'),
       connectionRows: createConnectionRows({
         node: context.node,
         query,

@@ -144,7 +144,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
   })
   const classifier = createStatementClassifier({
     rules: statementRules,
-    harmless: emptyCatalogFacts,
+    catalogFacts: emptyCatalogFacts,
     cacheBytesMax: classifierBytesMax,
   })
   const schema = await createSchemaCache(query, classifier, id)
@@ -243,7 +243,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     applyingPid: [],
     releaseLocks: [],
     yieldLocks: [],
-    sendAhead: [],
+    requestSpeculativeApply: [],
     delayAppend: [],
     watchCapture: [],
     poll: [],

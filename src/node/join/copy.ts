@@ -37,7 +37,7 @@ export interface CopyOptions {
   /** The maximum transfer rate from the donor, in bytes per second. */
   readonly copyRate: number
   readonly journal: Journal
-  readonly hold: RetentionPin
+  readonly retentionPin: RetentionPin
   readonly onProgress: (text: string) => void
   readonly now: () => number
   readonly signal: AbortSignal
@@ -54,8 +54,8 @@ export const copyDonor = async (options: CopyOptions, donor: Donor, keep = false
   await stopLeftoverServer(dataDir)
   const old = `${dataDir}.old`
   rmSync(old, { recursive: true, force: true })
-  await options.hold.begin(signal)
-  options.hold.from(await donor.position())
+  await options.retentionPin.begin(signal)
+  options.retentionPin.from(await donor.position())
   const name = nodeName(donor.node)
   options.onProgress(`copying ${name}`)
   await takeBaseBackup({

@@ -73,7 +73,7 @@ const copying = (paths: { nodeDir: string; dataDir: string }, journal = new Memo
   fsync: false,
   copyRate: 1e9,
   journal,
-  hold: createRetentionPin(journal, n3),
+  retentionPin: createRetentionPin(journal, n3),
   onProgress: () => undefined,
   now: () => performance.now(),
   signal: new AbortController().signal,
@@ -124,7 +124,7 @@ test('a copy identifies by xid which of its donor’s transactions it contains, 
   await using donor = await connect()
   ok(donor)
   await copyDonor(options, donor)
-  options.hold[Symbol.dispose]()
+  options.retentionPin[Symbol.dispose]()
   equal(readFileSync(join(paths.nodeDir, 'verdicts'), 'utf8'), 'what the donor remembers')
   equal(readCopyMarker(paths.dataDir)?.donor, n1)
   await running.query('COMMIT')
@@ -194,7 +194,7 @@ test('the retention pin is set before the copy begins', async () => {
     },
   }
   await copyDonor(options, watched)
-  options.hold[Symbol.dispose]()
+  options.retentionPin[Symbol.dispose]()
   deepEqual(asked, [0])
 })
 
@@ -208,7 +208,7 @@ test('a copy fails if the donor becomes inconsistent during it, and the old dire
   const options = copying(paths)
   const copied = copyDonor({ ...options, onProgress: () => voucher.end() }, donor)
   await rejects(copied, { code: 'unavailable', message: /inconsistent/ })
-  options.hold[Symbol.dispose]()
+  options.retentionPin[Symbol.dispose]()
   deepEqual(readdirSync(paths.dataDir), ['old'])
   equal(readFileSync(join(paths.nodeDir, 'verdicts'), 'utf8'), 'old')
   equal(existsSync(`${paths.dataDir}.partial`), false)

@@ -35,7 +35,7 @@ const options = (more: Partial<ProvisionOptions> = {}): ProvisionOptions => {
     fsync: false,
     copyRate: 1e9,
     journal,
-    hold: createRetentionPin(journal, node),
+    retentionPin: createRetentionPin(journal, node),
     onProgress: () => undefined,
     onInconsistent: () => undefined,
     wallClock: Date.now,

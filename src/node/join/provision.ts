@@ -204,12 +204,12 @@ const findNearestDonor = async (options: ProvisionOptions): Promise<Donor | 'wai
 
 const waitForDonor = async (options: ProvisionOptions, why: string): Promise<Donor> => {
   let deadline = options.now() + donorWaitMsMax
-  for (let told = false; ; told = true) {
+  for (let isReported = false; ; isReported = true) {
     const donor = await findNearestDonor(options)
     if (donor === 'wait') deadline = options.now() + donorWaitMsMax
     else if (donor !== undefined) return donor
     if (options.now() > deadline || options.signal.aborted) break
-    if (!told) options.onProgress('waiting for a donor node')
+    if (!isReported) options.onProgress('waiting for a donor node')
     await delay(donorPollMs)
   }
   throw new AllwriteError(

@@ -23,13 +23,13 @@ const put = async (journal: MemoryJournal, entry: Entry): Promise<number> => jou
 
 interface Setup {
   readonly journal: MemoryJournal
-  readonly verdicts: CertificationLog
+  readonly certificationLog: CertificationLog
   readonly applied?: number
   readonly groups?: GroupBuilder
 }
 
 /** Certifies all current journal entries as node 1, incarnation 1. */
-const judgeAll = async ({ journal, verdicts, applied = 0, groups }: Setup): Promise<CertifiedEntry[]> => {
+const judgeAll = async ({ journal, certificationLog, applied = 0, groups }: Setup): Promise<CertifiedEntry[]> => {
   const judged: CertifiedEntry[] = []
   const ending = new AbortController()
   const { last } = await journal.tail()
@@ -39,8 +39,8 @@ const judgeAll = async ({ journal, verdicts, applied = 0, groups }: Setup): Prom
     node: nodeId(1),
     incarnation: incarnation(1),
     applied: position(applied),
-    certifier: seedCertifier({ applied: position(applied), first: position(1), verdicts }),
-    verdicts,
+    certifier: seedCertifier({ applied: position(applied), first: position(1), certificationLog }),
+    certificationLog,
     groups: groups ?? ({ take: () => undefined } as unknown as GroupBuilder),
     push: (one) => void judged.push(one),
     onEntry: (at) => void (seen = at),
@@ -74,7 +74,7 @@ test('aborted local transactions immediately get the table, key and winner, whil
   groups.add(lost)
   groups.add(won)
   await settleTasks()
-  const judged = await judgeAll({ journal, verdicts: openLog(), groups })
+  const judged = await judgeAll({ journal, certificationLog: openLog(), groups })
   deepEqual(await lost.outcome.promise, {
     kind: 'aborted',
     conflict: { table: 'public.t', key: 'Key 1', winner: 2, position: 3, reason: 'certification' },
@@ -91,12 +91,12 @@ test('a restarted node gets the same results: aborted records stay aborted and a
   await put(journal, groupOf(appendId(2, 1, 2), [makeRecord({ late: 4, keys: [packKey('y')] })])) // 6 commits, since 5 did not add y
   const path = logPath()
   const first = openLog(path)
-  const whole = await judgeAll({ journal, verdicts: first })
+  const whole = await judgeAll({ journal, certificationLog: first })
   first.close()
   deepEqual(verdictsOf(whole), [[0], [], [0]])
   for (const applied of [3, 4, 5]) {
     const again = openLog(path)
-    const rest = await judgeAll({ journal, verdicts: again, applied })
+    const rest = await judgeAll({ journal, certificationLog: again, applied })
     again.close()
     deepEqual(verdictsOf(rest), verdictsOf(whole).slice(applied - 3))
   }
@@ -115,10 +115,10 @@ test('a node that restarts before a fence it has certified still knows the older
   await put(journal, fenceOf(appendId(2, 2, 0)))
   const path = logPath()
   const first = openLog(path)
-  deepEqual(verdictsOf(await judgeAll({ journal, verdicts: first })), [[0]])
+  deepEqual(verdictsOf(await judgeAll({ journal, certificationLog: first })), [[0]])
   first.close()
   const again = openLog(path, Math.max(0, applied - 2 * windowDefault))
-  deepEqual(verdictsOf(await judgeAll({ journal, verdicts: again, applied })), [[0]])
+  deepEqual(verdictsOf(await judgeAll({ journal, certificationLog: again, applied })), [[0]])
   again.close()
 })
 
@@ -128,7 +128,7 @@ test('records before and after a new fence commit under their own incarnations, 
   await put(journal, groupOf(appendId(2, 1, 1), [makeRecord({ keys: [packKey('a')] })]))
   await put(journal, fenceOf(appendId(2, 2, 0)))
   await put(journal, groupOf(appendId(2, 2, 1), [makeRecord({ late: 3, keys: [packKey('a')] })]))
-  const judged = await judgeAll({ journal, verdicts: openLog() })
+  const judged = await judgeAll({ journal, certificationLog: openLog() })
   deepEqual(verdictsOf(judged), [[0], [0]])
   equal(judged.length, 4, 'fences are executed too, so that positions have no gaps')
 })

@@ -37,7 +37,7 @@ export interface CertificationLoopOptions {
   readonly applied: Position
   /** The certifier returned by {@link seedCertifier}. */
   readonly certifier: Certifier
-  readonly verdicts: CertificationLog
+  readonly certificationLog: CertificationLog
   readonly groups: GroupBuilder
   /** Queues a certified entry. Returns a promise to await if the queue is full. */
   readonly push: (certified: CertifiedEntry) => Promise<void> | void
@@ -48,13 +48,13 @@ export interface CertificationLoopOptions {
 
 interface SeedOptions
   extends Pick<CertificationLoopOptions, 'applied'>, Pick<CertifierOptions, 'open' | 'isOwn' | 'mayPassChunks'> {
-  readonly verdicts: Pick<CertificationLog, 'remembered'>
+  readonly certificationLog: Pick<CertificationLog, 'remembered'>
   /** The first position that the journal still stores. */
   readonly first: Position
 }
 
 /** Creates a certifier positioned just before the first entry that the node must read. */
-export const seedCertifier = ({ applied, first, verdicts: results, ...rest }: SeedOptions): Certifier => {
+export const seedCertifier = ({ applied, first, certificationLog: results, ...rest }: SeedOptions): Certifier => {
   // If the journal's size cap has trimmed part of the window, only records that read before the first stored entry are
   // affected. The certifier throws on those.
   const after = toPosition(Math.max(0, applied - windowDefault, first - 1))
@@ -104,7 +104,7 @@ export const runCertificationLoop = async (options: CertificationLoopOptions): P
     const committed: number[] = []
     for (const [i, result] of results.entries()) {
       if (result.kind === 'commit') committed.push(i)
-      else options.verdicts.abort(at, i)
+      else options.certificationLog.abort(at, i)
     }
     const isOwn = entry.node === options.node && entry.incarnation === options.incarnation
     const own = isOwn ? options.groups.take(entry.number) : undefined
@@ -118,9 +118,9 @@ export const runCertificationLoop = async (options: CertificationLoopOptions): P
     const entry = decodeEntry(stored.id, stored.payload.slice())
     const at = stored.position
     options.onEntry(at, entry)
-    if (entry.kind === 'fence') options.verdicts.fence(at, entry.node, entry.incarnation)
+    if (entry.kind === 'fence') options.certificationLog.fence(at, entry.node, entry.incarnation)
     if (at <= options.applied) {
-      certifier.restore(at, entry, options.verdicts.remembered.aborted.get(at) ?? [])
+      certifier.restore(at, entry, options.certificationLog.remembered.aborted.get(at) ?? [])
       return undefined
     }
     if (entry.kind === 'group') return certifyGroup(at, entry, stored.payload.byteLength)

@@ -122,7 +122,7 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
   const pauses = new Map<Position, () => Promise<void>>()
   let queuedBytes = 0
   let wake: Deferred<void> | undefined
-  let room: Deferred<void> | undefined
+  let queueSpace: Deferred<void> | undefined
   let closed = false
   let applying: CertifiedEntry[] = []
   let heartbeatDue = false
@@ -142,9 +142,9 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
     const certified = queue.shift()
     assert(certified !== undefined, 'the queue is not empty when an entry is removed')
     queuedBytes -= certified.byteLength
-    if (room !== undefined && queuedBytes < queueBytesMax / 2 && queue.length < queueEntriesMax / 2) {
-      room.resolve()
-      room = undefined
+    if (queueSpace !== undefined && queuedBytes < queueBytesMax / 2 && queue.length < queueEntriesMax / 2) {
+      queueSpace.resolve()
+      queueSpace = undefined
     }
     return certified
   }
@@ -381,8 +381,8 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
       queuedBytes += certified.byteLength
       signal()
       if (queuedBytes < queueBytesMax && queue.length < queueEntriesMax) return undefined
-      room ??= deferred()
-      return room.promise
+      queueSpace ??= deferred()
+      return queueSpace.promise
     },
     applied,
     async run() {
@@ -403,8 +403,8 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
     },
     close() {
       closed = true
-      room?.resolve()
-      room = undefined
+      queueSpace?.resolve()
+      queueSpace = undefined
       signal()
     },
     get committing() {

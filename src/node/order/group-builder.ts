@@ -99,7 +99,7 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
   let held: Pending[] = []
   const appended = new Map<number, readonly Pending[]>()
   let nextNumber = 0
-  let underWay = false
+  let inFlight = false
   /** The number of appends that the journal has not answered yet. */
   let unanswered = 0
   /** The lowest append number that a full journal rejected. Cleared when no appends are in flight. */
@@ -108,7 +108,7 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
   const isFull = (error: unknown): boolean => error instanceof AllwriteError && error.code === 'journal_full'
 
   /** Returns whether an append failed only because it follows a rejected number, which the journal sees as a gap. */
-  const isBehindRefused = (number: number, error: unknown): boolean =>
+  const followsRefusedAppend = (number: number, error: unknown): boolean =>
     refused !== undefined && number > refused.number && error instanceof AllwriteError && error.code === 'protocol'
 
   const failed = (number: number, error: Error): Error => {
@@ -116,7 +116,7 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
       if (refused === undefined || number < refused.number) refused = { number, error }
       return error
     }
-    if (refused !== undefined && isBehindRefused(number, error)) return refused.error
+    if (refused !== undefined && followsRefusedAppend(number, error)) return refused.error
     // The number is consumed and it is unknown whether the append was stored, so no further append can follow.
     options.onFatal(error)
     return error
@@ -196,12 +196,12 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
   }
 
   const flush = (): void => {
-    if (underWay || refused !== undefined) return
+    if (inFlight || refused !== undefined) return
     sortOut()
     if (ready.length === 0) return
     // A record can be exempted only from records that this node has already certified (ADR 89).
     if (appended.size > 0 && mayConflict([...appended.values()].flat(), ready)) return
-    underWay = true
+    inFlight = true
     const group = cut()
     for (const pending of group) {
       pending.appended = true
@@ -219,7 +219,7 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
     appended.set(number, group)
     done.then(
       () => {
-        underWay = false
+        inFlight = false
         flush()
       },
       (error: Error) => {
@@ -227,7 +227,7 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
         if (!isFull(error)) return
         appended.delete(number)
         for (const pending of group) pending.outcome.resolve({ kind: 'refused', error })
-        underWay = false
+        inFlight = false
         flush()
       },
     )
@@ -265,7 +265,7 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
     take(appendNumber) {
       const group = appended.get(appendNumber)
       appended.delete(appendNumber)
-      if (ready.length > 0 && !underWay) queueMicrotask(flush)
+      if (ready.length > 0 && !inFlight) queueMicrotask(flush)
       return group
     },
     get waiting() {

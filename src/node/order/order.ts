@@ -56,14 +56,14 @@ export interface OrderOptions
   /** The first position that the journal still stores. */
   readonly first: Position
   /** The file that stores the certification results needed after a restart (certification-log.ts). */
-  readonly verdictsFile: string
+  readonly certificationLogPath: string
   /** Whether those results must survive a machine crash. */
   readonly durable: boolean
   /**
    * Returns a position from which all certification results are retained, even if a restart does not need them
    * (features/backtrack). If it is absent or returns undefined, no extra results are retained.
    */
-  readonly verdictsFrom?: () => Position | undefined
+  readonly keepResultsFrom?: () => Position | undefined
   readonly clusterVersion: () => number
   readonly onFatal: (error: Error) => void
   readonly signal: AbortSignal
@@ -128,8 +128,9 @@ export const createOrder = (options: OrderOptions): Order => {
   const { node, incarnation, journal, start, signal, onFatal } = options
   const tracker = createOrderTracker(start, () => undefined)
   const certificationLog = openCertificationLog(
-    options.verdictsFile,
-    () => toPosition(Math.max(0, Math.min(tracker.applied - 2 * windowDefault, options.verdictsFrom?.() ?? Infinity))),
+    options.certificationLogPath,
+    () =>
+      toPosition(Math.max(0, Math.min(tracker.applied - 2 * windowDefault, options.keepResultsFrom?.() ?? Infinity))),
     options.durable,
   )
   /** The participants of all databases. */
@@ -137,7 +138,7 @@ export const createOrder = (options: OrderOptions): Order => {
   const certifier = seedCertifier({
     applied: start,
     first: options.first,
-    verdicts: certificationLog,
+    certificationLog,
     open: () => [...participants].flatMap(({ openSince }) => openSince ?? []),
     isOwn: (entry) => entry.node === node && entry.incarnation === incarnation,
     mayPassChunks: () => options.clusterVersion() >= clusterVersions['0.4.0'],
@@ -198,7 +199,7 @@ export const createOrder = (options: OrderOptions): Order => {
     here.see(entry)
   }
 
-  const guarded = (work: Promise<void>): void => {
+  const failOnError = (work: Promise<void>): void => {
     work.catch((error: unknown) => {
       if (!signal.aborted) onFatal(error as Error)
     })
@@ -260,14 +261,14 @@ export const createOrder = (options: OrderOptions): Order => {
     startCertifying(lineage) {
       here = createLocalRecords({ node, incarnation, lineage, committed: options.committed })
       const fenced = groups.fence()
-      guarded(
+      failOnError(
         runCertificationLoop({
           journal,
           node,
           incarnation,
           applied: start,
           certifier,
-          verdicts: certificationLog,
+          certificationLog,
           groups,
           push(certified) {
             manager.see(certified)
@@ -281,7 +282,7 @@ export const createOrder = (options: OrderOptions): Order => {
       )
       return fenced
     },
-    execute: () => guarded(executor.run()),
+    execute: () => failOnError(executor.run()),
     close() {
       manager.close()
       executor.close()

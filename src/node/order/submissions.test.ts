@@ -33,7 +33,7 @@ const unwritten: Writeset = { ...inline, empty: true }
 /** The result of locks_held() for one locked table. */
 const tableLocked = Buffer.from(JSON.stringify({ rows: [], tables: [['public', 't']], late: [] })).toString('base64')
 
-const setUp = (locks?: string, sendAhead?: SubmissionsOptions['sendAhead']) => {
+const setUp = (locks?: string, requestSpeculativeApply?: SubmissionsOptions['requestSpeculativeApply']) => {
   const captured = deferred<CapturedTransaction>()
   const built = deferred<Writeset>()
   const open = deferred<boolean>()
@@ -67,7 +67,7 @@ const setUp = (locks?: string, sendAhead?: SubmissionsOptions['sendAhead']) => {
     describeKey: () => undefined,
     schemaSettled: () => Promise.resolve(),
     stillOpen: () => open.promise,
-    ...(sendAhead === undefined ? {} : { sendAhead }),
+    ...(requestSpeculativeApply === undefined ? {} : { requestSpeculativeApply }),
   })
   const participant: Participant = {
     backendPid: 9,

@@ -69,7 +69,7 @@ export interface SubmissionsOptions extends SerializableTurnsOptions {
   /** Resolves when the schema change being applied counts as applied, or after a short timeout. */
   readonly schemaSettled: () => Promise<void>
   /** Asks the other nodes to apply a large transaction speculatively. Returns undefined if that is not worthwhile. */
-  readonly sendAhead?: (writeset: Writeset, xid: bigint) => SpeculativeApplyRequest | undefined
+  readonly requestSpeculativeApply?: (writeset: Writeset, xid: bigint) => SpeculativeApplyRequest | undefined
   /** Called before a record is built, and again after each delay that it returns. */
   readonly delayAppend?: (
     backendPid: number,
@@ -123,7 +123,7 @@ const schemaConflict: Conflict = {
 interface Underway {
   lost: Conflict | undefined
   pending: Pending | undefined
-  ahead: SpeculativeApplyRequest | undefined
+  speculative: SpeculativeApplyRequest | undefined
   turn?: Turn
   /** Ends a delay after a brute-force abort. */
   interrupt?: () => void
@@ -226,17 +226,17 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
    * Starts speculative apply on the other nodes, and resolves when the commit should proceed. Resolves to false if they
    * do not apply the transaction speculatively.
    */
-  const sendAhead = async (
+  const requestSpeculativeApply = async (
     state: Underway,
     writeset: Writeset,
     { xid, changes }: CapturedTransaction,
   ): Promise<boolean> => {
     if (writeset.changes.kind === 'inline' && writeset.slowDdl === undefined) return false
-    const ahead = (state.ahead = options.sendAhead?.(writeset, xid))
-    if (ahead === undefined) return false
-    if (changes !== undefined) changes.onAborted = () => ahead.withdraw()
-    if (state.lost !== undefined || changes?.aborted === true) ahead.withdraw()
-    await Promise.race([ahead.ready, state.refused.promise])
+    const speculative = (state.speculative = options.requestSpeculativeApply?.(writeset, xid))
+    if (speculative === undefined) return false
+    if (changes !== undefined) changes.onAborted = () => speculative.withdraw()
+    if (state.lost !== undefined || changes?.aborted === true) speculative.withdraw()
+    await Promise.race([speculative.ready, state.refused.promise])
     return true
   }
 
@@ -245,7 +245,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const wait = (): Promise<void> => Promise.race([done, interrupted, state.refused.promise])
     if (!forOthers) return wait()
     // The other transaction may need the locks that this one's speculative apply holds.
-    state.ahead?.withdraw()
+    state.speculative?.withdraw()
     return holdBack(backendPid, wait)
   }
 
@@ -260,16 +260,17 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       ...(submission.locks === undefined ? noDependencies : parseLocks(submission.locks)),
       reads: captured.reads ?? [],
     }
-    const known = submission.steady?.() ?? false
-    const steady = known instanceof Promise ? await known : known
-    const kind = { steady, keepsState: submission.keepsState === true }
+    const known = submission.isSchemaStable?.() ?? false
+    const isSchemaStable = known instanceof Promise ? await known : known
+    const kind = { isSchemaStable, keepsState: submission.keepsState === true }
     const written = changes === undefined ? undefined : await build(changes, dependencies, kind, submission.user ?? '')
     const writeset = written?.empty === false ? written : unwritten(dependencies, kind)
     if (writeset === undefined) return commitAlone(submission.participant)
-    const ahead = await sendAhead(state, writeset, captured)
+    const speculative = await requestSpeculativeApply(state, writeset, captured)
     if (captured.reads !== undefined) state.turn = await turns.take(submission.early, submission.probeReads)
     const { backendPid } = submission.participant
-    let late = writeset.changes.kind === 'inline' && !ahead ? submission.late : await renewLate(submission, captured)
+    let late =
+      writeset.changes.kind === 'inline' && !speculative ? submission.late : await renewLate(submission, captured)
     // Nothing is awaited between the last check and the group, so `whenAdmittedEnd` misses no record.
     while (state.lost === undefined && late !== undefined) {
       const delay = options.delayAppend?.(backendPid, writeset, changes)
@@ -316,9 +317,9 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       describeKey,
       // Members of a group are assumed not to conflict because they held their locks at the same time, but SIREAD locks
       // block no other transaction. A speculatively applied transaction must also commit on its own.
-      alone: record.schemaChange || captured.reads !== undefined || ahead,
+      alone: record.schemaChange || captured.reads !== undefined || speculative,
       // The reservation's owner may be waiting for locks that this transaction's speculative apply holds.
-      ...(ahead ? { onHeldBack: () => state.ahead?.withdraw() } : {}),
+      ...(speculative ? { onHeldBack: () => state.speculative?.withdraw() } : {}),
       appended: false,
     }
     state.pending = pending
@@ -342,7 +343,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     countRetry: () => counters.countRetry(),
     async submit(submission) {
       const submittedMs = performance.now()
-      const state: Underway = { lost: undefined, pending: undefined, ahead: undefined, refused: deferred() }
+      const state: Underway = { lost: undefined, pending: undefined, speculative: undefined, refused: deferred() }
       state.refused.promise.catch(() => undefined)
       underway.set(submission.participant, state)
       let committed: Position | undefined
@@ -351,7 +352,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
         if (outcome.kind === 'committed') committed = outcome.position
         // The capture stream may report the rollback only after the next turn has begun.
         if (outcome.kind === 'committed' && !outcome.local) orphanedAt = Math.max(orphanedAt, outcome.position)
-        if (outcome.kind !== 'committed') state.ahead?.withdraw()
+        if (outcome.kind !== 'committed') state.speculative?.withdraw()
         if (outcome.kind === 'committed')
           counters.countCommit(submission.transactions ?? 1, performance.now() - submittedMs)
         // Brute-force aborts are counted in `abort`.
@@ -359,7 +360,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
           counters.countConflict(outcome.conflict)
         return outcome.kind === 'aborted' ? { ...outcome, conflict: located(outcome.conflict) } : outcome
       } catch (thrown) {
-        state.ahead?.withdraw()
+        state.speculative?.withdraw()
         const error = AllwriteError.from(thrown)
         if (!isStaleCatalog(error)) return { kind: 'refused', error }
         // A schema change becomes visible on this server before its position counts as applied. A retry that starts
@@ -389,7 +390,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       if (state !== undefined) {
         state.lost ??= conflict
         state.interrupt?.()
-        state.ahead?.withdraw()
+        state.speculative?.withdraw()
         const { pending } = state
         if (pending !== undefined && options.groups.withdraw(pending)) {
           pending.outcome.resolve({ kind: 'aborted', conflict })

@@ -15,22 +15,22 @@ import type { Journal } from '../../journal/contract.ts'
 export type ReadTail = (signal: AbortSignal) => Promise<Position>
 
 export const createTailReader = (journal: Pick<Journal, 'tail'>): ReadTail => {
-  let underWay: Promise<Position> | undefined
+  let inFlight: Promise<Position> | undefined
   let next: Promise<Position> | undefined
 
   const ask = (): Promise<Position> => {
     const asked = journal.tail().then(({ last }) => last)
-    underWay = asked
+    inFlight = asked
     const over = (): void => {
-      if (underWay === asked) underWay = undefined
+      if (inFlight === asked) inFlight = undefined
     }
     asked.then(over, over)
     return asked
   }
 
   const shared = (): Promise<Position> => {
-    if (underWay === undefined) return ask()
-    next ??= underWay
+    if (inFlight === undefined) return ask()
+    next ??= inFlight
       .catch(() => undefined)
       .then(() => {
         next = undefined

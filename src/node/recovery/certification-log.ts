@@ -65,14 +65,14 @@ export const openCertificationLog = (path: string, keepFrom: () => Position, dur
    * Records a fence in memory, and returns false if it is already known. Fences arrive in journal order, and the most
    * recent ones arrive again after a restart.
    */
-  const noteFence = (at: Position, node: NodeId, value: Incarnation): boolean => {
+  const recordFence = (at: Position, node: NodeId, value: Incarnation): boolean => {
     const known = fences.get(node) ?? []
     if (known.some((fence) => fence.position >= at)) return false
     fences.set(node, [...known, { incarnation: value, position: at }])
     return true
   }
 
-  const noteAbort = (at: Position, index: number): boolean => {
+  const recordAbort = (at: Position, index: number): boolean => {
     const indexes = aborted.get(at)
     if (indexes === undefined) aborted.set(at, [index])
     else if (indexes.includes(index)) return false
@@ -88,8 +88,8 @@ export const openCertificationLog = (path: string, keepFrom: () => Position, dur
       const where = position(bytes.readUIntBE(at, 6))
       const node = bytes.readUInt16BE(at + 6)
       const value = bytes.readUInt32BE(at + 8)
-      if (node > 0) noteFence(where, nodeId(node), incarnation(value))
-      else noteAbort(where, value)
+      if (node > 0) recordFence(where, nodeId(node), incarnation(value))
+      else recordAbort(where, value)
     }
   }
 
@@ -133,10 +133,10 @@ export const openCertificationLog = (path: string, keepFrom: () => Position, dur
   return {
     remembered: { aborted, fences },
     abort(at, index) {
-      if (noteAbort(at, index)) append(encode(at, 0, index))
+      if (recordAbort(at, index)) append(encode(at, 0, index))
     },
     fence(at, node, value) {
-      if (noteFence(at, node, value)) append(encode(at, node, value))
+      if (recordFence(at, node, value)) append(encode(at, node, value))
     },
     close() {
       closeSync(fd)

@@ -60,7 +60,7 @@ class End {
 const classify = (text: string): ClassifiedQuery => ({
   statements: [
     text.startsWith('select')
-      ? { kind: 'harmless', text, tag: 'SELECT', offset: 0, copyOut: false, catalogState: 0 }
+      ? { kind: 'readOnly', text, tag: 'SELECT', offset: 0, copyOut: false, catalogState: 0 }
       : { kind: 'copy_in', text, tag: 'COPY', offset: 0, retryable: false },
   ],
 })

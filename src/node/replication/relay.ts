@@ -66,9 +66,9 @@ const extended: ReadonlySet<number> = new Set(['P', 'B', 'E', 'C', 'D', 'F'].map
 /** Matches the first statement of every subscriber (ALWAYS_SECURE_SEARCH_PATH_SQL in PostgreSQL's fe_utils). */
 const secureSearchPath = /^\s*SELECT\s+pg_catalog\.set_config\('search_path',\s*'',\s*false\)\s*;?\s*$/i
 
-const harmlessKinds: ReadonlySet<ClassifiedStatement['kind']> = new Set([
+const nonWritingKinds: ReadonlySet<ClassifiedStatement['kind']> = new Set([
   'empty',
-  'harmless',
+  'readOnly',
   'setting',
   'begin',
   'commit',
@@ -82,7 +82,7 @@ const harmlessKinds: ReadonlySet<ClassifiedStatement['kind']> = new Set([
 const checkSql = (text: string, standardConformingStrings: boolean, classify: ReplicationOptions['classify']): void => {
   if (secureSearchPath.test(text)) return
   for (const statement of classify(text, { standardConformingStrings, temporaryObjects: false }).statements) {
-    if (harmlessKinds.has(statement.kind)) continue
+    if (nonWritingKinds.has(statement.kind)) continue
     if (statement.kind === 'refused') {
       const { message, sqlState, detail, hint } = statement
       throw new AllwriteError('unsupported', message, { sqlState, detail, hint })

@@ -173,7 +173,7 @@ export const createSchemaCache = async (
   const [readRefused, readCode] = [rowsOf(refusedTablesSql), rowsOf(userCodeSql)]
 
   const load = async (changes: SchemaChanges) => {
-    const [relations, harmless, deferring, equal, refused, code] = await Promise.all([
+    const [relations, catalogFacts, deferring, equal, refused, code] = await Promise.all([
       readRelations(changes.relations),
       readContext(changes),
       readDeferring(changes.relations),
@@ -186,10 +186,10 @@ export const createSchemaCache = async (
         rows.flatMap((row) => relations.find(row['schema'] ?? '', row['name'] ?? '') ?? []),
         database,
       )
-    classifier.setContext(harmless)
+    classifier.setContext(catalogFacts)
     return {
       relations,
-      alike: harmless.alike,
+      alike: catalogFacts.alike,
       keys: createKeyExtractor(relations, database),
       manyScans: createRepeatedScanDetector(relations, database),
       rootChanges: createRootChangeDetector(relations, database),

@@ -54,8 +54,8 @@ const conflictColumns = [
 const blockersSql = `SELECT DISTINCT unnest(pg_blocking_pids(p))::text AS pid FROM unnest($1::int4[]) p
   WHERE NOT EXISTS (SELECT FROM pg_stat_get_activity(p) a WHERE a.wait_event IN ('virtualxid', 'extend', 'page'))`
 
-const behindSql = `WITH RECURSIVE behind (pid) AS (SELECT unnest(pg_blocking_pids($1::int4)) UNION SELECT unnest(pg_blocking_pids(pid)) FROM behind)
-  SELECT pid::text FROM behind`
+const transitiveBlockersSql = `WITH RECURSIVE blocker (pid) AS (SELECT unnest(pg_blocking_pids($1::int4)) UNION SELECT unnest(pg_blocking_pids(pid)) FROM blocker)
+  SELECT pid::text FROM blocker`
 
 export const createInspector = (query: Query): Inspector => {
   const sum = conflictColumns.map((name) => `coalesce(sum(${name}), 0)`).join(' + ')
@@ -65,7 +65,7 @@ export const createInspector = (query: Query): Inspector => {
       return rows.map((row) => Number(row['pid'])).filter((pid) => pid > 0)
     },
     async transitiveBlockersOf(pid) {
-      const rows = await query(behindSql, [pid], 'behind')
+      const rows = await query(transitiveBlockersSql, [pid], 'transitive_blockers')
       return rows.map((row) => Number(row['pid']))
     },
     async waitedFor(pids) {

@@ -82,7 +82,7 @@ export interface ServerWatchOptions {
 
 interface Asked {
   readonly probe: Probe
-  underWay: boolean
+  inFlight: boolean
   askedAt: number
   silentMs: number
   ticks: number | undefined
@@ -93,7 +93,7 @@ export const createServerWatch = (options: ServerWatchOptions): ServerWatch => {
   const { now, activity } = options
   const parts: readonly Asked[] = options.probes.map((probe) => ({
     probe,
-    underWay: false,
+    inFlight: false,
     askedAt: -Infinity,
     silentMs: 0,
     ticks: undefined,
@@ -113,12 +113,12 @@ export const createServerWatch = (options: ServerWatchOptions): ServerWatch => {
   }
 
   const ask = (part: Asked, at: number): void => {
-    part.underWay = true
+    part.inFlight = true
     part.askedAt = at
     part.ticks = undefined
     part.busyUntil = -Infinity
     void part.probe.ask().then((isAnswer) => {
-      part.underWay = false
+      part.inFlight = false
       if (isAnswer) answered(part)
     })
   }
@@ -152,8 +152,8 @@ export const createServerWatch = (options: ServerWatchOptions): ServerWatch => {
     const ms = Math.min(elapsed, tickMsMax) * (at <= starvedUntil ? starvedWeight : 1)
     for (const part of parts) {
       // A lost request does not reset the silence, which continues with the next request.
-      if (part.underWay || part.silentMs > 0) count(part, ms, at)
-      if (!part.underWay && at - part.askedAt >= part.probe.everyMs && part.probe.pid() !== undefined) ask(part, at)
+      if (part.inFlight || part.silentMs > 0) count(part, ms, at)
+      if (!part.inFlight && at - part.askedAt >= part.probe.everyMs && part.probe.pid() !== undefined) ask(part, at)
     }
   }
 

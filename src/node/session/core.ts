@@ -74,9 +74,9 @@ const rollbackRoundTrip: RoundTripOptions = { ...hiddenRoundTrip, notice: withou
 
 const readyFrames = {
   idle: readyForQuery(Status.idle),
-  client: readyForQuery(Status.open),
+  explicit: readyForQuery(Status.open),
   failed: readyForQuery(Status.failed),
-  wrap: readyForQuery(Status.idle),
+  implicit: readyForQuery(Status.idle),
   submitted: readyForQuery(Status.idle),
 } as const satisfies Record<TransactionState, Buffer>
 
@@ -374,7 +374,7 @@ export class Core implements Participant, SessionHandle {
     const begin = this.readOnlySetting.value ? 'BEGIN READ ONLY' : 'BEGIN READ WRITE'
     this.work = initialEffects(begin)
     this.recordEarlyPosition()
-    this.follow('wrapped')
+    this.follow('openedImplicit')
     return this.exchange(encodeAgentStatement(begin, this.names.unnamedLive), hiddenRoundTrip)
   }
 
@@ -411,7 +411,7 @@ export class Core implements Participant, SessionHandle {
     this.reportReadOnlySetting()
     if (this.state === 'idle') this.placement.reportVisible()
     // Until the conflict is reported, the client must see its transaction as open.
-    this.out.push(readyFrames[this.pendingConflict ? 'client' : this.state])
+    this.out.push(readyFrames[this.pendingConflict ? 'explicit' : this.state])
     this.out.flush()
   }
 
@@ -460,7 +460,7 @@ export class Core implements Participant, SessionHandle {
 
   /** Called on every backend error. */
   onBackendError(): void {
-    if (this.schemaChange || this.work.unseen) this.#mayBeQuiet = true
+    if (this.schemaChange || this.work.mayHaveUndecodedWrites) this.#mayBeQuiet = true
   }
 
   /** Call it before excluding the backend's writes from decoding. However the request ends, `restoreGuard` then follows. */
@@ -504,7 +504,7 @@ export class Core implements Participant, SessionHandle {
    * transactions, and none can begin here. The caller sends the client's query in the same tick.
    */
   liftGuard(): Promise<RoundTripResult> | undefined {
-    if (this.readOnlySetting.value || (this.state !== 'wrap' && this.state !== 'client')) return undefined
+    if (this.readOnlySetting.value || (this.state !== 'implicit' && this.state !== 'explicit')) return undefined
     return this.runHidden('SET LOCAL default_transaction_read_only = off', true)
   }
 
@@ -584,12 +584,12 @@ export class Core implements Participant, SessionHandle {
 
   /** Fails the explicit transaction, as any error would, after a statement failed without reaching the server. */
   async failClient(): Promise<void> {
-    if (this.state === 'client') this.followStatus(await this.runHidden(failTransaction))
+    if (this.state === 'explicit') this.followStatus(await this.runHidden(failTransaction))
   }
 
   /** Rolls back the implicit transaction. */
   async rollbackImplicit(): Promise<void> {
-    assert(this.state === 'wrap', 'an implicit transaction must be open')
+    assert(this.state === 'implicit', 'an implicit transaction must be open')
     this.provenCode.recheck()
     if (this.aborting) throw new TransactionAborted()
     await this.rollback()

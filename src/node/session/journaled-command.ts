@@ -121,7 +121,7 @@ async function journal(session: SessionHandle, command: JournaledCommand): Promi
  */
 async function dropLeft(session: SessionHandle, index: string): Promise<void> {
   await session.openImplicit()
-  session.work.unseen = true
+  session.work.mayHaveUndecodedWrites = true
   const { error } = await session.runHidden(`DROP INDEX IF EXISTS ${index}`)
   if (error) await session.rollbackImplicit()
   else await session.end()

@@ -12,7 +12,7 @@ import type { ClassifiedStatement } from '../statement/contract.ts'
 import { RequestedReadOnly } from './transaction/read-only-setting.ts'
 
 const harmless: ClassifiedStatement = {
-  kind: 'harmless',
+  kind: 'readOnly',
   text: '',
   tag: '',
   offset: 0,

@@ -51,7 +51,7 @@ export interface BuildResult {
  */
 export interface SessionUpcalls {
   /** Receives each notice from the backend. Returns false if the notice is for the client. */
-  told(notice: ErrorFields): boolean
+  handleNotice(notice: ErrorFields): boolean
   /** Called when the backend is idle. Its upcall has been answered or cancelled. */
   idle(): void
   closed(): void
@@ -140,7 +140,7 @@ export interface Session {
    * If this is an idle pooled connection, tells the pool that it blocks a command. The pool closes it unless it has
    * clients in the database.
    */
-  inTheWay(): void
+  blocksDatabaseCommand(): void
   /** Tells a pool, as soon as no request is running, that new clients must not use its existing connections. */
   reportOldDefaults(): void
   /** Records that the running statement has changed session state that matters to a pool. */

@@ -119,7 +119,7 @@ export function runSession(
   })
   const openChannel = (owner: Core): Channel =>
     new Channel(backend, out, {
-      handleAgentNotice: (notice) => options.upcalls.told(notice),
+      handleAgentNotice: (notice) => options.upcalls.handleNotice(notice),
       parameter(name, value, frame) {
         owner.settings.reported.set(name, value)
         return owner.parameter(name, value, frame)
@@ -255,7 +255,7 @@ export function runSession(
       if (consistency.due && !shared.willForward(frame)) await consistency.beforeRequest(frame)
       if (core.guardBroken) await core.restoreGuard().catch(ignoreAbort)
       if (temporary.due) await temporary.refresh()
-      if (core.state === 'client' && core.schemaCheck.reloading) await core.schemaCheck.settled()
+      if (core.state === 'explicit' && core.schemaCheck.reloading) await core.schemaCheck.settled()
       // An abort can arrive during any of these waits. The request then reports it as a pending conflict.
       if (core.aborting) await core.aborted()
       core.beginRequest()
@@ -322,7 +322,7 @@ export function runSession(
       leaving = true
       input.wake()
     },
-    inTheWay: () => {
+    blocksDatabaseCommand: () => {
       if (start.pooled !== undefined && core.state === 'idle' && !core.channel.busy)
         out.pass(parameterStatus('allwrite.in_the_way', 'on'))
     },

@@ -30,7 +30,7 @@ const examples: Readonly<Record<string, readonly string[]>> = {
   savepoint: ['savepoint a'],
   release: ['release a', 'release savepoint "A b"'],
   rollback_to: ['rollback to a', 'rollback work to savepoint a'],
-  harmless: [
+  readOnly: [
     'select 1',
     'select * from t',
     'table t',
@@ -366,21 +366,21 @@ test('a setting statement has a name, a value and a scope', () => {
 test('if standard_conforming_strings is off, SQL with a backslash is rejected', () => {
   const facts = { standardConformingStrings: false, temporaryObjects: false }
   assert.equal(one("select 'a\\'; drop table t; --'", facts).kind, 'refused')
-  assert.equal(one("select 'a' from t", facts).kind, 'harmless')
+  assert.equal(one("select 'a' from t", facts).kind, 'readOnly')
 })
 
 test('if the session has temporary objects, only qualified names are provably read-only', () => {
   const facts = { standardConformingStrings: true, temporaryObjects: true }
   assert.equal(one('select * from t', facts).kind, 'write')
-  assert.equal(one('select * from public.t', facts).kind, 'harmless')
+  assert.equal(one('select * from public.t', facts).kind, 'readOnly')
   assert.equal(one('select a::mood from public.t', facts).kind, 'write')
   assert.equal(one('copy t to stdout', facts).kind, 'write')
-  assert.equal(one('select * from t').kind, 'harmless')
+  assert.equal(one('select * from t').kind, 'readOnly')
 })
 
 test('a new context clears the cached classifications', () => {
-  const own = createStatementClassifier({ rules: statementRules, harmless: fixtureContext, cacheBytesMax: 1 << 16 })
-  assert.equal(own.classify('select * from t').statements[0]?.kind, 'harmless')
+  const own = createStatementClassifier({ rules: statementRules, catalogFacts: fixtureContext, cacheBytesMax: 1 << 16 })
+  assert.equal(own.classify('select * from t').statements[0]?.kind, 'readOnly')
   own.setContext({ ...fixtureContext, isPlainRelation: () => false })
   assert.equal(own.classify('select * from t').statements[0]?.kind, 'write')
   own.setContext({ ...fixtureContext, hasUserCasts: true })
@@ -398,10 +398,10 @@ test('huge and deeply nested statements are classified, and the parser keeps wor
   assert.ok(into.kind === 'write' && into.ddl && !into.returnsRows)
   for (const depth of [500, 5_000, 100_000]) {
     const nested = one(`select ${'('.repeat(depth)}1${')'.repeat(depth)}`)
-    assert.ok(['harmless', 'write', 'refused', 'invalid'].includes(nested.kind), nested.kind)
+    assert.ok(['readOnly', 'write', 'refused', 'invalid'].includes(nested.kind), nested.kind)
     const sum = one(`select ${'1+'.repeat(depth)}1`)
-    assert.ok(['harmless', 'write', 'refused', 'invalid'].includes(sum.kind), sum.kind)
-    assert.equal(one(`select ${depth}::text`).kind, 'harmless')
+    assert.ok(['readOnly', 'write', 'refused', 'invalid'].includes(sum.kind), sum.kind)
+    assert.equal(one(`select ${depth}::text`).kind, 'readOnly')
   }
 })
 

@@ -16,7 +16,7 @@ import type { RandomBytes } from './roles.ts'
 import type { StatementRule } from './rules.ts'
 
 export interface ClassifierOptions {
-  readonly harmless: CatalogFacts
+  readonly catalogFacts: CatalogFacts
   readonly rules: readonly StatementRule[]
   /** The size limit of the classification cache, in estimated bytes. */
   readonly cacheBytesMax: number
@@ -30,7 +30,7 @@ export interface StatementClassifier {
   /** Classifies a SQL string. Never throws, and always returns at least one statement. */
   classify(text: string, facts?: SessionFacts): ClassifiedQuery
   /** Replaces the context after a catalog change, and clears the cached classifications. */
-  setContext(harmless: CatalogFacts): void
+  setContext(catalogFacts: CatalogFacts): void
   /** The number of calls to `setContext` so far. */
   readonly state: number
   /** The current value of {@link CatalogFacts.hasCodedTypes}. */
@@ -69,7 +69,7 @@ export function createStatementClassifier(options: ClassifierOptions): Statement
     for (const passes of prefilters) if (passes(text)) return true
     return false
   }
-  let harmless = options.harmless
+  let catalogFacts = options.catalogFacts
   let state = 0
 
   function classify(text: string, facts: SessionFacts = freshSession): ClassifiedQuery {
@@ -121,7 +121,7 @@ export function createStatementClassifier(options: ClassifierOptions): Statement
     if (parsed.kind === 'too_complex') return single(tooComplex(text))
     if (parsed.pieces.length === 0) return single({ kind: 'empty', text, tag: '', offset: 0 })
     try {
-      const deps = { harmless, catalogState: state, facts, randomBytes, rules }
+      const deps = { catalogFacts, catalogState: state, facts, randomBytes, rules }
       return { statements: parsed.pieces.map((piece) => classifyStatement(piece, deps)) }
     } catch (error) {
       // A RangeError is a stack overflow on a tree nested thousands of levels deep. Any other error is a bug and must
@@ -134,7 +134,7 @@ export function createStatementClassifier(options: ClassifierOptions): Statement
   return {
     classify,
     setContext(next) {
-      harmless = next
+      catalogFacts = next
       state += 1
       cache.clear()
     },
@@ -142,7 +142,7 @@ export function createStatementClassifier(options: ClassifierOptions): Statement
       return state
     },
     get hasCodedTypes() {
-      return harmless.hasCodedTypes
+      return catalogFacts.hasCodedTypes
     },
   }
 }

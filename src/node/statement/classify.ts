@@ -37,8 +37,8 @@ import type { Tree } from '../parser/tree.ts'
 import type { StatementRule } from './rules.ts'
 
 export interface ClassifyDeps {
-  readonly harmless: CatalogFacts
-  /** The catalog state that `harmless` describes. */
+  readonly catalogFacts: CatalogFacts
+  /** The catalog state that `catalogFacts` describes. */
   readonly catalogState: number
   readonly facts: SessionFacts
   readonly randomBytes: RandomBytes
@@ -54,10 +54,10 @@ const outsideTransaction =
 /** Classifies one statement. Its text is the piece's source unless a rewrite is needed. */
 export function classifyStatement(piece: ParsedStatement, deps: ClassifyDeps): ClassifiedStatement {
   const statement = classifySource(piece, deps)
-  if (statement.kind !== 'harmless' && statement.kind !== 'write') return statement
-  const text = deps.rules.reduce((sql, { rewrite }) => rewrite?.(piece, sql, deps.harmless) ?? sql, piece.source)
+  if (statement.kind !== 'readOnly' && statement.kind !== 'write') return statement
+  const text = deps.rules.reduce((sql, { rewrite }) => rewrite?.(piece, sql, deps.catalogFacts) ?? sql, piece.source)
   if (text === piece.source) return statement
-  if (statement.kind === 'harmless') return { ...statement, text }
+  if (statement.kind === 'readOnly') return { ...statement, text }
   // Statement batching uses the client's original SQL, so a rewritten statement must run alone.
   const { sharedTargets: _, ...alone } = statement
   return { ...alone, text }
@@ -68,7 +68,7 @@ function classifySource(piece: ParsedStatement, deps: ClassifyDeps): ClassifiedS
   const tag = commandTag(type, body)
   const refused = refusal(type, body, source, tag, offset)
   if (refused !== undefined) return refused
-  if (writesSystemTable(piece.node, deps.harmless) && !updatesDatabaseFlags(piece))
+  if (writesSystemTable(piece.node, deps.catalogFacts) && !updatesDatabaseFlags(piece))
     return refuse(source, tag, offset, 'writing to a system table', {
       detail: 'It would change this node only.',
       hint: 'Use a DDL command instead.',
@@ -176,45 +176,46 @@ function classifyRole(piece: ParsedStatement, tag: string, deps: ClassifyDeps): 
   return { kind: 'journaled', text: rewritten, tag, offset }
 }
 
-/** Classifies SELECT, EXPLAIN and COPY: `harmless` if provably read-only, otherwise the matching kind of write. */
+/** Classifies SELECT, EXPLAIN and COPY: `readOnly` if provably read-only, otherwise the matching kind of write. */
 function classifyRead(piece: ParsedStatement, tag: string, deps: ClassifyDeps): ClassifiedStatement {
   const query = classifyQuery(piece, tag, deps)
-  const isOfNode = query.kind === 'harmless' && readsNodeState(piece.node, deps.harmless)
+  const isOfNode = query.kind === 'readOnly' && readsNodeState(piece.node, deps.catalogFacts)
   const statement = isOfNode ? { ...query, readsNodeState: true as const } : query
-  const asks = (statement.kind === 'harmless' || statement.kind === 'write') && mayReadSettings(piece.source)
+  const asks = (statement.kind === 'readOnly' || statement.kind === 'write') && mayReadSettings(piece.source)
   return asks ? { ...statement, asksSettings: true } : statement
 }
 
 function classifyQuery(piece: ParsedStatement, tag: string, deps: ClassifyDeps): ClassifiedStatement {
   const { type, body, node, source, offset } = piece
   const { catalogState } = deps
-  const harmless = (query: unknown): boolean => isProvablyReadOnly(query, deps.harmless, deps.facts.temporaryObjects)
+  const isReadOnly = (query: unknown): boolean =>
+    isProvablyReadOnly(query, deps.catalogFacts, deps.facts.temporaryObjects)
   if (type === 'SelectStmt') {
-    return harmless(node)
-      ? { kind: 'harmless', text: source, tag, offset, copyOut: false, catalogState }
+    return isReadOnly(node)
+      ? { kind: 'readOnly', text: source, tag, offset, copyOut: false, catalogState }
       : classifyWrite(piece, tag, deps)
   }
   if (type === 'ExplainStmt') {
-    if (!optionOn(body['options'], 'analyze') && harmless(body['query']))
-      return { kind: 'harmless', text: source, tag, offset, copyOut: false, catalogState }
+    if (!optionOn(body['options'], 'analyze') && isReadOnly(body['query']))
+      return { kind: 'readOnly', text: source, tag, offset, copyOut: false, catalogState }
     return classifyWrite(piece, tag, deps)
   }
   const toServer = body['filename'] !== undefined || body['is_program'] === true
   if (body['is_from'] === true) {
     return toServer ? classifyWrite(piece, tag, deps) : { kind: 'copy_in', text: source, tag, offset, retryable: false }
   }
-  if (!toServer && (body['query'] === undefined ? plainTable(body, deps) : harmless(body['query'])))
-    return { kind: 'harmless', text: source, tag, offset, copyOut: true, catalogState }
+  if (!toServer && (body['query'] === undefined ? plainTable(body, deps) : isReadOnly(body['query'])))
+    return { kind: 'readOnly', text: source, tag, offset, copyOut: true, catalogState }
   return classifyWrite(piece, tag, deps)
 }
 
 function plainTable(body: Tree, deps: ClassifyDeps): boolean {
-  const { harmless, facts } = deps
-  if (harmless.hasUserCasts || harmless.hasUserOperators) return false
+  const { catalogFacts, facts } = deps
+  if (catalogFacts.hasUserCasts || catalogFacts.hasUserOperators) return false
   const relation = tree(body['relation'])
   const schema = text(relation['schemaname'])
   if (relation['catalogname'] !== undefined || (schema === undefined && facts.temporaryObjects)) return false
-  return harmless.isPlainRelation(schema, text(relation['relname']) ?? '')
+  return catalogFacts.isPlainRelation(schema, text(relation['relname']) ?? '')
 }
 
 const queryTypes = new Set(['SelectStmt', 'InsertStmt', 'UpdateStmt', 'DeleteStmt', 'MergeStmt'])
@@ -253,7 +254,7 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
   const isQuery = queryTypes.has(type)
   const selectInto = type === 'SelectStmt' && isTree(body['intoClause'])
   const runsCode = isOpaque(piece, deps)
-  const effects = isQuery && !deps.facts.temporaryObjects ? deps.harmless.effectsOf?.(piece.node) : undefined
+  const effects = isQuery && !deps.facts.temporaryObjects ? deps.catalogFacts.effectsOf?.(piece.node) : undefined
   const opaque = runsCode && effects === undefined
   const hold = type === 'DeclareCursorStmt' && (Number(body['options'] ?? 0) & holdOption) !== 0
   const notice = logged === source ? undefined : unloggedNotice[type === 'AlterTableStmt' ? 'alter' : 'create']
@@ -276,7 +277,7 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
     locksOnly:
       type === 'LockStmt' ||
       (type === 'SelectStmt' && !runsCode && locksRows(piece.node) && targetsOf(piece.node).length === 0) ||
-      deps.rules.some(({ locksOnly }) => locksOnly?.(piece, deps.harmless)),
+      deps.rules.some(({ locksOnly }) => locksOnly?.(piece, deps.catalogFacts)),
     catalogState: deps.catalogState,
     returnsRows: returnsRows(type, body, selectInto),
     copyOut:
@@ -295,16 +296,17 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
   }
 }
 
-function endsTransactions(type: string, body: Tree, { harmless }: ClassifyDeps): boolean {
-  if (type === 'CallStmt') return harmless.endsTransactions(names(tree(body['funccall'])['funcname']).at(-1) ?? '')
+function endsTransactions(type: string, body: Tree, { catalogFacts }: ClassifyDeps): boolean {
+  if (type === 'CallStmt') return catalogFacts.endsTransactions(names(tree(body['funccall'])['funcname']).at(-1) ?? '')
   if (type !== 'DoStmt') return false
   const code = codeOfDo(body)
-  return code !== undefined && mayEnd(readTransactionControl(code), (name) => harmless.endsTransactions(name))
+  return code !== undefined && mayEnd(readTransactionControl(code), (name) => catalogFacts.endsTransactions(name))
 }
 
 function isOpaque(piece: ParsedStatement, deps: ClassifyDeps): boolean {
   const { type, body, node } = piece
-  const transparent = (query: unknown): boolean => runsOnlyBuiltins(query, deps.harmless, deps.facts.temporaryObjects)
+  const transparent = (query: unknown): boolean =>
+    runsOnlyBuiltins(query, deps.catalogFacts, deps.facts.temporaryObjects)
   if (type !== 'PrepareStmt' && wakesCode(node, deps)) return true
   if (queryTypes.has(type)) return !transparent(node)
   if (alwaysOpaque.has(type)) return true
@@ -324,14 +326,14 @@ function isOpaque(piece: ParsedStatement, deps: ClassifyDeps): boolean {
  * They write much WAL, so a search for locks would often fall back to locking whole tables (row-locks.sql).
  */
 function withLargeObjectsKnown(deps: ClassifyDeps): ClassifyDeps {
-  const { harmless } = deps
-  const isKnown = (name: string): boolean => harmless.isLargeObjectFunction?.(name) === true
+  const { catalogFacts } = deps
+  const isKnown = (name: string): boolean => catalogFacts.isLargeObjectFunction?.(name) === true
   return {
     ...deps,
-    harmless: {
-      ...harmless,
-      isUserFunctionName: (name) => !isKnown(name) && harmless.isUserFunctionName(name),
-      isNonVolatileBuiltin: (name) => isKnown(name) || harmless.isNonVolatileBuiltin(name),
+    catalogFacts: {
+      ...catalogFacts,
+      isUserFunctionName: (name) => !isKnown(name) && catalogFacts.isUserFunctionName(name),
+      isNonVolatileBuiltin: (name) => isKnown(name) || catalogFacts.isNonVolatileBuiltin(name),
     },
   }
 }
@@ -347,7 +349,7 @@ function wakesCode(node: Tree, deps: ClassifyDeps): boolean {
 function mayWake(target: Tree, deps: ClassifyDeps): boolean {
   const schema = text(target['schemaname'])
   if (target['catalogname'] !== undefined || (schema === undefined && deps.facts.temporaryObjects)) return true
-  return !deps.harmless.isPlainTarget(schema, text(target['relname']) ?? '')
+  return !deps.catalogFacts.isPlainTarget(schema, text(target['relname']) ?? '')
 }
 
 const locksRows = (node: Tree): boolean => some(node, (inner) => list(inner['lockingClause']).length > 0)
@@ -370,7 +372,7 @@ function mayLock(piece: ParsedStatement, opaque: boolean): boolean {
  * Returns true if a retry might be visible. If opaque code can have effects outside the database, assumes that it does.
  */
 function actsOutside(piece: ParsedStatement, opaque: boolean, deps: ClassifyDeps): boolean {
-  if (opaque && deps.harmless.hasExternalEffects) return true
+  if (opaque && deps.catalogFacts.hasExternalEffects) return true
   return some(
     piece.node,
     (node) => isTree(node['FuncCall']) && outsideTransaction.test(names(node['FuncCall']['funcname']).at(-1) ?? ''),

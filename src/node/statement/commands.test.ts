@@ -76,7 +76,11 @@ const classOf = (command: string, statement: ClassifiedStatement): string => {
 let classifier: StatementClassifier
 before(async () => {
   await loadParser()
-  classifier = createStatementClassifier({ rules: statementRules, harmless: fixtureContext, cacheBytesMax: 1 << 20 })
+  classifier = createStatementClassifier({
+    rules: statementRules,
+    catalogFacts: fixtureContext,
+    cacheBytesMax: 1 << 20,
+  })
 })
 
 test('docs/commands.md lists every PostgreSQL 18 command once, under its class', () => {

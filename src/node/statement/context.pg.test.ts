@@ -55,7 +55,7 @@ async function rows(sql: string): Promise<(string | null)[][]> {
 async function kinds(texts: readonly string[]): Promise<Record<string, string | undefined>> {
   const classifier = createStatementClassifier({
     rules: statementRules,
-    harmless: await loadContext(),
+    catalogFacts: await loadContext(),
     cacheBytesMax: 1 << 20,
   })
   return Object.fromEntries(texts.map((text) => [text, classifier.classify(text).statements[0]?.kind]))
@@ -116,7 +116,7 @@ test('built-in code on plain tables is provably read-only, and anything that may
     'select * from absent',
   ]
   assert.deepEqual(await kinds([...harmless, ...writes]), {
-    ...expecting('harmless', harmless),
+    ...expecting('readOnly', harmless),
     ...expecting('write', writes),
   })
   // These statements run in a read-only transaction and do not get an xid.
@@ -146,7 +146,7 @@ test('a query is not provably read-only if it can reach the code of a type witho
     "select ('{}'::text)._scalar",
   ]
   assert.deepEqual(await kinds([...harmless, ...writes]), {
-    ...expecting('harmless', harmless),
+    ...expecting('readOnly', harmless),
     ...expecting('write', writes),
   })
   await client.query('drop schema typed cascade')
@@ -155,9 +155,9 @@ test('a query is not provably read-only if it can reach the code of a type witho
 test('a derived type or an operator makes a query opaque only if it has code or side effects', async () => {
   const query = 'select * from derived, information_schema.tables'
   for (const [definition, kind] of [
-    ['create domain other as timestamptz check (value < clock_timestamp())', 'harmless'],
-    ['create type other as range (subtype = float8, subtype_diff = float8mi)', 'harmless'],
-    ['create operator ### (rightarg = int, function = int4abs)', 'harmless'],
+    ['create domain other as timestamptz check (value < clock_timestamp())', 'readOnly'],
+    ['create type other as range (subtype = float8, subtype_diff = float8mi)', 'readOnly'],
+    ['create operator ### (rightarg = int, function = int4abs)', 'readOnly'],
     ['alter domain positive add check (f(value) > 0)', 'write'],
     ["alter domain positive add check (set_config('a.b', 'c', false) = 'c')", 'write'],
     ['alter domain positive add check (setseed(0) is null)', 'write'],
@@ -181,7 +181,7 @@ test('the agent’s replacement for pg_notify() is not a user function, but anot
   const opaque = async (): Promise<unknown> => {
     const classifier = createStatementClassifier({
       rules: statementRules,
-      harmless: await loadContext(),
+      catalogFacts: await loadContext(),
       cacheBytesMax: 1 << 20,
     })
     const [statement] = classifier.classify("select pg_notify('a', 'b')").statements
@@ -209,14 +209,14 @@ test('the replacement for pg_get_publication_tables() is provably read-only, as 
   await client.query(
     "create function pg_catalog.pg_get_publication_tables(variadic text[], out relid oid) returns setof oid stable language sql as 'select 1::oid'",
   )
-  assert.deepEqual(await kinds([list]), { [list]: 'harmless' })
+  assert.deepEqual(await kinds([list]), { [list]: 'readOnly' })
   await client.query('alter function pg_catalog.pg_get_publication_tables(text[]) volatile')
   assert.deepEqual(await kinds([list]), { [list]: 'write' })
   await client.query('rollback')
 })
 
 test('if an operator or cast runs SQL code, no query is provably read-only', async () => {
-  assert.deepEqual(await kinds(['select 1']), { 'select 1': 'harmless' })
+  assert.deepEqual(await kinds(['select 1']), { 'select 1': 'readOnly' })
   await client.query(
     'create function eq(int, text) returns bool language sql as $$ select true $$; create operator === (leftarg = int, rightarg = text, function = eq)',
   )
@@ -227,7 +227,7 @@ test('if an operator or cast runs SQL code, no query is provably read-only', asy
   )
   assert.deepEqual(await kinds(['select 1']), { 'select 1': 'write' })
   await client.query('drop cast (mood as int)')
-  assert.deepEqual(await kinds(['select 1']), { 'select 1': 'harmless' })
+  assert.deepEqual(await kinds(['select 1']), { 'select 1': 'readOnly' })
 })
 
 test('built-in operators, casts and functional notation call no volatile function, as the allowlist assumes', async () => {
@@ -284,7 +284,7 @@ test('the SCRAM verifier matches the one that the server computes from the same 
 test('a role with a rewritten password logs in with the plaintext', async () => {
   const classifier = createStatementClassifier({
     rules: statementRules,
-    harmless: await loadContext(),
+    catalogFacts: await loadContext(),
     cacheBytesMax: 1 << 16,
   })
   const [statement] = classifier.classify("create role scrammed login password 'it''s $1'").statements
@@ -378,7 +378,7 @@ test('code is proven only if nothing that it can reach does more than access row
   const proven = async (texts: readonly string[]): Promise<readonly string[]> => {
     const classifier = createStatementClassifier({
       rules: statementRules,
-      harmless: await loadContext(),
+      catalogFacts: await loadContext(),
       cacheBytesMax: 1 << 20,
     })
     return texts.filter((text) =>

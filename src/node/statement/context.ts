@@ -1,5 +1,5 @@
 /**
- * Reads the catalog facts that prove a statement read-only (`harmless`). After each schema change, it rereads the
+ * Reads the catalog facts that prove a statement read-only (`readOnly`). After each schema change, it rereads the
  * affected facts for `classifier.setContext`.
  *
  * A "user" object is one that initdb did not create (OID ≥ FirstNormalObjectId, 16384). This includes a function that a

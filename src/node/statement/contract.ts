@@ -145,7 +145,7 @@ export interface SavepointStatement extends Common {
  * transaction.
  */
 export interface ReadOnlyStatement extends Common {
-  readonly kind: 'harmless'
+  readonly kind: 'readOnly'
   readonly copyOut: boolean
   /** The statement queries settings. Their names may be in its literals. */
   readonly asksSettings?: true

@@ -4,7 +4,7 @@
  * backend, run it as a write in a transaction, journal its SQL, run it on this node only, or reject it.
  *
  * Contract:
- * 1. `harmless` means provably read-only, based on an allowlist and the catalog: no write, no row lock and no user
+ * 1. `readOnly` means provably read-only, based on an allowlist and the catalog: no write, no row lock and no user
  *     code. Anything unknown is a `write`.
  * 2. The pieces are exactly the statements that PostgreSQL's parser sees. Each must be sent in a Parse message, in
  *     which the server rejects multiple statements. A difference between lexers therefore cannot run an unclassified

@@ -11,7 +11,11 @@ let classifier: StatementClassifier
 
 before(async () => {
   await loadParser()
-  classifier = createStatementClassifier({ rules: statementRules, harmless: fixtureContext, cacheBytesMax: 1 << 20 })
+  classifier = createStatementClassifier({
+    rules: statementRules,
+    catalogFacts: fixtureContext,
+    cacheBytesMax: 1 << 20,
+  })
 })
 
 const one = (text: string): ClassifiedStatement => {

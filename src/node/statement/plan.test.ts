@@ -47,7 +47,7 @@ test('the plan reports state that outlasts the transaction', () => {
   assert.equal(changes('select f()').outlasts, 'code')
   assert.deepEqual(changes('discard temp').discards, 'temp')
   assert.deepEqual(changes('create table new (id int)'), {
-    unseen: true,
+    mayHaveUndecodedWrites: true,
     ddl: true,
     schema: true,
     outlasts: 'incidental',
@@ -71,7 +71,7 @@ test('the requested read-only setting is tracked, and an invalid value gets Post
   assert.deepEqual(plan('reset all').readOnlyEffect, { kind: 'set', value: undefined, local: false })
   assert.deepEqual(plan('show transaction_read_only').readOnlyEffect, { kind: 'show', always: false })
   const odd = plan(`set ${name} = maybe`)
-  assert(odd.kind === 'refuse' && odd.harmless)
+  assert(odd.kind === 'refuse' && odd.isSafeToSend)
   assert.equal(odd.error.message, `parameter "${name}" requires a Boolean value`)
 })
 
@@ -82,7 +82,7 @@ test('unknown code is assumed to have every possible effect', () => {
     {
       opensImplicit: true,
       repeatable: false,
-      unseen: true,
+      mayHaveUndecodedWrites: true,
       mayLock: true,
       sessionState: true,
       temporary: true,

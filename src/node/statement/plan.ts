@@ -26,7 +26,7 @@ import { consistencyName } from './settings/allwrite-settings.ts'
  */
 export interface Changes {
   /** The statement may make writes that are not visible to logical decoding. */
-  readonly unseen?: boolean
+  readonly mayHaveUndecodedWrites?: boolean
   /** The statement may lock rows or tables that it does not write. */
   readonly mayLock?: boolean
   readonly schema?: boolean
@@ -142,7 +142,7 @@ export interface RejectPlan extends Common {
   /**
    * In an aborted transaction, the SQL may safely be sent to the server, so that the server reports that state itself.
    */
-  readonly harmless: boolean
+  readonly isSafeToSend: boolean
 }
 
 export type Plan =
@@ -187,7 +187,7 @@ const nothing = { changes: undefined, readOnlyEffect: undefined } as const
 
 /** The plan for code that was not classified. */
 export const opaquePlan: Plan = run(undefined, wrappedOnce, {
-  unseen: true,
+  mayHaveUndecodedWrites: true,
   mayLock: true,
   sessionState: true,
   temporary: true,
@@ -195,7 +195,7 @@ export const opaquePlan: Plan = run(undefined, wrappedOnce, {
 })
 
 /** The plan for a function that may write catalogs, but locks no rows and leaves no session state. */
-export const catalogWritePlan: Plan = run(undefined, wrappedOnce, { unseen: true })
+export const catalogWritePlan: Plan = run(undefined, wrappedOnce, { mayHaveUndecodedWrites: true })
 
 /** Returns the plan for a statement, or for unknown code if `statement` is undefined. */
 export function planOf(statement: ClassifiedStatement | undefined): Plan {
@@ -204,7 +204,7 @@ export function planOf(statement: ClassifiedStatement | undefined): Plan {
       return opaquePlan
     case 'empty':
       return run(statement, free)
-    case 'harmless': {
+    case 'readOnly': {
       const readOnlyEffect = readOnlyEffectOfQuery(statement)
       return run(statement, readOnlyEffect ? wrapped : free, undefined, readOnlyEffect)
     }
@@ -225,14 +225,20 @@ export function planOf(statement: ClassifiedStatement | undefined): Plan {
       if (isMaintenance(statement)) return run(statement, free, changesOfLocal(statement))
       return run(statement, once, changesOfLocal(statement), statement.discard === 'all' ? resetReadOnly : undefined)
     case 'journaled':
-      return run(statement, wrapped, { unseen: true, schema: true, outlasts: 'code' }, undefined, 'journal')
+      return run(
+        statement,
+        wrapped,
+        { mayHaveUndecodedWrites: true, schema: true, outlasts: 'code' },
+        undefined,
+        'journal',
+      )
     case 'copy_in':
       // Nothing is known about the table, so assume that it has triggers.
       return {
         kind: 'copy',
         statement,
         ...wrappedOnce,
-        changes: { unseen: true, mayLock: true, outlasts: 'code' },
+        changes: { mayHaveUndecodedWrites: true, mayLock: true, outlasts: 'code' },
         readOnlyEffect: undefined,
       }
     case 'begin':
@@ -251,7 +257,7 @@ export function planOf(statement: ClassifiedStatement | undefined): Plan {
     case 'refused': {
       const { message, sqlState, detail, hint } = statement
       const error = new AllwriteError('unsupported', message, { sqlState, detail, hint })
-      return { kind: 'refuse', statement, ...wrappedOnce, ...nothing, error, harmless: false }
+      return { kind: 'refuse', statement, ...wrappedOnce, ...nothing, error, isSafeToSend: false }
     }
     default:
       return unreachable(statement)
@@ -309,7 +315,7 @@ function changesOfWrite(statement: WriteStatement): Changes | undefined {
   const leaves = opaque || holdCursor || createsTemp
   if (!ddl && !leaves && !forgets) return undefined
   return {
-    unseen: ddl,
+    mayHaveUndecodedWrites: ddl,
     ddl,
     schema: ddl,
     sessionState: opaque || forgets !== undefined,
@@ -332,7 +338,7 @@ function changesOfSetting({ scope, action, name }: SettingStatement): Changes | 
 
 /** ANALYZE and REINDEX run the functions of expression indexes. */
 const changesOfLocal = ({ discard }: LocalStatement): Changes => ({
-  unseen: true,
+  mayHaveUndecodedWrites: true,
   sessionState: true,
   consistency: discard === 'all',
   outlasts: discard === undefined ? 'code' : `discard ${discard}`,
@@ -349,7 +355,7 @@ function planOfGuard(statement: GuardSettingStatement): Plan {
   if (value !== undefined) return run(statement, once, changes, { kind: 'set', value, local })
   const message = `parameter "${guardName}" requires a Boolean value`
   const error = new AllwriteError('protocol', message, { sqlState: '22023' })
-  return { kind: 'refuse', statement, ...once, changes, readOnlyEffect: undefined, error, harmless: true }
+  return { kind: 'refuse', statement, ...once, changes, readOnlyEffect: undefined, error, isSafeToSend: true }
 }
 
 /** Returns true if the agent journals the statement's SQL, because it fires no event trigger. */

@@ -13,7 +13,7 @@ const salt = Buffer.from('0123456789abcdef')
 function journaled(text: string): string {
   const classifier = createStatementClassifier({
     rules: statementRules,
-    harmless: fixtureContext,
+    catalogFacts: fixtureContext,
     cacheBytesMax: 1 << 16,
     randomBytes: () => salt,
   })
@@ -65,7 +65,7 @@ test('the verifier matches the example in RFC 7677', () => {
 test('two passwords in one statement are refused, not journaled', () => {
   const classifier = createStatementClassifier({
     rules: statementRules,
-    harmless: fixtureContext,
+    catalogFacts: fixtureContext,
     cacheBytesMax: 1 << 16,
   })
   assert.equal(classifier.classify("create role r password 'a' password 'b'").statements[0]?.kind, 'refused')

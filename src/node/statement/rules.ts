@@ -22,7 +22,7 @@ export interface StatementRule {
    * Returns the SQL to run instead of a query or write, or undefined to keep it.
    * @param sql the statement after the rewrites of earlier rules
    */
-  readonly rewrite?: (piece: ParsedStatement, sql: string, harmless: CatalogFacts) => string | undefined
+  readonly rewrite?: (piece: ParsedStatement, sql: string, catalogFacts: CatalogFacts) => string | undefined
   /** Returns true if the statement only acquires locks. */
-  readonly locksOnly?: (piece: ParsedStatement, harmless: CatalogFacts) => boolean
+  readonly locksOnly?: (piece: ParsedStatement, catalogFacts: CatalogFacts) => boolean
 }

@@ -18,7 +18,7 @@ export function sentText(statement: ClassifiedStatement, whole: string, readOnly
     case 'guard_setting':
       return guardText(statement)
     case 'write':
-    case 'harmless':
+    case 'readOnly':
     case 'journaled':
     case 'setting':
       return isWhole(statement.text, whole) ? whole : statement.text

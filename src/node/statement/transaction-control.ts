@@ -129,7 +129,7 @@ class Edits {
 }
 
 /** Skips the SET TRANSACTION statements that follow a COMMIT, because they must precede any query. */
-function behindSettings(found: readonly Token[], from: number): number {
+function afterSettings(found: readonly Token[], from: number): number {
   let at = from
   while (word(found, at) === 'set' && word(found, at + 1) === 'transaction') at = statementEnd(found, at)
   return at
@@ -142,7 +142,7 @@ function statementEnd(found: readonly Token[], from: number): number {
 }
 
 /** Skips compiler options such as `#variable_conflict use_column`, which must come first. */
-function behindOptions(found: readonly Token[]): number {
+function afterOptions(found: readonly Token[]): number {
   let at = 0
   while (word(found, at) === '#') at += 3
   return at
@@ -156,22 +156,26 @@ function behindOptions(found: readonly Token[]): number {
 export function instrumentBody(code: string, renamed: (called: string) => string | undefined): string {
   const found = codeTokens(code)
   const edits = new Edits(code)
-  const behind = (at: number): number => found[at - 1]?.end ?? 0
-  const first = found[behindOptions(found)]
+  const endBefore = (at: number): number => found[at - 1]?.end ?? 0
+  const first = found[afterOptions(found)]
   if (first) edits.replace(first.start, first.start, `BEGIN ${openTransaction} `)
   for (let at = 0; at < found.length; at++) {
     const name = isCall(found, at) ? calledName(found, at + 1) : undefined
     const instead = name && renamed(textOf(found, at + 1, name.end))
-    if (name && instead !== undefined) edits.replace(found[at + 1]?.start ?? 0, behind(name.end), instead)
+    if (name && instead !== undefined) edits.replace(found[at + 1]?.start ?? 0, endBefore(name.end), instead)
     const block = codeInside(found, at)
     if (block) {
-      edits.replace(found[block.at]?.start ?? 0, behind(block.at + 1), quoteString(instrumentBody(block.code, renamed)))
+      edits.replace(
+        found[block.at]?.start ?? 0,
+        endBefore(block.at + 1),
+        quoteString(instrumentBody(block.code, renamed)),
+      )
     }
     if (!isEnd(found, at)) continue
     const end = statementEnd(found, at)
-    const settled = behindSettings(found, end)
-    edits.replace(behind(end), behind(end), ` ${readWrite}`)
-    edits.replace(behind(settled), behind(settled), ` ${openTransaction}`)
+    const settled = afterSettings(found, end)
+    edits.replace(endBefore(end), endBefore(end), ` ${readWrite}`)
+    edits.replace(endBefore(settled), endBefore(settled), ` ${openTransaction}`)
   }
   const last = found.at(-1)
   if (last) edits.replace(last.end, last.end, last.text === ';' ? ' END' : '; END')

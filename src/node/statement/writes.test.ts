@@ -80,7 +80,7 @@ test('the fields of a write describe its effects', () => {
   assert.deepEqual(write('deallocate q').deallocate, { name: 'q' })
   const prepared = write('prepare q(int) as select * from t where a = $1')
   assert.equal(prepared.prepare?.name, 'q')
-  assert.equal(prepared.prepare.inner.kind, 'harmless')
+  assert.equal(prepared.prepare.inner.kind, 'readOnly')
   assert.equal(write('copy v to stdout').copyOut, true)
 })
 
@@ -149,7 +149,7 @@ test('a statement with effects outside the transaction is not retried', () => {
     assert.equal(write(text).retryable, true, text)
   const wary = createStatementClassifier({
     rules: statementRules,
-    harmless: { ...fixtureContext, hasExternalEffects: true },
+    catalogFacts: { ...fixtureContext, hasExternalEffects: true },
     cacheBytesMax: 1 << 16,
   })
   for (const text of ['call p()', 'update t set a = f()']) {

@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { assert } from '../../core/errors.ts'
 
 /** For each hook, its implementations in the order of the features. */
 export type HookLists<Hooks> = { readonly [Name in keyof Hooks]-?: NonNullable<Hooks[Name]>[] }
@@ -19,6 +20,16 @@ export function groupHooks<Hooks extends object>(
     for (const { [name]: hook } of features) if (hook != null) lists[name].push(hook)
   }
   return lists
+}
+
+/** Returns the implementation of a hook whose results cannot be combined. @throws if several features implement it */
+export function soleHook<Hooks, Name extends keyof Hooks & string>(
+  features: readonly Hooks[],
+  name: Name,
+): Hooks[Name] | undefined {
+  const [first, second] = features.filter((feature) => feature[name] !== undefined)
+  assert(second === undefined, `only one feature implements ${name}`)
+  return first?.[name]
 }
 
 /** Calls the hooks in order, and returns the first result that is neither undefined nor false. */

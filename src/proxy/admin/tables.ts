@@ -316,18 +316,18 @@ const conflictsTable: Table = {
   ],
   rows: ({ hotTables }) =>
     hotTables.map((hot) => {
-      const isHome = hot.node !== undefined
+      const hasAffinityNode = hot.node !== undefined
       const rate = rateOf(hot.conflicts, hot.transactions)
       return [
         hot.database,
         hot.table,
-        isHome ? `n${hot.node}` : null,
+        hasAffinityNode ? `n${hot.node}` : null,
         hot.transactions,
         hot.atHome,
         hot.conflicts,
-        isHome ? rate : null,
-        isHome ? rateOf(hot.conflictsBefore, hot.transactionsBefore) : rate,
-        isHome ? hot.saved : null,
+        hasAffinityNode ? rate : null,
+        hasAffinityNode ? rateOf(hot.conflictsBefore, hot.transactionsBefore) : rate,
+        hasAffinityNode ? hot.saved : null,
       ]
     }),
 }

@@ -71,7 +71,7 @@ export class PoolKeys {
         database,
         parameters: isShared ? withoutName(all) : all,
         codeChangesSessions: false,
-        together: sideBySide.has(name) ? { home: undefined } : undefined,
+        together: sideBySide.has(name) ? { currentNode: undefined } : undefined,
         declined: new DeclinedQueries(),
         traffic: this.#options.traffics.of(user, database, nowMs),
       }

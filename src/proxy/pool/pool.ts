@@ -391,7 +391,7 @@ class PoolListener implements Pool {
 
   /** Borrows a connection for the first client of a pool key, to get the parameters to report at login. */
   async #firstOf(kind: PoolKey, channel: Channel): Promise<ReadonlyMap<string, string>> {
-    const request = { kind, home: undefined, last: undefined, chosen: () => undefined }
+    const request = { kind, currentNode: undefined, last: undefined, chosen: () => undefined }
     const connection = await this.#connections.borrow(request, channel.reader.gone)
     // Another client of the pool key may have come first, and changed this connection's settings.
     const parameters = this.#parameters.get(kind) ?? new Map(connection.reported)
@@ -470,7 +470,7 @@ class PoolListener implements Pool {
       database: kind.database,
       sight: this.#options.progress.trackConnection(login.parameters, target.node),
       onClosed: () => this.#connections.closed(connection),
-      onInTheWay: () => this.#leave(database),
+      onBlockingDatabaseCommand: () => this.#leave(database),
       onOldDefaults: () => this.#kinds.retireAll(),
     })
     connection.onceClosed(() => {

@@ -53,7 +53,7 @@ export function addBackup(program: Command): void {
       // Not a required option: the commands below have none.
       if (typeof to !== 'string') command.error("error: option '--to <place>' is missing")
       const { followJournal, journalIdentity, openDestination, takeBackup } = await loadBackupModule()
-      const place = await openDestination(toDestinationOptions(to, keyFile))
+      const destination = await openDestination(toDestinationOptions(to, keyFile))
       const dir = resolve(String(data))
       const recordState = stateRecorder(dir)
       let isListed = false
@@ -61,12 +61,12 @@ export function addBackup(program: Command): void {
         recordState(field, point)
         if (field !== 'archived' || isListed) return
         isListed = true
-        void recordRanges(dir, place, true)
+        void recordRanges(dir, destination, true)
       }
       await withCluster(dir, async (cluster) => {
         const options = {
           ...cluster,
-          place,
+          destination,
           identity: journalIdentity(pathsOf(dir).journal),
           copyRate: typeof copyRate === 'number' ? copyRate : parseRate(defaults.copyRate),
           keep: typeof keep === 'number' ? keep : undefined,
@@ -74,7 +74,7 @@ export function addBackup(program: Command): void {
         }
         if (follow === true) return followJournal(options)
         process.stdout.write(`${await takeBackup(options)}\n`)
-        await recordRanges(dir, place, false)
+        await recordRanges(dir, destination, false)
       })
     })
   backup
@@ -108,7 +108,7 @@ async function list(archive: Archive, readsFrames: boolean): Promise<void> {
     : { usable: archive, problems: [] }
   const rows: string[][] = []
   for (const copy of archive.copies) {
-    const isComplete = (await missingFiles(archive.place, copy)).length === 0
+    const isComplete = (await missingFiles(archive.destination, copy)).length === 0
     const end = isComplete ? latestRestorePoint(usable, copy) : undefined
     const bytes = [...copy.pieces, ...copy.files].reduce((sum, file) => sum + file.bytes, 0)
     rows.push([
@@ -140,16 +140,16 @@ function stateRecorder(dir: string): BackupOptions['onState'] {
 }
 
 /** Records the destination's backups for the console's timeline. A failure is only reported. */
-async function recordRanges(dir: string, place: Destination, isFollowing: boolean): Promise<void> {
+async function recordRanges(dir: string, destination: Destination, isFollowing: boolean): Promise<void> {
   const pointOf = ({ position, ms }: BackupPoint): BackupPoint => ({ position, ms })
   try {
     const { latestRestorePoint, readArchive } = await loadBackupModule()
-    const archive = await readArchive(place)
+    const archive = await readArchive(destination)
     const ranges = archive.copies.flatMap((copy) => {
       const end = latestRestorePoint(archive, copy)
       return end === undefined ? [] : [{ from: pointOf(copy), to: pointOf(end.ms < copy.ms ? copy : end) }]
     })
-    writeBackupRanges(dir, place.name, ranges, isFollowing)
+    writeBackupRanges(dir, destination.name, ranges, isFollowing)
   } catch (thrown) {
     printProgress(`could not record the list of backups for the console: ${AllwriteError.from(thrown).message}`)
   }

@@ -50,9 +50,9 @@ const ownTables = '"allwrite".'
 const withValues = ({ text, values }: SqlStatement): string =>
   values.length === 0
     ? text
-    : text.replaceAll(/"(?:[^"]|"")*"|\$(\d+)/g, (found, place?: string) => {
-        if (place === undefined) return found
-        const value = values[Number(place) - 1]
+    : text.replaceAll(/"(?:[^"]|"")*"|\$(\d+)/g, (found, parameter?: string) => {
+        if (parameter === undefined) return found
+        const value = values[Number(parameter) - 1]
         assert(value !== undefined, 'a statement has a value for each placeholder')
         return value === null ? 'NULL' : quoteLiteral(value)
       })

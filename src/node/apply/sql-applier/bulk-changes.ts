@@ -17,17 +17,17 @@ export const rowsMax = 2_047
  * The positions of the primary key's columns, or none if the key alone does not identify rows. Cached because a record
  * can have millions of rows.
  */
-const placesByRelation = new WeakMap<Relation, readonly number[]>()
+const keyColumnsByRelation = new WeakMap<Relation, readonly number[]>()
 
-const keyPlaces = (relation: Relation): readonly number[] => {
-  let places = placesByRelation.get(relation)
-  if (places === undefined) {
+const keyColumnIndexes = (relation: Relation): readonly number[] => {
+  let columnIndexes = keyColumnsByRelation.get(relation)
+  if (columnIndexes === undefined) {
     const { columns, identity } = relation
-    places = columns.flatMap(({ key }, i) => (key ? i : []))
-    if (identity !== 'd' || !columns.every((column) => !column.key || hasBuiltInEquality(column))) places = []
-    placesByRelation.set(relation, places)
+    columnIndexes = columns.flatMap(({ key }, i) => (key ? i : []))
+    if (identity !== 'd' || !columns.every((column) => !column.key || hasBuiltInEquality(column))) columnIndexes = []
+    keyColumnsByRelation.set(relation, columnIndexes)
   }
-  return places
+  return columnIndexes
 }
 
 /**
@@ -38,14 +38,14 @@ export const isReorderable = (relation: Relation, change: RowChange, hasOnlyKey:
   if (change.kind === 'insert') return true
   if (change.kind === 'update' && !hasOnlyKey) return false
   if (change.kind === 'update' && (change.old !== undefined || change.new.includes(undefined))) return false
-  return keyPlaces(relation).length > 0
+  return keyColumnIndexes(relation).length > 0
 }
 
 /** Joins the key values with NUL, which no text value can contain. */
 const keysOf = ({ change, relation }: ChangeStep): string => {
   const tuple = change.kind === 'delete' ? change.old : change.new
   let keys = ''
-  for (const place of keyPlaces(relation)) keys += `${textOf(tuple[place])}\0`
+  for (const columnIndex of keyColumnIndexes(relation)) keys += `${textOf(tuple[columnIndex])}\0`
   return keys
 }
 
@@ -101,13 +101,16 @@ export const rowLiteral = (tuple: readonly Value[]): string => {
  * row matches nothing, and gives the parameters their types.
  */
 const keysSql = (relation: Relation, rows: readonly (readonly Value[])[]): SqlStatement => {
-  const places = keyPlaces(relation)
-  const names = places.map((place) => relation.columns[place]?.name ?? '')
+  const columnIndexes = keyColumnIndexes(relation)
+  const names = columnIndexes.map((columnIndex) => relation.columns[columnIndex]?.name ?? '')
   const typed = names.map((name) => typedNull(relation, name))
-  const tuples = [typed, ...rows.map((_, at) => places.map((_place, i) => `$${at * places.length + i + 1}`))]
+  const tuples = [
+    typed,
+    ...rows.map((_, at) => columnIndexes.map((_column, i) => `$${at * columnIndexes.length + i + 1}`)),
+  ]
   return {
     text: `(VALUES ${tuples.map((tuple) => `(${tuple.join(', ')})`).join(', ')}) AS n (${names.map(quoteIdentifier).join(', ')})`,
-    values: rows.flatMap((row) => places.map((place) => textOf(row[place]))),
+    values: rows.flatMap((row) => columnIndexes.map((columnIndex) => textOf(row[columnIndex]))),
   }
 }
 

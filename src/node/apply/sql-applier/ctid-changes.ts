@@ -30,7 +30,7 @@ const updateSql = (table: string, { relation }: ChangeStep): string => {
 }
 
 /**
- * Builds one statement for the step at `index`, whose row has the ctid `place`, and for the following steps whose rows
+ * Builds one statement for the step at `index`, whose row has the given `ctid`, and for the following steps whose rows
  * the same scan found. Returns undefined if the step cannot be combined.
  * @param wholeRows see {@link isPart}
  */
@@ -38,26 +38,26 @@ export const buildChangesByCtid = (
   steps: readonly Step[],
   index: number,
   search: RowSearch<ChangeStep>,
-  place: string,
+  ctid: string,
   wholeRows: boolean,
 ): { readonly sql: SqlStatement; readonly rows: number } | undefined => {
   const first = steps[index]
   if (first?.kind !== 'change' || !isPart(first.change, first.change.kind, wholeRows)) return undefined
   const table = tableOf(first.relation)
-  const places = [place]
+  const ctids = [ctid]
   const rows = first.change.kind === 'update' ? [rowLiteral(first.change.new)] : []
-  while (places.length < rowsMax) {
-    const next = steps[index + places.length]
+  while (ctids.length < rowsMax) {
+    const next = steps[index + ctids.length]
     if (next?.kind !== 'change' || next.relation !== first.relation) break
     const at = isPart(next.change, first.change.kind, wholeRows) ? search.known(next, table) : undefined
     if (at === undefined) break
-    places.push(at)
+    ctids.push(at)
     if (next.change.kind === 'update') rows.push(rowLiteral(next.change.new))
   }
-  const at = `{${places.map((found) => `"${found}"`).join(',')}}`
+  const at = `{${ctids.map((found) => `"${found}"`).join(',')}}`
   const sql =
     first.change.kind === 'delete'
       ? { text: deleteSql(table), values: [at] }
       : { text: updateSql(table, first), values: [at, `{${rows.join(',')}}`] }
-  return { sql, rows: places.length }
+  return { sql, rows: ctids.length }
 }

@@ -37,13 +37,13 @@ interface Telling {
   readonly table: string
   readonly columns: readonly string[]
   /** The columns' positions in a tuple. */
-  readonly places: readonly number[]
+  readonly columnIndexes: readonly number[]
 }
 
-const tellingBy = (relation: Relation, places: readonly number[]): Telling => {
+const tellingBy = (relation: Relation, columnIndexes: readonly number[]): Telling => {
   const table = tableOf(relation)
-  const columns = places.map((place) => relation.columns[place]?.name ?? '')
-  return { kind: JSON.stringify([table, columns]), table, columns, places }
+  const columns = columnIndexes.map((columnIndex) => relation.columns[columnIndex]?.name ?? '')
+  return { kind: JSON.stringify([table, columns]), table, columns, columnIndexes }
 }
 
 /** Caches the last result per relation, because there may be many rows. */
@@ -90,11 +90,11 @@ export const buildRowSearchKey = (
   const all = tellingOf(relation, keyNames, generated)
   if (all === undefined) return undefined
   // Unchanged TOAST values are not sent, so the other columns must suffice.
-  const there = all.places.filter((place) => tuple[place] !== undefined)
+  const there = all.columnIndexes.filter((columnIndex) => tuple[columnIndex] !== undefined)
   if (there.length === 0) return undefined
-  const telling = there.length === all.places.length ? all : tellingBy(relation, there)
+  const telling = there.length === all.columnIndexes.length ? all : tellingBy(relation, there)
   const { kind, table, columns } = telling
-  return { kind, table, columns, key: `{${there.map((place) => element(tuple[place])).join(',')}}` }
+  return { kind, table, columns, key: `{${there.map((columnIndex) => element(tuple[columnIndex])).join(',')}}` }
 }
 
 /** Separates keys without another level of quoting. An array literal never has three quotes in a row. */
@@ -165,12 +165,12 @@ export const createRowSearch = <Change extends object>(
   /** Keyed by table. Each holds the results of a single scan, so that no row is assigned to two changes. */
   const found = new Map<string, Map<Change, string>>()
   let window = firstWindow
-  const placeOf = (change: Change, table: string): string | undefined => found.get(table)?.get(change)
+  const ctidOf = (change: Change, table: string): string | undefined => found.get(table)?.get(change)
   return {
-    known: placeOf,
+    known: ctidOf,
     async locate(change, sought, following, always = false) {
-      const place = placeOf(change, sought.table)
-      if (place !== undefined) return place
+      const columnIndex = ctidOf(change, sought.table)
+      if (columnIndex !== undefined) return columnIndex
       const changes = [change]
       const rows: [RowSearchKey, ...RowSearchKey[]] = [sought]
       for (const [next, row] of following) {
@@ -179,11 +179,11 @@ export const createRowSearch = <Change extends object>(
         changes.push(next)
         if (rows.push(row) % rowsPerTurn === 0) await nextTurn()
       }
-      const places = rows.length === 1 && !always && byItself() ? [] : await query(sought.table, searchSql(rows))
-      const growth = places.length === rows.length ? windowGrowth : 2
-      window = Math.min(growth * Math.max(places.length, 1), windowMax)
+      const columnIndexes = rows.length === 1 && !always && byItself() ? [] : await query(sought.table, searchSql(rows))
+      const growth = columnIndexes.length === rows.length ? windowGrowth : 2
+      window = Math.min(growth * Math.max(columnIndexes.length, 1), windowMax)
       const located = new Map<Change, string>()
-      for (const { index, at } of places) {
+      for (const { index, at } of columnIndexes) {
         const owner = changes[index]
         if (owner !== undefined) located.set(owner, at)
       }

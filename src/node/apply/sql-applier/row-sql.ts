@@ -48,7 +48,8 @@ const builtinOids = 16_384
  */
 export const outputOf = (name: string): string => `pg_catalog.concat(${quoteIdentifier(name)}) COLLATE pg_catalog."C"`
 
-const outputIs = (name: string, place: string): string => `${outputOf(name)} OPERATOR(pg_catalog.=) ${place}`
+const outputIs = (name: string, placeholder: string): string =>
+  `${outputOf(name)} OPERATOR(pg_catalog.=) ${placeholder}`
 
 /** Avoids `IS NULL`, which is also true for a composite value whose fields are all null. */
 const isNull = (name: string): string => `pg_catalog.num_nulls(${quoteIdentifier(name)}) OPERATOR(pg_catalog.=) 1`
@@ -77,12 +78,12 @@ export const typedNull = (relation: Relation, name: string): string =>
   `(NULL::${tableOf(relation)}).${quoteIdentifier(name)}`
 
 /** Gives a parameter the column's type. */
-const typed = (relation: Relation, name: string, place: string): string =>
-  `COALESCE(${place}, ${typedNull(relation, name)})`
+const typed = (relation: Relation, name: string, placeholder: string): string =>
+  `COALESCE(${placeholder}, ${typedNull(relation, name)})`
 
 /** Compares by the built-in output functions, which print a value alike before and after cluster version 4 (ADR 87). */
-const builtInTextIs = (relation: Relation, name: string, place: string): string =>
-  `allwrite.built_in_text(${quoteIdentifier(name)}) OPERATOR(pg_catalog.=) allwrite.built_in_text(${typed(relation, name, place)})`
+const builtInTextIs = (relation: Relation, name: string, placeholder: string): string =>
+  `allwrite.built_in_text(${quoteIdentifier(name)}) OPERATOR(pg_catalog.=) allwrite.built_in_text(${typed(relation, name, placeholder)})`
 
 /** Selects only the table's own rows, or those of all its partitions. */
 export type Scope = 'ONLY ' | ''
@@ -109,19 +110,19 @@ export interface RowLookup {
 const rowCondition = (
   relation: Relation,
   tuple: readonly Value[],
-  firstPlace: number,
+  firstParameter: number,
   { keyNames, generated, at, scope = 'ONLY ', byBuiltInText = false }: RowLookup,
 ): SqlStatement => {
-  if (at !== undefined) return { text: `ctid OPERATOR(pg_catalog.=) $${firstPlace}`, values: [at] }
+  if (at !== undefined) return { text: `ctid OPERATOR(pg_catalog.=) $${firstParameter}`, values: [at] }
   const values: (string | null)[] = []
-  const place = (value: Value): string => {
+  const placeholder = (value: Value): string => {
     values.push(textOf(value))
-    return `$${firstPlace + values.length - 1}`
+    return `$${firstParameter + values.length - 1}`
   }
   const keys = keyColumns(relation, keyNames)
   if (keys.length > 0) {
     const conditions = keys.map(({ column, index }) => {
-      const given = place(tuple[index])
+      const given = placeholder(tuple[index])
       if (!hasBuiltInEquality(column)) return outputIs(column.name, given)
       // Compared with an object identifier, a parameter without a type would be parsed as a number.
       const value = identifierTypes.includes(column.typeOid) ? typed(relation, column.name, given) : given
@@ -134,7 +135,10 @@ const rowCondition = (
     // Unchanged TOAST values are not sent, and generated columns add no information. The other columns must suffice.
     if (value === undefined || generated?.has(name) === true) return []
     if (value === null) return [isNull(name)]
-    return [isNotNull(name), byBuiltInText ? builtInTextIs(relation, name, place(value)) : outputIs(name, place(value))]
+    return [
+      isNotNull(name),
+      byBuiltInText ? builtInTextIs(relation, name, placeholder(value)) : outputIs(name, placeholder(value)),
+    ]
   })
   const where = conditions.length === 0 ? 'true' : conditions.join(' AND ')
   const row = scope === '' ? ['(tableoid, ctid)', 'tableoid, ctid'] : ['ctid', 'ctid']

@@ -202,9 +202,9 @@ export const createRowSteps = (
     while (generated.size === 0 && moves.length < rowsMax) {
       const next = moveAt(steps, index + 2 * moves.length)
       if (next?.to.movedWithin !== root.table || next.from.relation !== step.relation) break
-      const place = sought && search.known(next.from, step.table)
-      if (sought !== undefined && place === undefined) break
-      moves.push({ ...next, at: place })
+      const ctid = sought && search.known(next.from, step.table)
+      if (sought !== undefined && ctid === undefined) break
+      moves.push({ ...next, at: ctid })
     }
     const computed = computedValues(to.relation, to.rows, generated)
     if (identities.length > 0) await bypass.begin(root.table, identityOnly)

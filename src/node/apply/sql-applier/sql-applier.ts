@@ -131,9 +131,11 @@ export const createSqlApplier = async (options: SqlApplierOptions): Promise<SqlA
   const commitSchemaChange = async (position: Position, records: readonly WritesetRecord[]): Promise<void> => {
     options.onSchemaChanging()
     const answers = [await session.end(applyEpilogue, positionSql(position), 'COMMIT')].flat()
-    const [told] = answers.flatMap(({ rows }) => rows as { relations?: string }[]).filter((row) => 'relations' in row)
-    assert(told?.relations !== undefined, 'each query in a round trip has a result')
-    options.onSchemaChanged(records, told.relations)
+    const [changed] = answers
+      .flatMap(({ rows }) => rows as { relations?: string }[])
+      .filter((row) => 'relations' in row)
+    assert(changed?.relations !== undefined, 'each query in a round trip has a result')
+    options.onSchemaChanged(records, changed.relations)
   }
 
   const changesOf = (record: WritesetRecord): Changes =>

@@ -32,7 +32,7 @@ const waitingSpare = 16
  * Sockets beyond this multiple of the session and login limits are dropped unread. Sockets that are still closing count
  * too.
  */
-const socketsPerPlace = 2
+const socketsPerSlot = 2
 /** As PostgreSQL's listen backlog for its usual 100 connections. */
 const backlog = 200
 
@@ -62,7 +62,7 @@ export interface Listener extends AsyncDisposable {
 }
 
 /** Creates a bounded set of slots. A socket occupies its slot until it closes. */
-const createPlaces = (max: number) => {
+const createSlots = (max: number) => {
   let taken = 0
   return {
     get taken() {
@@ -79,8 +79,8 @@ const createPlaces = (max: number) => {
 
 /** Opens the port. @throws AllwriteError configuration if it cannot be opened */
 export const listen = async (options: ListenerOptions): Promise<Listener> => {
-  const sessions = createPlaces(options.sessionsMax)
-  const replications = createPlaces(options.replicationsMax)
+  const sessions = createSlots(options.sessionsMax)
+  const replications = createSlots(options.replicationsMax)
   const closing = new AbortController()
   // Every login in progress adds a listener. maxConnections below bounds their number.
   setMaxListeners(0, closing.signal)
@@ -112,7 +112,7 @@ export const listen = async (options: ListenerOptions): Promise<Listener> => {
       logins.add(running)
       void running.finally(() => logins.delete(running))
     })
-    server.maxConnections = socketsPerPlace * (options.sessionsMax + waitingMax)
+    server.maxConnections = socketsPerSlot * (options.sessionsMax + waitingMax)
     servers.push(server)
     try {
       await once(server.listen({ host, port, backlog }), 'listening')

@@ -340,9 +340,9 @@ const reserved = (user: string): AllwriteError =>
  */
 const isOfProxy = ({ user, database, settings }: StartupMessage, { vouchKey }: LoginContext): boolean => {
   const parameters = new Map(settings)
-  const word = parameters.get(proxyTokenParameter)
+  const proxyToken = parameters.get(proxyTokenParameter)
   const connection = parameters.get(poolParameter) ?? ''
-  return word !== undefined && verifyProxyToken(vouchKey, { user, database, connection }, word, Date.now())
+  return proxyToken !== undefined && verifyProxyToken(vouchKey, { user, database, connection }, proxyToken, Date.now())
 }
 
 const checkDatabase = async (asked: string, context: LoginContext): Promise<void> => {

@@ -73,7 +73,7 @@ export const createActivityUpcalls = ({ dir, execute, onWaiting, onUnanswered }:
     else remove(path)
   }
   return {
-    told({ sqlState, message, where }) {
+    handleNotice({ sqlState, message, where }) {
       if (sqlState !== upcallSqlState || where?.startsWith(genuineContext) !== true) return false
       const [id = '', request = ''] = message.split(' ')
       end()

@@ -108,7 +108,7 @@ export const createLockSession = (
   }
 
   return {
-    told(notice: ErrorFields) {
+    handleNotice(notice: ErrorFields) {
       const parsed = parseUpcallNotice(notice)
       if (parsed === undefined) return false
       if (parsed.kind === 'taken') tracker.end()

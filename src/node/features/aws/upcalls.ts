@@ -99,7 +99,7 @@ export function createAwsUpcalls(
   }
 
   return {
-    told(notice) {
+    handleNotice(notice) {
       const parsed = parseUpcallNotice(notice)
       if (parsed?.kind !== 'ask' || parsed.asked.about !== upcallName) return false
       current?.abort()

@@ -188,7 +188,7 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
       forget().catch(options.onLost)
     }
     return {
-      told(notice) {
+      handleNotice(notice) {
         const parsed = parseUpcallNotice(notice)
         if (parsed?.kind !== 'ask' || parsed.asked.about !== aboutPast) return false
         ask(parsed.asked).catch(options.onLost)

@@ -23,7 +23,7 @@ export interface Shape {
 /** A shape's number, and the columns whose values its rows contain. */
 interface Known {
   readonly number: number
-  readonly places: readonly number[]
+  readonly columnIndexes: readonly number[]
   readonly isGiven: readonly boolean[]
 }
 
@@ -73,12 +73,12 @@ export const stageCompensatingChanges = (
       let one = known.get(id)
       if (one === undefined) {
         const telling = undo.kind === 'insert' ? [] : columns.filter((_, i) => keys === undefined || isKey[i])
-        const places = given.flatMap((is, i) => (is ? i : []))
+        const columnIndexes = given.flatMap((is, i) => (is ? i : []))
         const number = shapes.length
-        const names = places.map((i) => columns[i]!.name)
-        one = { number, places, isGiven: given }
+        const names = columnIndexes.map((i) => columns[i]!.name)
+        one = { number, columnIndexes, isGiven: given }
         known.set(id, one)
-        if (undo.kind !== 'update' || places.length > 0)
+        if (undo.kind !== 'update' || columnIndexes.length > 0)
           shapes.push({ number, schema, table, kind: undo.kind, keys: telling.map(({ name }) => name), columns: names })
       }
       last[undo.kind] = one
@@ -91,12 +91,13 @@ export const stageCompensatingChanges = (
     for (const table of tables) {
       const shapeOf = shapesOf(table)
       for (const undo of table.net.undo()) {
-        const { number, places } = shapeOf(undo)
+        const { number, columnIndexes } = shapeOf(undo)
         // The update has no assignable column.
-        if (undo.kind === 'update' && places.length === 0) continue
+        if (undo.kind === 'update' && columnIndexes.length === 0) continue
         let values = ''
         if (undo.kind !== 'insert') for (const value of undo.key) values += `,${element(value)}`
-        if (undo.kind !== 'delete') for (const place of places) values += `,${element(undo.old[place])}`
+        if (undo.kind !== 'delete')
+          for (const columnIndex of columnIndexes) values += `,${element(undo.old[columnIndex])}`
         piece += `${request}\t${number}\t{${values.slice(1)}}\n`
         if (piece.length < pieceBytes) continue
         yield Buffer.from(piece, 'latin1')

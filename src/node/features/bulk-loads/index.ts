@@ -58,7 +58,7 @@ const sessionHooks = (session: SessionHandle): SessionHooks => {
   return {
     delays: mayLoad,
     planLoad(statement) {
-      if (session.state !== 'client' && session.state !== 'wrap') return undefined
+      if (session.state !== 'explicit' && session.state !== 'implicit') return undefined
       if (statement.kind === 'write' && (statement.ddl || statement.schemaTables !== undefined))
         exclusive = session.work
       return statement.kind === 'copy_in' || mayLoad(statement) ? planLoad(session, statement.text) : undefined

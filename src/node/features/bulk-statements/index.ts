@@ -116,7 +116,7 @@ const open = (host: DatabaseHost): DatabaseHooks => {
   })
 
   const lifetimeOf = (pid: number): SessionUpcalls => ({
-    told: () => false,
+    handleNotice: () => false,
     idle: () => undefined,
     conditions: [],
     transactionEnded() {
@@ -139,7 +139,7 @@ const open = (host: DatabaseHost): DatabaseHooks => {
     checked.set(transaction, tables.length)
     const local = sessions.get((await inspector.backendOf(transaction.xid)) ?? 0)
     // The transaction holds row locks already, so every further write of another transaction may abort it.
-    if (local?.session.state === 'client' || (local?.session.state === 'submitted' && local.own.committing))
+    if (local?.session.state === 'explicit' || (local?.session.state === 'submitted' && local.own.committing))
       await local.own.acquire(tables, { drain: false })
   }
 

@@ -48,7 +48,7 @@ export const bulkStatementHooks = (
   const mayBeBulk = (statement: ClassifiedStatement | undefined): statement is WriteStatement => {
     if (statement?.kind !== 'write') return false
     const { state, work } = session
-    if (state !== 'client') return retrying && statement.rowAccess?.copy !== undefined
+    if (state !== 'explicit') return retrying && statement.rowAccess?.copy !== undefined
     return predictor.isCandidate(
       statement,
       session,
@@ -106,7 +106,7 @@ export const bulkStatementHooks = (
       return undefined
     },
     beforeCommit() {
-      own.committing = session.state === 'client'
+      own.committing = session.state === 'explicit'
       own.setWorking(true)
       return undefined
     },

@@ -19,7 +19,7 @@ const cancelIfDeadlockedSql = `SELECT allwrite.raw_pg_cancel_backend($1) FROM pg
   WHERE $1 = ANY (allwrite.raw_pg_blocking_pids(blocker)) LIMIT 1`
 
 /** Cancels a build that waits, for example for an old snapshot, while another session waits for it. */
-const cancelIfInTheWaySql = `SELECT allwrite.raw_pg_cancel_backend($1) FROM pg_catalog.pg_lock_status() AS l
+const cancelIfBlockingSql = `SELECT allwrite.raw_pg_cancel_backend($1) FROM pg_catalog.pg_lock_status() AS l
   WHERE NOT l.granted AND $1 = ANY (allwrite.raw_pg_blocking_pids(l.pid)) AND allwrite.raw_pg_blocking_pids($1) <> '{}' LIMIT 1`
 
 /** The role and settings of the session that issued the statement. */
@@ -78,7 +78,7 @@ export const createStartBuild =
       const text: pg.QueryConfig & { readonly queryMode: string } = { text: sql, queryMode: 'extended' }
       const done = client.query(text).then(() => undefined, errorFrom)
       const pid = rows[0]?.pid ?? 0
-      const cancelSql = kind === 'repair' ? cancelIfInTheWaySql : cancelIfDeadlockedSql
+      const cancelSql = kind === 'repair' ? cancelIfBlockingSql : cancelIfDeadlockedSql
       const watch = setInterval(() => void query(cancelSql, [pid]).catch(() => undefined), deadlockPollMs)
       void done
         .then(() => clearInterval(watch))

@@ -33,8 +33,8 @@ const concurrently = (piece: ParsedStatement, tag: string, request: ConcurrentRe
 const wordOf = (piece: ParsedStatement) => {
   const all = tokens(piece.source)
   const isWord = (index: number): boolean => all[index]?.text.toLowerCase() === 'concurrently'
-  const behindIndex = all.findIndex((_, i) => isWord(i) && all[i - 1]?.text.toLowerCase() === 'index')
-  return all[behindIndex < 0 ? all.findLastIndex((_, i) => isWord(i)) : behindIndex]
+  const afterIndex = all.findIndex((_, i) => isWord(i) && all[i - 1]?.text.toLowerCase() === 'index')
+  return all[afterIndex < 0 ? all.findLastIndex((_, i) => isWord(i)) : afterIndex]
 }
 
 const blanked = (piece: ParsedStatement): string | undefined => {

@@ -30,10 +30,10 @@ function serve({ openAnswers, onLost }: ServingHost): ServingHooks {
       }
       return [
         {
-          told(notice) {
-            const told = parseUpcallNotice(notice)
-            if (told?.kind !== 'ask' || told.asked.about !== 'commit') return false
-            respond(told.asked).catch(onLost)
+          handleNotice(notice) {
+            const upcall = parseUpcallNotice(notice)
+            if (upcall?.kind !== 'ask' || upcall.asked.about !== 'commit') return false
+            respond(upcall.asked).catch(onLost)
             return true
           },
           idle: tracker.end,

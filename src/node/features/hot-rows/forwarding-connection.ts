@@ -67,7 +67,7 @@ export class ForwardingConnection {
   /** The position that the other node last reported. */
   #position: Position | undefined
   /** Called when a command needs exclusive access to the database, so this connection should close. */
-  onInTheWay: () => void = () => undefined
+  onBlockingDatabaseCommand: () => void = () => undefined
 
   private constructor(id: string, socket: Socket, leftover: Buffer) {
     this.id = id
@@ -191,7 +191,7 @@ export class ForwardingConnection {
   #onParameterStatus(name: string, value: string): void {
     if (name === positionName) this.#position = position(Number(value))
     else if (name === 'allwrite.transactions') this.#counted = Number(value)
-    else if (name === 'allwrite.in_the_way') this.onInTheWay()
+    else if (name === 'allwrite.in_the_way') this.onBlockingDatabaseCommand()
     else if (name === announcementParameter) this.#announced = parseAnnouncement(value)
   }
 

@@ -95,7 +95,7 @@ export class ForwardingPool {
       return
     }
     this.#visitors.add(connection)
-    connection.onInTheWay = () => this.drain()
+    connection.onBlockingDatabaseCommand = () => this.drain()
     this.release(connection)
     void this.#grow()
   }

@@ -94,7 +94,7 @@ export class WriteForwarder implements WriteForwarding {
     })
   }
 
-  homeOf({ core, statement }: BatchedStatement): NodeAddress | undefined {
+  affinityNodeOf({ core, statement }: BatchedStatement): NodeAddress | undefined {
     // The pool routes its clients to the affinity node itself, and counts their transactions under its own IDs.
     if (core.pooled !== undefined || core.options.keys === undefined) return undefined
     const { id, order, counts, now } = this.#options
@@ -136,7 +136,7 @@ export class WriteForwarder implements WriteForwarding {
   ): ReturnType<WriteForwarding['run']> {
     const { core } = member
     const { keys } = core.options
-    const key = `${affinityNode.node} ${settings.word} ${settings.context}`
+    const key = `${affinityNode.node} ${settings.fingerprint} ${settings.context}`
     if (keys === undefined || this.#isAway(key)) return undefined
     const pool = this.#pools.get(key) ?? (await this.#open(key, affinityNode, core, settings))
     const connection = await pool.acquire(keys, timeoutMsMax)
@@ -247,7 +247,7 @@ export class WriteForwarder implements WriteForwarding {
     key: string,
     address: NodeAddress,
     core: Core,
-    { word: message, context }: Settings,
+    { fingerprint: message, context }: Settings,
   ): Promise<ForwardingPool> {
     const { database, vouchKey } = this.#options
     const { user = '' } = core.options

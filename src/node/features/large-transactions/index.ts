@@ -66,7 +66,7 @@ const open = (host: DatabaseHost): DatabaseHooks => {
     commitPrepared: applier.commit,
     applyingPid: () => applier.committingPid,
     releaseLocks: (pid) => applier.preempt(pid),
-    sendAhead: (writeset, xid) => transactions.send(writeset, xid),
+    requestSpeculativeApply: (writeset, xid) => transactions.send(writeset, xid),
     watchCapture: (capture, connect) => openThrottle(host, capture, () => connect('brake')),
   }
 }

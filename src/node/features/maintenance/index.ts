@@ -83,7 +83,7 @@ export const maintenance: Feature = {
     return {
       async beforeSqlApply(records) {
         database.appliesDdl = records.some(({ schemaChange }) => schemaChange)
-        if (database.appliesDdl) for (const worker of receiver.workers) await worker.giveWayToDdl(database)
+        if (database.appliesDdl) for (const worker of receiver.workers) await worker.yieldToDdl(database)
       },
       afterSqlApply: () => void (database.appliesDdl = false),
       serve,

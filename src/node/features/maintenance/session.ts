@@ -92,13 +92,13 @@ export const statisticsUpcalls = ({ outbox, openAnswers, onLost }: ReportingOpti
     changed.clear()
   }
   return {
-    told(notice) {
-      const told = parseUpcallNotice(notice)
-      if (told?.kind !== 'ask' || told.asked.about !== statisticsUpcall) return false
-      const [target, ...tables] = told.asked.words
+    handleNotice(notice) {
+      const upcall = parseUpcallNotice(notice)
+      if (upcall?.kind !== 'ask' || upcall.asked.about !== statisticsUpcall) return false
+      const [target, ...tables] = upcall.asked.words
       for (const [kind, oid] of tables.map((word) => word.split(':')))
         changed.set(Number(oid), kind === 'analyze' ? analyzeWith(target) : { kind: 'import', json: '' })
-      tracker.begin(told.asked).then((responder) => responder?.answer(true), onLost)
+      tracker.begin(upcall.asked).then((responder) => responder?.answer(true), onLost)
       return true
     },
     idle: tracker.end,

@@ -39,7 +39,7 @@ export interface Worker {
   /** Runs a job. It succeeds without effect if the table no longer exists. @throws the server's error */
   run(database: OpenDatabase, job: Job): Promise<void>
   /** Ends the running job if it could make DDL in this database fail. Resolves when the job has ended. */
-  giveWayToDdl(database: OpenDatabase): Promise<void>
+  yieldToDdl(database: OpenDatabase): Promise<void>
   disconnect(): void
 }
 
@@ -125,7 +125,7 @@ export const createWorker = (): Worker => {
         throw error
       }
     },
-    async giveWayToDdl(database) {
+    async yieldToDdl(database) {
       if (exclusive?.database !== database) return
       // A cancel would be lost between two of the job's statements.
       await Promise.all([exclusive.ended, database.host.inspector.terminate(exclusive.pid)])

@@ -178,7 +178,7 @@ export const createPidRegistry = (options: PidRegistryOptions): PidRegistry => {
         write()
       }
       return {
-        told(notice) {
+        handleNotice(notice) {
           const upcall = parseUpcallNotice(notice)
           if (upcall?.kind !== 'ask' || upcall.asked.about !== 'process') return false
           if (conditions.length === 0) {

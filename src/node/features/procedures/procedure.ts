@@ -24,7 +24,7 @@ import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
 import { isCancel, type ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { conflictError, errorFrame } from '../../session/protocol/errors.ts'
 import type { RoundTripResult, RoundTripOptions } from '../../session/backend/channel.ts'
-import type { Conflict, Outcome } from '../../contract.ts'
+import { sampleLate, type Conflict, type Outcome } from '../../contract.ts'
 import type { Core } from '../../session/core.ts'
 import { terminateMsMax } from '../../session/transaction/abort.ts'
 import { askCommitted, submit } from '../../session/transaction/commit.ts'
@@ -243,12 +243,12 @@ class Procedure implements ProcedureEnd {
   /** Starts tracking the procedure's first or next transaction. */
   #begin(early: Position): void {
     const core = this.#core
-    core.follow('wrapped')
+    core.follow('openedImplicit')
     core.work = {
       ...initialEffects('BEGIN READ WRITE'),
       early,
       since: core.options.nodeApi.walPassed(),
-      unseen: true,
+      mayHaveUndecodedWrites: true,
       mayLock: true,
       sessionState: true,
     }
@@ -256,10 +256,7 @@ class Procedure implements ProcedureEnd {
 
   async #allowCapture(number: number): Promise<void> {
     const { nodeApi } = this.#core.options
-    // As in commit.ts, the position of a local transaction that has just released its locks must count as applied.
-    const committing = nodeApi.committing()
-    if (committing > nodeApi.applied()) await nodeApi.whenApplied(committing)
-    this.#late = nodeApi.applied()
+    this.#late = await sampleLate(nodeApi)
     this.#nonce = nodeApi.captureNonce(`${this.#barriers.token}${number}`)
     await this.#barriers.allowCapture(number)
   }

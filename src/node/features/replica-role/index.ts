@@ -20,7 +20,7 @@ const needsTriggers = ({ kind, changes, statement }: Plan): boolean =>
  */
 function selectReplicationRole(session: SessionHandle, plans: readonly Plan[]): Promise<unknown> | undefined {
   if (!session.settings.mayBeReplica || plans.length === 0) return undefined
-  if (session.state !== 'wrap' && session.state !== 'client') return undefined
+  if (session.state !== 'implicit' && session.state !== 'explicit') return undefined
   return session.call('as_replica', [plans.some(needsTriggers) ? 'f' : 't'])
 }
 

@@ -6,5 +6,8 @@ import { mayUseRowTokens, withRowTokens } from './statement.ts'
 
 export const rowTokens: Feature = {
   sql: sqlFile('features/row-tokens/schema.sql', { setExact: losslessSetClauses }),
-  statements: { mayRewrite: mayUseRowTokens, rewrite: (piece, _sql, harmless) => withRowTokens(piece, harmless) },
+  statements: {
+    mayRewrite: mayUseRowTokens,
+    rewrite: (piece, _sql, catalogFacts) => withRowTokens(piece, catalogFacts),
+  },
 }

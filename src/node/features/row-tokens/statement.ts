@@ -95,10 +95,10 @@ class Reading {
     if (type !== 'SelectStmt') this.#from({ RangeVar: body['relation'] }, new Set(), add)
     for (const item of from) this.#from(item, named, add)
     const scope: Scope = { rows, only: own.length === 0 ? outer.only : own.length === 1 ? own[0] : undefined, named }
-    const told = type === 'SelectStmt' ? body['targetList'] : tree(body['returningClause'])['exprs']
-    for (const item of list(told)) this.#target(tree(tree(item)['ResTarget'])['val'], scope, reader)
+    const outputs = type === 'SelectStmt' ? body['targetList'] : tree(body['returningClause'])['exprs']
+    for (const item of list(outputs)) this.#target(tree(tree(item)['ResTarget'])['val'], scope, reader)
     for (const [field, value] of Object.entries(body)) {
-      if (['relation', 'returningClause', 'sortClause'].includes(field) || value === told) continue
+      if (['relation', 'returningClause', 'sortClause'].includes(field) || value === outputs) continue
       // The two sides of a UNION.
       if (field === 'larg' || field === 'rarg') this.query('SelectStmt', tree(value), { ...outer, named }, reader)
       else this.#visit(value, scope)

@@ -22,7 +22,7 @@ const answerMsMax = 20_000
 export interface HeadroomOptions {
   /** Opens the connection on the first upcall. */
   readonly open: () => Promise<{ readonly answers: Query }>
-  readonly leaser: Pick<SequenceLeaser, 'makeRoom'>
+  readonly leaser: Pick<SequenceLeaser, 'ensureHeadroom'>
   readonly jumps: Pick<RangeSwitches, 'asking'>
   readonly onLost: (error: unknown) => void
   readonly onError: (error: unknown) => void
@@ -49,7 +49,7 @@ export const createHeadroomHandler = (
     jumps.asking.add(pid)
     const stopClock = callLater(answerMsMax, () => answer(false))
     try {
-      answer(await leaser.makeRoom(Number(sequence), BigInt(bound)))
+      answer(await leaser.ensureHeadroom(Number(sequence), BigInt(bound)))
     } catch (error) {
       onError(error)
       answer(false)
@@ -59,7 +59,7 @@ export const createHeadroomHandler = (
   }
 
   return {
-    told(notice) {
+    handleNotice(notice) {
       const parsed = parseUpcallNotice(notice)
       if (parsed?.kind !== 'ask' || parsed.asked.about !== headroomUpcall) return false
       ask(parsed.asked).catch(onLost)

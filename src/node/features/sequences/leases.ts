@@ -57,7 +57,7 @@ export interface SequenceLeaser {
    * Obtains the next range before the one that ends at `bound` runs out. Resolves with false if none is available.
    * @param sequence the sequence's OID
    */
-  makeRoom(sequence: number, bound: bigint): Promise<boolean>
+  ensureHeadroom(sequence: number, bound: bigint): Promise<boolean>
   /**
    * Leases ahead for active sequences that have used enough of their range. Also refills ranges that are empty although
    * values remain, because a crash voided them or code that swallows exceptions used them up. Costs one small query if
@@ -412,7 +412,7 @@ export const createSequenceLeaser = ({
       return isDone
     },
     settled: async () => void (await Promise.allSettled(moving)),
-    makeRoom: async (sequence, bound) => {
+    ensureHeadroom: async (sequence, bound) => {
       for (let attempt = 0; attempt < attemptsMax; attempt++) {
         const [range] = await readRanges(
           query,

@@ -35,7 +35,7 @@ export class RangeSwitches {
   /** Backends that are waiting for a range. They refresh the bounds when they get their response. */
   readonly asking = new Set<number>()
   readonly #query: Query
-  readonly #underWay = new Set<Promise<unknown>>()
+  readonly #inFlight = new Set<Promise<unknown>>()
   #lastMs = -Infinity
 
   constructor(query: Query) {
@@ -48,11 +48,11 @@ export class RangeSwitches {
   }
 
   get inProgress(): boolean {
-    return this.#underWay.size > 0
+    return this.#inFlight.size > 0
   }
 
   async waitUntilDone(): Promise<void> {
-    await Promise.allSettled(this.#underWay)
+    await Promise.allSettled(this.#inFlight)
   }
 
   /**
@@ -72,8 +72,8 @@ export class RangeSwitches {
   }
 
   #keepingOff<T>(work: () => Promise<T>): Promise<T> {
-    const running = work().finally(() => this.#underWay.delete(running))
-    this.#underWay.add(running)
+    const running = work().finally(() => this.#inFlight.delete(running))
+    this.#inFlight.add(running)
     return running
   }
 

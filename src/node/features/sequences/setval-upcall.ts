@@ -47,7 +47,7 @@ export const createSetvalHandler = ({ open, query, activeRanges, onLost }: Setva
   }
 
   return {
-    told(notice) {
+    handleNotice(notice) {
       const parsed = parseUpcallNotice(notice)
       if (parsed?.kind !== 'ask' || parsed.asked.about !== setvalUpcall) return false
       ask(parsed.asked).catch(onLost)

@@ -81,7 +81,7 @@ const journalChanges = async (
 
 /** Before a journaled statement, records whether user code has changed roles or databases. */
 function checkEarlierCode(session: SessionHandle, plans: readonly Plan[]): Promise<unknown> | undefined {
-  if (!isJournaled(plans.at(-1)) || (session.state !== 'wrap' && session.state !== 'client')) return undefined
+  if (!isJournaled(plans.at(-1)) || (session.state !== 'implicit' && session.state !== 'explicit')) return undefined
   return session.work.code ? session.call('code_wrote_shared', []) : undefined
 }
 

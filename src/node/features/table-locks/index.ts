@@ -53,7 +53,7 @@ export const tableLocks: Feature = {
       serve: () => ({
         upcalls: ({ pid }) => [
           {
-            told: (notice) => locks.handleNotice(pid, notice),
+            handleNotice: (notice) => locks.handleNotice(pid, notice),
             idle: () => locks.idle(pid),
             closed: () => locks.requestEnded(pid, false),
             conditions: [],

@@ -279,7 +279,7 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
         if (!serving) serve().catch(lost)
       }
       return {
-        told(notice) {
+        handleNotice(notice) {
           const parsed = parseUpcallNotice(notice)
           if (parsed?.kind !== 'ask' || parsed.asked.about !== 'transaction') return false
           draws = true

@@ -14,7 +14,7 @@ const wantedMin = 4
 
 export interface Settings {
   /** A fingerprint that is equal for all sessions with the same roles and settings. */
-  readonly word: string
+  readonly fingerprint: string
   /** The result of `allwrite.session_context()`. */
   readonly context: string
 }
@@ -72,6 +72,7 @@ export class SettingsCache {
     // After a cancel or statement_timeout, query again later.
     if (error !== undefined || touches !== this.#touches) return
     const at = value?.indexOf(' ') ?? -1
-    this.#settings = typeof value === 'string' ? { word: value.slice(0, at), context: value.slice(at + 1) } : 'none'
+    this.#settings =
+      typeof value === 'string' ? { fingerprint: value.slice(0, at), context: value.slice(at + 1) } : 'none'
   }
 }

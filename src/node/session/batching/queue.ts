@@ -31,7 +31,7 @@ const membersMax = 64
  * The number of transactions after a conflict that do not pipeline the capture call. Contended rows stay contended for
  * a while.
  */
-const carefulRuns = 16
+const unpipelinedRuns = 16
 
 /** The result of a queued statement. `cancelled`: the client cancelled it, and it had no effect. */
 export type BatchedResult = 'answered' | 'alone' | 'cancelled'
@@ -60,8 +60,8 @@ export class BatchQueues {
    * Queues a statement. Resolves when it has committed and its response is ready, or when it must run alone. @param
    * settings the settings of its session
    */
-  join(member: BatchedStatement, { word, context }: Settings): Promise<BatchedResult> {
-    const key = `${word} ${context}`
+  join(member: BatchedStatement, { fingerprint, context }: Settings): Promise<BatchedResult> {
+    const key = `${fingerprint} ${context}`
     let queue = this.#batchQueues.get(key)
     if (queue === undefined) {
       queue = new Queue(context, () => this.#batchQueues.delete(key))
@@ -92,7 +92,7 @@ class Queue {
   #busy = false
   /** The session that ran the last transaction. Its backend has warm caches. */
   #last: Core | undefined
-  #careful = 0
+  #unpipelinedRuns = 0
   #timer: NodeJS.Timeout | undefined
 
   constructor(context: string, onEmpty: () => void) {
@@ -181,10 +181,10 @@ class Queue {
       this.#context,
     )
     try {
-      const { answered, conflicts } = await transaction.run(this.#careful === 0)
+      const { answered, conflicts } = await transaction.run(this.#unpipelinedRuns === 0)
       // Another client's cancel must not hit what the leader runs next.
       if (core.bruteForce.passing) await core.bruteForce.passing
-      this.#careful = conflicts > 0 ? carefulRuns : Math.max(0, this.#careful - 1)
+      this.#unpipelinedRuns = conflicts > 0 ? unpipelinedRuns : Math.max(0, this.#unpipelinedRuns - 1)
       for (const { resolve, cancelled } of members) resolve(answered ? 'answered' : cancelled ? 'cancelled' : 'alone')
     } catch (thrown) {
       // The leader's session ends. The other statements were either never submitted, or their outcome is unknown.

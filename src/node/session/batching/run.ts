@@ -23,7 +23,7 @@ import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { close, parse } from '../../../wire/pgwire/messages.ts'
 import { captureWithRowLocks, exchangePrepared, FirstColumns, pushCapture } from '../transaction/capture-call.ts'
 import type { RoundTripResult } from '../backend/channel.ts'
-import type { Conflict } from '../../contract.ts'
+import { waitForLocalCommits, type Conflict } from '../../contract.ts'
 import type { Core } from '../core.ts'
 import { PreparedBatch } from '../backend/prepared.ts'
 import { catchUpAfterError, mayBeStaleReadError } from '../transaction/retry.ts'
@@ -107,13 +107,13 @@ export class BatchTransaction {
   }
 
   /**
-   * Runs the batch, with retries. @param hurried pipeline the capture call with the statements. That saves one backend
+   * Runs the batch, with retries. @param pipelined pipeline the capture call with the statements. That saves one backend
    * wake-up, but waiting for a row lock then causes a conflict
    */
-  async run(hurried: boolean): Promise<{ readonly answered: boolean; readonly conflicts: number }> {
+  async run(pipelined: boolean): Promise<{ readonly answered: boolean; readonly conflicts: number }> {
     let conflicts = 0
     for (; conflicts < triesMax; conflicts++) {
-      const result = await this.#attempt(hurried && conflicts === 0)
+      const result = await this.#attempt(pipelined && conflicts === 0)
       if (result === 'answered') return { answered: true, conflicts }
       if (result === 'failed') break
       this.#core.options.nodeApi.countRetry()
@@ -122,14 +122,14 @@ export class BatchTransaction {
     return { answered: false, conflicts }
   }
 
-  async #attempt(hurried: boolean): Promise<'answered' | 'failed' | Conflict> {
+  async #attempt(pipelined: boolean): Promise<'answered' | 'failed' | Conflict> {
     const core = this.#core
     // A trigger may have been created while the statements were queued.
     const state = core.options.catalogState()
     if (this.#members.some(({ catalogState }) => catalogState !== state)) return 'failed'
     try {
       await this.#begin()
-      const captured = await (hurried ? this.#capture(this.#statements(), this.#members) : this.#inSteps())
+      const captured = await (pipelined ? this.#capture(this.#statements(), this.#members) : this.#inSteps())
       if (captured === undefined) {
         await core.rollbackImplicit()
         return this.#error === undefined ? 'failed' : await this.#report(this.#error)
@@ -157,15 +157,13 @@ export class BatchTransaction {
   async #begin(): Promise<void> {
     const core = this.#core
     this.#error = undefined
-    const { nodeApi } = core.options
-    // A local transaction may be about to release a row lock. The read position must include its position.
-    const committing = nodeApi.committing()
-    if (committing > nodeApi.applied()) await nodeApi.whenApplied(committing)
+    const committing = waitForLocalCommits(core.options.nodeApi)
+    if (committing) await committing
     core.beginRequest()
     core.work = initialEffects('BEGIN READ WRITE')
     core.work.batched = true
     core.recordEarlyPosition()
-    core.follow('wrapped')
+    core.follow('openedImplicit')
     for (const member of this.#members) member.begin()
   }
 

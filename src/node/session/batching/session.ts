@@ -35,7 +35,7 @@ export interface WriteForwarding {
    * Returns the affinity node of the table that the statement writes. Returns undefined if that is this node, or
    * unknown.
    */
-  homeOf(member: BatchedStatement): NodeAddress | undefined
+  affinityNodeOf(member: BatchedStatement): NodeAddress | undefined
   /**
    * Forwards the statement. @returns its result and the position from which it is visible; undefined if it had no
    * effect and must run on this node
@@ -72,7 +72,9 @@ export class SessionBatching {
     if (first.type !== type.bind && first.type !== type.parse) return false
     const member = batchedStatementFromExtended(this.#core, first)
     return (
-      member !== undefined && this.#mayShare(member.statement) && this.#batching.visits.homeOf(member) !== undefined
+      member !== undefined &&
+      this.#mayShare(member.statement) &&
+      this.#batching.visits.affinityNodeOf(member) !== undefined
     )
   }
 
@@ -165,7 +167,7 @@ export class SessionBatching {
   /** Forwards the statement if its affinity node is another node. Returns undefined if it must run on this node. */
   async #forward(member: BatchedStatement, settings: Settings): Promise<BatchedResult | undefined> {
     const forwarding = this.#batching?.visits
-    const affinityNode = forwarding?.homeOf(member)
+    const affinityNode = forwarding?.affinityNodeOf(member)
     if (forwarding === undefined || affinityNode === undefined) return undefined
     const { shared, position } = (await forwarding.run(member, affinityNode, settings)) ?? {}
     if (position !== undefined) this.#consistency.atLeast(position)

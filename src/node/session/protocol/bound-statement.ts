@@ -24,7 +24,7 @@ export function statementOfPortal(
   core: ClassifyingSession,
   statement: ClassifiedStatement | undefined,
 ): ClassifiedStatement | undefined {
-  if (statement?.kind === 'harmless' && !isStillReadOnly(core, statement)) {
+  if (statement?.kind === 'readOnly' && !isStillReadOnly(core, statement)) {
     const [now] = reclassify(core, statement)
     return now?.kind === 'write' && now.text === statement.text && !hasCodedParameters(core, statement)
       ? now
@@ -42,7 +42,7 @@ export function isStillReadOnly(core: ClassifyingSession, statement: ReadOnlySta
   if (hasCodedParameters(core, statement)) return false
   const state = core.options.catalogState()
   if (!core.temporaryObjects && (statement.catalogState === state || provenIn.get(statement) === state)) return true
-  if (reclassify(core, statement).some(({ kind }) => kind !== 'harmless')) return false
+  if (reclassify(core, statement).some(({ kind }) => kind !== 'readOnly')) return false
   provenIn.set(statement, state)
   return true
 }

@@ -62,6 +62,6 @@ export async function waitAsForLock(session: SessionHandle, waited: Promise<void
 async function fail(session: SessionHandle, frame: Buffer): Promise<true> {
   session.assertAlive()
   session.out.push(frame)
-  await (session.state === 'wrap' ? session.rollbackImplicit() : session.failClient())
+  await (session.state === 'implicit' ? session.rollbackImplicit() : session.failClient())
   return true
 }

@@ -73,7 +73,7 @@ export class DeferredBegin {
   /** Called before a fast-path statement is sent. Returns the BEGIN that must precede it, if any. */
   takeForStatement(): Buffer | undefined {
     if (this.#arrivedMs === undefined) return undefined
-    const isPrompt = this.#core.state === 'client' && performance.now() - this.#arrivedMs <= tickMs
+    const isPrompt = this.#core.state === 'explicit' && performance.now() - this.#arrivedMs <= tickMs
     this.#promptTransactions = isPrompt ? this.#promptTransactions + 1 : 0
     this.#arrivedMs = undefined
     return this.#take()
@@ -106,7 +106,7 @@ export class DeferredBegin {
     if (work === undefined) return undefined
     this.#unsent = undefined
     DeferredBegin.#waiting.delete(this)
-    const isOpen = core.work === work && core.state === 'client' && !core.aborting
+    const isOpen = core.work === work && core.state === 'explicit' && !core.aborting
     return isOpen ? (this.#call ?? encodeAgentStatement(work.begin, core.names.unnamedLive)) : undefined
   }
 

@@ -144,7 +144,7 @@ export class FastPath implements RoundTripListener {
   get #isUndisturbed(): boolean {
     const core = this.#core
     return (
-      (core.state === 'idle' || core.state === 'client') &&
+      (core.state === 'idle' || core.state === 'explicit') &&
       core.pendingConflict === undefined &&
       core.failure === undefined &&
       !core.guardBroken &&
@@ -174,7 +174,7 @@ export class FastPath implements RoundTripListener {
     }
     if (parsed) core.names.parsing('', parsed.statement, parsed.types)
     // In a transaction block, the portal survives the Sync.
-    if (core.state === 'client') core.names.bind('', core.names.statement(name))
+    if (core.state === 'explicit') core.names.bind('', core.names.statement(name))
     this.#send(request, plans, parsed ? this.#optionsForParse(parsed.statement) : this.#options)
     return true
   }
@@ -250,7 +250,7 @@ export class FastPath implements RoundTripListener {
       if (state === 'idle' || locksOnly || schemaTables !== undefined || hasCodedParameters(this.#core, statement))
         return undefined
       if (shownTag !== undefined || notice !== undefined || firstResult(hooks.delays, statement)) return undefined
-    } else if (statement?.kind !== 'harmless' || !isStillReadOnly(this.#core, statement)) return undefined
+    } else if (statement?.kind !== 'readOnly' || !isStillReadOnly(this.#core, statement)) return undefined
     const plan = planOf(statement)
     return plan.kind === 'run' && !plan.changes && !plan.readOnlyEffect && !plan.followUp && !plan.needsBlock
       ? plan
@@ -263,7 +263,7 @@ export class FastPath implements RoundTripListener {
     const core = this.#core
     const { channel } = core
     const begin = this.#begin.takeForStatement()
-    if (core.state === 'client') {
+    if (core.state === 'explicit') {
       core.recordEarlyPosition()
       for (const plan of plans) recordEffects(core, plan)
     }

@@ -118,7 +118,7 @@ class BatchRequest extends Execution {
       core.pendingConflict = undefined
       return await this.#report(conflict)
     } finally {
-      core.ending.dropAhead(lost)
+      core.ending.discardPipelinedCapture(lost)
     }
   }
 
@@ -157,7 +157,7 @@ class BatchRequest extends Execution {
   /** Handles one message. A defined result ends the batch. */
   #frame(frame: ClientFrame): Steps {
     if (this.core.pendingConflict ?? this.core.failure)
-      return this.#owing(frame).then((told) => told ?? this.#message(frame))
+      return this.#owing(frame).then((answered) => answered ?? this.#message(frame))
     return this.#message(frame)
   }
 
@@ -281,7 +281,7 @@ class BatchRequest extends Execution {
   }
 
   protected get inImplicit(): boolean {
-    return this.core.state === 'wrap' || (this.core.state === 'idle' && this.#segment.needsImplicit)
+    return this.core.state === 'implicit' || (this.core.state === 'idle' && this.#segment.needsImplicit)
   }
 
   protected get alone(): boolean {
@@ -300,7 +300,7 @@ class BatchRequest extends Execution {
       segment.push(this.#bytes, { kind: 'execute', plan })
       return this.#send(false)
     }
-    const needsBlock = plan.kind === 'run' && plan.needsBlock && this.#first && core.state !== 'client'
+    const needsBlock = plan.kind === 'run' && plan.needsBlock && this.#first && core.state !== 'explicit'
     if (needsBlock) return this.refuse(needsTransactionBlockError(plan.statement?.tag ?? ''))
     const rewriting = rewriteNoticeOf(core, plan)
     if (rewriting === undefined) return this.#add(plan)
@@ -362,10 +362,10 @@ class BatchRequest extends Execution {
           track: segment.track(core, locking),
           error: (fields, frame) => errorForClient(core, 0, fields, frame),
           // The client's BEGIN runs inside the agent's implicit transaction. Hide the resulting warning.
-          ...(core.state === 'wrap' ? hidesBegin : {}),
+          ...(core.state === 'implicit' ? hidesBegin : {}),
         }
         const answer = this.#exchange(segment, options, segment.take(!last && !copy), copy)
-        if (ends && this.repeatable && this.#attempts === 1) core.ending.sendAhead()
+        if (ends && this.repeatable && this.#attempts === 1) core.ending.pipelineCapture()
         return answer
       })
       if (!answer) return await this.skip()

@@ -50,7 +50,7 @@ export const sendRewriteNotice = (core: Core, message: string): void =>
  * returns the error to send.
  */
 export const isWithheld = (core: Core, fields: ErrorFields): boolean =>
-  core.state === 'client' && firstResult(core.hooks.withholdsError, fields) === true
+  core.state === 'explicit' && firstResult(core.hooks.withholdsError, fields) === true
 
 export const withheldError = (core: Core, fields: ErrorFields, frame: Buffer): Promise<Buffer> =>
   firstResult(core.hooks.replaceError, fields, frame) ?? Promise.resolve(frame)

@@ -109,7 +109,7 @@ class QueryRequest extends Execution {
       const stop = step && (await step)
       if (stop) return stop
     }
-    if (core.state === 'wrap') {
+    if (core.state === 'implicit') {
       const failure = await core.end(false, this.#complete ? [this.#complete] : [])
       if (failure) return this.failure(failure)
     }
@@ -127,7 +127,7 @@ class QueryRequest extends Execution {
   }
 
   protected get inImplicit(): boolean {
-    return this.core.state === 'wrap'
+    return this.core.state === 'implicit'
   }
 
   protected get alone(): boolean {
@@ -169,7 +169,7 @@ class QueryRequest extends Execution {
       locks = locking
       if (rewriting !== undefined) sendRewriteNotice(core, rewriting)
       if (ready) core.reportReadOnlySetting()
-      return this.#exchange(plan, ready, followUp || (last && core.state === 'wrap'), locking)
+      return this.#exchange(plan, ready, followUp || (last && core.state === 'implicit'), locking)
     })
     if (!answer) return unanswered
     const step = answer.error ? this.failed(answer) : this.#succeeded(plan, answer, last)
@@ -185,7 +185,7 @@ class QueryRequest extends Execution {
     if (answer.readyShown) return answered
     core.updateReadOnlySetting(plan)
     const complete = (): undefined => {
-      if (last && core.state === 'wrap') this.#complete = answer.complete
+      if (last && core.state === 'implicit') this.#complete = answer.complete
       else if (answer.complete) core.out.push(answer.complete)
     }
     if (plan.kind !== 'run' || !plan.followUp || core.state === 'failed') return complete()
@@ -213,7 +213,7 @@ class QueryRequest extends Execution {
       error: (fields, frame) => errorForClient(core, offset, fields, frame),
     }
     // The server is already in the agent's transaction, but for the client this is the first BEGIN. Hide the warning.
-    if (plan.kind === 'begin' && core.state === 'wrap') options.notice = withoutNotice('25001')
+    if (plan.kind === 'begin' && core.state === 'implicit') options.notice = withoutNotice('25001')
     const shows = rewritesResponse(plan)
     if (shows || locking)
       options.track = (kind) => {
@@ -242,14 +242,14 @@ class QueryRequest extends Execution {
       )
     // The server must reject a savepoint outside a transaction block.
     if (first.kind === 'savepoint') return false
-    let harmless = true
+    let onlyReads = true
     for (let index = this.#index; index < this.#plans.length; index++) {
       const plan = this.#plans[index]
       if (!plan || plan.kind === 'begin' || plan.kind === 'end') break
       if (plan.opensImplicit) return true
-      harmless &&= plan.statement?.kind === 'harmless' || plan.statement?.kind === 'empty'
+      onlyReads &&= plan.statement?.kind === 'readOnly' || plan.statement?.kind === 'empty'
     }
-    return !harmless
+    return !onlyReads
   }
 
   protected async endImplicit(plan: EndPlan): Promise<Step> {
@@ -297,7 +297,7 @@ const answersItself = ({ kind, readOnlyEffect }: Plan): boolean =>
 const isRepeatable = ({ repeatable }: Plan): boolean => repeatable
 
 const readsNoData = ({ statement }: Plan): boolean =>
-  statement?.kind === 'setting' || (statement?.kind === 'harmless' && isPoolQuery(statement.text))
+  statement?.kind === 'setting' || (statement?.kind === 'readOnly' && isPoolQuery(statement.text))
 
 /** Returns how a plan ends the transaction, for `reportPendingError`. */
 const ends = (plan: Plan | undefined): 'commit' | 'rollback' | undefined =>

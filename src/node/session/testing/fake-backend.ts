@@ -182,7 +182,7 @@ export async function fakeSession(
   await loadParser()
   const classifier = createStatementClassifier({
     rules: statementRules,
-    harmless: emptyCatalogFacts,
+    catalogFacts: emptyCatalogFacts,
     cacheBytesMax: 1e5,
   })
   const [backendSocket, served] = await pair()

@@ -261,7 +261,7 @@ export class FakeNodeApi implements NodeApi {
   /** If true, the node reaches a position as soon as a session has waited for it more than briefly. */
   catchesUp = false
 
-  reach(wanted: Position): Promise<boolean> {
+  waitBrieflyFor(wanted: Position): Promise<boolean> {
     this.waits.push(wanted)
     return Promise.resolve(wanted <= this.at)
   }
@@ -374,7 +374,7 @@ export async function connectThroughSession(
         visible: () => options.nodeApi.visible(),
         schemaEpoch: () => options.nodeApi.schemaEpoch(),
         whenApplied: (at, signal) => options.nodeApi.whenApplied(at, signal),
-        reach: (at, signal) => options.nodeApi.reach(at, signal),
+        waitBrieflyFor: (at, signal) => options.nodeApi.waitBrieflyFor(at, signal),
         catchUp: (signal) => options.nodeApi.catchUp(signal),
         get paused() {
           return options.nodeApi.paused
@@ -417,7 +417,7 @@ export async function connectThroughSession(
 
 /** A stub that handles no upcalls. */
 export const noUpcalls: SessionUpcalls = {
-  told: () => false,
+  handleNotice: () => false,
   idle: () => undefined,
   closed: () => undefined,
   conditions: [],

@@ -71,10 +71,14 @@ export async function sessionServer(): Promise<SessionServer> {
   }
   const real = createStatementClassifier({
     rules: statementRules,
-    harmless: await loadCatalogFacts(ask, await loadBuiltins(ask)),
+    catalogFacts: await loadCatalogFacts(ask, await loadBuiltins(ask)),
     cacheBytesMax: 1e6,
   })
-  const blind = createStatementClassifier({ rules: statementRules, harmless: emptyCatalogFacts, cacheBytesMax: 1e6 })
+  const blind = createStatementClassifier({
+    rules: statementRules,
+    catalogFacts: emptyCatalogFacts,
+    cacheBytesMax: 1e6,
+  })
   const judgedBy = (classifier: typeof real): Omit<TestOptions, 'nodeApi'> => ({
     ...common,
     classify: (text, facts) => classifier.classify(text, facts),

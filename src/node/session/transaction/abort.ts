@@ -314,8 +314,8 @@ export class BruteForceAbort {
 
   async #rollBack(abort: Abort): Promise<void> {
     const core = this.#core
-    const reopen = (core.state === 'client' || core.state === 'failed') && !core.ending.active
-    const tells = core.state === 'client' && !core.ending.active
+    const reopen = (core.state === 'explicit' || core.state === 'failed') && !core.ending.active
+    const tells = core.state === 'explicit' && !core.ending.active
     await core.rollback()
     abort.resolve()
     // The failed transaction that replaces the aborted one commits nothing, so other nodes need not wait for it.
@@ -329,7 +329,7 @@ export class BruteForceAbort {
     await this.waitForCancels(abort.conflict)
     await core.openFailed()
     // If the transaction failed before or during the abort, the client has already received an error.
-    if (tells && core.state === 'client') core.pendingConflict = abort.conflict
+    if (tells && core.state === 'explicit') core.pendingConflict = abort.conflict
     core.state = 'failed'
   }
 }

@@ -21,7 +21,7 @@ import { errorFrame, outcomeUnknownError, undecodableWriteError } from '../proto
 import { captureFast, captureWithRowLocks } from './capture-call.ts'
 import { captureDeferred, closeCursors, PausedCommit } from './paused-commit.ts'
 import { BackendLost, hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
-import type { Conflict, Outcome, Submission } from '../../contract.ts'
+import { waitForLocalCommits, type Conflict, type Outcome, type Submission } from '../../contract.ts'
 import { encodeAgentStatement } from '../backend/agent-statements.ts'
 import { reportCommit, reportSequenceValues } from '../protocol/pool-reports.ts'
 import type { Core } from '../core.ts'
@@ -62,9 +62,9 @@ export const announcedBytesMax = 16 * 1024
  * The number of requests after a conflict that do not pipeline the capture call. Contended rows stay contended for a
  * while.
  */
-const carefulUnits = 64
+const unpipelinedRequests = 64
 
-interface Ahead {
+interface PipelinedCapture {
   readonly nonce: string
   readonly late: Position
   readonly answer: Promise<RoundTripResult>
@@ -79,7 +79,7 @@ type Checks = readonly [
   capture: RoundTripResult,
   count?: RoundTripResult | undefined,
   state?: RoundTripResult | undefined,
-  unseen?: RoundTripResult | undefined,
+  undecodedWrites?: RoundTripResult | undefined,
   constraints?: RoundTripResult | undefined,
 ]
 
@@ -112,12 +112,12 @@ export class TransactionCommitter {
   /** The server's response to the COMMIT, if the COMMIT failed. */
   #refusal: RoundTripResult | undefined
   /** The capture call that was pipelined with the only statement of its transaction. */
-  #ahead: Ahead | undefined
+  #pipelined: PipelinedCapture | undefined
   /**
    * The number of requests that will not pipeline the capture call, because a `late` sampled early has just lost a
    * conflict.
    */
-  #carefulUnits = 0
+  #unpipelinedRequests = 0
 
   constructor(core: Core) {
     this.#core = core
@@ -133,7 +133,7 @@ export class TransactionCommitter {
   async end(chain = false, last?: readonly Buffer[]): Promise<EndResult> {
     const core = this.#core
     const { work } = core
-    const nested = core.state === 'client'
+    const nested = core.state === 'explicit'
     this.active = true
     // Anything that the server reports at COMMIT must follow the command tag.
     core.channel.defer()
@@ -197,7 +197,7 @@ export class TransactionCommitter {
       nonce: this.#nonce,
       early: this.#early(work),
       late: this.#late,
-      steady: () => this.#core.schemaCheck.isStable(work),
+      isSchemaStable: () => this.#core.schemaCheck.isStable(work),
       ...(this.#paused ? {} : { probeReads: () => this.#probeReads() }),
       ...(work.sessionState ? { keepsState: true as const } : {}),
       ...(this.#locks === undefined ? {} : { locks: this.#locks }),
@@ -237,15 +237,13 @@ export class TransactionCommitter {
         const refusal = pending && (await pending)
         if (refusal) return await this.#fail(failureOf(refusal))
       }
-      // A local transaction may have just released a lock. Its position must count as applied before `late` is sampled
-      // (RULES 11).
-      const committing = nodeApi.committing()
-      if (this.#ahead === undefined && committing > nodeApi.applied()) await nodeApi.whenApplied(committing)
-      const ahead = this.#ahead
-      this.#ahead = undefined
-      nonce = ahead?.nonce ?? nodeApi.captureNonce()
-      if (ahead) this.#late = ahead.late
-      let checks: Checks = ahead ? await answersOf(ahead) : await this.#sendChecks(nonce)
+      const committing = this.#pipelined ? undefined : waitForLocalCommits(nodeApi)
+      if (committing) await committing
+      const pipelined = this.#pipelined
+      this.#pipelined = undefined
+      nonce = pipelined?.nonce ?? nodeApi.captureNonce()
+      if (pipelined) this.#late = pipelined.late
+      let checks: Checks = pipelined ? await answersOf(pipelined) : await this.#sendChecks(nonce)
       const undecoded = checks[3]?.value
       const replicating = typeof undecoded === 'string' && firstResult(core.hooks.onUndecodedWrite, undecoded)
       if (replicating) {
@@ -254,7 +252,7 @@ export class TransactionCommitter {
         checks = await this.#sendChecks(nonce, checks[1])
       }
       if (core.bruteForce.passing) await core.waitForCancels()
-      const [capture, count, state, unseen] = checks
+      const [capture, count, state, undecodedWrites] = checks
       this.#state = state?.value
       this.#count = count?.value
       this.#hasRenamedRow = typeof this.#count === 'string' && core.row?.nextKey !== undefined
@@ -268,7 +266,8 @@ export class TransactionCommitter {
       const failed = failures.findLast((answer) => answer?.error?.sqlState !== inFailedTransaction) ?? failures[0]
       if (failed?.error && failed.errorFrame)
         return await this.#fail({ kind: 'error', frame: failed.errorFrame, fields: failed.error })
-      if (typeof unseen?.value === 'string') return await this.#fail(failureOf(undecodableWriteError(unseen.value)))
+      if (typeof undecodedWrites?.value === 'string')
+        return await this.#fail(failureOf(undecodableWriteError(undecodedWrites.value)))
       const captured =
         capture.value === captureDeferred ? await this.#captureInCommit(commitText, nonce) : capture.value
       if (typeof captured === 'object' && captured !== null) return await this.#endedUnwritten(captured)
@@ -315,16 +314,21 @@ export class TransactionCommitter {
    * This saves one backend wake-up. `late` is then sampled before the statement, and may be older than a row lock that
    * the statement waits for. That causes a false conflict, so the caller must be able to retry transparently.
    */
-  sendAhead(): void {
+  pipelineCapture(): void {
     const core = this.#core
     const { nodeApi } = core.options
-    if (this.#carefulUnits > 0) {
-      this.#carefulUnits -= 1
+    if (this.#unpipelinedRequests > 0) {
+      this.#unpipelinedRequests -= 1
       return
     }
     // Whether a proof was still current is known only after the statement, and decides which checks precede the capture.
     if (core.work.provenCode) return
-    if (core.work.unseen || core.settings.mayBeReplica || this.#mayDefer || nodeApi.committing() > nodeApi.applied())
+    if (
+      core.work.mayHaveUndecodedWrites ||
+      core.settings.mayBeReplica ||
+      this.#mayDefer ||
+      nodeApi.committing() > nodeApi.applied()
+    )
       return
     const nonce = nodeApi.captureNonce()
     const late = nodeApi.applied()
@@ -333,17 +337,17 @@ export class TransactionCommitter {
     // If the statement fails, these calls fail too and their results are never awaited.
     count?.catch(() => undefined)
     answer.catch(() => undefined)
-    this.#ahead = { nonce, late, answer, count }
+    this.#pipelined = { nonce, late, answer, count }
   }
 
   /**
    * Discards an unused pipelined capture call after an attempt. A conflict disables pipelining for the next requests.
    */
-  dropAhead(conflict: boolean): void {
-    if (conflict) this.#carefulUnits = carefulUnits
-    if (this.#ahead === undefined) return
-    this.#core.options.nodeApi.discardNonce(this.#ahead.nonce)
-    this.#ahead = undefined
+  discardPipelinedCapture(conflict: boolean): void {
+    if (conflict) this.#unpipelinedRequests = unpipelinedRequests
+    if (this.#pipelined === undefined) return
+    this.#core.options.nodeApi.discardNonce(this.#pipelined.nonce)
+    this.#pipelined = undefined
   }
 
   /**
@@ -356,14 +360,14 @@ export class TransactionCommitter {
     const { nodeApi } = core.options
     core.channel.cork()
     const constraints = this.#mayDefer ? core.runHidden('SET CONSTRAINTS ALL IMMEDIATE') : undefined
-    const unseen = core.work.unseen ? core.call('unseen_writes', []) : undefined
+    const undecodedWrites = core.work.mayHaveUndecodedWrites ? core.call('unseen_writes', []) : undefined
     const { ddl, sessionState } = core.work
     const state = ddl && !sessionState ? core.call('session_state', []) : undefined
     this.#late = nodeApi.applied()
     const count = counted ?? this.#callCount()
     const capture = this.#callCapture(nonce)
     core.channel.uncork()
-    return Promise.all([capture, count, state, unseen, constraints])
+    return Promise.all([capture, count, state, undecodedWrites, constraints])
   }
 
   /** Sends the call that finds the transaction's sequences and reads their values for the pool. */
@@ -400,9 +404,9 @@ export class TransactionCommitter {
 
   #callCapture(nonce: string): Promise<RoundTripResult> {
     const core = this.#core
-    const { mayLock, unseen, sessionState, begin } = core.work
+    const { mayLock, mayHaveUndecodedWrites, sessionState, begin } = core.work
     // A BEGIN that names an isolation level may be SERIALIZABLE, and the capture call must then report the reads.
-    const isPlain = !mayLock && !unseen && !sessionState && !begin.includes('ISOLATION')
+    const isPlain = !mayLock && !mayHaveUndecodedWrites && !sessionState && !begin.includes('ISOLATION')
     if (isPlain && core.settings.current !== undefined) return captureFast(core, nonce, core.settings.current.context)
     if (!mayLock) return core.call('capture', [nonce])
     return captureWithRowLocks(core, nonce)
@@ -594,7 +598,7 @@ export async function askCommitted({ options }: Core, xid: string): Promise<bool
   }
 }
 
-const answersOf = async ({ answer, count }: Ahead): Promise<Checks> => {
+const answersOf = async ({ answer, count }: PipelinedCapture): Promise<Checks> => {
   const [capture, counted] = await Promise.all([answer, count])
   return [capture, counted]
 }

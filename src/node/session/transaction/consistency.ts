@@ -34,7 +34,7 @@ import { onlyStatementOf } from '../protocol/batch.ts'
 /** How long a statement waits for its node to reach the end of the journal, ms. */
 const catchUpMsMax = 10_000
 /** The same for a position that a pool requires. The client has not asked for this wait, so it outlasts the apply of most DDL. */
-const reachMsMax = 60_000
+const requiredPositionMsMax = 60_000
 
 export class Consistency {
   readonly #core: Core
@@ -109,21 +109,21 @@ export class Consistency {
       return
     }
     if (least === undefined) return
-    await this.#reach(this.#level === 'eventual' ? this.#seen : least, first)
+    await this.#waitFor(this.#level === 'eventual' ? this.#seen : least, first)
     // Report the position actually reached, so that the pool requests its own again.
     if (least > nodeApi.applied()) reportPosition(core, nodeApi.applied())
   }
 
-  async #reach(wanted: Position, first: ClientFrame | undefined): Promise<void> {
+  async #waitFor(wanted: Position, first: ClientFrame | undefined): Promise<void> {
     const core = this.#core
     const { nodeApi } = core.options
     const isDecided = (): boolean => wanted <= nodeApi.applied() || core.failure !== undefined || core.aborting
     if (isDecided()) return
-    await this.#wait(reachMsMax, (signal) => nodeApi.reach(wanted, signal))
+    await this.#wait(requiredPositionMsMax, (signal) => nodeApi.waitBrieflyFor(wanted, signal))
     if (isDecided() || core.placement.declineAsBehind()) return
     if (first !== undefined && (await readsNothingNew(core, first))) return
     if (nodeApi.isCutOff) core.failure ??= cutOffError()
-    if (!isDecided()) await this.#wait(reachMsMax, (signal) => nodeApi.whenApplied(wanted, signal))
+    if (!isDecided()) await this.#wait(requiredPositionMsMax, (signal) => nodeApi.whenApplied(wanted, signal))
   }
 
   async #wait(msMax: number, wait: (signal: AbortSignal) => Promise<unknown>): Promise<void> {
@@ -168,7 +168,7 @@ export class Consistency {
 
 /** Returns true if the request only ends its transaction, or runs under a snapshot that the transaction has already taken. */
 async function readsNothingNew(core: Core, first: ClientFrame): Promise<boolean> {
-  const kind = core.state === 'client' ? onlyStatementOf(core, first)?.kind : undefined
+  const kind = core.state === 'explicit' ? onlyStatementOf(core, first)?.kind : undefined
   if (kind === undefined) return false
   if (kind === 'commit' || kind === 'rollback') return true
   if (core.work.early === undefined) return false

@@ -21,17 +21,17 @@ const cursorCommands: ReadonlySet<string> = new Set(['FETCH', 'MOVE', 'CLOSE CUR
 export function recordEffects(core: Core, plan: Plan): void {
   const { changes, statement } = plan
   const { client } = core.options
-  if (client) client.implicitStatement = core.state === 'wrap' ? statement?.text : undefined
+  if (client) client.implicitStatement = core.state === 'implicit' ? statement?.text : undefined
   if (isJournaled(plan)) core.work.journaled = true
-  if (plan.kind === 'savepoint') core.work.savepoints = savepointsBehind(core.work.savepoints, plan.statement)
+  if (plan.kind === 'savepoint') core.work.savepoints = savepointsAfter(core.work.savepoints, plan.statement)
   // A failed statement may have paused the transaction's streaming, which `unseen_writes()` resumes.
-  if (statement?.kind === 'rollback_to') core.work.unseen = true
+  if (statement?.kind === 'rollback_to') core.work.mayHaveUndecodedWrites = true
   if (changes?.outlasts !== undefined) core.reportSessionChange(changes.outlasts)
   // This includes settings that last only for the transaction.
   if (statement?.kind === 'setting') core.settings.invalidate()
   if (statement?.kind === 'setting' && statement.name === 'seed') core.settings.seeded = true
-  if (statement?.kind === 'write' || statement?.kind === 'harmless') noteCode(core, statement)
-  if (changes !== undefined) noteChanges(core, changes)
+  if (statement?.kind === 'write' || statement?.kind === 'readOnly') recordCode(core, statement)
+  if (changes !== undefined) recordChanges(core, changes)
   // A rollback does not undo these for a cursor of an earlier transaction, so the pool must not replay them.
   if (statement?.kind === 'write' && cursorCommands.has(statement.tag)) core.reportSessionChange('cursor')
   if (statement === undefined || statement.kind === 'copy_in') recordAllocation(core, undefined)
@@ -41,7 +41,8 @@ export function recordEffects(core: Core, plan: Plan): void {
 function sequencesOf({ work, provenCode }: Core, statement: WriteStatement): readonly number[] | undefined {
   if (statement.opaque || statement.ddl) return undefined
   // The cached catalog shows neither temporary tables nor the transaction's own DDL.
-  if (statement.sequences !== undefined && !work.unseen && !provenCode.mayBeShadowed) return statement.sequences
+  if (statement.sequences !== undefined && !work.mayHaveUndecodedWrites && !provenCode.mayBeShadowed)
+    return statement.sequences
   return statement.provenCode || /\b(?:insert|default)\b/i.test(statement.text) ? undefined : []
 }
 
@@ -55,7 +56,7 @@ export function recordPlanningEffects(core: Core, statement: ClassifiedStatement
 
 function mayRunCodeWhenPlanned(core: Core, statement: ClassifiedStatement | undefined): boolean {
   if (statement === undefined || hasCodedParameters(core, statement)) return true
-  if (statement.kind === 'harmless') return !isStillReadOnly(core, statement)
+  if (statement.kind === 'readOnly') return !isStillReadOnly(core, statement)
   if (statement.kind !== 'write') return false
   return statement.opaque || reclassify(core, statement).some((now) => now.kind === 'write' && now.opaque)
 }
@@ -64,15 +65,15 @@ function mayRunCodeWhenPlanned(core: Core, statement: ClassifiedStatement | unde
  * Returns the savepoints that are open after the statement. The latest savepoint of a name counts. An unknown name
  * fails the statement and its transaction.
  */
-function savepointsBehind(open: readonly string[], { kind, name }: SavepointStatement): readonly string[] {
+function savepointsAfter(open: readonly string[], { kind, name }: SavepointStatement): readonly string[] {
   if (kind === 'savepoint') return [...open, name]
   return open.slice(0, open.lastIndexOf(name) + (kind === 'release' ? 0 : 1))
 }
 
-function noteChanges(core: Core, changes: Changes): void {
+function recordChanges(core: Core, changes: Changes): void {
   const { work } = core
-  work.unseen ||= changes.unseen === true
-  core.provenCode.mayBeShadowed ||= changes.unseen === true
+  work.mayHaveUndecodedWrites ||= changes.mayHaveUndecodedWrites === true
+  core.provenCode.mayBeShadowed ||= changes.mayHaveUndecodedWrites === true
   work.mayLock ||= changes.mayLock === true
   work.ddl ||= changes.ddl === true
   work.sessionState ||= changes.sessionState === true
@@ -88,21 +89,21 @@ function noteChanges(core: Core, changes: Changes): void {
   else if (forgets) core.names.forgetAll()
 }
 
-function noteCode(core: Core, statement: WriteStatement | ReadOnlyStatement): void {
+function recordCode(core: Core, statement: WriteStatement | ReadOnlyStatement): void {
   const current = reclassify(core, statement)
-  if (statement.kind === 'write') noteWrite(core, statement, current.length === 0)
+  if (statement.kind === 'write') recordWrite(core, statement, current.length === 0)
   for (const classified of current) {
-    if (classified.kind === 'harmless') continue
+    if (classified.kind === 'readOnly') continue
     if (classified.kind !== 'write' || classified.opaque) core.reportSessionChange('code')
-    if (classified.kind === 'write') noteWrite(core, classified, true)
-    else core.work.unseen = core.work.mayLock = true
+    if (classified.kind === 'write') recordWrite(core, classified, true)
+    else core.work.mayHaveUndecodedWrites = core.work.mayLock = true
   }
 }
 
 /** @param isCurrent false if the statement has been classified again since */
-function noteWrite(core: Core, statement: WriteStatement, isCurrent: boolean): void {
+function recordWrite(core: Core, statement: WriteStatement, isCurrent: boolean): void {
   const { work, provenCode } = core
-  work.unseen ||= statement.opaque
+  work.mayHaveUndecodedWrites ||= statement.opaque
   work.code ||= statement.opaque
   work.mayLock ||= statement.mayLock
   provenCode.mayBeShadowed ||= statement.opaque

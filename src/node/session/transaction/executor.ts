@@ -112,7 +112,7 @@ export abstract class Execution {
       case 'prove':
         return this.prove(plan)
       case 'refuse':
-        return state === 'failed' && plan.harmless ? this.run(plan) : this.refuse(plan.error)
+        return state === 'failed' && plan.isSafeToSend ? this.run(plan) : this.refuse(plan.error)
       default:
         return unreachable(plan)
     }
@@ -120,11 +120,11 @@ export abstract class Execution {
 
   async #begin(plan: BeginPlan): Promise<Step> {
     const { core } = this
-    const before = this.inImplicit ? 'wrap' : core.state
+    const before = this.inImplicit ? 'implicit' : core.state
     const stop = await this.runNow(plan)
     if (stop) return stop
     const { text } = plan.statement
-    if (before === 'wrap') {
+    if (before === 'implicit') {
       core.follow('adopted')
       core.work.begin = text
     } else if (before === 'idle') core.began(text)
@@ -134,7 +134,7 @@ export abstract class Execution {
   #end(plan: EndPlan): Promise<Step> {
     if (this.inImplicit) return this.endImplicit(plan)
     const { kind, chain } = plan.statement
-    return kind === 'commit' && this.core.state === 'client' ? this.commit(chain) : this.leave(plan)
+    return kind === 'commit' && this.core.state === 'explicit' ? this.commit(chain) : this.leave(plan)
   }
 
   /** Commits a transaction that may have written. */
@@ -167,7 +167,7 @@ export abstract class Execution {
     const pending = this.flush()
     const stop = pending && (await pending)
     if (stop) return stop
-    if (!alone || this.core.state === 'client') {
+    if (!alone || this.core.state === 'explicit') {
       const { kind } = statement.request
       const concurrently = kind === 'database' || kind === 'subscription' ? '' : ' CONCURRENTLY'
       const text = `${statement.tag}${concurrently} cannot run inside a transaction block`
@@ -198,7 +198,7 @@ export abstract class Execution {
     const { core } = this
     const { error, errorFrame: frame } = answer
     assert(error && frame, 'a failed statement has an error')
-    if (core.state === 'wrap') {
+    if (core.state === 'implicit') {
       await core.rollbackImplicit()
       if (this.repeatable && core.out.holding && this.#collisions++ < collisionsOf(error))
         return { kind: 'conflict', conflict: collision, retryable: true }
@@ -241,7 +241,7 @@ export abstract class Execution {
     const stop = pending && (await pending)
     if (stop) return stop
     core.out.push(errorFrame(error))
-    if (core.state === 'wrap') await core.rollbackImplicit()
+    if (core.state === 'implicit') await core.rollbackImplicit()
     else await core.failClient()
     return this.skip()
   }
@@ -339,7 +339,9 @@ type Send = (locking: (() => void) | undefined) => Promise<RoundTripResult>
 
 /** A journaled statement may write catalogs. That must not hide what earlier code has written to them. */
 const findEarlierWrites = (core: Core, plans: readonly Plan[]): Promise<unknown> | undefined =>
-  core.work.unseen && (core.state === 'wrap' || core.state === 'client') && isJournaled(plans.at(-1))
+  core.work.mayHaveUndecodedWrites &&
+  (core.state === 'implicit' || core.state === 'explicit') &&
+  isJournaled(plans.at(-1))
     ? core.call('find_earlier_writes', [])
     : undefined
 
@@ -349,7 +351,7 @@ function sendNow(
   { opensImplicit, holds, goesOn }: SendOptions,
   send: Send,
 ): Promise<RoundTripResult> {
-  const locking = core.state === 'client' && plans.length > 0 ? recordLockingPosition(core, plans, goesOn) : undefined
+  const locking = core.state === 'explicit' && plans.length > 0 ? recordLockingPosition(core, plans, goesOn) : undefined
   core.channel.cork()
   if (holds && (opensImplicit || plans.some(({ statement }) => isMaintenance(statement)))) core.out.hold()
   const begun = opensImplicit ? core.sendImplicitBegin() : undefined

@@ -31,7 +31,7 @@ const rejection = (call: string, detail: string): AllwriteError =>
  */
 export function admitExternalCall(core: Caller, call: string, repeatable: boolean): AllwriteError | undefined {
   // After a serialization failure in a batch, each of its statements runs alone on its client's node.
-  if (core.work.batched && core.state === 'wrap')
+  if (core.work.batched && core.state === 'implicit')
     return rejection(call, 'The transaction contains statements of other clients.')
   if (core.aborting) return rejection(call, 'The transaction has lost a conflict with another node.')
   if (repeatable) return undefined

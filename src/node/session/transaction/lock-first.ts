@@ -8,6 +8,7 @@
  *
  * @module
  */
+import { waitForLocalCommits } from '../../contract.ts'
 import type { AdvanceLock } from '../../statement/contract.ts'
 import type { Plan } from '../../statement/plan.ts'
 import { withoutContext } from '../protocol/errors.ts'
@@ -25,7 +26,6 @@ export const needsLocksInAdvance = (plans: readonly Plan[]): boolean => locksOf(
  * as if the statement itself had failed
  */
 export async function lockTablesInAdvance(core: Core, plans: readonly Plan[]): Promise<RoundTripResult | undefined> {
-  const { nodeApi } = core.options
   const locks = locksOf(plans)
   const answer = await core.call('lock_first', [JSON.stringify(locks)])
   if (answer.error && answer.errorFrame) {
@@ -33,10 +33,8 @@ export async function lockTablesInAdvance(core: Core, plans: readonly Plan[]): P
     return answer
   }
   const { work } = core
-  if (answer.value !== 't' || work.mayLock || work.unseen) return undefined
-  // The lock may have waited for a local transaction that is committing right now.
-  const committing = nodeApi.committing()
-  if (committing > nodeApi.applied()) await nodeApi.whenApplied(committing)
+  if (answer.value !== 't' || work.mayLock || work.mayHaveUndecodedWrites) return undefined
+  await waitForLocalCommits(core.options.nodeApi)
   work.early = undefined
   core.recordEarlyPosition()
   return undefined

@@ -13,6 +13,7 @@
 import { deferred } from '../../../core/deferred.ts'
 import { AllwriteError, assert } from '../../../core/errors.ts'
 import { formatLsn, type Position } from '../../../core/ids.ts'
+import { sampleLate } from '../../contract.ts'
 import { firstResult } from '../../util/hooks.ts'
 import { encodeAgentStatement } from '../backend/agent-statements.ts'
 import { hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
@@ -83,14 +84,9 @@ export class PausedCommit {
 
   /** Handles an upcall. Resolves to true if the backend may continue. */
   async #step([step, count, ...value]: readonly string[]): Promise<boolean> {
-    const { nodeApi } = this.#core.options
     if (step === 'unwritten') this.#isUnwritten = true
-    else if (step === 'ending') {
-      // A local transaction may have just released a lock. Its position must count as applied (RULES 11).
-      const committing = nodeApi.committing()
-      if (committing > nodeApi.applied()) await nodeApi.whenApplied(committing)
-      this.#late = nodeApi.applied()
-    } else {
+    else if (step === 'ending') this.#late = await sampleLate(this.#core.options.nodeApi)
+    else {
       assert(this.#late !== undefined, 'the late position is sampled before the capture')
       const counted = count === '-' ? undefined : count
       this.#captured.resolve({ kind: 'captured', late: this.#late, count: counted, value: value.join(' ') })

@@ -102,11 +102,11 @@ export class RequestPlacement {
   }
 
   #runsAnywhere(statement: ClassifiedStatement | undefined): boolean {
-    return statement?.kind === 'harmless' && statement.readsNodeState !== true && isStillReadOnly(this.#core, statement)
+    return statement?.kind === 'readOnly' && statement.readsNodeState !== true && isStillReadOnly(this.#core, statement)
   }
 
   #changesMode(statements: readonly (ClassifiedStatement | undefined)[], work?: TransactionEffects): boolean {
-    if (this.#core.state === 'failed' || (this.#core.state === 'client' && work?.early !== undefined)) return false
+    if (this.#core.state === 'failed' || (this.#core.state === 'explicit' && work?.early !== undefined)) return false
     return statements.some((one) => one?.kind === 'setting' && one.modes !== undefined && needsWriteNode(one.modes))
   }
 

@@ -55,7 +55,7 @@ export class ProvenCode {
     const core = this.#core
     const { work } = core
     work.provenCode = false
-    work.unseen = work.mayLock = work.sessionState = this.mayBeShadowed = true
+    work.mayHaveUndecodedWrites = work.mayLock = work.sessionState = this.mayBeShadowed = true
     core.reportSessionChange('incidental')
     recordAllocation(core, undefined)
   }

@@ -27,7 +27,7 @@ const drainMsMax = 200
  * The number of LOCK TABLE statements that request a reservation after a lost conflict. Otherwise they request none, so
  * that a session that locks tables constantly does not pay for one each time.
  */
-const carefulLocks = 8
+const reservingLocks = 8
 
 /** The session that owns the transaction. Implemented in core.ts. */
 export interface ReservingSession {
@@ -52,7 +52,7 @@ export class TransactionReservation {
   /** True if the writers have waited the maximum time. This transaction then gets no further reservation. */
   #spent = false
   /** The number of LOCK TABLE statements that will still request a reservation. */
-  #careful = 0
+  #reservingLocks = 0
 
   constructor(core: ReservingSession) {
     this.#core = core
@@ -60,7 +60,7 @@ export class TransactionReservation {
 
   /** Returns true if {@link acquireOrCancel} may need to request a reservation. */
   isNeededFor(plans: readonly Plan[]): boolean {
-    if (this.#core.state !== 'client' || this.#spent) return false
+    if (this.#core.state !== 'explicit' || this.#spent) return false
     return plans.some(({ statement }) => statement?.kind === 'write' && statement.schemaTables !== undefined)
   }
 
@@ -76,8 +76,8 @@ export class TransactionReservation {
     for (const { statement } of plans) {
       if (statement?.kind !== 'write' || !statement.schemaTables) continue
       const { relations, drops, onlyLocks } = statement.schemaTables
-      if (onlyLocks && this.#careful === 0) continue
-      if (onlyLocks) this.#careful -= 1
+      if (onlyLocks && this.#reservingLocks === 0) continue
+      if (onlyLocks) this.#reservingLocks -= 1
       const { tables, hasSnapshot } = await this.#locked(relations, drops)
       // Under a fixed snapshot, the commits of the writers would fail this transaction.
       if (!onlyLocks && !hasSnapshot && tables.length > 0)
@@ -92,7 +92,7 @@ export class TransactionReservation {
 
   /** Records that the session lost a conflict. */
   recordConflict(): void {
-    this.#careful = carefulLocks
+    this.#reservingLocks = reservingLocks
   }
 
   /** Releases the reservation at the end of the transaction. */
@@ -151,7 +151,7 @@ export class TransactionReservation {
       core.onCancel = undefined
     }
     // If the transaction or session was lost meanwhile, nothing else would release a reservation that arrived late.
-    if (core.channel.lost || core.aborting || core.state !== 'client') this.release()
+    if (core.channel.lost || core.aborting || core.state !== 'explicit') this.release()
     core.assertAlive()
     return cancel.signal.aborted
   }

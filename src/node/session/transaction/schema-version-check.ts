@@ -52,8 +52,8 @@ export class SchemaVersionCheck {
   /** Called when a request has ended. */
   end(work: TransactionEffects): void {
     const now = this.#nodeApi.schemaEpoch()
-    if ((now | 1) !== (this.#epoch | 1)) work.unsteady = true
-    else if (((now | this.#epoch) & 1) === 1) work.unjudged ??= now & ~1
+    if ((now | 1) !== (this.#epoch | 1)) work.schemaChanged = true
+    else if (((now | this.#epoch) & 1) === 1) work.pendingSchemaEpoch ??= now & ~1
   }
 
   /**
@@ -66,15 +66,15 @@ export class SchemaVersionCheck {
 
   #of(work: TransactionEffects): boolean {
     this.#check(work)
-    if (work.unsteady || work.unjudged !== undefined) return false
+    if (work.schemaChanged || work.pendingSchemaEpoch !== undefined) return false
     // A request that began during a reload is stable if the epoch has returned to its previous value.
     return this.#nodeApi.schemaEpoch() === (this.#epoch & ~1)
   }
 
   #check(work: TransactionEffects): void {
     const now = this.#nodeApi.schemaEpoch()
-    if (work.unjudged === undefined || (now & 1) === 1) return
-    work.unsteady ||= now !== work.unjudged
-    work.unjudged = undefined
+    if (work.pendingSchemaEpoch === undefined || (now & 1) === 1) return
+    work.schemaChanged ||= now !== work.pendingSchemaEpoch
+    work.pendingSchemaEpoch = undefined
   }
 }

@@ -3,8 +3,8 @@ import { test } from 'node:test'
 import { eventOfStatus, nextState, statusOfState, type TransactionEvent, type TransactionState } from './state.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 
-const states: TransactionState[] = ['idle', 'wrap', 'client', 'failed', 'submitted']
-const events: TransactionEvent[] = ['I', 'T', 'E', 'wrapped', 'adopted', 'submitted', 'ended']
+const states: TransactionState[] = ['idle', 'implicit', 'explicit', 'failed', 'submitted']
+const events: TransactionEvent[] = ['I', 'T', 'E', 'openedImplicit', 'adopted', 'submitted', 'ended']
 
 test('only the outcome ends the submitted state, never a backend status', () => {
   assert.deepEqual(
@@ -14,13 +14,13 @@ test('only the outcome ends the submitted state, never a backend status', () => 
 })
 
 test('a client statement never ends an implicit transaction, which would be an uncertified commit', () => {
-  assert.equal(nextState('wrap', 'I'), undefined)
+  assert.equal(nextState('implicit', 'I'), undefined)
 })
 
 test('only an open transaction is submitted', () => {
   assert.deepEqual(
     states.filter((state) => nextState(state, 'submitted') !== undefined),
-    ['wrap', 'client'],
+    ['implicit', 'explicit'],
   )
 })
 

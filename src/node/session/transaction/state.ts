@@ -13,52 +13,52 @@ import type { Plan } from '../../statement/plan.ts'
 
 /**
  * - `idle`: no transaction.
- * - `wrap`: an implicit transaction, which the agent opened around autocommit statements.
- * - `client`: an explicit transaction.
+ * - `implicit`: an implicit transaction, which the agent opened around autocommit statements.
+ * - `explicit`: an explicit transaction.
  * - `failed`: a failed explicit transaction, which can only be rolled back.
  * - `submitted`: submitted to the node. Only the journal decides the outcome (RULES 2).
  */
-export type TransactionState = 'idle' | 'wrap' | 'client' | 'failed' | 'submitted'
+export type TransactionState = 'idle' | 'implicit' | 'explicit' | 'failed' | 'submitted'
 
 /**
  * An event is the ReadyForQuery status after a client statement, or a successful step of the agent. `adopted`: the
  * client's BEGIN turned the implicit transaction into an explicit one.
  */
-export type TransactionEvent = 'I' | 'T' | 'E' | 'wrapped' | 'adopted' | 'submitted' | 'ended'
+export type TransactionEvent = 'I' | 'T' | 'E' | 'openedImplicit' | 'adopted' | 'submitted' | 'ended'
 
 const table: Readonly<Record<TransactionState, Readonly<Record<TransactionEvent, TransactionState | undefined>>>> = {
   idle: {
     I: 'idle',
-    T: 'client',
+    T: 'explicit',
     E: 'failed',
-    wrapped: 'wrap',
+    openedImplicit: 'implicit',
     adopted: undefined,
     submitted: undefined,
     ended: 'idle',
   },
-  wrap: {
+  implicit: {
     I: undefined,
-    T: 'wrap',
-    E: 'wrap',
-    wrapped: undefined,
-    adopted: 'client',
+    T: 'implicit',
+    E: 'implicit',
+    openedImplicit: undefined,
+    adopted: 'explicit',
     submitted: 'submitted',
     ended: 'idle',
   },
-  client: {
+  explicit: {
     I: 'idle',
-    T: 'client',
+    T: 'explicit',
     E: 'failed',
-    wrapped: undefined,
+    openedImplicit: undefined,
     adopted: undefined,
     submitted: 'submitted',
     ended: 'idle',
   },
   failed: {
     I: 'idle',
-    T: 'client',
+    T: 'explicit',
     E: 'failed',
-    wrapped: undefined,
+    openedImplicit: undefined,
     adopted: undefined,
     submitted: undefined,
     ended: 'idle',
@@ -67,7 +67,7 @@ const table: Readonly<Record<TransactionState, Readonly<Record<TransactionEvent,
     I: undefined,
     T: undefined,
     E: undefined,
-    wrapped: undefined,
+    openedImplicit: undefined,
     adopted: undefined,
     submitted: undefined,
     ended: 'idle',
@@ -84,7 +84,7 @@ export const eventOfStatus = (status: number): TransactionEvent =>
 
 /** Returns the transaction status that the client sees in a state. */
 export const statusOfState = (state: TransactionState): number =>
-  state === 'client' ? Status.open : state === 'failed' ? Status.failed : Status.idle
+  state === 'explicit' ? Status.open : state === 'failed' ? Status.failed : Status.idle
 
 /** The effects of the open transaction that determine how it must be ended. */
 export interface TransactionEffects {
@@ -102,7 +102,7 @@ export interface TransactionEffects {
   /** An LSN before the transaction's first WAL record. Set together with `early`. */
   since: bigint
   /** True if code or a command ran whose writes may not be visible to logical decoding. */
-  unseen: boolean
+  mayHaveUndecodedWrites: boolean
   /** True if opaque or proven code ran. */
   code: boolean
   /** True if the transaction relies on a proof about its functions or triggers (proven-code.ts). */
@@ -117,12 +117,12 @@ export interface TransactionEffects {
   /** True if the transaction may hold locks on rows or tables that it did not write. */
   mayLock: boolean
   /** True if the schema changed while one of its statements was classified or run. */
-  unsteady: boolean
+  schemaChanged: boolean
   /**
-   * The schema epoch before a catalog reload that the transaction overlapped. It becomes `unsteady` unless the epoch
+   * The schema epoch before a catalog reload that the transaction overlapped. It becomes `schemaChanged` unless the epoch
    * returns to this value.
    */
-  unjudged: number | undefined
+  pendingSchemaEpoch: number | undefined
   /** True if the transaction changed the schema. */
   ddl: boolean
   /**
@@ -161,14 +161,14 @@ export const initialEffects = (begin: string): TransactionEffects => ({
   early: undefined,
   held: undefined,
   since: 0n,
-  unseen: false,
+  mayHaveUndecodedWrites: false,
   code: false,
   provenCode: false,
   catalogState: undefined,
   journaled: false,
   mayLock: false,
-  unsteady: false,
-  unjudged: undefined,
+  schemaChanged: false,
+  pendingSchemaEpoch: undefined,
   ddl: false,
   sessionState: false,
   allocates: false,
@@ -218,8 +218,8 @@ export interface TransactionEnd extends Committer {
    * rows.
    */
   endCaptured(captured: Captured): Promise<EndResult>
-  sendAhead(): void
-  dropAhead(conflict: boolean): void
+  pipelineCapture(): void
+  discardPipelinedCapture(conflict: boolean): void
 }
 
 /** A running procedure that ends its own transactions. Implemented in procedure.ts. */

@@ -121,10 +121,14 @@ const statement = fc.oneof(
 )
 
 test('the fast path classifies like the parser, both on a cache miss and on a hit', () => {
-  const fast = createStatementClassifier({ rules: statementRules, harmless: fixtureContext, cacheBytesMax: 8 << 20 })
+  const fast = createStatementClassifier({
+    rules: statementRules,
+    catalogFacts: fixtureContext,
+    cacheBytesMax: 8 << 20,
+  })
   const slow = createStatementClassifier({
     rules: statementRules,
-    harmless: fixtureContext,
+    catalogFacts: fixtureContext,
     cacheBytesMax: 1,
     fastPath: false,
   })
@@ -252,7 +256,7 @@ function trees(text: string): unknown {
 }
 
 test('above the parser’s size limit, a single statement is classified without it and multiple statements are rejected', () => {
-  const own = createStatementClassifier({ rules: statementRules, harmless: fixtureContext, cacheBytesMax: 1 << 20 })
+  const own = createStatementClassifier({ rules: statementRules, catalogFacts: fixtureContext, cacheBytesMax: 1 << 20 })
   const kindOf = (text: string): string => {
     const began = performance.now()
     const [first] = own.classify(text).statements
@@ -262,7 +266,7 @@ test('above the parser’s size limit, a single statement is classified without 
   }
   const large = 'x'.repeat(9 * 1024 * 1024)
   const list = '(1, 2.5), '.repeat(1024 * 1024)
-  assert.equal(kindOf(`select '${large}'`), 'harmless')
+  assert.equal(kindOf(`select '${large}'`), 'readOnly')
   assert.equal(kindOf(`insert into t values ${list}(1, 2)`), 'write')
   assert.equal(kindOf(`select 1; select '${large}'`), '54000')
   assert.equal(kindOf(`do $$ begin perform '${large}'; end $$`), '54000')

@@ -13,7 +13,7 @@ import { setClauseRefusal } from './set-and-show.ts'
 import { text } from '../../parser/tree.ts'
 import type { Tree } from '../../parser/tree.ts'
 
-const harmless: ReadonlySet<string> = new Set(
+const inert: ReadonlySet<string> = new Set(
   `temp_buffers constraint_exclusion cursor_tuple_fraction plan_cache_mode recursive_worktable_factor synchronize_seqscans
   max_parallel_workers parallel_leader_participation gin_pending_list_limit io_combine_limit backend_flush_after
   log_duration log_lock_waits log_lock_failures log_temp_files log_min_messages log_min_error_statement log_error_verbosity
@@ -24,7 +24,7 @@ const harmless: ReadonlySet<string> = new Set(
 const isInheritable = (name: string): boolean =>
   name.startsWith('allwrite.')
     ? isClientSetting(name)
-    : isFixedForAgent(name) || isTunable(name) || harmless.has(name) || /\.|^(?:geqo|vacuum_|tcp_)/.test(name)
+    : isFixedForAgent(name) || isTunable(name) || inert.has(name) || /\.|^(?:geqo|vacuum_|tcp_)/.test(name)
 
 /**
  * Returns the rejection for the command's SET or RESET clause, or undefined if it is allowed. RESET is always allowed,

@@ -73,7 +73,7 @@ export const createTestClassifier = async (): Promise<TestClassifier> => {
   await loadParser()
   const classifier = createStatementClassifier({
     rules: statementRules,
-    harmless: fixtureContext,
+    catalogFacts: fixtureContext,
     cacheBytesMax: 1 << 20,
   })
   const one = (text: string, facts?: SessionFacts): ClassifiedStatement => {

@@ -178,7 +178,7 @@ test('a transaction is redirected to an affinity node only once, even if it did 
   const state = freshState()
   steering.routeFirstStatement(frame('BEGIN'), state, 1)
   steering.routeNextStatement(locking, state, 1)
-  const home = balancing.homes.affinityNodeOf('shop', ['hot']) ?? 0
+  const home = balancing.affinities.affinityNodeOf('shop', ['hot']) ?? 0
   const other = 3 - home
   for (let transaction = 0; transaction < 2; transaction++) {
     steering.routeFirstStatement(frame('BEGIN'), state, other)

@@ -34,7 +34,7 @@ interface Options {
 
 /** The balancing state of one pool. */
 export class ConflictBalancing {
-  readonly homes = new TableAffinity()
+  readonly affinities = new TableAffinity()
   readonly #options: Options
   readonly #guesses = new WeakMap<PoolKey, WritePredictor>()
 
@@ -54,8 +54,8 @@ export class ConflictBalancing {
   poll(): void {
     const { routes, settings } = this.#options
     if (this.on)
-      this.homes.poll(routes.conflicts(), routes.takers('zone'), settings.conflictBalancingExcess, routes.takers())
-    else this.homes.clear()
+      this.affinities.poll(routes.conflicts(), routes.takers('zone'), settings.conflictBalancingExcess, routes.takers())
+    else this.affinities.clear()
   }
 
   predictorFor(kind: PoolKey): WritePredictor {
@@ -65,8 +65,8 @@ export class ConflictBalancing {
   }
 
   get status(): BalancingStatus {
-    const { homes } = this
-    return { tables: homes.report(), atHome: homes.atHome, saved: homes.saved }
+    const { affinities } = this
+    return { tables: affinities.report(), atHome: affinities.atHome, saved: affinities.saved }
   }
 }
 
@@ -107,20 +107,20 @@ export class AffinityRouter {
    */
   routeFirstStatement(first: ClientFrame, state: SessionState, current: number | undefined): number | undefined {
     this.#moved = false
-    const { homes } = this.#balancing
+    const { affinities } = this.#balancing
     const { database } = this.#kind
     const reading = this.#readingOfInterest(first, state)
     if (reading === undefined) return undefined
     this.#shape = reading.shape
     const guessed =
       this.#guesses.predict(this.#shape) ?? this.#balancing.predictorFor(this.#kind).predict(this.#shape) ?? []
-    const wanted = homes.affinityNodeOf(database, [...reading.tables, ...guessed], !reading.begins)
-    if (wanted !== undefined && homes.admits(wanted, this.#lot)) return (this.#sentTo = wanted)
+    const wanted = affinities.affinityNodeOf(database, [...reading.tables, ...guessed], !reading.begins)
+    if (wanted !== undefined && affinities.admits(wanted, this.#lot)) return (this.#sentTo = wanted)
     if (current === undefined || current !== this.#sentTo) return undefined
     // A preference for another node that cannot be met counts as no preference.
-    if (wanted === current || !homes.keeps(current, this.#lot)) {
+    if (wanted === current || !affinities.keeps(current, this.#lot)) {
       this.#sentTo = undefined
-      return homes.leastLoaded()
+      return affinities.leastLoaded()
     }
     return undefined
   }
@@ -130,24 +130,30 @@ export class AffinityRouter {
    * @returns the node to use instead, or undefined if the transaction should stay
    */
   routeNextStatement(next: ClientFrame, state: SessionState, current: number): number | undefined {
-    const { homes } = this.#balancing
+    const { affinities } = this.#balancing
     const reading = this.#readingOfInterest(next, state)
-    const home = reading && homes.affinityNodeOf(this.#kind.database, reading.tables)
-    if (home === undefined || home === current || this.#moved || !homes.admits(home, this.#lot)) return undefined
+    const affinityNode = reading && affinities.affinityNodeOf(this.#kind.database, reading.tables)
+    if (
+      affinityNode === undefined ||
+      affinityNode === current ||
+      this.#moved ||
+      !affinities.admits(affinityNode, this.#lot)
+    )
+      return undefined
     this.#moved = true
-    return (this.#sentTo = home)
+    return (this.#sentTo = affinityNode)
   }
 
   /** Analyzes the message's SQL. Returns undefined if its writes can run on any node. */
   #readingOfInterest(frame: ClientFrame, state: SessionState): Reading | undefined {
-    const { homes, on } = this.#balancing
+    const { affinities, on } = this.#balancing
     const { database } = this.#kind
     if (!on) return undefined
     const isText = frame.type === frontend.query || frame.type === frontend.parse
-    if (!isText && !homes.watches(database)) return undefined
+    if (!isText && !affinities.watches(database)) return undefined
     const reading = readingOf(frame, state)
-    if (isText && reading.locks) homes.assignImmediately(database, reading.tables)
-    return homes.watches(database) ? reading : undefined
+    if (isText && reading.locks) affinities.assignImmediately(database, reading.tables)
+    return affinities.watches(database) ? reading : undefined
   }
 
   /** Records the tables that a forwarded client message writes. */
@@ -169,7 +175,7 @@ export class AffinityRouter {
    * instead of failing.
    */
   recordReportedConflict(): void {
-    if (this.#lostTo !== undefined) this.#balancing.homes.assignImmediately(this.#kind.database, [this.#lostTo])
+    if (this.#lostTo !== undefined) this.#balancing.affinities.assignImmediately(this.#kind.database, [this.#lostTo])
     this.#lostTo = undefined
   }
 
@@ -178,7 +184,7 @@ export class AffinityRouter {
     this.#moved = false
     const balancing = this.#balancing
     if (!balancing.on) return
-    balancing.homes.ended(this.#kind.database, this.#wrote, node)
+    balancing.affinities.ended(this.#kind.database, this.#wrote, node)
     if (this.#shape === undefined) return
     this.#guesses.learn(this.#shape, this.#wrote)
     balancing.predictorFor(this.#kind).learn(this.#shape, this.#wrote)

@@ -259,7 +259,7 @@ export class TableAffinity {
   /** Finds or creates an entry. Returns undefined if the limit is reached and all entries are in use. */
   #entryOf(key: string): Entry | undefined {
     let entry = this.#entries.get(key)
-    if (entry === undefined && (this.#entries.size < tablesMax || this.#makeRoom())) {
+    if (entry === undefined && (this.#entries.size < tablesMax || this.#evictInactive())) {
       const [database = '', table = ''] = partsOf(key)
       this.#entries.set(key, (entry = newEntry(database, table)))
     }
@@ -267,7 +267,7 @@ export class TableAffinity {
   }
 
   /** Evicts the table that has been inactive longest. Returns false if none has been inactive for a whole poll. */
-  #makeRoom(): boolean {
+  #evictInactive(): boolean {
     let quietest: readonly [string, Entry] | undefined
     for (const one of this.#entries) if (one[1].quiet > (quietest?.[1].quiet ?? 0)) quietest = one
     if (quietest) this.#letGo(...quietest)

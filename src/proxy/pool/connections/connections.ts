@@ -35,7 +35,7 @@ export interface PoolKey {
    * For programs that use several connections for one job (pg_restore -j), the node that was used last. On one node,
    * each connection immediately sees the others' changes.
    */
-  together: { home: CurrentNode | undefined } | undefined
+  together: { currentNode: CurrentNode | undefined } | undefined
   /** The defaults of the settings that affect routing. Undefined unless its clients can be routed to write nodes. */
   defaults?: { readonly routing: string; readonly isolation: string }
   readonly declined: DeclinedQueries
@@ -54,7 +54,7 @@ export interface CurrentNode {
 export interface BorrowRequest {
   readonly kind: PoolKey
   /** The session's current node, or undefined if any node will do. */
-  readonly home: CurrentNode | undefined
+  readonly currentNode: CurrentNode | undefined
   /** Returns the node on which the transaction must run, if any. That node can change while the request waits. */
   readonly assigned?: () => number | undefined
   /** The session's previous connection, which is reused if it is free. */
@@ -123,18 +123,20 @@ export class Connections {
   }
 
   /** Takes a free connection on the session's current node, if there is one. */
-  take({ kind, home, last }: BorrowRequest): ServerConnection | undefined {
-    if (this.#options.routes.paused || this.#holds(kind) || home === undefined || !this.#stands(home)) return undefined
+  take({ kind, currentNode, last }: BorrowRequest): ServerConnection | undefined {
+    if (this.#options.routes.paused || this.#holds(kind) || currentNode === undefined || !this.#stands(currentNode))
+      return undefined
     // On a reader endpoint, the node may have exceeded the lag bound since the session arrived.
-    if (this.#options.routes.kind === 'reader' && this.#options.routes.at(home.node) === undefined) return undefined
-    return this.#node(home.node).take(kind, last)
+    if (this.#options.routes.kind === 'reader' && this.#options.routes.at(currentNode.node) === undefined)
+      return undefined
+    return this.#node(currentNode.node).take(kind, last)
   }
 
   /** Waits for a connection. @throws AllwriteError as described in the module comment, or the signal's reason */
   async borrow(request: BorrowRequest, signal: AbortSignal): Promise<ServerConnection> {
     const { settings, routes } = this.#options
     const giveUp = performance.now() + settings.ConnectionBorrowTimeout * 1000
-    let { home } = request
+    let { currentNode } = request
     let tried = new Set<number>()
     for (;;) {
       signal.throwIfAborted()
@@ -144,9 +146,12 @@ export class Connections {
         await this.#waitForNodes(left, signal)
         continue
       }
-      home = this.#assigned(request) ?? home
-      if (home && this.#isTakenUp(home.node, request)) tried.add(home.node)
-      const stays = home && this.#stands(home) && !tried.has(home.node) ? routes.at(home.node) : undefined
+      currentNode = this.#assigned(request) ?? currentNode
+      if (currentNode && this.#isTakenUp(currentNode.node, request)) tried.add(currentNode.node)
+      const stays =
+        currentNode && this.#stands(currentNode) && !tried.has(currentNode.node)
+          ? routes.at(currentNode.node)
+          : undefined
       const target = stays ?? this.#pick(request, tried)
       if (target === undefined) {
         if (left <= 0) throw new NoNodeError(routes.refusal())
@@ -155,9 +160,9 @@ export class Connections {
         continue
       }
       const node = this.#node(target.node)
-      home = this.currentNodeFor(target)
+      currentNode = this.currentNodeFor(target)
       request.chosen(target)
-      const free = this.take({ ...request, home })
+      const free = this.take({ ...request, currentNode })
       if (free) return free
       if (left <= 0 && !node.canGrow) throw timedOut()
       const given = await node.waitFor(target, request.kind, left > 0 ? left : openMsMax, signal)
@@ -194,10 +199,10 @@ export class Connections {
    * Picks a node. A session that comes from another node prefers one with open connections for its pool key, where it
    * waits for a transaction to end instead of for a new backend process.
    */
-  #pick({ kind, home }: BorrowRequest, tried: ReadonlySet<number>): Target | undefined {
+  #pick({ kind, currentNode }: BorrowRequest, tried: ReadonlySet<number>): Target | undefined {
     const { routes } = this.#options
     const best = routes.pick(tried)
-    if (best === undefined || home === undefined || routes.kind === 'pinned') return best
+    if (best === undefined || currentNode === undefined || routes.kind === 'pinned') return best
     const cold = new Set(tried)
     for (let next: Target | undefined = best; next; next = routes.pick(cold)) {
       if (this.#node(next.node).serves(kind)) return next
@@ -330,8 +335,8 @@ export class Connections {
     return node
   }
 
-  #stands(home: CurrentNode): boolean {
-    return this.#node(home.node).generation === home.generation
+  #stands(currentNode: CurrentNode): boolean {
+    return this.#node(currentNode.node).generation === currentNode.generation
   }
 
   /** Moves sessions off a node. @param takesFrom selects the borrowers that do not finish their transaction there */

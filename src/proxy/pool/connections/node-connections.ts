@@ -158,8 +158,8 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
       waiter.give(connection)
       return
     }
-    const isInTheWay = this.#waiters.length > 0 && this.#open >= this.#options.max()
-    if (isInTheWay) {
+    const isBlockingWaiters = this.#waiters.length > 0 && this.#open >= this.#options.max()
+    if (isBlockingWaiters) {
       connection.destroy()
       return
     }
@@ -210,7 +210,7 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   #grow(): void {
     while (this.#mayOpen) {
       const waiter = this.#unserved()
-      if (waiter === undefined || !this.#makeRoom()) return
+      if (waiter === undefined || !this.#ensureCapacity()) return
       void this.#openFor(waiter)
     }
   }
@@ -231,7 +231,7 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   }
 
   /** Returns true if another connection may be opened. At the limit, closes a free connection with another pool key. */
-  #makeRoom(): boolean {
+  #ensureCapacity(): boolean {
     if (this.#open < this.#options.max()) return true
     const [oldest] = this.#idle
     if (oldest !== undefined) this.#drop(oldest)

@@ -165,7 +165,7 @@ export class ServerConnection {
   #addressMessage: Buffer | undefined
   readonly #node: BackendStream
   readonly #onClosed: () => void
-  readonly #onInTheWay: () => void
+  readonly #onBlockingDatabaseCommand: () => void
   readonly #onOldDefaults: (() => void) | undefined
   #expected: Expected[] = []
   #head = 0
@@ -191,7 +191,7 @@ export class ServerConnection {
     readonly sight?: VisiblePosition | undefined
     readonly onClosed: () => void
     /** Called when the database is about to be dropped or copied. A pool with no clients in it should disconnect. */
-    readonly onInTheWay?: () => void
+    readonly onBlockingDatabaseCommand?: () => void
     /** Called when the node reports that a new connection would get different defaults or be rejected. */
     readonly onOldDefaults?: () => void
   }) {
@@ -207,7 +207,7 @@ export class ServerConnection {
     this.#acceptsAddress = this.reported.delete(acceptsClientAddressName)
     this.#acceptsReplayMark = this.reported.delete(acceptsReplayMarkName)
     this.#onClosed = options.onClosed
-    this.#onInTheWay = options.onInTheWay ?? (() => undefined)
+    this.#onBlockingDatabaseCommand = options.onBlockingDatabaseCommand ?? (() => undefined)
     this.#onOldDefaults = options.onOldDefaults
     // A borrower that releases the connection on its last message must still be woken to flush its output.
     let reader: Borrower | undefined
@@ -570,7 +570,7 @@ export class ServerConnection {
       this.sight?.update(Number(value))
     } else if (name === announcementParameter) this.announced = parseAnnouncement(value)
     else if (name === terminatedName) this.terminated = true
-    else if (name === 'allwrite.in_the_way') this.#onInTheWay()
+    else if (name === 'allwrite.in_the_way') this.#onBlockingDatabaseCommand()
     else if (name === 'allwrite.old_defaults') this.#onOldDefaults?.()
     else {
       this.reported.set(name, value)

@@ -113,7 +113,7 @@ export class SessionRouter {
     this.#mayMove = executes !== undefined
     if (kind.defaults === undefined) return
     const sql = sqlOfFrame(first, state)
-    this.#noteRouting(sql)
+    this.#recordRouting(sql)
     if (this.isBalanced) return
     const prediction = executes === undefined || executes === 0 ? 'other' : predict(sql)
     const isRead =
@@ -134,7 +134,7 @@ export class SessionRouter {
    */
   reroutes(next: ClientFrame, current: number): boolean {
     const sql = sqlOfFrame(next, this.#session.state)
-    const isRerouted = this.#noteRouting(sql)
+    const isRerouted = this.#recordRouting(sql)
     if (this.#read === undefined ? !isRerouted : !dependsOnNode(sql)) return false
     this.#toWriteNode()
     return (this.node ?? current) !== current
@@ -148,7 +148,7 @@ export class SessionRouter {
     return (this.node ?? current) !== current
   }
 
-  #noteRouting(sql: string): boolean {
+  #recordRouting(sql: string): boolean {
     if (!/^\s*(?:set|begin|start)\b/i.test(sql) || this.#session.kind.defaults === undefined) return false
     const [, literal, word] = setsRouting.exec(sql) ?? []
     const routing = parseRouting(literal?.replaceAll("''", "'") ?? word ?? '')

@@ -70,7 +70,7 @@ const behindMsMax = 200
  * The same limit for a session that moves to a table's affinity node. It is longer because the session would lose
  * conflicts if it stayed.
  */
-const behindHomeMsMax = 1_000
+const laggingNodeMsMax = 1_000
 
 async function waitForOne(
   session: PooledSession,
@@ -100,7 +100,7 @@ async function waitForOne(
         if (performance.now() > giveUp) throw nodeLagTimeoutError()
         // Rank the lagging node last for a while, and return the session to its previous node if possible.
         routes.failed(server.target)
-        request = { ...first, home: lastHome(session), last: undefined }
+        request = { ...first, currentNode: previousNode(session), last: undefined }
       } else if (!(thrown instanceof ConnectionLost)) throw thrown
       server = undefined
       continue
@@ -115,7 +115,7 @@ async function waitForOne(
 }
 
 /** Returns the session's previous node, if that node is still eligible. */
-const lastHome = ({ node, context }: PooledSession): CurrentNode | undefined =>
+const previousNode = ({ node, context }: PooledSession): CurrentNode | undefined =>
   node === undefined || context.routes.at(node) === undefined ? undefined : context.connections.currentNodeFor({ node })
 
 /**
@@ -128,11 +128,11 @@ async function unlessBehind(
   server: ServerConnection,
   furnishing: Promise<void>,
 ): Promise<void> {
-  if (session.node === server.target.node || lastHome(session) === undefined) return furnishing
+  if (session.node === server.target.node || previousNode(session) === undefined) return furnishing
   // A writer must stay with the others, and an exported snapshot exists on one node only.
   if (assignedNode(session) !== undefined) return furnishing
   const late = new AbortController()
-  const tooLate = delay(session.steering.isRouted ? behindHomeMsMax : behindMsMax, undefined, {
+  const tooLate = delay(session.steering.isRouted ? laggingNodeMsMax : behindMsMax, undefined, {
     signal: late.signal,
   }).then(() => {
     throw new NodeLaggingError()
@@ -146,16 +146,16 @@ const countsNothing = (): undefined => undefined
 const assignedNode = ({ conflicts, router }: PooledSession): number | undefined => conflicts.exporter ?? router.node
 
 const requestOf = (session: PooledSession, first: ClientFrame | undefined): BorrowRequest => {
-  const { kind, currentNode: home, last, context } = session
+  const { kind, currentNode, last, context } = session
   const node = assignedNode(session)
   const assigned = () => assignedNode(session)
   if (node !== undefined)
-    return { kind, home: context.connections.currentNodeFor({ node }), assigned, last, chosen: countsNothing }
+    return { kind, currentNode: context.connections.currentNodeFor({ node }), assigned, last, chosen: countsNothing }
   const instead = first && session.router.isBalanced ? steered(session, first) : undefined
-  const joined = kind.together?.home
+  const joined = kind.together?.currentNode
   return {
     kind,
-    home: joined ?? instead ?? home,
+    currentNode: joined ?? instead ?? currentNode,
     assigned,
     last: joined === undefined ? last : undefined,
     chosen: (target) => session.countLoadOn(target),
@@ -164,9 +164,9 @@ const requestOf = (session: PooledSession, first: ClientFrame | undefined): Borr
 
 /** Returns the node on which the transaction should run, if that is not the session's current node. */
 function steered(session: PooledSession, first: ClientFrame): CurrentNode | undefined {
-  const { steering, state, currentNode: home, context } = session
-  const node = steering.routeFirstStatement(first, state, home?.node)
-  if (node === undefined || node === home?.node || context.routes.at(node) === undefined) return undefined
+  const { steering, state, currentNode, context } = session
+  const node = steering.routeFirstStatement(first, state, currentNode?.node)
+  if (node === undefined || node === currentNode?.node || context.routes.at(node) === undefined) return undefined
   return context.connections.currentNodeFor({ node })
 }
 
@@ -195,7 +195,7 @@ function adopt(session: PooledSession, server: ServerConnection): void {
   session.node = server.target.node
   if (assignedNode(session) === undefined || (session.router.isBalanced && session.conflicts.exporter !== undefined)) {
     session.moveTo(server.target)
-    if (session.kind.together) session.kind.together.home = session.currentNode
+    if (session.kind.together) session.kind.together.currentNode = session.currentNode
   }
   session.countedBefore = server.counted
   server.setPaused(session.output.blocked)

@@ -56,7 +56,7 @@ export function forward(frame: ClientFrame, state: SessionState, connection: Ser
     case frontend.bind: {
       const { portal, statement: name } = readBind(bytes)
       const statement = statementOf(state, name)
-      return behind(statement ? provide(statement, connection) : 'sent', () => {
+      return afterPreparing(statement ? provide(statement, connection) : 'sent', () => {
         const serverName = serverNameOf(statement, name)
         connection.forward('bind', name === '' ? bytes : renamedBind(bytes, portal, name, serverName))
       })
@@ -107,12 +107,12 @@ const serverNameOf = (statement: Statement | undefined, name: string): string =>
   statement?.serverName ?? (name.startsWith(namePrefix) ? `${name}?` : name)
 
 /** Calls `send` once the statement is prepared. */
-function behind(ready: Forwarding, send: () => void): Forwarding {
-  if (ready instanceof Promise) return ready.then((later) => behindNow(later, send))
-  return behindNow(ready, send)
+function afterPreparing(ready: Forwarding, send: () => void): Forwarding {
+  if (ready instanceof Promise) return ready.then((later) => afterPreparingNow(later, send))
+  return afterPreparingNow(ready, send)
 }
 
-function behindNow(ready: Forwarded, send: () => void): Forwarded {
+function afterPreparingNow(ready: Forwarded, send: () => void): Forwarded {
   if (ready === 'sent') send()
   return ready
 }
@@ -135,7 +135,7 @@ function forwardParse(bytes: Buffer, state: SessionState, connection: ServerConn
   const existing = state.statements.get(name)
   if (existing) {
     // The server must report the duplicate name, so the statement has to exist on this connection.
-    return behind(provide(existing, connection), () =>
+    return afterPreparing(provide(existing, connection), () =>
       connection.forward('parse', buildParseMessage(existing.serverName, body)),
     )
   }
@@ -191,7 +191,7 @@ const planChanged = errorResponse({
 
 function forwardDescribe(name: string, state: SessionState, connection: ServerConnection): Forwarding {
   const statement = statementOf(state, name)
-  return behind(statement ? provide(statement, connection) : 'sent', () => {
+  return afterPreparing(statement ? provide(statement, connection) : 'sent', () => {
     const sent = name === '' ? describe('S', '') : describe('S', serverNameOf(statement, name))
     connection.forward('describe', sent, (answered, description) => {
       if (!answered || !statement) return

@@ -60,7 +60,7 @@ export function restoreSessionState(
 
 /** Replaces the connection's values of currval() and lastval(). The borrower's statements are pipelined after this. */
 export function restoreSequenceValues(connection: ServerConnection, values: SequenceValues): void {
-  for (const sql of sequenceChanges(connection, values)) sendAhead(connection, sql)
+  for (const sql of sequenceChanges(connection, values)) sendPipelined(connection, sql)
 }
 
 /** Returns the statements that replace the connection's values of currval() and lastval(). The caller must run them. */
@@ -74,12 +74,12 @@ export function sequenceChanges(connection: ServerConnection, { setting }: Seque
 
 /** Replaces the seed, which no query can report. The borrower's statements are pipelined after this. */
 function reseed(connection: ServerConnection): void {
-  if (connection.mayBeSeeded) sendAhead(connection, `SET seed TO '${randomSeed()}'`)
+  if (connection.mayBeSeeded) sendPipelined(connection, `SET seed TO '${randomSeed()}'`)
   connection.mayBeSeeded = false
 }
 
 /** @param sql a statement that cannot fail outside a transaction */
-function sendAhead(connection: ServerConnection, sql: string): void {
+function sendPipelined(connection: ServerConnection, sql: string): void {
   connection.queueInternal(sql).then(
     ({ error }) => {
       if (error) connection.destroy()

@@ -20,7 +20,7 @@ import { callLater, createPoller } from '../../../util/timers.ts'
 import type { Failure } from '../messages.ts'
 
 /** The interval between checks for backends that wait for the round, in ms. */
-const giveWayEveryMs = 40
+const yieldEveryMs = 40
 /** A transaction that has given way is repeated after this delay, in ms, and at most this often. */
 const repeatAfterMs = 100
 const repeatsMax = 100
@@ -50,7 +50,7 @@ const blockersSql = `SELECT DISTINCT b::text AS pid FROM pg_lock_status() l, unn
   WHERE l.locktype IN ('relation', 'virtualxid', 'transactionid', 'tuple', 'object') AND b = ANY ($1::int4[])`
 
 /** Cancellation, lock timeout and deadlock. */
-const gaveWay = new Set(['57014', '55P03', '40P01'])
+const yieldedStates = new Set(['57014', '55P03', '40P01'])
 
 export interface Snapshot {
   /** Takes the snapshot. Call it once. */
@@ -87,7 +87,7 @@ export const openSnapshot = async (
     else signal.addEventListener('abort', close, { once: true })
     const query = queryOf(client)
     // A backend notices a closed connection only when it next reads or writes, unless it checks.
-    await query(`SET client_connection_check_interval = ${giveWayEveryMs}`)
+    await query(`SET client_connection_check_interval = ${yieldEveryMs}`)
     return { query, close, pid: (await query('SELECT allwrite.raw_pg_backend_pid() AS pid'))[0]?.['pid'] }
   }
   const [holder, scanner] = await Promise.all([connect(), connect()])
@@ -102,7 +102,7 @@ export const openSnapshot = async (
   }
   const poller = createPoller({
     after: callLater,
-    intervalMs: giveWayEveryMs,
+    intervalMs: yieldEveryMs,
     isNeeded: () => id !== undefined && !signal.aborted,
     async poll() {
       const blockers = (await holder.query(blockersSql, [[holder.pid, scanner.pid]], 'blockers')).map(({ pid }) => pid)
@@ -118,7 +118,8 @@ export const openSnapshot = async (
       await scanner.query(`BEGIN ISOLATION LEVEL REPEATABLE READ; SET TRANSACTION SNAPSHOT '${id}'`)
       return await work(scanner.query)
     } catch (error) {
-      if (id === undefined || (error instanceof pg.DatabaseError && gaveWay.has(error.code ?? ''))) return undefined
+      if (id === undefined || (error instanceof pg.DatabaseError && yieldedStates.has(error.code ?? '')))
+        return undefined
       throw error
     } finally {
       // A late cancel request can hit the first ROLLBACK.

@@ -143,7 +143,7 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
     journal,
     start,
     first: toPosition(1),
-    verdictsFile: options.verdictPath,
+    certificationLogPath: options.verdictPath,
     durable: false,
     clusterVersion: () => newestClusterVersion,
     targetOf: () => target,
