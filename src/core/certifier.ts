@@ -56,7 +56,7 @@ import { keyBytes, KeyFlag, LockMode } from './writeset.ts'
 import type { AppendId, Entry, GroupEntry, WritesetRecord } from './writeset.ts'
 
 /** The version of the rules above. Any change to them needs a new version, which takes effect at a journal position. */
-export const certifierVersion = 1
+const certifierVersion = 1
 
 /**
  * The default certification window: how many positions a record's read position may lag behind the record itself. At

@@ -28,7 +28,7 @@ import { hashBytes, keyBytes } from './writeset.ts'
 import type { AppendId, ChunkedChanges, Entry, ReservationScope, InlineChanges, WritesetRecord } from './writeset.ts'
 
 /** The format version, stored in the first byte of every payload. The decoder rejects any other version. */
-export const entryVersion = 1
+const entryVersion = 1
 
 const kinds = { fence: 1, chunk: 2, group: 3, hold: 4, groupElsewhere: 5, note: 6 } as const
 const scopes = { none: 0, all: 1, tables: 2 } as const

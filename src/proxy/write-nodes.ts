@@ -44,7 +44,7 @@ const lagMax = 1_000
 const isEligible = ({ serving, draining }: NodeView): boolean => serving && !draining
 
 /** Returns the node that is the write node of the fewest databases. */
-export function leastAssigned(nodes: readonly NodeView[], assignments: readonly Assignment[]): NodeView | undefined {
+function leastAssigned(nodes: readonly NodeView[], assignments: readonly Assignment[]): NodeView | undefined {
   const countOf = ({ id }: NodeView): number => assignments.filter(({ node }) => node === id).length
   return nodes.toSorted(
     (one, other) =>

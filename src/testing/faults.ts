@@ -192,7 +192,7 @@ export const fillDisk: Fault = {
 }
 
 /** Makes the wall clock of all processes jump, and does not reset it. */
-export const jumpClock: Fault = {
+const jumpClock: Fault = {
   name: 'clock jump',
   run({ cluster, random }) {
     const seconds = random.int(2 * clockSecondsMax) - clockSecondsMax
@@ -224,7 +224,7 @@ export const allFaults: readonly Fault[] = [
 /**
  * The interval between two faults, ms. A node often recovers faster, so sometimes one node is down and sometimes two.
  */
-export const faultIntervalMs = 5_000
+const faultIntervalMs = 5_000
 /** The maximum number of concurrent faults. */
 const togetherMax = 2
 /**

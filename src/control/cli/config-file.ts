@@ -25,7 +25,7 @@ export const withConfigFile = (command: Command): Command =>
     })
 
 /** @throws AllwriteError configuration, with one DETAIL line for each invalid line of the file */
-export const applyConfig = (command: Command, path: string, text: string): void => {
+const applyConfig = (command: Command, path: string, text: string): void => {
   const wrong: string[] = []
   for (const entry of parseConfigEntries(text)) {
     try {

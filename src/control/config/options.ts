@@ -118,10 +118,10 @@ export const listenHost = '127.0.0.1'
 /** Returns the address at which local processes reach a server that listens on `listen`. */
 export const hostAt = (listen: string): string => (/^(0\.0\.0\.0|::)$/.test(listen) ? listenHost : listen)
 
-export const logLevels = ['trace', 'debug', 'info', 'warn', 'error', 'fatal', 'silent'] as const
+const logLevels = ['trace', 'debug', 'info', 'warn', 'error', 'fatal', 'silent'] as const
 
 /** The log formats: human-readable or machine-readable. */
-export const logFormats = ['text', 'json'] as const
+const logFormats = ['text', 'json'] as const
 export type LogFormat = (typeof logFormats)[number]
 
 const refuse = (what: string, wanted: string): never => {

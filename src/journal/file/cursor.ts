@@ -135,7 +135,7 @@ export class Cursor {
 }
 
 /** Creates the error for reading a position that retention has removed. */
-export const positionTrimmedError = (position: number, first: number): AllwriteError =>
+const positionTrimmedError = (position: number, first: number): AllwriteError =>
   new AllwriteError('position_trimmed', `journal entry at position ${position} is no longer stored`, {
     detail: `The first stored position is ${first}.`,
     hint: 'If a node needs this entry, Allwrite rebuilds it from another running node.',

@@ -24,7 +24,7 @@ const helloMagic = 0x4157_4a31
 export const frameBytesMax = recordBytesMax + 64 * 1024
 
 /** The wire value of each frame kind. */
-export const FrameKind = {
+const FrameKind = {
   hello: 1,
   append: 2,
   subscribe: 3,

@@ -14,7 +14,7 @@ export const batchMs = 20
 export const attentiveMs = 1_000
 /** The journal is busy if it announced new entries at least {@link busyAnnouncementsMin} times in the previous window. */
 const windowMs = 250
-export const busyAnnouncementsMin = 20
+const busyAnnouncementsMin = 20
 
 export class DeliveryPacing {
   #askedMs = -Infinity

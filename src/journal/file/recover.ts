@@ -46,7 +46,7 @@ const sectorBytes = 512
  * Returns whether a sector in the range, or the part of one after `from`, is all zeros, which suggests that it never
  * reached the disk.
  */
-export const looksTorn = (bytes: Buffer, from: number, to: number): boolean => {
+const looksTorn = (bytes: Buffer, from: number, to: number): boolean => {
   let at = from
   while (at < to) {
     const end = (Math.floor(at / sectorBytes) + 1) * sectorBytes

@@ -22,7 +22,7 @@ export interface IndexPoint {
 }
 
 /** The distance between index points in bytes, and so the most that a seek parses. A default segment has 64 points. */
-export const indexStepBytes = 1024 * 1024
+const indexStepBytes = 1024 * 1024
 
 export interface Segment {
   readonly path: string

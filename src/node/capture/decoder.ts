@@ -13,7 +13,7 @@ import { MessageType, parseRelation, type Relation } from '../../wire/pgoutput/m
 import { ChangeLog } from './change-log.ts'
 
 /** The prefix of the capture message. Any user can emit it, so only the nonce proves that a message is genuine. */
-export const capturePrefix = 'allwrite'
+const capturePrefix = 'allwrite'
 /** The prefix of the transactional message that shows that streaming is not paused (catalog/sql/capture/streaming.sql). */
 const probePrefix = 'allwrite_flush'
 

@@ -11,7 +11,7 @@ import type { ClassifiedQuery, ClassifiedStatement } from './contract.ts'
  * The maximum length of a cached key. Longer keys belong to bulk loads, which rarely repeat and would evict many short
  * entries.
  */
-export const cachedKeyMax = 16 * 1024
+const cachedKeyMax = 16 * 1024
 
 /** The size of an entry in bytes, excluding its key: the classification object plus the LRU's overhead. */
 const entryBytes = 600

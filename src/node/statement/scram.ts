@@ -7,7 +7,7 @@
 import { createHash, createHmac, pbkdf2Sync } from 'node:crypto'
 
 /** PostgreSQL's default `scram_iterations`. */
-export const scramIterations = 4_096
+const scramIterations = 4_096
 /** Bytes of salt, as PostgreSQL's own (SCRAM_DEFAULT_SALT_LEN). */
 export const scramSaltBytes = 16
 

@@ -28,7 +28,7 @@ export type Layer = (typeof layers)[number]
  * - `lost`: an acknowledged append that is missing on a node at the end.
  * - `divergent`: the nodes differ at the end.
  */
-export const plainAnomalies = [
+const plainAnomalies = [
   'internal',
   'G1a',
   'G1b',

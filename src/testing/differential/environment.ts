@@ -40,7 +40,7 @@ export const connectInspector = async (url: string): Promise<pg.Client> => {
 }
 
 /** The plain server has no background snapshots, which could change the result of CREATE INDEX. */
-export const plainSettings = { wal_level: 'logical', autovacuum: 'off' }
+const plainSettings = { wal_level: 'logical', autovacuum: 'off' }
 
 /** Returns the SQL that drops the objects of the last history. */
 export const resetSql = async (plain: pg.Client): Promise<string> => {

@@ -19,7 +19,7 @@ const withoutPlanningBuffers = (text: string): string =>
     (_, rest: string, rows: string) => `${rest}(${Number(rows) - 2} rows)`,
   )
 
-export const normalisations: readonly Normalisation[] = [
+const normalisations: readonly Normalisation[] = [
   {
     name: 'folders',
     why: 'Each server writes its files into a folder of its own.',

@@ -170,8 +170,7 @@ const prepareFolders = (outDir: string): void => {
   mkdirSync(join(outDir, 'diff'), { recursive: true })
 }
 
-export const notAccepted = ({ judged }: FileResult): number =>
-  judged.filter(({ reason }) => reason === undefined).length
+const notAccepted = ({ judged }: FileResult): number => judged.filter(({ reason }) => reason === undefined).length
 
 const line = (result: FileResult): string => {
   const { name, judged, faults, bareMs, clusterMs } = result

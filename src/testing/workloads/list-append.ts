@@ -26,7 +26,7 @@ import { createTally } from './tally.ts'
  * - `for update`: like `update`, after SELECT … FOR UPDATE.
  * - `secondary`: like `update`, but through a secondary unique column.
  */
-export const appendVariants = ['upsert', 'update', 'for update', 'secondary'] as const
+const appendVariants = ['upsert', 'update', 'for update', 'secondary'] as const
 export type AppendVariant = (typeof appendVariants)[number]
 
 export interface ListAppendOptions extends AppendPlanOptions {

@@ -31,9 +31,9 @@ export interface FrameRules {
 }
 
 /** PostgreSQL's size limit for message types that may be large (MaxAllocSize - 1), in bytes. */
-export const frontendLargeMax = 0x3fff_fffe
+const frontendLargeMax = 0x3fff_fffe
 /** PostgreSQL's size limit for all other client messages (PQ_SMALL_MESSAGE_LIMIT), in bytes. */
-export const frontendSmallMax = 10_000
+const frontendSmallMax = 10_000
 /** The maximum size in bytes of a backend message that must be buffered whole, such as an error with a long context. */
 export const backendCollectedMax = 64 * 1024 * 1024
 

@@ -16,7 +16,7 @@ import { decodeBase64, hmac, scramKeyBytes, sha256, xor } from './scram.ts'
 import type { ScramKeys, ScramVerifier } from './scram.ts'
 
 /** The maximum accepted iteration count. More would stall the event loop for seconds. PostgreSQL's default is 4,096. */
-export const clientIterationsMax = 1_000_000
+const clientIterationsMax = 1_000_000
 
 export type ScramCredentials =
   { readonly kind: 'password'; readonly password: string } | ({ readonly kind: 'keys' } & ScramKeys)

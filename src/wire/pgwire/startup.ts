@@ -19,7 +19,7 @@ import { AllwriteError } from '../../core/errors.ts'
  */
 export const startPacketBytesMax = 10_000
 /** PostgreSQL's limit for a cancel key of protocol 3.2. */
-export const cancelKeyBytesMax = 256
+const cancelKeyBytesMax = 256
 /** Names are truncated to this many bytes, as in PostgreSQL (NAMEDATALEN − 1). */
 export const nameBytesMax = 63
 /** The newest supported minor version of protocol 3. */
@@ -28,7 +28,7 @@ export const newestMinor = 2
 export const tlsHandshakeByte = 0x16
 
 export const sslRequestCode = 80_877_103
-export const gssRequestCode = 80_877_104
+const gssRequestCode = 80_877_104
 export const cancelRequestCode = 80_877_102
 
 export interface StartupMessage {

@@ -105,7 +105,7 @@ const keySeparator = '"""'
  * returned only once. All rows must be of one kind. Sorting and joining by hash is several times faster than by text,
  * and OFFSET 0 keeps each row's text from being computed more than once.
  */
-export const searchSql = (sought: readonly [RowSearchKey, ...RowSearchKey[]]): SqlStatement => {
+const searchSql = (sought: readonly [RowSearchKey, ...RowSearchKey[]]): SqlStatement => {
   const [{ table, columns }] = sought
   const key = columns.map((name) => `CASE WHEN ${isNotNull(name)} THEN ${outputOf(name)} END`).join(', ')
   return {

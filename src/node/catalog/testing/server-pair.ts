@@ -150,10 +150,7 @@ export const journaledRows = async (node: TestNode, xid: string | null): Promise
 }
 
 /** Returns the transaction's statements in the form in which they are replicated. */
-export const replicatedStatements = async (
-  node: TestNode,
-  xid: string | null,
-): Promise<readonly JournaledStatement[]> => {
+const replicatedStatements = async (node: TestNode, xid: string | null): Promise<readonly JournaledStatement[]> => {
   const { rows } = await node.agent.query<{ entries: string }>(
     `SELECT entries FROM allwrite.statements WHERE xid = ${quoteLiteral(xid ?? '0')}::xid8 ORDER BY part`,
   )
@@ -193,7 +190,7 @@ export const replicateTransaction = async (from: TestNode, xid: string | null, t
   }
 }
 
-export const replicateSequenceRows = async (from: TestNode, to: TestNode): Promise<void> => {
+const replicateSequenceRows = async (from: TestNode, to: TestNode): Promise<void> => {
   const { rows } = await from.agent.query<{ all: string | null }>(
     'SELECT json_agg(s)::text AS all FROM allwrite.sequence s',
   )

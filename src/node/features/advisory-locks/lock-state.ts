@@ -15,7 +15,7 @@
  */
 
 /** Lock strengths, weakest first. */
-export const strengths = ['none', 'shared', 'exclusive'] as const
+const strengths = ['none', 'shared', 'exclusive'] as const
 export type Strength = (typeof strengths)[number]
 
 export interface NodeLockRequest {

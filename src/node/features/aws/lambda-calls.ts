@@ -67,7 +67,7 @@ export async function checkEvent({ authorize }: AwsServices, request: EventReque
  * Adds a member to the text of a JSON object. Parsing the text would round large numbers. The member is the last one, so
  * it overrides another of the same name.
  */
-export function withMember(json: string, name: string, value: string): string {
+function withMember(json: string, name: string, value: string): string {
   const open = json.trim().slice(0, -1).trimEnd()
   if (!open.startsWith('{')) return json
   return `${open}${open === '{' ? '' : ', '}${JSON.stringify(name)}: ${JSON.stringify(value)}}`

@@ -14,7 +14,7 @@ import type { ReservedTables } from './reserved-tables.ts'
 /** The reservations end if their transaction is idle or waits for a lock for this many ms. */
 export const stalledMsMax = 10_000
 /** The reservations end after this many ms in any case. */
-export const durationMsMax = 15 * 60_000
+const durationMsMax = 15 * 60_000
 
 export interface ReservationServices {
   readonly requests: Requests

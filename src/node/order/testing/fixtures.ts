@@ -60,7 +60,7 @@ export const makeRecord = (spec: RecordSpec = {}): WritesetRecord => ({
 })
 
 /** A participant whose `commit()` always succeeds. */
-export const committingParticipant: Participant = {
+const committingParticipant: Participant = {
   backendPid: 1,
   commit: () => Promise.resolve(true),
   abort: () => Promise.resolve(),

@@ -49,7 +49,7 @@ const functions = (name: string): number => {
 }
 const calledBy = (oid: number): string => calls[oid]?.[1] ?? 'call'
 
-export class FakeBackend {
+class FakeBackend {
   readonly requests: string[] = []
   script: Script = () => undefined
   readonly #socket: Socket

@@ -33,20 +33,20 @@ import type { TransactionState } from './state.ts'
  * The interval between two cancels of one statement, in ms. It is a few times the duration of a cancel, so that cancels
  * do not pile up on a loaded machine.
  */
-export const cancelRepeatMs = 20
+const cancelRepeatMs = 20
 /**
  * How long a statement may ignore its cancels before its backend is terminated, in ms, on a machine with a CPU for
  * every runnable process. Only the {@link cancelRepeatMs} after each cancel that the server has accepted count. Losing
  * a session costs the client more than waiting costs the apply.
  */
-export const terminateAfterMs = 500
+const terminateAfterMs = 500
 /**
  * The time limit if the server accepts no cancels, or if the statement is a COMMIT, in ms. It also limits how long the
  * next statement waits for a cancel in flight.
  */
 export const terminateMsMax = 5_000
 /** How long a statement outside a transaction block may block an apply, in ms. Only DDL waits for its locks. */
-export const readerGraceMs = 500
+const readerGraceMs = 500
 
 /** Returns the load per CPU, at least 1. A healthy backend handles a cancel later by this factor. */
 const crowding = (): number => Math.max(1, (loadavg()[0] ?? 0) / availableParallelism())

@@ -23,7 +23,7 @@ export const retriesMax = 20
  * milliseconds between its capture and its append. Under steady load most attempts lose, until it gets a table
  * reservation (reservation-after-conflicts.ts).
  */
-export const schemaChangeRetriesMax = 60
+const schemaChangeRetriesMax = 60
 /** Retries without a pause: most conflicts are over once the winner is applied. */
 const eagerRetries = 5
 /** Longest pause before a retry, ms. */

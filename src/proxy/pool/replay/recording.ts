@@ -25,7 +25,7 @@ const settledBytesMax = 2048
  * The response that the client has received for one request so far. It excludes parameter reports, notices,
  * notifications and node-specific OIDs.
  */
-export class DeliveredResponse {
+class DeliveredResponse {
   bytes = 0
   #kept: Buffer[] = []
   /** The offsets of the RowDescriptions in the buffered data. */
@@ -101,7 +101,7 @@ export interface RecordedRequest {
   losses: number
 }
 
-export const newRecordedRequest = (): RecordedRequest => ({ frames: [], delivered: new DeliveredResponse(), losses: 0 })
+const newRecordedRequest = (): RecordedRequest => ({ frames: [], delivered: new DeliveredResponse(), losses: 0 })
 
 /** Matches the CommandComplete of a statement that changed at least 1,000 rows. */
 // oxlint-disable-next-line no-control-regex

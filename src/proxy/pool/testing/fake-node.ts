@@ -81,7 +81,7 @@ export const fakePool = () => ({
 })
 
 /** The state that all nodes share. */
-export class FakeCluster {
+class FakeCluster {
   /** Committed writes, in order. */
   readonly ledger: string[] = []
   readonly connections = new Map<string, number>()

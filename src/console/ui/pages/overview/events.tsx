@@ -13,7 +13,7 @@ import { Icon } from '../../components/icon.tsx'
 import { useQuery } from '../../data/hooks.ts'
 import { formatTime } from '../../format.ts'
 
-export const severityTones: Readonly<Record<Severity, Tone>> = { info: 'neutral', warning: 'warn', critical: 'bad' }
+const severityTones: Readonly<Record<Severity, Tone>> = { info: 'neutral', warning: 'warn', critical: 'bad' }
 
 const shownMax = 9
 
