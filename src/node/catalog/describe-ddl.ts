@@ -60,6 +60,7 @@ export const describeDdl = (command: ParsedStatement): DdlDescription => ({
  * again when it commits. The second step reads only inline records, which have at most half as many characters.
  */
 const parsed = new LRUCache<string, { readonly command: ParsedStatement | undefined }>({
+  max: 512,
   maxSize: 512 * 1024,
   sizeCalculation: (_, source) => source.length + 1,
 })

@@ -95,11 +95,13 @@ const describeChange = (
  */
 export const compareChanges = async (plain: pg.Client, consumer: Replica): Promise<number> => {
   const [expected, actual] = await Promise.all([readChanges(plain), readChanges(consumer.client)])
-  const identity = new Set(
+  const columnsOf = (isKey: boolean): string[] =>
     expected.flatMap(({ relation }) =>
-      relation.columns.filter(({ key }) => key).map(({ name }) => `${relation.name}.${name}`),
-    ),
-  )
+      relation.columns.filter(({ key }) => key === isKey).map(({ name }) => `${relation.name}.${name}`),
+    )
+  // A step may change a table's identity, or give its name to another table.
+  const identity = new Set(columnsOf(true))
+  for (const column of columnsOf(false)) identity.delete(column)
   const unfilled = (changes: readonly Change[]) => new Set(changes.map((one) => describeChange(one, identity, false)))
   const describe = (changes: readonly Change[], others: ReadonlySet<string>): string[] =>
     changes.map((one) => describeChange(one, identity, !others.has(describeChange(one, identity, false))))
