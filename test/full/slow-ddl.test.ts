@@ -64,6 +64,18 @@ for (const [what, ddl] of Object.entries({
     await assertAllEqual(cluster)
   })
 
+test('a node replays an index build while it commits other DDL', { skip }, async () => {
+  const running = origin!.query('create index made on big (gated(id))')
+  await untilGated()
+  await using second = await cluster
+    .connect(1)
+    .then((client) => ({ client, [Symbol.asyncDispose]: () => client.end() }))
+  await second.client.query('create table beside (id int)')
+  await other!.query('insert into beside values (1); insert into gate values (1)')
+  await running
+  await assertAllEqual(cluster)
+})
+
 test('DDL that is lost during its speculative apply leaves no trace and no lock', { skip }, async () => {
   const client = await cluster.connect(1)
   client.on('error', () => undefined)

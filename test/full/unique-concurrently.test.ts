@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { after, before, beforeEach, test } from 'node:test'
 import { DatabaseError, type Client } from 'pg'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
+import { connectTo } from '#testing/cluster-client.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
 import { until } from '#testing/wait.ts'
@@ -65,6 +66,17 @@ test(
     await assertAllEqual(cluster)
   },
 )
+
+test('statement_timeout ends the wait for an open transaction, and the command can be repeated', { skip }, async () => {
+  const command = 'create unique index concurrently member_email on member (email)'
+  await job!.query('begin; update member set visits = 1 where id = 500')
+  await admin!.query(`set statement_timeout = '2s'`)
+  await assert.rejects(admin!.query(command), { code: '57014', message: /statement timeout/ })
+  await admin!.query('reset statement_timeout')
+  await job!.query('commit')
+  await admin!.query(command)
+  assert.equal(await indexes(), 'member_email t t')
+})
 
 test('a duplicate that commits after the first search fails the command, which leaves no index', { skip }, async () => {
   // The old snapshot keeps the second node's build from finishing until the writer has begun.
@@ -151,3 +163,18 @@ test(
     assert.equal(await outcomeOf(admin!.query('create unique index concurrently on nothing (email)')), '42P01')
   },
 )
+
+test('if the write node fails during the build, the pool completes the command on another node', { skip }, async () => {
+  await cluster.command(['write-node', 'n2', '--database', 'postgres'])
+  const pooled = await connectTo(cluster.url)
+  far!.on('error', () => undefined)
+  await job!.query('begin; update member set visits = 1 where id = 500')
+  const build = pooled.query('create unique index concurrently member_email on member (email)')
+  await until('the build has begun', async () => (await indexes()) !== null)
+  await cluster.command(['kill', 'n2'])
+  await job!.query('commit')
+  await build
+  assert.equal(await indexes(), 'member_email t t')
+  await pooled.end()
+  await cluster.command(['start', 'n2'], 120_000)
+})

@@ -75,6 +75,8 @@ const rowsPerRunMin = 64
 
 /** The number of statements whose replay takes about 200 ms. */
 const slowStatementsMin = 32
+/** The same for rows beside DDL, if each needs a statement of its own. */
+const slowRowsMin = 1_024
 
 export interface Writeset {
   readonly changes: InlineChanges | ChunkedChanges
@@ -250,7 +252,11 @@ class Translator implements FrameReader {
   }
 
   get hasSlowDdl(): boolean {
-    const isSlow = this.#scans || this.#statements.loadBytes > chunkBytes || this.#placed >= slowStatementsMin
+    const isSlow =
+      this.#scans ||
+      this.#statements.loadBytes > chunkBytes ||
+      this.#placed >= slowStatementsMin ||
+      (this.#placed > 0 && this.#rows >= slowRowsMin)
     return isSlow && !this.#needsPosition && !this.#beyondStatements
   }
 

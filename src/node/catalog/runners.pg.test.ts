@@ -28,18 +28,19 @@ test('each statement runs with its own role’s privileges even if the previous 
   const client = await server.connect()
   await client.query(setUp)
   const tell = 'INSERT INTO seen (who) VALUES (current_user)'
+  const runner = `allwrite.${(await client.query('SELECT allwrite.role_runner() AS name')).rows[0].name}(text)`
   await apply(
     client,
     ['eve', tell],
-    ['eve', 'ALTER FUNCTION allwrite.as_role(text) SECURITY INVOKER'],
+    ['eve', `ALTER FUNCTION ${runner} SECURITY INVOKER`],
     ['eve', tell],
-    ['eve', 'DROP FUNCTION allwrite.as_role(text)'],
+    ['eve', `DROP FUNCTION ${runner}`],
     ['eve', tell],
     ['Other one', tell],
   )
   await client.query('COMMIT')
   const { rows } = await client.query(
-    `SELECT array_agg(who ORDER BY n) AS who, to_regprocedure('allwrite.as_role(text)') AS runner FROM seen`,
+    `SELECT array_agg(who ORDER BY n) AS who, to_regprocedure('${runner}') AS runner FROM seen`,
   )
   deepEqual(rows, [{ who: ['eve', 'eve', 'eve', 'Other one'], runner: null }])
 })

@@ -385,7 +385,10 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     target,
     schema,
     classifier,
-    batchQueues: new BatchQueues(createBatchableTables(query, () => classifier.state)),
+    batchQueues: new BatchQueues(
+      createBatchableTables(query, () => classifier.state),
+      order.hasRemoteReservation,
+    ),
     applier,
     async startCommands(resumed) {
       for (const hook of hookLists.startCommands) await hook(resumed)

@@ -81,6 +81,7 @@ export interface Order
   readonly abortedAt: (position: Position) => readonly number[]
   /** Acquires a table reservation for a schema change (table-reservations.ts). */
   readonly reserveTables: TableReservations['take']
+  readonly hasRemoteReservation: TableReservations['hasRemoteReservation']
   readonly tablesLocked: TableReservations['tablesLocked']
   /** Lists the sessions that have a table reservation or wait because of one. */
   readonly lockReports: LockReporter
@@ -229,6 +230,7 @@ export const createOrder = (options: OrderOptions): Order => {
     abortedAt: (position) => certificationLog.remembered.aborted.get(position) ?? [],
     keys,
     reserveTables: (database, tables, until, how) => manager.take(database, tables, until, how),
+    hasRemoteReservation: manager.hasRemoteReservation,
     lockReports: () => manager.lockReports(groups.heldBack()),
     tablesLocked: (database, locked) => manager.tablesLocked(database, locked),
     note: (bytes) => groups.appendAdvisory(bytes),

@@ -90,6 +90,8 @@ export interface ReservationTracker {
   ownersAgainst(scope: RequestedScope): readonly NodeId[]
   /** Returns whether other nodes' reservations would allow a reservation for `scope` to begin. */
   isFree(scope: RequestedScope): boolean
+  /** Returns whether another node has a reservation, or waits for one. */
+  readonly hasRemoteReservation: () => boolean
   /** The nodes that currently have a reservation. */
   readonly owners: readonly NodeId[]
   close(): void
@@ -208,6 +210,7 @@ export const createReservationTracker = (options: ReservationTrackerOptions): Re
       queue.find((hold) => hold.standing === database && hold.node !== options.node && hasBegun(hold))?.node,
     ownersAgainst: (scope) => owners((hold) => keepsOff(hold, tablesOf(scope))),
     isFree: (scope) => !queue.some((hold) => hold.node !== options.node && keepsOff(hold, tablesOf(scope))),
+    hasRemoteReservation: () => queue.some((hold) => hold.node !== options.node),
     get owners() {
       return owners()
     },

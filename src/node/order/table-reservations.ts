@@ -89,6 +89,7 @@ export interface TableReservations {
   see(certified: CertifiedEntry): void
   /** Returns whether a local record must wait. If it waits for a standing reservation, asks the owner to end that. */
   isHeld(record: WritesetRecord, origin?: RecordOrigin): boolean
+  readonly hasRemoteReservation: ReservationTracker['hasRemoteReservation']
   /** Lists the sessions that have a reservation or wait for one, and the sessions of the delayed transactions. */
   lockReports(delayed: readonly Pending[]): LockReport[]
   /**
@@ -160,6 +161,7 @@ export const createTableReservations = (options: TableReservationsOptions): Tabl
       hasAsked = true
       return true
     },
+    hasRemoteReservation: holds.hasRemoteReservation,
     lockReports: (delayed) => [
       ...manager.lockReports((scope) => holds.ownersAgainst(scope)),
       ...delayed.map((pending): LockReport => {

@@ -24,6 +24,8 @@ export interface JournaledCommand {
   readonly journal: string
   /** Returns this node's result for the command with this id. It is called before the command is journaled. */
   readonly result: (id: string) => Promise<BuildResult>
+  /** True if it is one step of the client's command. After a failover, a pool then repeats that command. */
+  readonly isIntermediate?: boolean
   /** Called when the attempt to journal the command has ended. */
   readonly onJournaled?: (() => void) | undefined
 }
@@ -106,6 +108,7 @@ async function journal(session: SessionHandle, command: JournaledCommand): Promi
     }
     // Catch cancels from here on: while the journal decides, the server has no statement to cancel.
     const cancel = whenCancelled(session)
+    session.work.isIntermediate = command.isIntermediate === true
     const failure = await session.end()
     if (!failure && value !== '') return { result, cancel }
     session.onCancel = undefined
@@ -121,7 +124,7 @@ async function journal(session: SessionHandle, command: JournaledCommand): Promi
  */
 async function dropLeft(session: SessionHandle, index: string): Promise<void> {
   await session.openImplicit()
-  session.work.mayHaveUndecodedWrites = true
+  session.work.mayHaveUndecodedWrites = session.work.isIntermediate = true
   const { error } = await session.runHidden(`DROP INDEX IF EXISTS ${index}`)
   if (error) await session.rollbackImplicit()
   else await session.end()

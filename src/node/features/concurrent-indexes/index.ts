@@ -7,6 +7,7 @@ import type { DatabaseHooks, DatabaseHost, Feature } from '../../feature.ts'
 import type { SessionHandle } from '../../session/handle.ts'
 import type { SessionHooks } from '../../session/hooks.ts'
 import { runJournaled } from '../../session/journaled-command.ts'
+import { withStatementTimeout } from '../../session/protocol/cancellable-wait.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
 import type { ParsedStatement } from '../../parser/parser.ts'
 import { refuse } from '../../statement/unsupported.ts'
@@ -48,9 +49,11 @@ const withNotice = (statement: ClassifiedStatement, notice: string): ClassifiedS
 export const indexHooks = (session: SessionHandle, services: UniqueIndexServices): SessionHooks => ({
   runCommand({ tag, request }) {
     if (request.kind === 'database' || request.kind === 'subscription') return undefined
-    return request.uniqueOn === undefined
-      ? runJournaled(session, { tag, request, journal: 'journal_concurrently', result: services.result })
-      : createUniqueIndex(session, request, services)
+    return withStatementTimeout(session, () =>
+      request.uniqueOn === undefined
+        ? runJournaled(session, { tag, request, journal: 'journal_concurrently', result: services.result })
+        : createUniqueIndex(session, request, services),
+    )
   },
 })
 

@@ -119,7 +119,13 @@ async function create(
   }
 
   const execute = (tag: string, command: ConcurrentRequest): Promise<Outcome> =>
-    executeJournaled(session, { tag, request: command, journal: 'journal_concurrently', result: services.result })
+    executeJournaled(session, {
+      tag,
+      request: command,
+      journal: 'journal_concurrently',
+      result: services.result,
+      isIntermediate: true,
+    })
   const statement = `CREATE INDEX CONCURRENTLY IF NOT EXISTS ${quoteIdentifier(provisional)} ${request.uniqueOn}`
   const { name } = request
   const built = await execute('CREATE INDEX', {

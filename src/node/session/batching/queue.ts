@@ -14,6 +14,7 @@
  *    back and each statement runs alone.
  * 3. A slow transaction delays the queue for at most {@link BatchingDelay.slowMs}. The next one then starts without waiting for
  *    it.
+ * 4. Nothing is batched while another node has reserved tables, because one delayed statement would delay its whole batch.
  *
  * @module
  */
@@ -46,14 +47,16 @@ interface Waiting {
 export class BatchQueues {
   readonly #batchQueues = new Map<string, Queue>()
   readonly #tables: BatchableTables
+  readonly #hasRemoteReservation: () => boolean
 
-  constructor(tables: BatchableTables) {
+  constructor(tables: BatchableTables, hasRemoteReservation: () => boolean) {
     this.#tables = tables
+    this.#hasRemoteReservation = hasRemoteReservation
   }
 
   /** Returns true if writes to these tables may be batched. */
   allow(targets: readonly BatchTarget[]): boolean {
-    return this.#tables.allow(targets)
+    return !this.#hasRemoteReservation() && this.#tables.allow(targets)
   }
 
   /**
@@ -157,10 +160,7 @@ class Queue {
       this.#next()
     }
     const startedMs = performance.now()
-    const timer = setTimeout(() => {
-      // A submitted transaction waits for no row lock or statement, only for the commit order.
-      if (core.state !== 'submitted') letOn()
-    }, this.#batchingDelay.slowMs)
+    const timer = setTimeout(letOn, this.#batchingDelay.slowMs)
     void this.#run(group).then(() => {
       clearTimeout(timer)
       this.#groups.delete(group)

@@ -29,10 +29,33 @@ export async function waitOrCancel(session: SessionHandle, waited: Promise<void>
 /** A wait that is shorter than this, in ms, does not read the session's timeouts. */
 const briefMs = 50
 
-const timeouts = [
-  { name: 'lock_timeout', message: 'canceling statement due to lock timeout', sqlState: '55P03' },
-  { name: 'statement_timeout', message: 'canceling statement due to statement timeout', sqlState: '57014' },
-] as const
+const lockTimeout = { name: 'lock_timeout', message: 'canceling statement due to lock timeout', sqlState: '55P03' }
+const statementTimeout = {
+  name: 'statement_timeout',
+  message: 'canceling statement due to statement timeout',
+  sqlState: '57014',
+}
+
+/** Applies `statement_timeout` to a command of several steps, as a cancel of whichever wait is running or comes next. */
+export async function withStatementTimeout(
+  session: SessionHandle,
+  run: () => Promise<AllwriteError | undefined>,
+): Promise<AllwriteError | undefined> {
+  const { name, message, sqlState } = statementTimeout
+  const ms = sumDurationTerms((await session.show(name)).value ?? '')
+  if (!ms) return run()
+  let isExpired = false
+  const expire = (): void => {
+    isExpired = true
+    session.onCancel?.()
+    timer = setTimeout(expire, briefMs)
+  }
+  let timer = setTimeout(expire, ms)
+  const error = await run().finally(() => clearTimeout(timer))
+  return isExpired && error?.sqlState === sqlState
+    ? new AllwriteError('postgres', message, { sqlState, detail: error.detail })
+    : error
+}
 
 /** Like {@link waitOrCancel}, for a wait that one server would spend in a lock queue. The session's timeouts apply. */
 export async function waitAsForLock(session: SessionHandle, waited: Promise<void>): Promise<boolean> {
@@ -42,7 +65,7 @@ export async function waitAsForLock(session: SessionHandle, waited: Promise<void
   try {
     if ((await Promise.race([...ends, after(briefMs, 'long')])) === 'long') {
       const limits: (readonly [ms: number, error: AllwriteError])[] = []
-      for (const { name, message, sqlState } of timeouts) {
+      for (const { name, message, sqlState } of [lockTimeout, statementTimeout]) {
         const { value, errorFrame: failure } = await session.show(name)
         if (failure) return await fail(session, failure)
         const ms = sumDurationTerms(value ?? '')

@@ -384,7 +384,7 @@ export class TransactionCommitter {
     const core = this.#core
     const { allocates, sequences } = core.work
     if (allocates && (!core.pooled || sequences === undefined)) this.#readSequenceValues()
-    if (!core.pooled) return undefined
+    if (!core.pooled || core.work.isIntermediate) return undefined
     const nextKey = core.row?.nextKey
     const keys = nextKey === undefined ? core.pooled : `${core.pooled} ${nextKey}`
     if (!allocates || sequences === undefined) return core.call('count_transaction', [keys])

@@ -16,7 +16,7 @@ export const ddlConflictsMax = 5
  */
 export const rowConflictsMax = 10
 /**
- * After this many ms of failed attempts, a statement is assumed to change many rows. Another attempt would take as long
+ * After this many ms of failed attempts, a statement is assumed to scan or change many rows. Another attempt would take as long
  * and lose again.
  */
 export const longAttemptMs = 500
@@ -57,8 +57,8 @@ export class StatementReservation {
     if (table !== '') this.#tables.add(table)
     this.#spent ||= this.#reservation?.spent === true
     if (this.#spent) this.release()
-    if (this.#spent || this.#lost < (schemaChange ? ddlConflictsMax : triedMs < longAttemptMs ? rowConflictsMax : 1))
-      return false
+    const isDue = triedMs >= longAttemptMs || this.#lost >= (schemaChange ? ddlConflictsMax : rowConflictsMax)
+    if (this.#spent || !isDue) return false
     // An empty set would reserve all tables, which is excessive for a row change.
     if (!schemaChange && this.#tables.size === 0) return false
     // The primary region's writers never wait for a row change in a secondary region.

@@ -136,6 +136,8 @@ export interface TransactionEffects {
   sequences: readonly number[] | undefined
   /** True if the transaction runs a batch of autocommit statements (batching/run.ts). */
   batched: boolean
+  /** True if the agent runs the transaction as a step of a command, so that its commit tells a pool nothing about the command's outcome. */
+  isIntermediate: boolean
   /** The target of the transaction's last call to an external service (external-calls.ts). */
   externalCall: string | undefined
   /** The names of the open savepoints. */
@@ -174,6 +176,7 @@ export const initialEffects = (begin: string): TransactionEffects => ({
   allocates: false,
   sequences: [],
   batched: false,
+  isIntermediate: false,
   externalCall: undefined,
   savepoints: [],
   begin,

@@ -176,7 +176,7 @@ BEGIN
     CONTINUE WHEN CASE WHEN stubbed THEN functions OPERATOR(pg_catalog.=) '{}' ELSE tables OPERATOR(pg_catalog.=) '{}' END;
     BEGIN
       PERFORM allwrite.hide_rows(tables), allwrite.suspend_evaluation('{}', functions);
-      EXECUTE 'SELECT allwrite.as_role($1)' USING statement;
+      EXECUTE allwrite.role_call() USING statement;
       invalid := allwrite.resume_evaluation(NOT stubbed);
       IF invalid OR NOT stubbed OR tables OPERATOR(pg_catalog.=) '{}' THEN RETURN true; END IF;
       RAISE EXCEPTION 'no index build failed because of a function';
@@ -188,7 +188,7 @@ BEGIN
     skipped := allwrite.invalidate_function_indexes(tables);
     IF skipped OPERATOR(pg_catalog.=) '{}' THEN RETURN false; END IF;
     PERFORM allwrite.set_live(skipped, false);
-    EXECUTE 'SELECT allwrite.as_role($1)' USING statement;
+    EXECUTE allwrite.role_call() USING statement;
     PERFORM allwrite.set_live(skipped, true);
     RETURN true;
   EXCEPTION WHEN OTHERS THEN
@@ -202,7 +202,7 @@ REVOKE ALL ON FUNCTION allwrite.apply_unevaluated(regclass, text) FROM PUBLIC;
 CREATE OR REPLACE FUNCTION allwrite.apply_indexing(target regclass, statement text) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-  EXECUTE 'SELECT allwrite.as_role($1)' USING statement;
+  EXECUTE allwrite.role_call() USING statement;
 EXCEPTION WHEN OTHERS THEN
   -- If the origin has suspended evaluation already, it is not the cause.
   IF NOT allwrite.is_data_error(SQLSTATE) OR EXISTS (SELECT FROM allwrite.hidden_table) OR EXISTS (SELECT FROM allwrite.stubbed_function)
@@ -240,7 +240,7 @@ BEGIN
     -- The options contain passwords, so an error must reveal neither the statement nor its context.
     PERFORM pg_catalog.set_config('log_min_error_statement', 'panic', true);
     BEGIN
-      EXECUTE 'SELECT allwrite.as_role($1)' USING statement;
+      EXECUTE allwrite.role_call() USING statement;
     EXCEPTION WHEN OTHERS THEN
       RAISE EXCEPTION 'could not apply a user mapping or subscription command from the origin node: %', SQLSTATE USING ERRCODE = SQLSTATE;
     END;
@@ -249,7 +249,7 @@ BEGIN
         AND statement OPERATOR(pg_catalog.!~*) '\mtype\M.*\m(as\s+enum|add\s+value)\M' THEN
     PERFORM allwrite.apply_indexing(allwrite.indexed_table(statement), statement);
   ELSE
-    EXECUTE 'SELECT allwrite.as_role($1)' USING statement;
+    EXECUTE allwrite.role_call() USING statement;
   END IF;
   IF enum IS NOT NULL THEN
     PERFORM allwrite.adopt_label_oids(enum::pg_catalog.regtype, labels, (settings OPERATOR(pg_catalog.->>) 'allwrite.label_oids')::pg_catalog.oid[]);

@@ -54,7 +54,7 @@ BEGIN
   definition.indisvalid := false; definition.indisprimary := false; definition.indisexclusion := false; definition.indisreplident := false;
   INSERT INTO pg_index SELECT definition.*;
 
-  opened := allwrite.open_to_owner(definition.indrelid, 16382);
+  opened := allwrite.open_to_owner(definition.indrelid, allwrite.spare_oid(true));
   EXECUTE format('REINDEX INDEX %s', copy::regclass);
   FOR step IN SELECT jsonb_array_elements_text(opened -> 'undo') LOOP EXECUTE step; END LOOP;
 

@@ -61,7 +61,7 @@ REVOKE ALL ON FUNCTION allwrite.open_to_owner(regclass, oid) FROM PUBLIC;
 -- calls the IMMUTABLE functions in a table's indexes with the current role's privileges.
 CREATE OR REPLACE FUNCTION allwrite.as_owner(target regclass, statement text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE opened jsonb := allwrite.open_to_owner(target, 16382); step text; result text;
+DECLARE opened jsonb := allwrite.open_to_owner(target, allwrite.spare_oid(true)); step text; result text;
 BEGIN
   IF opened IS NULL THEN
     EXECUTE '@applyMark@' || statement INTO result;

@@ -14,9 +14,18 @@ CREATE OR REPLACE FUNCTION allwrite.run_query(text) RETURNS text
 LANGUAGE plpgsql AS $$ DECLARE value text; BEGIN EXECUTE pg_catalog.concat('@applyMark@', $1) INTO value; RETURN value; END $$;
 REVOKE ALL ON FUNCTION allwrite.run_command(text), allwrite.run_query(text) FROM PUBLIC;
 
--- Creates a runner and returns its OID, which is `spare` if that is given and free. Journaled statements run one at a
--- time and use 16382 and 16383, which are above the OIDs that initdb assigns and below those that a running server
--- assigns.
+-- Several backends may replay statements at once, and one would wait for another that has inserted the same name or OID. So each has its own name for
+-- the runner of commands, and most likely its own pair of OIDs. Those are below the OIDs that a running server assigns.
+CREATE OR REPLACE FUNCTION allwrite.role_runner() RETURNS text
+LANGUAGE sql STABLE RETURN pg_catalog.concat('as_role_', allwrite.raw_pg_backend_pid());
+CREATE OR REPLACE FUNCTION allwrite.spare_oid(for_queries boolean) RETURNS oid
+LANGUAGE sql STABLE RETURN 16383 - 2 * (allwrite.raw_pg_backend_pid() % 512) - for_queries::integer;
+
+-- Returns the statement that runs its parameter in the runner of open_to_role().
+CREATE OR REPLACE FUNCTION allwrite.role_call() RETURNS text
+LANGUAGE sql STABLE RETURN pg_catalog.concat('SELECT allwrite.', allwrite.role_runner(), '($1)');
+
+-- Creates a runner and returns its OID, which is `spare` if that is given and free.
 CREATE OR REPLACE FUNCTION allwrite.make_runner(model regprocedure, called name, owner oid, spare oid) RETURNS oid
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE runner pg_proc;
@@ -32,23 +41,24 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.make_runner(regprocedure, name, oid, oid) FROM PUBLIC;
 
--- Makes allwrite.as_role(text) run as this role. The runner is reused for the role's next statement, unless code inside
+-- Makes role_call() run as this role. The runner is reused for the role's next statement, unless code inside
 -- it has made it SECURITY INVOKER or changed its owner.
 CREATE OR REPLACE FUNCTION allwrite.open_to_role(role text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   owner oid := quote_ident(role)::regrole;
-  fits boolean := (SELECT p.prosecdef AND p.proowner = owner FROM pg_proc p WHERE p.oid = to_regprocedure('allwrite.as_role(text)'));
+  fits boolean := (SELECT p.prosecdef AND p.proowner = owner FROM pg_proc p WHERE p.oid = to_regprocedure(format('allwrite.%s(text)', allwrite.role_runner())));
 BEGIN
   IF fits THEN RETURN; END IF;
   PERFORM allwrite.close_to_role();
-  PERFORM allwrite.make_runner('allwrite.run_command(text)', 'as_role', owner, 16383);
+  PERFORM allwrite.make_runner('allwrite.run_command(text)', allwrite.role_runner()::name, owner, allwrite.spare_oid(false));
 END $$;
 REVOKE ALL ON FUNCTION allwrite.open_to_role(text) FROM PUBLIC;
 
 CREATE OR REPLACE FUNCTION allwrite.close_to_role() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE runner text := format('allwrite.%s(text)', allwrite.role_runner());
 BEGIN
-  IF to_regprocedure('allwrite.as_role(text)') IS NOT NULL THEN DROP FUNCTION allwrite.as_role(text); END IF;
+  IF to_regprocedure(runner) IS NOT NULL THEN EXECUTE 'DROP FUNCTION ' || runner; END IF;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.close_to_role() FROM PUBLIC;

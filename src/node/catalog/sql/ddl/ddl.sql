@@ -181,7 +181,7 @@ END $$;
 -- Predicts whether the replay of a command on these relations takes long enough to be worth a speculative apply (ADR 56).
 CREATE OR REPLACE FUNCTION allwrite.has_scanned(relations oid[]) RETURNS boolean
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-  SELECT sum(pg_relation_size(r)) >= 1024 * 1024 FROM unnest(relations) r WHERE pg_stat_get_xact_numscans(r) > 0
+  SELECT sum(pg_table_size(r)) >= 1024 * 1024 FROM unnest(relations) r WHERE pg_stat_get_xact_numscans(r) > 0
 $$;
 REVOKE ALL ON FUNCTION allwrite.has_scanned(oid[]) FROM PUBLIC;
 
