@@ -88,9 +88,10 @@ export const routes: Readonly<Record<string, Route>> = {
     make: ({ random, nodes, write, schemaChange }) => {
       const port = random.pick(nodes)
       const snapshotOn = random.pick(nodes.filter((node) => node !== port))
-      return [
-        { port, snapshotOn, form: 'autocommit', statements: [...write('autocommit'), ...schemaChange('autocommit')] },
-      ]
+      const statements = [...write('autocommit'), ...schemaChange('autocommit')]
+      // As on one server, this command would wait for the snapshot to end.
+      const waits = statements.some(({ sql }) => sql.includes('UNIQUE INDEX CONCURRENTLY'))
+      return [{ port, ...(waits ? {} : { snapshotOn }), form: 'autocommit', statements }]
     },
     wasTaken: ({ bySql }) => bySql,
   },
