@@ -73,7 +73,7 @@ export const fixtures = {
   audit_command: [
     plpgsql(
       'audit_command() RETURNS event_trigger',
-      `INSERT INTO h.audit SELECT tg_event, tg_tag WHERE tg_tag <> 'ALTER SEQUENCE' AND current_query() !~ 'CONCURRENTLY'`,
+      `INSERT INTO h.audit SELECT tg_event, tg_tag WHERE tg_tag <> 'ALTER SEQUENCE' AND current_query() !~ 'CONCURRENTLY|UNIQUE INDEX +ON t [(]n, id[)]'`,
     ),
   ],
 } satisfies Record<string, readonly string[]>
