@@ -169,6 +169,20 @@ slowTest('rows written around DDL in a DO block replicate to all nodes, also if 
   assert.deepEqual((await on(3).query('select count(n)::int from around')).rows, [{ count: 5 }])
 })
 
+slowTest('TRUNCATE after DDL may reset the flags of an index, but a direct write to them is rejected', async () => {
+  const client = on(1)
+  await client.query('create table flagged (n int); insert into flagged values (1)')
+  await client.query('begin; update flagged set n = 2; create index on flagged (n); commit')
+  const flags = await client.query(`select indcheckxmin from pg_index where indrelid = 'flagged'::regclass`)
+  assert.deepEqual(flags.rows, [{ indcheckxmin: true }])
+  const write = `update pg_index set indisvalid = false where indrelid = 'flagged'::regclass`
+  await assert.rejects(client.query(`do $$ begin create table beside_flagged (); truncate flagged; ${write}; end $$`), {
+    code: '0A000',
+  })
+  await client.query('begin; create table beside_flagged (); truncate flagged; create index on flagged (n); commit')
+  await equalEverywhere()
+})
+
 slowTest('ADD COLUMN … DEFAULT now() stores the same values on every node (RULES 7)', async () => {
   await on(1).query('create table stamped (id int primary key)')
   await on(1).query('insert into stamped select generate_series(1, 20)')

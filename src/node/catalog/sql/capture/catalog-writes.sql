@@ -123,8 +123,10 @@ BEGIN
     ELSIF changed.written AND NOT unexplained
        AND NOT (clustered AND changed.catalog = ANY ('{pg_attribute, pg_depend, pg_index, pg_namespace, pg_type}'::regclass[])) THEN
       -- A row that a rolled-back command deleted is visible again, with a combo command id.
-      EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE allwrite.written_after(xmin, cmin, $1) AND NOT ($2 AND xmax <> 0))', changed.catalog)
-        INTO unexplained USING since, rolled_back;
+      EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE allwrite.written_after(xmin, cmin, $1) AND NOT ($2 AND xmax <> 0)%s)', changed.catalog,
+                     -- TRUNCATE rebuilds the indexes, which resets their flags, such as indcheckxmin.
+                     CASE changed.catalog WHEN 'pg_index'::regclass THEN ' AND indexrelid <> ALL ($3)' END)
+        INTO unexplained USING since, rolled_back, coalesce(exclusive, '{}');
     END IF;
     IF unexplained THEN result := result || changed.catalog; END IF;
   END LOOP;
