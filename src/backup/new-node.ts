@@ -10,6 +10,7 @@
  */
 import { join } from 'node:path'
 import { nodeId, type Position } from '../core/ids.ts'
+import { withEntryProgress } from '../core/progress.ts'
 import type { StoredEntry } from '../journal/contract.ts'
 import { writeSuccessor } from '../journal/file/successor.ts'
 import { writeCopyMarker } from '../node/join/copy-marker.ts'
@@ -41,11 +42,14 @@ export const initializeNode = async (options: NewNodeOptions, beginning: Initial
   replaceFileSync(join(options.nodeDir, certificationLogFile), certificationLog, { durable: options.fsync })
   writeCopyMarker(options.dataDir, { donor: nodeId(copy.node), verdictsAt: copy.position }, options.fsync)
   options.onProgress(`restoring the journal up to position ${to}`)
+  const output = { now: () => performance.now(), onProgress: options.onProgress }
+  const read = (action: string, last: Position) =>
+    withEntryProgress(output, action, last - copy.from + 1, entries(copy.from, last))
   await writeSuccessor({
     directory: options.journalDir,
     first: copy.from,
-    before: await initialAdmissions(entries(copy.from, copy.position), copy.nodes),
-    entries: entries(copy.from, to),
+    before: await initialAdmissions(read('scanning the journal', copy.position), copy.nodes),
+    entries: read('writing the journal', to),
   })
   await replayJournal(options, { back, diagnosticApply })
 }

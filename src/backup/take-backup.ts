@@ -12,7 +12,7 @@ import { basename } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { AllwriteError } from '../core/errors.ts'
 import { nodeName, position as toPosition, type Position } from '../core/ids.ts'
-import { createProgressReporter, describeTransfer } from '../core/progress.ts'
+import { createProgressReporter, describeTransfer, withEntryProgress } from '../core/progress.ts'
 import { waitForDrain } from '../node/util/drained.ts'
 import type { Donor } from '../node/join/donor.ts'
 import { createTarReader, streamBaseBackup } from '../postgres/index.ts'
@@ -156,6 +156,7 @@ export const archiveEntries = async (
   for (let round = 1; ; round++) {
     const frames = await listFrames(destination)
     const needed = framesFrom(frames, from).filter(({ first }) => first <= position)
+    if (round > 1) onProgress('checking the archived journal')
     const damaged = await damagedFrames(destination, needed)
     const intact = frames.filter((frame) => !damaged.has(frame))
     const next = toPosition(contiguousEnd(intact, from) + 1)
@@ -170,7 +171,10 @@ export const archiveEntries = async (
     if (next <= to) {
       const writer = openArchiveWriter(destination, next)
       const committedBy = to === position ? ms : wallClock()
-      for await (const entries of journal.read(next, { to, signal })) await writer.add(entries, committedBy, false)
+      const read = journal.read(next, { to, signal })
+      const output = { now: wallClock, onProgress }
+      for await (const entries of withEntryProgress(output, 'archiving the journal', to - next + 1, read))
+        await writer.add(entries, committedBy, false)
       await writer.flush()
     }
     for (const { message } of damaged.values()) onProgress(`${message}; replacing the entries that this backup needs`)

@@ -49,3 +49,18 @@ export const describeTransfer =
   (action: string) =>
   (bytes: number, total: number): string =>
     `${action}: ${(bytes / 2 ** 20).toFixed(0)} of ${(total / 2 ** 20).toFixed(0)} MiB`
+
+/** Passes on batches of journal entries, and reports how many of `total` have been read. @param action for example "archiving the journal" */
+export async function* withEntryProgress<Batch extends readonly unknown[]>(
+  output: ProgressOutput,
+  action: string,
+  total: number,
+  batches: AsyncIterable<Batch>,
+): AsyncGenerator<Batch> {
+  const report = createProgressReporter(output, (done) => `${action}: ${done} of ${total} entries`)
+  let done = 0
+  for await (const batch of batches) {
+    yield batch
+    report((done += batch.length), total)
+  }
+}
