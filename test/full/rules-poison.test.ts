@@ -352,7 +352,7 @@ test(
   { skip },
   async () => {
     const cluster = bench.cluster()
-    cluster.expectErrors(serverLost, /a row is too large to decode/)
+    cluster.expectErrors(serverLost, /a row cannot be decoded/)
     await bench.setUp('create table p33 (id int primary key, large bytea)')
     const agents = async () => (await cluster.status()).map(({ agentPid }) => agentPid)
     const before = await agents()
@@ -371,5 +371,23 @@ test(
       `only the node that has met it began anew: ${JSON.stringify(cluster.changes.slice(changesBefore))}`,
     )
     assert.equal(await bench.everywhere(`select string_agg(id::text, ' ') from p33`), '2')
+  },
+)
+
+test(
+  'ON CONFLICT with an index that writes, which PostgreSQL cannot decode, takes effect on no node',
+  { skip },
+  async () => {
+    const cluster = bench.cluster()
+    cluster.expectErrors(serverLost, /a row cannot be decoded/, /invalid ordering of speculative insertion/)
+    await bench.setUp(`create table p34 (id int primary key); create table p34_log (id int);
+    create function p34_write(int) returns int language sql as 'insert into public.p34_log values ($1) returning id';
+    create function p34_key(int) returns int immutable language plpgsql as 'begin return public.p34_write($1); end';
+    create index on p34 (p34_key(id))`)
+    await withClient(cluster.url, async (client) => {
+      assert.equal(await outcomeOf(client.query('insert into p34 values (1) on conflict do nothing')), '0A000')
+    })
+    await bench.serving()
+    assert.equal(await bench.everywhere('select (select count(*) from p34) + count(*) from p34_log'), '0')
   },
 )

@@ -111,8 +111,8 @@ const serverError = (bytes: Buffer, start: number, end: number): AllwriteError =
 }
 
 /**
- * Whether a WAL sender's error means that a change is too large: `invalid memory alloc request size`, the string buffer
- * limit, or out of memory.
+ * Whether a WAL sender's error means that it cannot decode a change: `invalid memory alloc request size`, the string buffer
+ * limit, out of memory, or a write between a speculative insertion and its confirmation.
  */
 const isUnreadable = ({ sqlState }: AllwriteError): boolean => /^(?:XX000|54000|53200)$/.test(sqlState)
 

@@ -23,7 +23,7 @@ import type { Submissions } from '../order/submissions.ts'
 import type { SchemaCache } from '../schema/schema-cache.ts'
 import { agentRole, captureSettings, queryOf } from '../server/server.ts'
 import { connectBackend } from '../session/backend/connect.ts'
-import { rowTooLargeError } from '../session/protocol/errors.ts'
+import { unreadableRowError } from '../session/protocol/errors.ts'
 import type { NodeApi } from '../contract.ts'
 import { loadFunctionOids, type FunctionOids } from '../session/backend/functions.ts'
 import type { SessionUpcalls } from '../session/session-options.ts'
@@ -206,11 +206,11 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
     async onUnreadable(transaction, error) {
       log.error(
         { err: error, database: name },
-        'a row is too large to decode from the WAL; terminating its session and restarting the node',
+        'a row cannot be decoded from the WAL; terminating its session and restarting the node',
       )
       const blame = async (): Promise<void> => {
         const pid = await context.inspector.backendOf(transaction)
-        if (pid !== undefined) await submissions.endFor(pid, rowTooLargeError(error))
+        if (pid !== undefined) await submissions.endFor(pid, unreadableRowError(error))
       }
       // Send the error before the agent exits. A client that gets no response from a failed node retries its statement
       // on another.

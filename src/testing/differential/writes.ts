@@ -73,12 +73,13 @@ export const writes: Readonly<Record<string, Action>> = {
     make: (context) => [insert(context), insert(context)],
   },
   'insert-or-skip': {
-    fits: ({ has }) => !has('deferrable-key'),
+    // PostgreSQL cannot decode ON CONFLICT if an index's function writes (docs/sql.md).
+    fits: ({ has }) => !has('deferrable-key') && !has('writing-index'),
     make: (context) => [`${insert(context, context.mixed)} ON CONFLICT DO NOTHING`],
   },
   upsert: {
     weight: 2,
-    fits: ({ hasArbiter }) => hasArbiter,
+    fits: ({ has, hasArbiter }) => hasArbiter && !has('writing-index'),
     make: (context) => [
       `${insert(context, context.mixed)} ON CONFLICT ON CONSTRAINT t_key DO UPDATE SET ${assignments(context, ['part'])}`,
     ],

@@ -84,12 +84,21 @@ export const cancelTimeoutError = (): AllwriteError =>
     },
   )
 
-/** Returns the error for a row that does not fit into a single replication message. */
-export const rowTooLargeError = ({ message }: Error): AllwriteError =>
-  new AllwriteError('too_large', 'row is too large to replicate', {
-    detail: `The server cannot send it to other nodes: ${message}`,
-    hint: 'A row is limited to 1 GB in text format, in which bytea values double in size. Split the value across several rows.',
-  })
+/** Returns the error for a row that logical decoding has failed on. Usually it does not fit into a single replication message. */
+export const unreadableRowError = ({ message }: Error): AllwriteError =>
+  message.includes('speculative insertion')
+    ? new AllwriteError(
+        'unsupported',
+        'cannot replicate ON CONFLICT on a table whose index calls a function that writes',
+        {
+          detail: `The server cannot decode the row: ${message}`,
+          hint: 'Move the write from the function of the index to a trigger.',
+        },
+      )
+    : new AllwriteError('too_large', 'row is too large to replicate', {
+        detail: `The server cannot send it to other nodes: ${message}`,
+        hint: 'A row is limited to 1 GB in text format, in which bytea values double in size. Split the value across several rows.',
+      })
 
 /** Returns the error for a node that stopped between a transaction's submission and its outcome. */
 export const outcomeUnknownError = (): AllwriteError =>
