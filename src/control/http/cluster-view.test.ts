@@ -11,7 +11,7 @@ test('proxies receive conflict counts summed over all nodes per table, highest f
       state: 'serving',
       journalPosition: 1,
       draining: false,
-      word: {
+      agentStatus: {
         position: 1,
         sessions: 0,
         counts: [
@@ -59,7 +59,12 @@ test('unresponsive or partitioned nodes are chosen only if no better node exists
 
 test('lag and isolation are judged within each region', () => {
   const slot = (id: number, state: string, position: number) =>
-    ({ id, state, draining: false, word: { position, journalPosition: position, counts: [] } }) as unknown as NodeReport
+    ({
+      id,
+      state,
+      draining: false,
+      agentStatus: { position, journalPosition: position, counts: [] },
+    }) as unknown as NodeReport
   const regions = { own: 'eu', primary: 'us', regionOfNode: (id: number) => (id === 1 ? 'us' : 'eu') }
   const view = clusterView([slot(1, 'silent', 900), slot(2, 'isolated', 100), slot(3, 'isolated', 90)], {
     basePort: 1,

@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
 import type { Client } from 'pg'
+import { windowDefault } from '#core/certifier.ts'
 import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
@@ -49,6 +50,17 @@ const migrate = async (client: Client, number: number): Promise<void> => {
   await client.query(`alter table ${table} add note text; drop table ${table}`)
 }
 
+/** The certifier's history grows until it spans the window. A long run fills it first, so that later growth means a leak. */
+const fillCertificationWindow = async (cluster: Cluster): Promise<void> => {
+  let left = windowDefault
+  const write = async (): Promise<void> => {
+    const client = await connectTo(cluster.url)
+    while (left-- > 0) await client.query('insert into event default values')
+    await client.end()
+  }
+  await Promise.all(Array.from({ length: 16 }, write))
+}
+
 test(
   'heaps and file descriptors stay flat',
   { skip: needsCluster, timeout: (minutes + 10) * 60_000 },
@@ -64,6 +76,7 @@ test(
     )
     await writer!.query(`create table account (id int primary key, n int default 0); insert into account values (1);
     create table event (id bigserial primary key, note text)`)
+    if (minutes >= 30) await fillCertificationWindow(cluster)
     await assertAllEqual(cluster)
     for (const report of reports)
       await report.query('begin isolation level repeatable read; select from pg_class limit 1')

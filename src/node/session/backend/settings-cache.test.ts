@@ -20,5 +20,5 @@ test('a query result is discarded if the settings changed while it was in flight
   const second = settings.refresh()
   answers[1].resolve(of('new y'))
   await second
-  deepEqual(settings.current, { word: 'new', context: 'y' })
+  deepEqual(settings.current, { fingerprint: 'new', context: 'y' })
 })
