@@ -46,8 +46,7 @@ export interface GroupEntry extends AppendId {
 }
 
 /**
- * A table reservation request. A node sends it before a schema change, so that other nodes delay the transactions that
- * would abort the change (ADR 18). It is advisory: correctness never depends on it, and certification ignores it.
+ * A table reservation request of a release before 0.4.0. Journals and archives contain such entries, and this release ignores them.
  */
 export interface ReservationEntry extends AppendId {
   readonly kind: 'hold'

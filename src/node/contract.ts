@@ -130,29 +130,30 @@ export interface Restriction extends Condition {
   readonly kind: Binding['kind']
 }
 
-/**
- * A table reservation: other nodes delay the writes that would conflict with this node's DDL (ADR 18). Correctness does
- * not depend on it.
- */
-export interface TableReservation {
-  readonly over: boolean
-  /** True if the reservation reached its time limit. The DDL takes too long, and another reservation would not help. */
-  readonly spent: boolean
-  /** True if a standing reservation covers every table of the database, so no remote write is in flight (ADR 76). */
-  readonly isStanding?: boolean
-  /** Extends the reservation to more tables. */
-  widen(tables: ReadonlySet<string>): void
-  /** Idempotent. */
-  release(): void
+/** Tables that are named as in {@link Conflict}, or all tables of the database. */
+export type ReservedScope = readonly string[] | 'all'
+
+export interface ReservationTerms {
+  /** Whether the transactions that are writing the tables may finish first. */
+  readonly drain: boolean
+  /**
+   * Set if the owner is about to lock the tables on its own server, which orders the writers there. Writers on other nodes may take
+   * any time to finish, and the primary region obeys the reservation of a secondary one.
+   */
+  readonly ddl?: boolean
 }
 
-export interface ReservationOptions {
-  /** The session's backend, which the monitoring views show as the blocker of delayed transactions. */
-  readonly pid?: number
-  /** Replaces the usual time limit. Such a reservation does not queue behind those of this node's other sessions. */
-  readonly msMax?: number
-  /** Set for an explicit transaction, which may be one of a run of migrations that share a standing reservation. */
-  readonly mayStand?: true
+/** One backend's table reservation: other nodes delay their writes to its tables (ADR 18). Correctness does not depend on it. */
+export interface TableReservation {
+  /**
+   * Adds tables. Resolves when no other node commits a write to them any more, and this node has applied all earlier ones, or after the
+   * release. Returns undefined if there is nothing to wait for.
+   */
+  acquire(tables: ReservedScope, terms: ReservationTerms): Promise<void> | undefined
+  /** True if the reservation has reached a time limit. It then reserves nothing until it is released. */
+  readonly isSpent: boolean
+  /** Idempotent. Afterwards, the object can be used again. */
+  release(): void
 }
 
 /** What the node knows about a session's client. The session and the monitoring functions (features/activity) share it. */
@@ -198,8 +199,6 @@ export interface NodeApi {
   readonly isSecondary: boolean
   /** True if this node is in a secondary region that has been unable to reach the journal for several seconds. */
   readonly isCutOff: boolean
-  /** Waits briefly for writes to these tables that are in flight from other regions (coordination/remote-writes.ts). */
-  remoteWritesSettled(tables: readonly string[]): Promise<void>
   /** Returns an LSN that precedes all WAL of any transaction that begins after this call. */
   walPassed(): bigint
   /** Returns a random nonce for one capture call, or `given`. The capture stream starts watching for it. */
@@ -217,15 +216,10 @@ export interface NodeApi {
    */
   wrote(participant: Participant): void
   /**
-   * Requests a table reservation for DDL that keeps losing conflicts to writers of these tables. Tables are named as in
-   * {@link Conflict}, and an empty set means all tables. Resolves when the reservation starts, or to undefined on
-   * timeout or when the signal aborts. The caller releases it.
+   * Returns an empty reservation. The caller releases it.
+   * @param mayStall true if it must not end when the backend is idle or waits for a lock
    */
-  reserveTables(
-    tables: ReadonlySet<string>,
-    signal: AbortSignal,
-    options?: ReservationOptions,
-  ): Promise<TableReservation | undefined>
+  createReservation(backendPid: number, mayStall?: boolean): TableReservation
   /**
    * Registers the participant under its backend pid for the lifetime of the backend. Returns a function that
    * unregisters it.

@@ -162,8 +162,8 @@ export interface DatabaseHooks {
   readonly yieldLocks?: (origin: NodeId, xid: string) => number | undefined
   /** Runs before a local writeset is appended, and may delay it. */
   readonly requestSpeculativeApply?: SubmissionsOptions['requestSpeculativeApply']
-  /** Delays a local record while its tables are reserved. */
-  readonly delayAppend?: SubmissionsOptions['delayAppend']
+  /** Returns true if a local backend has requested table locks on other nodes. */
+  readonly holdsRemoteLocks?: (pid: number) => boolean
   /** Observes the capture stream. @param connect opens a dedicated connection */
   readonly watchCapture?: (capture: Capture, connect: (purpose: string) => Promise<Query>) => CaptureWatch
   /** Runs periodically while the node is serving. */

@@ -10,7 +10,6 @@ import { advisoryLocks } from './features/advisory-locks/index.ts'
 import { aws } from './features/aws/index.ts'
 import { backtrack } from './features/backtrack/index.ts'
 import { bulkLoads } from './features/bulk-loads/index.ts'
-import { bulkStatements } from './features/bulk-statements/index.ts'
 import { concurrentIndexes } from './features/concurrent-indexes/index.ts'
 import { databases } from './features/databases/index.ts'
 import { exportedSnapshots } from './features/exported-snapshots/index.ts'
@@ -62,7 +61,6 @@ export const features: readonly Feature[] = [
   sharedObjects,
   concurrentIndexes,
   largeTransactions,
-  bulkStatements,
   bulkLoads,
   databases,
   maintenance,

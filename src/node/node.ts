@@ -313,14 +313,9 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
       inconsistent(what, {})
       throw new AllwriteError('internal', what)
     },
-    tableHash: (database, table) => databases.all.find(({ id }) => id === database)?.schema.tableHash(table),
     committed: (xid) => inspector.committed(xid),
-    listening: isServing,
     onBusy,
-    onReleased: (tables, ms) => log.info({ tables, ms: Math.round(ms) }, 'table reservation released'),
     onFatal: fatal,
-    now: options.now,
-    after: callLater,
     signal: closing.signal,
   })
   const clients = new Map<number, SessionClient>()
@@ -344,7 +339,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     peers,
     pidOffset,
     clients,
-    lockReporters: new Set([order.lockReports]),
+    lockReporters: new Set(),
     serving: isServing,
     listening: () => isServing() && !nodeApi.paused,
     quarantine,

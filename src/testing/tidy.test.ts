@@ -118,7 +118,7 @@ test('a tier imports only from the tiers before it', () => {
 /** The modules of `src/node`. Each may import only from those before it (docs/design/README.md). */
 const nodeOrder =
   `util status.ts contract.ts parser catalog statement capture apply recovery order server schema session
-  coordination replication api join feature.ts features features.ts database monitor node.ts start-node.ts clients`.split(
+  coordination replication api join feature.ts features features.ts reservations database monitor node.ts start-node.ts clients`.split(
     /\s+/,
   )
 

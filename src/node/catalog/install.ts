@@ -146,6 +146,7 @@ export const installSchema = async (
     sqlFile('catalog/sql/session/sequence-values.sql'),
     sqlFile('catalog/sql/session/cached-settings.sql'),
     sqlFile('catalog/sql/ddl/reservation-tables.sql'),
+    sqlFile('reservations/prediction.sql'),
     sqlFile('catalog/sql/capture/row-locks.sql'),
     sqlFile('catalog/sql/session/outcome.sql'),
     proxyRoleSql(options.agentSecret),

@@ -58,7 +58,6 @@ const setUp = () => {
     paused: false,
     isSecondary: false,
     isCutOff: false,
-    remoteWritesSettled: () => Promise.resolve(),
     schemaEpoch: () => 0,
     whenApplied: () => Promise.resolve(),
     waitBrieflyFor: () => Promise.resolve(true),
@@ -82,7 +81,7 @@ const setUp = () => {
       participant = one
       return () => undefined
     },
-    reserveTables: () => Promise.resolve(undefined),
+    createReservation: () => ({ acquire: () => undefined, isSpent: false, release: () => undefined }),
     serving: true,
   }
   const transactions = createInternalTransactions(client, 3, nodeApi)

@@ -26,6 +26,7 @@ type Rows = readonly Readonly<Record<string, unknown>>[]
 export type InTransaction = <Result>(run: (client: pg.Client) => Promise<Result>) => Promise<Result>
 
 export interface InternalTransactions {
+  readonly backendPid: number
   /**
    * Runs one statement; resolves with its rows when it is committed in the journal's order.
    * @throws AllwriteError conflict if all attempts lose
@@ -183,6 +184,7 @@ export const createInternalTransactions = (
   }
 
   return {
+    backendPid,
     run: (sql, values = [], attempts = attemptsMax) => oneByOne(() => statement(sql, values, attempts)),
     attempt: (work, conditions) => oneByOne(() => attemptOnce(work, conditions)),
     forget,

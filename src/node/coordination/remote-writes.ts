@@ -10,7 +10,7 @@
 import { position as toPosition, type NodeId } from '../../core/ids.ts'
 import type { Topology } from '../../core/topology.ts'
 import type { Order } from '../order/order.ts'
-import { writesAnyTable } from '../order/reservation-tracker.ts'
+import { writesAnyTable } from '../order/table-keys.ts'
 import type { PeerRequests } from './peer-requests.ts'
 
 /** A node counts as a writer of a table for this many ms after its last record for it. */

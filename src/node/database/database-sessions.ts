@@ -32,6 +32,7 @@ import type { Query } from '../util/query.ts'
 import { callLater } from '../util/timers.ts'
 import { combineUpcallHandlers } from '../coordination/upcall.ts'
 import type { CaptureWatch, DatabaseHooks, NodeServices, ServingHooks, ServingHost, UpcallSource } from '../feature.ts'
+import type { Reservations } from '../reservations/reservations.ts'
 import type { LeaseServices } from '../coordination/lease.ts'
 
 /**
@@ -86,6 +87,7 @@ interface Owner {
   readonly schema: SchemaCache
   readonly query: Query
   readonly hooks: readonly DatabaseHooks[]
+  readonly reservations: Reservations
   /** Called when a connection to the database is lost. */
   readonly onLost: (error?: Error) => void
 }
@@ -98,13 +100,12 @@ const fenceKey = (database: DatabaseId, what: string, node: number): Uint8Array 
   packedHash(nameHash(database, 'index', { schema: 'allwrite', name: `${what} of n${node}` }))
 
 const nodeApiOf = (
-  context: SessionsContext,
-  { id, schema }: Owner,
+  { nodeApi }: SessionsContext,
+  { schema, reservations }: Owner,
   capture: Capture,
   watches: readonly CaptureWatch[],
   submissions: Pick<Submissions, 'submit' | 'register' | 'countRetry'>,
 ): NodeApi => {
-  const { nodeApi, order } = context
   return {
     applied: () => nodeApi().applied(),
     committing: () => nodeApi().committing(),
@@ -125,8 +126,6 @@ const nodeApiOf = (
     get isCutOff() {
       return nodeApi().isCutOff
     },
-    remoteWritesSettled: (tables) =>
-      context.remoteWritesSettled(tables.flatMap((name) => schema.tableHash(name) ?? [])),
     walPassed: () => capture.passed,
     captureNonce: (given) => capture.nonce(given),
     discardNonce: (nonce) => capture.discard(nonce),
@@ -139,19 +138,18 @@ const nodeApiOf = (
       for (const watch of watches) watch.ended(participant)
     },
     register: (participant) => submissions.register(participant),
-    reserveTables: (tables, signal, options) => order.reserveTables(id, tables, signal, options),
+    createReservation: reservations.create,
   }
 }
 
 const openSubmissions = (
   { order, inspector, pastSince, wallClock, topology }: SessionsContext,
-  { id, schema, hooks }: Owner,
+  { id, schema, hooks, reservations }: Owner,
   capture: Capture,
   connect: (purpose: string) => Promise<Query>,
 ): Submissions => {
   let reader: Promise<Query> | undefined
   const requestSpeculativeApply = soleHook(hooks, 'requestSpeculativeApply')
-  const delayAppend = soleHook(hooks, 'delayAppend')
   return order.openSubmissions({
     ...(id === firstDatabase ? {} : { database: id }),
     capture,
@@ -170,7 +168,7 @@ const openSubmissions = (
       buildLockOnlyWriteset(schema.keys.begin({ ...kind, schemaChange: false }), dependencies),
     describeKey: (record, dependencies, keyIndex) => schema.describe(record, dependencies, keyIndex),
     ...(requestSpeculativeApply && { requestSpeculativeApply }),
-    ...(delayAppend && { delayAppend }),
+    delayAppend: reservations.delayAppend,
     async whileReading(probe) {
       const query = await (reader ??= connect('serializable reads'))
       try {

@@ -42,6 +42,7 @@ import { createStatementClassifier, emptyCatalogFacts, type StatementClassifier 
 import type { Query } from '../util/query.ts'
 import { createHelperConnections, type NumberAllocator } from '../coordination/helper-connections.ts'
 import type { DatabaseHooks, DatabaseHost, Feature } from '../feature.ts'
+import { openReservations } from '../reservations/reservations.ts'
 import { statementRules } from '../features.ts'
 import { firstResult, groupHooks, type HookLists } from '../util/hooks.ts'
 
@@ -232,7 +233,11 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     openNodeApi: async () => (await (await getSessions()).serve()).nodeApi,
     onClose: (close) => void closers.push(close),
   }
-  const hooks = features.flatMap(({ open, serve }): DatabaseHooks | [] => open?.(host) ?? (serve ? { serve } : []))
+  const reservations = openReservations(host, (pid) => firstResult(hookLists.holdsRemoteLocks, pid) === true)
+  const hooks = [
+    ...features.flatMap(({ open, serve }): DatabaseHooks | [] => open?.(host) ?? (serve ? { serve } : [])),
+    reservations.hooks,
+  ]
   const hookLists: HookLists<DatabaseHooks> = groupHooks(hooks, {
     claims: [],
     commitPrepared: [],
@@ -244,7 +249,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     releaseLocks: [],
     yieldLocks: [],
     requestSpeculativeApply: [],
-    delayAppend: [],
+    holdsRemoteLocks: [],
     watchCapture: [],
     poll: [],
     serve: [],
@@ -356,6 +361,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
       schema,
       query,
       hooks,
+      reservations,
       onLost,
     })
     if (closed) {
@@ -387,7 +393,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     classifier,
     batchQueues: new BatchQueues(
       createBatchableTables(query, () => classifier.state),
-      order.hasRemoteReservation,
+      reservations.hasRemote,
     ),
     applier,
     async startCommands(resumed) {

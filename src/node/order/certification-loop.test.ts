@@ -64,7 +64,6 @@ test('aborted local transactions immediately get the table, key and winner, whil
     incarnation: incarnation(1),
     signal: ending.signal,
     onFatal: (error) => ok(false, error),
-    isHeld: () => false,
   })
   await groups.fence()
   await put(journal, fenceOf(appendId(2, 1, 0)))

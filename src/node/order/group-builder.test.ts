@@ -20,7 +20,7 @@ const slowJournal = () => {
   return { appends, journal: { append } as unknown as Journal }
 }
 
-const newBuilder = (held: ReadonlySet<bigint> = new Set()) => {
+const newBuilder = () => {
   const { appends, journal } = slowJournal()
   const fatal: Error[] = []
   const builder = createGroupBuilder({
@@ -29,7 +29,6 @@ const newBuilder = (held: ReadonlySet<bigint> = new Set()) => {
     incarnation: incarnation(1),
     signal: new AbortController().signal,
     onFatal: (error) => fatal.push(error),
-    isHeld: ({ xid }) => held.has(xid),
   })
   const sizes = (): number[] => appends.map(({ entry }) => (entry.kind === 'group' ? entry.records.length : 0))
   return { appends, builder, fatal, sizes }
@@ -61,25 +60,16 @@ test('a group contains at most one record with notifications, alongside any othe
   deepEqual(sizes(), [3, 1, 2])
 })
 
-test('a delayed transaction does not block others, can be withdrawn, and goes first when the reservation ends', async () => {
-  const held = new Set([7n, 8n])
-  const { appends, builder } = newBuilder(held)
-  const xids = (): bigint[][] =>
-    appends.map(({ entry }) => (entry.kind === 'group' ? entry.records.map(({ xid }) => xid) : []))
-  const withdrawn = makePending(makeRecord({ xid: 8 }))
-  builder.add(makePending(makeRecord({ xid: 7 })))
-  builder.add(withdrawn)
-  builder.add(makePending(makeRecord({ xid: 1 })))
+test('a transaction can be withdrawn until it is appended', async () => {
+  const { appends, builder, sizes } = newBuilder()
+  const [sent, withdrawn] = [makePending(makeRecord()), makePending(makeRecord())]
+  builder.add(sent)
   await settleTasks()
+  builder.add(withdrawn)
+  deepEqual([builder.withdraw(sent), builder.withdraw(withdrawn)], [false, true])
   appends[0]?.answer(1)
   await settleTasks()
-  deepEqual([xids(), builder.waiting], [[[1n]], 2])
-  equal(builder.withdraw(withdrawn), true)
-  equal(builder.waiting, 1)
-  held.clear()
-  builder.add(makePending(makeRecord({ xid: 2 })))
-  builder.resume()
-  deepEqual(xids(), [[1n], [7n, 2n]])
+  deepEqual(sizes(), [1])
 })
 
 test('groups are limited in records, bytes and keys, and every transaction is eventually appended', async () => {

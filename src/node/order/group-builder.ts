@@ -12,8 +12,6 @@
  * - A full journal rejects an append without storing anything, and its transactions fail with disk_full (53100). The
  *   unused number is reused once no appends are in flight; until then, an in-flight append with the old numbering could
  *   collide with the new one.
- * - While another node has a table reservation, transactions that would abort its schema change wait (reservation-tracker.ts). They
- *   can be withdrawn until they are sent.
  * - Any other append failure stops the agent (`onFatal`). After the restart, the journal shows whether the append was
  *   stored.
  *
@@ -21,7 +19,7 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError, assert } from '../../core/errors.ts'
-import type { AppendId, Entry, ReservationScope, WritesetRecord } from '../../core/writeset.ts'
+import type { AppendId, Entry, WritesetRecord } from '../../core/writeset.ts'
 import type { Incarnation, NodeId, Position } from '../../core/ids.ts'
 import { encodeEntry, recordByteLength } from '../../core/entry.ts'
 import { keyBytes, LockMode } from '../../core/writeset.ts'
@@ -45,19 +43,11 @@ export interface GroupBuilder {
   /** Appends the fence. This must be the incarnation's first append. */
   fence(): Promise<Position>
   chunk(transaction: number, index: number, bytes: Uint8Array): Promise<Position>
-  /** Requests or releases a table reservation for a schema change (ADR 18). */
-  appendReservation(scope: ReservationScope): Promise<Position>
   /** Appends an advisory message for the other agents. */
   appendAdvisory(bytes: Uint8Array): Promise<Position>
   add(pending: Pending): void
-  /** Re-evaluates the delayed transactions after the table reservations have changed. */
-  resume(): void
   /** Removes a transaction that has not been appended yet. Returns false if it has already been sent. */
   withdraw(pending: Pending): boolean
-  /** Returns whether the transaction is waiting for another node's table reservation to end. */
-  isHeldBack(pending: Pending): boolean
-  /** Returns all transactions that wait for that. */
-  heldBack(): readonly Pending[]
   /** Removes and returns the transactions of a group that this incarnation appended. */
   take(appendNumber: number): readonly Pending[] | undefined
   readonly waiting: number
@@ -69,8 +59,6 @@ export interface GroupBuilderOptions {
   readonly incarnation: Incarnation
   readonly signal: AbortSignal
   readonly onFatal: (error: Error) => void
-  /** Returns whether a record must wait for another node's schema change. */
-  readonly isHeld: (record: WritesetRecord, pending: Pending) => boolean
 }
 
 /** Calls `visit` with part of each key's hash and its lock mode, until it returns true. */
@@ -92,11 +80,6 @@ const mayConflict = (earlier: readonly Pending[], later: readonly Pending[]): bo
 export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder => {
   const { journal, node, incarnation, signal } = options
   let ready: Pending[] = []
-  /**
-   * Transactions delayed by a table reservation; they are older than those in `ready`. Their number is bounded by the
-   * node's sessions, and their wait by the reservations' duration (reservation-tracker.ts).
-   */
-  let held: Pending[] = []
   const appended = new Map<number, readonly Pending[]>()
   let nextNumber = 0
   let inFlight = false
@@ -184,20 +167,8 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
     return group
   }
 
-  /**
-   * Splits the waiting transactions into delayed and ready ones. They all hold their locks at the same time, so they
-   * can be appended in any order.
-   */
-  const sortOut = (): void => {
-    const all = held.length === 0 ? ready : [...held, ...ready]
-    held = all.filter((pending) => options.isHeld(pending.record, pending))
-    ready = held.length === 0 ? all : all.filter((pending) => !held.includes(pending))
-    for (const pending of held) pending.onHeldBack?.()
-  }
-
   const flush = (): void => {
     if (inFlight || refused !== undefined) return
-    sortOut()
     if (ready.length === 0) return
     // A record can be exempted only from records that this node has already certified (ADR 89).
     if (appended.size > 0 && mayConflict([...appended.values()].flat(), ready)) return
@@ -245,7 +216,6 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
       }
     },
     chunk: (transaction, index, bytes) => append((id) => ({ kind: 'chunk', ...id, transaction, index, bytes })).done,
-    appendReservation: (scope) => append((id) => ({ kind: 'hold', ...id, scope })).done,
     appendAdvisory: (bytes) => append((id) => ({ kind: 'note', ...id, bytes })).done,
     add(pending) {
       ready.push(pending)
@@ -253,15 +223,11 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
       // group.
       if (ready.length === 1) queueMicrotask(flush)
     },
-    resume: () => flush(),
     withdraw(pending) {
       if (pending.appended) return false
-      held = held.filter((other) => other !== pending)
       ready = ready.filter((other) => other !== pending)
       return true
     },
-    isHeldBack: (pending) => held.includes(pending),
-    heldBack: () => held,
     take(appendNumber) {
       const group = appended.get(appendNumber)
       appended.delete(appendNumber)
@@ -269,7 +235,7 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
       return group
     },
     get waiting() {
-      return ready.length + held.length
+      return ready.length
     },
   }
 }

@@ -1,7 +1,7 @@
 /**
  * The commit order on this node: sends local transactions to the journal and applies the journal to the local
- * databases. Other components use it to wait for a position, reserve tables or watch a key. The node supplies the
- * journal, its databases, clocks and a log.
+ * databases. Other components use it to wait for a position, send an advisory message or watch a key. The node supplies the
+ * journal and its databases.
  *
  * Lifecycle
  * 1. The order is created at the position that the server has applied. Databases and sessions are then opened on top of
@@ -33,8 +33,6 @@ import { createKeyWatch, type KeyWatch } from './key-changes.ts'
 import { createOrderTracker, type OrderTracker } from './order-tracker.ts'
 import { createLocalRecords, type LocalRecords, type LocalRecordsOptions } from './local-records.ts'
 import { createSubmissions, type Submissions, type SubmissionsOptions } from './submissions.ts'
-import type { LockReporter } from '../util/lock-reports.ts'
-import { createTableReservations, type TableReservations, type TableReservationsOptions } from './table-reservations.ts'
 import { openCertificationLog, type StoredResults } from '../recovery/certification-log.ts'
 
 /**
@@ -44,10 +42,7 @@ import { openCertificationLog, type StoredResults } from '../recovery/certificat
 const schemaSettledMsMax = 500
 
 export interface OrderOptions
-  extends
-    Pick<ExecutorOptions, 'targetOf' | 'onBusy' | 'diagnosticApply'>,
-    Pick<LocalRecordsOptions, 'committed'>,
-    Pick<TableReservationsOptions, 'listening' | 'tableHash' | 'now' | 'after' | 'onReleased'> {
+  extends Pick<ExecutorOptions, 'targetOf' | 'onBusy' | 'diagnosticApply'>, Pick<LocalRecordsOptions, 'committed'> {
   readonly node: NodeId
   readonly incarnation: Incarnation
   readonly journal: Journal
@@ -79,12 +74,6 @@ export interface Order
   readonly fences: StoredResults['fences']
   /** Returns the indexes of the entry's aborted records, provided that its results are still retained. */
   readonly abortedAt: (position: Position) => readonly number[]
-  /** Acquires a table reservation for a schema change (table-reservations.ts). */
-  readonly reserveTables: TableReservations['take']
-  readonly hasRemoteReservation: TableReservations['hasRemoteReservation']
-  readonly tablesLocked: TableReservations['tablesLocked']
-  /** Lists the sessions that have a table reservation or wait because of one. */
-  readonly lockReports: LockReporter
   /** Watches certification keys for changes. */
   readonly keys: Pick<KeyWatch, 'of' | 'forget'>
   /**
@@ -150,13 +139,6 @@ export const createOrder = (options: OrderOptions): Order => {
     incarnation,
     signal,
     onFatal,
-    isHeld: (record, pending) => manager.isHeld(record, pending),
-  })
-  const manager = createTableReservations({
-    ...options,
-    append: (scope) => groups.appendReservation(scope),
-    resume: () => groups.resume(),
-    whenApplied: (position, until) => tracker.whenApplied(position, until),
   })
   const chunks = createChunkTracker()
   const keys = createKeyWatch()
@@ -229,10 +211,6 @@ export const createOrder = (options: OrderOptions): Order => {
     fences: certificationLog.remembered.fences,
     abortedAt: (position) => certificationLog.remembered.aborted.get(position) ?? [],
     keys,
-    reserveTables: (database, tables, until, how) => manager.take(database, tables, until, how),
-    hasRemoteReservation: manager.hasRemoteReservation,
-    lockReports: () => manager.lockReports(groups.heldBack()),
-    tablesLocked: (database, locked) => manager.tablesLocked(database, locked),
     note: (bytes) => groups.appendAdvisory(bytes),
     watch(see) {
       watchers.add(see)
@@ -273,7 +251,6 @@ export const createOrder = (options: OrderOptions): Order => {
           certificationLog,
           groups,
           push(certified) {
-            manager.see(certified)
             keys.see(certified)
             for (const watcher of watchers) watcher(certified)
             return executor.push(certified)
@@ -286,7 +263,6 @@ export const createOrder = (options: OrderOptions): Order => {
     },
     execute: () => failOnError(executor.run()),
     close() {
-      manager.close()
       executor.close()
       certificationLog.close()
     },

@@ -12,8 +12,6 @@ export interface Pending {
   /** The transaction's database; absent for the first database. */
   readonly database?: DatabaseId
   readonly participant: Participant
-  /** Absent for the node's own transactions. */
-  readonly hasClient?: true
   record: WritesetRecord
   /** Returns the record to append, just before that happens. */
   readonly finalRecord?: (record: WritesetRecord) => WritesetRecord
@@ -26,7 +24,5 @@ export interface Pending {
    * Whether the record needs its own group, as a schema change (RULES 7) or a SERIALIZABLE transaction (RULES 15) does.
    */
   readonly alone: boolean
-  /** Called if the transaction must wait for another node's table reservation. May be called repeatedly. */
-  readonly onHeldBack?: () => void
   appended: boolean
 }

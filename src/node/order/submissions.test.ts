@@ -136,11 +136,10 @@ test('a large transaction samples its late position again, and proceeds only if 
   }
 })
 
-test('a speculative apply is awaited, gets its own group, and is abandoned if the transaction aborts or is delayed', async () => {
+test('a speculative apply is awaited, gets its own group, and is abandoned if the transaction aborts', async () => {
   const conflict = { kind: 'aborted', conflict: bruteForce } as const
   const ends: readonly ((parts: ReturnType<typeof setUp>, pending: Pending) => unknown)[] = [
     ({ submissions }) => submissions.abort(9, bruteForce),
-    (_, pending) => pending.onHeldBack?.(),
     (_, pending) => pending.outcome.resolve(conflict),
   ]
   for (const end of ends) {

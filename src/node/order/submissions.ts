@@ -310,7 +310,6 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const pending: Pending = {
       ...(options.database === undefined ? {} : { database: options.database }),
       participant: submission.participant,
-      ...(submission.user === undefined ? {} : { hasClient: true as const }),
       record: renewed.record,
       finalRecord,
       outcome: deferred(),
@@ -318,8 +317,6 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       // Members of a group are assumed not to conflict because they held their locks at the same time, but SIREAD locks
       // block no other transaction. A speculatively applied transaction must also commit on its own.
       alone: record.schemaChange || captured.reads !== undefined || speculative,
-      // The reservation's owner may be waiting for locks that this transaction's speculative apply holds.
-      ...(speculative ? { onHeldBack: () => state.speculative?.withdraw() } : {}),
       appended: false,
     }
     state.pending = pending
@@ -398,11 +395,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       }
       return participant.abort(located(conflict))
     },
-    isHeldBack(backendPid) {
-      const participant = participants.get(backendPid)
-      const pending = participant && underway.get(participant)?.pending
-      return heldBack.has(backendPid) || (pending !== undefined && options.groups.isHeldBack(pending))
-    },
+    isHeldBack: (backendPid) => heldBack.has(backendPid),
     holdBack,
     whenAdmittedEnd: () =>
       Promise.allSettled([...underway.values()].flatMap(({ pending }) => (pending ? [pending.outcome.promise] : []))),

@@ -90,10 +90,9 @@ export interface SchemaCache {
    * too long, would store other values than the origin node, or would repeat the writes of a CHECK constraint.
    */
   readonly requiresSqlApply: (record: WrittenTables) => boolean
-  /**
-   * Returns the hash of a table's certification key, given the name used in a conflict's DETAIL. Returns undefined if
-   * no such table exists.
-   */
+  /** Returns the table with the name that a conflict's DETAIL uses, if it exists. */
+  readonly findTable: (name: string) => Relation | undefined
+  /** Returns the hash of that table's certification key. */
   readonly tableHash: (name: string) => Uint8Array | undefined
   /** Returns the tables with this name in any schema. */
   tablesNamed(name: string): readonly Relation[]
@@ -216,6 +215,11 @@ export const createSchemaCache = async (
         readonly hasOnlyKey: boolean
       }
     | undefined
+  // Both the schema's name and the table's may contain dots.
+  const findTable = (name: string): Relation | undefined =>
+    [...name.matchAll(/\./g)].flatMap(
+      ({ index }) => state.relations.find(name.slice(0, index), name.slice(index + 1)) ?? [],
+    )[0]
 
   return {
     get epoch() {
@@ -285,12 +289,10 @@ export const createSchemaCache = async (
       })
       return found
     },
+    findTable,
     tableHash(name) {
-      // Both the schema's name and the table's may contain dots.
-      const [relation] = [...name.matchAll(/\./g)].flatMap(
-        ({ index }) => state.relations.find(name.slice(0, index), name.slice(index + 1)) ?? [],
-      )
-      return relation === undefined ? undefined : packedHash(nameHash(database, 'table', relation.root))
+      const table = findTable(name)
+      return table && packedHash(nameHash(database, 'table', table.root))
     },
     tablesNamed: (name) => (byName ??= indexByName(state.relations.relations)).get(name) ?? [],
     familyOf({ schema, name }) {

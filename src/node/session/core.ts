@@ -23,7 +23,7 @@ import {
   Status,
   type TextEncoding,
 } from '../../wire/pgwire/messages.ts'
-import { TransactionReservation } from './transaction/reservation.ts'
+import { DdlReservation } from './transaction/ddl-reservation.ts'
 import type { ConnectionRow } from './transaction/connection-row.ts'
 import { BruteForceAbort } from './transaction/abort.ts'
 import {
@@ -34,7 +34,7 @@ import {
   type Channel,
   type RoundTripOptions,
 } from './backend/channel.ts'
-import type { Condition, Conflict, Participant } from '../contract.ts'
+import type { Condition, Conflict, Participant, TableReservation } from '../contract.ts'
 import { encodeAgentStatement, failTransaction } from './backend/agent-statements.ts'
 import type { ClientInput } from '../../login/client-input.ts'
 import type { BufferedOutput } from './protocol/output-buffer.ts'
@@ -128,8 +128,11 @@ export class Core implements Participant, SessionHandle {
   readonly placement: RequestPlacement = new RequestPlacement(this)
   /** The agent's own prepared statements on the backend. */
   readonly prepared: AgentPreparedStatements
-  /** The table reservation of an explicit transaction that runs DDL. */
-  readonly reservation: TransactionReservation
+  /** The tables that the open transaction has reserved. */
+  readonly reservation: TableReservation
+  readonly ddlReservation: DdlReservation = new DdlReservation(this)
+  /** When the client received its last response. Undefined while it waits for one. */
+  idleSince: number | undefined
   /** Set while a procedure that ends its own transactions is running. */
   procedure: ProcedureEnd | undefined
   readonly hooks: HookLists<SessionHooks>
@@ -159,7 +162,7 @@ export class Core implements Participant, SessionHandle {
     this.out = start.out
     this.bruteForce = new BruteForceAbort(this)
     this.ending = start.openEnding(this)
-    this.reservation = new TransactionReservation(this)
+    this.reservation = options.nodeApi.createReservation(start.backendPid)
     this.settings = new SettingsCache(
       () => options.catalogState() + (options.settingsVersion?.() ?? 0),
       () => this.raw(this.callMessage('known_settings', []), hiddenRoundTrip),
@@ -327,6 +330,7 @@ export class Core implements Participant, SessionHandle {
 
   /** Called before the client's next message is classified. */
   beginRequest(): void {
+    this.idleSince = undefined
     this.schemaCheck.begin(this.work)
     // The request may be a ROLLBACK, which does not undo all session state.
     if (this.state !== 'idle') this.provenCode.recheck()
@@ -339,6 +343,8 @@ export class Core implements Participant, SessionHandle {
     this.out.mayBuffer = true
     this.isReplay = false
     this.placement.requestEnded()
+    if (this.state === 'idle') this.reservation.release()
+    else this.idleSince = performance.now()
     for (const hook of this.hooks.onRequestEnd) hook(this.state !== 'idle')
     this.onAnswered?.()
   }

@@ -7,7 +7,7 @@
  * @module
  */
 import type { ClientInput } from '../../login/client-input.ts'
-import type { Conflict } from '../contract.ts'
+import type { Conflict, TableReservation } from '../contract.ts'
 import type { Channel, RoundTripResult } from './backend/channel.ts'
 import type { SettingsCache } from './backend/settings-cache.ts'
 import type { BufferedOutput } from './protocol/output-buffer.ts'
@@ -19,6 +19,8 @@ export interface SessionHandle {
   readonly backendPid: number
   readonly state: TransactionState
   readonly work: TransactionEffects
+  readonly reservation: TableReservation
+  readonly idleSince: number | undefined
   readonly settings: Pick<SettingsCache, 'reported' | 'mayBeReplica'>
   readonly input: Pick<ClientInput, 'left'>
   readonly out: Pick<BufferedOutput, 'push' | 'flush'>

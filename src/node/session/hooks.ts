@@ -43,11 +43,6 @@ export interface SessionHooks {
    * been sent an error, and the statements do not run.
    */
   readonly beforeStatements?: (plans: readonly Plan[]) => Promise<RoundTripResult | 'cancelled' | undefined>
-  /**
-   * Runs before DDL in an explicit transaction locks these tables. Resolves to true if the client has been sent an error instead.
-   * @param tables unquoted names with their schemas
-   */
-  readonly waitForWriters?: (tables: readonly string[]) => Promise<boolean>
   /** Sends a call in the same write as the statements, ahead of them. */
   readonly withStatements?: (plans: readonly Plan[]) => Promise<unknown> | undefined
   /** Runs just before a statement of the simple protocol is sent. Returns a result if it may be a bulk load. */
@@ -72,8 +67,6 @@ export interface SessionHooks {
   readonly remedyOf?: (fields: ErrorFields) => Remedy | undefined
   /** Runs before a request that lost a conflict is retried. */
   readonly beforeRetry?: (signal: AbortSignal) => Promise<void>
-  /** Returns true if the transaction holds locks on other nodes. */
-  readonly holdsRemoteLocks?: () => boolean
   /** Called when the client has its response. @param open true if the transaction stays open */
   readonly onRequestEnd?: (open: boolean) => void
 }
@@ -82,7 +75,6 @@ export const groupSessionHooks = (features: readonly SessionHooks[]): HookLists<
   groupHooks(features, {
     delays: [],
     beforeStatements: [],
-    waitForWriters: [],
     withStatements: [],
     planLoad: [],
     runCommand: [],
@@ -95,6 +87,5 @@ export const groupSessionHooks = (features: readonly SessionHooks[]): HookLists<
     editError: [],
     remedyOf: [],
     beforeRetry: [],
-    holdsRemoteLocks: [],
     onRequestEnd: [],
   })

@@ -312,15 +312,15 @@ export const mutants: readonly Mutant[] = [
     },
   },
   {
-    name: 'a delayed writer does not ask for the end of a standing reservation',
-    file: 'node/order/table-reservations.js',
-    original: 'if (!hasAsked)',
-    replacement: 'if (false)',
+    name: 'an idle client keeps its table reservation',
+    file: 'node/reservations/table-reservation.js',
+    original: 'if (!isStalled && ',
+    replacement: 'if (',
     caughtBy: {
       kind: 'test',
-      file: 'node/order/standing-reservation.test.js',
-      test: 'a write on another node ends the standing reservation without waiting for any timer',
-      says: /Expected values to be strictly deep-equal/,
+      file: 'node/reservations/table-reservation.test.js',
+      test: 'if its owner idles, a reservation ends after 10000 ms and is not granted again',
+      says: /Expected values to be strictly equal/,
     },
   },
   {

@@ -14,12 +14,12 @@ import type pg from 'pg'
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import type { Position } from '../../../core/ids.ts'
 import type { Journal } from '../../../journal/contract.ts'
+import type { NodeApi } from '../../contract.ts'
 import type { SessionUpcalls } from '../../session/session-options.ts'
 import { createUpcallTracker, parseUpcallNotice, type UpcallRequest } from '../../coordination/upcall.ts'
 import { copyIn } from '../../util/copy-in.ts'
 import { listDifferences } from './differences.ts'
 import { candidateKeys, readRowHistory, type KeyColumn, type KeyTexts } from './history.ts'
-import { createReservation, type ReservationNodeApi } from './reservation.ts'
 import { changedTables, previewBacktrack, computeCompensatingChanges, type Scanner, type TableId } from './scans.ts'
 import { stageCompensatingChanges, stageKeys } from './staging.ts'
 import { resolveBacktrackTarget, findBacktrackRange, type BacktrackRange, type Target } from './timeline.ts'
@@ -33,7 +33,7 @@ export interface BacktracksOptions extends Omit<Scanner, 'journal'> {
   /** Returns the position from which the node retains all certification results, or undefined if no window is set. */
   readonly since: () => Promise<Position | undefined>
   readonly applied: () => Position
-  readonly nodeApi: ReservationNodeApi
+  readonly nodeApi: Pick<NodeApi, 'createReservation' | 'serving'>
   /** Unix time, ms. */
   readonly wallClock: () => number
   /** Resolves when this node has applied everything that any node committed before the call. */
@@ -69,7 +69,7 @@ const toAnswer = (error: AllwriteError): object => ({
   error: { message: error.message, code: error.sqlState, detail: error.detail, hint: error.hint },
 })
 
-export const createBacktracks = (options: BacktracksOptions): { readonly enter: () => SessionUpcalls } => {
+export const createBacktracks = (options: BacktracksOptions): { readonly enter: (pid: number) => SessionUpcalls } => {
   let connecting: Promise<pg.Client> | undefined
 
   const readRange = async (): Promise<BacktrackRange> => {
@@ -131,7 +131,7 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
     return { target: { position: after }, tables: tables ?? (await changedTables(options, range)) }
   }
 
-  const enter = (): SessionUpcalls => {
+  const enter = (pid: number): SessionUpcalls => {
     let requests: string[] = []
     const forget = async (): Promise<void> => {
       if (requests.length === 0 || connecting === undefined) return
@@ -146,14 +146,17 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
       onLost: options.onLost,
       onOver: () => undefined,
     })
-    const reservation = createReservation(options.nodeApi)
+    // A backtrack conflicts with every write to its tables. Its backend waits for the agent, which looks like a stall.
+    const reservation = options.nodeApi.createReservation(pid, true)
     /** Counts ended transactions, so that a late answer has no effect on the next one. */
     let transactions = 0
     let readsFrom: Position | undefined
     const respond = async (client: pg.Client, upcall: Question, transaction: number): Promise<object> => {
       if (transaction !== transactions) throw cancelledError()
       if (upcall.do === 'reserve') {
-        await reservation.add(new Set(upcall.tables?.map(([schema, name]) => `${schema}.${name}`)))
+        const tables = upcall.tables?.map(([schema, name]) => `${schema}.${name}`) ?? []
+        // A clone goes back before its node serves, and has no writers.
+        if (options.nodeApi.serving) await reservation.acquire(tables, { drain: false, ddl: true })
         return {}
       }
       // The session holds its locks and has not read a row yet. The writers that it waited for therefore do not conflict with it.

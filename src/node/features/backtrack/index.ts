@@ -38,6 +38,6 @@ export const backtrack: Feature = {
       applied: () => host.nodeApi.applied(),
       connect: () => host.connect('backtracks', 'SET default_transaction_read_only = off; SET lock_timeout = 0'),
     })
-    return { upcalls: () => [backtracks.enter()] }
+    return { upcalls: ({ pid }) => [backtracks.enter(pid)] }
   },
 }

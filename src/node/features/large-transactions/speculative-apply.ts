@@ -10,7 +10,7 @@
 import type { NodeId, Position } from '../../../core/ids.ts'
 import type { ChunkedChanges, WritesetRecord } from '../../../core/writeset.ts'
 import type { LargeTransactionId, Offer } from './messages.ts'
-import { cancelUntilSettled, IncomingRequests, type IncomingRequest } from '../../coordination/reservation.ts'
+import { cancelUntilSettled, IncomingRequests, type IncomingRequest } from '../../coordination/advisory-requests.ts'
 import { createPoller } from '../../util/timers.ts'
 import type { SpeculativeApplyConnection } from '../../coordination/helper-connections.ts'
 

@@ -8,7 +8,12 @@ import type { NodeId, Position } from '../../../core/ids.ts'
 import { windowDefault } from '../../../core/certifier.ts'
 import type { LocalLargeTransactionMessage, Offer } from './messages.ts'
 import type { SpeculativeApplyRequest } from '../../order/submissions.ts'
-import { renewMs, Responders, type RespondersOptions, type Unacknowledged } from '../../coordination/reservation.ts'
+import {
+  renewMs,
+  Responders,
+  type RespondersOptions,
+  type Unacknowledged,
+} from '../../coordination/advisory-requests.ts'
 
 /** How many positions the journal may advance during the wait. A record whose first chunk is too old aborts. */
 const positionsMax = windowDefault / 4

@@ -28,7 +28,6 @@ export const tableLocks: Feature = {
       whenApplied: (position) => order.whenApplied(position),
       note: order.note,
       blockersOf: (pid) => inspector.transitiveBlockersOf(pid),
-      onLocked: (locked) => order.tablesLocked(database, locked),
       isHeldBack: (pid) => host.submissions()?.isHeldBack(pid) === true,
       abort: (pid, conflict) => void host.submissions()?.abort(pid, conflict),
       openUpcall(asked) {
@@ -50,6 +49,7 @@ export const tableLocks: Feature = {
       applyBySql: (position, records) => locks.remoteLocks.apply(position, records),
       releaseLocks: (pid) => locks.remoteLocks.preempt(pid),
       yieldLocks: (origin, xid) => locks.remoteLocks.yield(origin, xid)?.pid,
+      holdsRemoteLocks: (pid) => locks.holds(pid),
       serve: () => ({
         upcalls: ({ pid }) => [
           {
@@ -62,7 +62,6 @@ export const tableLocks: Feature = {
         session: ({ backendPid: pid }) => ({
           onRequestEnd: (open) => locks.requestEnded(pid, open),
           beforeRetry: (signal) => locks.settled(pid, signal),
-          holdsRemoteLocks: () => locks.holds(pid),
         }),
       }),
     }

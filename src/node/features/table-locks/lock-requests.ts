@@ -5,7 +5,7 @@
  *
  * A request survives a lost attempt, so the retry finds the tables already locked on every node.
  *
- * No transaction waits for an unresponsive node (coordination/reservation.ts). Its
+ * No transaction waits for an unresponsive node (coordination/advisory-requests.ts). Its
  * readers are aborted when the DDL is applied, as they are if a response comes too late. Nothing else depends on a
  * response.
  *
@@ -21,7 +21,12 @@ import {
   type TableLine,
   type TableLockMessage,
 } from './messages.ts'
-import { renewMs, Responders, type RespondersOptions, type Unacknowledged } from '../../coordination/reservation.ts'
+import {
+  renewMs,
+  Responders,
+  type RespondersOptions,
+  type Unacknowledged,
+} from '../../coordination/advisory-requests.ts'
 
 /** After this many ms without a response, the backend blocks on a lock, so that its timeouts apply as usual. */
 const patientMs = 10

@@ -22,7 +22,7 @@ import {
 } from './messages.ts'
 import type { LockingConnection } from '../../coordination/helper-connections.ts'
 import type { LockReporter } from '../../util/lock-reports.ts'
-import { cancelUntilSettled, IncomingRequests, type IncomingRequest } from '../../coordination/reservation.ts'
+import { cancelUntilSettled, IncomingRequests, type IncomingRequest } from '../../coordination/advisory-requests.ts'
 
 export interface RemoteLocksOptions {
   /**

@@ -171,7 +171,6 @@ const startNode = (cluster: Cluster, node: NodeId): Node => {
       all.delete(pid)
       return [...all]
     },
-    onLocked: () => undefined,
     isHeldBack: () => false,
     abort,
     openUpcall: () => current!,

@@ -60,8 +60,6 @@ export interface TableLocksOptions
   readonly note: (bytes: Uint8Array) => Promise<Position>
   /** Returns the backends that block this backend. */
   readonly blockersOf: (pid: number) => Promise<readonly number[]>
-  /** Reports whether any local session has requested remote table locks. */
-  readonly onLocked: (locked: boolean) => void
   /** Whether the session's commit is waiting for another node's table reservation to end. */
   readonly isHeldBack: (pid: number) => boolean
   /** Rolls a session's transaction back. */
@@ -83,7 +81,7 @@ export interface TableLocks {
    * @param open whether the transaction is still open
    */
   requestEnded(pid: number, open: boolean): void
-  /** Whether the session's transaction has remote table locks. */
+  /** Whether the session has requested remote table locks. They survive a lost attempt. */
   holds(pid: number): boolean
   /**
    * After a lost attempt, resolves when the other nodes hold the requested locks and this node has applied everything
@@ -123,14 +121,9 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
       (pid) => remoteLocks.lockerOf(pid) ?? requests.all.find((request) => request.pid === pid)?.locker ?? [],
     )
 
-  const reportLocked = (): void => options.onLocked(requests.all.length > 0)
-
   const requests: LockRequests = createLockRequests({
     ...options,
-    onEnded() {
-      remoteLocks.recheckWaiting()
-      reportLocked()
-    },
+    onEnded: () => remoteLocks.recheckWaiting(),
     nameOf: (n) => lockerId(node, incarnation, n),
     send: send,
     waitsFor: async (pid) => {
@@ -239,12 +232,11 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
       const asked = parsed?.kind === 'ask' ? parseTableLockUpcall(parsed.asked) : undefined
       if (parsed?.kind !== 'ask' || asked === undefined) return false
       requests.request(pid, asked.xid, asked.tables, options.openUpcall(parsed.asked))
-      reportLocked()
       return true
     },
     idle: (pid) => requests.idle(pid),
     requestEnded: (pid, open) => requests.requestEnded(pid, open),
-    holds: (pid) => requests.all.some((request) => request.pid === pid && request.holds),
+    holds: (pid) => requests.all.some((request) => request.pid === pid),
     async settled(pid, signal) {
       const had = requests.waitForAcknowledgements(pid)
       if (had === undefined) return
@@ -260,7 +252,6 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
     close() {
       poller.close()
       requests.close()
-      reportLocked()
     },
   }
 }

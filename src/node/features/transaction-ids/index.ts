@@ -25,7 +25,7 @@ export const transactionIds: Feature = {
       ...leases,
       settled: host.conditionsSettled,
       isSecondary: () => host.nodeApi.isSecondary,
-      reserveTables: (tables, signal) => host.nodeApi.reserveTables(tables, signal),
+      createReservation: (pid) => host.nodeApi.createReservation(pid),
       now: host.now,
     })
     host.onClose(() => terms.close())

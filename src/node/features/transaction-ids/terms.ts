@@ -20,7 +20,7 @@
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
-import type { Condition, NodeApi, TableReservation } from '../../contract.ts'
+import type { Condition, NodeApi } from '../../contract.ts'
 import type { SessionUpcalls } from '../../session/session-options.ts'
 import { heartbeatMs, watchLeases, type LeaseServices } from '../../coordination/lease.ts'
 import {
@@ -63,7 +63,7 @@ const lossesBeforeReservation = 4
 /** The longest wait for that reservation, in ms. A schema change may have one, and the next heartbeat must not be late. */
 const reservationWaitMsMax = heartbeatMs / 2
 
-const termTables: ReadonlySet<string> = new Set(['allwrite.transaction_term'])
+const termTables = ['allwrite.transaction_term']
 
 const takeSql = 'SELECT allwrite.publish_term($1, $2, $3, $4)::text AS term'
 const allocateInSql = `SELECT allwrite.raw_setval('allwrite.drawing', $1, true)::text, allwrite.raw_setval('allwrite.drawing_last', $2, true)::text`
@@ -82,7 +82,7 @@ export interface TransactionTermsOptions extends LeaseServices {
   /** Resolves when the journal has decided all that this node's sessions have submitted under a condition. */
   readonly settled: () => Promise<unknown>
   readonly isSecondary: () => boolean
-  readonly reserveTables: NodeApi['reserveTables']
+  readonly createReservation: NodeApi['createReservation']
   /** Monotonic, ms. */
   readonly now: () => number
 }
@@ -128,11 +128,8 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
     heartbeatAt = now()
   }
 
-  const reserveTerms = (): Promise<TableReservation | undefined> => {
-    const timeout = new AbortController()
-    const cancel = options.after(reservationWaitMsMax, () => timeout.abort())
-    return options.reserveTables(termTables, timeout.signal).finally(cancel)
-  }
+  const waitBriefly = (acquiring: Promise<void> | undefined): Promise<void> | undefined =>
+    acquiring && Promise.race([acquiring, new Promise<void>((resolve) => options.after(reservationWaitMsMax, resolve))])
 
   /**
    * Takes a new term, and publishes the node's open IDs.
@@ -144,13 +141,11 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
     const { internal } = await open()
     const values = [node, hasFloor, formatRanges(ids.ranges), formatRanges(plan ? rangesOfPlan(plan) : [])]
     const isSecondary = options.isSecondary()
-    let reservation: TableReservation | undefined
+    const reservation = options.createReservation(internal.backendPid)
     try {
       for (let losses = 0; losses < (isSecondary ? secondaryAttemptsMax : attemptsMax); losses++) {
-        if (!isSecondary && losses >= lossesBeforeReservation && reservation?.over !== false) {
-          reservation?.release()
-          reservation = await reserveTerms()
-        }
+        if (!isSecondary && losses >= lossesBeforeReservation)
+          await waitBriefly(reservation.acquire(termTables, { drain: false }))
         const attempt = await internal.attempt((inTransaction) =>
           inTransaction((client) => client.query<{ term: string | null }>(takeSql, values)),
         )
@@ -162,7 +157,7 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
       }
       return undefined
     } finally {
-      reservation?.release()
+      reservation.release()
     }
   }
 

@@ -14,8 +14,6 @@ import {
   type ChunkEntry,
   type FenceEntry,
   type GroupEntry,
-  type ReservationEntry,
-  type ReservationScope,
   type InlineChanges,
   type ChunkedChanges,
   type WritesetRecord,
@@ -93,12 +91,6 @@ export const chunkOf = (id: AppendId, transaction: number, index: number, bytes 
   transaction,
   index,
   bytes,
-})
-
-export const reservationOf = (id: AppendId, scope: ReservationScope): ReservationEntry => ({
-  kind: 'hold',
-  ...id,
-  scope,
 })
 
 /** Runs the pending microtasks and immediates for several event-loop ticks. */

@@ -269,7 +269,6 @@ export class FakeNodeApi implements NodeApi {
   paused = false
   isSecondary = false
   isCutOff = false
-  remoteWritesSettled = (): Promise<void> => Promise.resolve()
   /** Resolves immediately by default. */
   catchUp: (signal: AbortSignal) => Promise<void> = () => Promise.resolve()
 
@@ -289,8 +288,12 @@ export class FakeNodeApi implements NodeApi {
     if (!this.nonces.delete(nonce)) throw new Error(`no such nonce: ${nonce}`)
   }
 
-  /** Grants no reservation by default. */
-  reserveTables: NodeApi['reserveTables'] = () => Promise.resolve(undefined)
+  /** Reserves nothing by default. */
+  createReservation: NodeApi['createReservation'] = () => ({
+    acquire: () => undefined,
+    isSpent: false,
+    release: () => undefined,
+  })
 
   writes(): void {}
   wrote(): void {}
@@ -383,7 +386,6 @@ export async function connectThroughSession(
         get isCutOff() {
           return options.nodeApi.isCutOff
         },
-        remoteWritesSettled: () => Promise.resolve(),
         walPassed: () => options.nodeApi.walPassed(),
         captureNonce: () => options.nodeApi.captureNonce(),
         countRetry: () => undefined,
@@ -391,7 +393,7 @@ export async function connectThroughSession(
         submit: (submission) => options.nodeApi.submit(submission),
         writes: (one) => options.nodeApi.writes(one),
         wrote: (one) => options.nodeApi.wrote(one),
-        reserveTables: (tables, signal) => options.nodeApi.reserveTables(tables, signal),
+        createReservation: (pid) => options.nodeApi.createReservation(pid),
         register: (one) => {
           participant = one
           return options.nodeApi.register(one)

@@ -23,9 +23,9 @@
  */
 import { availableParallelism, loadavg } from 'node:os'
 import { assert } from '../../../core/errors.ts'
-import type { TransactionReservation } from './reservation.ts'
+import type { DdlReservation } from './ddl-reservation.ts'
 import { BackendLost, type Channel } from '../backend/channel.ts'
-import type { Conflict } from '../../contract.ts'
+import type { Conflict, TableReservation } from '../../contract.ts'
 import type { SessionOptions } from '../session-options.ts'
 import type { TransactionState } from './state.ts'
 
@@ -63,7 +63,8 @@ export interface Abortable {
   /** True if the running request only prepares statements. */
   readonly preparing: boolean
   readonly ending: { readonly active: boolean }
-  readonly reservation: Pick<TransactionReservation, 'recordConflict' | 'release'>
+  readonly reservation: Pick<TableReservation, 'release'>
+  readonly ddlReservation: Pick<DdlReservation, 'recordConflict'>
   state: TransactionState
   pendingConflict: Conflict | undefined
   rollback(): Promise<void>
@@ -320,7 +321,7 @@ export class BruteForceAbort {
     abort.resolve()
     // The failed transaction that replaces the aborted one commits nothing, so other nodes need not wait for it.
     core.reservation.release()
-    core.reservation.recordConflict()
+    core.ddlReservation.recordConflict()
     if (!reopen) {
       core.follow('ended')
       return

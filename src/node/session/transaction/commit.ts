@@ -535,7 +535,7 @@ export class TransactionCommitter {
     assert(!here, 'a transaction that failed certification must not have committed locally')
     core.follow('ended')
     if (outcome.kind === 'aborted') {
-      core.reservation.recordConflict()
+      core.ddlReservation.recordConflict()
       return { kind: 'conflict', conflict: outcome.conflict }
     }
     // If only temporary tables were written, nothing was journaled and the server's error is final.

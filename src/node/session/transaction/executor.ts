@@ -284,7 +284,7 @@ export function sendPlans(
     catchesUp(core, plans) ||
     isDelayed(core, plans) ||
     (sending.opensImplicit && core.hasLost) ||
-    core.reservation.isNeededFor(plans)
+    core.ddlReservation.isNeededFor(plans)
   return waits ? waitAndSend(core, plans, sending, send) : sendNow(core, plans, sending, send)
 }
 
@@ -320,8 +320,8 @@ async function waitAndSend(
     }
   }
   const isRetry = opensImplicit && core.hasLost
-  const reserves = !isRetry && core.reservation.isNeededFor(plans)
-  if (reserves && (await core.reservation.acquireOrCancel(plans))) return undefined
+  const reserves = !isRetry && core.ddlReservation.isNeededFor(plans)
+  if (reserves && (await core.ddlReservation.acquireOrCancel(plans))) return undefined
   if (!(isRetry || reserves) || !needsLocksInAdvance(wrapped)) return sendNow(core, plans, sending, send)
   if (opensImplicit && holds) core.out.hold()
   if (opensImplicit) await core.openImplicit()

@@ -1,6 +1,6 @@
 import { deepEqual, equal } from 'node:assert/strict'
 import { test } from 'node:test'
-import type { Conflict, NodeApi, TableReservation } from '../../contract.ts'
+import type { Conflict, NodeApi, ReservedScope } from '../../contract.ts'
 import {
   longAttemptMs,
   ddlConflictsMax,
@@ -17,28 +17,15 @@ const lostBy = (table: string): Conflict => ({
   reason: 'certification',
 })
 
-/** Creates a fake node that grants reservations if `gives`, and logs the requests. */
-const setUp = (gives = true, isSecondary = false) => {
+/** Creates a fake node that logs the requests for reservations. */
+const setUp = (isSecondary = false) => {
   const log: string[] = []
-  const state = { over: false, spent: false }
-  const reservation: TableReservation = {
-    get over() {
-      return state.over
-    },
-    get spent() {
-      return state.spent
-    },
-    widen: (tables) => void log.push(`widen ${[...tables].join()}`),
+  const state = {
+    isSpent: false,
+    acquire: (tables: ReservedScope): Promise<void> | undefined => void log.push(`take ${String(tables)}`),
     release: () => void log.push('release'),
   }
-  const nodeApi = {
-    isSecondary,
-    reserveTables: (tables: ReadonlySet<string>) => {
-      log.push(`take ${[...tables].join()}`)
-      state.over = false
-      return Promise.resolve(gives ? reservation : undefined)
-    },
-  } as unknown as NodeApi
+  const nodeApi = { isSecondary, createReservation: () => state } as unknown as NodeApi
   const wanted = new StatementReservation(nodeApi, 1)
   const lose = (table: string, loss: LostAttempt = { schemaChange: true, triedMs: 0 }): Promise<boolean> =>
     wanted.recordConflict(lostBy(table), new AbortController().signal, loss)
@@ -52,35 +39,34 @@ test('a reservation is requested after several lost attempts, for the tables tha
   const { wanted, lose, loseOften, log } = setUp()
   await loseOften('a')
   equal(await lose(''), true)
-  equal(await lose('a'), true)
   equal(await lose('b'), true)
   wanted.release()
-  wanted.release()
-  deepEqual(log, ['take a', 'widen a,b', 'release'])
+  deepEqual(log, ['take a', 'take a,b', 'release'])
 })
 
-test('an expired reservation is requested again, and retries continue if none is granted', async () => {
-  const { lose, loseOften, log, state } = setUp()
-  await loseOften('a')
-  await lose('a')
-  state.over = true
-  equal(await lose('a'), true)
-  deepEqual(log, ['take a', 'release', 'take a'])
-  const refused = setUp(false)
-  await refused.loseOften('a')
-  equal(await refused.lose('a'), false)
-  refused.wanted.release()
-  deepEqual(refused.log, ['take a'])
+test('DDL that loses only to other DDL reserves all tables', async () => {
+  const { lose, loseOften, log } = setUp()
+  await loseOften('schema')
+  await lose('schema')
+  deepEqual(log, ['take all'])
+})
+
+test('a cancel ends the wait for a reservation', async () => {
+  const { wanted, state } = setUp()
+  const cancel = new AbortController()
+  state.acquire = () => new Promise(() => setImmediate(() => cancel.abort()))
+  await wanted.recordConflict(lostBy('a'), cancel.signal, { schemaChange: true, triedMs: longAttemptMs })
+  equal(cancel.signal.aborted, true)
 })
 
 test('DDL that loses after using a whole reservation gets no other, so writers wait only once', async () => {
   const { lose, loseOften, log, state } = setUp()
   await loseOften('a')
   await lose('a')
-  state.spent = true
+  state.isSpent = true
   equal(await lose('a'), false)
   equal(await lose('b'), false)
-  deepEqual(log, ['take a', 'release'])
+  deepEqual(log, ['take a'])
 })
 
 test('a row change requests a reservation later than DDL, a long one immediately, and neither for all tables', async () => {
@@ -96,10 +82,10 @@ test('a row change requests a reservation later than DDL, a long one immediately
 })
 
 test('a secondary region reserves tables for DDL, but never for a row change', async () => {
-  const { lose, log } = setUp(true, true)
+  const { lose, log } = setUp(true)
   for (let i = 0; i < 50; i++) equal(await lose('a', { schemaChange: false, triedMs: 60_000 }), false)
   deepEqual(log, [])
-  const ddl = setUp(true, true)
+  const ddl = setUp(true)
   await ddl.loseOften('a')
   equal(await ddl.lose('a'), true)
 })

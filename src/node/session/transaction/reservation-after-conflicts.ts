@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { once } from 'node:events'
 import type { Conflict, NodeApi, TableReservation } from '../../contract.ts'
 
 /**
@@ -30,22 +31,19 @@ export interface LostAttempt {
 
 export class StatementReservation {
   readonly #nodeApi: NodeApi
-  readonly #pid: number
+  readonly #reservation: TableReservation
   #lost = 0
   /** The tables on which attempts lost. Their writers must wait. */
   readonly #tables = new Set<string>()
-  #reservation: TableReservation | undefined
-  /** True if the writers have already waited the maximum time. The statement then gets no further reservation. */
-  #spent = false
 
   constructor(nodeApi: NodeApi, backendPid: number) {
     this.#nodeApi = nodeApi
-    this.#pid = backendPid
+    this.#reservation = nodeApi.createReservation(backendPid)
   }
 
   /**
    * Records a lost attempt, and acquires a reservation if one is due. Returns true if the next attempt has a
-   * reservation.
+   * reservation. It stops waiting when the signal aborts.
    */
   async recordConflict(
     { table }: Conflict,
@@ -53,27 +51,18 @@ export class StatementReservation {
     { schemaChange, triedMs }: LostAttempt,
   ): Promise<boolean> {
     this.#lost += 1
-    const isNew = table !== '' && !this.#tables.has(table)
-    if (table !== '') this.#tables.add(table)
-    this.#spent ||= this.#reservation?.spent === true
-    if (this.#spent) this.release()
+    if (table !== '' && table !== 'schema') this.#tables.add(table)
     const isDue = triedMs >= longAttemptMs || this.#lost >= (schemaChange ? ddlConflictsMax : rowConflictsMax)
-    if (this.#spent || !isDue) return false
-    // An empty set would reserve all tables, which is excessive for a row change.
-    if (!schemaChange && this.#tables.size === 0) return false
-    // The primary region's writers never wait for a row change in a secondary region.
-    if (!schemaChange && this.#nodeApi.isSecondary) return false
-    if (this.#reservation?.over === false) {
-      if (isNew) this.#reservation.widen(this.#tables)
-      return true
-    }
-    this.#reservation?.release()
-    this.#reservation = await this.#nodeApi.reserveTables(this.#tables, signal, { pid: this.#pid })
-    return this.#reservation !== undefined
+    if (!isDue || this.#reservation.isSpent) return false
+    // A row change does not justify reserving all tables, nor delaying the primary region from a secondary one.
+    if (!schemaChange && (this.#tables.size === 0 || this.#nodeApi.isSecondary)) return false
+    const scope = this.#tables.size === 0 ? 'all' : [...this.#tables]
+    const acquiring = this.#reservation.acquire(scope, { drain: false, ddl: schemaChange })
+    if (acquiring && !signal.aborted) await Promise.race([acquiring, once(signal, 'abort')])
+    return true
   }
 
   release(): void {
-    this.#reservation?.release()
-    this.#reservation = undefined
+    this.#reservation.release()
   }
 }

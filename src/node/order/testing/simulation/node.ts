@@ -6,14 +6,8 @@
  */
 import { newestClusterVersion } from '../../../../core/cluster-version.ts'
 import { assert } from '../../../../core/errors.ts'
-import {
-  firstDatabase,
-  incarnation as toIncarnation,
-  nodeId,
-  position as toPosition,
-  type Position,
-} from '../../../../core/ids.ts'
-import { hashBytes, keyBytes, type ChunkedChanges } from '../../../../core/writeset.ts'
+import { incarnation as toIncarnation, nodeId, position as toPosition, type Position } from '../../../../core/ids.ts'
+import { keyBytes, type ChunkedChanges } from '../../../../core/writeset.ts'
 import { insertMessage, payloadOf, relationBody, relationMessage } from '../../../../wire/pgoutput/testing/fixtures.ts'
 import { createBatch } from '../../../apply/batch.ts'
 import type { Capture } from '../../../capture/capture.ts'
@@ -50,7 +44,7 @@ export interface SimNodeOptions {
   readonly told: ClientOutcome[]
   readonly onBroken: (error: unknown) => void
   /** Called when a schema change releases its table reservation. */
-  readonly onHold: () => void
+  readonly onDelay: () => void
 }
 
 export interface SimNode {
@@ -87,7 +81,6 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
   let clients = 0
   let nextPid = 1
   const running = new Map<Transaction, number>()
-  let serving = false
   /** A timer that counts scheduler steps instead of real time. */
   const after = (ms: number, run: () => void): (() => void) => {
     let wanted = true
@@ -147,17 +140,12 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
     durable: false,
     clusterVersion: () => newestClusterVersion,
     targetOf: () => target,
-    tableHash: (_database, name) => packKey(name).subarray(0, hashBytes),
     async committed(xid) {
       await world.waitForStep(agent)
       return server.committed(xid)
     },
-    listening: () => serving,
     onBusy: () => undefined,
-    onReleased: () => options.onHold(),
     onFatal: broken,
-    now: () => 0,
-    after,
     signal: ending.signal,
   })
 
@@ -209,6 +197,12 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
     },
     describeKey: () => undefined,
     whileReading: (probe) => probe(),
+    // A table reservation delays the append, and the transaction may lose its locks meanwhile.
+    delayAppend() {
+      if (world.random(8) > 0) return undefined
+      options.onDelay()
+      return { forOthers: true, done: new Promise((resolve) => after(world.random(10) * msPerTurn, resolve)) }
+    },
     async stillOpen(_pid, xid) {
       await world.waitForStep(agent)
       return server.open.some((transaction) => transaction.xid === xid)
@@ -238,11 +232,6 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
     // An advisory message must have no effect at any position.
     if (world.random(10) === 0) void order.note(new Uint8Array(1))
     const schemaChange = world.random(15) === 0
-    // Reserve one row or all rows, which stands for reserving one table or all tables.
-    const rows = new Set(world.random(2) === 0 ? [] : ['a'])
-    const turn =
-      schemaChange && world.random(2) === 0 ? await order.reserveTables(firstDatabase, rows, ending.signal) : undefined
-    if (turn !== undefined && world.random(4) === 0) turn.widen(new Set(['b']))
     const early = order.applied
     const transaction = server.begin()
     const pid = (nextPid += 1)
@@ -268,7 +257,6 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
     server.rollback(transaction)
     running.delete(transaction)
     forget()
-    turn?.release()
   }
 
   const client = async (): Promise<void> => {
@@ -291,7 +279,6 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
   showStream().catch(broken)
   const serve = async (): Promise<void> => {
     await order.whenApplied(await fenced)
-    serving = true
     for (let i = 0; i < 3; i++) client().catch(broken)
   }
   serve().catch(broken)

@@ -81,7 +81,7 @@ const run = async (seed: number, folder: string) => {
   const journal = createSimJournal(world)
   const told: ClientOutcome[] = []
   const broken: unknown[] = []
-  let holds = 0
+  let delayed = 0
   const servers = new Map<number, SimServer>(nodeNumbers.map((number) => [number, createSimServer()]))
   const start = (number: number): SimNode =>
     startSimNode({
@@ -92,7 +92,7 @@ const run = async (seed: number, folder: string) => {
       verdictPath: join(folder, `${seed}.${number}`),
       told,
       onBroken: (error) => broken.push(error),
-      onHold: () => void (holds += 1),
+      onDelay: () => void (delayed += 1),
     })
   const nodes = new Map<number, SimNode>(nodeNumbers.map((number) => [number, start(number)]))
   const appliedBefore = new Map<SimNode, number>()
@@ -124,11 +124,11 @@ const run = async (seed: number, folder: string) => {
   while (steps++ < stepsMax && broken.length === 0 && (await world.step())) look()
   ok(steps < stepsMax, 'the schedule comes to an end')
   deepEqual(broken, [])
-  return { journal, nodes, servers, told, holds }
+  return { journal, nodes, servers, told, delayed }
 }
 
 const check = async (seed: number, folder: string) => {
-  const { journal, nodes, servers, told, holds } = await run(seed, folder)
+  const { journal, nodes, servers, told, delayed } = await run(seed, folder)
   const last = journal.entries.length
   for (const [number, node] of nodes) {
     equal(node.applied, last, `n${number} has applied all of the journal`)
@@ -165,7 +165,7 @@ const check = async (seed: number, folder: string) => {
     const written = server.commits.flatMap(({ writes }) => [...writes].map(([row, value]) => `${row} = ${value}`))
     deepEqual([...new Set(written)], written, `n${number} has applied nothing twice`)
   }
-  const outcomes = { committed: 0, remote: 0, aborted: 0, refused: 0, untold: 0, holds }
+  const outcomes = { committed: 0, remote: 0, aborted: 0, refused: 0, untold: 0, delayed }
   for (const one of told) {
     const position = positions.get(nameOf(one))
     const { outcome } = one
@@ -183,7 +183,7 @@ const check = async (seed: number, folder: string) => {
 
 test('every schedule ends with identical nodes, correct outcomes for all clients and no lost updates', async () => {
   const folder = mkdtempSync(join(tmpdir(), 'simulation-'))
-  const sum = { committed: 0, remote: 0, aborted: 0, refused: 0, untold: 0, holds: 0 }
+  const sum = { committed: 0, remote: 0, aborted: 0, refused: 0, untold: 0, delayed: 0 }
   try {
     for (const seed of testSeeds(250)) {
       try {

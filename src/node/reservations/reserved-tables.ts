@@ -1,5 +1,5 @@
 /**
- * The receiving side of bulk reservations: the tables that transactions on any node have reserved, and the local writers
+ * The receiving side of reservations: the tables that transactions on any node have reserved, and the local writers
  * that must wait for them.
  *
  * Contract
@@ -10,20 +10,27 @@
  *    reservations never wait for each other in a cycle.
  * 3. On the owner's node, the server's locks order the writers (ADR 89). There, a reservation delays only commits, and only while
  *    its owner commits.
- * 4. A reservation ends when this node has applied its release, when its origin node restarts, or when it expires.
+ * 4. Migrations take turns. One that reserves its first table waits up to {@link exclusivePeriodMs} for those that began before it.
+ * 5. A reservation ends when this node has applied its release, when its origin node restarts, or when it expires.
  *
  * @module
  */
-import { deferred, type Deferred } from '../../../core/deferred.ts'
-import type { NodeId, Position } from '../../../core/ids.ts'
-import type { ObjectName } from '../../catalog/renames.ts'
-import type { QualifiedName } from '../../catalog/relations.ts'
-import { renewMs, requestExpiryMs } from '../../coordination/reservation.ts'
-import { writesAnyTable } from '../../order/reservation-tracker.ts'
+import { deferred, type Deferred } from '../../core/deferred.ts'
+import type { NodeId, Position } from '../../core/ids.ts'
+import type { ObjectName } from '../catalog/renames.ts'
+import type { QualifiedName } from '../catalog/relations.ts'
+import { renewMs, requestExpiryMs } from '../coordination/advisory-requests.ts'
+import { writesAnyTable } from '../order/table-keys.ts'
+import type { LockReport } from '../util/lock-reports.ts'
 import type { Request, RequestId } from './messages.ts'
 
 /** The longest time for which open transactions may delay a reservation, in ms. */
 export const drainMsMax = 5_000
+/**
+ * A migration reserves its tables one at a time, and would abort if a concurrent migration changed a table that it needs later.
+ * With this limit in ms, short migrations do not overlap, and a long one does not block all others.
+ */
+export const exclusivePeriodMs = 3_000
 const drainPollMs = 10
 /** A statement that was sent just before the reservation may get its lock, or begin its transaction, this many ms later. */
 const inFlightMs = 30
@@ -67,7 +74,7 @@ export interface Reservation {
   /** The owner's backend, if it is on this node. */
   readonly owner: number | undefined
   readonly tables: readonly QualifiedName[]
-  readonly hashes: readonly Uint8Array[]
+  readonly hashes: readonly Uint8Array[] | 'all'
   readonly sinceMs: number
   readonly isForDdl: boolean
   state: 'draining' | 'closed' | 'acknowledged'
@@ -96,7 +103,7 @@ export class ReservedTables {
   /** The backends whose running statement was let through to a draining table. It may have no lock yet. */
   readonly #admitted = new Set<number>()
   #admissions = 0
-  #waiters = 0
+  readonly #waits = new Set<{ readonly pid: number; readonly reservations: readonly Reservation[] }>()
   #change: Deferred<void> = deferred()
 
   constructor(options: ReservedTablesOptions) {
@@ -107,8 +114,12 @@ export class ReservedTables {
     return this.#all.size === 0
   }
 
+  get hasRemote(): boolean {
+    return !this.isEmpty && [...this.#all.values()].some((one) => !this.#isLocal(one))
+  }
+
   /** Handles a new or renewed request. */
-  request(id: RequestId, { first, tables, drain, ddl = false }: Request, position: Position): void {
+  request(id: RequestId, { first, tables, all = false, drain, ddl = false }: Request, position: Position): void {
     const { now, after, respond } = this.#options
     let reservation = this.#all.get(keyOf(id))
     if (reservation === undefined) {
@@ -119,7 +130,7 @@ export class ReservedTables {
         priority: this.#all.get(keyOf({ ...id, number: first }))?.priority ?? position,
         owner: isLocal ? this.#options.ownerOf(id.number) : undefined,
         tables: families.flatMap(({ members }) => members),
-        hashes: families.map(({ hash }) => hash),
+        hashes: all && !isLocal ? 'all' : families.map(({ hash }) => hash),
         sinceMs: now(),
         isForDdl: ddl,
         state: drain && !isLocal ? 'draining' : 'closed',
@@ -179,14 +190,39 @@ export class ReservedTables {
   delayingCommit(pid: number, keys: Uint8Array): Reservation[] {
     const isClosed = (one: Reservation): boolean =>
       this.#isLocal(one) ? this.#options.isCommitting(one.owner ?? 0) : one.state !== 'draining'
-    return this.#applyingTo(pid).filter((one) => isClosed(one) && writesAnyTable(keys, one.hashes))
+    return this.#applyingTo(pid).filter(
+      (one) => isClosed(one) && (one.hashes === 'all' || writesAnyTable(keys, one.hashes)),
+    )
   }
 
-  /** Resolves when none of the reservations delays the backend any more. */
-  async waitFor(pid: number, reservations: readonly Reservation[]): Promise<void> {
-    this.#waiters += 1
-    while (this.#applyingTo(pid).some((reservation) => reservations.includes(reservation))) await this.#change.promise
-    this.#waiters -= 1
+  /** Resolves when none of the reservations delays the backend any more, or when `limit` resolves. */
+  async waitFor(pid: number, reservations: readonly Reservation[], limit?: Promise<void>): Promise<void> {
+    const wait = { pid, reservations }
+    this.#waits.add(wait)
+    void limit?.then(() => this.#waits.delete(wait) && this.#wake())
+    while (this.#waits.has(wait) && this.#applyingTo(pid).some((one) => reservations.includes(one)))
+      await this.#change.promise
+    this.#waits.delete(wait)
+  }
+
+  /** Resolves when the earlier reservations for DDL have ended, or are older than {@link exclusivePeriodMs}. */
+  async waitForMigrations(pid: number): Promise<void> {
+    const restOf = ({ sinceMs }: Reservation): number => sinceMs + exclusivePeriodMs - this.#options.now()
+    const earlier = this.#applyingTo(pid).filter((one) => one.isForDdl && restOf(one) > 0)
+    if (earlier.length > 0) await this.waitFor(pid, earlier, this.#pause(Math.max(...earlier.map(restOf))))
+  }
+
+  /** Lists the local backends that have a reservation or wait for one. */
+  lockReports(): LockReport[] {
+    const owners = new Set([...this.#all.values()].flatMap(({ owner }) => owner ?? []))
+    return [
+      ...[...owners].map((pid): LockReport => ({ kind: 'reservation', pid })),
+      ...[...this.#waits].map(({ pid, reservations }): LockReport => ({
+        kind: 'reservation wait',
+        pid,
+        nodes: reservations.map(({ id }) => id.node),
+      })),
+    ]
   }
 
   #isLocal({ id }: Reservation): boolean {
@@ -215,7 +251,7 @@ export class ReservedTables {
     // The writers that wait for an earlier reservation go first, so that a series of bulk statements cannot starve them.
     // Without such writers, the transactions of one node are left to its server, which can also detect a deadlock.
     const goesFirst = (one: Reservation): boolean =>
-      one.priority < priority && hasAny(one, tables) && (one.id.node !== id.node || (!isForDdl && this.#waiters > 0))
+      one.priority < priority && hasAny(one, tables) && (one.id.node !== id.node || (!isForDdl && this.#waits.size > 0))
     while ([...this.#all.values()].some(goesFirst)) await this.#change.promise
     if (isForDdl && this.#options.isIdle()) return
     const sinceMs = now()

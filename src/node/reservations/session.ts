@@ -1,38 +1,44 @@
 /**
- * Bulk reservations in a session. Before a statement runs, it waits for other transactions' reservations of the tables
- * that it writes. A bulk statement, or DDL in an explicit transaction, then reserves its own tables.
+ * Reservations in a session. Before a statement runs, it waits for other transactions' reservations of the tables
+ * that it writes. A bulk statement then reserves its own tables.
  *
  * @module
  */
-import { splitTableName } from '../../../core/quote.ts'
-import type { Submissions } from '../../order/submissions.ts'
-import type { RoundTripResult } from '../../session/backend/channel.ts'
-import type { SessionHandle } from '../../session/handle.ts'
-import type { SessionHooks } from '../../session/hooks.ts'
-import { waitAsForLock, waitOrCancel } from '../../session/protocol/cancellable-wait.ts'
-import { withoutContext } from '../../session/protocol/errors.ts'
-import type { TransactionEffects } from '../../session/transaction/state.ts'
-import type { ClassifiedStatement, WriteStatement } from '../../statement/contract.ts'
+import type { QualifiedName } from '../catalog/relations.ts'
+import type { Submissions } from '../order/submissions.ts'
+import type { RoundTripResult } from '../session/backend/channel.ts'
+import type { SessionHandle } from '../session/handle.ts'
+import type { SessionHooks } from '../session/hooks.ts'
+import { waitAsForLock, waitOrCancel } from '../session/protocol/cancellable-wait.ts'
+import { withoutContext } from '../session/protocol/errors.ts'
+import type { TransactionEffects } from '../session/transaction/state.ts'
+import type { ClassifiedStatement, WriteStatement } from '../statement/contract.ts'
 import type { Predictor } from './prediction.ts'
 import type { ReservedTables } from './reserved-tables.ts'
 import { writtenTables } from './statement.ts'
-import type { TransactionReservation } from './transaction-reservation.ts'
 
 export interface SessionServices {
   readonly reserved: ReservedTables
   readonly predictor: Predictor
   readonly holdBack: Submissions['holdBack']
-  /** Returns true if the region has no other node. */
-  readonly isAlone: () => boolean
+  readonly holdsRemoteLocks: (pid: number) => boolean
 }
+
+export interface LocalSession {
+  readonly session: SessionHandle
+  /** True while the session commits an explicit transaction. */
+  isCommittingBlock: boolean
+}
+
+export const shownName = ({ schema, name }: QualifiedName): string => `${schema}.${name}`
 
 type Stop = RoundTripResult | 'cancelled' | undefined
 
-export const bulkStatementHooks = (
-  session: SessionHandle,
-  own: TransactionReservation,
-  { reserved, predictor, holdBack, isAlone }: SessionServices,
+export const reservationHooks = (
+  local: LocalSession,
+  { reserved, predictor, holdBack, holdsRemoteLocks }: SessionServices,
 ): SessionHooks => {
+  const { session } = local
   const pid = session.backendPid
   /** The transaction that ran SET TRANSACTION … SERIALIZABLE. */
   let declared: TransactionEffects | undefined
@@ -42,7 +48,8 @@ export const bulkStatementHooks = (
   const mayWait = (statement: ClassifiedStatement | undefined): statement is ClassifiedStatement =>
     !reserved.isEmpty &&
     (statement?.kind === 'write' || statement?.kind === 'copy_in') &&
-    reserved.mayName(statement.text)
+    reserved.mayName(statement.text) &&
+    !holdsRemoteLocks(pid)
 
   /** The node retries an autocommit statement, so only a copy that has lost needs a reservation. */
   const mayBeBulk = (statement: ClassifiedStatement | undefined): statement is WriteStatement => {
@@ -74,10 +81,8 @@ export const bulkStatementHooks = (
       if (prediction.errorFrame) session.out.push(withoutContext(prediction.errorFrame))
       return prediction
     }
-    if (prediction.length === 0) return undefined
-    reserved.finished(pid)
-    own.setWorking(true)
-    return (await waitOrCancel(session, own.acquire(prediction, { drain: true }))) ? 'cancelled' : undefined
+    const acquiring = prediction.length > 0 && session.reservation.acquire(prediction.map(shownName), { drain: true })
+    return acquiring && (await waitOrCancel(session, acquiring)) ? 'cancelled' : undefined
   }
 
   return {
@@ -91,35 +96,23 @@ export const bulkStatementHooks = (
       }
       return undefined
     },
-    async waitForWriters(names) {
-      if (isAlone()) return false
-      const tables = names
-        .flatMap((name) => splitTableName(name) ?? [])
-        .map(({ schema, table }) => ({ schema, name: table }))
-      reserved.finished(pid)
-      own.setWorking(true)
-      return waitAsForLock(session, own.acquire(tables, { drain: true, ddl: true }))
-    },
     withStatements(plans) {
       for (const { statement } of plans)
         if (statement?.kind === 'setting' && /serializable/i.test(statement.text)) declared = session.work
       return undefined
     },
     beforeCommit() {
-      own.committing = session.state === 'explicit'
-      own.setWorking(true)
+      local.isCommittingBlock = session.state === 'explicit'
       return undefined
     },
     beforeRetry() {
       retrying = true
       return Promise.resolve()
     },
-    onRequestEnd(open) {
+    onRequestEnd() {
       retrying = false
       reserved.finished(pid)
-      own.committing = false
-      own.setWorking(false)
-      if (!open) own.release()
+      local.isCommittingBlock = false
     },
   }
 }

@@ -17,6 +17,7 @@ interface Bench extends AsyncDisposable {
   readonly nodeApi: FakeNodeApi
   /** The reservation requests and releases, in order. */
   readonly log: string[]
+  readonly state: { onAcquire: () => Promise<void> | undefined }
   say(...texts: string[]): Promise<string[]>
 }
 
@@ -25,20 +26,28 @@ const open = async (): Promise<Bench> => {
   const [, database] = await cluster.createDatabasePair(`turn${databases++}`)
   const nodeApi = new FakeNodeApi()
   const log: string[] = []
-  nodeApi.reserveTables = (tables) => {
-    log.push(`take ${[...tables].join(' ')}`)
-    return Promise.resolve({
-      over: false,
-      spent: false,
-      widen: (more) => void log.push(`widen ${[...more].join(' ')}`),
-      release: () => void log.push('release'),
-    })
-  }
+  const held = new Set<string>()
+  const state: Bench['state'] = { onAcquire: () => undefined }
+  nodeApi.createReservation = () => ({
+    isSpent: false,
+    acquire(tables) {
+      const more = [...tables].filter((table) => !held.has(table))
+      if (more.length === 0) return undefined
+      log.push(`take ${more.join(' ')}`)
+      for (const table of more) held.add(table)
+      return state.onAcquire()
+    },
+    release() {
+      if (held.size > 0) log.push('release')
+      held.clear()
+    },
+  })
   const through = await cluster.connectSession(database, nodeApi)
   return {
     through,
     nodeApi,
     log,
+    state,
     async say(...texts) {
       const answers: string[] = []
       for (const text of texts) answers.push(...(await through.client.query(text)))
@@ -54,12 +63,12 @@ test('an explicit transaction reserves each table once, before it sends DDL for 
   await bench.say('begin', 'insert into t values (9)', 'alter table t add column x int', 'create index i on t (x)')
   assert.deepEqual(log, ['take allwrite.t'])
   await bench.say('alter table child add column x int')
-  assert.deepEqual(log.splice(0), ['take allwrite.t', 'widen allwrite.t allwrite.child'])
+  assert.deepEqual(log.splice(0), ['take allwrite.t', 'take allwrite.child'])
   await bench.say('commit')
   assert.deepEqual(log.splice(0), ['release'])
   // Tables are also found through an index name, and on both sides of a foreign key.
   await bench.say('begin', 'drop index i', 'savepoint s', 'drop table parent cascade', 'rollback')
-  assert.deepEqual(log.splice(0), ['take allwrite.t', 'widen allwrite.t allwrite.child allwrite.parent', 'release'])
+  assert.deepEqual(log.splice(0), ['take allwrite.t', 'take allwrite.child allwrite.parent', 'release'])
 })
 
 test('TRUNCATE requests a reservation like DDL, and LOCK TABLE only after a lost conflict', async () => {
@@ -141,11 +150,7 @@ test('an error releases the reservation, unless a savepoint keeps the locks', as
 
 test('a cancel ends the wait for a reservation and fails the statement', async () => {
   await using bench = await open()
-  bench.nodeApi.reserveTables = (_tables, signal) =>
-    new Promise((resolve) => {
-      signal.addEventListener('abort', () => resolve(undefined))
-      void bench.through.session.cancel()
-    })
+  bench.state.onAcquire = () => new Promise(() => setImmediate(() => void bench.through.session.cancel()))
   await bench.say('begin')
   const answers = await bench.say('alter table t add column x int')
   assert.match(answers.join('\n'), /^E C57014/)
@@ -174,10 +179,7 @@ test('a cancel ends DDL that is waiting for the node to catch up, and rolls back
 
 test('at REPEATABLE READ, the early position is that of the query for the tables to reserve', async () => {
   await using bench = await open()
-  bench.nodeApi.reserveTables = () => {
-    bench.nodeApi.at = 50
-    return Promise.resolve(undefined)
-  }
+  bench.state.onAcquire = () => void (bench.nodeApi.at = 50)
   await bench.say('begin isolation level repeatable read', 'alter table t add column x int', 'commit')
   assert.equal(bench.nodeApi.submissions.at(-1)?.early, position(1))
   await bench.say('begin', 'alter table t add column y int', 'commit')

@@ -1,10 +1,11 @@
 /**
- * A reservation asks the other nodes, through the journal, to prepare for a transaction on a helper connection.
+ * An advisory request asks the other nodes, through the journal, to prepare for a transaction: to reserve or lock tables, or to apply it
+ * speculatively.
  * The request is renewed until it is released, and each node acknowledges it or reports that it is still working.
  *
  * If a node does not respond within {@link silentMs}, no request waits for it until it is heard from again. If the
- * origin node stops renewing, the request expires after {@link requestExpiryMs}. A reservation is advisory: no
- * certification result depends on it.
+ * origin node stops renewing, the request expires after {@link requestExpiryMs}. No certification result
+ * depends on a request.
  *
  * @module
  */

@@ -4,12 +4,12 @@
  *
  * @module
  */
-import { namesIn } from '../../catalog/mentioned-names.ts'
-import { objectName, parseCommand, relationName, type ObjectName } from '../../catalog/renames.ts'
-import { some } from '../../parser/parser.ts'
-import { constant, isTree, list, names, tree } from '../../parser/tree.ts'
-import type { ClassifiedStatement, WriteStatement } from '../../statement/contract.ts'
-import { targetsOf } from '../../statement/targets.ts'
+import { namesIn } from '../catalog/mentioned-names.ts'
+import { objectName, parseCommand, relationName, type ObjectName } from '../catalog/renames.ts'
+import { some } from '../parser/parser.ts'
+import { constant, isTree, list, names, tree } from '../parser/tree.ts'
+import type { ClassifiedStatement, WriteStatement } from '../statement/contract.ts'
+import { targetsOf } from '../statement/targets.ts'
 
 /** Longer SQL is not parsed again. Its transaction waits at COMMIT instead. */
 const parsedMax = 1024 * 1024

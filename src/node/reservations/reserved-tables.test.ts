@@ -1,10 +1,11 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { setImmediate as tick } from 'node:timers/promises'
-import { incarnation, nodeId, position } from '../../../core/ids.ts'
-import { hashBytes, KeyFlag, LockMode } from '../../../core/writeset.ts'
-import { requestExpiryMs } from '../../coordination/reservation.ts'
-import { drainMsMax, ReservedTables, type Writer } from './reserved-tables.ts'
+import { incarnation, nodeId, position } from '../../core/ids.ts'
+import { hashBytes, KeyFlag, LockMode } from '../../core/writeset.ts'
+import { requestExpiryMs } from '../coordination/advisory-requests.ts'
+import type { Request } from './messages.ts'
+import { drainMsMax, exclusivePeriodMs, ReservedTables, type Writer } from './reserved-tables.ts'
 
 const table = (name: string) => ({ schema: 'public', name })
 const hashOf = (name: string): Uint8Array => new Uint8Array(hashBytes).fill(name.codePointAt(0) ?? 0)
@@ -40,8 +41,8 @@ const setUp = () => {
     reserved,
     state,
     now: () => nowMs,
-    want: (node: number, number: number, name: string, drain = false, first = number) =>
-      reserved.request(idOf(node, number), { number, first, tables: [table(name)], drain }, position(++at)),
+    want: (node: number, number: number, name: string, drain = false, first = number, more: Partial<Request> = {}) =>
+      reserved.request(idOf(node, number), { number, first, tables: [table(name)], drain, ...more }, position(++at)),
     over: (node: number, number: number) => reserved.release(idOf(node, number), position(++at)),
     statementWaits: (pid: number, name: string, beganMs?: number) =>
       reserved.delayingStatement({ pid, beganMs }, [{ schema: undefined, name }]).length > 0,
@@ -137,4 +138,36 @@ test('an owner waits only for transactions that asked before it, and its blocker
   )
   reserved.setBlockers(101, [7])
   assert.deepEqual([commitWaits(7, keyOf('b')), commitWaits(8, keyOf('b'))], [false, true])
+})
+
+test('a reservation of all tables delays every commit on the other nodes, and none on its own', () => {
+  const { want, commitWaits } = setUp()
+  const all = { tables: [], all: true, ddl: true }
+  want(1, 1, '', false, 1, all)
+  assert.ok(!commitWaits(7, keyOf('a')))
+  want(2, 1, '', false, 1, all)
+  assert.deepEqual([commitWaits(7, keyOf('a')), commitWaits(101, keyOf('a'))], [true, false])
+})
+
+test('a migration waits for an earlier one that ends soon, but not for a long one', async () => {
+  const { reserved, want, over, pass } = setUp()
+  const begun: number[] = []
+  const migrate = (number: number): void => {
+    want(1, number, 'b', false, number, { ddl: true })
+    void reserved.waitForMigrations(100 + number).then(() => begun.push(number))
+  }
+  want(2, 1, 'a', false, 1, { ddl: true })
+  migrate(1)
+  await pass(100)
+  assert.deepEqual(reserved.lockReports(), [
+    { kind: 'reservation', pid: 101 },
+    { kind: 'reservation wait', pid: 101, nodes: [2] },
+  ])
+  over(2, 1)
+  await pass(10)
+  migrate(2)
+  await pass(exclusivePeriodMs - 200)
+  assert.deepEqual(begun.slice(), [1])
+  await pass(200)
+  assert.deepEqual(begun, [1, 2])
 })

@@ -1,11 +1,12 @@
 /**
- * The advisory messages through which a transaction reserves tables for a bulk statement on all nodes.
+ * The advisory messages through which a transaction reserves tables on all nodes.
  *
  * @module
  */
-import type { DatabaseId, Incarnation, NodeId } from '../../../core/ids.ts'
-import type { QualifiedName } from '../../catalog/relations.ts'
-import { createAdvisoryCodec } from '../../order/advisory-messages.ts'
+import type { DatabaseId, Incarnation, NodeId } from '../../core/ids.ts'
+import type { QualifiedName } from '../catalog/relations.ts'
+import type { ReservationTerms } from '../contract.ts'
+import { createAdvisoryCodec } from '../order/advisory-messages.ts'
 
 /** Identifies a request by the agent that sent it and its number in that agent. */
 export interface RequestId {
@@ -14,18 +15,14 @@ export interface RequestId {
   readonly number: number
 }
 
-export interface Request {
+export interface Request extends ReservationTerms {
   readonly number: number
   /** The number of the transaction's first request. Its position gives the transaction's priority. */
   readonly first: number
   readonly tables: readonly QualifiedName[]
-  /** Whether transactions that are writing the tables may finish first. */
-  readonly drain: boolean
-  /** The tables are about to be altered. Their writers may take any time, and the origin node leaves its own to the server's locks. */
-  readonly ddl?: boolean
+  /** Reserves all tables of the database. Releases before 0.4.0 ignore it. */
+  readonly all?: boolean
 }
-
-export type Terms = Pick<Request, 'drain' | 'ddl'>
 
 export type Message =
   /** The origin node requests the tables. It repeats the request for as long as it needs them. */
@@ -34,6 +31,7 @@ export type Message =
   /** A node appends no further record for the tables (`have`), or is still waiting for their writers (`wait`). */
   | { readonly say: 'have' | 'wait'; readonly of: RequestId }
 
+/** Earlier releases read the messages under this name. */
 export const { encode: encodeMessage, decode: decodeMessage } = createAdvisoryCodec<
   Message & { readonly database: DatabaseId }
 >('bulkStatement')

@@ -1,13 +1,13 @@
 /**
- * The requesting side of a bulk reservation: sends a transaction's request, collects the acknowledgements of all nodes,
+ * The requesting side of a reservation: sends a transaction's request, collects the acknowledgements of all nodes,
  * and renews the request until it is released.
  *
  * @module
  */
-import { deferred, type Deferred } from '../../../core/deferred.ts'
-import type { NodeId } from '../../../core/ids.ts'
-import { renewMs, Responders, type RespondersOptions, type Unacknowledged } from '../../coordination/reservation.ts'
-import type { Message, Request, Terms } from './messages.ts'
+import { deferred, type Deferred } from '../../core/deferred.ts'
+import type { NodeId } from '../../core/ids.ts'
+import { renewMs, Responders, type RespondersOptions, type Unacknowledged } from '../coordination/advisory-requests.ts'
+import type { Message, Request } from './messages.ts'
 
 export interface RequestsOptions extends RespondersOptions {
   readonly node: NodeId
@@ -24,7 +24,7 @@ export interface OwnRequest {
 
 export interface Requests {
   /** @param first the number of the transaction's first request, unless this is the one */
-  send(request: Pick<Request, 'tables'> & Terms, first: number | undefined): OwnRequest
+  send(request: Omit<Request, 'number' | 'first'>, first: number | undefined): OwnRequest
   handleResponse(node: NodeId, number: number, say: 'have' | 'wait'): void
   /** Marks a node as responsive after any entry from it. */
   markResponsive(node: NodeId): void

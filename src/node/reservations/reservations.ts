@@ -1,0 +1,176 @@
+/**
+ * The table reservations of one database (ADR 18). While a transaction has reserved tables, their writers on the other nodes wait.
+ *
+ * Tables are reserved for work that would otherwise keep losing conflicts, or that the node cannot retry:
+ *
+ *     DDL in an explicit transaction     session/transaction/ddl-reservation.ts
+ *     a statement that keeps losing      session/transaction/reservation-after-conflicts.ts
+ *     a bulk statement                   session.ts, bulk-transactions.ts
+ *     a feature's own transaction        NodeApi.createReservation
+ *
+ * Contract
+ * 1. Reservations are advisory, and no certification result depends on them. A mistake costs a conflict or a wait.
+ * 2. Only the nodes of the owner's region drain their writers and acknowledge. Secondary regions also obey the primary region's
+ *    reservations, and every region obeys those for DDL.
+ * 3. A session with remote table locks (ADR 55) waits only when it reserves tables itself, because an owner may need its locks.
+ *
+ * @module
+ */
+import { quoteIdentifier } from '../../core/quote.ts'
+import type { NodeApi } from '../contract.ts'
+import type { DatabaseHooks, DatabaseHost } from '../feature.ts'
+import type { CertifiedEntry } from '../order/certification-loop.ts'
+import type { SubmissionsOptions } from '../order/submissions.ts'
+import type { SessionUpcalls } from '../session/session-options.ts'
+import type { LockReporter } from '../util/lock-reports.ts'
+import { callLater } from '../util/timers.ts'
+import { reserveAtCommit, reserveWhileRunning } from './bulk-transactions.ts'
+import { decodeMessage, encodeMessage, type Message } from './messages.ts'
+import { bulkRowsMin, createPredictor } from './prediction.ts'
+import { createRequests } from './requests.ts'
+import { ReservedTables } from './reserved-tables.ts'
+import { reservationHooks, type LocalSession } from './session.ts'
+import { BackendReservation, type ReservationServices } from './table-reservation.ts'
+
+const writersSql = `SELECT l.pid::text, (extract(epoch FROM clock_timestamp() - a.xact_start) * 1000)::text AS age,
+    (a.wait_event_type = 'Lock')::text AS waits
+  FROM pg_lock_status() l, pg_stat_get_activity(l.pid) a
+  WHERE l.locktype = 'relation' AND l.mode <> 'AccessShareLock' AND l.mode <> 'ShareUpdateExclusiveLock' AND l.granted
+    AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
+    AND l.relation IN (SELECT to_regclass(name) FROM unnest($1::text[]) AS name)
+    AND a.usesysid <> 'allwrite'::regrole`
+
+export interface Reservations {
+  readonly create: NodeApi['createReservation']
+  /** Delays a local record while its tables are reserved. */
+  readonly delayAppend: NonNullable<SubmissionsOptions['delayAppend']>
+  /** Returns whether another node has reserved tables. */
+  readonly hasRemote: () => boolean
+  /** Connects the reservations to the capture stream and to the sessions. */
+  readonly hooks: DatabaseHooks
+}
+
+/** @param holdsRemoteLocks returns whether a local backend has requested table locks on other nodes */
+export const openReservations = (host: DatabaseHost, holdsRemoteLocks: (pid: number) => boolean): Reservations => {
+  const { database, order, schema, inspector, log, node, incarnation } = host
+  const sessions = new Map<number, LocalSession>()
+  const owners = new Map<number, number>()
+  let closed = false
+  const onError = (error: unknown): void => {
+    if (!closed) log.info({ err: error, database }, 'could not reserve tables')
+  }
+  // A full journal rejects the message. The wait for the acknowledgements then times out.
+  const send = (message: Message): void =>
+    void order.note(encodeMessage({ ...message, database })).catch(() => undefined)
+  // The sessions record the start of a transaction on this clock.
+  const now = (): number => performance.now()
+  const common = { node, now, after: callLater, whenApplied: order.whenApplied, onError }
+  const requests = createRequests({
+    ...common,
+    others: () => host.topology().others.filter(host.topology().isNear),
+    send,
+  })
+  const reserved = new ReservedTables({
+    ...common,
+    familyOf: (table) => schema.familyOf(table),
+    async writersOf(tables) {
+      if (sessions.size === 0) return []
+      const names = tables.map((table) => `${quoteIdentifier(table.schema)}.${quoteIdentifier(table.name)}`)
+      const rows = await host.query(writersSql, [names])
+      return rows.map((row) => ({
+        pid: Number(row['pid']),
+        ageMs: Number(row['age']),
+        waitsForLock: row['waits'] === 'true',
+      }))
+    },
+    isCommitting: (pid) => sessions.get(pid)?.session.state === 'submitted',
+    isIdle: () => [...sessions.values()].every(({ session }) => session.state === 'idle'),
+    ownerOf: (number) => owners.get(number),
+    isHeldBack: (pid) => host.submissions()?.isHeldBack(pid) === true,
+    whenAppended: () => host.submissions()?.whenAdmittedEnd() ?? Promise.resolve(),
+    respond: (of, say) => send({ say, of }),
+  })
+  const services: ReservationServices = {
+    ...common,
+    requests,
+    reserved,
+    owners,
+    findTable: schema.findTable,
+    isAlone: () => host.topology().others.length === 0,
+    idleSince: (pid) => sessions.get(pid)?.session.idleSince,
+    blockersOf: (pid) => inspector.transitiveBlockersOf(pid),
+    remoteWritesSettled: (tables) =>
+      host.remoteWritesSettled(tables.flatMap((one) => schema.familyOf(one)?.hash ?? [])),
+    read: () => order.read,
+  }
+
+  const handleEntry = ({ position, entry }: CertifiedEntry): void => {
+    if (entry.kind === 'fence') return reserved.forget(entry.node)
+    if (entry.kind === 'group') return requests.markResponsive(entry.node)
+    const message = entry.kind === 'note' ? decodeMessage(entry) : undefined
+    if (message?.database !== database) return
+    const from = { node: entry.node, incarnation: entry.incarnation }
+    if (message.say === 'want') {
+      const { awaits, isNear } = host.topology()
+      const request = { ...message, drain: message.drain && isNear(from.node) }
+      if (host.listening() && (awaits(from.node) || message.ddl === true))
+        reserved.request({ ...from, number: message.number }, request, position)
+    } else if (message.say === 'over') reserved.release({ ...from, number: message.number }, position)
+    else if (message.of.node === node && message.of.incarnation === incarnation)
+      requests.handleResponse(entry.node, message.of.number, message.say)
+  }
+  const stopWatching = order.watch(handleEntry)
+  const lockReports: LockReporter = () => reserved.lockReports()
+  host.lockReporters.add(lockReports)
+  host.onClose(() => {
+    closed = true
+    host.lockReporters.delete(lockReports)
+    stopWatching()
+    requests.close()
+    reserved.forget()
+  })
+
+  const lifetimeOf = (pid: number): SessionUpcalls => ({
+    handleNotice: () => false,
+    idle: () => undefined,
+    conditions: [],
+    closed() {
+      sessions.delete(pid)
+      reserved.finished(pid)
+    },
+  })
+
+  return {
+    create: (pid, mayStall) => new BackendReservation(services, pid, mayStall),
+    hasRemote: () => reserved.hasRemote,
+    delayAppend(pid, writeset, transaction) {
+      const local = sessions.get(pid)
+      const done = local && transaction && reserveAtCommit(local, writeset, transaction, schema)
+      if (done) return { forOthers: false, done }
+      const reservations = reserved.isEmpty || holdsRemoteLocks(pid) ? [] : reserved.delayingCommit(pid, writeset.keys)
+      return reservations.length === 0 ? undefined : { forOthers: true, done: reserved.waitFor(pid, reservations) }
+    },
+    hooks: {
+      watchCapture: () => ({
+        began: () => undefined,
+        ended: () => undefined,
+        grown(transaction) {
+          const findSession = async () => sessions.get((await inspector.backendOf(transaction.xid)) ?? 0)
+          if (transaction.rows >= bulkRowsMin) reserveWhileRunning(transaction, findSession).catch(onError)
+        },
+        close: () => undefined,
+      }),
+      serve({ query, submissions }) {
+        const predictor = createPredictor({ tablesNamed: (name) => schema.tablesNamed(name), query, now })
+        return {
+          upcalls: ({ pid }) => [lifetimeOf(pid)],
+          session(session) {
+            const local: LocalSession = { session, isCommittingBlock: false }
+            sessions.set(session.backendPid, local)
+            return reservationHooks(local, { reserved, predictor, holdBack: submissions.holdBack, holdsRemoteLocks })
+          },
+        }
+      },
+    },
+  }
+}
