@@ -132,18 +132,6 @@ export const mutants: readonly Mutant[] = [
     },
   },
   {
-    name: 'the agent forgets a deferred BEGIN',
-    file: 'node/session/protocol/fast-path.js',
-    original: 'const begin = this.#begin.takeForStatement();',
-    replacement: 'const begin = void this.#begin.takeForStatement();',
-    caughtBy: {
-      kind: 'test',
-      file: 'node/session/protocol/fast-path.pg.test.js',
-      test: 'a deferred BEGIN and the first statement reach the server in one write, as one transaction',
-      says: /read-only transaction|deep-equal/,
-    },
-  },
-  {
     name: 'a procedure takes an open gate for a permission to commit',
     file: 'node/features/procedures/schema.sql',
     original: 'IF allwrite.raw_pg_try_advisory_xact_lock_shared(',

@@ -1,18 +1,11 @@
-/**
- * The fast path and the deferred BEGIN, against a real server. The clock stands still unless a test advances it, so the
- * machine's speed does not decide whether a BEGIN is deferred.
- */
+/** Compares the fast path with the general path, against a real server. */
 // test:full only: too slow for every commit.
 import assert from 'node:assert/strict'
-import { after, before, test, type TestContext } from 'node:test'
-import { nodeId, position } from '../../../core/ids.ts'
+import { after, before, test } from 'node:test'
 import { createRandom, testSeeds, type Random } from '../../../core/testing/random.ts'
 import { bindPlain, close, describe, execute, parse, query, sync } from '../../../wire/pgwire/messages.ts'
-import type { Conflict } from '../../contract.ts'
-import { Channel } from '../backend/channel.ts'
-import { connectDirectly, eventually, FakeNodeApi, show, type SessionConnection } from '../testing/fixtures.ts'
+import { FakeNodeApi } from '../testing/fixtures.ts'
 import { sessionServer, type SessionServer } from '../testing/server.ts'
-import { promptTransactionsMin } from './deferred-begin.ts'
 import { FastPath } from './fast-path.ts'
 
 let cluster: SessionServer
@@ -20,12 +13,6 @@ before(async () => {
   cluster = await sessionServer()
 })
 after(() => cluster[Symbol.asyncDispose]())
-
-const stopClock = (context: TestContext): { nowMs: number } => {
-  const clock = { nowMs: performance.now() }
-  context.mock.method(performance, 'now', () => clock.nowMs)
-  return clock
-}
 
 const begins = ['begin', 'start transaction', 'begin isolation level repeatable read', 'begin read only']
 const plain = [
@@ -67,7 +54,7 @@ function requestFor(sql: string, random: Random): Buffer[] {
   ])()
 }
 
-/** Returns mostly plain transactions, so that BEGINs are deferred, with unusual requests among them. */
+/** Returns mostly plain transactions, with unusual requests among them. */
 function scriptOf(seed: number): Buffer[][] {
   const random = createRandom(seed)
   const script = prepared.slice(0, -1).map((sql) => [close('S', nameOf(sql)), parse(nameOf(sql), sql), sync])
@@ -98,7 +85,6 @@ function scriptOf(seed: number): Buffer[][] {
 
 for (const seed of testSeeds(3)) {
   test(`the fast path and the general path send the same bytes and commit the same transactions (seed ${seed})`, async (context) => {
-    stopClock(context)
     const script = scriptOf(seed)
     const responsesIn = async (database: string): Promise<string[]> => {
       const nodeApi = new FakeNodeApi()
@@ -115,7 +101,7 @@ for (const seed of testSeeds(3)) {
     const [first, second] = await cluster.createDatabasePair(`paths${seed}`)
     const offer = context.mock.method(FastPath.prototype, 'offer')
     const fast = await responsesIn(first)
-    assert.ok(offer.mock.calls.filter(({ result }) => result).length > script.length / 3, 'the fast path was used')
+    assert.ok(offer.mock.calls.filter(({ result }) => result).length > script.length / 4, 'the fast path was used')
     offer.mock.mockImplementation(() => false)
     context.mock.method(FastPath.prototype, 'runQueued', () => undefined)
     const general = await responsesIn(second)
@@ -123,72 +109,3 @@ for (const seed of testSeeds(3)) {
       assert.equal(response, general[index], `after:\n${fast.slice(Math.max(index - 5, 0), index).join('\n')}`)
   })
 }
-
-let databases = 0
-
-/** Returns a session whose client has been told that its transaction is open, while its backend is still idle. */
-async function deferring(): Promise<SessionConnection & { backendState(): Promise<string | undefined> }> {
-  const [database] = await cluster.createDatabasePair(`deferred${databases++}`)
-  const through = await cluster.connectSession(database, new FakeNodeApi())
-  const backendState = async (): Promise<string | undefined> => {
-    const observer = await connectDirectly(cluster.server, database)
-    const answer = await observer.query(`select state from pg_stat_activity where pid = ${through.pid}`)
-    await observer.end()
-    return /idle[a-z ()]*/.exec(answer.join())?.[0]
-  }
-  for (let count = 0; count <= promptTransactionsMin; count++)
-    for (const sql of ['begin', 'select 1', 'commit']) await through.client.query(sql)
-  assert.deepEqual(await through.client.query('begin'), ['C "BEGIN\\u0000"', 'Z "T"'])
-  assert.equal(await backendState(), 'idle')
-  return { ...through, backendState }
-}
-
-const update = "update t set v = 'changed' where id = 1"
-const assertUnchanged = async ({ client }: SessionConnection): Promise<void> => {
-  await client.query('rollback')
-  assert.match((await client.query('select v from t where id = 1')).join(), /v1/)
-}
-
-test('a deferred BEGIN and the first statement reach the server in one write, as one transaction', async (context) => {
-  stopClock(context)
-  await using through = await deferring()
-  const write = context.mock.method(Channel.prototype, 'write')
-  assert.deepEqual(await through.client.query(update), ['C "UPDATE 1\\u0000"', 'Z "T"'])
-  assert.equal(write.mock.callCount(), 1)
-  await assertUnchanged(through)
-})
-
-test('a deferred BEGIN reaches the server if no statement follows it', async (context) => {
-  const clock = stopClock(context)
-  await using through = await deferring()
-  clock.nowMs += 100
-  await eventually('the transaction is open', async () => (await through.backendState()) === 'idle in transaction')
-})
-
-test('a transaction that is aborted while its BEGIN is deferred fails with 40001 and writes nothing', async (context) => {
-  stopClock(context)
-  await using through = await deferring()
-  const conflict: Conflict = {
-    table: 'public.t',
-    key: 'Key (id)=(1)',
-    winner: nodeId(2),
-    position: position(1),
-    reason: 'certification',
-  }
-  await through.participant.abort(conflict)
-  assert.match((await through.client.query(update)).join(), /C40001.*Z "E"/)
-  await assertUnchanged(through)
-})
-
-test('if a deferred BEGIN fails, the statement that was sent with it writes nothing and the transaction fails', async (context) => {
-  stopClock(context)
-  await using through = await deferring()
-  // A late cancel can fail a BEGIN. A syntax error does so at a known moment.
-  const texts = ['begin nonsense']
-  Object.defineProperty(through.participant.work, 'begin', { get: () => texts.shift() ?? 'begin' })
-  through.client.send(query(update))
-  const answer = (await through.client.until('Z')).map(show)
-  assert.match(answer.join('\n'), /^E .*C42601.*\nZ "E"$/)
-  assert.match((await through.client.query('select 1')).join(), /C25P02/)
-  await assertUnchanged(through)
-})

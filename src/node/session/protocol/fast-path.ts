@@ -15,20 +15,15 @@ import { assert } from '../../../core/errors.ts'
 import { position, type Position } from '../../../core/ids.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { joinBytesMax } from '../../../wire/direct-io.ts'
-import { bindsNothing, calledName, callEnd, isFinalSync, messageEnd } from '../../../wire/pgwire/calls.ts'
+import { calledName, callEnd, isFinalSync, messageEnd } from '../../../wire/pgwire/calls.ts'
 import { backendType, typeByte } from '../../../wire/pgwire/frames.ts'
 import { minPositionBytes, readMinPosition, Status } from '../../../wire/pgwire/messages.ts'
 import { placementBytes, readPlacement, type Placement } from '../../../wire/pgwire/placement.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
 import { planOf, type Plan } from '../../statement/plan.ts'
-import { beginText, sentText } from '../../statement/sent-text.ts'
+import { sentText } from '../../statement/sent-text.ts'
 import { firstResult } from '../../util/hooks.ts'
-import {
-  hiddenRoundTrip,
-  type RoundTripListener,
-  type RoundTripOptions,
-  type RoundTripResult,
-} from '../backend/channel.ts'
+import { type RoundTripListener, type RoundTripOptions, type RoundTripResult } from '../backend/channel.ts'
 import { isCertainlySingleStatement } from '../backend/single-statement.ts'
 import type { Core } from '../core.ts'
 import { recordEffects } from '../transaction/effects.ts'
@@ -37,7 +32,6 @@ import { TransactionAborted } from '../transaction/state.ts'
 import { batchTypes as type } from './batch.ts'
 import { hasCodedParameters, isStillReadOnly, withParameterTypes } from './bound-statement.ts'
 import { decodeAndClassify } from './decode-sql.ts'
-import { DeferredBegin } from './deferred-begin.ts'
 import { errorForClient, withheldError } from './response-rewriting.ts'
 
 const minPositionType = typeByte('w')
@@ -63,7 +57,6 @@ export interface FastPathHost {
 export class FastPath implements RoundTripListener {
   readonly #core: Core
   readonly #host: FastPathHost
-  readonly #begin: DeferredBegin
   readonly #options: RoundTripOptions
   /** True while the session's loop waits for input. */
   #asleep = false
@@ -72,13 +65,10 @@ export class FastPath implements RoundTripListener {
   #onRoundTripEnd: (() => void) | undefined
   /** The rest of a request that did not end normally. The session's loop runs it. */
   #rest: (() => Promise<void>) | undefined
-  /** The response to a deferred BEGIN that failed while the running request was already sent. */
-  #failedBegin: RoundTripResult | undefined
 
   constructor(core: Core, host: FastPathHost) {
     this.#core = core
     this.#host = host
-    this.#begin = new DeferredBegin(core)
     this.#options = { show: true, ready: true, error: (fields, frame) => errorForClient(core, 0, fields, frame) }
   }
 
@@ -91,7 +81,6 @@ export class FastPath implements RoundTripListener {
     await this.#core.input.wait()
     this.#asleep = false
     if (this.#running || this.#rest) await this.#finish()
-    if (this.#begin.pending) await this.#begin.send()
   }
 
   /** Takes a chunk of client input if it is exactly one eligible request. No earlier input may be waiting. */
@@ -111,7 +100,7 @@ export class FastPath implements RoundTripListener {
     this.#core.beginRequest()
     switch (request[0]) {
       case type.bind:
-        return this.#sendCalls(request, 0) || this.#deferCalledBegin(request)
+        return this.#sendCalls(request, 0)
       case type.parse:
         return this.#sendParse(request)
       case type.query:
@@ -204,33 +193,11 @@ export class FastPath implements RoundTripListener {
     if (messageEnd(request, 0, type.query) !== end || request.indexOf(0, 5) !== end - 1) return false
     const { text, statement } = this.#classify(request.subarray(5, end - 1))
     if (statement === undefined || !isCertainlySingleStatement(request)) return false
-    if (statement.kind === 'begin' && core.state === 'idle') {
-      if (core.placement.declines([statement])) return false
-      core.names.queried()
-      return this.#ended(this.#begin.defer(statement, beginText(statement, text, core.readOnlySetting.value)))
-    }
     const plan = this.#planOf(statement)
     if (plan === undefined || sentText(statement, text, false) !== text) return false
     core.names.queried()
     this.#send(request, [plan], this.#options)
     return true
-  }
-
-  #deferCalledBegin(request: Buffer): boolean {
-    const core = this.#core
-    const end = core.state === 'idle' ? callEnd(request, 0) : 0
-    if (end === 0 || !isFinalSync(request, end)) return false
-    const name = calledName(request, 0)
-    const statement = core.names.withoutParameters(name)
-    if (statement?.kind !== 'begin' || !bindsNothing(request, 0) || core.placement.declines([statement])) return false
-    const isDeferred = this.#begin.defer(statement, statement.text, request)
-    if (isDeferred) core.names.bind('', statement)
-    return this.#ended(isDeferred)
-  }
-
-  #ended(isAnswered: boolean): boolean {
-    if (isAnswered) this.#host.requestEnded()
-    return isAnswered
   }
 
   /** Returns the only statement in the SQL. Leaves autocommit DML, which is never eligible, unclassified. */
@@ -262,26 +229,14 @@ export class FastPath implements RoundTripListener {
   #send(request: Buffer, plans: readonly Plan[], options: RoundTripOptions): void {
     const core = this.#core
     const { channel } = core
-    const begin = this.#begin.takeForStatement()
     if (core.state === 'explicit') {
       core.recordEarlyPosition()
       for (const plan of plans) recordEffects(core, plan)
     }
     core.reportReadOnlySetting()
     this.#running = true
-    if (begin) channel.startRoundTrip(hiddenRoundTrip, this.#beginListener)
     channel.startRoundTrip(options, this)
-    channel.write(begin ? [begin, request] : request)
-  }
-
-  readonly #beginListener: RoundTripListener = {
-    resolve: (answer) => {
-      if (answer.status === Status.open) return
-      this.#failedBegin = answer
-      this.#core.channel.discard()
-    },
-    // The request's own round trip is rejected too.
-    reject: () => undefined,
+    channel.write(request)
   }
 
   /** Called when the running request's ReadyForQuery has arrived. */
@@ -319,18 +274,12 @@ export class FastPath implements RoundTripListener {
   /** Ends a request that failed or was aborted. */
   async #conclude(answer: RoundTripResult): Promise<void> {
     const core = this.#core
-    const failedBegin = this.#failedBegin
-    this.#failedBegin = undefined
     if (answer.readyShown) return core.followStatus(answer)
     // The node has aborted either a read that blocked DDL or the client's whole transaction.
     if (core.aborting) return runRequest(core, () => Promise.reject(new TransactionAborted()))
-    const { error, errorFrame } = failedBegin ?? answer
+    const { error, errorFrame } = answer
     assert(error && errorFrame, 'only an error is withheld')
-    if (failedBegin) {
-      // A cancel or timeout hit the BEGIN. To the client, it hit the first statement of its transaction.
-      core.follow('E')
-      await core.openFailed()
-    } else core.followStatus(answer)
+    core.followStatus(answer)
     core.out.push(await withheldError(core, error, errorFrame))
     core.ready()
   }
