@@ -30,7 +30,13 @@ const goBackIn = async (database: Database, server: RunningNode['server'], to: P
     const pid = Number(window['pid'])
     const { nodeApi, upcalls } = await (await database.sessions()).serve()
     const nothing = (): void => undefined
-    const answers = upcalls({ pid, end: nothing, touched: nothing, admitExternalCall: () => undefined })
+    const answers = upcalls({
+      pid,
+      end: nothing,
+      touched: nothing,
+      admitExternalCall: () => undefined,
+      handleCommitStep: () => Promise.resolve(false),
+    })
     client.on('notice', ({ code = '', message = '', where }) => {
       answers.handleNotice({ severity: 'NOTICE', sqlState: code, message, ...(where === undefined ? {} : { where }) })
     })

@@ -36,11 +36,9 @@ import type { Submissions, SubmissionsOptions } from './order/submissions.ts'
 import type { Inspector } from './server/inspector.ts'
 import type { LocalServer } from './server/server.ts'
 import type { NodeApi, Participant, SessionClient } from './contract.ts'
-import type { Core } from './session/core.ts'
 import type { BuildResult, Session, SessionUpcalls } from './session/session-options.ts'
 import type { SessionHandle } from './session/handle.ts'
 import type { SessionHooks } from './session/hooks.ts'
-import type { ProcedureRunner } from './session/procedure-runner.ts'
 import type { WriteForwarding } from './session/batching/session.ts'
 import type { StatementRule } from './statement/rules.ts'
 import type { NodeLog, NodeStatus } from './status.ts'
@@ -216,8 +214,6 @@ export interface ServingHooks {
   /** Returns the handlers for one backend's upcalls. */
   readonly upcalls?: (backend: UpcallSource) => readonly SessionUpcalls[]
   readonly session?: (session: SessionHandle, host: SessionHost) => SessionHooks
-  /** Runs procedures that end their own transactions. It replaces the commit path, so it gets the session's core. */
-  readonly procedures?: (core: Core) => ProcedureRunner
   /** Runs autocommit statements on other nodes, and counts them. */
   readonly forwarding?: WriteForwarding & {
     readonly count: number

@@ -13,8 +13,6 @@ import { bulkLoads } from './features/bulk-loads/index.ts'
 import { concurrentIndexes } from './features/concurrent-indexes/index.ts'
 import { databases } from './features/databases/index.ts'
 import { exportedSnapshots } from './features/exported-snapshots/index.ts'
-import { extensions } from './features/extensions/index.ts'
-import { heldCursors } from './features/held-cursors/index.ts'
 import { hotRows } from './features/hot-rows/index.ts'
 import { iam } from './features/iam/index.ts'
 import { largeObjects } from './features/large-objects/index.ts'
@@ -22,9 +20,6 @@ import { largeTransactions } from './features/large-transactions/index.ts'
 import { logicalMessages } from './features/logical-messages/index.ts'
 import { pidRegistry } from './features/pid-registry/index.ts'
 import { maintenance } from './features/maintenance/index.ts'
-import { materializedViews } from './features/materialized-views/index.ts'
-import { notify } from './features/notify/index.ts'
-import { procedures } from './features/procedures/index.ts'
 import { replicaRole } from './features/replica-role/index.ts'
 import { rowTokens } from './features/row-tokens/index.ts'
 import { rowTypes } from './features/row-types/index.ts'
@@ -45,15 +40,12 @@ export const features: readonly Feature[] = [
   transactionIds,
   exportedSnapshots,
   tableLocks,
-  notify,
   largeObjects,
   logicalMessages,
   sequences,
-  materializedViews,
   rowTypes,
   backtrack,
   subscriptions,
-  extensions,
   iam,
   aws,
   // The replica role must be left before changes to shared objects are journaled.
@@ -65,8 +57,6 @@ export const features: readonly Feature[] = [
   databases,
   maintenance,
   uniqueViolations,
-  procedures,
-  heldCursors,
   hotRows,
   verify,
 ]

@@ -104,7 +104,7 @@ export interface Decoder {
 export const isStatementTable = (relation: Relation): boolean =>
   relation.schema === 'allwrite' && relation.name === 'statements'
 
-/** Whether this is the table that carries notifications (features/notify/schema.sql). */
+/** Whether this is the table that carries notifications (catalog/sql/notify/delivery.sql). */
 export const isNotificationTable = (relation: Relation): boolean =>
   relation.schema === 'allwrite' && relation.name === 'notification'
 

@@ -21,12 +21,13 @@ import { releaseMembersSql } from './extension-members.ts'
 import { applyMark, hiddenWriteState } from './hidden-writes.ts'
 import { sqlFile } from './sql-file.ts'
 import { rawBuiltinsSql, moveBuiltinSql } from './sql/builtins.ts'
-import { ddlSql, sharedCatalogs } from './sql/ddl/ddl.ts'
+import { copySchemaPrefix, ddlSql, sharedCatalogs } from './sql/ddl/ddl.ts'
 import { clockTypes, deterministicSql } from './sql/ddl/deterministic.ts'
 import { currentSettings, textSettings, losslessSetClauses, defaultRowSettings } from './sql/value-settings.ts'
 import { proxyRoleSql } from './sql/session/proxy-role.ts'
 import { slotChangesSql } from './sql/cdc/slot-changes.ts'
-import { upcallSqlState } from './sql/builtins.ts'
+import { procedureNoticeState, upcallSqlState } from './sql/builtins.ts'
+import { notifySql } from './sql/notify/notify.ts'
 
 /** The number of sessions on a server that can be excluded from decoding at the same time. */
 export const quietOrigins = 8
@@ -106,6 +107,7 @@ export const installSchema = async (
     sqlFile('catalog/sql/ddl/session-settings.sql'),
     sqlFile('coordination/upcall.sql', { upcallSqlState }),
     ...features.flatMap(({ builtinSql }) => builtinSql ?? []),
+    notifySql,
     sqlFile('catalog/sql/settle.sql'),
     sqlFile('catalog/sql/ddl/ddl-text.sql'),
     deterministicSql,
@@ -150,6 +152,11 @@ export const installSchema = async (
     sqlFile('catalog/sql/capture/row-locks.sql'),
     sqlFile('catalog/sql/session/outcome.sql'),
     proxyRoleSql(options.agentSecret),
+    sqlFile('catalog/sql/ddl/materialized-views.sql'),
+    sqlFile('catalog/sql/ddl/extensions.sql'),
+    sqlFile('catalog/sql/capture/seg.sql'),
+    sqlFile('session/procedures/procedures.sql', { procedureNoticeState, copySchemaPrefix }),
+    sqlFile('session/transaction/paused-commit.sql'),
     ...features.flatMap(({ sql }) => sql ?? []),
     sqlFile('catalog/sql/session/login.sql'),
     sqlFile('catalog/sql/session/custom-settings.sql'),

@@ -222,6 +222,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
           pid: start.backendPid,
           end: () => session.end(),
           touched: () => session.touched(),
+          handleCommitStep: (words) => session.handleCommitStep(words),
           admitExternalCall: (call, repeatable) => session.admitExternalCall(call, repeatable),
         }),
         log,

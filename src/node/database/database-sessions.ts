@@ -26,10 +26,12 @@ import { connectBackend } from '../session/backend/connect.ts'
 import { unreadableRowError } from '../session/protocol/errors.ts'
 import type { NodeApi } from '../contract.ts'
 import { loadFunctionOids, type FunctionOids } from '../session/backend/functions.ts'
-import type { SessionUpcalls } from '../session/session-options.ts'
+import { createProcedureServices, type ProcedureServices } from '../session/procedures/services.ts'
+import type { Session, SessionUpcalls } from '../session/session-options.ts'
 import { soleHook } from '../util/hooks.ts'
 import type { Query } from '../util/query.ts'
 import { callLater } from '../util/timers.ts'
+import { createCommitUpcalls } from '../coordination/commit-upcalls.ts'
 import { combineUpcallHandlers } from '../coordination/upcall.ts'
 import type { CaptureWatch, DatabaseHooks, NodeServices, ServingHooks, ServingHost, UpcallSource } from '../feature.ts'
 import type { Reservations } from '../reservations/reservations.ts'
@@ -73,8 +75,8 @@ export interface SessionServices {
   readonly functions: FunctionOids
   readonly hooks: readonly ServingHooks[]
   /** Returns the handler for one backend's upcalls. */
-  readonly upcalls: (backend: UpcallSource) => SessionUpcalls
-  readonly procedures: NonNullable<ServingHooks['procedures']>
+  readonly upcalls: (backend: UpcallSource & Pick<Session, 'handleCommitStep'>) => SessionUpcalls
+  readonly procedures: ProcedureServices
   readonly forwarding: ServingHooks['forwarding']
   readonly connectionRows: ConnectionRows
   readonly internal: InternalTransactions
@@ -337,15 +339,19 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
     }
     const hooks: ServingHooks[] = []
     for (const { serve } of owner.hooks) if (serve) hooks.push(await serve(host))
-    const procedures = soleHook(hooks, 'procedures')
-    assert(procedures, 'one feature runs procedures')
     services = {
       nodeApi,
       internal,
-      procedures,
+      procedures: createProcedureServices(() =>
+        connect('procedures', 'SET default_transaction_read_only = off').then(queryOf),
+      ),
       functions: await loadFunctionOids(async (text) => (await grantClient.query({ text, rowMode: 'array' })).rows),
       hooks,
-      upcalls: (source) => combineUpcallHandlers(hooks.flatMap(({ upcalls }) => upcalls?.(source) ?? [])),
+      upcalls: (source) =>
+        combineUpcallHandlers([
+          createCommitUpcalls((words) => source.handleCommitStep(words), openAnswers, onLost),
+          ...hooks.flatMap(({ upcalls }) => upcalls?.(source) ?? []),
+        ]),
       forwarding: soleHook(hooks, 'forwarding'),
       connectionRows: createConnectionRows({
         node: context.node,

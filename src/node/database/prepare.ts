@@ -38,6 +38,7 @@ export const prepareDatabase = async (admin: pg.Client, options: DatabaseOptions
   await admin.query('SELECT allwrite.scan_reused_xids(); SELECT allwrite.skip_reused_xids()')
   await admin.query('INSERT INTO allwrite.heartbeat VALUES ($1, 0) ON CONFLICT DO NOTHING', [options.node])
   await prepareSubscription(admin, options.subscription)
+  await admin.query('DELETE FROM allwrite.procedure')
   for (const { resetSql } of options.features) if (resetSql !== undefined) await admin.query(resetSql)
   // Entries before the node's own fence may have been applied before, so the node must take no sequence shares from
   // them.

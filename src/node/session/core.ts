@@ -42,7 +42,7 @@ import { showSetting } from './backend/show-setting.ts'
 import { SettingsCache } from './backend/settings-cache.ts'
 import { StatementNames } from './protocol/names.ts'
 import { AgentPreparedStatements } from './backend/prepared.ts'
-import type { SessionOptions } from './session-options.ts'
+import type { Session, SessionOptions } from './session-options.ts'
 import { RequestPlacement } from './transaction/placement.ts'
 import { ProvenCode } from './transaction/proven-code.ts'
 import { SchemaVersionCheck } from './transaction/schema-version-check.ts'
@@ -135,6 +135,8 @@ export class Core implements Participant, SessionHandle {
   idleSince: number | undefined
   /** Set while a procedure that ends its own transactions is running. */
   procedure: ProcedureEnd | undefined
+  /** Set while a COMMIT may pause (transaction/paused-commit.ts). */
+  onCommitStep: Session['handleCommitStep'] | undefined
   readonly hooks: HookLists<SessionHooks>
   /** Called when the client has been sent a request's response, or the session's final error. */
   onAnswered: (() => void) | undefined

@@ -17,9 +17,6 @@ import type { RoundTripResult } from './backend/channel.ts'
 /** Removes the cause of an error. Resolves to true if a retry can succeed. */
 export type Remedy = () => Promise<boolean>
 
-/** Handles one upcall of a running COMMIT. Resolves to true if the backend may continue. */
-export type CommitStepHandler = (words: readonly string[]) => Promise<boolean>
-
 /** The calls that turn a statement into a bulk load (protocol/bulk-load.ts). */
 export interface BulkLoad {
   /** Present for COPY … FROM STDIN: valid input that has no rows. */
@@ -53,8 +50,6 @@ export interface SessionHooks {
   readonly planOfCall?: (oid: number) => Plan | undefined
   /** Runs before the transaction is captured. An error rolls the transaction back. */
   readonly beforeCommit?: () => Promise<AllwriteError | undefined> | undefined
-  /** Passes the upcalls of a COMMIT that pauses to the handler, until the returned function is called. */
-  readonly handleCommitSteps?: (handler: CommitStepHandler) => () => void
   /** Replicates a write that logical decoding does not show. @param write the result of `allwrite.unseen_writes()` */
   readonly onUndecodedWrite?: (write: string) => Promise<AllwriteError | undefined> | undefined
   /** Returns true if an error in an explicit transaction must wait for `replaceError`. */
@@ -80,7 +75,6 @@ export const groupSessionHooks = (features: readonly SessionHooks[]): HookLists<
     runCommand: [],
     planOfCall: [],
     beforeCommit: [],
-    handleCommitSteps: [],
     onUndecodedWrite: [],
     withholdsError: [],
     replaceError: [],

@@ -147,6 +147,8 @@ export interface Session {
   touched(): void
   /** Records a call to an external service, or returns the error that forbids it (transaction/external-calls.ts). */
   admitExternalCall(call: string, repeatable: boolean): AllwriteError | undefined
+  /** Handles an upcall of a COMMIT that pauses (transaction/paused-commit.ts). Resolves to true if the backend may continue. */
+  handleCommitStep(words: readonly string[]): Promise<boolean>
   /** Ends the session with 57P01 as soon as no transaction waits for its outcome; an open one is rolled back. */
   end(): void
 }

@@ -66,14 +66,15 @@ import { runSimpleQuery } from './protocol/simple-query.ts'
 import { TemporaryObjects } from './backend/temporary-objects.ts'
 import type { SessionHandle } from './handle.ts'
 import type { SessionHooks } from './hooks.ts'
-import type { ProcedureRunner } from './procedure-runner.ts'
+import { ProcedureRunner } from './procedures/runner.ts'
+import type { ProcedureServices } from './procedures/services.ts'
 
 export type { Handover, Session, SessionLog, SessionOptions } from './session-options.ts'
 
-/** The features' parts in one session. */
+/** The features' hooks for one session, and the services for its procedures. */
 export interface SessionFeatures {
   readonly hooks: (session: SessionHandle) => readonly SessionHooks[]
-  readonly procedures: (core: Core) => ProcedureRunner
+  readonly procedures: ProcedureServices
 }
 
 const type = {
@@ -142,7 +143,6 @@ export function runSession(
     })
   // Forwarded statements run only in batches, which rename no row.
   const mayRenameRow = (): boolean => start.forwarded !== true && options.mayRenameRow?.() === true
-  let procedures!: ProcedureRunner
   const core: Core = new Core(options, {
     backendPid: start.backendPid,
     requestedReadOnly: start.requestedReadOnly,
@@ -151,9 +151,10 @@ export function runSession(
     input,
     out,
     openChannel,
-    openHooks: (owner) => [...features.hooks(owner), (procedures = features.procedures(owner))],
+    openHooks: (owner) => [...features.hooks(owner), { editError: (frame) => procedures.editError(frame) }],
     openEnding: (owner) => new TransactionCommitter(owner),
   })
+  const procedures = new ProcedureRunner(core, features.procedures)
   const consistency = new Consistency(core, start.consistencyUnknown ?? false)
   const shared = new SessionBatching(core, consistency, start.forwarded ?? false, batching)
   const temporary = new TemporaryObjects(core)
@@ -329,6 +330,7 @@ export function runSession(
     reportOldDefaults,
     touched: () => core.reportSessionChange('code'),
     admitExternalCall: (call, repeatable) => core.admitExternalCall(call, repeatable),
+    handleCommitStep: async (words) => (await core.onCommitStep?.(words)) ?? false,
     end: () => {
       core.ended = true
       // Interrupt a wait before a retry, and a request that is waiting for more client input. Either could last

@@ -95,7 +95,7 @@ const builtinsSql = `
 
 /**
  * Lists the functions added after initdb. Some of the agent's functions replace built-ins and do no more than the
- * originals, so they do not count as user functions (catalog/sql/cdc/publications.sql, features/notify, advisory-locks,
+ * originals, so they do not count as user functions (catalog/sql/cdc/publications.sql, catalog/sql/notify, advisory-locks,
  * living-sessions, transaction-ids).
  *
  * Every column has a distinct name, because a client that returns rows as objects would lose duplicates.

@@ -401,7 +401,7 @@ export interface WriteStatement extends Common {
   readonly execute?: { readonly name: string }
   /** Set for DEALLOCATE. If `name` is absent, the statement is DEALLOCATE ALL. */
   readonly deallocate?: { readonly name?: string }
-  /** The statement is a CALL or DO whose PL/pgSQL code commits or rolls back. See features/procedures. */
+  /** The statement is a CALL or DO whose PL/pgSQL code commits or rolls back. See session/procedures. */
   readonly endsTransactions?: true
   /**
    * The tables that the statement writes to. Set only if its SQL allows batching it with other clients' statements in

@@ -1,6 +1,6 @@
 /**
  * Rewrites the NOTIFY statement as a call. The server would otherwise execute it on this node only, without calling any
- * function that the agent could replace (features/notify/schema.sql). notify-in-code.ts handles NOTIFY inside
+ * function that the agent could replace (catalog/sql/notify/delivery.sql). notify-in-code.ts handles NOTIFY inside
  * functions.
  *
  * @module

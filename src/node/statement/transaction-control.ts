@@ -1,6 +1,6 @@
 /**
  * Finds COMMIT and ROLLBACK in PL/pgSQL, and generates a procedure's instrumented copy. In the copy, each of them is
- * followed by statements that register the next transaction with the agent (features/procedures/schema.sql).
+ * followed by statements that register the next transaction with the agent (session/procedures/procedures.sql).
  *
  * No lines are added, so line numbers in messages stay the same.
  *

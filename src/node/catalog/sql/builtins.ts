@@ -44,3 +44,6 @@ ${[
 
 /** The SQLSTATE of upcall notices. */
 export const upcallSqlState = 'AW002'
+
+/** The SQLSTATE of the notices that report a procedure's transactions (session/procedures). */
+export const procedureNoticeState = 'AW001'

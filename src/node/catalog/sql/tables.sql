@@ -54,7 +54,7 @@ INSERT INTO allwrite.write_nodes (epoch, assignments) VALUES (0, '[]') ON CONFLI
 -- Only the apply worker writes this table, so that its origin advances while all transactions are local (RULES 10).
 CREATE TABLE IF NOT EXISTS allwrite.heartbeat (node integer PRIMARY KEY, position bigint NOT NULL);
 
--- Carries notifications (features/notify). On the origin node, a row exists only briefly within its transaction, and
+-- Carries notifications (catalog/sql/notify). On the origin node, a row exists only briefly within its transaction, and
 -- other nodes never store it. STORAGE PLAIN avoids needless compression, because the longest payload fits in a page.
 CREATE TABLE IF NOT EXISTS allwrite.notification (channel text STORAGE PLAIN NOT NULL, payload text STORAGE PLAIN NOT NULL);
 ALTER TABLE allwrite.notification REPLICA IDENTITY FULL;

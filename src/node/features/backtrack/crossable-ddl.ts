@@ -35,7 +35,7 @@ const objectFields: Readonly<Record<string, string>> = {
 
 /** The calls that refresh a materialized view, or that complete a unique index. */
 const crossableCalls = setOf('allwrite.', 'begin_refresh end_refresh make_unique')
-/** These statements carry the rows of a materialized view (features/materialized-views). */
+/** These statements carry the rows of a materialized view (catalog/sql/ddl/materialized-views.sql). */
 const refreshedRows = 'INSERT INTO allwrite.refreshed_rows ('
 
 const calledBy = ({ targetList }: Tree): string =>

@@ -60,7 +60,7 @@ import type { ClassifiedStatement } from '../../statement/contract.ts'
 import { isJournaled, planOf, type EndPlan, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
 import { sentText } from '../../statement/sent-text.ts'
 import { TransactionAborted } from '../transaction/state.ts'
-import type { ProcedureRunner } from '../procedure-runner.ts'
+import type { ProcedureRunner } from '../procedures/runner.ts'
 
 const type = batchTypes
 

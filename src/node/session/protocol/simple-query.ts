@@ -43,7 +43,7 @@ import type { ClassifiedStatement } from '../../statement/contract.ts'
 import { planOf, type BeginPlan, type EndPlan, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
 import { isPoolQuery } from '../../statement/read-only-proof.ts'
 import { beginText, sentText } from '../../statement/sent-text.ts'
-import type { ProcedureRunner } from '../procedure-runner.ts'
+import type { ProcedureRunner } from '../procedures/runner.ts'
 
 /** Runs one Query, up to its ReadyForQuery. */
 export async function runSimpleQuery(

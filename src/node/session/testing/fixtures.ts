@@ -15,7 +15,7 @@ import { backendRules, FrameScanner } from '../../../wire/pgwire/frames.ts'
 import { cancelRequest, startupMessage } from '../../../wire/pgwire/login-messages.ts'
 import { query } from '../../../wire/pgwire/messages.ts'
 import { runSession, type SessionFeatures, type Session } from '../session.ts'
-import type { ProcedureServices } from '../../features/procedures/commit-barriers.ts'
+import type { ProcedureServices } from '../procedures/services.ts'
 import type { SessionOptions, SessionUpcalls } from '../session-options.ts'
 import type { Publishers } from '../../features/subscriptions/contract.ts'
 import type { NodeApi, Outcome, Participant, Submission } from '../../contract.ts'
@@ -28,7 +28,6 @@ import { sharedObjectHooks } from '../../features/shared-objects/index.ts'
 import { indexHooks } from '../../features/concurrent-indexes/index.ts'
 import { databaseHooks } from '../../features/databases/index.ts'
 import { uniqueViolationHooks } from '../../features/unique-violations/index.ts'
-import { procedureRunner } from '../../features/procedures/index.ts'
 
 /** One message as a test compares it. */
 export interface Message {
@@ -457,5 +456,5 @@ export const testFeatures = (options: Partial<TestOptions>): SessionFeatures => 
     databaseHooks(core, { databaseResult: noNotices, clearPools: () => () => undefined, ...options }),
     uniqueViolationHooks(core, options.keyTaken ?? (() => Promise.resolve(undefined))),
   ],
-  procedures: (core) => procedureRunner(core, options.procedures ?? { createInstrumentedCopy: missing, open: missing }),
+  procedures: options.procedures ?? { createInstrumentedCopy: missing, register: missing },
 })

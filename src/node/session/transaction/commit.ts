@@ -284,7 +284,7 @@ export class TransactionCommitter {
       return await this.#commitUnwritten(commitText)
     } catch (thrown) {
       if (!(thrown instanceof TransactionAborted)) throw thrown
-      this.#paused?.refuse()
+      this.#paused?.permit(false)
       const conflict = await core.aborted()
       assert(conflict, 'an aborted transaction has a conflict')
       // The abort came before the COMMIT and left a failed transaction block. The client's COMMIT must end that too.

@@ -1,11 +1,11 @@
 /**
- * A COMMIT that is sent before its transaction is captured, because it runs the queries of WITH HOLD cursors (ADR 68).
- * The backend runs them, captures the transaction, and pauses inside the COMMIT (features/held-cursors/schema.sql).
+ * A COMMIT that starts before its transaction is captured: one that runs the queries of WITH HOLD cursors (ADR 68), or one inside a
+ * procedure (ADR 48). The backend captures the transaction and pauses inside the COMMIT (paused-commit.sql).
  *
  * Contract
  * 1. Until the capture, the COMMIT is an ordinary running statement. It is outside the commit order, and it can fail,
  *    be cancelled or be aborted.
- * 2. The backend commits a captured transaction only after `resume(true)`.
+ * 2. The backend commits a captured transaction only after `permit(true)`. An agent that has exited permits nothing.
  * 3. The cursors survive a rollback after the capture. If the transaction does not commit, call {@link closeCursors}.
  *
  * @module
@@ -14,7 +14,6 @@ import { deferred } from '../../../core/deferred.ts'
 import { AllwriteError, assert } from '../../../core/errors.ts'
 import { formatLsn, type Position } from '../../../core/ids.ts'
 import { sampleLate } from '../../contract.ts'
-import { firstResult } from '../../util/hooks.ts'
 import { encodeAgentStatement } from '../backend/agent-statements.ts'
 import { hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
 import type { Core } from '../core.ts'
@@ -25,6 +24,8 @@ export const captureDeferred = 'deferred'
 export interface PausedCapture {
   readonly kind: 'captured'
   readonly late: Position
+  /** False if a procedure continues after the COMMIT. */
+  readonly isLast: boolean
   /** The result of `count_transaction()`, if the COMMIT has called it. */
   readonly count: string | undefined
   /** In the form that the capture call returns. */
@@ -67,15 +68,13 @@ export class PausedCommit {
     if (queued.error) return { kind: 'ended', answer: queued }
     this.cursorsSince = queued.value ?? undefined
     await core.waitForCancels()
-    const stopHandling = firstResult(core.hooks.handleCommitSteps, (words) => this.#step(words))
-    assert(stopHandling, 'a feature passes on the upcalls of a COMMIT')
+    core.onCommitStep = (words) => this.step(words)
     this.#answer = core.raw(encodeAgentStatement(commitText, core.names.unnamedLive), hiddenRoundTrip)
     // A backend that has lost its connection would wait for a response forever, and keep its locks.
-    this.#answer
-      .catch(() => core.options.terminateBackend())
-      .catch(() => undefined)
-      .finally(stopHandling)
-    const ended = this.#answer.then((answer): Ended => ({ kind: 'ended', answer }))
+    this.#answer.catch(() => core.options.terminateBackend()).catch(() => undefined)
+    const ended = this.#answer
+      .finally(() => (core.onCommitStep = undefined))
+      .then((answer): Ended => ({ kind: 'ended', answer }))
     const result = await Promise.race([this.#captured.promise, ended])
     if (result.kind === 'ended' && result.answer.tag === 'COMMIT' && !this.#isUnwritten)
       throw new AllwriteError('internal', 'the server committed a transaction that was not captured')
@@ -83,27 +82,38 @@ export class PausedCommit {
   }
 
   /** Handles an upcall. Resolves to true if the backend may continue. */
-  async #step([step, count, ...value]: readonly string[]): Promise<boolean> {
+  async step([step, place, count, ...value]: readonly string[]): Promise<boolean> {
     if (step === 'unwritten') this.#isUnwritten = true
     else if (step === 'ending') this.#late = await sampleLate(this.#core.options.nodeApi)
     else {
       assert(this.#late !== undefined, 'the late position is sampled before the capture')
       const counted = count === '-' ? undefined : count
-      this.#captured.resolve({ kind: 'captured', late: this.#late, count: counted, value: value.join(' ') })
+      this.#captured.resolve({
+        kind: 'captured',
+        late: this.#late,
+        isLast: place === 'last',
+        count: counted,
+        value: value.join(' '),
+      })
       return this.#permission.promise
     }
     return true
   }
 
-  /** Makes the COMMIT fail if it has paused or does so later. */
-  refuse(): void {
-    this.#permission.resolve(false)
+  /** Resolves when the backend has captured the transaction. */
+  get captured(): Promise<PausedCapture> {
+    return this.#captured.promise
   }
 
-  /** Lets the paused COMMIT commit or fail, and returns its response. @throws BackendLost */
+  /** Lets the COMMIT commit or fail, if it has paused or does so later. Only the first call has an effect. */
+  permit(commits: boolean): void {
+    this.#permission.resolve(commits)
+  }
+
+  /** Like {@link permit}, and returns the response to the COMMIT that {@link start} has sent. @throws BackendLost */
   resume(commits: boolean): Promise<RoundTripResult> {
     assert(this.#answer, 'only a COMMIT that was sent is resumed')
-    this.#permission.resolve(commits)
+    this.permit(commits)
     return this.#answer
   }
 }

@@ -40,7 +40,7 @@ BEGIN
      AND (system_user IS NOT NULL OR NOT EXISTS (SELECT FROM pg_stat_get_activity(allwrite.raw_pg_backend_pid()) a WHERE a.backend_type = 'autovacuum worker')) THEN
     RETURN NULL;
   END IF;
-  -- The origin's rows replace those of an extension's script (features/extensions).
+  -- The origin's rows replace those of an extension's script (catalog/sql/ddl/extensions.sql).
   IF allwrite.in_extension_script(substr(context, strpos(context, E'\n') + 1)) THEN RETURN NULL; END IF;
   RAISE EXCEPTION 'user code cannot write to table %.% during replication or index maintenance', tg_table_schema, tg_table_name
     USING ERRCODE = '@hiddenWriteState@';

@@ -208,7 +208,7 @@ END $$;
 
 -- Like capture(), for a transaction that may have locked rows without writing them. Returns the ID, a space and the
 -- result of locks_held(), followed at READ COMMITTED by a space and 'rc'. Returns 'deferred' instead if the capture must
--- wait until COMMIT has run the transaction's cursors (features/held-cursors).
+-- wait until COMMIT has run the transaction's cursors (session/transaction/paused-commit.sql).
 CREATE OR REPLACE FUNCTION allwrite.capture_locking(secret text, nonce text, since pg_lsn) RETURNS text
 LANGUAGE plpgsql VOLATILE AS $$
 DECLARE

@@ -105,7 +105,7 @@ BEGIN
   IF tg_tag IN ('DROP SCHEMA', 'ALTER SCHEMA') AND allwrite.names_own_schema(coalesce(allwrite.statement_text(context), current_query())) THEN
     RAISE EXCEPTION 'schema allwrite belongs to the cluster' USING ERRCODE = '0A000', HINT = 'Do not alter or drop it.';
   END IF;
-  -- Instrumented copies (features/procedures) have the same owners as their originals, and exist only on this node.
+  -- Instrumented copies (session/procedures) have the same owners as their originals, and exist only on this node.
   IF allwrite.statement_text(context) ~* '\m@copySchemaPrefix@\d' THEN
     RAISE EXCEPTION 'schemas @copySchemaPrefix@… belong to the cluster' USING ERRCODE = '0A000', HINT = 'Do not alter or drop them.';
   END IF;

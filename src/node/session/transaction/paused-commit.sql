@@ -19,7 +19,7 @@
 -- A row exists only inside its transaction. It is accessed by ctid, because a scan would make SERIALIZABLE transactions
 -- conflict.
 CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.deferred_capture (
-  -- NULL in a procedure that ends its own transactions, which has its own way to commit (features/procedures).
+  -- NULL in a procedure that ends its own transactions, which chooses the nonce (session/procedures).
   nonce text,
   -- An LSN before the transaction's first WAL record.
   since pg_lsn,
@@ -148,6 +148,18 @@ BEGIN
   END IF;
 END $$;
 
+-- Captures the transaction inside its COMMIT, and returns when it may commit. No user code may run afterwards.
+-- pool: the name under which it must still be counted, or an empty string. place: 'inner' if a procedure continues after it, or 'last'.
+CREATE OR REPLACE FUNCTION allwrite.pause_commit(nonce text, since pg_lsn, pool text, place text) RETURNS void
+LANGUAGE plpgsql VOLATILE AS $$
+DECLARE
+  counted pg_catalog.text;
+BEGIN
+  IF pool OPERATOR(pg_catalog.<>) '' THEN counted := allwrite.count_transaction(pool); END IF;
+  PERFORM allwrite.await_agent('ending');
+  PERFORM allwrite.await_agent(pg_catalog.concat_ws(' ', 'captured', place, coalesce(counted, '-'), allwrite.capture_held(nonce, since)));
+END $$;
+
 -- If a query has declared a cursor under the name of a complete one, that cursor runs after the capture and must not write.
 CREATE OR REPLACE FUNCTION allwrite.forbid_writes() RETURNS text
 LANGUAGE sql VOLATILE AS $$ SELECT pg_catalog.set_config('transaction_read_only', 'on', true) $$;
@@ -157,7 +169,6 @@ CREATE OR REPLACE FUNCTION allwrite.capture_after_cursors() RETURNS trigger
 LANGUAGE plpgsql AS $$
 DECLARE
   context pg_catalog.text;
-  counted pg_catalog.text;
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
   context := pg_catalog.split_part(context, E'\n', 2);
@@ -175,9 +186,7 @@ BEGIN
   ELSE
     PERFORM allwrite.reject_catalog_write(allwrite.unseen_writes());
     IF NEW.had_xid OR allwrite.holds_write_locks() THEN
-      IF NEW.pool OPERATOR(pg_catalog.<>) '' THEN counted := allwrite.count_transaction(NEW.pool); END IF;
-      PERFORM allwrite.await_agent('ending');
-      PERFORM allwrite.await_agent(pg_catalog.concat_ws(' ', 'captured', coalesce(counted, '-'), allwrite.capture_held(NEW.nonce, NEW.since)));
+      PERFORM allwrite.pause_commit(NEW.nonce, NEW.since, NEW.pool, 'last');
     ELSE
       PERFORM allwrite.await_agent('unwritten');
     END IF;
@@ -187,7 +196,7 @@ BEGIN
 END $$;
 
 REVOKE ALL ON FUNCTION allwrite.queue_capture(text, pg_lsn, text), allwrite.requeue_capture(tid, boolean, text[]), allwrite.await_cursors(tid, text[]),
-  allwrite.run_first(text), allwrite.await_agent(text), allwrite.capture_after_cursors() FROM PUBLIC;
+  allwrite.run_first(text), allwrite.await_agent(text), allwrite.pause_commit(text, pg_lsn, text, text), allwrite.capture_after_cursors() FROM PUBLIC;
 
 DO $$ BEGIN
   IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'allwrite.deferred_capture'::regclass AND tgname = 'after_cursors') THEN

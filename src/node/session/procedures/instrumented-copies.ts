@@ -1,7 +1,7 @@
 /**
  * Creates an instrumented copy (*twin*) of each procedure that a CALL or DO block runs and that ends transactions. The
  * copy opens the next transaction after each COMMIT and ROLLBACK (transaction-control.ts,
- * features/procedures/schema.sql).
+ * session/procedures/procedures.sql).
  *
  * The procedures are looked up for every command, because one may have been replaced. The server compares the generated
  * source with the existing copy.
@@ -10,8 +10,8 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import { isCancel } from '../../../wire/pgwire/errors.ts'
-import { errorOf } from '../../session/transaction/non-transactional-steps.ts'
-import type { Core } from '../../session/core.ts'
+import { errorOf } from '../transaction/non-transactional-steps.ts'
+import type { Core } from '../core.ts'
 import type { WriteStatement } from '../../statement/contract.ts'
 import { parse } from '../../parser/parser.ts'
 import {
@@ -25,7 +25,7 @@ import {
   type TransactionControl,
 } from '../../statement/transaction-control.ts'
 import { copySchemaPrefix } from '../../catalog/sql/ddl/ddl.ts'
-import type { ProcedureServices } from './commit-barriers.ts'
+import type { ProcedureServices } from './services.ts'
 
 /** A row of `allwrite.procedures_called()`. */
 interface Called {

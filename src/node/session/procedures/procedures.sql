@@ -5,19 +5,10 @@
  * A procedure that ends transactions cannot run in a transaction that the agent opened, yet it must never commit
  * without the agent. Each of its transactions therefore begins with open_transaction(), which updates a row that has a
  * deferred constraint trigger. PostgreSQL fires that trigger as the last user-level code before any commit. The trigger
- * captures the transaction, sends notices to the agent, and waits at two commit barriers ("gates"):
+ * captures the transaction and pauses until the journal has decided (allwrite.pause_commit). The notice `begun N + 1`, or the
+ * end of the command, tells the agent that transaction N has committed.
  *
- *     backend                                         agent
- *     ending N      constraints checked, locks held → samples `late`, closes the gates of N + 1
- *     waits         ←                                 opens gate "capture N"
- *     captured N    the WAL has the capture message → submits; once certified and next in order:
- *     waits         ←                                 takes the permit, opens gate "commit N"
- *     sees the permit
- *     commits; begun N + 1, or the command's end    → N is committed
- *
- * A gate is an advisory lock that the agent holds. It is open when the lock is free, which is also the case if the
- * agent has died. A commit therefore also needs a permit, which is a lock that the agent acquires and keeps. The lock
- * keys and the nonce derive from a token that only the agent and this code know. A transaction that was not opened is
+ * The notices and the capture nonces contain a token that only the agent and this code know. A transaction that was not opened is
  * READ ONLY by the session's default, so no write escapes capture.
  *
  * Each COMMIT is followed by open_transaction() in the procedure's instrumented copy (_twin_), which lives in a
@@ -43,43 +34,15 @@ CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.procedure (
 ) WITH (fillfactor = 50);
 REVOKE ALL ON allwrite.procedure FROM PUBLIC;
 
--- lock: 'capture N', 'commit N' or 'permit N'.
-CREATE OR REPLACE FUNCTION allwrite.gate_key(token text, lock text) RETURNS bigint
-LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT ('x' || encode(substr(sha256(convert_to(concat_ws(' ', $1, $2), 'UTF8')), 1, 8), 'hex'))::bit(64)::bigint
-$$;
+DROP FUNCTION IF EXISTS allwrite.gate_key(text, text), allwrite.shut_gates(text, integer), allwrite.permit_commit(text, integer),
+  allwrite.open_gate(text, text), allwrite.await_gate(text, text), allwrite.await_permit(text, integer);
 
--- Called by the agent. It never blocks, because no other session holds these keys.
-CREATE OR REPLACE FUNCTION allwrite.shut_gates(token text, number integer) RETURNS void
-LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT allwrite.raw_pg_advisory_lock(allwrite.gate_key($1, concat('capture ', $2))), allwrite.raw_pg_advisory_lock(allwrite.gate_key($1, concat('commit ', $2)))
-$$;
-CREATE OR REPLACE FUNCTION allwrite.permit_commit(token text, number integer) RETURNS void
-LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$ SELECT allwrite.raw_pg_advisory_lock(allwrite.gate_key($1, concat('permit ', $2))) $$;
-CREATE OR REPLACE FUNCTION allwrite.open_gate(token text, lock text) RETURNS void
-LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$ SELECT pg_advisory_unlock(allwrite.gate_key($1, $2)) $$;
 CREATE OR REPLACE FUNCTION allwrite.tell_agent(message text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = notice AS $$
 BEGIN
   RAISE NOTICE USING MESSAGE = message, ERRCODE = '@procedureNoticeState@';
 END $$;
--- Waits at a gate. The user's lock_timeout is meant for other sessions' locks, so it is disabled here.
-CREATE OR REPLACE FUNCTION allwrite.await_gate(token text, lock text) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 AS $$
-BEGIN
-  PERFORM allwrite.raw_pg_advisory_xact_lock_shared(allwrite.gate_key(token, lock));
-END $$;
-CREATE OR REPLACE FUNCTION allwrite.await_permit(token text, number integer) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-  PERFORM allwrite.await_gate(token, concat('commit ', number));
-  -- If the permit lock is free, the agent has not permitted the commit.
-  IF allwrite.raw_pg_try_advisory_xact_lock_shared(allwrite.gate_key(token, concat('permit ', number))) THEN
-    RAISE EXCEPTION 'aborting transaction because the agent on this node disconnected' USING ERRCODE = '57P01';
-  END IF;
-END $$;
-REVOKE ALL ON FUNCTION allwrite.gate_key(text, text), allwrite.shut_gates(text, integer), allwrite.permit_commit(text, integer), allwrite.open_gate(text, text),
-  allwrite.tell_agent(text), allwrite.await_gate(text, text), allwrite.await_permit(text, integer) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.tell_agent(text) FROM PUBLIC;
 
 -- Runs first in each transaction of an instrumented copy. It does nothing in a nested call or in a client's explicit
 -- transaction.
@@ -106,17 +69,9 @@ CREATE OR REPLACE FUNCTION allwrite.commit_procedure_transaction(caller text) RE
 LANGUAGE plpgsql AS $$
 DECLARE
   own allwrite.procedure := (SELECT p FROM allwrite.procedure p WHERE p.pid OPERATOR(pg_catalog.=) allwrite.raw_pg_backend_pid());
-  counted pg_catalog.text;
-  captured pg_catalog.text;
 BEGIN
   PERFORM allwrite.reject_catalog_write(allwrite.unseen_writes());
-  IF own.pool OPERATOR(pg_catalog.<>) '' THEN counted := allwrite.count_transaction(own.pool); END IF;
-  PERFORM allwrite.tell_agent(pg_catalog.concat_ws(' ', own.token, 'ending', own.number));
-  PERFORM allwrite.await_gate(own.token, pg_catalog.concat('capture ', own.number));
-  captured := allwrite.capture_held(pg_catalog.concat(own.token, own.number), own.since);
-  PERFORM allwrite.tell_agent(pg_catalog.concat_ws(' ', own.token, 'captured', own.number,
-    CASE caller WHEN '' THEN 'last' ELSE 'inner' END, coalesce(counted, '-'), captured));
-  PERFORM allwrite.await_permit(own.token, own.number);
+  PERFORM allwrite.pause_commit(pg_catalog.concat(own.token, own.number), own.since, own.pool, CASE caller WHEN '' THEN 'last' ELSE 'inner' END);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.commit_procedure_transaction(text) FROM PUBLIC;
 
@@ -141,7 +96,7 @@ BEGIN
     RETURN NULL;
   END IF;
   IF allwrite.must_defer_capture() THEN
-    -- Another trigger continues after the cursors have run (features/held-cursors).
+    -- Another trigger continues after the cursors have run (session/transaction/paused-commit.sql).
     PERFORM allwrite.tell_agent(pg_catalog.concat_ws(' ', NEW.token, 'cursors', NEW.number, allwrite.queue_capture(NULL, NULL, NULL)));
   ELSE
     PERFORM allwrite.commit_procedure_transaction(pg_catalog.split_part(context, E'\n', 2));

@@ -1,7 +1,7 @@
 /**
  * Runs a CALL or DO that ends its own transactions, outside a transaction block (ADR 48). It cannot run in a
- * transaction that the agent opened, so each of its transactions is paused at commit. features/procedures/schema.sql
- * has the server side and the order of steps.
+ * transaction that the agent opened, so each of its transactions pauses at COMMIT (transaction/paused-commit.ts).
+ * procedures.sql has the server side.
  *
  * Contract
  * 1. As for any other transaction (commit.ts), `late` is sampled while the locks are held, which the capture message
@@ -17,26 +17,24 @@
  */
 import { deferred, type Deferred } from '../../../core/deferred.ts'
 import { AllwriteError } from '../../../core/errors.ts'
-import { reportCommit } from '../../session/protocol/pool-reports.ts'
+import { reportCommit } from '../protocol/pool-reports.ts'
 import type { Position } from '../../../core/ids.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
 import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
 import { isCancel, type ErrorFields } from '../../../wire/pgwire/errors.ts'
-import { conflictError, errorFrame } from '../../session/protocol/errors.ts'
-import type { RoundTripResult, RoundTripOptions } from '../../session/backend/channel.ts'
-import { sampleLate, type Conflict, type Outcome } from '../../contract.ts'
-import type { Core } from '../../session/core.ts'
-import { terminateMsMax } from '../../session/transaction/abort.ts'
-import { askCommitted, submit } from '../../session/transaction/commit.ts'
-import { closeCursors } from '../../session/transaction/paused-commit.ts'
-import type { CommitBarriers } from './commit-barriers.ts'
-import { unanswered, type RequestResult } from '../../session/transaction/retry.ts'
-import { initialEffects, TransactionAborted, type ProcedureEnd } from '../../session/transaction/state.ts'
+import { conflictError, errorFrame } from '../protocol/errors.ts'
+import type { RoundTripResult, RoundTripOptions } from '../backend/channel.ts'
+import { type Conflict, type Outcome } from '../../contract.ts'
+import type { Core } from '../core.ts'
+import { terminateMsMax } from '../transaction/abort.ts'
+import { askCommitted, submit } from '../transaction/commit.ts'
+import { closeCursors, PausedCommit } from '../transaction/paused-commit.ts'
+import { procedureNoticeState } from '../../catalog/sql/builtins.ts'
+import type { Registration } from './services.ts'
+import { unanswered, type RequestResult } from '../transaction/retry.ts'
+import { initialEffects, TransactionAborted, type ProcedureEnd } from '../transaction/state.ts'
 import { hideInstrumentedCopies, type ProcedureSession } from './instrumented-copies.ts'
 import { firstResult } from '../../util/hooks.ts'
-
-/** The SQLSTATE of the notices that report a procedure's transactions. */
-export const procedureNoticeState = 'AW001'
 
 /**
  * The result of the command. `unbegun`: none of it ran and its error was withheld. That result is returned only if the
@@ -68,16 +66,17 @@ export async function runProcedure(
   wantsUnbegun: boolean,
 ): Promise<ProcedureResult> {
   const { core, services } = session
-  const barriers = await services.open(core.backendPid, core.pooled ?? '')
-  const procedure = new Procedure(session, barriers, tag, wantsUnbegun)
+  const registration = await services.register(core.backendPid, core.pooled ?? '')
+  const procedure = new Procedure(session, registration, tag, wantsUnbegun)
   // If this node fails, the pool must know that the command may not be safe to replay.
   if (core.pooled !== undefined) core.out.pass(parameterStatus('allwrite.session', 'procedure'))
   core.procedure = procedure
+  core.onCommitStep = (words) => procedure.handleCommitStep(words)
   try {
     return await procedure.run(bytes, options)
   } finally {
-    core.procedure = undefined
-    await barriers.close()
+    core.procedure = core.onCommitStep = undefined
+    await registration.close()
   }
 }
 
@@ -101,7 +100,7 @@ type Cause = { readonly error: AllwriteError } | { readonly conflict: Conflict }
 interface Commit {
   readonly number: number
   readonly xid: string
-  /** The node's committing and applied positions when the barrier was opened. */
+  /** The node's committing and applied positions when the commit was permitted. */
   readonly committing: Position
   readonly applied: Position
   /** Resolves to true if the transaction committed on this backend. */
@@ -119,7 +118,7 @@ const earlyAfter = ({ committing, applied }: Commit, outcome: Outcome): Position
 class Procedure implements ProcedureEnd {
   readonly #core: Core
   readonly #shownSchemas: ReadonlyMap<string, string>
-  readonly #barriers: CommitBarriers
+  readonly #registration: Registration
   readonly #tag: string
   readonly #wantsUnbegun: boolean
   /** Resolves when the command has ended and released its locks. */
@@ -129,12 +128,13 @@ class Procedure implements ProcedureEnd {
   #steps: Promise<void> = Promise.resolve()
   /** The error of a failed step. It ends the session. */
   #broken: unknown
-  #hasBegun = false
+  /** The number of the current transaction, or 0 before the first. */
+  #number = 0
+  #paused: PausedCommit | undefined
   #committed = 0
   #nonce: string | undefined
-  #late: Position
   #submitted: { readonly number: number; readonly xid: string } | undefined
-  /** The transaction whose commit barrier is open. */
+  /** The transaction whose commit is permitted. */
   #commit: Commit | undefined
   #cause: Cause | undefined
   /** True if the command's last transaction has committed in the journal, whatever happened to it on this backend. */
@@ -143,13 +143,17 @@ class Procedure implements ProcedureEnd {
   /** Identifies the WITH HOLD cursors of a transaction whose COMMIT has run them but has not succeeded. */
   #cursorsSince: string | undefined
 
-  constructor({ core, shownSchemas }: ProcedureSession, barriers: CommitBarriers, tag: string, wantsUnbegun: boolean) {
+  constructor(
+    { core, shownSchemas }: ProcedureSession,
+    registration: Registration,
+    tag: string,
+    wantsUnbegun: boolean,
+  ) {
     this.#core = core
     this.#shownSchemas = shownSchemas
-    this.#barriers = barriers
+    this.#registration = registration
     this.#tag = tag
     this.#wantsUnbegun = wantsUnbegun
-    this.#late = core.options.nodeApi.applied()
   }
 
   async run(bytes: Buffer | readonly Buffer[], options: ProcedureOptions): Promise<ProcedureResult> {
@@ -186,7 +190,7 @@ class Procedure implements ProcedureEnd {
     if (this.#isComplete) return { kind: 'done', complete: commandComplete(this.#tag) }
     if (this.#cause && 'error' in this.#cause) return { kind: 'failed', frame: errorFrame(this.#cause.error) }
     if (this.#cause) return this.#lostTo(this.#cause.conflict)
-    if (this.#wantsUnbegun && !this.#hasBegun && !isCancel(error)) return { kind: 'unbegun' }
+    if (this.#wantsUnbegun && this.#number === 0 && !isCancel(error)) return { kind: 'unbegun' }
     return { kind: 'failed', frame: options.error?.(error, frame) ?? frame, fields: error }
   }
 
@@ -222,15 +226,26 @@ class Procedure implements ProcedureEnd {
    */
   #handleAgentNotice(message: string): boolean {
     const [token, what, digits, ...rest] = message.split(' ')
-    if (token !== this.#barriers.token) return false
+    if (token !== this.#registration.token) return false
     const number = Number(digits)
     if (what === 'begun') {
-      this.#hasBegun = true
+      this.#number = number
       if (this.#commit?.number === number - 1) this.#commit.done.resolve(true)
     } else if (what === 'cursors') this.#step(async () => void (this.#cursorsSince = rest[0]))
-    else if (what === 'ending') this.#step(() => this.#allowCapture(number))
-    else if (what === 'captured') this.#step(() => this.#submit(number, rest))
     return true
+  }
+
+  /** Handles an upcall of a COMMIT, once the previous transaction has its outcome. Resolves to true if the backend may continue. */
+  async handleCommitStep(words: readonly string[]): Promise<boolean> {
+    const number = this.#number
+    if (words[0] === 'ending') {
+      this.#step(async () => this.#prepareCapture(number))
+      await this.#steps
+    }
+    const paused = this.#paused
+    if (paused === undefined) return false
+    if (words[0] === 'captured') this.#step(() => this.#submit(number, paused))
+    return paused.step(words)
   }
 
   #step(run: () => Promise<void>): void {
@@ -254,23 +269,23 @@ class Procedure implements ProcedureEnd {
     }
   }
 
-  async #allowCapture(number: number): Promise<void> {
-    const { nodeApi } = this.#core.options
-    this.#late = await sampleLate(nodeApi)
-    this.#nonce = nodeApi.captureNonce(`${this.#barriers.token}${number}`)
-    await this.#barriers.allowCapture(number)
+  #prepareCapture(number: number): void {
+    this.#paused = new PausedCommit(this.#core)
+    this.#nonce = this.#core.options.nodeApi.captureNonce(`${this.#registration.token}${number}`)
   }
 
-  async #submit(number: number, [place, count, xid = '', locks = '']: readonly string[]): Promise<void> {
+  async #submit(number: number, paused: PausedCommit): Promise<void> {
     const core = this.#core
+    const { late, isLast, count, value } = await paused.captured
+    const [xid = '', locks = ''] = value.split(' ')
     const nonce = this.#nonce
     // The transaction is being aborted, and its locks may already be released.
     if (nonce === undefined || core.aborting || this.#isOver) return
     this.#nonce = undefined
     this.#submitted = { number, xid }
-    const { early = this.#late } = core.work
+    const { early = late } = core.work
     core.follow('submitted')
-    const outcome = await submit(core, { nonce, early, late: this.#late, locks })
+    const outcome = await submit(core, { nonce, early, late, locks })
     const commit = this.#commit
     this.#submitted = undefined
     this.#commit = undefined
@@ -279,11 +294,11 @@ class Procedure implements ProcedureEnd {
     if (outcome.kind === 'committed') {
       this.#committed++
       this.#cursorsSince = undefined
-      this.#isComplete = place === 'last'
+      this.#isComplete = isLast
       core.out.release()
-      reportCommit(core, count === '-' ? undefined : count)
+      reportCommit(core, count)
     }
-    this.#begin(commit ? earlyAfter(commit, outcome) : this.#late)
+    this.#begin(commit ? earlyAfter(commit, outcome) : late)
     if (outcome.kind === 'aborted') this.#stop({ conflict: outcome.conflict })
     else if (outcome.kind === 'refused') this.#stop({ error: AllwriteError.from(outcome.error) })
     const after = this.#afterCommit
@@ -308,7 +323,7 @@ class Procedure implements ProcedureEnd {
     this.#commit = commit
     // All later journal entries wait for this commit, so read from the backend even if the client does not read.
     channel.overrideBackPressure(true)
-    await this.#barriers.allowCommit(commit.number)
+    this.#paused?.permit(true)
     return commit.done.promise
   }
 
@@ -345,7 +360,7 @@ class Procedure implements ProcedureEnd {
   async #finish(answer: RoundTripResult | undefined): Promise<void> {
     const core = this.#core
     this.#isOver = true
-    if (answer === undefined && core.channel.lost) await this.#barriers.end()
+    if (answer === undefined && core.channel.lost) await this.#registration.end()
     const commit = this.#commit
     if (commit) {
       const isDone = answer !== undefined && !answer.error ? true : await askCommitted(core, commit.xid)
