@@ -3,20 +3,48 @@
  *
  * @module
  */
+import * as v from 'valibot'
 import { AllwriteError } from '../core/errors.ts'
+import { closedObject, namedMembers, parseAs, text as nonEmptyText } from '../core/json-schema.ts'
 import { readTextFile } from '../wire/text-file.ts'
-import { invalidMember, membersOf, textOf } from './json-shape.ts'
-import { emptyPolicy, parsePolicy, type Policy } from './policy.ts'
+import { policySchema, type Policy } from './policy.ts'
 
 /** The account in the cluster's ARNs, unless aws.json names one. */
 export const defaultAccount = '000000000000'
 
-export interface FunctionConfig {
+const isHttpUrl = (url: string): boolean => /^https?:\/\//i.test(url) && URL.canParse(url)
+
+const functionSchema = closedObject({
   /** If set, a call is an HTTP POST to this URL instead of a Lambda invocation. It may contain a secret. */
-  readonly url?: string
+  url: v.exactOptional(v.pipe(nonEmptyText, v.check(isHttpUrl, 'must be an http or https URL'))),
   /** The member of an event's payload that receives the event's idempotency key. */
-  readonly eventId?: string
-}
+  eventId: v.exactOptional(nonEmptyText),
+})
+
+const functionName = v.pipe(
+  v.string(),
+  v.regex(/^[\w-]{1,64}$/, 'is not a function name of at most 64 letters, digits, hyphens and underscores'),
+)
+
+const identityArn = v.pipe(
+  v.string(),
+  v.regex(
+    /^arn:[a-z-]+:(iam|sts)::\d{12}:\S+$/,
+    'is not the ARN of an identity, such as arn:aws:iam::111122223333:role/app',
+  ),
+)
+
+const configSchema = closedObject({
+  account: v.nullish(
+    v.message(v.pipe(v.string(), v.regex(/^\d{12}$/)), 'must be a string of 12 digits'),
+    defaultAccount,
+  ),
+  policy: v.optional(policySchema, { Statement: [] }),
+  functions: v.nullish(namedMembers(functionName, functionSchema), {}),
+  identities: v.nullish(namedMembers(identityArn, policySchema), {}),
+})
+
+export type FunctionConfig = v.InferOutput<typeof functionSchema>
 
 export interface AwsConfig {
   readonly account: string
@@ -60,81 +88,37 @@ export async function readAwsConfig(path: string): Promise<AwsConfig | undefined
  * @param path the file name to use in errors
  * @throws AllwriteError configuration, naming the invalid member
  */
-export function parseAwsConfig(text: string, path: string): AwsConfig {
-  try {
-    const members = membersOf(parseJson(text), 'the top level', ['account', 'policy', 'functions', 'identities'])
-    const account = members.get('account') ?? defaultAccount
-    if (typeof account !== 'string' || !/^\d{12}$/.test(account))
-      throw invalidMember('account', 'must be a string of 12 digits')
-    const named = <T>(section: string, parse: (value: unknown, where: string, name: string) => T): Map<string, T> =>
-      new Map(
-        [...membersOf(members.get(section) ?? {}, section)].map(([name, value]) => [
-          name,
-          parse(value, `${section}["${name}"]`, name),
-        ]),
-      )
-    return {
-      account,
-      policy: members.has('policy') ? parsePolicy(members.get('policy')) : emptyPolicy,
-      functions: named('functions', parseFunction),
-      identities: named('identities', parseIdentity),
-    }
-  } catch (thrown) {
-    if (!(thrown instanceof AllwriteError)) throw thrown
-    throw new AllwriteError('configuration', `"${path}" is invalid: ${thrown.message}`, { hint: thrown.hint })
-  }
-}
+export const parseAwsConfig = (text: string, path: string): AwsConfig =>
+  parseAs(configSchema, parseJson(text, `"${path}"`), `"${path}" is invalid`)
 
-function parseJson(text: string): unknown {
+const invalid = (what: string, problem: string, hint?: string): AllwriteError =>
+  new AllwriteError('configuration', `${what} is invalid: ${problem}`, { hint })
+
+function parseJson(text: string, what: string): unknown {
   let value: unknown
   try {
     value = JSON.parse(text)
   } catch (thrown) {
     // The parser's own message quotes the text, which may contain a secret URL.
     const offset = /at position (\d+)/.exec(String(thrown))?.[1]
-    throw invalidMember(
-      offset === undefined ? 'the file' : `line ${lineAt(text, Number(offset))}`,
-      'is not valid JSON',
-      'JSON allows no comments and no trailing commas.',
-    )
+    const where = offset === undefined ? 'the file' : `line ${lineAt(text, Number(offset))}`
+    throw invalid(what, `${where} is not valid JSON`, 'JSON allows no comments and no trailing commas.')
   }
-  rejectDuplicateMembers(text)
+  rejectDuplicateMembers(text, what)
   return value
 }
 
 const lineAt = (text: string, offset: number): number => text.slice(0, offset).split('\n').length
 
 /** `JSON.parse` keeps only the last of two members with the same name, which could drop a Deny statement. */
-function rejectDuplicateMembers(validJson: string): void {
+function rejectDuplicateMembers(validJson: string, what: string): void {
   const openObjects: Set<unknown>[] = []
   for (const { 0: token, 1: name, 2: colon, index } of validJson.matchAll(/("(?:[^"\\]|\\.)*")(\s*:)?|[{}]/g)) {
     if (token === '{') openObjects.push(new Set())
     if (token === '}') openObjects.pop()
     if (name === undefined || colon === undefined) continue
     if (openObjects.at(-1)?.has(JSON.parse(name)))
-      throw invalidMember(`line ${lineAt(validJson, index)}`, `repeats the member ${name}`)
+      throw invalid(what, `line ${lineAt(validJson, index)} repeats the member ${name}`)
     openObjects.at(-1)?.add(JSON.parse(name))
   }
-}
-
-function parseFunction(value: unknown, where: string, name: string): FunctionConfig {
-  if (!/^[\w-]{1,64}$/.test(name))
-    throw invalidMember(where, 'is not a function name', 'Use at most 64 letters, digits, hyphens and underscores.')
-  const members = membersOf(value, where, ['url', 'eventId'])
-  return {
-    ...(members.has('url') && { url: parseUrl(members.get('url'), `${where}.url`) }),
-    ...(members.has('eventId') && { eventId: textOf(members.get('eventId'), `${where}.eventId`) }),
-  }
-}
-
-function parseUrl(value: unknown, where: string): string {
-  const url = textOf(value, where)
-  if (!/^https?:\/\//i.test(url) || !URL.canParse(url)) throw invalidMember(where, 'must be an http or https URL')
-  return url
-}
-
-function parseIdentity(value: unknown, where: string, arn: string): Policy {
-  if (!/^arn:[a-z-]+:(iam|sts)::\d{12}:\S+$/.test(arn))
-    throw invalidMember(where, 'is not the ARN of an identity', 'For example: arn:aws:iam::111122223333:role/app.')
-  return parsePolicy(value, where)
 }

@@ -44,13 +44,13 @@ test('an unsupported or malformed policy element is rejected by name', () => {
     [{ ...allow('*', '*'), Condition: {} }, /Statement\[0\] has the unsupported member "Condition"/],
     [{ Effect: 'Allow', NotAction: 's3:*', Resource: '*' }, /"NotAction"/],
     [{ ...allow('*', '*'), Effect: 'allow' }, /Effect must be "Allow" or "Deny"/],
-    [allow('*', undefined), /at least one "Resource"/],
-    [allow([], '*'), /at least one "Action"/],
+    [allow('*', undefined), /Resource must be a non-empty string/],
+    [allow([], '*'), /Action must not be empty/],
     [allow('GetObject', '*'), /Action must be/],
     [allow('*', ['*', 'bucket/*']), /Resource\[1\] must be "\*" or an ARN/],
     [allow('*', 'arn:aws:s3:::a/${aws:username}'), /policy variable/],
     [null, /must be a JSON object/],
   ] as const)
     throws(() => parsePolicy({ Statement: [statement] }), message)
-  throws(() => parsePolicy({}), /"Statement"/)
+  throws(() => parsePolicy({}), /Statement is missing/)
 })

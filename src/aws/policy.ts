@@ -5,7 +5,8 @@
  *
  * @module
  */
-import { invalidMember, membersOf, textOf } from './json-shape.ts'
+import * as v from 'valibot'
+import { closedObject, parseAs, text } from '../core/json-schema.ts'
 
 export interface PolicyStatement {
   readonly effect: 'Allow' | 'Deny'
@@ -22,16 +23,59 @@ export interface Policy {
 /** The policy that allows nothing. */
 export const emptyPolicy: Policy = { statements: [] }
 
+/** IAM accepts a single element wherever it accepts a list. */
+const oneOrMany = <Item>(item: v.GenericSchema<unknown, Item>) =>
+  v.lazy((value): v.GenericSchema<unknown, Item[]> =>
+    Array.isArray(value)
+      ? v.array(item)
+      : v.pipe(
+          item,
+          v.transform((one) => [one]),
+        ),
+  )
+
+/** A pattern that can never match is rejected: in a Deny statement, it would silently deny nothing. */
+const patterns = (pattern: v.GenericSchema<unknown, string>) =>
+  v.pipe(oneOrMany(pattern), v.nonEmpty('must not be empty'))
+
+const actionSchema = v.pipe(
+  text,
+  v.toLowerCase(),
+  v.regex(/^(\*|[a-z0-9*?-]+:[a-z0-9*?]+)$/, 'must be "*" or have the form "service:Action"'),
+)
+
+const resourceSchema = v.pipe(
+  text,
+  v.regex(/^(\*$|arn:)/, 'must be "*" or an ARN'),
+  v.excludes('${', 'contains a policy variable, which is not supported'),
+)
+
+const ignored = v.optional(v.unknown())
+
+const statementSchema = v.pipe(
+  closedObject({
+    Sid: ignored,
+    Effect: v.picklist(['Allow', 'Deny'], 'must be "Allow" or "Deny"'),
+    Action: patterns(actionSchema),
+    Resource: patterns(resourceSchema),
+  }),
+  v.transform(({ Effect, Action, Resource }): PolicyStatement => ({
+    effect: Effect,
+    actions: Action,
+    resources: Resource,
+  })),
+)
+
+export const policySchema = v.pipe(
+  closedObject({ Version: ignored, Id: ignored, Statement: oneOrMany(statementSchema) }),
+  v.transform(({ Statement }): Policy => ({ statements: Statement })),
+)
+
 /**
  * Validates a policy document that has already been parsed from JSON.
- * @param where the name of the document in error messages
  * @throws AllwriteError configuration, naming the invalid element
  */
-export function parsePolicy(document: unknown, where = 'policy'): Policy {
-  const statements = membersOf(document, where, ['Version', 'Id', 'Statement']).get('Statement')
-  if (statements === undefined) throw invalidMember(where, 'must have the member "Statement"')
-  return { statements: mapOneOrMany(statements, `${where}.Statement`, parseStatement) }
-}
+export const parsePolicy = (document: unknown): Policy => parseAs(policySchema, document, 'invalid policy')
 
 /** Returns true if a statement allows the action on the resource, and no statement denies it. */
 export function isAllowed(policy: Policy, action: string, resource: string): boolean {
@@ -42,38 +86,6 @@ export function isAllowed(policy: Policy, action: string, resource: string): boo
   )
   return applicable.length > 0 && applicable.every(({ effect }) => effect === 'Allow')
 }
-
-function parseStatement(value: unknown, where: string): PolicyStatement {
-  const members = membersOf(value, where, ['Sid', 'Effect', 'Action', 'Resource'])
-  const effect = members.get('Effect')
-  if (effect !== 'Allow' && effect !== 'Deny') throw invalidMember(`${where}.Effect`, 'must be "Allow" or "Deny"')
-  const patterns = (name: string, parse: (value: unknown, where: string) => string): string[] => {
-    const found = mapOneOrMany(members.get(name) ?? [], `${where}.${name}`, parse)
-    if (found.length === 0) throw invalidMember(where, `must have at least one "${name}"`)
-    return found
-  }
-  return { effect, actions: patterns('Action', parseAction), resources: patterns('Resource', parseResource) }
-}
-
-// A pattern that can never match is rejected: in a Deny statement, it would silently deny nothing.
-
-function parseAction(value: unknown, where: string): string {
-  const action = textOf(value, where).toLowerCase()
-  if (!/^(\*|[a-z0-9*?-]+:[a-z0-9*?]+)$/.test(action))
-    throw invalidMember(where, 'must be "*" or have the form "service:Action"')
-  return action
-}
-
-function parseResource(value: unknown, where: string): string {
-  const resource = textOf(value, where)
-  if (resource !== '*' && !resource.startsWith('arn:')) throw invalidMember(where, 'must be "*" or an ARN')
-  if (resource.includes('${')) throw invalidMember(where, 'contains a policy variable, which is not supported')
-  return resource
-}
-
-/** IAM accepts a single element wherever it accepts a list. */
-const mapOneOrMany = <T>(value: unknown, where: string, parse: (value: unknown, where: string) => T): T[] =>
-  Array.isArray(value) ? value.map((one, index) => parse(one, `${where}[${index}]`)) : [parse(value, where)]
 
 /**
  * Matches a wildcard pattern in O(pattern × text) time. A regular expression could take much longer, and SQL users

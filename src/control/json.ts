@@ -4,7 +4,9 @@
  * @module
  */
 import { readFileSync } from 'node:fs'
+import type * as v from 'valibot'
 import { AllwriteError } from '../core/errors.ts'
+import { parseAs } from '../core/json-schema.ts'
 import { systemCode, errorTextOf } from '../postgres/index.ts'
 import { replaceFileSync } from '../wire/durable-file.ts'
 
@@ -40,34 +42,13 @@ export const writeJson = (path: string, value: object): void =>
   replaceFileSync(path, `${JSON.stringify(value, undefined, 2)}\n`)
 
 /**
- * Returns typed accessors for the fields.
- * @throws AllwriteError configuration from an accessor, naming the invalid field and the file
+ * Reads a JSON file and validates it. Returns undefined if it does not exist.
+ * @throws AllwriteError configuration, naming the file and the invalid member
  */
-export function readerOf(fields: Fields, path: string) {
-  const wrong = (name: string, wanted: string) =>
-    new AllwriteError('configuration', `"${name}" in "${path}" must be ${wanted}`)
-  const text = (name: string): string => {
-    const value = fields[name]
-    if (typeof value !== 'string' || value === '') throw wrong(name, 'a non-empty string')
-    return value
-  }
-  return {
-    text,
-    textOrNull: (name: string) => (fields[name] === null || fields[name] === undefined ? null : text(name)),
-    number: (name: string): number => {
-      const value = fields[name]
-      if (typeof value !== 'number' || !Number.isSafeInteger(value) || value < 0) throw wrong(name, 'a whole number')
-      return value
-    },
-    list: (name: string): readonly unknown[] => {
-      const value = fields[name]
-      if (!Array.isArray(value)) throw wrong(name, 'a list')
-      return value
-    },
-    flag: (name: string): boolean => {
-      const value = fields[name]
-      if (typeof value !== 'boolean') throw wrong(name, 'true or false')
-      return value
-    },
-  }
+export function readJsonAs<Schema extends v.GenericSchema>(
+  schema: Schema,
+  path: string,
+): v.InferOutput<Schema> | undefined {
+  const fields = readJson(path)
+  return fields && parseAs(schema, fields, `"${path}" is invalid`)
 }

@@ -4,6 +4,8 @@
  *
  * @module
  */
+import * as v from 'valibot'
+import { lenient, listOf, tryParseAs, wholeNumber } from './json-schema.ts'
 
 /** The cluster version that a verification needs. */
 export const verifyClusterVersion = 4
@@ -104,41 +106,32 @@ export interface NotChecked {
   readonly reason: string
 }
 
-/** The result that every node keeps and reports. It contains no data. Times are in ISO 8601. */
-export interface VerificationSummary {
-  readonly outcome: VerificationOutcome
-  readonly finishedAt: string
-  /** The number of differences and corrupt indexes that the latest run found, including those that it repaired. */
-  readonly differences: number
-  /** The nodes that the latest run did not check, entirely or in part. */
-  readonly nodesNotChecked: readonly string[]
-  /** The objects that need an operator, from this run or an earlier one. */
-  readonly unresolved: readonly string[]
-  /** The start of the latest run over all databases. The next scheduled run is due one interval later. */
-  readonly fullRunAt: string | null
-  /** The end of the latest such run that checked everything on all nodes. */
-  readonly completeAt: string | null
-}
+const time = v.pipe(
+  v.string(),
+  v.check((value) => !Number.isNaN(Date.parse(value))),
+)
 
-const isTime = (value: unknown): value is string => typeof value === 'string' && !Number.isNaN(Date.parse(value))
+export const summarySchema = v.object({
+  outcome: v.picklist(outcomes),
+  finishedAt: time,
+  /** The number of differences and corrupt indexes that the latest run found, including those that it repaired. */
+  differences: wholeNumber,
+  /** The nodes that the latest run did not check, entirely or in part. */
+  nodesNotChecked: listOf(v.string()),
+  /** The objects that need an operator, from this run or an earlier one. */
+  unresolved: listOf(v.string()),
+  /** The start of the latest run over all databases. The next scheduled run is due one interval later. */
+  fullRunAt: lenient.orNull(time),
+  /** The end of the latest such run that checked everything on all nodes. */
+  completeAt: lenient.orNull(time),
+})
+
+/** The result that every node keeps and reports. It contains no data. Times are in ISO 8601. */
+export type VerificationSummary = Readonly<v.InferOutput<typeof summarySchema>>
 
 /** Validates a summary from a file or a message. Returns undefined if it is invalid. */
-export function parseVerificationSummary(value: unknown): VerificationSummary | undefined {
-  const fields: Readonly<Record<string, unknown>> = typeof value === 'object' ? { ...value } : {}
-  const { finishedAt, differences, nodesNotChecked, unresolved, fullRunAt, completeAt } = fields
-  const outcome = outcomes.find((one) => one === fields['outcome'])
-  if (outcome === undefined || !isTime(finishedAt) || typeof differences !== 'number') return undefined
-  if (!Array.isArray(nodesNotChecked) || !Array.isArray(unresolved)) return undefined
-  return {
-    outcome,
-    finishedAt,
-    differences,
-    nodesNotChecked: nodesNotChecked.map(String),
-    unresolved: unresolved.map(String),
-    fullRunAt: isTime(fullRunAt) ? fullRunAt : null,
-    completeAt: isTime(completeAt) ? completeAt : null,
-  }
-}
+export const parseVerificationSummary = (value: unknown): VerificationSummary | undefined =>
+  tryParseAs(summarySchema, value)
 
 export const newestSummary = (
   summaries: readonly (VerificationSummary | undefined)[],

@@ -4,31 +4,33 @@
  *
  * @module
  */
+import * as v from 'valibot'
 import { clusterVersions } from './cluster-version.ts'
+import { listOf, tryParseAs, wholeNumber } from './json-schema.ts'
 
 /** The cluster version from which nodes store the assignments and accept placements from a pool. */
 export const writeNodesVersion = clusterVersions['0.4.0']
 
-export interface Assignment {
-  readonly database: string
-  readonly region: string
-  readonly node: number
-}
+const assignmentSchema = v.object({ database: v.string(), region: v.string(), node: wholeNumber })
 
-export interface WriteNodes {
+export const writeNodesSchema = v.object({
   /** Increases with each change. */
-  readonly epoch: number
-  readonly assignments: readonly Assignment[]
-}
+  epoch: wholeNumber,
+  assignments: listOf(assignmentSchema),
+})
 
-/** A request that a node become a write node. */
-export interface WriteNodeMove {
-  readonly database: string
+const moveSchema = v.object({
+  database: v.string(),
   /** The region of the node that is asked. */
-  readonly region: string
+  region: v.string(),
   /** If given, nothing changes unless this is the current write node. 0 stands for none. */
-  readonly from?: number
-}
+  from: v.exactOptional(wholeNumber),
+})
+
+export type Assignment = Readonly<v.InferOutput<typeof assignmentSchema>>
+export type WriteNodes = Readonly<v.InferOutput<typeof writeNodesSchema>>
+/** A request that a node become a write node. */
+export type WriteNodeMove = Readonly<v.InferOutput<typeof moveSchema>>
 
 export const noWriteNodes: WriteNodes = { epoch: 0, assignments: [] }
 
@@ -38,26 +40,8 @@ export const newerWriteNodes = (one: WriteNodes, other: WriteNodes): WriteNodes 
 export const writeNodeOf = ({ assignments }: WriteNodes, database: string, region: string): number | undefined =>
   assignments.find((one) => one.database === database && one.region === region)?.node
 
-const fieldsOf = (value: unknown): Readonly<Record<string, unknown>> => (typeof value === 'object' ? { ...value } : {})
-
 /** Validates the assignments in a message. Returns undefined if it has none. */
-export function parseWriteNodes(value: unknown): WriteNodes | undefined {
-  const { epoch, assignments } = fieldsOf(value)
-  if (typeof epoch !== 'number' || !Array.isArray(assignments)) return undefined
-  return {
-    epoch,
-    assignments: assignments.map(fieldsOf).map(({ database, region, node }) => ({
-      database: String(database),
-      region: String(region),
-      node: Number(node),
-    })),
-  }
-}
+export const parseWriteNodes = (value: unknown): WriteNodes | undefined => tryParseAs(writeNodesSchema, value)
 
 /** Validates a request. Returns undefined if it is invalid. */
-export function parseWriteNodeMove(value: unknown): WriteNodeMove | undefined {
-  const { database, region, from } = fieldsOf(value)
-  if (typeof database !== 'string' || typeof region !== 'string') return undefined
-  if (from === undefined) return { database, region }
-  return typeof from === 'number' && Number.isSafeInteger(from) ? { database, region, from } : undefined
-}
+export const parseWriteNodeMove = (value: unknown): WriteNodeMove | undefined => tryParseAs(moveSchema, value)

@@ -3,108 +3,87 @@
  *
  * @module
  */
+import * as v from 'valibot'
+import { lenient } from '../core/json-schema.ts'
 import { topologyOf, type Topology } from '../core/topology.ts'
-import { parseWriteNodes, type WriteNodes } from '../core/write-nodes.ts'
+import { writeNodesSchema } from '../core/write-nodes.ts'
 
-/** The writer of pinned endpoints. Epoch 0 means that none has been chosen yet. */
-export interface Pin {
-  readonly epoch: number
-  readonly node: number
-}
+export const pinSchema = lenient.object({ epoch: lenient.count, node: lenient.count })
 
-/** A node as the cluster reports it. */
-export interface NodeView {
-  readonly id: number
-  readonly host: string
-  readonly port: number
+const nodeSchema = v.object({
+  id: lenient.count,
+  host: lenient.text,
+  port: lenient.count,
   /** True if the node is on another machine. */
-  readonly far: boolean
+  far: lenient.flag,
   /** The node's region. Absent if the supervisor belongs to a release without regions. */
-  readonly region?: string
+  region: lenient.optional(v.string()),
   /** The state as `allwrite status` shows it, such as `serving`, `silent` or `down`. */
-  readonly state: string
+  state: lenient.text,
   /** True if the node accepts new connections. */
-  readonly serving: boolean
+  serving: lenient.flag,
   /** False if its agent has exited or is unresponsive. Its connections are then dead. */
-  readonly alive: boolean
+  alive: lenient.flag,
   /** True if the node is draining: it gets no new connections, and each session ends with its transaction. */
-  readonly draining: boolean
+  draining: lenient.flag,
   /** The node's lag, in journal entries. In a secondary region, it is relative to that region's most advanced node. */
-  readonly lag: number
+  lag: lenient.count,
   /** The time since the node's data was last known to be current, in ms. Absent if that is unknown. */
-  readonly staleMs?: number
+  staleMs: lenient.optional(v.number()),
   /** The number of client sessions from all sources. */
-  readonly sessions: number
+  sessions: lenient.count,
   /**
    * How many of the sessions are pool connections, in use or idle. Only a pool knows how many clients it has on the
    * node.
    */
-  readonly pooled: number
+  pooled: lenient.count,
   /** How many of the sessions came through a pinned endpoint. They end if another node becomes the writer. */
-  readonly pinnedSessions: number
-}
+  pinnedSessions: lenient.count,
+})
 
-/** The number of transactions that lost a conflict on one table, on all nodes since their agents started. */
-export interface TableConflicts {
-  readonly database: string
+const conflictsSchema = v.object({
+  database: lenient.text,
   /** The schema-qualified name. */
-  readonly table: string
-  readonly count: number
-}
+  table: lenient.text,
+  count: lenient.count,
+})
 
-export interface ClusterView {
-  readonly nodes: readonly NodeView[]
-  readonly pin: Pin
+const viewSchema = lenient.object({
+  nodes: lenient.listOf(nodeSchema),
+  pin: pinSchema,
   /** Undefined while the cluster version is too low for write nodes. */
-  readonly writeNodes?: WriteNodes | undefined
+  writeNodes: lenient.optional(writeNodesSchema),
   /** True while new work is paused. */
-  readonly paused: boolean
+  paused: lenient.flag,
   /**
    * True if all remaining nodes of this region cannot reach the journal. Existing sessions can still read, and new clients should use
    * another machine.
    */
-  readonly isolated: boolean
+  isolated: lenient.flag,
   /** True if the nodes support TLS and answer encryption requests themselves. */
-  readonly tls: boolean
+  tls: lenient.flag,
   /** The tables with the most conflicts. */
-  readonly conflicts: readonly TableConflicts[]
+  conflicts: lenient.listOf(conflictsSchema),
   /** The region of the machine that reports this view. Absent if its supervisor belongs to a release without regions. */
-  readonly region?: string
+  region: lenient.optional(v.string()),
   /** True if that machine has a zone. The nodes that are not `far` are then those of its zone. */
-  readonly hasZone?: boolean
+  hasZone: lenient.optional(v.boolean()),
   /** The region that holds the journal. It is absent if `region` is. */
-  readonly primaryRegion?: string
-}
+  primaryRegion: lenient.optional(v.string()),
+})
 
-export const emptyView: ClusterView = {
-  nodes: [],
-  pin: { epoch: 0, node: 0 },
-  paused: false,
-  isolated: false,
-  tls: false,
-  conflicts: [],
-}
+/** The writer of pinned endpoints. Epoch 0 means that none has been chosen yet. */
+export type Pin = Readonly<v.InferOutput<typeof pinSchema>>
+/** A node as the cluster reports it. */
+export type NodeView = Readonly<v.InferOutput<typeof nodeSchema>>
+/** The number of transactions that lost a conflict on one table, on all nodes since their agents started. */
+export type TableConflicts = Readonly<v.InferOutput<typeof conflictsSchema>>
+export type ClusterView = Readonly<v.InferOutput<typeof viewSchema>>
+
+export const emptyView: ClusterView = v.parse(viewSchema, {})
 
 /** Fields with an unexpected shape get default values. @throws SyntaxError if the line is not JSON */
-export function parseView(line: string): ClusterView {
-  const fields = fieldsOf(JSON.parse(line))
-  const { nodes, pin, paused, isolated, tls, conflicts, region, primaryRegion, hasZone } = fields
-  const writeNodes = parseWriteNodes(fields['writeNodes'])
-  return {
-    nodes: (Array.isArray(nodes) ? nodes : []).map(parseNode),
-    pin: parsePin(pin),
-    ...(writeNodes && { writeNodes }),
-    paused: paused === true,
-    isolated: isolated === true,
-    tls: tls === true,
-    ...(hasZone === true && { hasZone }),
-    ...(typeof region === 'string' && typeof primaryRegion === 'string' && { region, primaryRegion }),
-    conflicts: (Array.isArray(conflicts) ? conflicts : []).map((one) => {
-      const { database, table, count } = fieldsOf(one)
-      return { database: String(database), table: String(table), count: wholeNumber(count) }
-    }),
-  }
-}
+export const parseView = (line: string): ClusterView => v.parse(viewSchema, JSON.parse(line))
 
 /** Returns the nodes as seen from the region of the machine that reports the view. */
 export const topologyOfView = ({ region = '', primaryRegion = region, nodes }: ClusterView): Topology =>
@@ -114,36 +93,7 @@ export const topologyOfView = ({ region = '', primaryRegion = region, nodes }: C
 export const regionInUse = ({ region = '', primaryRegion = region, nodes }: ClusterView): string =>
   nodes.some((node) => (node.region ?? region) === region) ? region : primaryRegion
 
-export function parsePin(value: unknown): Pin {
-  const { epoch, node } = fieldsOf(value)
-  return { epoch: wholeNumber(epoch), node: wholeNumber(node) }
-}
+export const parsePin = (value: unknown): Pin => v.parse(pinSchema, value)
 
 /** Returns the pin with the later epoch. */
 export const newerPin = (a: Pin, b: Pin): Pin => (b.epoch > a.epoch ? b : a)
-
-function parseNode(value: unknown): NodeView {
-  const fields = fieldsOf(value)
-  return {
-    id: wholeNumber(fields['id']),
-    host: String(fields['host']),
-    port: wholeNumber(fields['port']),
-    far: fields['far'] === true,
-    ...(typeof fields['region'] === 'string' && { region: fields['region'] }),
-    state: String(fields['state']),
-    serving: fields['serving'] === true,
-    alive: fields['alive'] === true,
-    draining: fields['draining'] === true,
-    lag: wholeNumber(fields['lag']),
-    ...(typeof fields['staleMs'] === 'number' && { staleMs: fields['staleMs'] }),
-    sessions: wholeNumber(fields['sessions']),
-    pooled: wholeNumber(fields['pooled']),
-    pinnedSessions: wholeNumber(fields['pinnedSessions']),
-  }
-}
-
-const fieldsOf = (value: unknown): Readonly<Record<string, unknown>> =>
-  typeof value === 'object' && value !== null ? { ...value } : {}
-
-const wholeNumber = (value: unknown): number =>
-  typeof value === 'number' && Number.isSafeInteger(value) && value >= 0 ? value : 0

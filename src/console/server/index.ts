@@ -10,6 +10,7 @@
  *
  * @module
  */
+import * as v from 'valibot'
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { fileURLToPath } from 'node:url'
 import type { SessionInfo } from '../api.ts'
@@ -24,7 +25,7 @@ import {
 } from './access/browser-checks.ts'
 import type { Cluster } from './cluster.ts'
 import { HttpError, statusOf, toApiError } from './http/errors.ts'
-import { Input, readJsonBody } from './http/input.ts'
+import { parseInput, readJsonBody, text } from './http/input.ts'
 import { OverviewStream } from './http/overview-stream.ts'
 import { send, sendJson } from './http/responses.ts'
 import { createStaticFiles } from './http/static-files.ts'
@@ -75,18 +76,20 @@ export function createConsoleServer(options: ConsoleOptions): ConsoleServer {
     authenticator.dropExpired()
   }, sampleEveryMs)
 
-  const login = async (input: Input, response: ServerResponse, transport: Transport): Promise<string> => {
-    if (input.has('token')) return authenticator.loginByLink(input.text('token'))
+  const login = async (input: unknown, response: ServerResponse, transport: Transport): Promise<string> => {
+    const { token } = parseInput({ token: v.nullish(text) }, input)
+    if (token != null) return authenticator.loginByLink(token)
     if (!acceptsPasswords(response.req.headers, transport)) {
       const hint = 'Start the cluster with --tls-cert and --tls-key, or use a one-time link from "allwrite console".'
       throw new HttpError(403, 'without TLS, passwords are accepted only from this machine', hint)
     }
-    const [user, database] = [input.text('user'), input.text('database', '') || cluster.database]
+    const { user, password, ...named } = parseInput({ user: text, password: text, database: v.nullish(text) }, input)
+    const database = named.database || cluster.database
     if (user === '' || [user, database].some((name) => Buffer.byteLength(name) > nameBytesMax))
       throw new HttpError(400, `invalid request: role and database names have 1 to ${nameBytesMax} bytes`)
     const gone = new AbortController()
     response.once('close', () => gone.abort())
-    return authenticator.loginByPassword({ user, database, password: input.text('password') }, transport, gone.signal)
+    return authenticator.loginByPassword({ user, database, password }, transport, gone.signal)
   }
 
   const serveApi = async (
@@ -122,7 +125,8 @@ export function createConsoleServer(options: ConsoleOptions): ConsoleServer {
     const found = routes.get(route)
     if (found === undefined) throw new HttpError(404, 'not found')
     // Read the body first. Otherwise a client could delay it until after its rights were revoked.
-    const input = request.method === 'POST' ? await readJsonBody(request) : new Input(new URLSearchParams(query))
+    const input =
+      request.method === 'POST' ? await readJsonBody(request) : Object.fromEntries(new URLSearchParams(query))
     const viewer = await authenticator.authorize(secret, transport, found.level)
     return sendJson(response, 200, await found.handle(input, viewer))
   }

@@ -3,11 +3,12 @@
  *
  * @module
  */
+import * as v from 'valibot'
 import type { Commands, Conflicts, NodeActionRequest, PreviewRequest, Queries } from '../api.ts'
 import type { Level, Viewer } from './access/authenticator.ts'
 import type { Cluster } from './cluster.ts'
 import { HttpError } from './http/errors.ts'
-import type { Input } from './http/input.ts'
+import { integer, oneOf, parseInput, text } from './http/input.ts'
 import { eventOf } from './monitor/events.ts'
 import { historySecondsMax } from './monitor/metric-history.ts'
 import type { Monitor } from './monitor/monitor.ts'
@@ -19,7 +20,7 @@ import { TimeTravel } from './sql/time-travel.ts'
 
 export interface Route<Response extends object = object> {
   readonly level: Level
-  readonly handle: (input: Input, viewer: Viewer) => Response | Promise<Response>
+  readonly handle: (input: unknown, viewer: Viewer) => Response | Promise<Response>
 }
 
 type RoutesOf<Contract extends { readonly [Name in keyof Contract]: { readonly response: object } }> = {
@@ -38,8 +39,8 @@ export function createRoutes({ cluster, monitor, catalog, connections }: RouteSe
   const sessions = new SessionList(connections)
   const statements = new StatementStatistics(cluster, catalog, connections)
   const timeTravel = new TimeTravel(cluster, connections)
-  const audit = (viewer: Viewer, text: string, node: string | null = null): void =>
-    monitor.record(eventOf('action', 'info', `${text} by ${nameOf(viewer)}`, node))
+  const audit = (viewer: Viewer, what: string, node: string | null = null): void =>
+    monitor.record(eventOf('action', 'info', `${what} by ${nameOf(viewer)}`, node))
 
   const queries: RoutesOf<Omit<Queries, 'session'>> = {
     overview: { level: 'status', handle: () => monitor.overview(catalog.databases) },
@@ -54,25 +55,19 @@ export function createRoutes({ cluster, monitor, catalog, connections }: RouteSe
     },
     sessions: {
       level: 'read',
-      handle: (input, { identity, access }) =>
-        sessions.list(identity(), access, {
-          show: input.oneOf('show', ['all', 'active', 'blocking'], 'all'),
-          node: input.text('node', ''),
-          ...pageOf(input, 100, 500),
-        }),
+      handle: (input, { identity, access }) => sessions.list(identity(), access, parseInput(sessionsInput, input)),
     },
     statements: {
       level: 'read',
-      handle: (input, { identity, access }) =>
-        statements.list(identity(), access, {
-          sort: input.oneOf('sort', ['totalMs', 'meanMs', 'calls', 'rows'], 'totalMs'),
-          ...pageOf(input, 50, 200),
-        }),
+      handle: (input, { identity, access }) => statements.list(identity(), access, parseInput(statementsInput, input)),
     },
     timeline: { level: 'read', handle: () => timeTravel.timeline() },
     tables: {
       level: 'read',
-      handle: (input, { identity }) => timeTravel.tables(identity(), input.text('database'), input.text('search', '')),
+      handle(input, { identity }) {
+        const { database, search } = parseInput({ database: text, search: optionalText }, input)
+        return timeTravel.tables(identity(), database, search)
+      },
     },
   }
 
@@ -80,9 +75,7 @@ export function createRoutes({ cluster, monitor, catalog, connections }: RouteSe
     'sessions/signal': {
       level: 'admin',
       async handle(input, viewer) {
-        const signal = input.oneOf('signal', ['cancel', 'terminate'])
-        const pid = input.integer('pid', 1, 2 ** 31 - 1)
-        const backendStart = input.integer('backendStart', 0, Number.MAX_SAFE_INTEGER)
+        const { signal, pid, backendStart } = parseInput(signalInput, input)
         const signalled = await sessions.signal(viewer.identity(), { signal, pid, backendStart })
         if (signalled)
           audit(
@@ -94,28 +87,25 @@ export function createRoutes({ cluster, monitor, catalog, connections }: RouteSe
     },
     'backtrack/preview': {
       level: 'admin',
-      handle: (input, { identity }) =>
-        timeTravel.preview(identity(), { ...scopeOf(input), target: targetOf(input.object('target')) }),
+      handle: (input, { identity }) => timeTravel.preview(identity(), { ...scopeOf(input), target: targetOf(input) }),
     },
     'backtrack/run': {
       level: 'admin',
       async handle(input, viewer) {
-        const result = await timeTravel.backtrack(viewer.identity(), { ...scopeOf(input), position: positionOf(input) })
+        const result = await timeTravel.backtrack(viewer.identity(), {
+          ...scopeOf(input),
+          ...parseInput({ position: positionSchema }, input),
+        })
         const { database, table = 'all tables', position, undoPosition } = result
-        const text = `Backtrack of ${table} in database "${database}" to position ${position} by ${nameOf(viewer)}`
+        const what = `Backtrack of ${table} in database "${database}" to position ${position} by ${nameOf(viewer)}`
         if (undoPosition !== null)
-          monitor.record(eventOf('backtrack', 'warning', `${text}; position ${undoPosition} undoes it`))
+          monitor.record(eventOf('backtrack', 'warning', `${what}; position ${undoPosition} undoes it`))
         return result
       },
     },
     'row-history': {
       level: 'admin',
-      handle: (input, { identity }) =>
-        timeTravel.rowHistory(identity(), {
-          database: input.text('database'),
-          table: input.text('table'),
-          key: input.texts('key'),
-        }),
+      handle: (input, { identity }) => timeTravel.rowHistory(identity(), parseInput(rowInput, input)),
     },
     'nodes/action': {
       level: 'admin',
@@ -135,38 +125,62 @@ export function createRoutes({ cluster, monitor, catalog, connections }: RouteSe
 
 const nameOf = ({ role }: Viewer): string => (role === null ? 'a user with a one-time link' : `role "${role}"`)
 
-const secondsOf = (input: Input): number => input.integer('seconds', 60, historySecondsMax, historySecondsMax)
+const optionalText = v.nullish(text, '')
 
-const pageOf = (input: Input, limitDefault: number, limitMax: number) => ({
-  search: input.text('search', ''),
-  offset: input.integer('offset', 0, 1_000_000, 0),
-  limit: input.integer('limit', 1, limitMax, limitDefault),
+const secondsOf = (input: unknown): number =>
+  parseInput({ seconds: v.nullish(integer(60, historySecondsMax), historySecondsMax) }, input).seconds
+
+const page = (limitDefault: number, limitMax: number) => ({
+  search: optionalText,
+  offset: v.nullish(integer(0, 1_000_000), 0),
+  limit: v.nullish(integer(1, limitMax), limitDefault),
 })
 
+const sessionsInput = {
+  show: v.nullish(oneOf(['all', 'active', 'blocking']), 'all'),
+  node: optionalText,
+  ...page(100, 500),
+}
+const statementsInput = { sort: v.nullish(oneOf(['totalMs', 'meanMs', 'calls', 'rows']), 'totalMs'), ...page(50, 200) }
+const signalInput = {
+  signal: oneOf(['cancel', 'terminate']),
+  pid: integer(1, 2 ** 31 - 1),
+  backendStart: integer(0, Number.MAX_SAFE_INTEGER),
+}
+const rowInput = { database: text, table: text, key: v.pipe(v.array(text), v.nonEmpty('must not be empty')) }
+
 /** An empty table name is rejected, so that a mistake cannot widen a backtrack to all tables. */
-function scopeOf(input: Input): Pick<PreviewRequest, 'database' | 'table'> {
-  const database = input.text('database')
-  if (!input.has('table')) return { database }
-  if (input.text('table') === '') throw new HttpError(400, 'invalid request: "table" must not be empty')
-  return { database, table: input.text('table') }
+function scopeOf(input: unknown): Pick<PreviewRequest, 'database' | 'table'> {
+  const { database, table } = parseInput(
+    { database: text, table: v.nullish(v.pipe(text, v.nonEmpty('must not be empty'))) },
+    input,
+  )
+  return table == null ? { database } : { database, table }
 }
 
 /** The limits are those of `allwrite.past_target()`: 15 digits, and a year with four. */
-const positionOf = (input: Input): number => input.integer('position', 0, 10 ** 15 - 1)
-const targetOf = (input: Input): PreviewRequest['target'] =>
-  input.has('time') ? { time: input.integer('time', 0, Date.UTC(9999, 0)) } : { position: positionOf(input) }
+const positionSchema = integer(0, 10 ** 15 - 1)
+
+function targetOf(input: unknown): PreviewRequest['target'] {
+  const { time } = parseInput({ target: v.object({ time: v.nullish(integer(0, Date.UTC(9999, 0))) }) }, input).target
+  return time == null ? parseInput({ target: v.object({ position: positionSchema }) }, input).target : { time }
+}
 
 const withoutKeys = (conflicts: Conflicts): Conflicts => ({
   ...conflicts,
   recent: conflicts.recent.map((conflict) => ({ ...conflict, key: null })),
 })
 
-function nodeActionOf(input: Input, cluster: Cluster): NodeActionRequest {
-  const action = input.oneOf('action', ['drain', 'undrain', 'restart', 'start', 'add', 'kill', 'write-node'])
+function nodeActionOf(input: unknown, cluster: Cluster): NodeActionRequest {
+  const { action } = parseInput(
+    { action: oneOf(['drain', 'undrain', 'restart', 'start', 'add', 'kill', 'write-node']) },
+    input,
+  )
   if (action === 'kill' && cluster.demo === undefined)
     throw new HttpError(403, 'the console kills nodes only in demo mode', 'Use "allwrite kill".')
   const { nodes, machines } = cluster.snapshot()
   const idsOf = (members: readonly { readonly info: { readonly id: string } }[]) => members.map(({ info }) => info.id)
-  if (action !== 'add') return { action, node: input.oneOf('node', idsOf(nodes)) }
-  return input.has('machine') ? { action, machine: input.oneOf('machine', idsOf(machines)) } : { action }
+  if (action !== 'add') return { action, ...parseInput({ node: oneOf(idsOf(nodes)) }, input) }
+  const { machine } = parseInput({ machine: v.nullish(oneOf(idsOf(machines))) }, input)
+  return machine == null ? { action } : { action, machine }
 }

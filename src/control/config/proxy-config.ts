@@ -3,23 +3,16 @@
  *
  * @module
  */
-import { AllwriteError } from '../../core/errors.ts'
+import * as v from 'valibot'
+import { fields, listOf, parseAs, text, wholeNumber } from '../../core/json-schema.ts'
 import { proxyKeys } from '../../login/proxy-token.ts'
-import {
-  validatePoolSettings,
-  type EndpointSpec,
-  type Pooling,
-  type ProxyOptions,
-  type RuntimeConfig,
-} from '../../proxy/index.ts'
+import { validatePoolSettings, type Pooling, type ProxyOptions, type RuntimeConfig } from '../../proxy/index.ts'
 import { pathsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import { deriveHttpToken } from '../http/http-access.ts'
-import { fieldsOf, readerOf, readJson, type Fields } from '../json.ts'
+import { readJson } from '../json.ts'
 import { database, endpointPorts, hostAt, type UpOptions } from './options.ts'
 
 export type ProxyConfig = Omit<ProxyOptions, 'log'>
-
-const kinds = ['cluster', 'reader', 'pinned', 'any'] as const
 
 /** Builds the configuration with the standard endpoints and the user's custom ones. */
 export function proxyConfig(
@@ -74,70 +67,47 @@ export function proxyJson(config: ProxyConfig): object {
   return { ...config, pooling: { ...pooling, keys } }
 }
 
-function readPooling(value: unknown, path: string): Pooling {
-  const fields = fieldsOf(value)
-  const pool = readerOf(fields, path)
-  const keys = readerOf(fieldsOf(fields['keys']), path)
-  const tls = fieldsOf(fields['tls'])
-  const files = readerOf(tls, path)
-  const bytes = (name: string): Buffer => Buffer.from(keys.text(name), 'hex')
-  return {
-    keys: { password: keys.text('password'), vouchKey: bytes('vouchKey'), mockSecret: bytes('mockSecret') },
-    database: pool.text('database'),
-    hbaFile: pool.text('hbaFile'),
-    settings: validatePoolSettings(fieldsOf(fields['settings'])),
-    ...('certFile' in tls && {
-      tls: { certFile: files.text('certFile'), keyFile: files.text('keyFile'), caFile: files.text('caFile') },
+const hex = v.pipe(
+  text,
+  v.transform((digits) => Buffer.from(digits, 'hex')),
+)
+
+const endpointsSchema = listOf(
+  v.object({
+    name: v.string(),
+    kind: v.picklist(['cluster', 'reader', 'pinned', 'any']),
+    port: wholeNumber,
+    members: v.exactOptional(listOf(wholeNumber)),
+    excluded: v.exactOptional(listOf(wholeNumber)),
+    settings: v.exactOptional(fields),
+    requiresTls: v.exactOptional(v.boolean()),
+    requiresToken: v.exactOptional(v.boolean()),
+  }),
+)
+
+const configSchema = v.object({
+  host: v.string(),
+  api: v.string(),
+  token: v.exactOptional(v.string()),
+  endpoints: endpointsSchema,
+  lagMax: v.exactOptional(v.number()),
+  staleMsMax: v.exactOptional(v.number()),
+  pooling: v.exactOptional(
+    v.object({
+      keys: v.object({ password: text, vouchKey: hex, mockSecret: hex }),
+      database: text,
+      hbaFile: text,
+      settings: v.pipe(
+        fields,
+        v.transform((settings) => validatePoolSettings(settings)),
+      ),
+      tls: v.exactOptional(v.object({ certFile: text, keyFile: text, caFile: text })),
     }),
-  }
-}
-
-/** @throws AllwriteError configuration, naming the file */
-export function readProxyConfig(path: string): ProxyConfig {
-  const { host, api, token, endpoints, lagMax, staleMsMax, pooling, runtime } = readJson(path) ?? {}
-  if (typeof host !== 'string' || typeof api !== 'string' || !Array.isArray(endpoints)) {
-    throw new AllwriteError('configuration', `"${path}" is not a valid proxy configuration file`)
-  }
-  return {
-    host,
-    api,
-    ...(typeof token === 'string' && { token }),
-    endpoints: endpoints.map((endpoint: unknown) => readEndpoint(endpoint, path)),
-    ...(typeof lagMax === 'number' ? { lagMax } : {}),
-    ...(typeof staleMsMax === 'number' ? { staleMsMax } : {}),
-    ...(pooling === undefined ? {} : { pooling: readPooling(pooling, path) }),
-    ...(runtime === undefined ? {} : { runtime: readRuntimeConfig(fieldsOf(runtime), path) }),
-  }
-}
-
-/** The pools validate the settings when they apply them. */
-const readRuntimeConfig = (fields: Fields, path: string): RuntimeConfig => ({
-  settings: fieldsOf(fields['settings']),
-  endpoints: readerOf(fields, path)
-    .list('endpoints')
-    .map((endpoint) => readEndpoint(endpoint, path)),
+  ),
+  /** The pools validate the settings when they apply them. */
+  runtime: v.exactOptional(v.object({ settings: fields, endpoints: endpointsSchema })),
 })
 
-function readEndpoint(value: unknown, path: string): EndpointSpec {
-  const fields = fieldsOf(value)
-  const { name, port, settings, requiresTls, requiresToken } = fields
-  const kind = kinds.find((known) => known === fields['kind'])
-  if (typeof name !== 'string' || typeof port !== 'number' || kind === undefined) {
-    throw new AllwriteError('configuration', `an endpoint in "${path}" is incomplete`)
-  }
-  const members = numbers(fields['members'])
-  const excluded = numbers(fields['excluded'])
-  return {
-    name,
-    kind,
-    port,
-    ...(members && { members }),
-    ...(excluded && { excluded }),
-    ...(settings !== undefined && { settings: fieldsOf(settings) }),
-    ...(requiresTls === true && { requiresTls }),
-    ...(requiresToken === true && { requiresToken }),
-  }
-}
-
-const numbers = (value: unknown): readonly number[] | undefined =>
-  Array.isArray(value) ? value.filter((item): item is number => typeof item === 'number') : undefined
+/** @throws AllwriteError configuration, naming the file */
+export const readProxyConfig = (path: string): ProxyConfig =>
+  parseAs(configSchema, readJson(path), `"${path}" is invalid`)

@@ -6,30 +6,29 @@
  */
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
+import * as v from 'valibot'
+import { lenient, wholeNumber } from '../../core/json-schema.ts'
 import { pathsOf } from './cluster-dir.ts'
-import { readJson, writeJson } from '../json.ts'
+import { readJsonAs, writeJson } from '../json.ts'
 
-export interface OperatorState {
-  readonly paused: boolean
+const stateSchema = v.object({
+  paused: lenient.flag,
   /** The nodes that were stopped or killed and must stay down. */
-  readonly stopped: readonly number[]
-  readonly draining: readonly number[]
-}
+  stopped: lenient.listOf(wholeNumber),
+  draining: lenient.listOf(wholeNumber),
+})
+
+export type OperatorState = Readonly<v.InferOutput<typeof stateSchema>>
 
 export const emptyOperatorState: OperatorState = { paused: false, stopped: [], draining: [] }
 
 const fileOf = (dir: string): string => join(pathsOf(dir).run, 'orders.json')
 
-export const readOperatorState = (dir: string): OperatorState => {
-  const { paused, stopped, draining } = readJson(fileOf(dir)) ?? {}
-  return { paused: paused === true, stopped: numbers(stopped), draining: numbers(draining) }
-}
+export const readOperatorState = (dir: string): OperatorState =>
+  readJsonAs(stateSchema, fileOf(dir)) ?? emptyOperatorState
 
 export const writeOperatorState = (dir: string, operatorState: OperatorState): void =>
   writeJson(fileOf(dir), operatorState)
 
 /** Deletes the operator state when the cluster stops, so that the next start begins without it. */
 export const clearOperatorState = (dir: string): void => rmSync(fileOf(dir), { force: true })
-
-const numbers = (value: unknown): readonly number[] =>
-  Array.isArray(value) ? value.filter((item): item is number => typeof item === 'number') : []

@@ -3,15 +3,16 @@
  *
  * @module
  */
+import * as v from 'valibot'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeId } from '../../core/ids.ts'
 import { stopLeftoverServer } from '../../postgres/index.ts'
-import type { AgentConfig } from '../config/agent-config.ts'
+import { agentConfigSchema, type AgentConfig } from '../config/agent-config.ts'
 import { createChild, type Child } from './child.ts'
 import { hasTemplate, makeNodeDir, pathsOf, urlsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import type { Reporter } from '../events.ts'
 import { hungMsMax, silentMsMax, type AgentStatus, type ChildMessage } from '../ipc/messages.ts'
-import { readerOf, readJson } from '../json.ts'
+import { readJsonAs } from '../json.ts'
 import { appUser, database, listenHost, nodePort, type UpOptions } from '../config/options.ts'
 import { wouldServe, type NodeReport } from './node-report.ts'
 import type { OperatorState } from '../data-dir/operator-state.ts'
@@ -88,9 +89,7 @@ export const agentConfigPath = (dir: string, node: number): string => `${pathsOf
  * Allwrite installs, or undefined if the node has never run.
  */
 export function readLastPgBin(dir: string, node: number): string | null | undefined {
-  const path = agentConfigPath(dir, node)
-  const config = readJson(path)
-  return config && readerOf(config, path).textOrNull('pgBin')
+  return readJsonAs(v.pick(agentConfigSchema, ['pgBin']), agentConfigPath(dir, node))?.pgBin
 }
 
 export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
@@ -109,7 +108,7 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
   /** The latest progress message of a start that copies from a donor or applies a long part of the journal. */
   let joining: string | undefined
   /** Set while a starting node cannot continue, because its data has diverged. */
-  let inconsistent: { readonly rebuildAt: string | undefined } | undefined
+  let inconsistent: { readonly rebuildAt?: string | undefined } | undefined
   /** True once the node was asked to stop. No new sessions are routed to it. */
   let stopping = false
   let takenDown = slot.operatorState.stopped.includes(id)

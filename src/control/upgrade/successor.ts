@@ -12,8 +12,10 @@
 import { execFile, spawn } from 'node:child_process'
 import { constants } from 'node:os'
 import { promisify } from 'node:util'
+import * as v from 'valibot'
+import { parseAs, text } from '../../core/json-schema.ts'
 import { AllwriteError } from '../../core/errors.ts'
-import { fieldsOf, readerOf } from '../json.ts'
+import { fieldsOf } from '../json.ts'
 
 /** An installation of Allwrite that is to take over a running cluster. */
 export interface Successor {
@@ -67,8 +69,7 @@ export async function checkSuccessor(
   const options = { cwd, env: { ...env, [checkVariable]: '1' }, timeout: checkWithinMsMax }
   try {
     const { stdout } = await promisify(execFile)(node, [cli, ...args], options)
-    const reader = readerOf(fieldsOf(JSON.parse(stdout)), cli)
-    return { release: reader.text('release'), pgBin: reader.textOrNull('pgBin') }
+    return parseAs(v.object({ release: text, pgBin: v.nullish(text, null) }), JSON.parse(stdout), 'unexpected output')
   } catch (thrown) {
     // The error's own message quotes the arguments, which may include a join token.
     const { stderr, code, signal } = fieldsOf(thrown)

@@ -4,65 +4,47 @@
  * @module
  */
 import type { IncomingMessage } from 'node:http'
+import * as v from 'valibot'
+import { AllwriteError } from '../../../core/errors.ts'
+import { parseAs } from '../../../core/json-schema.ts'
 import { HttpError } from './errors.ts'
 
 const bodyBytesMax = 16 * 1024
 
 const invalid = (reason: string): HttpError => new HttpError(400, `invalid request: ${reason}`)
 
-/** The fields of a JSON body or a query string. A field that is null counts as missing. */
-export class Input {
-  readonly #fields: ReadonlyMap<string, unknown>
-
-  constructor(fields: Iterable<readonly [string, unknown]>) {
-    this.#fields = new Map(fields)
-  }
-
-  has(name: string): boolean {
-    return this.#fields.get(name) != null
-  }
-
-  text(name: string, fallback?: string): string {
-    return textOf(name, this.#fields.get(name) ?? fallback)
-  }
-
-  texts(name: string): readonly string[] {
-    const values: unknown = this.#fields.get(name)
-    if (!Array.isArray(values) || values.length === 0) throw invalid(`"${name}" must be a list of strings`)
-    return values.map((value) => textOf(name, value))
-  }
-
-  integer(name: string, min: number, max: number, fallback?: number): number {
-    const given = this.#fields.get(name) ?? fallback
-    const value = typeof given === 'string' && /^\d+$/.test(given) ? Number(given) : given
-    if (typeof value === 'number' && Number.isInteger(value) && value >= min && value <= max) return value
-    throw invalid(`"${name}" must be an integer from ${min} to ${max}`)
-  }
-
-  oneOf<const Choice extends string>(name: string, choices: readonly Choice[], fallback?: Choice): Choice {
-    const choice = choices.find((one) => one === (this.#fields.get(name) ?? fallback))
-    if (choice === undefined) throw invalid(`"${name}" must be one of ${choices.join(', ')}`)
-    return choice
-  }
-
-  object(name: string): Input {
-    return inputOf(`"${name}"`, this.#fields.get(name))
-  }
-}
-
 /** PostgreSQL's strings cannot contain NUL, and in a start-up packet it would begin another parameter. */
-function textOf(name: string, value: unknown): string {
-  if (typeof value === 'string' && !value.includes('\0')) return value
-  throw invalid(`"${name}" must be a string without NUL characters`)
-}
+export const text = v.message(v.pipe(v.string(), v.excludes('\0')), 'must be a string without NUL characters')
 
-function inputOf(what: string, value: unknown): Input {
-  if (typeof value !== 'object' || value === null || Array.isArray(value)) throw invalid(`${what} must be an object`)
-  return new Input(Object.entries(value))
+/** In a query string, an integer is a string of digits. */
+export const integer = (min: number, max: number) =>
+  v.message(
+    v.pipe(
+      v.union([v.number(), v.pipe(v.string(), v.digits(), v.toNumber())]),
+      v.integer(),
+      v.minValue(min),
+      v.maxValue(max),
+    ),
+    `must be an integer from ${min} to ${max}`,
+  )
+
+export const oneOf = <const Choice extends string>(choices: readonly Choice[]) =>
+  v.picklist(choices, `must be one of ${choices.join(', ')}`)
+
+/** Returns the given fields of a JSON body or a query string. */
+export function parseInput<const Entries extends v.ObjectEntries>(
+  entries: Entries,
+  input: unknown,
+): v.InferOutput<v.ObjectSchema<Entries, undefined>> {
+  try {
+    return parseAs(v.object(entries), input, 'invalid request')
+  } catch (thrown) {
+    throw new HttpError(400, AllwriteError.from(thrown).message)
+  }
 }
 
 /** Requires the JSON content type, which a page from another origin cannot send without a CORS preflight. */
-export async function readJsonBody(request: IncomingMessage): Promise<Input> {
+export async function readJsonBody(request: IncomingMessage): Promise<unknown> {
   if (!/^application\/json\s*(?:;|$)/i.test(request.headers['content-type'] ?? ''))
     throw invalid('the content type must be application/json')
   const chunks: Buffer[] = []
@@ -72,11 +54,9 @@ export async function readJsonBody(request: IncomingMessage): Promise<Input> {
     bytes += (chunk as Buffer).length
     if (bytes > bodyBytesMax) throw invalid('the body is too long')
   }
-  let value: unknown
   try {
-    value = bytes === 0 ? {} : JSON.parse(Buffer.concat(chunks).toString())
+    return bytes === 0 ? {} : JSON.parse(Buffer.concat(chunks).toString())
   } catch {
     throw invalid('the body is not valid JSON')
   }
-  return inputOf('the body', value)
 }
