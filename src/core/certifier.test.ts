@@ -301,9 +301,9 @@ test('the floor is the lowest early position that can still commit', () => {
       },
     ],
   })
-  assert.equal(certifier.floor, 4)
-  assert.deepEqual(certifier.certify(position(6), group(certifier.floor)).map(say), ['commit'])
-  assert.deepEqual(certifier.certify(position(7), group(certifier.floor - 1)).map(say), ['too_old'])
+  assert.equal(certifier.lowWaterMark, 4)
+  assert.deepEqual(certifier.certify(position(6), group(certifier.lowWaterMark)).map(say), ['commit'])
+  assert.deepEqual(certifier.certify(position(7), group(certifier.lowWaterMark - 1)).map(say), ['too_old'])
 })
 
 test('conflicts are found across position 2^32', () => {

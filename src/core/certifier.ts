@@ -150,7 +150,7 @@ export interface Certifier {
   /** The position of the last entry passed to `certify` or `restore`. */
   readonly position: Position
   /** The lowest early position with which a record of the *next* entry can still commit. */
-  readonly floor: Position
+  readonly lowWaterMark: Position
   /** Returns each node's newest fence, sorted by node, for snapshots and checkpoints. */
   fences(): readonly Fence[]
   /** Returns the size of the key index, for metrics. */
@@ -183,7 +183,7 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
   let current = after
   let judging = false
 
-  const floorAt = (at: number): Position => position(Math.max(0, at - window))
+  const lowWaterMarkAt = (at: number): Position => position(Math.max(0, at - window))
 
   const begin = (at: Position, entry: Entry): void => {
     assert(at === current + 1, 'entries are certified in journal order, without a gap')
@@ -199,7 +199,7 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
   const certify = (record: WritesetRecord): CertificationResult => {
     const lost = firstConflict(index, record)
     if (lost === undefined) return commit
-    const winner = lost.position > floorAt(current) ? nodeId(nodes[lost.position % window]!) : undefined
+    const winner = lost.position > lowWaterMarkAt(current) ? nodeId(nodes[lost.position % window]!) : undefined
     return abort('certification', lost.keyIndex, winner, lost.position)
   }
 
@@ -210,7 +210,7 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
   }
 
   const certifyGroup = (group: GroupEntry): CertificationResult[] => {
-    const floor = floorAt(current)
+    const lowWaterMark = lowWaterMarkAt(current)
     const fence = fences.get(group.node)
     if (fence === undefined || fence.incarnation !== group.incarnation) {
       const result = abort('void', undefined, group.node, fence?.position ?? position(0))
@@ -220,7 +220,7 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
       if (record.early > record.late || record.late >= current)
         return abort('void', undefined, group.node, fence.position)
       const oldest = beforeChunks(record, record.early)
-      if (record.keys.length > 0 && oldest < floor) return abort('too_old', undefined, undefined, floor)
+      if (record.keys.length > 0 && oldest < lowWaterMark) return abort('too_old', undefined, undefined, lowWaterMark)
       if (record.keys.length > 0 && oldest < after) throw unjudgeable(current, oldest, after)
       return certify(record)
     })
@@ -265,8 +265,8 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
     get position() {
       return current
     },
-    get floor() {
-      return floorAt(current + 1)
+    get lowWaterMark() {
+      return lowWaterMarkAt(current + 1)
     },
     fences: () => [...fences.values()].sort((a, b) => a.node - b.node),
     size: () => index.size(),
@@ -319,14 +319,14 @@ const enterKeys = (
   index: KeyIndex,
   record: WritesetRecord,
   position: Position,
-  floor: Position,
+  lowWaterMark: Position,
   origin: Origin,
 ): void => {
   const { keys } = record
   for (let at = 0; at < keys.length; at += keyBytes) {
     const tag = keys[at + 8]!
     if ((tag & KeyFlag.checkOnly) === 0)
-      index.enter(halfAt(keys, at), halfAt(keys, at + 4), tag, position, floor, origin)
+      index.enter(halfAt(keys, at), halfAt(keys, at + 4), tag, position, lowWaterMark, origin)
   }
 }
 

@@ -86,7 +86,7 @@ export interface KeyIndex {
    * Records the key at `position`, which must not be lower than any position entered before. Slots at or below `floor`
    * may be evicted.
    */
-  enter(high: number, low: number, keyClass: KeyClass, position: number, floor: number, origin?: Origin): void
+  enter(high: number, low: number, keyClass: KeyClass, position: number, lowWaterMark: number, origin?: Origin): void
   /** Returns the number of slots in use (including dead ones) and the total bytes of all shards, for metrics. */
   size(): { readonly slots: number; readonly bytes: number }
 }
@@ -111,7 +111,7 @@ export const createKeyIndex = (): KeyIndex => {
     return newest
   }
 
-  const enter: KeyIndex['enter'] = (high, low, keyClass, position, floor, origin = Origin.other) => {
+  const enter: KeyIndex['enter'] = (high, low, keyClass, position, lowWaterMark, origin = Origin.other) => {
     const tag = (keyClass & classMask) | origin
     const shard = shards[high >>> 24]!
     const slots = shard.slots
@@ -129,12 +129,12 @@ export const createKeyIndex = (): KeyIndex => {
       }
       // Reusing a dead slot does not break a chain, because the slot stays in use. Keep probing, though: the key itself
       // may come later in the chain.
-      if (free < 0 && positionAt(slots, at) <= floor) free = at
+      if (free < 0 && positionAt(slots, at) <= lowWaterMark) free = at
     }
     put(slots, free < 0 ? at : free, high, low, tag, position)
     if (free >= 0) return
     shard.filled++
-    if (shard.filled > (slots.length / slotWords) * fullMax) rebuild(shard, floor)
+    if (shard.filled > (slots.length / slotWords) * fullMax) rebuild(shard, lowWaterMark)
   }
 
   const size = (): { slots: number; bytes: number } => {
@@ -162,16 +162,16 @@ const put = (slots: Int32Array, at: number, high: number, low: number, tag: numb
 }
 
 /** Copies the slots above `floor` into a new array sized to fit them, which may be larger or smaller. */
-const rebuild = (shard: Shard, floor: number): void => {
+const rebuild = (shard: Shard, lowWaterMark: number): void => {
   const old = shard.slots
   let live = 0
-  for (let at = 0; at < old.length; at += slotWords) if (old[at + 3] !== 0 && positionAt(old, at) > floor) live++
+  for (let at = 0; at < old.length; at += slotWords) if (old[at + 3] !== 0 && positionAt(old, at) > lowWaterMark) live++
   let capacity = shardSlotsMin
   while (live > capacity * fullAfterRebuild) capacity *= 2
   const slots = new Int32Array(capacity * slotWords)
   const mask = slots.length - 1
   for (let from = 0; from < old.length; from += slotWords) {
-    if (old[from + 3] === 0 || positionAt(old, from) <= floor) continue
+    if (old[from + 3] === 0 || positionAt(old, from) <= lowWaterMark) continue
     let at = (old[from + 1]! * slotWords) & mask
     while (slots[at + 3] !== 0) at = (at + slotWords) & mask
     // Copy word by word, because creating a view per slot would cost more than the copy.

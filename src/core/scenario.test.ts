@@ -89,7 +89,7 @@ const createRunner = (): ((input: readonly string[]) => string) => {
         for (let left = Number(words[0]); left > 0; left--) {
           give({ ...parseId('n9/1', number++), kind: 'chunk', transaction: 0, index: 0, bytes: new Uint8Array(0) })
         }
-        return `at ${certifier.position}, floor ${certifier.floor}`
+        return `at ${certifier.position}, floor ${certifier.lowWaterMark}`
       default:
         return assert.fail(`unknown command ${command}`)
     }

@@ -1,6 +1,6 @@
 /**
  * The contract between the node's core and its features. The core calls these hooks and imports no feature;
- * features.ts lists the features in the order in which their hooks are called.
+ * features.ts lists the features in the order in which their hooks are called. Features import only feature-api.ts.
  *
  * A feature takes part in as many of these scopes as it needs, each nested in the one before:
  *

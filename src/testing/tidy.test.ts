@@ -118,7 +118,7 @@ test('a tier imports only from the tiers before it', () => {
 /** The modules of `src/node`. Each may import only from those before it (docs/design/README.md). */
 const nodeOrder =
   `util status.ts contract.ts parser catalog statement capture apply recovery order server schema session
-  coordination replication api join feature.ts features features.ts reservations database monitor node.ts start-node.ts clients`.split(
+  coordination replication api join feature.ts feature-api.ts features features.ts reservations database monitor node.ts start-node.ts clients`.split(
     /\s+/,
   )
 
@@ -144,6 +144,69 @@ test('only the list of features imports a feature', () => {
     importers.map(({ path }) => path),
     ['node/features.ts'],
   )
+})
+
+/** Returns the name of the feature that contains a file of the node, or `core`. */
+const ownerOf = (path: string): string => /^node\/features\/([^/]+)\//.exec(path)?.[1] ?? 'core'
+
+test('a feature imports the core only through feature-api.ts, and no other feature', () => {
+  const wrong = sources
+    .filter((source) => isProduct(source) && ownerOf(source.path) !== 'core')
+    .flatMap((source) =>
+      targetsOf(source)
+        .filter((to) => tierOf(to) === 'node' && to !== 'node/feature-api.ts' && ownerOf(to) !== ownerOf(source.path))
+        .map((to) => `${source.path} imports ${to}`),
+    )
+  deepEqual(wrong, [])
+})
+
+/** For the core and each feature, the objects of schema allwrite that it uses although another feature defines them. */
+const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>> = {
+  core: {
+    backtrack: 'keeps_past',
+    'concurrent-indexes': 'make_unique',
+    databases: 'database_command journal_access',
+    'large-objects': `capture_large_objects check_large_objects empty_owned_large_objects large_object replace_lo_manage
+      untracked_large_object`,
+    maintenance: 'report_statistics',
+    'row-types': 'before_row_values journal_row_type_change prepare_row_types restore_row_types row_type_arguments',
+    sequences: `declare_copied_bounds drawn_by every_sequence finish_sequences forget_node moved_sequences open_sequences
+      place_sequences row_draws set_node settle_sequences truncate_restarted`,
+    'shared-objects': 'shared_write_count untold',
+    'table-locks': 'lock_elsewhere lock_for_other',
+  },
+  activity: { 'advisory-locks': 'advisory_lock', 'pid-registry': 'cluster_pid living_session' },
+  aws: { 'bulk-loads': 'exclude_load export_load load_threshold' },
+  iam: { backtrack: 'backtrack backtrack_position' },
+  'pid-registry': { 'advisory-locks': 'lock_beat' },
+  sequences: { 'replica-role': 'as_replica' },
+  'shared-objects': { 'large-objects': 'claimed_large_object' },
+  subscriptions: { sequences: 'truncate_restarted' },
+}
+
+test('the SQL of a feature is used elsewhere only as listed', () => {
+  const files = [...sources, ...scripts]
+    .filter((source) => isProduct(source) && tierOf(source.path) === 'node')
+    .map(({ path, text }) => ({ owner: ownerOf(path), text: withoutComments(text).replaceAll(/^\s*--.*$/gm, '') }))
+  const namesIn = (text: string, pattern: RegExp): string[] =>
+    [...text.matchAll(pattern)].map((match) => match[1] ?? '')
+  const definition =
+    /CREATE (?:OR REPLACE |UNLOGGED )?(?:FUNCTION|PROCEDURE|TABLE|VIEW|TYPE|SEQUENCE|AGGREGATE)(?: IF NOT EXISTS)? allwrite\.(\w+)/g
+  const definers = new Map<string, string[]>()
+  for (const { owner, text } of files)
+    for (const name of namesIn(text, definition)) definers.set(name, [...(definers.get(name) ?? []), owner])
+  const used = files.flatMap(({ owner, text }) =>
+    namesIn(text, /(?:allwrite\.|\bcall(?:Message)?\(\s*')(\w+)/g).flatMap((name) => {
+      const owners = definers.get(name) ?? ['core']
+      return owners.includes(owner) || owners.includes('core') ? [] : `${owner} → ${owners[0]}: ${name}`
+    }),
+  )
+  const listed = Object.entries(sqlDependencies).flatMap(([user, features]) =>
+    Object.entries(features).flatMap(([feature, names]) =>
+      names.split(/\s+/).map((name) => `${user} → ${feature}: ${name}`),
+    ),
+  )
+  deepEqual([...new Set(used)].toSorted(), listed.toSorted())
 })
 
 test('product code imports no test helper', () => {

@@ -37,16 +37,16 @@ export interface TrimPlan {
  */
 export const planTrim = (
   segments: readonly { readonly last: number; readonly bytes: number; readonly writtenMs: number }[],
-  floor: number,
+  lowWaterMark: number,
   limits: RetentionLimits,
 ): TrimPlan => {
   let total = segments.reduce((sum, { bytes }) => sum + bytes, 0)
   let count = 0
   let needed = 0
   for (const { last, bytes, writtenMs } of segments.slice(0, -1)) {
-    const free = total - bytes >= limits.retainBytes && last <= floor && writtenMs < limits.keptSinceMs
+    const free = total - bytes >= limits.retainBytes && last <= lowWaterMark && writtenMs < limits.keptSinceMs
     if (!free && total <= limits.capBytes) break
-    if (last > floor) needed++
+    if (last > lowWaterMark) needed++
     total -= bytes
     count++
   }
@@ -77,10 +77,11 @@ export class Reporters {
    * before nodes have had time to report. Also returns 0 if no node is alive (except on a witness), because the journal
    * is then all that remains of the cluster.
    */
-  floor(nowMs: number): number {
+  lowWaterMark(nowMs: number): number {
     if (nowMs - this.#startMs < liveMsMax) return 0
-    let floor = Infinity
-    for (const { safe, atMs } of this.#reports.values()) if (nowMs - atMs <= liveMsMax) floor = Math.min(floor, safe)
-    return floor === Infinity && !this.#isWitness ? 0 : floor
+    let lowWaterMark = Infinity
+    for (const { safe, atMs } of this.#reports.values())
+      if (nowMs - atMs <= liveMsMax) lowWaterMark = Math.min(lowWaterMark, safe)
+    return lowWaterMark === Infinity && !this.#isWitness ? 0 : lowWaterMark
   }
 }

@@ -434,7 +434,7 @@ export class Store implements Appender, AsyncDisposable {
   /** Deletes the segments that the retention policy no longer requires. */
   trim(): void {
     this.#trimmedMs = this.#nowMs()
-    const floor = this.#reporters.floor(this.#nowMs())
+    const floor = this.#reporters.lowWaterMark(this.#nowMs())
     const sizes = this.#segments.map(({ last, end, writtenMs }) => ({ last, bytes: end, writtenMs }))
     // Use the wall clock, as file modification times do. This does not need to be precise.
     const keptSinceMs = this.#retainMs === undefined ? Infinity : Date.now() - this.#retainMs

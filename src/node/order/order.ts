@@ -80,7 +80,7 @@ export interface Order
    * Sends an advisory message to all agents, in journal order. It does not affect certification. Fails if the journal
    * is full.
    */
-  readonly note: GroupBuilder['appendAdvisory']
+  readonly appendAdvisory: GroupBuilder['appendAdvisory']
   /**
    * Calls `see` for each entry certified from now on, in order and before the entry is executed. Returns a function
    * that unsubscribes.
@@ -211,7 +211,7 @@ export const createOrder = (options: OrderOptions): Order => {
     fences: certificationLog.remembered.fences,
     abortedAt: (position) => certificationLog.remembered.aborted.get(position) ?? [],
     keys,
-    note: (bytes) => groups.appendAdvisory(bytes),
+    appendAdvisory: (bytes) => groups.appendAdvisory(bytes),
     watch(see) {
       watchers.add(see)
       return () => void watchers.delete(see)

@@ -97,16 +97,16 @@ export const openCertificationLog = (path: string, keepFrom: () => Position, dur
   let rewriteAt = bytesMax
   let fd = -1
   const rewrite = (): void => {
-    const floor = keepFrom()
+    const lowWaterMark = keepFrom()
     const parts: Buffer[] = []
     for (const [node, known] of fences) {
       // A fence that was superseded at or below the low-water mark is never needed again.
-      const needed = known.filter((_, i) => (known[i + 1]?.position ?? Infinity) > floor)
+      const needed = known.filter((_, i) => (known[i + 1]?.position ?? Infinity) > lowWaterMark)
       fences.set(node, needed)
       for (const fence of needed) parts.push(encode(fence.position, node, fence.incarnation))
     }
     for (const [where, indexes] of aborted) {
-      if (where < floor) aborted.delete(where)
+      if (where < lowWaterMark) aborted.delete(where)
       else for (const index of indexes) parts.push(encode(where, 0, index))
     }
     const bytes = Buffer.concat(parts)

@@ -61,7 +61,7 @@ export const openReservations = (host: DatabaseHost, holdsRemoteLocks: (pid: num
   }
   // A full journal rejects the message. The wait for the acknowledgements then times out.
   const send = (message: Message): void =>
-    void order.note(encodeMessage({ ...message, database })).catch(() => undefined)
+    void order.appendAdvisory(encodeMessage({ ...message, database })).catch(() => undefined)
   // The sessions record the start of a transaction on this clock.
   const now = (): number => performance.now()
   const common = { node, now, after: callLater, whenApplied: order.whenApplied, onError }

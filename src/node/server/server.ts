@@ -31,9 +31,10 @@ import {
 import type { Query } from '../util/query.ts'
 import { databasesMax, subscriptionsMax, userSlotsMax } from '../util/limits.ts'
 import { quietOrigins } from '../catalog/install.ts'
+import { agentRole } from '../statement/targets.ts'
 
-/** The name of the agent's superuser role, and also of its schema, publication, slot and subscription. */
-export const agentRole = 'allwrite'
+export { agentRole }
+
 /**
  * The connections reserved beyond client sessions, for control, liveness probes, index builds, donor duties and
  * autovacuum.

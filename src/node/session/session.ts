@@ -133,7 +133,7 @@ export function runSession(
       beforeIdleReady: () => owner.placement.reportVisible(),
       onBackendError: () => owner.onBackendError(),
       idle: () => owner.idle(),
-      broken: (error) => note(error, 'a malformed backend response'),
+      broken: (error) => logEnd(error, 'a malformed backend response'),
       closed: (finalError) => {
         fatal = finalError
         owner.closed()
@@ -170,7 +170,7 @@ export function runSession(
       core.schemaCheck.reloading ||
       shared.hasUnparsed,
     atLeast: (least) => consistency.atLeast(least),
-    place: (placement) => consistency.place(placement),
+    setPlacement: (placement) => consistency.setPlacement(placement),
     requestEnded: () => requestEnded(),
   })
   for (const [name, value] of start.parameters) core.settings.reported.set(name, value)
@@ -183,7 +183,7 @@ export function runSession(
     if (core.procedure) release()
   })
 
-  const note = (error: Error | undefined, why: string): void =>
+  const logEnd = (error: Error | undefined, why: string): void =>
     options.log.warn(
       { pid: start.backendPid, ...(error === undefined ? {} : { error: String(error) }) },
       `session ended by ${why}`,
@@ -240,7 +240,7 @@ export function runSession(
         continue
       }
       if (frame.type === type.placement) {
-        consistency.place(readPlacement(frame.bytes))
+        consistency.setPlacement(readPlacement(frame.bytes))
         continue
       }
       if (frame.type === type.replayMark) {
@@ -281,14 +281,14 @@ export function runSession(
       if (thrown instanceof BackendLost || (thrown instanceof ClientGone && core.ended)) last = finalError()
       else if (thrown instanceof OutcomeUnknown) last = thrown.frame
       else if (!(thrown instanceof ClientGone)) {
-        note(thrown instanceof Error ? thrown : new Error(String(thrown)), 'an error')
+        logEnd(thrown instanceof Error ? thrown : new Error(String(thrown)), 'an error')
         last = errorFrame(core.endedFor ?? AllwriteError.from(thrown), 'FATAL')
       }
     }
     // Send nothing after a partial row, because the client would read it as the rest of that row.
     const cut = core.channel.midFrame && !out.holding
     if (last && cut)
-      note(undefined, 'loss of the backend connection in the middle of a row; no error can be sent to the client')
+      logEnd(undefined, 'loss of the backend connection in the middle of a row; no error can be sent to the client')
     if (core.channel.midFrame) out.drop()
     out.release()
     if (last && !cut && start.pooled !== undefined && options.client?.terminated)

@@ -69,6 +69,7 @@ export function targetsOf(statement: Tree): Tree[] {
   return targets
 }
 
+/** The name of the agent's superuser role, and also of its schema, publication, slot and subscription. */
 export const agentRole = 'allwrite'
 
 /** The roles that the agents and proxies log in as. */

@@ -98,7 +98,7 @@ export const mutants: readonly Mutant[] = [
   {
     name: 'what was read before the window is certified',
     file: 'core/certifier.js',
-    original: 'oldest < floor',
+    original: 'oldest < lowWaterMark',
     replacement: 'false',
     caughtBy: brokenModel,
   },
@@ -300,15 +300,15 @@ export const mutants: readonly Mutant[] = [
     },
   },
   {
-    name: 'an idle client keeps its table reservation',
+    name: 'a released reservation keeps the writers waiting',
     file: 'node/reservations/table-reservation.js',
-    original: 'if (!isStalled && ',
-    replacement: 'if (',
+    original: 'request.release();',
+    replacement: '',
     caughtBy: {
       kind: 'test',
       file: 'node/reservations/table-reservation.test.js',
-      test: 'if its owner idles, a reservation ends after 10000 ms and is not granted again',
-      says: /Expected values to be strictly equal/,
+      test: 'each table is requested once, and again for DDL, until the release',
+      says: /Expected values to be strictly deep-equal/,
     },
   },
   {

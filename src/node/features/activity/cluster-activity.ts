@@ -10,9 +10,7 @@
  * @module
  */
 import pg from 'pg'
-import type { NodeServices } from '../../feature.ts'
-import { queryOf } from '../../server/server.ts'
-import type { Query } from '../../util/query.ts'
+import { queryOf, type NodeServices, type Query } from '../../feature-api.ts'
 import { readLastKnown } from './last-known.ts'
 import type { Snapshots } from './merge.ts'
 import { localizeLocks, nameObjects, type ObjectNames } from './object-ids.ts'

@@ -1,9 +1,6 @@
 /** Extends pg_stat_activity, pg_locks, pg_blocking_pids() and the signalling functions to the sessions of all nodes (cluster-activity.ts). */
 import { proxyRole } from '../../../login/proxy-token.ts'
-import { sqlFile } from '../../catalog/sql-file.ts'
-import { upcallSqlState } from '../../catalog/sql/builtins.ts'
-import type { Feature } from '../../feature.ts'
-import { pidsPerMachine } from '../../util/process-ids.ts'
+import { pidsPerMachine, sqlFile, upcallSqlState, type Feature } from '../../feature-api.ts'
 import { createClusterActivity } from './cluster-activity.ts'
 import { executeRequest } from './requests.ts'
 import { createActivityUpcalls, createResponseDir, responseDirName } from './upcall.ts'

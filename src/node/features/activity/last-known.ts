@@ -7,7 +7,7 @@
  *
  * @module
  */
-import type { Query } from '../../util/query.ts'
+import type { Query } from '../../feature-api.ts'
 import type { Snapshot } from './snapshot.ts'
 
 const lastKnownSql = `SELECT json_build_object(

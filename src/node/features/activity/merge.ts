@@ -8,7 +8,7 @@
  * @module
  */
 import { nodeId, nodeName } from '../../../core/ids.ts'
-import type { LockReport } from '../../util/lock-reports.ts'
+import type { LockReport } from '../../feature-api.ts'
 import type { Lock, Process, Snapshot } from './snapshot.ts'
 
 /** The snapshots of the nodes that responded. The reading node's comes first. */

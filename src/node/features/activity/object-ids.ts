@@ -6,7 +6,7 @@
  *
  * @module
  */
-import type { Query } from '../../util/query.ts'
+import type { Query } from '../../feature-api.ts'
 import type { Lock } from './snapshot.ts'
 
 /** The OID of pg_class, which is the catalog of every locked relation. */

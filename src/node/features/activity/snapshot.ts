@@ -4,10 +4,7 @@
  * @module
  */
 import { proxyRole } from '../../../login/proxy-token.ts'
-import type { LockReport } from '../../util/lock-reports.ts'
-import type { NodeServices } from '../../feature.ts'
-import { agentRole } from '../../server/server.ts'
-import type { Query } from '../../util/query.ts'
+import { agentRole, type LockReport, type NodeServices, type Query } from '../../feature-api.ts'
 
 /** A row of pg_stat_activity. Only the columns that the agent interprets are listed. */
 export interface Process {

@@ -19,9 +19,7 @@
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
-import { watchLeases, type LeaseServices } from '../../coordination/lease.ts'
-import type { SessionUpcalls } from '../../session/session-options.ts'
-import type { LockReporter } from '../../util/lock-reports.ts'
+import { watchLeases, type LeaseServices, type LockReporter, type SessionUpcalls } from '../../feature-api.ts'
 import { createLockCache } from './lock-cache.ts'
 import { createLockRows, lockLeases } from './lock-rows.ts'
 import { createLockSession } from './lock-session.ts'

@@ -1,5 +1,5 @@
 /** Cluster-wide advisory locks (cluster-locks.ts). */
-import type { Feature } from '../../feature.ts'
+import type { Feature } from '../../feature-api.ts'
 import { createClusterLocks } from './cluster-locks.ts'
 import { hadLocksSql, lockTable } from './lock-rows.ts'
 import { advisoryLocksSql } from './sql.ts'

@@ -4,8 +4,6 @@
  *
  * @module
  */
-import type { InternalTransactions } from '../../coordination/internal-transaction.ts'
-import { isRolledBack, type LeaseKind } from '../../coordination/lease.ts'
 import {
   applyLockUpdate,
   removeDeadNode,
@@ -15,7 +13,7 @@ import {
   type LockUpdate,
   type Strength,
 } from './lock-state.ts'
-import type { Query } from '../../util/query.ts'
+import { isRolledBack, type InternalTransactions, type LeaseKind, type Query } from '../../feature-api.ts'
 
 /** Identifies a lock as `space key`, with the values of pg_locks. See features/advisory-locks/schema.sql. */
 export type LockId = string

@@ -5,14 +5,18 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
-import type { KeyChanges } from '../../order/key-changes.ts'
-import type { Condition } from '../../contract.ts'
-import type { SessionUpcalls } from '../../session/session-options.ts'
-import { createUpcallTracker, parseUpcallNotice, type UpcallRequest } from '../../coordination/upcall.ts'
 import { strengthOf, type LockCache } from './lock-cache.ts'
 import { lockTable } from './lock-rows.ts'
 import type { LockRequest } from './lock.ts'
-import type { Query } from '../../util/query.ts'
+import {
+  createUpcallTracker,
+  parseUpcallNotice,
+  type Condition,
+  type KeyChanges,
+  type Query,
+  type SessionUpcalls,
+  type UpcallRequest,
+} from '../../feature-api.ts'
 
 /** The longest time that a try-lock waits for another node's response, in ms. */
 const tryMsMax = 2_000

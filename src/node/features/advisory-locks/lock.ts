@@ -5,7 +5,7 @@
  */
 import type { LockId } from './lock-rows.ts'
 import type { LockState } from './lock-state.ts'
-import type { UpcallResponder } from '../../coordination/upcall.ts'
+import type { UpcallResponder } from '../../feature-api.ts'
 
 export interface LockRequest {
   readonly id: LockId

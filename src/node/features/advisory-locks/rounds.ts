@@ -5,7 +5,7 @@
  * @module
  */
 import type { NodeId, Position } from '../../../core/ids.ts'
-import type { KeyChanges } from '../../order/key-changes.ts'
+import type { KeyChanges } from '../../feature-api.ts'
 import { strengthOf, type LockCache } from './lock-cache.ts'
 import {
   applyLockUpdate,

@@ -1,7 +1,5 @@
 /** Generates the sixteen functions that acquire an advisory lock, and their supporting objects (schema.sql). */
-import { moveBuiltinSql } from '../../catalog/sql/builtins.ts'
-import { sqlFile } from '../../catalog/sql-file.ts'
-import { upcallSqlState } from '../../catalog/sql/builtins.ts'
+import { moveBuiltinSql, sqlFile, upcallSqlState } from '../../feature-api.ts'
 
 /**
  * The one-key and two-key signatures from PostgreSQL's manual, with the arguments for the built-in function and for the

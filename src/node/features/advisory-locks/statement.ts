@@ -4,9 +4,7 @@
  *
  * @module
  */
-import type { CatalogFacts } from '../../statement/contract.ts'
-import { some, type ParsedStatement } from '../../parser/parser.ts'
-import { isTree, names } from '../../parser/tree.ts'
+import { isTree, names, some, type CatalogFacts, type ParsedStatement } from '../../feature-api.ts'
 
 const locking = /^pg_(try_)?advisory_(xact_)?lock(_shared)?$/
 /** Hash functions that are used to compute lock keys. */

@@ -6,8 +6,7 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import { quoteIdentifier, quoteLiteral } from '../../../core/quote.ts'
-import { parse } from '../../parser/parser.ts'
-import { constant, list, names, text, tree, unwrap, type Tree } from '../../parser/tree.ts'
+import { constant, list, names, parse, text, tree, unwrap, type Tree } from '../../feature-api.ts'
 import { callError, invalidArgument } from './errors.ts'
 
 /** A constant, a list of columns, all columns, or no value. */

@@ -9,8 +9,7 @@
  * @module
  */
 import type { EventQueueCounts } from '../../../core/event-queue.ts'
-import type { InternalTransactions } from '../../coordination/internal-transaction.ts'
-import type { ServingHost } from '../../feature.ts'
+import type { InternalTransactions, ServingHost } from '../../feature-api.ts'
 import { errorDataOf, storableText } from './errors.ts'
 import type { LambdaEvent } from './lambda-calls.ts'
 

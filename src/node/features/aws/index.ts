@@ -1,6 +1,5 @@
 /** Aurora's extensions aws_commons, aws_s3 and aws_lambda (docs/aws.md). */
-import { sqlFile } from '../../catalog/sql-file.ts'
-import type { DatabaseHooks, DatabaseHost, Feature } from '../../feature.ts'
+import { sqlFile, type DatabaseHooks, type DatabaseHost, type Feature } from '../../feature-api.ts'
 import { EventDispatcher } from './events.ts'
 import { exchangeName } from './exchange.ts'
 import { sendEvent } from './lambda-calls.ts'

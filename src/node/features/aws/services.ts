@@ -1,6 +1,6 @@
 /** The state that all of a node's sessions and databases share for calls to S3 and Lambda. */
 import type { AwsConfig } from '../../../aws/config.ts'
-import type { NodeServices } from '../../feature.ts'
+import type { NodeServices } from '../../feature-api.ts'
 import { openExchange, type Exchange } from './exchange.ts'
 import { invocationsMax, transfersMax } from './limits.ts'
 import { createSlots, type Slots } from './slots.ts'

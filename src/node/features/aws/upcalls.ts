@@ -5,9 +5,14 @@
  * @module
  */
 import { rm } from 'node:fs/promises'
-import { createUpcallTracker, parseUpcallNotice, type UpcallRequest } from '../../coordination/upcall.ts'
-import type { ServingHost, UpcallSource } from '../../feature.ts'
-import type { SessionUpcalls } from '../../session/session-options.ts'
+import {
+  createUpcallTracker,
+  parseUpcallNotice,
+  type ServingHost,
+  type SessionUpcalls,
+  type UpcallRequest,
+  type UpcallSource,
+} from '../../feature-api.ts'
 import { errorDataOf, storableText } from './errors.ts'
 import type { EventDispatcher } from './events.ts'
 import { checkEvent, invokeFunction, type EventRequest, type InvokeRequest } from './lambda-calls.ts'

@@ -14,16 +14,20 @@ import type pg from 'pg'
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import type { Position } from '../../../core/ids.ts'
 import type { Journal } from '../../../journal/contract.ts'
-import type { NodeApi } from '../../contract.ts'
-import type { SessionUpcalls } from '../../session/session-options.ts'
-import { createUpcallTracker, parseUpcallNotice, type UpcallRequest } from '../../coordination/upcall.ts'
-import { copyIn } from '../../util/copy-in.ts'
 import { listDifferences } from './differences.ts'
 import { candidateKeys, readRowHistory, type KeyColumn, type KeyTexts } from './history.ts'
 import { changedTables, previewBacktrack, computeCompensatingChanges, type Scanner, type TableId } from './scans.ts'
 import { stageCompensatingChanges, stageKeys } from './staging.ts'
 import { resolveBacktrackTarget, findBacktrackRange, type BacktrackRange, type Target } from './timeline.ts'
-import type { Query } from '../../util/query.ts'
+import {
+  copyIn,
+  createUpcallTracker,
+  parseUpcallNotice,
+  type NodeApi,
+  type Query,
+  type SessionUpcalls,
+  type UpcallRequest,
+} from '../../feature-api.ts'
 
 /** The first word of a backtrack upcall. */
 export const aboutPast = 'past'

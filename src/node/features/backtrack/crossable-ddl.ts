@@ -4,8 +4,7 @@
  * @module
  */
 import type { Statement } from '../../../core/writeset.ts'
-import { parseJournaled } from '../../catalog/describe-ddl.ts'
-import { list, names, unwrap, type Tree } from '../../parser/tree.ts'
+import { list, names, parseJournaled, unwrap, type Tree } from '../../feature-api.ts'
 
 const setOf = (prefix: string, words: string): ReadonlySet<unknown> =>
   new Set(words.split(/\s+/).map((word) => prefix + word))

@@ -6,7 +6,7 @@
  */
 import type { Position } from '../../../core/ids.ts'
 import type { Journal } from '../../../journal/contract.ts'
-import type { TimeReader } from '../../order/committed-changes.ts'
+import type { TimeReader } from '../../feature-api.ts'
 import { findBacktrackRange, type BacktrackRange } from './timeline.ts'
 
 /** The minimum interval between two polls of the journal, ms. */

@@ -10,8 +10,7 @@ import { AllwriteError } from '../../../core/errors.ts'
 import type { Position } from '../../../core/ids.ts'
 import type { Relation, Value } from '../../../wire/pgoutput/messages.ts'
 import { traceTableNames } from './name-history.ts'
-import { sameValue } from '../../capture/old-values.ts'
-import { readCommittedChanges, type JournaledChange, type Transaction } from '../../order/committed-changes.ts'
+import { readCommittedChanges, sameValue, type JournaledChange, type Transaction } from '../../feature-api.ts'
 import { linesMax, rowsMax, type Range, type Scanner } from './scans.ts'
 
 /** A column of the primary key. */

@@ -1,9 +1,6 @@
 /** Backtrack and row history (backtrack.ts). */
 import { position, type Position } from '../../../core/ids.ts'
-import { sqlFile } from '../../catalog/sql-file.ts'
-import { losslessSetClauses } from '../../catalog/sql/value-settings.ts'
-import type { Feature } from '../../feature.ts'
-import type { Query } from '../../util/query.ts'
+import { losslessSetClauses, sqlFile, type Feature, type Query } from '../../feature-api.ts'
 import { aboutPast, createBacktracks } from './backtrack.ts'
 import { createEarliestPointWatch } from './earliest-point.ts'
 

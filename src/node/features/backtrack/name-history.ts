@@ -5,11 +5,19 @@
  * @module
  */
 import { hashBytes, keyBytes, type Statement, type WritesetRecord } from '../../../core/writeset.ts'
-import { hashText, packedHash } from '../../apply/table-set.ts'
-import { nameHash } from '../../capture/key-plan.ts'
-import { parse, type ParsedStatement } from '../../parser/parser.ts'
-import { list, names, text, tree, unwrap } from '../../parser/tree.ts'
-import { readCommittedChanges } from '../../order/committed-changes.ts'
+import {
+  hashText,
+  list,
+  nameHash,
+  names,
+  packedHash,
+  parse,
+  readCommittedChanges,
+  text,
+  tree,
+  unwrap,
+  type ParsedStatement,
+} from '../../feature-api.ts'
 import type { Range, Scanner, TableId } from './scans.ts'
 
 /** A table had this name while the count of DDL statements since the start of the range was between `first` and `last`, inclusive. */

@@ -10,7 +10,7 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import type { Relation, Value } from '../../../wire/pgoutput/messages.ts'
-import type { JournaledChange } from '../../order/committed-changes.ts'
+import type { JournaledChange } from '../../feature-api.ts'
 
 /** A column's old value, or undefined if the column did not change. */
 export type OldValue = string | null | undefined

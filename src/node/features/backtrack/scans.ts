@@ -8,16 +8,17 @@ import { AllwriteError } from '../../../core/errors.ts'
 import type { DatabaseId, Position } from '../../../core/ids.ts'
 import { hashBytes, keyBytes, type WritesetRecord } from '../../../core/writeset.ts'
 import type { Relation } from '../../../wire/pgoutput/messages.ts'
-import { hashText, tableName } from '../../apply/table-set.ts'
-import type { SchemaCache } from '../../schema/schema-cache.ts'
 import { keepsTables } from './crossable-ddl.ts'
 import { createNetChanges } from './net-changes.ts'
 import {
+  hashText,
   readCommittedChanges,
-  type HistoryReader,
-  type Transaction,
+  tableName,
   type ChangeVisitor,
-} from '../../order/committed-changes.ts'
+  type HistoryReader,
+  type SchemaCache,
+  type Transaction,
+} from '../../feature-api.ts'
 import type { TableUndo } from './staging.ts'
 
 /** Schema and name. */

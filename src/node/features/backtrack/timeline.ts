@@ -6,7 +6,7 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import { position as toPosition, type Position } from '../../../core/ids.ts'
-import { findNextTimestampedRecord, type TimeReader } from '../../order/committed-changes.ts'
+import { findNextTimestampedRecord, type TimeReader } from '../../feature-api.ts'
 
 /** The target of a backtrack. */
 export type Target =

@@ -7,13 +7,19 @@
  */
 import { readdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
-import { exportDirectory, exportPrefix } from '../../catalog/bulk-loads.ts'
-import { sqlFile } from '../../catalog/sql-file.ts'
-import type { Feature, NodeMonitor, NodeServices } from '../../feature.ts'
-import type { SessionHandle } from '../../session/handle.ts'
-import type { BulkLoad, SessionHooks } from '../../session/hooks.ts'
-import type { TransactionEffects } from '../../session/transaction/state.ts'
-import type { ClassifiedStatement } from '../../statement/contract.ts'
+import {
+  exportDirectory,
+  exportPrefix,
+  sqlFile,
+  type BulkLoad,
+  type ClassifiedStatement,
+  type Feature,
+  type NodeMonitor,
+  type NodeServices,
+  type SessionHandle,
+  type SessionHooks,
+  type TransactionEffects,
+} from '../../feature-api.ts'
 import { readLoadCommand } from './statement.ts'
 
 /** A smaller load is decoded like any other statement. */

@@ -4,9 +4,19 @@
  * @module
  */
 import { quoteIdentifier } from '../../../core/quote.ts'
-import { parseCommand, relationName } from '../../catalog/renames.ts'
-import { constant, isTree, list, names, optionOn, text, tree, type Tree } from '../../parser/tree.ts'
-import { targetsOf } from '../../statement/targets.ts'
+import {
+  constant,
+  isTree,
+  list,
+  names,
+  optionOn,
+  parseCommand,
+  relationName,
+  targetsOf,
+  text,
+  tree,
+  type Tree,
+} from '../../feature-api.ts'
 
 export interface LoadCommand {
   /** The quoted name of the table, qualified if the command qualifies it. */

@@ -5,7 +5,7 @@
  * @module
  */
 import pg from 'pg'
-import type { Query } from '../../util/query.ts'
+import type { Query } from '../../feature-api.ts'
 
 /**
  * A build checks for deadlocks long before a client does (PostgreSQL's default is 1 s), because the process that

@@ -18,15 +18,17 @@ import { setTimeout as delay } from 'node:timers/promises'
 import pg from 'pg'
 import { deferred, type Deferred } from '../../../core/deferred.ts'
 import type { WritesetRecord } from '../../../core/writeset.ts'
-import { isResourceError } from '../../apply/sql-applier/remedies.ts'
-import type { SqlApplier } from '../../apply/sql-applier/sql-applier.ts'
-import { isDataError } from '../../apply/sql-applier/waivers.ts'
-import type { NodeLog } from '../../status.ts'
-import { postgresError } from '../../server/postgres-error.ts'
-import type { BuildResult } from '../../session/session-options.ts'
 import { createStartBuild, type Author, type Build, type StartBuild } from './build.ts'
 import { createIndexRepairer, findIndex, isDroppedError, quoteQualifiedName, type IndexName } from './repair.ts'
-import type { Query } from '../../util/query.ts'
+import {
+  isDataError,
+  isResourceError,
+  postgresError,
+  type BuildResult,
+  type NodeLog,
+  type Query,
+  type SqlApplier,
+} from '../../feature-api.ts'
 
 /** The interval for polling whether an index is in the catalog, in ms. */
 const seenEveryMs = 3

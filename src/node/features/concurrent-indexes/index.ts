@@ -1,16 +1,20 @@
 /** CREATE INDEX, DROP INDEX and DETACH PARTITION with CONCURRENTLY (index-builds.ts). */
 import { clusterVersions } from '../../../core/cluster-version.ts'
 import type { DatabaseId } from '../../../core/ids.ts'
-import { sqlFile } from '../../catalog/sql-file.ts'
-import { losslessSetClauses } from '../../catalog/sql/value-settings.ts'
-import type { DatabaseHooks, DatabaseHost, Feature } from '../../feature.ts'
-import type { SessionHandle } from '../../session/handle.ts'
-import type { SessionHooks } from '../../session/hooks.ts'
-import { runJournaled } from '../../session/journaled-command.ts'
-import { withStatementTimeout } from '../../session/protocol/cancellable-wait.ts'
-import type { ClassifiedStatement } from '../../statement/contract.ts'
-import type { ParsedStatement } from '../../parser/parser.ts'
-import { refuse } from '../../statement/unsupported.ts'
+import {
+  losslessSetClauses,
+  refuse,
+  runJournaled,
+  sqlFile,
+  withStatementTimeout,
+  type ClassifiedStatement,
+  type DatabaseHooks,
+  type DatabaseHost,
+  type Feature,
+  type ParsedStatement,
+  type SessionHandle,
+  type SessionHooks,
+} from '../../feature-api.ts'
 import { createIndexBuilds, type IndexBuilds } from './index-builds.ts'
 import type { IndexName } from './repair.ts'
 import { classifyCreate, classifyDrop, detachesConcurrently, isSearchable, withoutConcurrently } from './statement.ts'

@@ -10,15 +10,18 @@ import { setTimeout as delay } from 'node:timers/promises'
 import pg from 'pg'
 import { AllwriteError } from '../../../core/errors.ts'
 import type { WritesetRecord } from '../../../core/writeset.ts'
-import { isResourceError, raisedLimits } from '../../apply/sql-applier/remedies.ts'
-import { isDataError } from '../../apply/sql-applier/waivers.ts'
-import { mayNeedValidIndex } from '../../catalog/describe-ddl.ts'
-import { postgresError } from '../../server/postgres-error.ts'
-import type { BuildResult } from '../../session/session-options.ts'
-import { agentRole } from '../../statement/targets.ts'
-import type { NodeLog } from '../../status.ts'
 import type { Build, StartBuild } from './build.ts'
-import type { Query } from '../../util/query.ts'
+import {
+  agentRole,
+  isDataError,
+  isResourceError,
+  mayNeedValidIndex,
+  postgresError,
+  raisedLimits,
+  type BuildResult,
+  type NodeLog,
+  type Query,
+} from '../../feature-api.ts'
 
 /** The interval between repair rounds while work is pending, and otherwise, in ms. */
 const repairEveryMs = 500

@@ -3,9 +3,21 @@
  *
  * @module
  */
-import type { ClassifiedStatement, ConcurrentRequest } from '../../statement/contract.ts'
-import { parse, replaceBytes, tokens, type ParsedStatement } from '../../parser/parser.ts'
-import { isTree, list, names, text, tree, unwrap, type Tree } from '../../parser/tree.ts'
+import {
+  isTree,
+  list,
+  names,
+  parse,
+  replaceBytes,
+  text,
+  tokens,
+  tree,
+  unwrap,
+  type ClassifiedStatement,
+  type ConcurrentRequest,
+  type ParsedStatement,
+  type Tree,
+} from '../../feature-api.ts'
 
 /** Matches the temporary index names used by the node (index-builds.ts) and by PostgreSQL's REINDEX CONCURRENTLY. */
 const reservedName = /^allwrite_dropped_|_cc(?:new|old)\d*$/

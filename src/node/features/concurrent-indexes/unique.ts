@@ -13,15 +13,22 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import { quoteIdentifier } from '../../../core/quote.ts'
-import type { RoundTripResult } from '../../session/backend/channel.ts'
-import type { SessionHandle } from '../../session/handle.ts'
-import { executeJournaled, respond, type JournaledCommand } from '../../session/journaled-command.ts'
-import { whenCancelled } from '../../session/protocol/cancellable-wait.ts'
-import type { BuildResult } from '../../session/session-options.ts'
-import { awaitUnlessCancelled, commitErrorOrRetry, errorOf } from '../../session/transaction/non-transactional-steps.ts'
-import { StatementReservation } from '../../session/transaction/reservation-after-conflicts.ts'
-import { TransactionAborted, type Failure } from '../../session/transaction/state.ts'
-import type { ConcurrentRequest } from '../../statement/contract.ts'
+import {
+  awaitUnlessCancelled,
+  commitErrorOrRetry,
+  errorOf,
+  executeJournaled,
+  respond,
+  StatementReservation,
+  TransactionAborted,
+  whenCancelled,
+  type BuildResult,
+  type ConcurrentRequest,
+  type Failure,
+  type JournaledCommand,
+  type RoundTripResult,
+  type SessionHandle,
+} from '../../feature-api.ts'
 import { quoteQualifiedName, type IndexName } from './repair.ts'
 
 export const ignoredNotice = 'CONCURRENTLY is ignored: a unique index takes effect on all nodes atomically'

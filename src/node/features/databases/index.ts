@@ -1,11 +1,14 @@
 /** CREATE, ALTER and DROP DATABASE, as a client issues them. database/database-commands.ts executes them. */
 import { proxyRole } from '../../../login/proxy-token.ts'
-import { sqlFile } from '../../catalog/sql-file.ts'
-import type { Feature, SessionHost } from '../../feature.ts'
-import type { SessionHandle } from '../../session/handle.ts'
-import type { SessionHooks } from '../../session/hooks.ts'
-import { runJournaled } from '../../session/journaled-command.ts'
-import { databasesMax } from '../../util/limits.ts'
+import {
+  databasesMax,
+  runJournaled,
+  sqlFile,
+  type Feature,
+  type SessionHandle,
+  type SessionHooks,
+  type SessionHost,
+} from '../../feature-api.ts'
 import {
   classifyAlterDatabase,
   classifyCreateDatabase,

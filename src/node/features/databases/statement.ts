@@ -5,10 +5,18 @@
  * @module
  */
 import { quoteIdentifier, quoteLiteral } from '../../../core/quote.ts'
-import type { ClassifiedStatement, DatabaseRequest, RejectedStatement } from '../../statement/contract.ts'
-import type { ParsedStatement } from '../../parser/parser.ts'
-import { refuse } from '../../statement/unsupported.ts'
-import { constant, list, text, tree, type Tree } from '../../parser/tree.ts'
+import {
+  constant,
+  list,
+  refuse,
+  text,
+  tree,
+  type ClassifiedStatement,
+  type DatabaseRequest,
+  type ParsedStatement,
+  type RejectedStatement,
+  type Tree,
+} from '../../feature-api.ts'
 
 const command = (piece: ParsedStatement, tag: string, request: Omit<DatabaseRequest, 'kind'>): ClassifiedStatement => ({
   kind: 'concurrently',

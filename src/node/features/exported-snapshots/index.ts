@@ -6,15 +6,18 @@
  * @module
  */
 import { parseSnapshotId, snapshotsPerNode } from '../../../wire/pgwire/snapshot-id.ts'
-import { sqlFile } from '../../catalog/sql-file.ts'
-import { moveBuiltinSql } from '../../catalog/sql/builtins.ts'
-import type { Feature } from '../../feature.ts'
-import { constant, list } from '../../parser/tree.ts'
-import type { SessionHandle } from '../../session/handle.ts'
-import type { SessionHooks } from '../../session/hooks.ts'
-import { withoutContext } from '../../session/protocol/errors.ts'
-import type { ClassifiedStatement } from '../../statement/contract.ts'
-import type { StatementRule } from '../../statement/rules.ts'
+import {
+  constant,
+  list,
+  moveBuiltinSql,
+  sqlFile,
+  withoutContext,
+  type ClassifiedStatement,
+  type Feature,
+  type SessionHandle,
+  type SessionHooks,
+  type StatementRule,
+} from '../../feature-api.ts'
 
 /** Replaces the identifier with the server's own, and keeps the client's in `value`. */
 const classify: StatementRule['classify'] = ({ type, body, offset }, tag) => {

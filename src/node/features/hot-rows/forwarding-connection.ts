@@ -26,9 +26,7 @@ import { backendRules, backendType } from '../../../wire/pgwire/frames.ts'
 import { positionName } from '../../../wire/pgwire/login-messages.ts'
 import { minPositionMessage, parse, query, readParameter, sync } from '../../../wire/pgwire/messages.ts'
 import type { ScramKeys } from '../../../wire/pgwire/scram.ts'
-import { FirstColumns } from '../../session/transaction/capture-call.ts'
-import type { BatchedStatement } from '../../session/batching/member.ts'
-import { poolParameter, forwardingParameter } from '../../session/backend/startup-settings.ts'
+import { FirstColumns, forwardingParameter, poolParameter, type BatchedStatement } from '../../feature-api.ts'
 
 export interface ForwardingTarget {
   readonly address: NodeAddress

@@ -4,7 +4,7 @@
  * @module
  */
 import { unqualifiedName } from '../../../core/quote.ts'
-import type { Counts } from '../../order/outcome-counters.ts'
+import type { Counts } from '../../feature-api.ts'
 
 /** The minimum interval between polls of the conflict counters, in ms. */
 const pollMs = 250

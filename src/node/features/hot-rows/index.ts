@@ -1,6 +1,6 @@
 /** Forwards contended autocommit statements to their table's affinity node (write-forwarder.ts). */
 import { proxyKeys } from '../../../login/proxy-token.ts'
-import type { Feature } from '../../feature.ts'
+import type { Feature } from '../../feature-api.ts'
 import { WriteForwarder } from './write-forwarder.ts'
 
 export const hotRows: Feature = {

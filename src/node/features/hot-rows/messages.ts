@@ -5,7 +5,7 @@
  * @module
  */
 import type { DatabaseId } from '../../../core/ids.ts'
-import { createAdvisoryCodec } from '../../order/advisory-messages.ts'
+import { createAdvisoryCodec } from '../../feature-api.ts'
 
 export interface HotTablesMessage {
   readonly database: DatabaseId

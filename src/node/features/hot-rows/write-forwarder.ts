@@ -21,16 +21,18 @@ import type { DatabaseId } from '../../../core/ids.ts'
 import type { NodeAddress } from '../../../login/node-login.ts'
 import { committedResponseMsMax, responseLostError } from '../../../login/outcome.ts'
 import { backendRules, FrameScanner } from '../../../wire/pgwire/frames.ts'
-import type { InternalTransactions } from '../../coordination/internal-transaction.ts'
-import type { Order } from '../../order/order.ts'
-import type { Counts } from '../../order/outcome-counters.ts'
-import { errorFrame, noQuorumError } from '../../session/protocol/errors.ts'
-import { hiddenRoundTrip } from '../../session/backend/channel.ts'
-import type { NodeApi } from '../../contract.ts'
-import type { Core } from '../../session/core.ts'
-import type { Settings } from '../../session/backend/settings-cache.ts'
-import type { BatchedStatement } from '../../session/batching/member.ts'
-import type { WriteForwarding } from '../../session/batching/session.ts'
+import {
+  errorFrame,
+  noQuorumError,
+  type BatchedStatement,
+  type Counts,
+  type InternalTransactions,
+  type NodeApi,
+  type Order,
+  type SessionHandle,
+  type Settings,
+  type WriteForwarding,
+} from '../../feature-api.ts'
 import { decodeMessage, encodeMessage } from './messages.ts'
 import { HotTables } from './hot-tables.ts'
 import { relayResponseTo, ForwardingConnection, type ForwardingResult } from './forwarding-connection.ts'
@@ -58,7 +60,7 @@ export interface WriteForwarderOptions {
   readonly vouchKey: Buffer
   readonly nodeApi: Pick<NodeApi, 'applied' | 'whenApplied' | 'catchUp' | 'isSecondary' | 'isCutOff'>
   readonly id: DatabaseId
-  readonly order: Pick<Order, 'note' | 'watch'>
+  readonly order: Pick<Order, 'appendAdvisory' | 'watch'>
   readonly counts: () => Counts
   readonly internal: () => Promise<InternalTransactions>
   readonly now: () => number
@@ -101,7 +103,7 @@ export class WriteForwarder implements WriteForwarding {
     const nowMs = now()
     const hot = this.#hot.poll(counts, nowMs)
     // Ignore a failure: if the journal is full, this message is unimportant.
-    if (hot.length > 0) order.note(encodeMessage({ database: id, hot })).catch(() => undefined)
+    if (hot.length > 0) order.appendAdvisory(encodeMessage({ database: id, hot })).catch(() => undefined)
     const table = statement.sharedTargets?.find(({ name }) => this.#hot.isHot(name, nowMs))?.name
     if (table === undefined) {
       for (const { name } of statement.sharedTargets ?? []) this.#hot.recordLocalRun(name)
@@ -246,13 +248,13 @@ export class WriteForwarder implements WriteForwarding {
   async #open(
     key: string,
     address: NodeAddress,
-    core: Core,
+    session: SessionHandle,
     { fingerprint: message, context }: Settings,
   ): Promise<ForwardingPool> {
     const { database, vouchKey } = this.#options
-    const { user = '' } = core.options
+    const { user = '' } = session.options
     // The session's backend is idle while the statement is forwarded.
-    const { value } = await core.raw(core.callMessage('settings_set', []), hiddenRoundTrip)
+    const { value } = await session.call('settings_set', [])
     const settings: Readonly<Record<string, string>> = JSON.parse(value ?? '{}')
     // Another session may have created the pool in the meantime.
     const known = this.#pools.get(key)
@@ -299,12 +301,16 @@ const unknownOutcomeError = (): AllwriteError =>
   })
 
 /** Waits for a forwarded statement for at most `ms`, or until the client cancels it. */
-const waitFor = (running: Promise<ForwardingResult>, core: Core, ms: number): Promise<ForwardingResult | 'cancelled'> =>
+const waitFor = (
+  running: Promise<ForwardingResult>,
+  session: SessionHandle,
+  ms: number,
+): Promise<ForwardingResult | 'cancelled'> =>
   new Promise<ForwardingResult | 'cancelled'>((resolve) => {
     const timer = setTimeout(resolve, ms, 'lost')
-    core.onCancel = () => resolve('cancelled')
+    session.onCancel = () => resolve('cancelled')
     void running.then(resolve)
     void running.finally(() => clearTimeout(timer))
   }).finally(() => {
-    core.onCancel = undefined
+    session.onCancel = undefined
   })

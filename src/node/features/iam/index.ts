@@ -5,10 +5,7 @@
  */
 import { iamRole } from '../../../login/iam/token-login.ts'
 import { proxyRole } from '../../../login/proxy-token.ts'
-import { removesIamRole } from '../../catalog/iam-role.ts'
-import { sqlFile } from '../../catalog/sql-file.ts'
-import type { Feature } from '../../feature.ts'
-import { refuse } from '../../statement/unsupported.ts'
+import { refuse, removesIamRole, sqlFile, type Feature } from '../../feature-api.ts'
 
 const accessKeysMax = 1_000
 

@@ -4,11 +4,7 @@
  *
  * @module
  */
-import { sqlFile } from '../../catalog/sql-file.ts'
-import { moveBuiltinSql } from '../../catalog/sql/builtins.ts'
-import type { Feature } from '../../feature.ts'
-import { changeField } from '../../session/protocol/errors.ts'
-import { catalogWritePlan, type Plan } from '../../statement/plan.ts'
+import { catalogWritePlan, changeField, moveBuiltinSql, sqlFile, type Feature, type Plan } from '../../feature-api.ts'
 
 const replacedBuiltins = [
   ['lo_creat', 'integer'],

@@ -6,14 +6,19 @@
 import { clusterVersions } from '../../../core/cluster-version.ts'
 import type { WrittenTables } from '../../../core/writeset.ts'
 import { processActivity, sendSignal } from '../../../postgres/index.ts'
-import type { Capture } from '../../capture/capture.ts'
-import type { Writeset } from '../../capture/writeset.ts'
 import { createWriteThrottle, openWalMarkers, type WriteThrottle } from './write-throttle.ts'
 import { createLargeTransactions } from './large-transactions.ts'
 import { createLongWriters } from './long-writers.ts'
-import type { Query } from '../../util/query.ts'
-import { callLater } from '../../util/timers.ts'
-import type { CaptureWatch, DatabaseHooks, DatabaseHost, Feature } from '../../feature.ts'
+import {
+  callLater,
+  type Capture,
+  type CaptureWatch,
+  type DatabaseHooks,
+  type DatabaseHost,
+  type Feature,
+  type Query,
+  type Writeset,
+} from '../../feature-api.ts'
 
 /**
  * The size in bytes (tens of thousands of rows) up to which the apply worker is fast enough not to delay other commits
@@ -39,7 +44,7 @@ const open = (host: DatabaseHost): DatabaseHooks => {
     after: callLater,
     others: () => host.topology().others.filter(host.topology().awaits),
     read: () => order.read,
-    note: order.note,
+    appendAdvisory: order.appendAdvisory,
     acquireConnection: () => helpers.acquire(),
     releaseConnection: (helper) => helpers.release(helper),
     whenApplied: (position) => order.whenApplied(position),

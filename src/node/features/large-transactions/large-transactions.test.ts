@@ -63,7 +63,7 @@ const createPair = (listening = true) => {
       database: firstDatabase,
       others: () => [nodeId(3 - node)],
       listening: () => listening,
-      async note(bytes) {
+      async appendAdvisory(bytes) {
         await Promise.resolve()
         store({ kind: 'note', ...appendId(node, 1, at), bytes })
         return position(at)

@@ -9,8 +9,6 @@
  * @module
  */
 import type { DatabaseId, Incarnation, NodeId, Position } from '../../../core/ids.ts'
-import type { Writeset } from '../../capture/writeset.ts'
-import type { CertifiedEntry } from '../../order/certification-loop.ts'
 import {
   createSpeculativeApplier,
   type SpeculativeApplier,
@@ -18,7 +16,7 @@ import {
 } from './speculative-apply.ts'
 import { createSpeculativeRequests, type SpeculativeRequestsOptions } from './speculative-requests.ts'
 import { decodeMessage, encodeMessage, type LocalLargeTransactionMessage } from './messages.ts'
-import type { SpeculativeApplyRequest } from '../../order/submissions.ts'
+import type { CertifiedEntry, SpeculativeApplyRequest, Writeset } from '../../feature-api.ts'
 
 export interface LargeTransactionsOptions
   extends Omit<SpeculativeRequestsOptions, 'tell'>, Omit<SpeculativeApplierOptions, 'answer' | 'now' | 'after'> {
@@ -27,7 +25,7 @@ export interface LargeTransactionsOptions
   readonly database: DatabaseId
   /** Whether the node is serving and its server responds. */
   readonly listening: () => boolean
-  readonly note: (bytes: Uint8Array) => Promise<Position>
+  readonly appendAdvisory: (bytes: Uint8Array) => Promise<Position>
   /** Whether the other nodes would benefit from applying this writeset speculatively. */
   readonly isWorthIt: (writeset: Writeset) => boolean
 }
@@ -45,7 +43,7 @@ export const createLargeTransactions = (options: LargeTransactionsOptions): Larg
   const { node, incarnation, database } = options
   const send = (message: LocalLargeTransactionMessage): void => {
     // A full journal rejects the message. The wait for the other nodes then times out.
-    options.note(encodeMessage({ ...message, database })).catch(() => undefined)
+    options.appendAdvisory(encodeMessage({ ...message, database })).catch(() => undefined)
   }
   const waiting = createSpeculativeRequests({ ...options, tell: send })
   const applier = createSpeculativeApplier({ ...options, answer: (of, say) => send({ say, of }) })

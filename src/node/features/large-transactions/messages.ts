@@ -5,7 +5,7 @@
  */
 import type { DatabaseId, Incarnation, NodeId } from '../../../core/ids.ts'
 import type { ChunkedChanges } from '../../../core/writeset.ts'
-import { createAdvisoryCodec, type WithoutDatabase } from '../../order/advisory-messages.ts'
+import { createAdvisoryCodec, type WithoutDatabase } from '../../feature-api.ts'
 
 /** Identifies a large transaction by the agent that ran it and its number in that agent. */
 export interface LargeTransactionId {

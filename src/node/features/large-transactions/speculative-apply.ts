@@ -10,9 +10,13 @@
 import type { NodeId, Position } from '../../../core/ids.ts'
 import type { ChunkedChanges, WritesetRecord } from '../../../core/writeset.ts'
 import type { LargeTransactionId, Offer } from './messages.ts'
-import { cancelUntilSettled, IncomingRequests, type IncomingRequest } from '../../coordination/advisory-requests.ts'
-import { createPoller } from '../../util/timers.ts'
-import type { SpeculativeApplyConnection } from '../../coordination/helper-connections.ts'
+import {
+  cancelUntilSettled,
+  createPoller,
+  IncomingRequests,
+  type IncomingRequest,
+  type SpeculativeApplyConnection,
+} from '../../feature-api.ts'
 
 /** The interval between checks for backends that block a speculative apply, in ms. */
 const pollMs = 50

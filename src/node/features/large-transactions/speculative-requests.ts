@@ -7,13 +7,13 @@ import { deferred, type Deferred } from '../../../core/deferred.ts'
 import type { NodeId, Position } from '../../../core/ids.ts'
 import { windowDefault } from '../../../core/certifier.ts'
 import type { LocalLargeTransactionMessage, Offer } from './messages.ts'
-import type { SpeculativeApplyRequest } from '../../order/submissions.ts'
 import {
   renewMs,
   Responders,
   type RespondersOptions,
+  type SpeculativeApplyRequest,
   type Unacknowledged,
-} from '../../coordination/advisory-requests.ts'
+} from '../../feature-api.ts'
 
 /** How many positions the journal may advance during the wait. A record whose first chunk is too old aborts. */
 const positionsMax = windowDefault / 4

@@ -18,9 +18,7 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { deferred } from '../../../core/deferred.ts'
-import type { Capture } from '../../capture/capture.ts'
-import { savepointsPerRow, type StreamedTransaction } from '../../capture/decoder.ts'
-import type { Query } from '../../util/query.ts'
+import { savepointsPerRow, type Capture, type Query, type StreamedTransaction } from '../../feature-api.ts'
 
 /** How long a commit may have to wait for the stream before a writer is paused, in ms. */
 const behindMsMax = 3

@@ -1,6 +1,5 @@
 /** Replicates transactional logical decoding messages, so that they reach the replication slots of every node (schema.sql). */
-import { sqlFile } from '../../catalog/sql-file.ts'
-import type { Feature } from '../../feature.ts'
+import { sqlFile, type Feature } from '../../feature-api.ts'
 
 /** The content types of pg_logical_emit_message(), each with an expression for the bytes that PostgreSQL writes to the WAL. */
 const overloads = [

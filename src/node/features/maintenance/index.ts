@@ -10,10 +10,15 @@
 import pg from 'pg'
 import { AllwriteError } from '../../../core/errors.ts'
 import type { DatabaseId } from '../../../core/ids.ts'
-import { isDataError } from '../../apply/sql-applier/waivers.ts'
-import { sqlFile } from '../../catalog/sql-file.ts'
-import type { Feature, NodeServices, ServingHooks, ServingHost } from '../../feature.ts'
-import { callLater } from '../../util/timers.ts'
+import {
+  callLater,
+  isDataError,
+  sqlFile,
+  type Feature,
+  type NodeServices,
+  type ServingHooks,
+  type ServingHost,
+} from '../../feature-api.ts'
 import { maintenanceCodec } from './jobs.ts'
 import { createOutbox } from './outbox.ts'
 import { createMaintenanceQueue } from './queue.ts'
@@ -60,7 +65,7 @@ const serve = (host: ServingHost): ServingHooks => {
   }
   const outbox = createOutbox({
     query,
-    announce: (jobs) => order.note(maintenanceCodec.encode({ database, jobs })),
+    announce: (jobs) => order.appendAdvisory(maintenanceCodec.encode({ database, jobs })),
     after: callLater,
     onError,
   })

@@ -4,7 +4,7 @@
  * @module
  */
 import type { DatabaseId } from '../../../core/ids.ts'
-import { createAdvisoryCodec } from '../../order/advisory-messages.ts'
+import { createAdvisoryCodec } from '../../feature-api.ts'
 
 export type Action =
   /** `target` is the session's `default_statistics_target`, if it is known. */

@@ -4,8 +4,7 @@
  *
  * @module
  */
-import { createPoller, type PollerOptions } from '../../util/timers.ts'
-import type { Query } from '../../util/query.ts'
+import { createPoller, type PollerOptions, type Query } from '../../feature-api.ts'
 import { actionKey, sizeOf, withoutFull, type Action, type Job } from './jobs.ts'
 
 /** The delay before an announcement, in ms. A restore sets the statistics of a table with one call per column. */

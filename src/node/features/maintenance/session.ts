@@ -7,11 +7,14 @@
  *
  * @module
  */
-import { createUpcallTracker, parseUpcallNotice } from '../../coordination/upcall.ts'
-import type { SessionHandle } from '../../session/handle.ts'
-import type { SessionHooks } from '../../session/hooks.ts'
-import type { SessionUpcalls } from '../../session/session-options.ts'
-import type { Query } from '../../util/query.ts'
+import {
+  createUpcallTracker,
+  parseUpcallNotice,
+  type Query,
+  type SessionHandle,
+  type SessionHooks,
+  type SessionUpcalls,
+} from '../../feature-api.ts'
 import type { Action } from './jobs.ts'
 import type { Outbox } from './outbox.ts'
 import { isVacuumOrAnalyze, readMaintenanceStatement, type MaintenanceStatement } from './statement.ts'

@@ -3,9 +3,16 @@
  *
  * @module
  */
-import { parse } from '../../parser/parser.ts'
-import { booleanWord, constant, list, optionOn, text, tree } from '../../parser/tree.ts'
-import type { ClassifiedStatement } from '../../statement/contract.ts'
+import {
+  booleanWord,
+  constant,
+  list,
+  optionOn,
+  parse,
+  text,
+  tree,
+  type ClassifiedStatement,
+} from '../../feature-api.ts'
 
 export interface MaintenanceStatement {
   /** The unqualified names of its tables, or undefined if it covers the whole database. */

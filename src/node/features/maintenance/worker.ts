@@ -11,8 +11,7 @@
  * @module
  */
 import type pg from 'pg'
-import type { DatabaseHost } from '../../feature.ts'
-import { callLater, createPoller } from '../../util/timers.ts'
+import { callLater, createPoller, type DatabaseHost } from '../../feature-api.ts'
 import { isVacuumFull, type Job } from './jobs.ts'
 
 /** The interval between checks for backends that wait for a job, in ms. */

@@ -1,6 +1,5 @@
 /** The cluster-wide PID registry (pid-registry.ts). */
-import { sqlFile } from '../../catalog/sql-file.ts'
-import type { Feature } from '../../feature.ts'
+import { sqlFile, type Feature } from '../../feature-api.ts'
 import { createPidRegistry, hadSessionsSql, pidRegistryTable } from './pid-registry.ts'
 
 export const pidRegistry: Feature = {

@@ -16,16 +16,18 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 
-import type { Condition } from '../../contract.ts'
-import type { SessionUpcalls } from '../../session/session-options.ts'
-import { heartbeatMs, watchLeases, type LeaseServices } from '../../coordination/lease.ts'
 import {
   createUpcallTracker,
+  heartbeatMs,
   parseUpcallNotice,
+  pidsPerMachine,
+  watchLeases,
+  type Condition,
+  type LeaseServices,
+  type SessionUpcalls,
   type UpcallRequest,
   type UpcallResponder,
-} from '../../coordination/upcall.ts'
-import { pidsPerMachine } from '../../util/process-ids.ts'
+} from '../../feature-api.ts'
 
 export const pidRegistryTable = 'allwrite.living_session'
 

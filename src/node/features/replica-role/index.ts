@@ -4,11 +4,7 @@
  *
  * @module
  */
-import type { SessionHandle } from '../../session/handle.ts'
-import type { Plan } from '../../statement/plan.ts'
-import type { SessionHooks } from '../../session/hooks.ts'
-import { sqlFile } from '../../catalog/sql-file.ts'
-import type { Feature } from '../../feature.ts'
+import { sqlFile, type Feature, type Plan, type SessionHandle, type SessionHooks } from '../../feature-api.ts'
 
 /** Whether a statement is replicated only if triggers fire. This applies to DDL, TRUNCATE and NOTIFY. */
 const needsTriggers = ({ kind, changes, statement }: Plan): boolean =>

@@ -1,7 +1,5 @@
 /** Values of xmin and ctid that are the same on all nodes (statement.ts). */
-import { sqlFile } from '../../catalog/sql-file.ts'
-import { losslessSetClauses } from '../../catalog/sql/value-settings.ts'
-import type { Feature } from '../../feature.ts'
+import { losslessSetClauses, sqlFile, type Feature } from '../../feature-api.ts'
 import { mayUseRowTokens, withRowTokens } from './statement.ts'
 
 export const rowTokens: Feature = {

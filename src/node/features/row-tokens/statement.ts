@@ -12,9 +12,19 @@
  * @module
  */
 import { quoteIdentifier, quoteLiteral } from '../../../core/quote.ts'
-import type { CatalogFacts } from '../../statement/contract.ts'
-import { tokens, type ParsedStatement, type Token } from '../../parser/parser.ts'
-import { isTree, list, names, text, tree, unwrap, type Tree } from '../../parser/tree.ts'
+import {
+  isTree,
+  list,
+  names,
+  text,
+  tokens,
+  tree,
+  unwrap,
+  type CatalogFacts,
+  type ParsedStatement,
+  type Token,
+  type Tree,
+} from '../../feature-api.ts'
 
 type System = Pick<CatalogFacts, 'isSystemRelation'>
 

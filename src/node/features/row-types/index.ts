@@ -8,9 +8,7 @@
  *
  * @module
  */
-import type { Capture } from '../../capture/capture.ts'
-import { sqlFile } from '../../catalog/sql-file.ts'
-import type { CaptureWatch, DatabaseHost, Feature } from '../../feature.ts'
+import { sqlFile, type Capture, type CaptureWatch, type DatabaseHost, type Feature } from '../../feature-api.ts'
 
 /** The interval between checks, in ms. Two of them are shorter than the silence that takes a node out of service. */
 const checkEveryMs = 400

@@ -20,8 +20,7 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import type { Position } from '../../../core/ids.ts'
-import { namesIn } from '../../catalog/mentioned-names.ts'
-import type { KeyChanges } from '../../order/key-changes.ts'
+import { namesIn, type KeyChanges } from '../../feature-api.ts'
 import type { SessionSequences } from './session.ts'
 import { findAllocatingNames } from './allocation-scan.ts'
 import { reportEveryMs, type Claims } from './claims.ts'

@@ -9,7 +9,7 @@
  *
  * @module
  */
-import type { ClassifiedStatement } from '../../statement/contract.ts'
+import type { ClassifiedStatement } from '../../feature-api.ts'
 
 const dialects = {
   javascript: { letter: String.raw`[\p{L}_]`, inside: String.raw`[\p{L}\p{N}_$]` },

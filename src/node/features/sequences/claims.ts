@@ -10,8 +10,7 @@
  * @module
  */
 import { randomInt } from 'node:crypto'
-import type { InternalTransactions } from '../../coordination/internal-transaction.ts'
-import type { Query } from '../../util/query.ts'
+import type { InternalTransactions, Query } from '../../feature-api.ts'
 
 /** While a node uses a sequence without an active range, it reports that to {@link Claims.used} at least this often, in ms. */
 export const reportEveryMs = 500

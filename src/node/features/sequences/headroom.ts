@@ -3,12 +3,16 @@
  *
  * @module
  */
-import type { SessionUpcalls } from '../../session/session-options.ts'
-import { createUpcallTracker, parseUpcallNotice, type UpcallRequest } from '../../coordination/upcall.ts'
 import type { RangeSwitches } from './range-switches.ts'
 import type { SequenceLeaser } from './leases.ts'
-import type { Query } from '../../util/query.ts'
-import { callLater } from '../../util/timers.ts'
+import {
+  callLater,
+  createUpcallTracker,
+  parseUpcallNotice,
+  type Query,
+  type SessionUpcalls,
+  type UpcallRequest,
+} from '../../feature-api.ts'
 
 /** The first word of an upcall that requests more values. */
 export const headroomUpcall = 'room'

@@ -16,9 +16,15 @@ import { answerPeers, isUsedElsewhere, wakeOwner, type Answers } from './peer-re
 import { createUnusedValues, type UnusedValues } from './unused-values.ts'
 import { headroomUpcall, createHeadroomHandler } from './headroom.ts'
 import { setvalUpcall, createSetvalHandler } from './setval-upcall.ts'
-import { sqlFile } from '../../catalog/sql-file.ts'
-import { moveBuiltinSql } from '../../catalog/sql/builtins.ts'
-import type { DatabaseHooks, DatabaseHost, Feature, ServingHooks, ServingHost } from '../../feature.ts'
+import {
+  moveBuiltinSql,
+  sqlFile,
+  type DatabaseHooks,
+  type DatabaseHost,
+  type Feature,
+  type ServingHooks,
+  type ServingHost,
+} from '../../feature-api.ts'
 import { sequenceHooks, type SessionSequences } from './session.ts'
 
 /** @param onClaims receives the claims, which know the sequences in use */

@@ -19,7 +19,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../../core/errors.ts'
 import { quoteLiteral } from '../../../core/quote.ts'
 import type { RangeSwitches } from './range-switches.ts'
-import type { Query } from '../../util/query.ts'
+import type { Query } from '../../feature-api.ts'
 
 type Row = Readonly<Record<string, unknown>>
 
@@ -72,7 +72,7 @@ const polledMax = 100
 /**
  * The default number of values in a lease. The server raises it to 4,096 for large sequences (allwrite.first_block).
  */
-const blockMin = 1_024
+const rangeSizeMin = 1_024
 /**
  * The maximum size of a lease taken in advance. One lease per second then supplies a million values per second. Larger
  * leases would waste too many values when a node is lost.
@@ -83,7 +83,7 @@ const aheadMax = 1_048_576
  * more than one lease, because its backend sees a new bound only when it acquires a lock. Leases therefore keep growing
  * after errors until the statement fits.
  */
-const blockMax = 67_108_864
+const rangeSizeMax = 67_108_864
 /**
  * If a lease is consumed faster than this, the next one is larger. If it takes ten times as long, the next one is
  * halved.
@@ -209,7 +209,7 @@ export const createSequenceLeaser = ({
       memories.set(
         name,
         (memory = {
-          block: blockMin,
+          block: rangeSizeMin,
           leasedAtMs: -Infinity,
           grantedAtMs: -Infinity,
           position: undefined,
@@ -241,7 +241,7 @@ export const createSequenceLeaser = ({
     const memory = memoryOf(name)
     const ageMs = now() - memory.leasedAtMs
     if (ageMs < quickMs) memory.block = Math.max(memory.block, Math.min(max, memory.block * growth))
-    else if (ageMs > quickMs * 10) memory.block = Math.max(blockMin, memory.block >> 1)
+    else if (ageMs > quickMs * 10) memory.block = Math.max(rangeSizeMin, memory.block >> 1)
     return memory.block
   }
 
@@ -255,8 +255,11 @@ export const createSequenceLeaser = ({
     // A statement may need more values than a node should normally hold of a small sequence.
     const needed = Math.max(blockAfterError, now() - leasedAtMs < quickMs ? block * growthAfterError : 0)
     // The previous range was too small, however long ago it was leased.
-    const wanted = Math.max(nextSize(name, growthAfterError, blockMax), Math.max(blockMin, size) * growthAfterError)
-    return { wanted: Math.min(blockMax, wanted), needed: Math.min(blockMax, needed) }
+    const wanted = Math.max(
+      nextSize(name, growthAfterError, rangeSizeMax),
+      Math.max(rangeSizeMin, size) * growthAfterError,
+    )
+    return { wanted: Math.min(rangeSizeMax, wanted), needed: Math.min(rangeSizeMax, needed) }
   }
 
   const useSpare = (name: string, earlier = false): Promise<Switch> =>
@@ -344,13 +347,13 @@ export const createSequenceLeaser = ({
    * needed after startup.
    */
   const fill = async (names: readonly string[]): Promise<void> => {
-    for (const { name } of await take(leaseSql(names, { wanted: blockMin, needed: 1 }))) await useSpare(name, true)
+    for (const { name } of await take(leaseSql(names, { wanted: rangeSizeMin, needed: 1 }))) await useSpare(name, true)
   }
 
   const advance = async (name: string): Promise<boolean> => {
     const [row] = await query(hasLastLeaseSql, [name])
     if (row?.['available'] !== 'true') return row !== undefined
-    if (row['last'] !== 'true') await take(leaseSql([name], { wanted: blockMin, needed: 1 }))
+    if (row['last'] !== 'true') await take(leaseSql([name], { wanted: rangeSizeMin, needed: 1 }))
     const switched = await jumps.switchIfIdle(name, async () => {
       let result: Switch
       do result = await useSpare(name)

@@ -8,9 +8,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import type { Position } from '../../../core/ids.ts'
-import type { InternalTransactions } from '../../coordination/internal-transaction.ts'
-import type { KeyChanges } from '../../order/key-changes.ts'
-import type { Query } from '../../util/query.ts'
+import type { InternalTransactions, KeyChanges, Query } from '../../feature-api.ts'
 
 export const mailboxTable = 'allwrite.numbering'
 

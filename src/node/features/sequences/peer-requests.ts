@@ -7,7 +7,7 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import { clusterVersions } from '../../../core/cluster-version.ts'
 import type { DatabaseId, NodeId } from '../../../core/ids.ts'
-import type { NodeServices, ServingHost } from '../../feature.ts'
+import type { NodeServices, ServingHost } from '../../feature-api.ts'
 
 const requestType = 'sequences'
 /** How long a session waits for the answer of a node that may be hung, in ms. */

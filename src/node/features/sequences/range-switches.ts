@@ -10,7 +10,7 @@
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
-import type { Query } from '../../util/query.ts'
+import type { Query } from '../../feature-api.ts'
 
 /** New statements are held back for this many polls of the running ones, at intervals of `lookMs`. */
 const pollsMax = 4

@@ -7,12 +7,15 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
-import { errorFrame, withoutContext } from '../../session/protocol/errors.ts'
-import { waitOrCancel } from '../../session/protocol/cancellable-wait.ts'
-import type { SessionHandle } from '../../session/handle.ts'
-import type { ClassifiedStatement } from '../../statement/contract.ts'
 import { findAllocatingNames } from './allocation-scan.ts'
-import type { SessionHooks } from '../../session/hooks.ts'
+import {
+  errorFrame,
+  waitOrCancel,
+  withoutContext,
+  type ClassifiedStatement,
+  type SessionHandle,
+  type SessionHooks,
+} from '../../feature-api.ts'
 
 /** The node's sequence ranges, as a session sees them. */
 export interface SessionSequences {

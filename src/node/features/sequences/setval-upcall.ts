@@ -3,10 +3,14 @@
  *
  * @module
  */
-import type { SessionUpcalls } from '../../session/session-options.ts'
-import { createUpcallTracker, parseUpcallNotice, type UpcallRequest } from '../../coordination/upcall.ts'
 import type { ActiveRanges } from './active-range.ts'
-import type { Query } from '../../util/query.ts'
+import {
+  createUpcallTracker,
+  parseUpcallNotice,
+  type Query,
+  type SessionUpcalls,
+  type UpcallRequest,
+} from '../../feature-api.ts'
 
 /** The first word of a setval() upcall. */
 export const setvalUpcall = 'setval'

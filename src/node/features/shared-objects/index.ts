@@ -5,14 +5,19 @@
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
-import type { SessionHandle } from '../../session/handle.ts'
-import { errorOf } from '../../session/transaction/non-transactional-steps.ts'
-import { isJournaled, planOf, type Plan } from '../../statement/plan.ts'
-import type { Query } from '../../util/query.ts'
-import { sharedCatalogs, sharedCatalogNames } from '../../catalog/sql/ddl/ddl.ts'
-import type { SessionHooks } from '../../session/hooks.ts'
-import { sqlFile } from '../../catalog/sql-file.ts'
-import type { Feature } from '../../feature.ts'
+import {
+  errorOf,
+  isJournaled,
+  planOf,
+  sharedCatalogNames,
+  sharedCatalogs,
+  sqlFile,
+  type Feature,
+  type Plan,
+  type Query,
+  type SessionHandle,
+  type SessionHooks,
+} from '../../feature-api.ts'
 
 /** Returns the committed facts, as other sessions see them, as JSON for `allwrite.journal_shared`. */
 const readCommittedFacts = async (query: Query): Promise<string> => {

@@ -20,9 +20,13 @@ import {
   parseTruncate,
   type Relation,
 } from '../../../wire/pgoutput/messages.ts'
-import { rowChangeSql, tableOf } from '../../apply/sql-applier/row-sql.ts'
-import type { InternalTransactions, InTransaction } from '../../coordination/internal-transaction.ts'
-import { postgresError } from '../../server/postgres-error.ts'
+import {
+  postgresError,
+  rowChangeSql,
+  tableOf,
+  type InternalTransactions,
+  type InTransaction,
+} from '../../feature-api.ts'
 import type { SubscriptionFacts } from './contract.ts'
 import type { ChangeStream, StreamItem } from './publisher.ts'
 import { findTarget, type TablePrivilege, type Target } from './target.ts'

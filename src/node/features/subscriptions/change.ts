@@ -8,13 +8,17 @@
 import { AllwriteError } from '../../../core/errors.ts'
 import { noticeResponse } from '../../../wire/pgwire/errors.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
-import { wantsNotices } from '../../session/protocol/response-rewriting.ts'
-import type { SessionHandle } from '../../session/handle.ts'
-import { whenCancelled } from '../../session/protocol/cancellable-wait.ts'
-import { awaitUnlessCancelled, errorOf, commitErrorOrRetry } from '../../session/transaction/non-transactional-steps.ts'
 import type { PublisherResult, Publishers, SubscriptionFacts } from './contract.ts'
-import type { SubscriptionRequest } from '../../statement/contract.ts'
-import type { SessionHooks } from '../../session/hooks.ts'
+import {
+  awaitUnlessCancelled,
+  commitErrorOrRetry,
+  errorOf,
+  wantsNotices,
+  whenCancelled,
+  type SessionHandle,
+  type SessionHooks,
+  type SubscriptionRequest,
+} from '../../feature-api.ts'
 
 /** A request together with the publisher's table list. */
 type Request = SubscriptionRequest & Pick<PublisherResult, 'published'>

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { SubscriptionRequest } from '../../statement/contract.ts'
+import type { SubscriptionRequest } from '../../feature-api.ts'
 
 /** A subscription as `allwrite.subscription_facts` reports it. */
 export interface SubscriptionFacts {

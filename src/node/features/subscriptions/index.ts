@@ -1,7 +1,5 @@
 /** Inbound logical replication (subscriptions.ts). */
-import { sqlFile } from '../../catalog/sql-file.ts'
-import type { Feature } from '../../feature.ts'
-import { subscriptionsMax } from '../../util/limits.ts'
+import { sqlFile, subscriptionsMax, type Feature } from '../../feature-api.ts'
 import { subscriptionHooks } from './change.ts'
 import { classifySubscription } from './statement.ts'
 import { createSubscriptions } from './subscriptions.ts'

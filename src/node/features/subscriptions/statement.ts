@@ -6,10 +6,19 @@
  * @module
  */
 import { quoteIdentifier, quoteLiteral } from '../../../core/quote.ts'
-import type { ClassifiedStatement, SubscriptionRequest } from '../../statement/contract.ts'
-import type { ParsedStatement } from '../../parser/parser.ts'
-import { refuse } from '../../statement/unsupported.ts'
-import { booleanWord, constant, list, names, text, tree, type Tree } from '../../parser/tree.ts'
+import {
+  booleanWord,
+  constant,
+  list,
+  names,
+  refuse,
+  text,
+  tree,
+  type ClassifiedStatement,
+  type ParsedStatement,
+  type SubscriptionRequest,
+  type Tree,
+} from '../../feature-api.ts'
 
 /** The name of the subscription through which the agent applies other nodes' changes. */
 const agents = 'allwrite'

@@ -12,17 +12,20 @@ import type pg from 'pg'
 import { AllwriteError } from '../../../core/errors.ts'
 import type { NodeId } from '../../../core/ids.ts'
 import { quoteIdentifier } from '../../../core/quote.ts'
-import { createInternalTransactions, type InternalTransactions } from '../../coordination/internal-transaction.ts'
-import type { NodeApi } from '../../contract.ts'
 import type { PublisherResult, Publishers, PublisherNotice, SubscriptionFacts } from './contract.ts'
-import type { SubscriptionRequest } from '../../statement/contract.ts'
-import { postgresError } from '../../server/postgres-error.ts'
 import { RestartStream } from './apply.ts'
 import { parseConninfo } from './conninfo.ts'
 import { checkVersion, missingPublications, publishedTables } from './publication.ts'
 import { connectPublisher, settingsSql, type Publisher } from './publisher.ts'
 import { ApplyFailed, runSubscription } from './runner.ts'
-import type { Query } from '../../util/query.ts'
+import {
+  createInternalTransactions,
+  postgresError,
+  type InternalTransactions,
+  type NodeApi,
+  type Query,
+  type SubscriptionRequest,
+} from '../../feature-api.ts'
 
 /** The retry delay after an error, in ms. Equals PostgreSQL's default wal_retrieve_retry_interval. */
 const retryMs = 5_000

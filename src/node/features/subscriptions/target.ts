@@ -8,7 +8,7 @@
 import type pg from 'pg'
 import { AllwriteError } from '../../../core/errors.ts'
 import type { Relation } from '../../../wire/pgoutput/messages.ts'
-import { keyColumns, type Scope } from '../../apply/sql-applier/row-sql.ts'
+import { keyColumns, type Scope } from '../../feature-api.ts'
 import type { SubscriptionFacts } from './contract.ts'
 
 export interface Target {

@@ -1,10 +1,5 @@
 /** Takes the table locks of DDL on all nodes (table-locks.ts). */
-import { sqlFile } from '../../catalog/sql-file.ts'
-import { createUpcallResponder } from '../../coordination/upcall.ts'
-import type { Feature } from '../../feature.ts'
-import { queryOf } from '../../server/server.ts'
-import type { Query } from '../../util/query.ts'
-import { callLater } from '../../util/timers.ts'
+import { callLater, createUpcallResponder, queryOf, sqlFile, type Feature, type Query } from '../../feature-api.ts'
 import { tableLockUpcall } from './upcall.ts'
 import { createTableLocks } from './table-locks.ts'
 
@@ -26,7 +21,7 @@ export const tableLocks: Feature = {
       acquireHelper: () => (host.submissions() === undefined ? Promise.resolve(undefined) : helpers.acquire()),
       releaseHelper: (helper) => helpers.release(helper),
       whenApplied: (position) => order.whenApplied(position),
-      note: order.note,
+      appendAdvisory: order.appendAdvisory,
       blockersOf: (pid) => inspector.transitiveBlockersOf(pid),
       isHeldBack: (pid) => host.submissions()?.isHeldBack(pid) === true,
       abort: (pid, conflict) => void host.submissions()?.abort(pid, conflict),

@@ -13,7 +13,6 @@
  */
 import { deferred, type Deferred } from '../../../core/deferred.ts'
 import { position as toPosition, type NodeId, type Position } from '../../../core/ids.ts'
-import type { UpcallResponder } from '../../coordination/upcall.ts'
 import {
   haveCommonTable,
   type LocalTableLockMessage,
@@ -26,7 +25,8 @@ import {
   Responders,
   type RespondersOptions,
   type Unacknowledged,
-} from '../../coordination/advisory-requests.ts'
+  type UpcallResponder,
+} from '../../feature-api.ts'
 
 /** After this many ms without a response, the backend blocks on a lock, so that its timeouts apply as usual. */
 const patientMs = 10

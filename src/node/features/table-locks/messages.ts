@@ -4,7 +4,7 @@
  * @module
  */
 import { nodeId, type DatabaseId, type Incarnation, type NodeId, type Position } from '../../../core/ids.ts'
-import { createAdvisoryCodec, type WithoutDatabase } from '../../order/advisory-messages.ts'
+import { createAdvisoryCodec, type WithoutDatabase } from '../../feature-api.ts'
 
 /**
  * Identifies a locker, which is a transaction that has locked tables: its node, the agent's incarnation and a counter.

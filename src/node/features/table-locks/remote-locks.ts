@@ -20,9 +20,13 @@ import {
   type TableLine,
   type TableLockMessage,
 } from './messages.ts'
-import type { LockingConnection } from '../../coordination/helper-connections.ts'
-import type { LockReporter } from '../../util/lock-reports.ts'
-import { cancelUntilSettled, IncomingRequests, type IncomingRequest } from '../../coordination/advisory-requests.ts'
+import {
+  cancelUntilSettled,
+  IncomingRequests,
+  type IncomingRequest,
+  type LockingConnection,
+  type LockReporter,
+} from '../../feature-api.ts'
 
 export interface RemoteLocksOptions {
   /**

@@ -163,7 +163,7 @@ const startNode = (cluster: Cluster, node: NodeId): Node => {
     releaseHelper: () => undefined,
     whenApplied,
     listening: () => true,
-    note: (bytes) => cluster.note(node, bytes),
+    appendAdvisory: (bytes) => cluster.note(node, bytes),
     blockersOf: async (pid) => {
       await world.waitForStep(agent)
       const all = new Set([pid])

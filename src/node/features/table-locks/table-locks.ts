@@ -18,13 +18,17 @@
 import { deferred } from '../../../core/deferred.ts'
 import type { DatabaseId, Incarnation, NodeId, Position } from '../../../core/ids.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
-import type { CertifiedEntry } from '../../order/certification-loop.ts'
-import type { Conflict } from '../../contract.ts'
-import { createPoller } from '../../util/timers.ts'
 import { parseTableLockUpcall } from './upcall.ts'
 import { createWaitForGraph } from './wait-for-graph.ts'
 import { createRemoteLocks, type RemoteLocks, type RemoteLocksOptions } from './remote-locks.ts'
-import { parseUpcallNotice, type UpcallRequest, type UpcallResponder } from '../../coordination/upcall.ts'
+import {
+  createPoller,
+  parseUpcallNotice,
+  type CertifiedEntry,
+  type Conflict,
+  type UpcallRequest,
+  type UpcallResponder,
+} from '../../feature-api.ts'
 import { createLockRequests, type LockRequests, type LockRequestsOptions } from './lock-requests.ts'
 import {
   decodeTableLockMessage,
@@ -57,7 +61,7 @@ export interface TableLocksOptions
   readonly listening: () => boolean
   /** Whether a node waits for this one. Other requests are ignored, and the record rolls back the table's users here. */
   readonly isAwaitedBy: (origin: NodeId) => boolean
-  readonly note: (bytes: Uint8Array) => Promise<Position>
+  readonly appendAdvisory: (bytes: Uint8Array) => Promise<Position>
   /** Returns the backends that block this backend. */
   readonly blockersOf: (pid: number) => Promise<readonly number[]>
   /** Whether the session's commit is waiting for another node's table reservation to end. */
@@ -100,7 +104,7 @@ export const createTableLocks = (options: TableLocksOptions): TableLocks => {
 
   const send = (message: LocalTableLockMessage): void => {
     // A full journal rejects the message. The wait for the other nodes then times out.
-    options.note(encodeTableLockMessage({ ...message, database })).catch(() => undefined)
+    options.appendAdvisory(encodeTableLockMessage({ ...message, database })).catch(() => undefined)
   }
 
   const remoteLocks: RemoteLocks = createRemoteLocks({

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { UpcallRequest } from '../../coordination/upcall.ts'
+import type { UpcallRequest } from '../../feature-api.ts'
 import type { TableLine } from './messages.ts'
 
 /** The first word of a table lock upcall. */

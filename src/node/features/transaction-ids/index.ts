@@ -1,6 +1,5 @@
 /** Cluster-wide transaction IDs and snapshots (schema.sql). */
-import { sqlFile } from '../../catalog/sql-file.ts'
-import type { Feature } from '../../feature.ts'
+import { sqlFile, type Feature } from '../../feature-api.ts'
 import { mayCallCurrentSnapshot, withOneSnapshot } from './statement.ts'
 import { createTransactionTerms, lowWaterMarkTable } from './terms.ts'
 

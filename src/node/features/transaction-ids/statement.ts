@@ -5,7 +5,7 @@
  *
  * @module
  */
-import { tokens, type Token } from '../../parser/parser.ts'
+import { tokens, type Token } from '../../feature-api.ts'
 
 const snapshot = /^(pg|txid)_current_snapshot$/i
 /** The functions that take a snapshot. In other places, such as FROM, a subquery would change the column names. */

@@ -20,15 +20,18 @@
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
-import type { Condition, NodeApi } from '../../contract.ts'
-import type { SessionUpcalls } from '../../session/session-options.ts'
-import { heartbeatMs, watchLeases, type LeaseServices } from '../../coordination/lease.ts'
 import {
   createUpcallTracker,
+  heartbeatMs,
   parseUpcallNotice,
+  watchLeases,
+  type Condition,
+  type LeaseServices,
+  type NodeApi,
+  type SessionUpcalls,
   type UpcallRequest,
   type UpcallResponder,
-} from '../../coordination/upcall.ts'
+} from '../../feature-api.ts'
 import { formatRanges, OpenIds, parseSnapshot, planTerm, rangesOfPlan } from './open-ids.ts'
 import type { ServerSnapshot, TermPlan } from './open-ids.ts'
 
@@ -71,7 +74,7 @@ const allocatedSql = 'SELECT last_value::text AS term FROM allwrite.drawn'
 /** When this transaction has ended, the `xmax` of a snapshot is above all IDs that were assigned before it. */
 const markSql = 'SELECT allwrite.raw_pg_current_xact_id()::text'
 const snapshotSql = 'SELECT allwrite.raw_pg_current_snapshot()::text AS snapshot'
-const wordSql = `UPDATE ${lowWaterMarkTable} SET words = words + 1 WHERE node = $1`
+const heartbeatSql = `UPDATE ${lowWaterMarkTable} SET words = words + 1 WHERE node = $1`
 const othersSql = `SELECT node::text, words::text AS heartbeat FROM ${lowWaterMarkTable} WHERE node <> $1 AND floor IS NOT NULL`
 /** Expires a node's floor. A heartbeat in flight wins against it. The new term has no transactions. */
 const silentSql = `WITH silent AS (UPDATE ${lowWaterMarkTable} SET floor = NULL, words = words + 1 WHERE node = $1 AND words = $2 RETURNING node)
@@ -124,7 +127,7 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
 
   const writeHeartbeatAfter = async (ms: number): Promise<void> => {
     if (now() - heartbeatAt <= ms) return
-    await (await open()).internal.run(wordSql, [node])
+    await (await open()).internal.run(heartbeatSql, [node])
     heartbeatAt = now()
   }
 
@@ -133,13 +136,13 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
 
   /**
    * Takes a new term, and publishes the node's open IDs.
-   * @param hasFloor true if this node has published open IDs, and relies on them
+   * @param hasLowWaterMark true if this node has published open IDs, and relies on them
    * @param plan the IDs of the new term; undefined if none are allocated in it
    * @returns the term, 0 if the floor has been expired, or undefined if other nodes kept taking the term first
    */
-  const publish = async (hasFloor: boolean, plan?: TermPlan): Promise<bigint | undefined> => {
+  const publish = async (hasLowWaterMark: boolean, plan?: TermPlan): Promise<bigint | undefined> => {
     const { internal } = await open()
-    const values = [node, hasFloor, formatRanges(ids.ranges), formatRanges(plan ? rangesOfPlan(plan) : [])]
+    const values = [node, hasLowWaterMark, formatRanges(ids.ranges), formatRanges(plan ? rangesOfPlan(plan) : [])]
     const isSecondary = options.isSecondary()
     const reservation = options.createReservation(internal.backendPid)
     try {
@@ -153,7 +156,7 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
           heartbeatAt = now()
           return BigInt(attempt.result.rows[0]?.term ?? 0)
         }
-        if (hasFloor) await writeHeartbeatAfter(heartbeatMs - reservationWaitMsMax)
+        if (hasLowWaterMark) await writeHeartbeatAfter(heartbeatMs - reservationWaitMsMax)
       }
       return undefined
     } finally {
@@ -203,7 +206,7 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
   /** Publishes terms until no ID is open, or until the floor has been expired. */
   const allocate = async (): Promise<void> => {
     since = fence.at
-    let hasFloor = false
+    let hasLowWaterMark = false
     let planned: bigint | undefined
     let published = ''
     for (let pollMs = pollMsMin; !closed && fence.at === since;) {
@@ -214,7 +217,7 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
       planned = snapshot.xmax
       if (plan || formatRanges(ids.ranges) !== published) {
         published = formatRanges(ids.ranges)
-        const next = await publish(hasFloor, plan)
+        const next = await publish(hasLowWaterMark, plan)
         if (next === undefined) {
           await refuseAndBackOff()
           // Without heartbeats, the other nodes expire a floor that this node cannot clear.
@@ -223,7 +226,7 @@ export const createTransactionTerms = (options: TransactionTermsOptions): Transa
           continue
         }
         if (next === 0n || (!plan && published === formatRanges([]))) break
-        hasFloor = true
+        hasLowWaterMark = true
         if (plan) {
           published = ''
           await allocateIn(next, plan)

@@ -15,11 +15,14 @@
  * @module
  */
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
-import { conflictError, errorFrame } from '../../session/protocol/errors.ts'
-import type { SessionHandle } from '../../session/handle.ts'
-import type { SessionHooks } from '../../session/hooks.ts'
-import { sqlFile } from '../../catalog/sql-file.ts'
-import type { Feature } from '../../feature.ts'
+import {
+  conflictError,
+  errorFrame,
+  sqlFile,
+  type Feature,
+  type SessionHandle,
+  type SessionHooks,
+} from '../../feature-api.ts'
 import { createKeyWriterLookup, type KeyWriterLookup } from './key-writer.ts'
 
 /** Whether this error may be a cross-node unique violation, which must be checked before it is sent to the client. */

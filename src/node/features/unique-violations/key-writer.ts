@@ -5,8 +5,7 @@
  */
 import { formatLsn, lsnOfPosition, parseLsn, positionOfLsn, type Position } from '../../../core/ids.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
-import type { Conflict } from '../../contract.ts'
-import type { Query } from '../../util/query.ts'
+import type { Conflict, Query } from '../../feature-api.ts'
 
 /** A key violation, and the position (`known`) from which the transaction relies on its reads. */
 export interface KeyViolation {

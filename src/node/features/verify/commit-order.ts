@@ -8,7 +8,7 @@
  * @module
  */
 import { position as toPosition, type Position } from '../../../core/ids.ts'
-import type { Order } from '../../order/order.ts'
+import type { Order } from '../../feature-api.ts'
 import { verifyCodec } from './messages.ts'
 
 export interface CommitOrder {

@@ -18,7 +18,7 @@ import {
   type VerifyOptions,
   type VerifyResponse,
 } from '../../../core/verification.ts'
-import type { NodeServices } from '../../feature.ts'
+import type { NodeServices } from '../../feature-api.ts'
 import type { History } from './history.ts'
 import { longPollMs, verifyCodec, type JournalMessage, type NodeState, type Pace } from './messages.ts'
 import { conclude, noFindings } from './run/findings.ts'
@@ -65,7 +65,7 @@ export const createCoordinator = (node: NodeServices, history: History): Coordin
 
   const append = async (message: JournalMessage): Promise<Position> => {
     const timeout = delay(appendMsMax, undefined, { ref: false })
-    const position = await Promise.race([node.order.note(verifyCodec.encode(message)), timeout])
+    const position = await Promise.race([node.order.appendAdvisory(verifyCodec.encode(message)), timeout])
     if (position === undefined) throw new AllwriteError('unavailable', 'the journal is not responding')
     return position
   }

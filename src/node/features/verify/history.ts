@@ -8,7 +8,7 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { parseVerificationSummary, type VerificationSummary } from '../../../core/verification.ts'
 import { replaceFileSync } from '../../../wire/durable-file.ts'
-import type { NodeServices } from '../../feature.ts'
+import type { NodeServices } from '../../feature-api.ts'
 
 export interface History {
   readonly summary: VerificationSummary | undefined

@@ -11,8 +11,7 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import { verifyCommandType, type VerifyOptions, type VerifyResponse } from '../../../core/verification.ts'
-import { sqlFile } from '../../catalog/sql-file.ts'
-import type { Feature } from '../../feature.ts'
+import { sqlFile, type Feature } from '../../feature-api.ts'
 import { createCoordinator, type Coordinator } from './coordinator.ts'
 import { openHistory } from './history.ts'
 import { requestType, verifyCodec, type Request } from './messages.ts'

@@ -8,7 +8,7 @@ import { randomUUID } from 'node:crypto'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError, unreachable } from '../../../core/errors.ts'
 import type { Position } from '../../../core/ids.ts'
-import type { DatabaseHost } from '../../feature.ts'
+import type { DatabaseHost } from '../../feature-api.ts'
 import type { CommitOrder } from './commit-order.ts'
 import {
   labelOf,
@@ -118,7 +118,7 @@ export const openLocalRound = async (options: LocalRoundOptions): Promise<LocalR
         (error: unknown) => host.log.warn({ position, reason: failureOf(error).failure }, `could not repair ${label}`),
       ),
     )
-    await host.order.note(verifyCodec.encode({ say: 'pause', id }))
+    await host.order.appendAdvisory(verifyCodec.encode({ say: 'pause', id }))
     await repaired
     return { file, isRepairable: true }
   }

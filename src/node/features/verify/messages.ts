@@ -5,7 +5,7 @@
  * @module
  */
 import type { VerificationSummary } from '../../../core/verification.ts'
-import { createAdvisoryCodec } from '../../order/advisory-messages.ts'
+import { createAdvisoryCodec } from '../../feature-api.ts'
 
 /** Increase it whenever a message, a hash or a catalog query changes. Nodes with different formats are not compared. */
 export const format = 1

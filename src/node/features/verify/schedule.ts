@@ -6,7 +6,7 @@
  * @module
  */
 import { verifyClusterVersion } from '../../../core/verification.ts'
-import type { NodeServices } from '../../feature.ts'
+import type { NodeServices } from '../../feature-api.ts'
 import type { Coordinator } from './coordinator.ts'
 import type { History } from './history.ts'
 

@@ -140,7 +140,7 @@ function add(batch: Collected, frame: ClientFrame): void {
 }
 
 /** The number of messages of one batch to process before yielding to other sessions. They take a few milliseconds. */
-const turnFrames = 1_000
+const framesPerTick = 1_000
 
 /** Reads a batch: first the collected frames, then any further frames from the client. */
 export class BatchReader {
@@ -166,7 +166,7 @@ export class BatchReader {
   next(): ClientFrame | Promise<ClientFrame> {
     const collected = this.take()
     // Yield to other sessions: a batch can have a hundred thousand messages.
-    if (collected) return this.#at % turnFrames === 0 ? nextTurn(collected) : collected
+    if (collected) return this.#at % framesPerTick === 0 ? nextTurn(collected) : collected
     return this.#more()
   }
 

@@ -49,7 +49,7 @@ export interface FastPathHost {
   /** Receives the pool's minimum position for the next request. */
   atLeast(position: Position): void
   /** Receives the pool's conditions for it. */
-  place(placement: Placement): void
+  setPlacement(placement: Placement): void
   requestEnded(): void
 }
 
@@ -92,7 +92,7 @@ export class FastPath implements RoundTripListener {
       start = minPositionBytes
     }
     if (messageEnd(chunk, start, placementType) === start + placementBytes) {
-      this.#host.place(readPlacement(chunk, start))
+      this.#host.setPlacement(readPlacement(chunk, start))
       start += placementBytes
     }
     const request = start === 0 ? chunk : chunk.subarray(start)

@@ -80,7 +80,7 @@ export class Consistency {
   }
 
   /** Takes the pool's conditions for the next request. */
-  place({ flags, seen }: Placement): void {
+  setPlacement({ flags, seen }: Placement): void {
     this.#core.placement.expect(flags)
     this.#seen = position(seen)
     if (seen > 0) this.atLeast(this.#seen)

@@ -31,7 +31,7 @@ const open = async (): Promise<Bench> => {
   nodeApi.createReservation = () => ({
     isSpent: false,
     acquire(tables) {
-      const more = [...tables].filter((table) => !held.has(table))
+      const more = [tables].flat().filter((table) => !held.has(table))
       if (more.length === 0) return undefined
       log.push(`take ${more.join(' ')}`)
       for (const table of more) held.add(table)

@@ -4,6 +4,7 @@
  * @module
  */
 import { once } from 'node:events'
+import { timeLimit } from '../../../journal/cancel.ts'
 import type { Conflict, NodeApi, TableReservation } from '../../contract.ts'
 
 /**
@@ -21,6 +22,8 @@ export const rowConflictsMax = 10
  * and lose again.
  */
 export const longAttemptMs = 500
+/** The longest wait for the reservation, in ms. If another transaction still has the tables, the next attempt waits as for a lock. */
+const waitMsMax = 5_000
 
 /** Describes a lost attempt. */
 export interface LostAttempt {
@@ -58,7 +61,8 @@ export class StatementReservation {
     if (!schemaChange && (this.#tables.size === 0 || this.#nodeApi.isSecondary)) return false
     const scope = this.#tables.size === 0 ? 'all' : [...this.#tables]
     const acquiring = this.#reservation.acquire(scope, { drain: false, ddl: schemaChange })
-    if (acquiring && !signal.aborted) await Promise.race([acquiring, once(signal, 'abort')])
+    using limit = timeLimit(signal, waitMsMax)
+    if (acquiring && !signal.aborted) await Promise.race([acquiring, once(limit.signal, 'abort')])
     return true
   }
 

@@ -122,7 +122,7 @@ export class TableAffinity {
     for (const { database } of this.#entries.values()) this.#databases.add(database)
     this.#nodes = nodes
     this.#regionNodes = regionNodes
-    this.#place()
+    this.#assignNodes()
     this.#admit(excess)
   }
 
@@ -139,7 +139,7 @@ export class TableAffinity {
     }
     if (!isNew) return
     this.#databases.add(database)
-    this.#place()
+    this.#assignNodes()
   }
 
   /** Removes all affinity nodes. */
@@ -193,7 +193,7 @@ export class TableAffinity {
     const load = this.#loads.get(node)
     if (load) load.count++
     const followed: string[] = []
-    let isAtHome = false
+    let isOnAffinityNode = false
     for (const table of tables) {
       const entry = this.#entries.get(keyOf(database, table))
       if (entry === undefined) continue
@@ -203,9 +203,9 @@ export class TableAffinity {
       if (entry.held) entry.quiet = -1
       if (entry.node !== node) continue
       entry.atHome++
-      isAtHome = true
+      isOnAffinityNode = true
     }
-    if (isAtHome) this.#atHome++
+    if (isOnAffinityNode) this.#atHome++
     if (followed.length < 2) return
     const sorted = followed.sort()
     const key = JSON.stringify([database, ...sorted])
@@ -280,7 +280,7 @@ export class TableAffinity {
   }
 
   /** Assigns a node to each group of tables. */
-  #place(): void {
+  #assignNodes(): void {
     const homes = [...this.#entries].filter(([, { home }]) => home)
     const parents = new Map(homes.map(([key]) => [key, key]))
     const rootOf = (key: string): string => {

@@ -6,8 +6,7 @@
  */
 import pg from 'pg'
 import { AllwriteError } from '../../../../core/errors.ts'
-import { queryOf, type LocalServer } from '../../../server/server.ts'
-import type { Query } from '../../../util/query.ts'
+import { queryOf, type LocalServer, type Query } from '../../../feature-api.ts'
 import { isLastingIndex, isUserSchema } from '../scan/catalogs.ts'
 
 /** The limits of one round. A larger table has a round of its own. */

@@ -6,7 +6,7 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import type { NodeId } from '../../../../core/ids.ts'
-import type { NodeServices } from '../../../feature.ts'
+import type { NodeServices } from '../../../feature-api.ts'
 import { format, requestType, type Refusal, type Requests } from '../messages.ts'
 
 /** How long a request is repeated, in ms: until a node has responded for the first time, and afterwards. */

@@ -13,10 +13,14 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import pg from 'pg'
 import { AllwriteError } from '../../../../core/errors.ts'
-import { losslessSettings } from '../../../catalog/sql/value-settings.ts'
-import { queryOf, type LocalServer } from '../../../server/server.ts'
-import type { Query } from '../../../util/query.ts'
-import { callLater, createPoller } from '../../../util/timers.ts'
+import {
+  callLater,
+  createPoller,
+  losslessSettings,
+  queryOf,
+  type LocalServer,
+  type Query,
+} from '../../../feature-api.ts'
 import type { Failure } from '../messages.ts'
 
 /** The interval between checks for backends that wait for the round, in ms. */

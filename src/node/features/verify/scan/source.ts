@@ -8,7 +8,7 @@
  */
 import { AllwriteError } from '../../../../core/errors.ts'
 import { quoteIdentifier } from '../../../../core/quote.ts'
-import type { Query } from '../../../util/query.ts'
+import type { Query } from '../../../feature-api.ts'
 import type { CommitOrder } from '../commit-order.ts'
 import type { Target } from '../messages.ts'
 import { catalogQueries } from './catalogs.ts'

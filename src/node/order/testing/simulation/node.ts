@@ -230,7 +230,7 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
   const transact = async (): Promise<void> => {
     await world.waitForStep(agent)
     // An advisory message must have no effect at any position.
-    if (world.random(10) === 0) void order.note(new Uint8Array(1))
+    if (world.random(10) === 0) void order.appendAdvisory(new Uint8Array(1))
     const schemaChange = world.random(15) === 0
     const early = order.applied
     const transaction = server.begin()

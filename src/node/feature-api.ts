@@ -1,0 +1,130 @@
+/**
+ * Everything that a feature may use of the agent's core. A feature imports no other module of the core, so this list is the whole
+ * dependency (docs/design/README.md, Features).
+ *
+ * @module
+ */
+export type {
+  CaptureWatch,
+  DatabaseHooks,
+  DatabaseHost,
+  Feature,
+  NodeMonitor,
+  NodeServices,
+  ServingHooks,
+  ServingHost,
+  SessionHost,
+  UpcallSource,
+} from './feature.ts'
+
+export { copyIn } from './util/copy-in.ts'
+export { databasesMax, subscriptionsMax } from './util/limits.ts'
+export type { LockReport, LockReporter } from './util/lock-reports.ts'
+export { pidsPerMachine } from './util/process-ids.ts'
+export type { Query } from './util/query.ts'
+export { callLater, createPoller, type PollerOptions } from './util/timers.ts'
+
+export type { NodeLog } from './status.ts'
+
+export type { Condition, Conflict, NodeApi } from './contract.ts'
+
+export { parse, replaceBytes, some, tokens, type ParsedStatement, type Token } from './parser/parser.ts'
+export { booleanWord, constant, isTree, list, names, optionOn, text, tree, unwrap, type Tree } from './parser/tree.ts'
+
+export { exportDirectory, exportPrefix } from './catalog/bulk-loads.ts'
+export { mayNeedValidIndex, parseJournaled } from './catalog/describe-ddl.ts'
+export { removesIamRole } from './catalog/iam-role.ts'
+export { namesIn } from './catalog/mentioned-names.ts'
+export { parseCommand, relationName } from './catalog/renames.ts'
+export { sqlFile } from './catalog/sql-file.ts'
+export { moveBuiltinSql, upcallSqlState } from './catalog/sql/builtins.ts'
+export { sharedCatalogNames, sharedCatalogs } from './catalog/sql/ddl/ddl.ts'
+export { losslessSetClauses, losslessSettings } from './catalog/sql/value-settings.ts'
+
+export type {
+  CatalogFacts,
+  ClassifiedStatement,
+  ConcurrentRequest,
+  DatabaseRequest,
+  RejectedStatement,
+  SubscriptionRequest,
+} from './statement/contract.ts'
+export { catalogWritePlan, isJournaled, planOf, type Plan } from './statement/plan.ts'
+export type { StatementRule } from './statement/rules.ts'
+export { agentRole, targetsOf } from './statement/targets.ts'
+export { refuse } from './statement/unsupported.ts'
+
+export type { Capture } from './capture/capture.ts'
+export { savepointsPerRow, type StreamedTransaction } from './capture/decoder.ts'
+export { nameHash } from './capture/key-plan.ts'
+export { sameValue } from './capture/old-values.ts'
+export type { Writeset } from './capture/writeset.ts'
+
+export { createCheckBypass } from './apply/sql-applier/check-bypass.ts'
+export { isResourceError, raisedLimits } from './apply/sql-applier/remedies.ts'
+export { keyColumns, rowChangeSql, tableOf, type Scope } from './apply/sql-applier/row-sql.ts'
+export type { SqlApplier } from './apply/sql-applier/sql-applier.ts'
+export { isDataError } from './apply/sql-applier/waivers.ts'
+export { hashText, packedHash, tableName } from './apply/table-set.ts'
+
+export { createAdvisoryCodec, type WithoutDatabase } from './order/advisory-messages.ts'
+export type { CertifiedEntry } from './order/certification-loop.ts'
+export {
+  findNextTimestampedRecord,
+  readCommittedChanges,
+  type ChangeVisitor,
+  type HistoryReader,
+  type JournaledChange,
+  type TimeReader,
+  type Transaction,
+} from './order/committed-changes.ts'
+export type { KeyChanges } from './order/key-changes.ts'
+export type { Order } from './order/order.ts'
+export type { Counts } from './order/outcome-counters.ts'
+export type { SpeculativeApplyRequest } from './order/submissions.ts'
+
+export { postgresError } from './server/postgres-error.ts'
+export { queryOf, type LocalServer } from './server/server.ts'
+
+export type { SchemaCache } from './schema/schema-cache.ts'
+
+export type { RoundTripResult } from './session/backend/channel.ts'
+export type { Settings } from './session/backend/settings-cache.ts'
+export { forwardingParameter, poolParameter } from './session/backend/startup-settings.ts'
+export type { BatchedStatement } from './session/batching/member.ts'
+export type { WriteForwarding } from './session/batching/session.ts'
+export type { SessionHandle } from './session/handle.ts'
+export type { BulkLoad, SessionHooks } from './session/hooks.ts'
+export { executeJournaled, respond, runJournaled, type JournaledCommand } from './session/journaled-command.ts'
+export { waitOrCancel, whenCancelled, withStatementTimeout } from './session/protocol/cancellable-wait.ts'
+export { changeField, conflictError, errorFrame, noQuorumError, withoutContext } from './session/protocol/errors.ts'
+export { wantsNotices } from './session/protocol/response-rewriting.ts'
+export type { BuildResult, SessionUpcalls } from './session/session-options.ts'
+export { FirstColumns } from './session/transaction/capture-call.ts'
+export { awaitUnlessCancelled, commitErrorOrRetry, errorOf } from './session/transaction/non-transactional-steps.ts'
+export { StatementReservation } from './session/transaction/reservation-after-conflicts.ts'
+export { TransactionAborted, type Failure, type TransactionEffects } from './session/transaction/state.ts'
+
+export {
+  cancelUntilSettled,
+  IncomingRequests,
+  renewMs,
+  Responders,
+  type IncomingRequest,
+  type RespondersOptions,
+  type Unacknowledged,
+} from './coordination/advisory-requests.ts'
+export type { LockingConnection, SpeculativeApplyConnection } from './coordination/helper-connections.ts'
+export {
+  createInternalTransactions,
+  type InternalTransactions,
+  type InTransaction,
+} from './coordination/internal-transaction.ts'
+export { heartbeatMs, isRolledBack, watchLeases, type LeaseKind, type LeaseServices } from './coordination/lease.ts'
+export {
+  createUpcallResponder,
+  createUpcallTracker,
+  parseUpcallNotice,
+  type UpcallRequest,
+  type UpcallResponder,
+} from './coordination/upcall.ts'
