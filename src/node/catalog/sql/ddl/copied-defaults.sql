@@ -1,7 +1,7 @@
 /**
  * Defaults that the other nodes copy from the origin, by an ALTER … SET DEFAULT that follows the command in its record.
  *
- * PostgreSQL turns `DEFAULT 'now()'` or `'today'` into a constant when it parses the command, so each node would store a different one (ADR 22).
+ * PostgreSQL turns `DEFAULT 'now()'` or `'today'` into a constant when it parses the command, so each node would store a different one (ADR 62).
  * The defaults that origin-only.sql removes from the command's text are restored in the same way.
  */
 
