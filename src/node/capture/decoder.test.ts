@@ -1,4 +1,4 @@
-import { deepEqual, equal, ok } from 'node:assert/strict'
+import { deepEqual, equal, ok, throws } from 'node:assert/strict'
 import { mkdtempSync, readdirSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -17,7 +17,7 @@ import {
   truncateMessage,
   updateMessage,
 } from '../../wire/pgoutput/testing/fixtures.ts'
-import { createDecoder, type StreamedTransaction } from './decoder.ts'
+import { cachedRelationsMax, createDecoder, type StreamedTransaction } from './decoder.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'decoder-'))
 after(() => rmSync(folder, { recursive: true, force: true }))
@@ -185,4 +185,16 @@ test('a spool file is removed when its transaction ends or, if it was captured, 
   decoder.reset()
   deepEqual(readdirSync(folder), [])
   equal(decoder.openTransactions, 0)
+})
+
+test('the decoder forgets the relations of finished transactions, and an open transaction keeps its own', () => {
+  const { captured, stream, feed, capture } = setUp()
+  stream(10, relationMessage(500, t, 10), insertMessage(500, ['1'], 10))
+  const many = Array.from({ length: cachedRelationsMax + 1 }, (_, i) => 1_000 + i)
+  stream(11, ...many.map((id) => relationMessage(id, u, 11)), truncateMessage(many, 0, 11))
+  feed(streamCommit(11))
+  stream(10, insertMessage(500, ['2'], 10))
+  capture('n10', 10n)
+  deepEqual(frames(captured[0]?.transaction), [relationMessage(0, t), insertMessage(0, ['1']), insertMessage(0, ['2'])])
+  throws(() => stream(12, insertMessage(1_000, ['a'], 12)), /unannounced relation/)
 })

@@ -145,6 +145,9 @@ export const savepointsPerRow = 500
  */
 const captureContent = /^(\S+) (\d{1,20})( p)?(?: x([0-9a-f]+))?(?: s([0-9a-f]+))?(?: (\[.*\]))?$/
 
+/** The cache of relations is emptied when it has more entries, because the stream does not report dropped tables. */
+export const cachedRelationsMax = 4_096
+
 interface CachedRelation {
   readonly body: Buffer
   readonly relation: Relation
@@ -200,7 +203,8 @@ export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) =>
   const rememberRelation = (relationId: number, body: Buffer): void => {
     const known = relations.get(relationId)
     if (known !== undefined && known.body.equals(body)) return
-    const own = Buffer.from(body)
+    // A copy in Node's shared pool would retain 8 kB.
+    const own = Buffer.alloc(body.length, body)
     const relation = parseRelation(own)
     relations.set(relationId, { body: own, relation })
     if (relation.schema === 'allwrite' && relation.name === 'streaming') streamingTable = relationId
@@ -208,9 +212,9 @@ export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) =>
 
   /** Returns a relation's number in the record. Writes its definition to the log if it is new or has changed. */
   const localRelation = (transaction: StreamedTransaction, relationId: number): number => {
-    const known = relations.get(relationId)
-    if (known === undefined) throw new AllwriteError('protocol', `change of an unannounced relation ${relationId}`)
     const named = transaction.relations.get(relationId)
+    const known = relations.get(relationId) ?? named
+    if (known === undefined) throw new AllwriteError('protocol', `change of an unannounced relation ${relationId}`)
     if (named !== undefined && named.body === known.body) return named.local
     const local = transaction.relationIds.push(relationId) - 1
     transaction.announced[local] = known.relation
@@ -342,6 +346,8 @@ export const createDecoder = (events: DecoderEvents, spoolPath: (xid: number) =>
           current = transactionOf(bytes.readUInt32BE(start + 1))
           return
         case MessageType.streamStop:
+          // Each streamed transaction announces a relation again, in the block of its first change.
+          if (relations.size > cachedRelationsMax) relations.clear()
           current = undefined
           return
         case MessageType.streamCommit:
