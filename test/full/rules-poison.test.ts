@@ -6,6 +6,7 @@ import { withClient } from '#testing/client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
+import { until } from '#testing/wait.ts'
 import { useCluster } from '../system/rules-cluster.ts'
 
 const skip = needsCluster
@@ -384,9 +385,12 @@ test(
     create function p34_write(int) returns int language sql as 'insert into public.p34_log values ($1) returning id';
     create function p34_key(int) returns int immutable language plpgsql as 'begin return public.p34_write($1); end';
     create index on p34 (p34_key(id))`)
+    const agents = async () => (await cluster.status()).map(({ agentPid }) => agentPid)
+    const before = await agents()
     await withClient(cluster.url, async (client) => {
       assert.equal(await outcomeOf(client.query('insert into p34 values (1) on conflict do nothing')), '0A000')
     })
+    await until('the node has restarted', async () => (await agents()).some((pid) => !before.includes(pid)))
     await bench.serving()
     assert.equal(await bench.everywhere('select (select count(*) from p34) + count(*) from p34_log'), '0')
   },
