@@ -164,6 +164,17 @@ test(
   },
 )
 
+test('stale statistics do not make the search for duplicates quadratic', { skip, timeout: 300_000 }, async () => {
+  await admin!.query(`alter table member set (autovacuum_enabled = off);
+    insert into member select g, 'same' from generate_series(501, 30000) g`)
+  await admin!.query('analyze member')
+  await admin!.query("update member set email = 'm' || id")
+  await admin!.query("set statement_timeout = '60s'")
+  const outcome = await outcomeOf(admin!.query('create unique index concurrently member_email on member (email)'))
+  await admin!.query('reset statement_timeout')
+  assert.deepEqual([outcome, await indexes()], ['ok', 'member_email t t'])
+})
+
 test('if the write node fails during the build, the pool completes the command on another node', { skip }, async () => {
   await cluster.command(['write-node', 'n2', '--database', 'postgres'])
   const pooled = await connectTo(cluster.url)

@@ -48,6 +48,13 @@ const sizeSql = 'SELECT rows::text, analyzed::text FROM allwrite.table_size($1, 
 /** Matches a function that may create a table. */
 const createsTableSql = `SELECT 1 FROM pg_proc WHERE proname = $1 AND prosrc ~* '\\mcreate\\s+table\\M'`
 
+/** Returns the schemas of a search_path, as far as a prediction needs them. */
+export const schemasIn = (searchPath: string, { options }: SessionHandle): readonly string[] =>
+  searchPath
+    .split(',')
+    .map((one) => one.trim().replaceAll('"', ''))
+    .map((schema) => (schema === '$user' ? (options.user ?? '') : schema))
+
 const nameOf = ({ schema, name }: QualifiedName): QualifiedName => ({ schema, name })
 
 export const createPredictor = ({ tablesNamed, query: ask, now }: PredictionOptions): Predictor => {
@@ -117,7 +124,7 @@ export const createPredictor = ({ tablesNamed, query: ask, now }: PredictionOpti
       ])
       if (level.error) return level
       if (searchPath.error) return searchPath
-      const path = (searchPath.value ?? '').split(',').map((schema) => schema.trim().replaceAll('"', ''))
+      const path = schemasIn(searchPath.value ?? '', session)
       const read = level.value === 'serializable' ? await copied(statement, session) : []
       const sources = read.flatMap((name) => resolve(name, path)).map(nameOf)
       const access = statement.rowAccess

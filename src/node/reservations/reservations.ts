@@ -12,7 +12,7 @@
  * 1. Reservations are advisory, and no certification result depends on them. A mistake costs a conflict or a wait.
  * 2. Only the nodes of the owner's region drain their writers and acknowledge. Secondary regions also obey the primary region's
  *    reservations, and every region obeys those for DDL.
- * 3. A session with remote table locks (ADR 55) waits only when it reserves tables itself, because an owner may need its locks.
+ * 3. A commit or a retry with remote table locks (ADR 55) is not delayed, because an owner may need those locks.
  *
  * @module
  */
@@ -55,6 +55,7 @@ export const openReservations = (host: DatabaseHost, holdsRemoteLocks: (pid: num
   const { database, order, schema, inspector, log, node, incarnation } = host
   const sessions = new Map<number, LocalSession>()
   const owners = new Map<number, number>()
+  const acquiring: ReservationServices['acquiring'] = new Map()
   let closed = false
   const onError = (error: unknown): void => {
     if (!closed) log.info({ err: error, database }, 'could not reserve tables')
@@ -80,7 +81,7 @@ export const openReservations = (host: DatabaseHost, holdsRemoteLocks: (pid: num
       return rows.map((row) => ({
         pid: Number(row['pid']),
         ageMs: Number(row['age']),
-        waitsForLock: row['waits'] === 'true',
+        waitsForLock: row['waits'] === 'true' || [...acquiring.values()].includes(Number(row['pid'])),
       }))
     },
     isCommitting: (pid) => sessions.get(pid)?.session.state === 'submitted',
@@ -95,6 +96,7 @@ export const openReservations = (host: DatabaseHost, holdsRemoteLocks: (pid: num
     requests,
     reserved,
     owners,
+    acquiring,
     findTable: schema.findTable,
     isAlone: () => host.topology().others.length === 0,
     idleSince: (pid) => sessions.get(pid)?.session.idleSince,
@@ -167,7 +169,13 @@ export const openReservations = (host: DatabaseHost, holdsRemoteLocks: (pid: num
           session(session) {
             const local: LocalSession = { session, isCommittingBlock: false }
             sessions.set(session.backendPid, local)
-            return reservationHooks(local, { reserved, predictor, holdBack: submissions.holdBack, holdsRemoteLocks })
+            return reservationHooks(local, {
+              reserved,
+              predictor,
+              tablesNamed: (name) => schema.tablesNamed(name),
+              holdBack: submissions.holdBack,
+              holdsRemoteLocks,
+            })
           },
         }
       },

@@ -5,21 +5,23 @@
  * @module
  */
 import type { QualifiedName } from '../catalog/relations.ts'
+import type { ObjectName } from '../catalog/renames.ts'
 import type { Submissions } from '../order/submissions.ts'
 import type { RoundTripResult } from '../session/backend/channel.ts'
 import type { SessionHandle } from '../session/handle.ts'
 import type { SessionHooks } from '../session/hooks.ts'
-import { waitAsForLock, waitOrCancel } from '../session/protocol/cancellable-wait.ts'
+import { waitAsForLock } from '../session/protocol/cancellable-wait.ts'
 import { withoutContext } from '../session/protocol/errors.ts'
 import type { TransactionEffects } from '../session/transaction/state.ts'
 import type { ClassifiedStatement, WriteStatement } from '../statement/contract.ts'
-import type { Predictor } from './prediction.ts'
+import { schemasIn, type Predictor } from './prediction.ts'
 import type { ReservedTables } from './reserved-tables.ts'
 import { writtenTables } from './statement.ts'
 
 export interface SessionServices {
   readonly reserved: ReservedTables
   readonly predictor: Predictor
+  readonly tablesNamed: (name: string) => readonly QualifiedName[]
   readonly holdBack: Submissions['holdBack']
   readonly holdsRemoteLocks: (pid: number) => boolean
 }
@@ -36,7 +38,7 @@ type Stop = RoundTripResult | 'cancelled' | undefined
 
 export const reservationHooks = (
   local: LocalSession,
-  { reserved, predictor, holdBack, holdsRemoteLocks }: SessionServices,
+  { reserved, predictor, tablesNamed, holdBack, holdsRemoteLocks }: SessionServices,
 ): SessionHooks => {
   const { session } = local
   const pid = session.backendPid
@@ -49,7 +51,7 @@ export const reservationHooks = (
     !reserved.isEmpty &&
     (statement?.kind === 'write' || statement?.kind === 'copy_in') &&
     reserved.mayName(statement.text) &&
-    !holdsRemoteLocks(pid)
+    !(session.state === 'idle' && holdsRemoteLocks(pid))
 
   /** The node retries an autocommit statement, so only a copy that has lost needs a reservation. */
   const mayBeBulk = (statement: ClassifiedStatement | undefined): statement is WriteStatement => {
@@ -63,9 +65,27 @@ export const reservationHooks = (
     )
   }
 
+  /** Qualifies the names that several schemas have, so that one tenant's reservation does not delay the others. */
+  const qualify = async (names: readonly ObjectName[]): Promise<readonly ObjectName[] | RoundTripResult> => {
+    if (!names.some(({ schema, name }) => schema === undefined && tablesNamed(name).length > 1)) return names
+    const answer = await session.show('search_path')
+    if (answer.error) return answer
+    const path = schemasIn(answer.value ?? '', session)
+    return names.map(({ schema, name }) => ({
+      schema: schema ?? path.find((one) => tablesNamed(name).some((table) => table.schema === one)),
+      name,
+    }))
+  }
+
+  const failWith = (answer: RoundTripResult): Stop => {
+    if (answer.errorFrame) session.out.push(withoutContext(answer.errorFrame))
+    return answer
+  }
+
   const waitForOthers = async (statement: ClassifiedStatement): Promise<Stop> => {
     const waiter = { pid, beganMs: session.state === 'idle' ? performance.now() : session.work.beganMs }
-    const tables = writtenTables(statement)
+    const tables = await qualify(writtenTables(statement))
+    if ('status' in tables) return failWith(tables)
     for (;;) {
       const reservations = reserved.delayingStatement(waiter, tables)
       if (reservations.length === 0) break
@@ -77,12 +97,9 @@ export const reservationHooks = (
 
   const reserve = async (statement: WriteStatement): Promise<Stop> => {
     const prediction = await predictor.predict(statement, session)
-    if ('status' in prediction) {
-      if (prediction.errorFrame) session.out.push(withoutContext(prediction.errorFrame))
-      return prediction
-    }
+    if ('status' in prediction) return failWith(prediction)
     const acquiring = prediction.length > 0 && session.reservation.acquire(prediction.map(shownName), { drain: true })
-    return acquiring && (await waitOrCancel(session, acquiring)) ? 'cancelled' : undefined
+    return acquiring && (await waitAsForLock(session, acquiring)) ? 'cancelled' : undefined
   }
 
   return {

@@ -27,6 +27,7 @@ const setUp = (mayStall = false) => {
         waitForMigrations: done,
       },
       owners: new Map(),
+      acquiring: new Map(),
       findTable: (name) => ({ schema: 'public', name }),
       isAlone: () => false,
       idleSince: () => state.idleSince,

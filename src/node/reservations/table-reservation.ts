@@ -26,6 +26,8 @@ export interface ReservationServices {
   >
   /** The backend of each of this node's requests, by its number. */
   readonly owners: Map<number, number>
+  /** The reservations that are being acquired, and their backends. */
+  readonly acquiring: Map<Promise<void>, number>
   readonly findTable: (name: string) => QualifiedName | undefined
   /** Returns true if the cluster has no other node. */
   readonly isAlone: () => boolean
@@ -70,8 +72,10 @@ export class BackendReservation implements TableReservation {
     const missing = scope === 'all' ? scope : scope.filter((name) => !covers(name))
     if (missing === 'all' ? covers() : missing.length === 0) return this.#acquiring
     const acquiring = this.#request(missing, terms).finally(() => {
+      this.#services.acquiring.delete(acquiring)
       if (this.#acquiring === acquiring) this.#acquiring = undefined
     })
+    this.#services.acquiring.set(acquiring, this.#pid)
     return (this.#acquiring = acquiring)
   }
 

@@ -7,10 +7,12 @@
  */
 import { quoteIdentifier } from '../../core/quote.ts'
 import { subcommandOf } from '../catalog/ddl-scopes.ts'
-import { some } from '../parser/parser.ts'
+import { parse, some } from '../parser/parser.ts'
 import { list, names, text, tree } from '../parser/tree.ts'
 import type { Tree } from '../parser/tree.ts'
 import type { AdvanceLock, SchemaTables } from './contract.ts'
+import { beginsStatement, codeTokens } from './parse/procedural-code.ts'
+import { codeOfDo } from './transaction-control.ts'
 
 /**
  * Statements in which every RangeVar is a table, or part of one, that they lock against writers. Queries are not
@@ -32,6 +34,7 @@ const quoted = (...parts: readonly string[]): string => parts.map(quoteIdentifie
 
 /** Returns the tables that the statement locks against writers, or undefined if it names none. */
 export function schemaTables(type: string, body: Tree): SchemaTables | undefined {
+  if (type === 'DoStmt') return tablesOfCode(codeOfDo(body) ?? '')
   const onlyLocks = type === 'LockStmt'
   if (onlyLocks && Number(body['mode'] ?? 0) < shareLock) return undefined
   const renamed = renamedObject(type, body)
@@ -40,6 +43,23 @@ export function schemaTables(type: string, body: Tree): SchemaTables | undefined
   if (relations.length === 0) return undefined
   const drops = type === 'DropStmt' || (type === 'TruncateStmt' && body['behavior'] === 'DROP_CASCADE')
   return { relations: [...new Set(relations)], drops, onlyLocks, first: firstLocks(type, body, relations) }
+}
+
+const schemaVerbs: ReadonlySet<string> = new Set(['alter', 'create', 'drop', 'truncate'])
+
+/** Returns the tables of the code's static DDL. They are not locked in advance, because a condition may skip it. */
+function tablesOfCode(code: string): SchemaTables | undefined {
+  const [found, bytes] = [codeTokens(code), Buffer.from(code)]
+  const all = found.flatMap(({ text: word, start }, at) => {
+    if (!schemaVerbs.has(word.toLowerCase()) || !beginsStatement(found, at)) return []
+    let end = at
+    while (end < found.length && found[end]?.text !== ';') end++
+    const parsed = parse(bytes.toString('utf8', start, found[end]?.start))
+    return parsed.kind === 'statements' ? parsed.pieces.flatMap(({ type, body }) => schemaTables(type, body) ?? []) : []
+  })
+  if (all.length === 0) return undefined
+  const relations = [...new Set(all.flatMap((one) => one.relations))]
+  return { relations, drops: all.some(({ drops }) => drops), onlyLocks: false, first: [] }
 }
 
 /** Names an object whose rename locks other tables, in the form that `allwrite.tables_named` accepts. */

@@ -93,14 +93,18 @@ END $$;
 
 -- Searches the table for duplicates, and makes the index unique if there are none. The whole table is searched while writers continue.
 -- Under the lock, only the rows that have been written since then are looked up. It runs as the invoker, and returns false for an index that
--- evaluates the code of users.
+-- evaluates the code of users. The join methods are fixed, because the statistics are usually stale after a backfill.
 CREATE OR REPLACE FUNCTION allwrite.finish_unique(secret text, provisional_name text, new_name text) RETURNS boolean
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off SET enable_hashjoin = on SET enable_mergejoin = on @setExact@ AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off SET enable_hashjoin = on SET enable_mergejoin = on SET enable_nestloop = off
+SET enable_seqscan = on SET enable_indexscan = on SET jit = off @setExact@ AS $$
 DECLARE
-  provisional regclass := provisional_name;
+  provisional regclass;
   horizon xid := pg_snapshot_xmin(allwrite.raw_pg_current_snapshot())::xid;
   index pg_index; duplicate text;
 BEGIN
+  -- ALTER TYPE replaces the index, so its name is resolved again under the lock.
+  EXECUTE format('LOCK TABLE ONLY %s IN ACCESS SHARE MODE', (SELECT i.indrelid::regclass FROM pg_index i WHERE i.indexrelid = provisional_name::regclass));
+  provisional := provisional_name;
   SELECT * INTO STRICT index FROM pg_index i WHERE i.indexrelid = provisional;
   IF allwrite.by_functions(provisional) OR EXISTS (SELECT FROM pg_depend d JOIN pg_type t ON t.oid = d.refobjid
        WHERE d.classid = 'pg_class'::regclass AND d.objid = provisional AND d.refclassid = 'pg_type'::regclass AND t.typtype NOT IN ('b', 'e')) THEN
@@ -109,7 +113,8 @@ BEGIN
   EXECUTE allwrite.duplicates_query(provisional, 'true') INTO duplicate;
   IF duplicate IS NULL THEN
     PERFORM allwrite.lock_between_writers(index.indrelid);
-    PERFORM set_config('enable_hashjoin', 'off', true), set_config('enable_mergejoin', 'off', true);
+    PERFORM set_config('enable_hashjoin', 'off', true), set_config('enable_mergejoin', 'off', true),
+      set_config('enable_nestloop', 'on', true), set_config('enable_seqscan', 'off', true);
     EXECUTE allwrite.duplicates_query(provisional, 'age(xmin) <= age($1)') INTO duplicate USING horizon;
   END IF;
   IF duplicate IS NOT NULL THEN

@@ -3,6 +3,9 @@ import { callLater, createUpcallResponder, queryOf, sqlFile, type Feature, type 
 import { tableLockUpcall } from './upcall.ts'
 import { createTableLocks } from './table-locks.ts'
 
+const stillLocksSql = `SELECT FROM pg_lock_status() l
+  WHERE l.pid = $1 AND l.relation = ANY ($2::oid[]) AND l.mode = 'AccessExclusiveLock' LIMIT 1`
+
 export const tableLocks: Feature = {
   builtinSql: sqlFile('features/table-locks/schema.sql', { aboutTables: tableLockUpcall }),
   open(host) {
@@ -23,6 +26,11 @@ export const tableLocks: Feature = {
       whenApplied: (position) => order.whenApplied(position),
       appendAdvisory: order.appendAdvisory,
       blockersOf: (pid) => inspector.transitiveBlockersOf(pid),
+      stillLocks: (pid, tables) =>
+        host.query(stillLocksSql, [pid, tables.map((line) => parseInt(line, 10))]).then(
+          (rows) => rows.length > 0,
+          () => true,
+        ),
       isHeldBack: (pid) => host.submissions()?.isHeldBack(pid) === true,
       abort: (pid, conflict) => void host.submissions()?.abort(pid, conflict),
       openUpcall(asked) {
@@ -54,9 +62,14 @@ export const tableLocks: Feature = {
             conditions: [],
           },
         ],
-        session: ({ backendPid: pid }) => ({
-          onRequestEnd: (open) => locks.requestEnded(pid, open),
-          beforeRetry: (signal) => locks.settled(pid, signal),
+        session: (session) => ({
+          // Without a savepoint, an error has released the transaction's locks.
+          onRequestEnd: (open) =>
+            locks.requestEnded(
+              session.backendPid,
+              open && (session.state !== 'failed' || session.work.savepoints.length > 0),
+            ),
+          beforeRetry: (signal) => locks.settled(session.backendPid, signal),
         }),
       }),
     }

@@ -51,6 +51,8 @@ export interface LockRequestsOptions extends RespondersOptions {
   readonly onEnded: () => void
   /** Returns the lockers that block this session on the local server. */
   readonly waitsFor: (pid: number) => Promise<readonly LockerId[]>
+  /** Returns false if the session has none of the tables locked exclusively on the local server. */
+  readonly stillLocks: (pid: number, tables: readonly TableLine[]) => Promise<boolean>
   readonly after: (ms: number, run: () => void) => () => void
 }
 
@@ -66,6 +68,8 @@ interface OwnRequest {
   /** Whether a node has reported that it cannot lock the tables. */
   refused: boolean
   holds: boolean
+  /** Whether the requesting statement has ended inside a transaction block, which the node does not retry. */
+  isInBlock: boolean
   readonly missing: Unacknowledged
   /** The position of the last acknowledgement. All earlier holders of the tables committed before it. */
   answeredAt: Position
@@ -134,8 +138,18 @@ export const createLockRequests = (options: LockRequestsOptions): LockRequests =
       }
       // A session that waits for a response is not waiting for a local lock.
       if (request.missing.size > 0) repeat([])
-      else void options.waitsFor(request.pid).then(repeat)
+      else
+        void Promise.all([options.waitsFor(request.pid), withdrawIfUnlocked(request)]).then(([lockers]) =>
+          repeat(lockers),
+        )
     })
+  }
+
+  /** An error, a rollback to a savepoint and AND CHAIN release the local locks, although the client stays in a transaction block. */
+  const withdrawIfUnlocked = async (request: OwnRequest): Promise<void> => {
+    const { pid, round } = request
+    if (!request.isInBlock || (await options.stillLocks(pid, [...request.tables]))) return
+    if (requests.get(pid) === request && request.round === round) withdraw(request)
   }
 
   const forget = (request: OwnRequest): void => {
@@ -162,6 +176,7 @@ export const createLockRequests = (options: LockRequestsOptions): LockRequests =
       upcall: undefined,
       refused: false,
       holds: true,
+      isInBlock: false,
       missing: new Map(),
       answeredAt: toPosition(0),
       had: deferred(),
@@ -213,6 +228,7 @@ export const createLockRequests = (options: LockRequestsOptions): LockRequests =
       request.upcall = upcall
       request.xid = xid
       request.holds = true
+      request.isInBlock = false
       request.round += 1
       request.had = deferred()
       for (const table of tables) request.tables.add(table)
@@ -267,8 +283,9 @@ export const createLockRequests = (options: LockRequestsOptions): LockRequests =
     requestEnded(pid, open) {
       const request = requests.get(pid)
       // A statement that failed while waiting has lost its locks, whatever happens to the transaction.
-      if (request === undefined || (open && !request.refused && request.missing.size === 0)) return
-      withdraw(request)
+      if (request === undefined) return
+      if (open && !request.refused && request.missing.size === 0) request.isInBlock = true
+      else withdraw(request)
     },
     close() {
       for (const request of requests.values()) request.stopClock()

@@ -172,6 +172,7 @@ const startNode = (cluster: Cluster, node: NodeId): Node => {
       return [...all]
     },
     isHeldBack: () => false,
+    stillLocks: () => Promise.resolve(true),
     abort,
     openUpcall: () => current!,
     onError,

@@ -64,6 +64,7 @@ export interface TableLocksOptions
   readonly appendAdvisory: (bytes: Uint8Array) => Promise<Position>
   /** Returns the backends that block this backend. */
   readonly blockersOf: (pid: number) => Promise<readonly number[]>
+  readonly stillLocks: LockRequestsOptions['stillLocks']
   /** Whether the session's commit is waiting for another node's table reservation to end. */
   readonly isHeldBack: (pid: number) => boolean
   /** Rolls a session's transaction back. */

@@ -36,6 +36,9 @@ const statementTimeout = {
   sqlState: '57014',
 }
 
+/** The server takes a backend for idle while its statement waits in the agent. */
+const idleTimeouts = ['idle_in_transaction_session_timeout', 'idle_session_timeout']
+
 /** Applies `statement_timeout` to a command of several steps, as a cancel of whichever wait is running or comes next. */
 export async function withStatementTimeout(
   session: SessionHandle,
@@ -63,17 +66,28 @@ export async function waitAsForLock(session: SessionHandle, waited: Promise<void
   const after = <T>(ms: number, value: T): Promise<T> => delay(Math.max(0, ms), value, { signal: over.signal })
   const ends = [waited.then(() => undefined), whenCancelled(session).then(() => cancelledError())]
   try {
+    let idleMsMax = Infinity
     if ((await Promise.race([...ends, after(briefMs, 'long')])) === 'long') {
-      const limits: (readonly [ms: number, error: AllwriteError])[] = []
-      for (const { name, message, sqlState } of [lockTimeout, statementTimeout]) {
+      const durations = new Map<string, number | undefined>()
+      for (const name of [lockTimeout.name, statementTimeout.name, ...idleTimeouts]) {
         const { value, errorFrame: failure } = await session.show(name)
         if (failure) return await fail(session, failure)
-        const ms = sumDurationTerms(value ?? '')
-        if (ms) limits.push([ms, new AllwriteError('postgres', message, { sqlState })])
+        durations.set(name, sumDurationTerms(value ?? ''))
       }
-      ends.push(...limits.map(([ms, error]) => after(ms - briefMs, error)))
+      for (const { name, message, sqlState } of [lockTimeout, statementTimeout]) {
+        const ms = durations.get(name)
+        if (ms) ends.push(after(ms - briefMs, new AllwriteError('postgres', message, { sqlState })))
+      }
+      idleMsMax = Math.min(...idleTimeouts.map((name) => durations.get(name) || Infinity))
     }
-    const error = await Promise.race(ends)
+    const end = Promise.race(ends)
+    // It rejects when the wait is abandoned.
+    end.catch(() => undefined)
+    while (idleMsMax < Infinity && (await Promise.race([end, after(idleMsMax / 3, 'idle')])) === 'idle') {
+      const { errorFrame: failure } = await session.show(lockTimeout.name)
+      if (failure) return await fail(session, failure)
+    }
+    const error = await end
     session.onCancel = undefined
     return error !== undefined && (await fail(session, errorFrame(error)))
   } finally {
