@@ -150,6 +150,8 @@ export interface TableReservation {
    * release. Returns undefined if there is nothing to wait for.
    */
   acquire(tables: ReservedScope, terms: ReservationTerms): Promise<void> | undefined
+  /** After the first {@link acquire}, waits briefly for migrations that began earlier. They may change its later tables. */
+  waitForMigrations(): Promise<void>
   /** True if the reservation has reached a time limit. It then reserves nothing until it is released. */
   readonly isSpent: boolean
   /** Idempotent. Afterwards, the object can be used again. */

@@ -65,21 +65,24 @@ test('DDL in a DO block commits in a transaction block beside writers on another
   }
 })
 
-test('a reservation delays neither a table of the same name nor another migration of its node', options, async () => {
-  await bench.setUp(`create schema one; create schema other; ${tableSql('one.orders')} ${tableSql('other.orders')}`)
-  const [migration, second, writer] = [await connect(1), await connect(1), await connect(2)]
-  await writer.query("set lock_timeout = '500ms'; set search_path = other")
-  await migration.query('begin')
-  await migration.query('create index on one.orders (n)')
-  assert.equal(await outcomeOf(writer.query('update orders set n = 1 where id = 1')), 'ok')
-  await writer.query('set search_path = one')
-  assert.equal(await outcomeOf(writer.query('update orders set n = 1 where id = 1')), '55P03')
-  await second.query("begin; set local lock_timeout = '2s'")
-  await second.query('alter table other.orders add note text')
-  await second.query('commit')
-  await migration.query('alter table other.orders add more text')
-  await migration.query('commit')
-})
+test(
+  'a reservation delays no table of the same name, and does not make another migration time out',
+  options,
+  async () => {
+    await bench.setUp(`create schema one; create schema other; ${tableSql('one.orders')} ${tableSql('other.orders')}`)
+    const [migration, second, writer] = [await connect(1), await connect(1), await connect(2)]
+    await writer.query("set lock_timeout = '500ms'; set search_path = other")
+    await migration.query('begin')
+    await migration.query('create index on one.orders (n)')
+    assert.equal(await outcomeOf(writer.query('update orders set n = 1 where id = 1')), 'ok')
+    await writer.query('set search_path = one')
+    assert.equal(await outcomeOf(writer.query('update orders set n = 1 where id = 1')), '55P03')
+    await second.query("begin; set local lock_timeout = '1500ms'")
+    await second.query('alter table other.orders add note text')
+    await second.query('commit')
+    await migration.query('commit')
+  },
+)
 
 test('a writer that waits for a reservation does not count as idle', options, async () => {
   await bench.setUp(tableSql('awaited'))

@@ -81,7 +81,12 @@ const setUp = () => {
       participant = one
       return () => undefined
     },
-    createReservation: () => ({ acquire: () => undefined, isSpent: false, release: () => undefined }),
+    createReservation: () => ({
+      acquire: () => undefined,
+      isSpent: false,
+      waitForMigrations: () => Promise.resolve(),
+      release: () => undefined,
+    }),
     serving: true,
   }
   const transactions = createInternalTransactions(client, 3, nodeApi)

@@ -149,7 +149,7 @@ test('a reservation of all tables delays every commit on the other nodes, and no
   assert.deepEqual([commitWaits(7, keyOf('a')), commitWaits(101, keyOf('a'))], [true, false])
 })
 
-test('a migration waits for an earlier one on another node, but not for long', async () => {
+test('a migration waits for an earlier one that ends soon, but not for a long one', async () => {
   const { reserved, want, over, pass } = setUp()
   const begun: number[] = []
   const migrate = (number: number): void => {
@@ -166,10 +166,8 @@ test('a migration waits for an earlier one on another node, but not for long', a
   over(2, 1)
   await pass(10)
   migrate(2)
-  want(3, 1, 'c', false, 1, { ddl: true })
-  migrate(3)
-  await pass(exclusivePeriodMs - 100)
-  assert.deepEqual(begun.slice(), [1, 2])
+  await pass(exclusivePeriodMs - 200)
+  assert.deepEqual(begun.slice(), [1])
   await pass(200)
-  assert.deepEqual(begun, [1, 2, 3])
+  assert.deepEqual(begun, [1, 2])
 })

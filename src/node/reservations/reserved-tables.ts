@@ -10,7 +10,7 @@
  *    reservations never wait for each other in a cycle.
  * 3. On the owner's node, the server's locks order the writers (ADR 89). There, a reservation delays only commits, and only while
  *    its owner commits.
- * 4. Migrations on different nodes take turns. One that reserves its first table waits up to {@link exclusivePeriodMs} for those that began before it.
+ * 4. Migrations take turns. One that reserves its first table waits up to {@link exclusivePeriodMs} for those that began before it.
  * 5. A reservation ends when this node has applied its release, when its origin node restarts, or when it expires.
  *
  * @module
@@ -206,10 +206,10 @@ export class ReservedTables {
     this.#waits.delete(wait)
   }
 
-  /** Resolves when other nodes' earlier reservations for DDL have ended, or are older than {@link exclusivePeriodMs}. */
+  /** Resolves when the earlier reservations for DDL have ended, or are older than {@link exclusivePeriodMs}. */
   async waitForMigrations(pid: number): Promise<void> {
     const restOf = ({ sinceMs }: Reservation): number => sinceMs + exclusivePeriodMs - this.#options.now()
-    const earlier = this.#applyingTo(pid).filter((one) => one.isForDdl && !this.#isLocal(one) && restOf(one) > 0)
+    const earlier = this.#applyingTo(pid).filter((one) => one.isForDdl && restOf(one) > 0)
     if (earlier.length > 0) await this.waitFor(pid, earlier, this.#pause(Math.max(...earlier.map(restOf))))
   }
 

@@ -91,13 +91,15 @@ export class BackendReservation implements TableReservation {
     // An earlier reservation that is draining must not wait for this statement, which is about to wait for it.
     reserved.finished(pid)
     const held: Held = { request, tables: isAll ? scope : new Set(scope), isForDdl: terms.ddl === true }
-    const isFirst = this.#held.push(held) === 1
-    if (isFirst) this.#watch(now(), now())
+    if (this.#held.push(held) === 1) this.#watch(now(), now())
     await request.acknowledged
-    if (isFirst && held.isForDdl && this.#held.includes(held)) await reserved.waitForMigrations(pid)
     await this.#services.remoteWritesSettled(tables)
     await whenApplied(this.#services.read())
     if (this.#held.includes(held)) await reserved.waitFor(pid, reserved.delayingStatement({ pid }, tables))
+  }
+
+  async waitForMigrations(): Promise<void> {
+    if (this.#held.length === 1) await this.#services.reserved.waitForMigrations(this.#pid)
   }
 
   release(): void {

@@ -291,6 +291,7 @@ export class FakeNodeApi implements NodeApi {
   createReservation: NodeApi['createReservation'] = () => ({
     acquire: () => undefined,
     isSpent: false,
+    waitForMigrations: () => Promise.resolve(),
     release: () => undefined,
   })
 

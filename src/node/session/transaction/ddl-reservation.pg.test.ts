@@ -30,6 +30,7 @@ const open = async (): Promise<Bench> => {
   const state: Bench['state'] = { onAcquire: () => undefined }
   nodeApi.createReservation = () => ({
     isSpent: false,
+    waitForMigrations: () => Promise.resolve(),
     acquire(tables) {
       const more = [tables].flat().filter((table) => !held.has(table))
       if (more.length === 0) return undefined

@@ -6,7 +6,7 @@
  */
 import type { Plan } from '../../statement/plan.ts'
 import type { SessionHandle } from '../handle.ts'
-import { waitAsForLock } from '../protocol/cancellable-wait.ts'
+import { waitAsForLock, waitOrCancel } from '../protocol/cancellable-wait.ts'
 
 /**
  * The number of LOCK TABLE statements that request a reservation after a lost conflict. Otherwise they request none, so
@@ -44,7 +44,10 @@ export class DdlReservation {
       const { tables, hasSnapshot } = await this.#locked(relations, drops)
       // Under a fixed snapshot, the commits of the open writers would fail this transaction.
       const acquiring = session.reservation.acquire(tables, { drain: !onlyLocks && !hasSnapshot, ddl: true })
-      if (acquiring && (await waitAsForLock(session, acquiring))) return true
+      if (acquiring === undefined) continue
+      if (await waitAsForLock(session, acquiring)) return true
+      // One server would not wait here, so the session's timeouts do not apply.
+      if (await waitOrCancel(session, session.reservation.waitForMigrations())) return true
     }
     return false
   }
