@@ -31,6 +31,7 @@ export type { Condition, Conflict, NodeApi } from './contract.ts'
 export { parse, replaceBytes, some, tokens, type ParsedStatement, type Token } from './parser/parser.ts'
 export { booleanWord, constant, isTree, list, names, optionOn, text, tree, unwrap, type Tree } from './parser/tree.ts'
 
+export { agentRole } from './catalog/agent-role.ts'
 export { exportDirectory, exportPrefix } from './catalog/bulk-loads.ts'
 export { mayNeedValidIndex, parseJournaled } from './catalog/describe-ddl.ts'
 export { removesIamRole } from './catalog/iam-role.ts'
@@ -51,7 +52,7 @@ export type {
 } from './statement/contract.ts'
 export { catalogWritePlan, isJournaled, planOf, type Plan } from './statement/plan.ts'
 export type { StatementRule } from './statement/rules.ts'
-export { agentRole, targetsOf } from './statement/targets.ts'
+export { targetsOf } from './statement/targets.ts'
 export { refuse } from './statement/unsupported.ts'
 
 export type { Capture } from './capture/capture.ts'

@@ -209,6 +209,16 @@ test('the SQL of a feature is used elsewhere only as listed', () => {
   deepEqual([...new Set(used)].toSorted(), listed.toSorted())
 })
 
+test('only an agent loads the SQL parser, which reserves 128 MiB', () => {
+  const byPath = new Map(sources.map((source) => [source.path, source]))
+  const loaded = new Set(['control/supervisor/supervisor.ts', 'main/proxy.ts', 'main/journal.ts', 'main/link.ts'])
+  for (const path of loaded) {
+    const imports = (byPath.get(path)?.text ?? '').matchAll(/^(?:import|export) (?!type )[^;']*? from '(\.[^']*)'/gm)
+    for (const [, name = ''] of imports) loaded.add(join(dirname(path), name))
+  }
+  deepEqual([loaded.size > 300, loaded.has('node/parser/parser.ts')], [true, false])
+})
+
 test('product code imports no test helper', () => {
   const wrong = sources.filter(
     (source) => isProduct(source) && targetsOf(source).some((to) => /(^|\/)testing\//.test(to)),

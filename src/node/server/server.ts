@@ -31,7 +31,7 @@ import {
 import type { Query } from '../util/query.ts'
 import { databasesMax, subscriptionsMax, userSlotsMax } from '../util/limits.ts'
 import { quietOrigins } from '../catalog/install.ts'
-import { agentRole } from '../statement/targets.ts'
+import { agentRole } from '../catalog/agent-role.ts'
 
 export { agentRole }
 

@@ -6,6 +6,7 @@
  *
  * @module
  */
+import { agentRole } from '../catalog/agent-role.ts'
 import { proxyRole } from '../../login/proxy-token.ts'
 import type { CatalogFacts } from './contract.ts'
 import { some, type ParsedStatement } from '../parser/parser.ts'
@@ -68,9 +69,6 @@ export function targetsOf(statement: Tree): Tree[] {
   })
   return targets
 }
-
-/** The name of the agent's superuser role, and also of its schema, publication, slot and subscription. */
-export const agentRole = 'allwrite'
 
 /** The roles that the agents and proxies log in as. */
 export const ownRoles: ReadonlySet<unknown> = new Set([agentRole, proxyRole])
