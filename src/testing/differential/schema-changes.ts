@@ -187,6 +187,8 @@ export const schemaChanges: Readonly<Record<string, Action>> = {
   comment: { make: () => [`COMMENT ON TABLE t IS 'references; drop'`] },
   maintenance: {
     forms: ['autocommit'],
+    // VACUUM cannot replicate the writes of an index's function (docs/sql.md).
+    fits: ({ has }) => !has('writing-index'),
     make: ({ random }) => [random.pick(['VACUUM FULL t', 'VACUUM ANALYZE t', 'REINDEX TABLE t'])],
   },
 }
