@@ -16,7 +16,7 @@ import { storedVersionStatus } from './upgrade/version-status.ts'
  * - `down`: the agent is not running.
  * - `joining`: the node is copying a donor or applying a long part of the journal before it can serve.
  * - `silent`, and later `hung`: the agent is running, but it or its server is unresponsive.
- * - `isolated`: the node's machine is without quorum.
+ * - `isolated`: the node's machine is without quorum, or the RPO bound has stopped its region.
  */
 export type NodeState = AgentState | 'down' | 'joining' | 'silent' | 'hung' | 'isolated'
 
@@ -100,6 +100,8 @@ export interface ClusterStatus {
   readonly regions?: readonly RegionStatus[]
   /** The RPO bound in ms, if one is set. */
   readonly rpoMs?: number
+  /** Set after a failover, while that bound does not apply. */
+  readonly rpoSuspended?: true
 }
 
 export interface MachineStatus {

@@ -14,6 +14,7 @@ import {
   pipeSockets,
   loopback,
   configureSocket,
+  partingRequest,
   revocationCheck,
   type Credentials,
   type LocalEndpoint,
@@ -43,18 +44,26 @@ const openService = async (
 }
 
 /**
- * Asks `machine` whether it has revoked the certificate in `credentials`. Returns false if it does not respond or predates this request.
+ * Returns the answer of `machine`'s link to a request, or an empty string if it does not respond or predates the request.
  * @param withinMs limit for connecting, and again for the answer
  */
-export const isRevokedBy = async (machine: Machine, credentials: Credentials, withinMs: number): Promise<boolean> => {
+const askLink = async (machine: Machine, name: string, credentials: Credentials, withinMs: number): Promise<string> => {
   try {
-    const stream = await openService(machine, revocationCheck.name, credentials, withinMs)
+    const stream = await openService(machine, name, credentials, withinMs)
     stream.setTimeout(withinMs, () => stream.destroy())
-    return (await text(stream)) === revocationCheck.revoked
+    return await text(stream)
   } catch {
-    return false
+    return ''
   }
 }
+
+/** Asks `machine` whether it has revoked the certificate in `credentials`. */
+export const isRevokedBy = async (machine: Machine, credentials: Credentials, withinMs: number): Promise<boolean> =>
+  (await askLink(machine, revocationCheck.name, credentials, withinMs)) === revocationCheck.revoked
+
+/** Returns the parting text of a machine that has revoked the certificate in `credentials`. */
+export const readPartingText = (machine: Machine, credentials: Credentials, withinMs: number): Promise<string> =>
+  askLink(machine, partingRequest, credentials, withinMs)
 
 export interface Tunnel {
   /** The local address at which the tunnel listens. */

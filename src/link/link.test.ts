@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { fingerprintOf, issueCertificate, makeAuthority, type CertificateWithKey } from '../trust/certificates.ts'
-import { isRevokedBy, openTunnel } from './client.ts'
+import { isRevokedBy, openTunnel, readPartingText } from './client.ts'
 import { connectAsGuest } from './guest.ts'
 import { serveLink, type Link } from './server.ts'
 import type { Credentials } from './streams.ts'
@@ -60,7 +60,15 @@ before(async () => {
   port = portOf(probe)
   await open.pop()?.[Symbol.asyncDispose]()
   const guests = new Set(['join'])
-  link = await serveLink({ host: '127.0.0.1', port, credentials, offers: () => offers, guests, revoked: ['m8'] })
+  link = await serveLink({
+    host: '127.0.0.1',
+    port,
+    credentials,
+    offers: () => offers,
+    guests,
+    revoked: ['m8'],
+    partingText: () => 'epochs',
+  })
   open.push(link)
 })
 
@@ -108,6 +116,7 @@ test('a revoked machine reaches no offer, loses its open streams, and can learn 
   for (const name of ['clients n1', 'verdicts n1', 'join'])
     equal(await say(await wayTo(name, removedEarlier), 'hello', ''), '', name)
   equal(await isRevokedBy(server, removedEarlier, 10_000), true)
+  equal(await readPartingText(server, removedEarlier, 10_000), 'epochs')
 
   equal(await isRevokedBy(server, removedNow, 10_000), false)
   const stream = await wayTo('clients n1', removedNow)

@@ -5,14 +5,21 @@
  * Contract
  * 1. A peer without a certificate from the CA can reach only {@link LinkOptions.guests}.
  * 2. If the service is not offered or does not respond, the stream is closed.
- * 3. A machine whose certificate is revoked reaches no service. It can only ask whether it is revoked.
+ * 3. A machine whose certificate is revoked reaches no service. It can only ask whether it is revoked, and for the parting text.
  *
  * @module
  */
 import type { Socket } from 'node:net'
 import { createServer, type TLSSocket } from 'node:tls'
 import { AllwriteError } from '../core/errors.ts'
-import { forwardToService, configureSocket, revocationCheck, type Credentials, type LinkService } from './streams.ts'
+import {
+  forwardToService,
+  configureSocket,
+  partingRequest,
+  revocationCheck,
+  type Credentials,
+  type LinkService,
+} from './streams.ts'
 
 export interface LinkOptions {
   readonly host: string
@@ -24,6 +31,8 @@ export interface LinkOptions {
   readonly guests: ReadonlySet<string>
   /** Common names of the machines whose certificates are revoked. */
   readonly revoked: readonly string[]
+  /** Returns the text that a revoked machine may still read. It must contain no secret. */
+  readonly partingText?: () => string
 }
 
 export interface Link extends AsyncDisposable {
@@ -62,7 +71,9 @@ export const serveLink = async (options: LinkOptions): Promise<Link> => {
       const offer = isAllowed ? options.offers().get(name) : undefined
       if (machine !== undefined && name === revocationCheck.name) {
         stream.end(isRevoked(machine) ? revocationCheck.revoked : revocationCheck.valid, () => stream.destroy())
-      } else if (offer === undefined) stream.destroy()
+      } else if (isRevoked(machine) && name === partingRequest)
+        stream.end(options.partingText?.() ?? '', () => stream.destroy())
+      else if (offer === undefined) stream.destroy()
       else forwardToService(stream, offer)
     })
   }

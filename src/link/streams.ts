@@ -20,6 +20,9 @@ export type LinkService = LocalEndpoint | { readonly file: string }
 /** The request by which a machine asks whether its certificate is revoked, and the two answers. */
 export const revocationCheck = { name: 'revocation', revoked: 'revoked\n', valid: 'valid\n' } as const
 
+/** The request by which a revoked machine asks for the last information that the cluster gives it. */
+export const partingRequest = 'parting'
+
 export const loopback = '127.0.0.1'
 
 /** A machine's certificate and key, and the cluster's CA certificate, all as PEM. */

@@ -60,7 +60,8 @@ const run = async (): Promise<void> => {
 
   const { host, port, revoked = [] } = config
   const guests = new Set([serviceNames.join])
-  const link = await serveLink({ host, port, credentials, offers: () => offers, guests, revoked })
+  const partingText = (): string => JSON.stringify(config.epochs ?? [])
+  const link = await serveLink({ host, port, credentials, offers: () => offers, guests, revoked, partingText })
   await apply()
   process.on('SIGHUP', () => {
     config = readLinkConfig(path)

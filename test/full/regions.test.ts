@@ -89,9 +89,9 @@ test('a region command with bad input gets a clear error and changes nothing', o
   await assert.rejects(switchOver(primary, secondary), /no node of that region is serving/)
   await secondary.cluster.command(['start', `n${secondary.node}`])
   regions.cutOff(regionOf(secondary))
-  await assert.rejects(
-    run('failover', regionOf(secondary)),
-    /needs --allow-data-loss[^]*up to position \d+[^]*No response from m\d/,
+  assert.match(
+    await run('failover', regionOf(secondary)),
+    /up to position \d+[^]*No response from m\d[^]*Nothing was changed/,
   )
   await assert.rejects(switchOver(primary, secondary), /m\d in that region is not following/)
   bed.heal()

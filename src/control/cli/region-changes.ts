@@ -14,7 +14,9 @@ import { dataOption, examples, printProgress } from './option.ts'
 
 const request = async (options: unknown, change: RegionChange): Promise<void> => {
   const dir = String(fieldsOf(options)['data'])
-  if (!(await requestSupervisor(dir, { command: 'region', change }, printProgress))) throw notRunningError(resolve(dir))
+  const isPreview = change.action === 'failover' && change.isPreview === true
+  const print = isPreview ? (text: string) => void process.stdout.write(`${text}\n`) : printProgress
+  if (!(await requestSupervisor(dir, { command: 'region', change }, print))) throw notRunningError(resolve(dir))
 }
 
 export function addRegionChanges(region: Command): void {
@@ -36,7 +38,12 @@ export function addRegionChanges(region: Command): void {
     .action((name: string, options: unknown) => {
       const { allowDataLoss, allowSplitBrain } = fieldsOf(options)
       const flags = { allowDataLoss: allowDataLoss === true, allowSplitBrain: allowSplitBrain === true }
-      return request(options, { action: 'failover', region: parseRegion(name), ...flags })
+      return request(options, {
+        action: 'failover',
+        region: parseRegion(name),
+        ...flags,
+        isPreview: !flags.allowDataLoss,
+      })
     })
   region
     .command('rpo')

@@ -10,7 +10,7 @@ import { parseRegion } from '../config/options.ts'
 import { ownEtcd, pathsOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { fieldsOf, type Fields } from '../json.ts'
-import { currentEpoch } from '../regions/epochs.ts'
+import { currentEpoch, regionNames } from '../regions/epochs.ts'
 import { requireJoinerVersion } from '../upgrade/releases.ts'
 import { recordOf, requiredVersion } from '../upgrade/version-record.ts'
 import { admitMachine, portableJournal, readUserConfigFiles, type Admission } from './admission.ts'
@@ -59,6 +59,11 @@ export const createJoinHandler = ({ cluster, registry, moveJournalToEtcd }: Join
           'After a power failure, its nodes are rebuilt from the start of the journal, which a cluster of several machines does not retain.',
       })
     }
+    const known = regionNames(registry.now())
+    if (named.region !== undefined && !known.includes(named.region))
+      onProgress(
+        `creating the new region "${named.region}" beside ${known.map((name) => `"${name}"`).join(', ')}; if that name is a mistake, remove this machine and join it again`,
+      )
     const isPrimary = (named.region ?? currentEpoch(registry.now()).region) === currentEpoch(registry.now()).region
     // With regions, a machine starts as a follower, and the primary region starts etcd by itself (regions/controller.ts).
     if (isPrimary && cluster.file.journal === undefined && registry.now().epochs === undefined)

@@ -29,6 +29,8 @@ export interface LinkConfig {
   readonly ways: readonly Tunnel[]
   /** Names of the removed machines. Absent if a supervisor of an earlier release wrote the file. */
   readonly revoked?: readonly string[]
+  /** A removed machine needs them to find its commits that a failover lost. */
+  readonly epochs?: Registry['epochs']
 }
 
 /** The names of the services that a machine offers in addition to its nodes. */
@@ -84,7 +86,15 @@ export const linkConfig = (plan: LinkPlan): LinkConfig => {
       tunnels.push({ at: { socket: verdictsIn(directory) }, machine: to, name: names.verdicts })
     }
   }
-  return { host, port, dir, offers, ways: tunnels, revoked: removedMachines(registry).map(machineName) }
+  return {
+    host,
+    port,
+    dir,
+    offers,
+    ways: tunnels,
+    revoked: removedMachines(registry).map(machineName),
+    epochs: registry.epochs,
+  }
 }
 
 /**

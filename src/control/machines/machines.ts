@@ -42,7 +42,7 @@ import { createManagedEtcd, type ManagedEtcd } from './managed-etcd.ts'
 import { missingQuorum } from './quorum.ts'
 import { holdersOf, removedMachines, withoutMachine } from './registry.ts'
 import { removeMachine } from './removal.ts'
-import { isRevokedByAny, removedError } from './revocation.ts'
+import { askForRevocation, removedError } from './revocation.ts'
 import { makeToken } from './token.ts'
 
 export interface Machines extends AsyncDisposable {
@@ -336,8 +336,9 @@ export const openMachines = (options: MachinesOptions): Machines => {
     const silent = registry
       .now()
       .machines.filter((entry) => entry.machine !== machine && !others.get(entry.machine)?.isLive)
-    if (silent.length === 0 || !(await isRevokedByAny(dir, silent)) || closing.signal.aborted) return
-    registry.write(withoutMachine(registry.now(), machine))
+    const epochs = silent.length === 0 ? undefined : await askForRevocation(dir, silent)
+    if (epochs === undefined || closing.signal.aborted) return
+    registry.write(withoutMachine({ ...registry.now(), ...(epochs.length > 0 && { epochs }) }, machine))
   }
 
   const watchRevocation = async (machine: number): Promise<void> => {

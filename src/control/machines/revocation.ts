@@ -6,9 +6,12 @@
  *
  * @module
  */
+import * as v from 'valibot'
 import { AllwriteError } from '../../core/errors.ts'
-import { isRevokedBy } from '../../link/client.ts'
+import { listOf, tryParseAs, wholeNumber } from '../../core/json-schema.ts'
+import { isRevokedBy, readPartingText } from '../../link/client.ts'
 import { readClusterFile, type ClusterDir } from '../data-dir/cluster-dir.ts'
+import type { Epoch } from '../regions/epochs.ts'
 import { machineName, readCredentials } from './credentials.ts'
 import { readRegistry, type MachineEntry, type Registry } from './registry.ts'
 
@@ -32,13 +35,35 @@ export const recordedRemoval = (dir: string): AllwriteError | undefined => {
   return file !== undefined && isRemoved(readRegistry(dir), file.machine) ? removedError({ dir, file }) : undefined
 }
 
-/** Returns true if any of `others` has revoked the certificate in `dir`. */
-export const isRevokedByAny = async (dir: string, others: readonly MachineEntry[]): Promise<boolean> => {
+const epochsSchema: v.GenericSchema<string, readonly Epoch[]> = v.pipe(
+  v.string(),
+  v.parseJson(),
+  listOf(
+    v.object({
+      number: wholeNumber,
+      region: v.string(),
+      machine: wholeNumber,
+      after: wholeNumber,
+      identity: v.string(),
+      survivingNodes: v.exactOptional(listOf(wholeNumber)),
+    }),
+  ),
+)
+
+/**
+ * Asks `others` whether they have revoked the certificate in `dir`. If one has, returns the longest list of epochs that they report, which
+ * is empty if the cluster has no regions.
+ */
+export const askForRevocation = async (
+  dir: string,
+  others: readonly MachineEntry[],
+): Promise<readonly Epoch[] | undefined> => {
   const credentials = readCredentials(dir)
-  const answers = await Promise.all(
-    others.map(({ machine, host, port }) =>
-      isRevokedBy({ name: machineName(machine), host, port }, credentials, answerMsMax),
-    ),
-  )
-  return answers.includes(true)
+  const ask = async ({ machine, host, port }: MachineEntry): Promise<readonly Epoch[] | undefined> => {
+    const link = { name: machineName(machine), host, port }
+    if (!(await isRevokedBy(link, credentials, answerMsMax))) return undefined
+    return tryParseAs(epochsSchema, await readPartingText(link, credentials, answerMsMax)) ?? []
+  }
+  const answers = await Promise.all(others.map(ask))
+  return answers.filter((epochs) => epochs !== undefined).toSorted((one, other) => other.length - one.length)[0]
 }

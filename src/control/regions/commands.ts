@@ -231,6 +231,12 @@ const failOver = async (
     await waitFor(context, () => recentReports(context).every(({ ageMs }) => ageMs < silentMsMax), hungMsMax)
     const awaitsLease = change.allowSplitBrain !== true
     const risk = describeRisk(context, awaitsLease)
+    if (change.isPreview === true) {
+      for (const line of risk) onProgress(line)
+      return onProgress(
+        'Nothing was changed. To fail over, add --allow-data-loss. If the primary region can come back soon, wait for it instead.',
+      )
+    }
     if (!change.allowDataLoss) {
       throw new AllwriteError('configuration', '"allwrite region failover" needs --allow-data-loss', {
         detail: risk.join(' '),

@@ -44,6 +44,10 @@ export interface Regions {
   readonly move: RegionMove | undefined
   /** The RPO bound in ms, or undefined if there is none. */
   readonly rpoMs: number | undefined
+  /** True after a failover, until a secondary region follows again. */
+  readonly isRpoSuspended: boolean
+  /** True if the RPO bound has stopped this machine's journal. */
+  readonly isRpoBlocked: boolean
   /** True after a failover, until a node of the new primary region has disabled all subscriptions. */
   readonly mustDisableSubscriptions: boolean
   /** Returns the region of a node on any machine. */

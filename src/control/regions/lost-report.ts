@@ -1,23 +1,37 @@
 /**
- * `allwrite region lost`: prints the transactions in `DIR/lost` (lost-directory.ts). It also works when the cluster is down.
+ * `allwrite region lost`: prints the transactions in `DIR/lost` (lost-directory.ts), and those that a removed machine still has in its
+ * journal. It also works when the cluster is down.
  *
  * @module
  */
 import { existsSync, readdirSync } from 'node:fs'
-import { resolve } from 'node:path'
+import { join, resolve } from 'node:path'
 import { readCatalog, type Catalog } from '../../backup/lost/catalog.ts'
 import { jsonFormat, listFormat, sqlFormat } from '../../backup/lost/formats.ts'
 import { readLostTransactions } from '../../backup/lost/read.ts'
+import { certificationLogFile } from '../../backup/index.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { firstDatabase, parseNodeName } from '../../core/ids.ts'
 import { openFileJournal } from '../../journal/file/local.ts'
+import { readIdentity, readLastPosition } from '../../journal/regions/history.ts'
 import { database } from '../config/options.ts'
-import { readClusterFile, readSecrets } from '../data-dir/cluster-dir.ts'
+import { pathsOf, readClusterFile, readSecrets, type ClusterFile } from '../data-dir/cluster-dir.ts'
 import { findSocketDir, socketsIn } from '../data-dir/socket-dir.ts'
 import { readJson } from '../json.ts'
+import { readRegistry } from '../machines/registry.ts'
+import { isRemoved } from '../machines/revocation.ts'
+import { currentEpoch, regionOf } from './epochs.ts'
+import { readRegionState } from './local-state.ts'
 import { lostPaths, lostRoot, type LostManifest } from './lost-directory.ts'
+import { findFork } from './protocol.ts'
 
 const formats = { list: listFormat, json: jsonFormat, sql: sqlFormat } as const
+
+/** The lost entries of one epoch, and where they are. */
+interface LostEntries extends Omit<LostManifest, 'version' | 'time'> {
+  readonly journal: string
+  readonly certificationLogs: readonly string[]
+}
 
 export interface LostReportOptions {
   readonly format: keyof typeof formats
@@ -34,15 +48,14 @@ export async function reportLostTransactions(data: string, { format, write, warn
       hint: 'Specify the data directory of a machine of the old primary region with --data.',
     })
   }
-  const manifests = readManifests(dir, warn)
+  const manifests = [...readManifests(dir, warn), ...(await findInOwnJournal(dir, file, warn))]
   const runtime = manifests.length === 0 ? undefined : findSocketDir(dir)
   const socketDirs = runtime === undefined ? [] : file.members.map(socketsIn(runtime).node)
   const catalog = await readCatalog({ socketDirs, database, agentSecret: secrets.agentSecret })
   if (catalog === undefined && manifests.length > 0)
     warn('no node of this machine is running, so other databases are shown by OID and --sql includes generated columns')
   const output = formats[format](write, catalog ?? firstDatabaseOnly)
-  for (const { epoch, region, after, last, survivingNodes } of manifests) {
-    const paths = lostPaths(dir, epoch)
+  for (const { epoch, region, after, last, survivingNodes, certificationLogs, ...paths } of manifests) {
     await using journal = await openFileJournal({
       directory: paths.journal,
       copiedBehind: 0,
@@ -56,8 +69,7 @@ export async function reportLostTransactions(data: string, { format, write, warn
       })
     }
     const trimmed = first > after + 1 ? { from: after + 1, to: first - 1 } : null
-    const nodes = readdirSync(paths.root).flatMap((name) => parseNodeName(name) ?? [])
-    const source = { journal, after, certificationLogs: nodes.map(paths.certificationResults) }
+    const source = { journal, after, certificationLogs }
     await readLostTransactions(source, output.beginEpoch({ epoch, region, after, last, trimmed, survivingNodes }))
     output.endEpoch()
   }
@@ -66,17 +78,47 @@ export async function reportLostTransactions(data: string, { format, write, warn
 
 const firstDatabaseOnly: Catalog = new Map([[firstDatabase, { name: database, generatedColumns: new Set() }]])
 
-function readManifests(dir: string, warn: (text: string) => void): readonly LostManifest[] {
+function readManifests(dir: string, warn: (text: string) => void): readonly LostEntries[] {
   const names = existsSync(lostRoot(dir)) ? readdirSync(lostRoot(dir)) : []
   const epochs = names.filter((name) => /^\d+$/.test(name)).map(Number)
   return epochs
     .toSorted((one, other) => one - other)
     .flatMap((epoch) => {
-      const { manifest, root } = lostPaths(dir, epoch)
+      const { manifest, root, journal, certificationResults } = lostPaths(dir, epoch)
       const fields = readJson(manifest)
       if (fields === undefined) warn(`"${root}" is incomplete and is not listed`)
       else if (fields['version'] !== 1)
         throw new AllwriteError('configuration', `${manifest} was written by a newer version of Allwrite`)
-      return fields === undefined ? [] : (fields as unknown as LostManifest)
+      const nodes = readdirSync(root).flatMap((name) => parseNodeName(name) ?? [])
+      const certificationLogs = nodes.map(certificationResults)
+      return fields === undefined ? [] : { ...(fields as unknown as LostManifest), journal, certificationLogs }
     })
+}
+
+/** A removed machine never enters the new epoch, so it does not move its journal. */
+async function findInOwnJournal(
+  dir: string,
+  file: ClusterFile,
+  warn: (text: string) => void,
+): Promise<readonly LostEntries[]> {
+  const registry = readRegistry(dir)
+  if (registry?.epochs === undefined) return []
+  const { journal, node } = pathsOf(dir)
+  const local = readRegionState(dir) ?? { epochs: registry.epochs.slice(0, 1) }
+  const stored = isRemoved(registry, file.machine) ? await readIdentity(journal) : undefined
+  const fork = stored === undefined ? undefined : findFork(stored, local, registry)
+  if (fork === undefined) {
+    if (currentEpoch(registry).region === regionOf(file))
+      warn(
+        'this machine still counts its region as the primary; if there was a failover, let it reach the other region first',
+      )
+    return []
+  }
+  const last = await readLastPosition(journal)
+  if (last <= fork.after) return []
+  const { number: epoch, region } = local.epochs.at(-1)!
+  const certificationLogs = file.members.map((member) => join(node(member), certificationLogFile))
+  return [
+    { epoch, region, after: fork.after, last, survivingNodes: fork.survivingNodes ?? [], journal, certificationLogs },
+  ]
 }

@@ -58,6 +58,12 @@ export const openRegions = (
     get rpoMs() {
       return controller.state?.registry.rpoMs
     },
+    get isRpoSuspended() {
+      return controller.state?.registry.isRpoSuspended === true
+    },
+    get isRpoBlocked() {
+      return controller.journalStatus?.isRpoBlocked === true
+    },
     get mustDisableSubscriptions() {
       return controller.state?.registry.mustDisableSubscriptions === true
     },

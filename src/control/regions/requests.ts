@@ -20,16 +20,24 @@ export type RegionChange =
       readonly region: string
       readonly allowDataLoss: boolean
       readonly allowSplitBrain?: boolean
+      /** Reports that description as progress, and succeeds without a change. */
+      readonly isPreview?: boolean
     }
   /** Sets the RPO bound, or removes it if `ms` is null. */
   | { readonly action: 'rpo'; readonly ms: number | null }
 
 /** @throws AllwriteError protocol */
 export const parseRegionChange = (value: unknown): RegionChange => {
-  const { action, region, allowDataLoss, allowSplitBrain, ms } = fieldsOf(value)
+  const { action, region, allowDataLoss, allowSplitBrain, isPreview, ms } = fieldsOf(value)
   if (action === 'switchover' && typeof region === 'string') return { action, region }
   if (action === 'failover' && typeof region === 'string')
-    return { action, region, allowDataLoss: allowDataLoss === true, allowSplitBrain: allowSplitBrain === true }
+    return {
+      action,
+      region,
+      allowDataLoss: allowDataLoss === true,
+      allowSplitBrain: allowSplitBrain === true,
+      isPreview: isPreview === true,
+    }
   if (action === 'rpo' && (ms === null || (typeof ms === 'number' && Number.isSafeInteger(ms)))) return { action, ms }
   throw new AllwriteError('protocol', 'invalid region command')
 }

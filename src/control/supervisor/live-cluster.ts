@@ -187,6 +187,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       ...(machines.status && { machines: machines.status }),
       ...(hasRegions && { region: regions.own, regions: regionStatus }),
       ...(regions.rpoMs !== undefined && { rpoMs: regions.rpoMs }),
+      ...(regions.rpoMs !== undefined && regions.isRpoSuspended && { rpoSuspended: true }),
     }
   }
 

@@ -70,7 +70,7 @@ export interface NodeSlotOptions {
   readonly elsewhere: () => readonly number[]
   readonly regions: Pick<Regions, 'own' | 'primary' | 'regionOfNode' | 'mustDisableSubscriptions'>
   readonly clusterVersion: () => number
-  /** Returns true if this machine is without quorum. */
+  /** Returns true if this machine is without quorum, or the RPO bound has stopped it. */
   readonly isCutOff: () => boolean
   /** Called when the node's state has changed in a way that affects routing. */
   readonly onChange: () => void

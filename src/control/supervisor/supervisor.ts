@@ -247,7 +247,7 @@ async function startLocked(
       elsewhere: () => machines.nodes.map((node) => node.id),
       regions: machines.regions,
       clusterVersion: () => machines.version.current,
-      isCutOff: () => journalWatch.isAway && machines.others.length > 0,
+      isCutOff: () => (journalWatch.isAway && machines.others.length > 0) || machines.regions.isRpoBlocked,
       onChange: changed,
     })
   for (const id of members)

@@ -181,6 +181,11 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
   const [machineTitle, ...machines] = machineLines(status)
   const [regionTitle, ...regions] = regionLines(status.regions ?? [])
   const isBlocked = status.regions?.some(({ rpoBlocked }) => rpoBlocked) === true
+  const rpoState = status.rpoSuspended
+    ? paint.yellow(', suspended until a secondary region follows again')
+    : isBlocked
+      ? paint.red(', commits are waiting for a secondary region')
+      : ''
   const paintState = (row: string, node: NodeStatus | undefined) => {
     if (node?.state === 'serving') return row
     const isWrong = node?.state === 'inconsistent' || (node?.state === 'down' && !node.stopped)
@@ -200,11 +205,7 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
     ...(status.trouble === undefined ? [] : ['', paint.red(`journal: ${status.trouble}`)]),
     ...(machines.length === 0 ? [] : ['', paint.dim(machineTitle ?? ''), ...machines]),
     ...(regions.length === 0 ? [] : ['', paint.dim(regionTitle ?? ''), ...regions]),
-    ...(status.rpoMs === undefined
-      ? []
-      : [
-          `RPO bound: ${status.rpoMs / 1000} s${isBlocked ? paint.red(', commits are waiting for a secondary region') : ''}`,
-        ]),
+    ...(status.rpoMs === undefined ? [] : [`RPO bound: ${status.rpoMs / 1000} s${rpoState}`]),
     ...versionLines(status),
     ...[...quorumWarnings(status.machines ?? []), status.clusterVersion?.problem ?? []]
       .flat()
