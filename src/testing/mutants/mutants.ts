@@ -247,7 +247,7 @@ export const mutants: readonly Mutant[] = [
     name: 'a transaction that has lost its locks goes into a group with their next holder',
     file: 'node/order/submissions.js',
     original: 'if (options.groups.withdraw(pending))\n                    pending.outcome.resolve(vanished);',
-    replacement: '',
+    replacement: 'if (false);',
     caughtBy: simulation(/no update is lost/),
   },
   {
