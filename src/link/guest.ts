@@ -16,6 +16,7 @@ export interface Address {
 }
 
 const connectWithinMs = 10_000
+const answerLengthMax = 64 * 1024
 
 /**
  * Opens a stream to the service that the machine offers to guests under `name`.
@@ -41,6 +42,30 @@ export const connectAsGuest = async (address: Address, authority: string, name: 
   const stream = await knock(address, { ca: shown, checkServerIdentity: () => undefined })
   stream.write(`${name}\n`)
   return stream
+}
+
+/**
+ * Sends one line to a guest service of a machine whose certificate cannot be verified, and returns its answer. The caller must
+ * authenticate the answer, and send no secret.
+ * @throws the system or TLS error
+ */
+export const askAsStranger = async (
+  address: Address,
+  name: string,
+  line: string,
+  withinMs: number,
+): Promise<string> => {
+  const stream = await dial({ ...address, rejectUnauthorized: false }, withinMs)
+  const timer = setTimeout(() => stream.destroy(new Error('no answer')), withinMs)
+  try {
+    stream.setEncoding('utf8').write(`${name}\n${line}\n`)
+    let answer = ''
+    for await (const part of stream) if ((answer += String(part)).length > answerLengthMax) break
+    return answer
+  } finally {
+    clearTimeout(timer)
+    stream.destroy()
+  }
 }
 
 const nameOf = ({ host, port }: Address): string => `${host}:${port}`

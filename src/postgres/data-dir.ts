@@ -16,6 +16,7 @@ import { fsyncDirectory } from '../wire/durable-file.ts'
 import type { PostgresBinaries } from './binaries.ts'
 import { assertReachable, ensureOwned, serverIdentity, type Identity } from './identity.ts'
 import { errorTextOf } from './system-error.ts'
+import { provideUserName } from './user-name.ts'
 
 /** The superuser that initdb creates, which is the agent's own role. */
 export const superuser = 'allwrite'
@@ -71,7 +72,14 @@ async function runInitdb(
     --locale-provider=builtin --builtin-locale=C.UTF-8 ${options.fsync ? '' : '--no-sync'}`
     .trim()
     .split(/\s+/)
-  const env = { PATH: process.env['PATH'] ?? '/usr/bin:/bin', LC_ALL: 'C', ...timeZone(), ...options.binaries.env }
+  using user = provideUserName(options.binaries.initdb, `${directory}.user`)
+  const env = {
+    PATH: process.env['PATH'] ?? '/usr/bin:/bin',
+    LC_ALL: 'C',
+    ...timeZone(),
+    ...options.binaries.env,
+    ...user.env,
+  }
   const run = (locale: string) =>
     promisify(execFile)(
       options.binaries.initdb,

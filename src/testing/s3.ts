@@ -9,8 +9,9 @@ import { existsSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
-import { findInstaller, installPackage, installedBinDir, type CondaForgePackage } from '../postgres/index.ts'
+import { findInstaller, installedBinDir, type CondaForgePackage } from '../postgres/index.ts'
 import { freePorts } from './ports.ts'
+import { provideFromCondaForge } from './tools.ts'
 import { until } from './wait.ts'
 
 const minio: CondaForgePackage = {
@@ -26,14 +27,6 @@ export const needsS3: string | false =
   installedBinDir(minio) === undefined && findInstaller() === undefined
     ? 'micromamba, which brings MinIO, is not installed'
     : false
-
-const findMinio = async (): Promise<string> => {
-  const [installed, installer] = [installedBinDir(minio), findInstaller()]
-  if (installed !== undefined) return join(installed, minio.program)
-  if (installer === undefined) throw new Error('there is no micromamba')
-  await installPackage(minio, installer, () => undefined)
-  return findMinio()
-}
 
 export interface TestS3 extends AsyncDisposable {
   /** An empty bucket: `s3://…`. */
@@ -59,7 +52,7 @@ export const s3Env = (address: string) => ({
 
 /** Starts the service, and resolves when its bucket exists. */
 export const startS3 = async (): Promise<TestS3> => {
-  const program = await findMinio()
+  const program = join(await provideFromCondaForge(minio), minio.program)
   // On a real disk, MinIO's fsync for each object would take most of a test's time.
   const memory = '/dev/shm'
   const folder = mkdtempSync(join(existsSync(memory) ? memory : tmpdir(), 'allwrite-s3-'))

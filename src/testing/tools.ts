@@ -4,6 +4,7 @@
  * @module
  */
 import { execFileSync, spawn } from 'node:child_process'
+import { findInstaller, installPackage, installedBinDir, type CondaForgePackage } from '../postgres/index.ts'
 
 export { condaForgeBinDir } from '../postgres/index.ts'
 
@@ -29,6 +30,15 @@ export const missing = (tool: string): string | false => {
   } catch {
     return `${tool} is not installed`
   }
+}
+
+/** Returns the directory with a package's programs, and installs the package if necessary. */
+export const provideFromCondaForge = async (wanted: CondaForgePackage): Promise<string> => {
+  const [installed, installer] = [installedBinDir(wanted), findInstaller()]
+  if (installed !== undefined) return installed
+  if (installer === undefined) throw new Error('there is no micromamba')
+  await installPackage(wanted, installer, () => undefined)
+  return provideFromCondaForge(wanted)
 }
 
 /** Runs a program to completion and returns its output. The caller must check the exit code. */

@@ -3,11 +3,9 @@
  *
  * @module
  */
-import { readFileSync } from 'node:fs'
 import { InvalidArgumentError, Option, type Command } from 'commander'
 import { AllwriteError } from '../../core/errors.ts'
-import { errorTextOf } from '../../postgres/index.ts'
-import { decodeTextFile } from '../../wire/text-file.ts'
+import { readOptionFile } from '../config/option-files.ts'
 import { parseSwitch } from '../config/options.ts'
 import { parseConfigEntries, type ConfigValue } from './config-entries.ts'
 
@@ -21,7 +19,7 @@ export const withConfigFile = (command: Command): Command =>
     )
     .hook('preAction', () => {
       const path: unknown = command.opts()['config']
-      if (typeof path === 'string') applyConfig(command, path, textOf(path))
+      if (typeof path === 'string') applyConfig(command, path, readOptionFile(path))
     })
 
 /** @throws AllwriteError configuration, with one DETAIL line for each invalid line of the file */
@@ -68,13 +66,4 @@ const parseValue = (option: Option, value: ConfigValue): unknown => {
 const parseBoolean = (text: string): boolean => {
   if (/^(?:true|yes|on)$/i.test(text)) return true
   return /^(?:false|no|off)$/i.test(text) ? false : parseSwitch(text)
-}
-
-const textOf = (path: string): string => {
-  try {
-    return decodeTextFile(readFileSync(path), path)
-  } catch (thrown) {
-    if (thrown instanceof AllwriteError) throw thrown
-    throw new AllwriteError('configuration', `could not read "${path}"`, { detail: errorTextOf(thrown), cause: thrown })
-  }
 }

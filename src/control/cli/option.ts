@@ -11,6 +11,11 @@ import { defaults } from '../config/options.ts'
 export const dataOption = (): Option =>
   new Option('--data <dir>', 'data directory of the cluster').env('ALLWRITE_DATA').default(defaults.dir)
 
+export const addressOption = (): Option =>
+  new Option('--address <host>', 'host name or IP address at which other machines can reach this machine').env(
+    'ALLWRITE_ADDRESS',
+  )
+
 /** Returns an option whose value `parse` validates. An invalid value is a usage error. */
 export function checkedOption(
   flags: string,

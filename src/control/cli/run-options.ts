@@ -5,6 +5,7 @@
  */
 import { resolve } from 'node:path'
 import { Option, type Command } from 'commander'
+import { AllwriteError } from '../../core/errors.ts'
 import {
   validateOptions,
   defaults,
@@ -21,10 +22,13 @@ import {
   parseVerifyEvery,
   parseSwitch,
   parseZone,
+  type PeerOptions,
   type UpOptions,
 } from '../config/options.ts'
+import { readSecretFile } from '../config/option-files.ts'
+import { parseHost } from '../machines/address.ts'
 import { withConfigFile } from './config-file.ts'
-import { checkedOption, dataOption } from './option.ts'
+import { addressOption, checkedOption, dataOption } from './option.ts'
 import {
   endpointOption,
   endpointsOf,
@@ -124,6 +128,7 @@ export const withRunOptions = (command: Command): Command =>
         parseSwitch,
       ),
     )
+    .addOption(addressOption())
     .addOption(
       new Option('--etcd-bin <file>', 'etcd binary for a cluster of several machines (default: search PATH)').env(
         'ALLWRITE_ETCD_BIN',
@@ -217,6 +222,7 @@ export function readRunOptions(fields: Readonly<Record<string, unknown>>): UpOpt
   }
   // An empty environment variable counts as unset.
   const [backupTo, backupKeyFile] = ['backupTo', 'backupKeyFile'].map((name) => text(name) || undefined)
+  const [address, passwordFile] = ['address', 'passwordFile'].map((name) => text(name) || undefined)
   return validateOptions({
     dir: text('data') ?? defaults.dir,
     nodes: number('nodes'),
@@ -229,6 +235,9 @@ export function readRunOptions(fields: Readonly<Record<string, unknown>>): UpOpt
     zone: text('zone') ?? undefined,
     preferZone: text('preferZone') ?? undefined,
     region: text('region') ?? undefined,
+    address: address && parseHost(address),
+    peers: peerOptionsOf(text('peers'), text('peersFile'), text('secretFile')),
+    password: passwordFile && readSecretFile(resolve(passwordFile)),
     journal: text('journal') ?? undefined,
     journalRetainBytes: number('journalRetain'),
     journalCapBytes: number('journalCap'),
@@ -250,4 +259,15 @@ export function readRunOptions(fields: Readonly<Record<string, unknown>>): UpOpt
     backupTo: backupTo === undefined || backupTo.startsWith('s3://') ? backupTo : resolve(backupTo),
     backupKeyFile: backupKeyFile && resolve(backupKeyFile),
   })
+}
+
+/** An empty list is not ignored: without one, a machine with an empty disk would create a second cluster. */
+function peerOptionsOf(list: string | null, file: string | null, secretFile: string | null): PeerOptions | undefined {
+  if (list === null && file === null && secretFile === null) return undefined
+  if (secretFile === null || (list === null) === (file === null))
+    throw new AllwriteError(
+      'configuration',
+      '--secret-file must be specified together with either --peers or --peers-file',
+    )
+  return { source: file === null ? { list: list ?? '' } : { file: resolve(file) }, secretFile: resolve(secretFile) }
 }

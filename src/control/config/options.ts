@@ -35,6 +35,12 @@ export interface UpOptions {
   readonly preferZone: string | undefined
   /** This machine's region. If undefined, the stored region is kept. */
   readonly region?: string | undefined
+  /** The host at which other machines reach this one. If undefined, the stored one is kept. */
+  readonly address?: string | undefined
+  /** Set for a declarative start. */
+  readonly peers?: PeerOptions | undefined
+  /** The password of the role `postgres` in a new cluster. If undefined, one is generated. */
+  readonly password?: string | undefined
   /** The address of an external etcd for the journal. */
   readonly journal: string | undefined
   readonly journalRetainBytes: number | undefined
@@ -67,6 +73,11 @@ export interface UpOptions {
   readonly backupKeyFile?: string | undefined
   /** Set by `allwrite demo`. The console then shows these figures and allows killing nodes. */
   readonly demo?: () => DemoFigures
+}
+
+export interface PeerOptions {
+  readonly source: { readonly list: string } | { readonly file: string }
+  readonly secretFile: string
 }
 
 export const defaults = {
@@ -300,6 +311,8 @@ export function validateOptions(options: UpOptions): UpOptions {
         'Without pooling, nodes see the address of the proxy instead of the client, so pg_hba.conf would treat remote clients as local.',
     })
   }
+  if (options.peers !== undefined && options.fsync === false)
+    throw new AllwriteError('configuration', 'a peer list cannot be used with "--fsync off"')
   if (journalRetainBytes !== undefined && journalCapBytes !== undefined && journalRetainBytes > journalCapBytes) {
     throw new AllwriteError('configuration', '--journal-retain is larger than --journal-cap')
   }

@@ -10,7 +10,7 @@
  *     DIR/region.json    the epoch that this machine is in (regions/local-state.ts)
  *     DIR/version-hold   exists while the cluster version is held (upgrade/hold-file.ts)
  *     DIR/lost/          journal entries that a regional failover lost (regions/lost-directory.ts)
- *     DIR/removed/       directories of removed nodes: never read again, and the user may delete them
+ *     DIR/removed/       directories of removed nodes and machines: never read again, and the user may delete them
  *
  * A node number is never reused, because it stays in the node's journal records and in the transaction IDs in other
  * nodes' data (RULES 1, 3). The next number is saved in cluster.json before the node's directory is created.
@@ -127,6 +127,8 @@ export interface RequestedSettings {
   readonly fsync: boolean | undefined
   readonly journal: string | undefined
   readonly region?: string | undefined
+  /** The password of `postgres` in a new cluster. */
+  readonly password?: string | undefined
 }
 
 /** Returns the paths inside a cluster directory. */
@@ -149,8 +151,14 @@ export const pathsOf = (dir: string) => ({
 /** When running as root, the server's OS user must be able to traverse the directory. */
 const folderMode = (): number => (serverIdentity() ? 0o711 : 0o700)
 
-/** The files that a user may put in the directory, even before the first start. */
-const usersFiles: ReadonlySet<string> = new Set(['pg_hba.conf', 'postgresql.conf', 'root.crt', 'aws.json'])
+/** The files that a user or a new file system may put in the directory, even before the first start. */
+const usersFiles: ReadonlySet<string> = new Set([
+  'pg_hba.conf',
+  'postgresql.conf',
+  'root.crt',
+  'aws.json',
+  'lost+found',
+])
 
 /**
  * Creates the directory or accepts an existing one. It changes no files, so it may be called before the lock is held.
@@ -224,7 +232,7 @@ export function openClusterDir(dir: string, requested: RequestedSettings): OpenC
     ...(region === undefined ? {} : { region }),
   }
   requirePort(file.basePort, file.members.at(-1) ?? 0)
-  const secrets = readSecrets(dir) ?? makeSecrets(dir, stored !== undefined)
+  const secrets = readSecrets(dir) ?? makeSecrets(dir, stored !== undefined, requested.password)
   const write = (next: ClusterFile): void => {
     writeClusterFile(dir, next)
     file = next
@@ -302,8 +310,24 @@ function setAside(dir: string, node: number): string | undefined {
   const { node: folderOf, removed } = pathsOf(dir)
   if (!existsSync(folderOf(node))) return undefined
   mkdirSync(removed, { recursive: true, mode: 0o700 })
-  const target = join(removed, `n${node}-${new Date().toISOString().replaceAll(/[-:]|\.\d+/g, '')}`)
+  const target = join(removed, `n${node}-${timestamp()}`)
   renameSync(folderOf(node), target)
+  return target
+}
+
+const timestamp = (): string => new Date().toISOString().replaceAll(/[-:]|\.\d+/g, '')
+
+/**
+ * Moves the files of a removed machine to `DIR/removed`, so that the directory can join a cluster again. Call with the lock held.
+ * @returns their new directory
+ */
+export function setMachineAside(dir: string): string {
+  const target = join(pathsOf(dir).removed, `machine-${timestamp()}`)
+  mkdirSync(target, { recursive: true, mode: 0o700 })
+  // After a crash, these two still record the removal, and the next start moves the rest.
+  const last = ['cluster.json', 'machines.json']
+  const others = readdirSync(dir).filter((name) => !usersFiles.has(name) && !['run', 'removed', ...last].includes(name))
+  for (const name of [...others, ...last]) renameSync(join(dir, name), join(target, name))
   return target
 }
 
@@ -375,14 +399,14 @@ export function readSecrets(dir: string): Secrets | undefined {
   throw damaged(path)
 }
 
-function makeSecrets(dir: string, isOld: boolean): Secrets {
+function makeSecrets(dir: string, isOld: boolean, password: string | undefined): Secrets {
   // New passwords would not match those in the servers, so neither clients nor agents could log in.
   if (isOld)
     throw new AllwriteError('configuration', `"${pathsOf(dir).secret}" is missing`, {
       hint: 'Restore the file from a backup.',
     })
   const random = () => randomBytes(24).toString('base64url')
-  const secrets = { appPassword: random(), agentSecret: random() }
+  const secrets = { appPassword: password ?? random(), agentSecret: random() }
   writeJson(pathsOf(dir).secret, secrets)
   return secrets
 }

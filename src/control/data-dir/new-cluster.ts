@@ -133,7 +133,7 @@ function clusterOf(stored: ClusterFile, numbers: readonly number[], nodes: numbe
  * @throws AllwriteError configuration if the directory contains anything else
  */
 async function clearTarget(target: string): Promise<void> {
-  const names = readdirSync(target)
+  const names = readdirSync(target).filter((name) => name !== 'lost+found')
   if (names.length === 0) return
   if (!names.includes(mark) || names.includes('cluster.json')) {
     throw new AllwriteError('configuration', `"${target}" is not empty`, {

@@ -7,6 +7,8 @@
  *     GET  /watch                     proxy/view.ts: a line of JSON on each change, and every 250 ms
  *     GET  /, /primary … /liveness    health.ts: 200 if at least one node passes the check
  *     GET  /nodes/n1/primary …        health.ts: one node, as the supervisor sees it
+ *     GET  /machine/liveness          200 as long as the supervisor responds
+ *     GET  /machine/readiness         200 if this machine's endpoints, its own node and its vote are available
  *     GET  /region/primary            200 if this machine is in the primary region and that region has a ready node
  *     POST /nodes/n1/drain, /nodes/n1/undrain, /pause, /resume
  *     POST / with a form              the RDS API (rds/index.ts)
@@ -20,9 +22,9 @@ import { AllwriteError } from '../../core/errors.ts'
 import { parseNodeName } from '../../core/ids.ts'
 import type { TlsSource } from '../../login/tls.ts'
 import type { ClusterView } from '../../proxy/index.ts'
-import { healthCode, isReady } from './health.ts'
+import { healthCode, isReady, machineLivenessPath } from './health.ts'
 import { checkReadAccess, transportOf } from './http-access.ts'
-import { sendJson, deny, isReadRequest, send, serveWriteRequest, targetOf } from './http.ts'
+import { sendJson, deny, isReadRequest, listenOn, send, serveWriteRequest, targetOf } from './http.ts'
 import { metricsType } from './metrics.ts'
 import { acceptTls } from './optional-tls.ts'
 import type { ClusterStatus } from '../status.ts'
@@ -41,6 +43,8 @@ export interface ClusterApiOptions {
   readonly status: () => ClusterStatus
   readonly view: () => ClusterView
   readonly metrics: () => string
+  /** Returns why this machine is not ready, or undefined if it is. */
+  readonly whyNotReady: () => string | undefined
   readonly setDraining: (id: number, wanted: boolean) => Promise<void>
   readonly setPaused: (wanted: boolean) => Promise<void>
 }
@@ -96,13 +100,7 @@ export async function serveClusterApi(options: ClusterApiOptions): Promise<Clust
     return poll(request, response, options)
   })
   const closeHandshakes = options.tls && acceptTls(server, options.tls)
-  await new Promise<void>((resolve, reject) => {
-    server.once('error', (cause) => {
-      const details = { detail: cause.message, hint: 'Choose different ports with --base-port.', cause }
-      reject(new AllwriteError('configuration', `could not listen on ${host}:${port}`, details))
-    })
-    server.listen({ host, port }, resolve)
-  })
+  await listenOn(server, host, port)
   const timer = setInterval(changed, tellEveryMs)
   return {
     changed,
@@ -122,6 +120,11 @@ function poll(request: IncomingMessage, response: ServerResponse, options: Clust
   if (path === '/metrics') return send(response, 200, metricsType, options.metrics())
   const status = options.status()
   if (path === '/status') return sendJson(response, 200, withoutSecrets(status))
+  if (path === machineLivenessPath) return sendJson(response, 200, { state: status.state })
+  if (path === '/machine/readiness') {
+    const message = options.whyNotReady()
+    return sendJson(response, message === undefined ? 200 : 503, { state: status.state, message })
+  }
   if (path === '/region/primary') {
     const { state, region, regions, nodes } = status
     const role = regions?.find(({ name }) => name === region)?.role ?? 'primary'

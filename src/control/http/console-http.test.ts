@@ -48,6 +48,7 @@ async function serve(hasCertificate = false) {
     console: webConsole,
     status: () => downStatus({ dir, file, secrets: { appPassword: 'p', agentSecret: 's' } }),
     view: () => emptyView,
+    whyNotReady: () => undefined,
     metrics: () => 'metrics',
     setDraining: () => Promise.resolve(),
     setPaused: () => Promise.resolve(),

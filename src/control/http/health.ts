@@ -18,6 +18,8 @@ export interface NodeHealth {
   readonly lagBytes: number
 }
 
+export const machineLivenessPath = '/machine/liveness'
+
 /** Returns true if the node accepts new sessions. */
 export const isReady = ({ state, draining }: Pick<NodeHealth, 'state' | 'draining'>): boolean =>
   state === 'serving' && !draining

@@ -59,6 +59,7 @@ async function serveCluster() {
     token,
     status: () => downStatus({ dir: '/d', file, secrets: { appPassword: 'top@secret', agentSecret: 'x' } }),
     view: () => emptyView,
+    whyNotReady: () => undefined,
     metrics: () => '',
     setDraining: async (id) => void changes.push(`drain ${id}`),
     setPaused: async (wanted) => void changes.push(`pause ${wanted}`),

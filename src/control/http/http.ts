@@ -3,13 +3,23 @@
  *
  * @module
  */
-import type { IncomingMessage, ServerResponse } from 'node:http'
+import type { IncomingMessage, Server, ServerResponse } from 'node:http'
 import { AllwriteError } from '../../core/errors.ts'
 import { checkWriteAccess, type Denial, type HttpAccess } from './http-access.ts'
 import { fieldsOf, type Fields } from '../json.ts'
 
 /** The maximum size of a request body. Valid bodies are very short. */
 const bodyBytesMax = 4_096
+
+/** @throws AllwriteError configuration if the server cannot listen on the address */
+export const listenOn = (server: Server, host: string, port: number): Promise<void> =>
+  new Promise((resolve, reject) => {
+    server.once('error', (cause) => {
+      const details = { detail: cause.message, hint: 'Choose different ports with --base-port.', cause }
+      reject(new AllwriteError('configuration', `could not listen on ${host}:${port}`, details))
+    })
+    server.listen({ host, port }, resolve)
+  })
 
 export function sendJson(response: ServerResponse, code: number, value: object): void {
   send(response, code, 'application/json', `${JSON.stringify(value)}\n`)

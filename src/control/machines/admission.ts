@@ -8,6 +8,7 @@ import { randomUUID } from 'node:crypto'
 import { existsSync, mkdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
+import { addAbortSignal } from 'node:stream'
 import { newestClusterVersion, oldestClusterVersion } from '../../core/cluster-version.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { formatEtcdAddress, parseEtcdAddress } from '../../journal/etcd/address.ts'
@@ -29,6 +30,7 @@ import type { LineError } from '../ipc/line-server.ts'
 import { defaults, machinePorts, nodesMax } from '../config/options.ts'
 import { currentEpoch, defaultRegion, regionOf } from '../regions/epochs.ts'
 import { recordOf, requiredVersion } from '../upgrade/version-record.ts'
+import { addressKey } from './address.ts'
 import { issueMachineCertificate } from './credentials.ts'
 import { serviceNames } from './link-config.ts'
 import { writeRegistry, type MachineEntry, type Registry } from './registry.ts'
@@ -60,7 +62,8 @@ export interface Admission {
 }
 
 /**
- * Assigns a machine number and node numbers. A machine that is already registered keeps its numbers.
+ * Assigns a machine number and node numbers. A machine that is already registered keeps its numbers. A declared machine replaces
+ * its former self, which is marked as leaving.
  * @throws AllwriteError configuration if the cluster is full
  */
 export const admitMachine = (registry: Registry, request: Omit<JoinRequest, 'token' | 'versionMax'>): Registry => {
@@ -73,19 +76,28 @@ export const admitMachine = (registry: Registry, request: Omit<JoinRequest, 'tok
     const entry = { ...known, ...asked }
     return { ...registry, machines: machines.map((other) => (other === known ? entry : other)) }
   }
-  if (members.length + nodes > nodesMax)
-    throw new AllwriteError('configuration', `the cluster has ${members.length} nodes, and the maximum is ${nodesMax}`)
+  const former = new Set(formerSelves(registry, asked).map((entry) => entry.machine))
+  const staying = members.filter((member) => !former.has(member.machine))
+  if (staying.length + nodes > nodesMax)
+    throw new AllwriteError('configuration', `the cluster has ${staying.length} nodes, and the maximum is ${nodesMax}`)
   const added = Array.from({ length: nodes }, (_, at) => ({ node: nextNode + at, machine }))
   const primary = currentEpoch(registry).region
   const region = asked.region ?? primary
   return {
     ...registry,
-    machines: [...machines, { machine, ...asked, ...(region !== defaultRegion && { region }) }],
+    machines: [
+      ...machines.map((entry): MachineEntry => (former.has(entry.machine) ? { ...entry, leaving: true } : entry)),
+      { machine, ...asked, ...(region !== defaultRegion && { region }) },
+    ],
     members: [...members, ...added],
     nextMachine: machine + 1,
     nextNode: nextNode + nodes,
   }
 }
+
+/** Returns the machines that a joining machine replaces: those at its address, if it is declared. */
+export const formerSelves = ({ machines }: Registry, asked: Omit<MachineEntry, 'machine'>): readonly MachineEntry[] =>
+  machines.filter((entry) => asked.isDeclared && entry.id !== asked.id && addressKey(entry) === addressKey(asked))
 
 export interface JoinOptions {
   readonly dir: string
@@ -100,6 +112,9 @@ export interface JoinOptions {
   /** If undefined, the machine joins the primary region. */
   readonly region?: string | undefined
   readonly basePort: number | undefined
+  /** True if the token is sealed with the secret of a peer list. */
+  readonly isDeclared?: boolean
+  readonly signal?: AbortSignal
 }
 
 /**
@@ -130,11 +145,14 @@ export const joinCluster = async (requested: JoinOptions, onProgress: ProgressCa
     id,
     host,
     ...machinePorts(basePort),
+    ...(requested.host === undefined && { isDetected: true }),
+    ...(requested.isDeclared === true && { isDeclared: true }),
     ...(zone !== undefined && { zone }),
     ...(region !== undefined && { region }),
     nodes,
     versionMax: newestClusterVersion,
   }
+  if (requested.signal !== undefined) addAbortSignal(requested.signal, stream)
   stream.write(`${JSON.stringify(request)}\n`)
   let admission: Admission | undefined
   for await (const line of createInterface({ input: stream })) {

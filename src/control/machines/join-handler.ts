@@ -6,38 +6,58 @@
  */
 import { AllwriteError } from '../../core/errors.ts'
 import { readIdentity } from '../../journal/regions/history.ts'
+import { fingerprintOf } from '../../trust/certificates.ts'
 import { parseRegion } from '../config/options.ts'
 import { ownEtcd, pathsOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { fieldsOf, type Fields } from '../json.ts'
+import type { Declaration } from '../peers/declaration.ts'
+import { answerProbe, isProbe } from '../peers/probe.ts'
 import { currentEpoch, regionNames } from '../regions/epochs.ts'
 import { requireJoinerVersion } from '../upgrade/releases.ts'
 import { recordOf, requiredVersion } from '../upgrade/version-record.ts'
-import { admitMachine, portableJournal, readUserConfigFiles, type Admission } from './admission.ts'
-import { readAuthority } from './credentials.ts'
+import { addressKey } from './address.ts'
+import { admitMachine, formerSelves, portableJournal, readUserConfigFiles, type Admission } from './admission.ts'
+import { machineName, readAuthority } from './credentials.ts'
 import type { RegistryCache } from './registry-cache.ts'
-import { removedMachines, type Registry } from './registry.ts'
+import { removedMachines, type MachineEntry, type Registry } from './registry.ts'
 import { checkToken } from './token.ts'
 
 export interface JoinHandlerOptions {
   readonly cluster: OpenClusterDir
   readonly registry: RegistryCache
   readonly moveJournalToEtcd: (onProgress: ProgressCallback) => Promise<void>
+  /** Reads the peer list and the secret. @throws AllwriteError configuration if this machine has none */
+  readonly declaration: () => Declaration
+  readonly isLive: (machine: number) => boolean
 }
 
 /**
- * Handles a machine's request to join.
+ * Handles a machine's request to join, or the probe that precedes it.
  * @throws AllwriteError with the reason if the request is rejected
  */
-export type JoinHandler = (request: Fields, onProgress: ProgressCallback) => Promise<Admission>
+export type JoinHandler = (request: Fields, onProgress: ProgressCallback) => Promise<object>
 
-export const createJoinHandler = ({ cluster, registry, moveJournalToEtcd }: JoinHandlerOptions): JoinHandler => {
+export const createJoinHandler = (options: JoinHandlerOptions): JoinHandler => {
+  const { cluster, registry, moveJournalToEtcd, declaration } = options
   const { dir, secrets } = cluster
   let sharing: Promise<void> | undefined
 
-  return async (request, onProgress) => {
+  /** If no running machine listed the new one, it would be removed again (peers/departures.ts). */
+  const requireDeclared = (asked: Omit<MachineEntry, 'machine'>): void => {
+    if (!declaration().peers.some((peer) => addressKey(peer) === addressKey(asked)))
+      throw new AllwriteError('configuration', `${addressKey(asked)} is not in the peer list of the other machines`)
+    const running = formerSelves(registry.now(), asked).find(({ machine }) => options.isLive(machine))
+    if (running !== undefined)
+      throw new AllwriteError('unavailable', `${machineName(running.machine)} is still running at ${addressKey(asked)}`)
+  }
+
+  const admit = async (request: Fields, onProgress: ProgressCallback): Promise<Admission> => {
+    const isDeclared = request['isDeclared'] === true
     const requireAdmissible = (against: Registry): void => {
-      checkToken(secrets.agentSecret, String(request['token']), Date.now(), removedMachines(against).length)
+      // A removal revokes tokens, but not the secret of the peer list, which is in no data directory.
+      if (isDeclared) checkToken(declaration().secret, String(request['token']), Date.now(), 0)
+      else checkToken(secrets.agentSecret, String(request['token']), Date.now(), removedMachines(against).length)
       requireJoinerVersion(request['versionMax'], requiredVersion(recordOf(against)))
     }
     requireAdmissible(registry.now())
@@ -52,7 +72,12 @@ export const createJoinHandler = ({ cluster, registry, moveJournalToEtcd }: Join
     const ports = { clients: Number(clients), peers: Number(peers) }
     const isNamed = typeof zone === 'string'
     const named = { ...(isNamed && { zone }), ...(typeof region === 'string' && { region: parseRegion(region) }) }
-    const asked = { id, host, port: Number(port), ...named, nodes: Number(nodes), etcd: ports }
+    const flags = {
+      ...(isDeclared && { isDeclared }),
+      ...(request['isDetected'] === true && { isDetected: true as const }),
+    }
+    const asked = { id, host, port: Number(port), ...named, ...flags, nodes: Number(nodes), etcd: ports }
+    if (isDeclared) requireDeclared(asked)
     if (!cluster.file.fsync) {
       throw new AllwriteError('configuration', 'cannot add a machine to a cluster that runs with "--fsync off"', {
         detail:
@@ -90,6 +115,14 @@ export const createJoinHandler = ({ cluster, registry, moveJournalToEtcd }: Join
       files: readUserConfigFiles(dir),
     }
   }
+
+  return async (request, onProgress) =>
+    isProbe(request)
+      ? answerProbe(request, declaration().secret, {
+          kind: 'member',
+          authority: fingerprintOf(readAuthority(dir).cert),
+        })
+      : admit(request, onProgress)
 }
 
 /** Records the first epoch, unless the cluster already has regions. */

@@ -5,7 +5,7 @@
  * 1. Each supervisor runs its own machine's nodes. It receives the state of the other machines' nodes
  *    (remote-machine.ts) and forwards commands to them (command-routing.ts).
  * 2. The registry lists the cluster's members. A change reaches all machines within a second or two.
- * 3. The link starts when the first join token is issued, and etcd starts when a second machine joins the same region. Until then the
+ * 3. The link starts when the first join token is issued or a peer list is given, and etcd starts when a second machine joins the same region. Until then the
  *    cluster behaves as a single-machine cluster.
  * 4. A removed machine does not start, and stops if it is running (revocation.ts).
  *
@@ -14,7 +14,6 @@
 import { randomUUID } from 'node:crypto'
 import { existsSync, mkdirSync, renameSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { networkInterfaces, type NetworkInterfaceInfo } from 'node:os'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import { fingerprintOf, makeAuthority } from '../../trust/certificates.ts'
@@ -23,9 +22,11 @@ import { ownEtcd, pathsOf, urlsOf, type OpenClusterDir } from '../data-dir/clust
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { serveLines } from '../ipc/line-server.ts'
 import type { NodeReport } from '../supervisor/node-report.ts'
-import { listenHost, machinePorts } from '../config/options.ts'
+import { machinePorts, type PeerOptions } from '../config/options.ts'
 import { requireFreePorts } from '../config/ports.ts'
 import { socketsIn } from '../data-dir/socket-dir.ts'
+import { openPeerList } from '../peers/declaration.ts'
+import { watchDepartures } from '../peers/departures.ts'
 import { createRdsStore, type RdsStore } from '../rds/store.ts'
 import type { LocalProcesses } from '../regions/controller.ts'
 import { regionNames, regionOf } from '../regions/index.ts'
@@ -33,13 +34,14 @@ import { openRegions, type OpenRegions } from '../regions/open.ts'
 import type { MachineStatus } from '../status.ts'
 import { stopTimeoutsMs } from '../supervisor/stop-timeouts.ts'
 import { createClusterVersion, type ClusterVersion, type ClusterVersionOptions } from '../upgrade/cluster-version.ts'
+import { currentAddress, firstAddress, listenAddressFor } from './address.ts'
 import { issueMachineCertificate, machineName, readAuthority } from './credentials.ts'
 import { createJoinHandler } from './join-handler.ts'
 import { createRegistryCache, type RegistryCache } from './registry-cache.ts'
 import { linkConfig } from './link-config.ts'
 import { followMachine, type RemoteMachine } from './remote-machine.ts'
 import { createManagedEtcd, type ManagedEtcd } from './managed-etcd.ts'
-import { missingQuorum } from './quorum.ts'
+import { hasNeededVote, missingQuorum } from './quorum.ts'
 import { holdersOf, removedMachines, withoutMachine } from './registry.ts'
 import { removeMachine } from './removal.ts'
 import { askForRevocation, removedError } from './revocation.ts'
@@ -53,6 +55,10 @@ export interface Machines extends AsyncDisposable {
   readonly status: readonly MachineStatus[] | undefined
   /** The machine that hosts the leader of the cluster's own etcd, if there is one. */
   readonly etcdLeader: number | undefined
+  /** False while the fault tolerance of the cluster's own etcd depends on a vote that this machine lacks. */
+  readonly hasNeededVote: boolean
+  /** This machine's peer list, if it has one. */
+  readonly peers: readonly string[] | undefined
   /** The state of the RDS API, which all machines share. */
   readonly rds: RdsStore
   /** True if this machine has a zone and is not the only one. */
@@ -76,6 +82,8 @@ export interface Machines extends AsyncDisposable {
    * @throws AllwriteError configuration if this machine was removed, or another runs an incompatible release
    */
   start(): Promise<void>
+  /** Lets the machines of the peer list join a cluster that this machine has founded. Call it once the nodes serve. */
+  openToPeers(): Promise<void>
   /** Returns the etcd- and region-related part of the journal process's configuration. */
   journal(): object
   /** Returns the command line with which another machine joins. */
@@ -103,6 +111,9 @@ export interface MachinesOptions extends Pick<ClusterVersionOptions, 'release' |
   /** This machine's zone. If undefined, the stored zone is kept. */
   readonly zone: string | undefined
   readonly preferZone: string | undefined
+  /** The host at which other machines reach this one. If undefined, the stored one is kept. */
+  readonly address: string | undefined
+  readonly peers: PeerOptions | undefined
   /** Reopens the journal with the current configuration. */
   readonly renewJournal: () => Promise<void>
   /** Switches the journal process to a new etcd address. */
@@ -198,11 +209,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
       history,
     })
   }
-  /** Binds to the advertised address if it is local. A host name or a router's address may lead to any interface. */
-  const listenAt = (host: string): string => {
-    if (options.listen !== listenHost) return options.listen
-    return ownAddresses().some(({ address }) => address === host) ? host : '0.0.0.0'
-  }
+  const listenAt = (host: string): string => listenAddressFor(options.listen, host)
   const link = options.makeLink(linkNow)
   const createEtcd = (): ManagedEtcd =>
     createManagedEtcd({
@@ -261,7 +268,9 @@ export const openMachines = (options: MachinesOptions): Machines => {
     renameSync(path, join(removed, `etcd-${new Date().toISOString().replaceAll(/[-:.]/g, '')}`))
   }
 
-  const admit = createJoinHandler({ cluster, registry, moveJournalToEtcd })
+  const peerList = openPeerList(options.peers, machinePorts(cluster.file.basePort).port)
+  const isLive = (machine: number): boolean => machine === cluster.file.machine || others.get(machine)?.isLive === true
+  const admit = createJoinHandler({ cluster, registry, moveJournalToEtcd, isLive, declaration: peerList.read })
 
   let announcedAddress = ''
   let isStarted = false
@@ -307,14 +316,13 @@ export const openMachines = (options: MachinesOptions): Machines => {
     const hasRegions = regionNames(registry.now()).length > 1
     return registry.now().machines.map((entry): MachineStatus => {
       const { machine, host, port, zone, leaving } = entry
-      const isUp = machine === cluster.file.machine || others.get(machine)?.isLive === true
       const release = machine === cluster.file.machine ? options.release : others.get(machine)?.software?.release
       return {
         id: machineName(machine),
         address: `${host}:${port}`,
         ...(zone !== undefined && { zone }),
         ...(hasRegions && { region: regionOf(entry) }),
-        state: leaving === true ? 'leaving' : isUp ? 'up' : 'away',
+        state: leaving === true ? 'leaving' : isLive(machine) ? 'up' : 'away',
         ...(release !== undefined && { release }),
         ...etcd.stateOf(machine),
       }
@@ -349,14 +357,53 @@ export const openMachines = (options: MachinesOptions): Machines => {
     options.onRemoved()
   }
 
-  const start = async (): Promise<void> => {
+  const remove = async (machine: number, onProgress: ProgressCallback): Promise<void> => {
+    // Only a holder can reach etcd.
+    const holder = controller.role === 'holder' ? undefined : liveHolder()
+    if (holder !== undefined && holder.entry.machine !== machine)
+      return holder.sendRequest({ command: 'remove', node: machineName(machine) }, onProgress)
+    await removeMachine({
+      machine,
+      others: [...others.values()],
+      registry: registry.now,
+      change: registry.change,
+      etcdAddress,
+      isOwnEtcd: cluster.file.journal === ownEtcd,
+      journalSocket: sockets.journal,
+      onProgress,
+    })
+  }
+
+  const removeDeparted = (own: number): Promise<void> => {
+    const { onProgress } = options
+    const machines = () =>
+      registry.now().machines.map((entry) => ({
+        entry,
+        isLive: isLive(entry.machine),
+        peers: entry.machine === own ? peerList.keys : others.get(entry.machine)?.peers,
+      }))
+    const departures = { self: own, machines, onProgress, remove: (machine: number) => remove(machine, onProgress) }
+    return watchDepartures(departures, closing.signal)
+  }
+
+  /** Stores this machine's address, and reissues its certificate, which lists that address and those of all interfaces. */
+  const useAddress = async (machine: number, requested: string | undefined): Promise<void> => {
+    const before = self()
+    const elsewhere = registry.now().machines.filter((entry) => entry.machine !== machine)
+    const address = await currentAddress(before, requested, elsewhere)
+    if (address.host !== before.host)
+      options.onProgress(`the address of this machine has changed from ${before.host} to ${address.host}`)
+    registry.setAddress(address)
+    registry.write()
+    await issueMachineCertificate(dir, machine, address.host, readAuthority(dir))
+  }
+
+  const start = async (requested: string | undefined): Promise<void> => {
     if (cluster.file.machine === undefined) return
     await checkRevocation(cluster.file.machine)
     closing.signal.throwIfAborted()
     if (registry.isRemoved) throw removedError(cluster)
-    registry.write()
-    // Reissue the certificate, because the machine's addresses may have changed since the last start.
-    await issueMachineCertificate(dir, cluster.file.machine, self().host, readAuthority(dir))
+    await useAddress(cluster.file.machine, requested)
     guests ??= await serveLines(sockets.join, (request, { send }) => admit(request, (progress) => send({ progress })))
     apply()
     await link.start()
@@ -367,18 +414,20 @@ export const openMachines = (options: MachinesOptions): Machines => {
     if (usesEtcd() && cluster.file.journal === ownEtcd) etcd.run()
     void registry.watch(closing.signal).catch(() => undefined)
     void watchRevocation(cluster.file.machine).catch(() => undefined)
+    if (options.peers !== undefined) void removeDeparted(cluster.file.machine).catch(() => undefined)
   }
 
   /** Opens the cluster to other machines: creates the CA and the registry, and starts the link. */
-  const open = async (address: string | undefined): Promise<void> => {
-    const host = address ?? ownAddresses().find(({ internal }) => !internal)?.address ?? listenHost
+  const open = async (requested: string | undefined): Promise<void> => {
+    const address = firstAddress(requested)
+    const { host } = address
     const ports = machinePorts(cluster.file.basePort)
     await requireFreePorts(listenAt(host), [ports.port, ports.etcd.clients, ports.etcd.peers])
     await issueMachineCertificate(dir, 1, host, await makeAuthority('allwrite'))
     const { members, nextNode, region } = cluster.file
     registry.write({
       version: 1,
-      machines: [{ machine: 1, id: randomUUID(), host, ...ports, ...(region !== undefined && { region }) }],
+      machines: [{ machine: 1, id: randomUUID(), ...address, ...ports, ...(region !== undefined && { region }) }],
       members: members.map((node) => ({ node, machine: 1 })),
       nextMachine: 2,
       clusterVersion: { current: version.current },
@@ -386,7 +435,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
       nextNode,
     })
     cluster.change({ machine: 1 })
-    await start()
+    await start(requested)
   }
 
   const forget = (): void => {
@@ -440,7 +489,20 @@ export const openMachines = (options: MachinesOptions): Machines => {
     async setPaused(paused) {
       if (registry.isShared) await registry.change((before) => ({ ...before, paused }))
     },
-    start,
+    get hasNeededVote() {
+      const { machine = 1, journal } = cluster.file
+      const machines = status()
+      return (
+        journal !== ownEtcd || !usesEtcd() || machines === undefined || hasNeededVote(machines, machineName(machine))
+      )
+    },
+    get peers() {
+      return peerList.keys
+    },
+    start: () => start(options.address),
+    async openToPeers() {
+      if (options.peers !== undefined && cluster.file.machine === undefined) await open(options.address)
+    },
     journal() {
       const { machine, journal } = cluster.file
       if (machine === undefined) return journal === undefined ? {} : { etcd: journal, move: true }
@@ -456,30 +518,22 @@ export const openMachines = (options: MachinesOptions): Machines => {
       return { etcd: etcdAddress(), machine, donors, move, ...common }
     },
     async makeToken(address) {
-      if (cluster.file.machine === undefined) await open(address)
+      const { machine, journal } = cluster.file
+      const isAlone = others.size === 0 && journal !== ownEtcd && options.peers === undefined
+      if (machine === undefined) await open(address ?? options.address)
+      // Until another machine has joined, nothing depends on the address, so a mistake can be corrected.
+      else if (address !== undefined && address !== self().host && isAlone) {
+        await useAddress(machine, address)
+        await link.stop(stopTimeoutsMs.link)
+        await link.start()
+      }
       // A token that misses a recent removal would be revoked already. Without a quorum, the local copy is the best available.
       const current = await registry.refresh(AbortSignal.timeout(refreshMsMax)).catch(registry.now)
-      const { host, port } = self()
       const authority = fingerprintOf(readAuthority(dir).cert)
       const token = makeToken(secrets.agentSecret, authority, Date.now(), removedMachines(current).length)
-      return `allwrite join ${host}:${port} --token ${token}`
+      return `allwrite join ${address ?? self().host}:${self().port} --token ${token}`
     },
-    async remove(machine, onProgress) {
-      // Only a holder can reach etcd.
-      const holder = controller.role === 'holder' ? undefined : liveHolder()
-      if (holder !== undefined && holder.entry.machine !== machine)
-        return holder.sendRequest({ command: 'remove', node: machineName(machine) }, onProgress)
-      await removeMachine({
-        machine,
-        others: [...others.values()],
-        registry: registry.now,
-        change: registry.change,
-        etcdAddress,
-        isOwnEtcd: cluster.file.journal === ownEtcd,
-        journalSocket: sockets.journal,
-        onProgress,
-      })
-    },
+    remove,
     async allocateNodeNumber() {
       const { machine } = cluster.file
       if (machine === undefined || !registry.isShared) return undefined
@@ -509,9 +563,3 @@ export const openMachines = (options: MachinesOptions): Machines => {
     },
   }
 }
-
-/** Returns the addresses of this machine's network interfaces, IPv4 first. */
-const ownAddresses = (): readonly NetworkInterfaceInfo[] =>
-  Object.values(networkInterfaces())
-    .flatMap((addresses) => addresses ?? [])
-    .toSorted((one, other) => one.family.localeCompare(other.family))

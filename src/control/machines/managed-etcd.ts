@@ -92,7 +92,8 @@ const probeMsMax = 3_000
 
 export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
   const { dir, self, registry, onProgress } = options
-  const machines = () => holdersOf(registry())
+  // This machine's address may have changed, and it needs etcd to publish that.
+  const machines = () => holdersOf(registry()).map((entry) => (entry.machine === self().machine ? self() : entry))
   const closing = new AbortController()
   let member: LocalEtcdMember | undefined
   let running: Promise<unknown> | undefined
@@ -212,7 +213,8 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     const change = planMemberChange(
       members,
       all.map(({ machine, host, etcd, leaving = false }) => ({
-        peer: formatHostPort(host, etcd.peers),
+        // If a machine's address changes, etcd and the registry learn of it at different times.
+        peer: members.find(({ name }) => name === machineName(machine))?.peer ?? formatHostPort(host, etcd.peers),
         isLive: machine === self().machine || options.isLive(machine),
         isLeaving: leaving,
       })),

@@ -44,6 +44,17 @@ export const quorumWarnings = (all: readonly MachineStatus[]): readonly string[]
   return warnings
 }
 
+/**
+ * Returns true if the cluster's fault tolerance does not wait for `self`: it has a running voting member, or the other machines
+ * have all votes. An orchestrator may then stop the next machine.
+ */
+export const hasNeededVote = (all: readonly MachineStatus[], self: string): boolean => {
+  const staying = inRegionOfEtcd(all).filter(({ state }) => state !== 'leaving')
+  const voters = staying.filter(({ vote }) => vote === true)
+  const own = voters.find(({ id }) => id === self)
+  return own === undefined ? voters.length >= voterCountFor(staying.length) : own.etcd === 'up'
+}
+
 /** Returns a warning if a removal that leaves `remaining` machines costs the cluster its fault tolerance. */
 export const removalWarning = (remaining: number): string | undefined =>
   voterCountFor(remaining) > 1

@@ -1,16 +1,19 @@
 /**
  * This supervisor's copy of the registry. It is stored in the cluster directory, and also in etcd once the cluster has
- * one. This module polls the copy in etcd, and publishes the zone options that this machine was started with.
+ * one. This module polls the copy in etcd, and publishes the address and options that this machine was started with.
  *
  * With regions, a machine that does not hold the journal sends each change to one that does, as a compare-and-swap.
  *
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
+import { isDeepStrictEqual } from 'node:util'
 import { AllwriteError } from '../../core/errors.ts'
+import type { PeerOptions } from '../config/options.ts'
 import { storedVersionOf, type OpenClusterDir } from '../data-dir/cluster-dir.ts'
 import { currentEpoch, isNewer, isSameEpoch } from '../regions/epochs.ts'
 import { handoverError } from '../regions/handover-error.ts'
+import type { OwnAddress } from './address.ts'
 import { isRemoved, removedError } from './revocation.ts'
 import { isRegistryShared, openRegistry, readRegistry, withoutMachine, writeRegistry } from './registry.ts'
 import type { MachineEntry, Registry, RegistryStore } from './registry.ts'
@@ -27,6 +30,8 @@ export interface RegistryCacheOptions {
   /** This machine's zone. If undefined, the stored zone is kept. */
   readonly zone: string | undefined
   readonly preferZone: string | undefined
+  /** Set if this machine runs with a peer list. */
+  readonly peers: PeerOptions | undefined
   /** Returns the address of the journal's etcd. */
   readonly etcdAddress: () => string
   /** Returns false while this machine has not finished entering the registry's epoch. */
@@ -50,7 +55,7 @@ export interface RegistryCache extends Disposable {
    */
   readonly now: () => Registry
   /**
-   * Returns this machine's entry.
+   * Returns this machine's entry, with this start's address and options even if they have not been published yet.
    * @throws AllwriteError configuration if the machine was removed
    */
   readonly self: () => MachineEntry
@@ -58,7 +63,9 @@ export interface RegistryCache extends Disposable {
   readonly isShared: boolean
   /** True if the registry no longer lists this machine. */
   readonly isRemoved: boolean
-  /** Writes the local copy: the given registry, or by default the current one with this start's zone options. */
+  /** Sets this machine's address. `write` stores it, and `watch` publishes it. */
+  setAddress(address: OwnAddress): void
+  /** Writes the local copy: the given registry, or by default the current one with this start's address and options. */
   write(registry?: Registry): void
   /**
    * Changes the registry for all machines.
@@ -97,16 +104,30 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
 
   const self = (): MachineEntry => {
     const entry = now().machines.find(({ machine }) => machine === cluster.file.machine)
-    if (entry !== undefined) return entry
+    if (entry !== undefined) return asStarted(entry)
     throw removedError(cluster)
   }
 
-  /** Returns the registry with this start's zone options applied. */
+  let address: OwnAddress | undefined
+  const asStarted = (entry: MachineEntry): MachineEntry => {
+    const { isDetected: _isDetected, isDeclared: _isDeclared, ...rest } = entry
+    const { host, isDetected } = address ?? entry
+    const { zone, peers } = options
+    const started: MachineEntry = {
+      ...rest,
+      host,
+      ...(zone !== undefined && { zone }),
+      ...(isDetected && { isDetected }),
+      ...(peers && { isDeclared: true }),
+    }
+    // Entries are also compared as JSON, where the order of the fields matters.
+    return isDeepStrictEqual(started, entry) ? entry : started
+  }
+
+  /** Returns the registry with this start's address and options applied. */
   const withWishes = (before: Registry): Registry => {
-    const { zone, preferZone } = options
-    const machines = before.machines.map((entry) =>
-      entry.machine === cluster.file.machine && zone !== undefined ? { ...entry, zone } : entry,
-    )
+    const { preferZone } = options
+    const machines = before.machines.map((entry) => (entry.machine === cluster.file.machine ? asStarted(entry) : entry))
     return { ...before, machines, ...(preferZone !== undefined && { preferZone }) }
   }
 
@@ -233,6 +254,7 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
       registry = next
       writeRegistry(dir, next)
     },
+    setAddress: (next) => void (address = next),
     change,
     refresh,
     swap,

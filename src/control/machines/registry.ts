@@ -32,6 +32,10 @@ export interface MachineEntry {
   readonly zone?: string
   /** The machine's region. If absent, the machine is in the default region. */
   readonly region?: string
+  /** Set if the operator did not name the address. The machine then detects it again if it changes. */
+  readonly isDetected?: true
+  /** Set if the machine runs with a peer list. It is removed once no list has it (peers/departures.ts). */
+  readonly isDeclared?: true
   /** Set while the machine is being removed. */
   readonly leaving?: true
 }

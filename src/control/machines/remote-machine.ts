@@ -25,6 +25,8 @@ export interface RemoteMachine extends Disposable {
   readonly details: MachineDetails | undefined
   /** From the latest report, however old it is. */
   readonly software: Software | undefined
+  /** The machine's peer list, from the latest report. */
+  readonly peers: readonly string[] | undefined
   /** The region part of the latest report, and that report's age. */
   readonly region: { readonly report: NonNullable<MachineReport['region']>; readonly ageMs: number } | undefined
   /** Returns the state of a node on that machine. */
@@ -125,6 +127,9 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     },
     get details() {
       return last?.report.details
+    },
+    get peers() {
+      return last?.report.peers
     },
     get software() {
       return last && softwareOf(last.report)

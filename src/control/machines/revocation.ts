@@ -26,7 +26,7 @@ export const isRemoved = (registry: Registry | undefined, machine: number | unde
 export const removedError = ({ dir, file }: Pick<ClusterDir, 'dir' | 'file'>): AllwriteError =>
   new AllwriteError('configuration', `this machine (${machineName(file.machine ?? 0)}) was removed from the cluster`, {
     detail: `Its certificate and join tokens are revoked, and the data in "${dir}" is no longer updated.`,
-    hint: 'To add this host again, run "allwrite token" on a machine of the cluster, then run the printed command here with an empty data directory.',
+    hint: 'To add this host again, run "allwrite token" on a machine of the cluster, then run the printed command here with an empty data directory. With a peer list, start it again.',
   })
 
 /** Returns {@link removedError} if the directory records that its machine was removed. */

@@ -22,6 +22,7 @@ import { serveClusterApi, type ClusterApi } from '../http/cluster-api.ts'
 import { clusterView } from '../http/cluster-view.ts'
 import { serveControl, type ControlTarget } from '../ipc/control-server.ts'
 import type { Reporter } from '../events.ts'
+import { isReady } from '../http/health.ts'
 import { deriveHttpToken } from '../http/http-access.ts'
 import type { JournalWatch } from './journal-watch.ts'
 import { readMachineFiles, sampleMachine } from '../http/machine-sample.ts'
@@ -40,7 +41,7 @@ import { machineName } from '../machines/credentials.ts'
 import type { Machines } from '../machines/machines.ts'
 import { backtrackOf, lastPosition, verificationOf, type MachineDetails, type NodeReport } from './node-report.ts'
 import type { NodeSlot } from './node-slot.ts'
-import { slotOf, type Operations } from './operations.ts'
+import { drainMs, slotOf, type Operations } from './operations.ts'
 import { database, endpointPorts, type UpOptions } from '../config/options.ts'
 import { clearOperatorState, writeOperatorState, type OperatorState } from '../data-dir/operator-state.ts'
 import { removeSocketDir } from '../data-dir/socket-dir.ts'
@@ -231,6 +232,13 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     ].join('')
   }
 
+  const whyNotReady = (): string | undefined => {
+    if (state !== 'up') return `the machine is ${state}`
+    // A witness only routes sessions.
+    if (!(slots.size > 0 ? own() : all()).some(isReady)) return 'no node of this machine is serving'
+    return machines.hasNeededVote ? undefined : 'this machine has no vote yet, or there is no quorum'
+  }
+
   let files: { readonly state: MachineDetails['files']; readonly readMs: number } | undefined
   const details = (): MachineDetails => {
     if (files === undefined || performance.now() - files.readMs > filesReuseMs)
@@ -277,6 +285,8 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   }
 
   const stopInOrder = async () => {
+    const canHandOver =
+      state === 'up' && machines.nodes.some((node) => isReady(node) && regions.regionOfNode(node.id) === regions.own)
     state = 'stopping'
     report({ event: 'progress', text: 'stopping' })
     // The children must still exit if the supervisor is killed during shutdown, for example when its terminal closes.
@@ -288,6 +298,8 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
         if (result.status === 'rejected') failures.push(result.reason)
       }
     }
+    // The proxies of all machines move their sessions and the write nodes away from a draining node.
+    if (canHandOver) await settle(own().map((slot) => slot.stop(stopTimeoutsMs.agent, drainMs)))
     await settle([proxy.stop(stopTimeoutsMs.proxy)])
     await settle(own().map((slot) => slot.stop(stopTimeoutsMs.agent)))
     await settle([journal.stop(stopTimeoutsMs.journal)])
@@ -375,6 +387,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     report: () => ({
       region: regions.controller.report(),
       details: details(),
+      peers: machines.peers,
       software: machines.version.software,
       nodes: own().map((slot) => {
         const { id, state, draining, agentStatus = null } = slot
@@ -405,6 +418,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
         status,
         view,
         metrics,
+        whyNotReady,
         // An HTTP client does not wait for the drain to finish. The status shows how many sessions remain.
         setDraining: async (id, wanted) => {
           if (!wanted) return commands.undrainNode(id)

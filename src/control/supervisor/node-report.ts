@@ -45,6 +45,8 @@ export interface MachineReport {
   readonly details?: MachineDetails
   /** Absent if the machine runs a release before 0.4.0. */
   readonly software?: Software
+  /** Absent unless the machine runs with a peer list. */
+  readonly peers?: readonly string[] | undefined
   /** Absent if the cluster has no regions. */
   readonly region?: (RegionReport & { readonly isJournalUp: boolean }) | undefined
 }

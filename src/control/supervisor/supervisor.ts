@@ -11,7 +11,8 @@
  * 4. The proxies learn immediately which nodes are serving and which are dead (cluster-api.ts). An agent that is
  *    unresponsive for 1.25 s gets no new connections if another node is serving. After 5 s it counts as dead.
  * 5. Nodes are added, removed and restarted one operation at a time (operations.ts), while the other nodes serve.
- * 6. Shutdown stops the proxy, the agents and the journal, in that order. Each gets a time limit and then SIGKILL. No
+ * 6. Shutdown first drains the nodes if another machine can take over their sessions. It then stops the proxy, the agents and the
+ *    journal, in that order. Each gets a time limit and then SIGKILL. No
  *    process or socket is left behind.
  *
  * The data depends on no state in the supervisor's memory. If it is killed at any point, its successor continues from
@@ -114,6 +115,10 @@ async function startLocked(
     const text = `the cluster has ${members.length} nodes; --nodes applies only to a new cluster, so use "allwrite add" or "allwrite remove" to change the number`
     report({ event: 'progress', text })
   }
+  if (options.password !== undefined && options.password !== cluster.secrets.appPassword) {
+    const text = '--password-file applies only to a new cluster; use ALTER ROLE to change the password of postgres'
+    report({ event: 'progress', text })
+  }
   await requirePorts(cluster, options, left)
   if (options.pgBin === null) await installPostgres((text) => report({ event: 'progress', text }), signal)
   const binaries = await locateBinaries(options.pgBin)
@@ -209,6 +214,8 @@ async function startLocked(
     etcdBin: options.etcdBin,
     zone: options.zone,
     preferZone: options.preferZone,
+    address: options.address,
+    peers: options.peers,
     renewJournal: async () => {
       if (await journal.reopen()) return
       await journal.stop(stopTimeoutsMs.journal)
@@ -313,6 +320,7 @@ async function startLocked(
     await startNodes(wanted, { isNew: cluster.isNew, report, onChange })
     signal?.throwIfAborted()
     await proxy.start()
+    await machines.openToPeers()
     clearKeptBinaries(dir)
     started.up()
     rollingRestart.run().catch((thrown: unknown) => {

@@ -4,13 +4,12 @@
  * @module
  */
 import { Option, type Command } from 'commander'
-import { AllwriteError } from '../../../core/errors.ts'
 import { fieldsOf } from '../../json.ts'
-import { nodesMax, parseNodes, portMax } from '../../config/options.ts'
+import { nodesMax, parseNodes } from '../../config/options.ts'
+import { parseAddress } from '../../machines/address.ts'
 import type { Programs } from '../../supervisor/supervisor.ts'
 import { checkedOption, examples, printProgress } from '../option.ts'
 import { readRunOptions, withRunOptions } from '../run-options.ts'
-import { addressOption, parseHostAddress } from './token.ts'
 import { runSupervisor } from './up.ts'
 
 export function addJoin(program: Command, programs: Programs, done: (exitCode: number) => void): void {
@@ -38,7 +37,6 @@ export function addJoin(program: Command, programs: Programs, done: (exitCode: n
         .env('ALLWRITE_WITNESS')
         .conflicts('nodes'),
     )
-    .addOption(addressOption())
   withRunOptions(command)
     .addHelpText(
       'after',
@@ -51,7 +49,6 @@ export function addJoin(program: Command, programs: Programs, done: (exitCode: n
     .action(async (address: string, options: unknown) => {
       const fields = fieldsOf(options)
       const runOptions = readRunOptions(fields)
-      const host = fields['address']
       const { dir, basePort } = runOptions
       const { joinCluster } = await import('../../machines/admission.ts')
       const entered = await joinCluster(
@@ -59,7 +56,7 @@ export function addJoin(program: Command, programs: Programs, done: (exitCode: n
           dir,
           address: parseAddress(address),
           token: String(fields['token']),
-          host: typeof host === 'string' ? parseHostAddress(host) : undefined,
+          host: runOptions.address,
           nodes: fields['witness'] === true ? 0 : Number(fields['nodes']),
           zone: runOptions.zone,
           region: runOptions.region,
@@ -73,13 +70,4 @@ export function addJoin(program: Command, programs: Programs, done: (exitCode: n
         await runSupervisor({ ...runOptions, nodes: undefined, fsync: undefined }, fields['json'] === true, programs),
       )
     })
-}
-
-/** @throws AllwriteError configuration */
-function parseAddress(text: string): { readonly host: string; readonly port: number } {
-  const [, host, port] = /^(\[[\da-f:.]+\]|[\w.-]+):(\d+)$/i.exec(text) ?? []
-  const number = Number(port)
-  if (host !== undefined && number >= 1 && number <= portMax)
-    return { host: host.replaceAll(/[[\]]/g, ''), port: number }
-  throw new AllwriteError('configuration', `invalid address: "${text}"`, { detail: 'Expected HOST:PORT.' })
 }

@@ -4,12 +4,12 @@
  * @module
  */
 import { resolve } from 'node:path'
-import { Option, type Command } from 'commander'
-import { AllwriteError } from '../../../core/errors.ts'
+import type { Command } from 'commander'
 import { requestJoinToken } from '../../ipc/control-client.ts'
 import { fieldsOf } from '../../json.ts'
+import { parseHost } from '../../machines/address.ts'
 import { notRunningError } from '../errors.ts'
-import { dataOption, examples } from '../option.ts'
+import { addressOption, dataOption, examples } from '../option.ts'
 
 export function addToken(program: Command): void {
   program
@@ -23,24 +23,8 @@ export function addToken(program: Command): void {
     .action(async (options: unknown) => {
       const { data, address } = fieldsOf(options)
       const dir = resolve(String(data))
-      const line = await requestJoinToken(dir, typeof address === 'string' ? parseHostAddress(address) : undefined)
+      const line = await requestJoinToken(dir, typeof address === 'string' ? parseHost(address) : undefined)
       if (line === undefined) throw notRunningError(dir)
       process.stdout.write(`${line}\n`)
     })
-}
-
-export const addressOption = (): Option =>
-  new Option('--address <host>', 'host name or IP address at which other machines can reach this machine').env(
-    'ALLWRITE_ADDRESS',
-  )
-
-/**
- * Validates a host name or IP address without a port.
- * @throws AllwriteError configuration
- */
-export const parseHostAddress = (text: string): string => {
-  if (/^[\w.-]+$|^[\da-f:.]+$/i.test(text)) return text
-  throw new AllwriteError('configuration', `invalid machine address: "${text}"`, {
-    detail: 'Expected a host name or an IP address, without a port.',
-  })
 }

@@ -5,7 +5,7 @@
  */
 import { resolve } from 'node:path'
 import { isatty } from 'node:tty'
-import type { Command } from 'commander'
+import { Option, type Command } from 'commander'
 import { deferred } from '../../../core/deferred.ts'
 import { AllwriteError } from '../../../core/errors.ts'
 import { formatEtcdAddress, parseEtcdAddress } from '../../../journal/etcd/address.ts'
@@ -26,7 +26,7 @@ export const withUpOptions = (command: Command): Command =>
     .addOption(
       checkedOption(
         '--nodes <n>',
-        `number of nodes in a new cluster, 1 to ${nodesMax} (default: ${defaults.nodes})`,
+        `number of nodes in a new cluster, 1 to ${nodesMax} (default: ${defaults.nodes}, or 1 on each machine of a peer list)`,
         'ALLWRITE_NODES',
         parseNodes,
       ),
@@ -47,17 +47,40 @@ export const withUpOptions = (command: Command): Command =>
         parseJournal,
       ),
     )
+    .addOption(
+      new Option(
+        '--password-file <file>',
+        'file that contains the password of the role postgres in a new cluster (default: a random password)',
+      ).env('ALLWRITE_PASSWORD_FILE'),
+    )
 
 export function addUp(program: Command, programs: Programs, done: (exitCode: number) => void): void {
   const command = program
     .command('up')
     .description('start a cluster on this machine, creating it if necessary, and run until stopped with Ctrl-C')
   withUpOptions(command)
+    .addOption(
+      new Option(
+        '--peers <host,…>',
+        'all machines of the cluster; machines that start with the same list and secret form one cluster',
+      ).env('ALLWRITE_PEERS'),
+    )
+    .addOption(
+      new Option('--peers-file <file>', 'file that contains the peer list, and may change while the machine runs').env(
+        'ALLWRITE_PEERS_FILE',
+      ),
+    )
+    .addOption(
+      new Option('--secret-file <file>', 'file that contains the secret that the peers share').env(
+        'ALLWRITE_SECRET_FILE',
+      ),
+    )
     .addHelpText(
       'after',
       examples(
         'allwrite up',
         'allwrite up --nodes 2 --data /var/lib/allwrite',
+        'allwrite up --peers db1,db2,db3 --secret-file /etc/allwrite/secret --listen 0.0.0.0',
         'allwrite up --fsync off --base-port 25432 --json',
       ),
     )
@@ -130,7 +153,10 @@ export async function runSupervisor(
   for (const [name, listener] of handlers) process.on(name, listener)
   try {
     const { startSupervisor } = await import('../../supervisor/supervisor.ts')
-    const supervisor = await startSupervisor(options, programs, report, cancel.signal)
+    const { peers } = options
+    const met =
+      peers && (await (await import('../../peers/rendezvous.ts')).meetPeers(options, peers, onProgress, cancel.signal))
+    const supervisor = await startSupervisor(met ?? options, programs, report, cancel.signal)
     let failure: unknown
     const stop = () => {
       workload?.stop()

@@ -1,0 +1,31 @@
+{{- if .Values.prometheus.enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ .Release.Name }}
+  labels:
+    {{- merge (dict) .Values.prometheus.labels (include "allwrite.labels" . | fromYaml) | toYaml | nindent 4 }}
+spec:
+  selector:
+    matchLabels:
+      {{- include "allwrite.selector" . | nindent 6 }}
+  podMetricsEndpoints:
+    - port: http
+      path: /metrics
+      # The alerts and the dashboard use these two labels.
+      relabelings:
+        - { action: replace, targetLabel: job, replacement: allwrite }
+        - { action: replace, targetLabel: cluster, replacement: {{ printf "%s/%s" .Release.Namespace .Release.Name }} }
+{{- end }}
+{{- with .Values.prometheus.rules }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ $.Release.Name }}
+  labels:
+    {{- merge (dict) $.Values.prometheus.labels (include "allwrite.labels" $ | fromYaml) | toYaml | nindent 4 }}
+spec:
+  groups: {{ required "prometheus.rules must be a Prometheus rule file" (fromYaml .).groups | toJson }}
+{{- end }}

@@ -1,0 +1,103 @@
+/**
+ * The addresses of machines: their syntax, and the choice of this machine's own.
+ *
+ * @module
+ */
+import { createSocket } from 'node:dgram'
+import { lookup } from 'node:dns/promises'
+import { once } from 'node:events'
+import { networkInterfaces, type NetworkInterfaceInfo } from 'node:os'
+import { AllwriteError } from '../../core/errors.ts'
+import type { Address } from '../../link/guest.ts'
+import { listenHost, portMax } from '../config/options.ts'
+import type { MachineEntry } from './registry.ts'
+
+/** The address at which other machines reach this one. */
+export type OwnAddress = Pick<MachineEntry, 'host' | 'isDetected'>
+
+/**
+ * Validates a host name or IP address without a port.
+ * @throws AllwriteError configuration
+ */
+export const parseHost = (text: string): string => {
+  if (/^[\w.-]+$|^[\da-f:.]+$/i.test(text)) return text
+  throw new AllwriteError('configuration', `invalid machine address: "${text}"`, {
+    detail: 'Expected a host name or an IP address, without a port.',
+  })
+}
+
+/**
+ * Parses `HOST:PORT`, or `HOST` alone if there is a default port. An IPv6 address is in brackets.
+ * @throws AllwriteError configuration
+ */
+export const parseAddress = (text: string, defaultPort?: number): Address => {
+  const [, host, port = defaultPort] = /^(\[[\da-f:.]+\]|[\w.-]+)(?::(\d+))?$/i.exec(text) ?? []
+  const number = Number(port)
+  if (host !== undefined && number >= 1 && number <= portMax)
+    return { host: host.replaceAll(/[[\]]/g, ''), port: number }
+  throw new AllwriteError('configuration', `invalid address: "${text}"`, {
+    detail: `Expected ${defaultPort === undefined ? '' : 'HOST or '}HOST:PORT.`,
+  })
+}
+
+/** Returns a text that is equal for equal addresses. */
+export const addressKey = ({ host, port }: Address): string => `${host.toLowerCase()}:${port}`
+
+/** Returns the addresses of this machine's network interfaces, IPv4 first. */
+const interfaces = (): readonly NetworkInterfaceInfo[] =>
+  Object.values(networkInterfaces())
+    .flatMap((addresses) => addresses ?? [])
+    .toSorted((one, other) => one.family.localeCompare(other.family))
+
+const isOfInterface = (host: string): boolean => interfaces().some(({ address }) => address === host)
+
+/** Returns true if `host` resolves to an address of this machine. Debian gives a machine's own name a loopback address. */
+export const resolvesToThisMachine = async (host: string): Promise<boolean> =>
+  (await lookup(host, { all: true }).catch(() => [])).some(
+    ({ address }) => isOfInterface(address) || address.startsWith('127.'),
+  )
+
+/**
+ * Returns the address on which to accept other machines. That is the advertised address if it is local: a host name or a
+ * router's address may lead to any interface.
+ * @param listen the listen address for clients, which takes precedence unless it is the default
+ */
+export const listenAddressFor = (listen: string, host: string): string => {
+  if (listen !== listenHost) return listen
+  return isOfInterface(host) ? host : '0.0.0.0'
+}
+
+/** Returns the address of a cluster's first machine. */
+export const firstAddress = (requested: string | undefined): OwnAddress =>
+  requested === undefined
+    ? { host: interfaces().find(({ internal }) => !internal)?.address ?? listenHost, isDetected: true }
+    : { host: requested }
+
+/** Returns a registered machine's address for this start. A detected address is detected again if no interface has it any more. */
+export const currentAddress = async (
+  registered: OwnAddress,
+  requested: string | undefined,
+  others: readonly Address[],
+): Promise<OwnAddress> => {
+  if (requested !== undefined) return { host: requested }
+  if (registered.isDetected !== true || isOfInterface(registered.host)) return registered
+  if (others.length === 0) return firstAddress(undefined)
+  const [host = registered.host] = (await Promise.all(others.map(sourceAddressFor))).flat()
+  return { host, isDetected: true }
+}
+
+/** Returns the local address of the route to a machine, if there is a route. Connecting a UDP socket sends nothing. */
+const sourceAddressFor = async ({ host, port }: Address): Promise<readonly string[]> => {
+  const found = await lookup(host).catch(() => undefined)
+  if (found === undefined) return []
+  const socket = createSocket(found.family === 6 ? 'udp6' : 'udp4')
+  try {
+    socket.connect(port, found.address)
+    await once(socket, 'connect')
+    return [socket.address().address]
+  } catch {
+    return []
+  } finally {
+    socket.close()
+  }
+}

@@ -1,0 +1,56 @@
+/**
+ * Decides what a machine that is not in a cluster does, from the states of all peers. Pure.
+ *
+ * Rules
+ * 1. An empty machine joins if a peer is a member of a cluster.
+ * 2. A machine founds the cluster only if every other peer has answered that it is empty, and has the same peer list. The founder
+ *    is the standalone machine if there is one, and otherwise the first peer.
+ * 3. A standalone machine never gives up its data. If another peer has data too, the operator must choose.
+ *
+ * Two machines never both found a cluster. Of two empty ones with the same list, only one is first. A machine with data answers
+ * `standalone` or `member` or not at all, and each of these stops every other founder.
+ *
+ * @module
+ */
+import type { PeerState, ProbeResult } from './probe.ts'
+
+export type OwnState = Exclude<PeerState, { kind: 'member' }>
+
+export type Decision =
+  | { readonly kind: 'found' }
+  | { readonly kind: 'join'; readonly members: readonly string[]; readonly authority: string }
+  | { readonly kind: 'wait' | 'refuse'; readonly reason: string }
+
+/** @param results the result for each entry of `own.peers`, including this machine's own */
+export const decide = (own: OwnState, results: ReadonlyMap<string, ProbeResult>): Decision => {
+  const resultOf = (peer: string): ProbeResult => results.get(peer) ?? { kind: 'unknown', reason: 'not asked' }
+  const wait = (reason: string): Decision => ({ kind: 'wait', reason })
+  const others = own.peers.filter((peer) => peer !== own.self)
+
+  // If the address leads elsewhere, this machine would replace one that still exists.
+  const echo = resultOf(own.self)
+  if (echo.kind === 'unknown') return wait(`this machine cannot reach its own address ${own.self} (${echo.reason})`)
+  if (echo.kind === 'member' || echo.instance !== own.instance)
+    return wait(`another machine answers at this machine's address ${own.self}`)
+
+  const withData = others.filter((peer) => ['member', 'standalone'].includes(resultOf(peer).kind))
+  if (own.kind === 'standalone' && withData.length > 0)
+    return { kind: 'refuse', reason: `this machine and ${withData.join(', ')} hold different clusters` }
+
+  const members = others.filter((peer) => resultOf(peer).kind === 'member')
+  const [authority, another] = new Set(members.map(resultOf).map((one) => ('authority' in one ? one.authority : '')))
+  if (another !== undefined) return wait(`${members.join(', ')} do not have the same certificate authority`)
+  if (authority !== undefined) return { kind: 'join', members, authority }
+
+  const obstacles = others.flatMap((peer) => {
+    const result = resultOf(peer)
+    if (result.kind === 'unknown') return `${peer} (${result.reason})`
+    if (result.kind !== 'empty') return []
+    if (result.self !== peer) return `${peer} (${result.self} answers at that address)`
+    return result.peers.join() === own.peers.join() ? [] : `${peer} (it has a different peer list)`
+  })
+  if (obstacles.length > 0)
+    return wait(`no peer is in a cluster, and a new one needs all peers: ${obstacles.join(', ')}`)
+  const [founder = own.kind === 'standalone' ? own.self : own.peers[0]] = withData
+  return founder === own.self ? { kind: 'found' } : wait(`${founder} is about to start the cluster`)
+}

@@ -1,0 +1,160 @@
+/** Machines whose addresses are mistyped or change, and machines that start from a peer list. */
+import assert from 'node:assert/strict'
+import { execFileSync, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { chmodSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { after, test, type TestContext } from 'node:test'
+import { withClient } from '#testing/client.ts'
+import { allwriteBin, needsCluster } from '#testing/cluster.ts'
+import { needsEtcd } from '#testing/etcd.ts'
+import { createTestBed, enterTestBed, needsTestBed } from '#testing/test-bed/network-namespaces.ts'
+import { run } from '#testing/tools.ts'
+import { until } from '#testing/wait.ts'
+
+enterTestBed()
+
+const skip = needsCluster || needsTestBed || needsEtcd
+const patiently = { msMax: 240_000, everyMs: 500 }
+const hosts = skip === false ? createTestBed(6).hosts : []
+const root = mkdtempSync(join(tmpdir(), 'allwrite-addresses-'))
+chmodSync(root, 0o755)
+after(() => rmSync(root, { recursive: true, force: true }))
+
+const machineOn = (context: TestContext, number: number) => {
+  const host = hosts[number - 1]!
+  const dir = join(root, String(number))
+  const env = { ...process.env, ALLWRITE_DATA: dir, ALLWRITE_LISTEN: '0.0.0.0' }
+  const [enter = '', ...args] = [...host.enter, 'sh', '-c']
+  const words = (line: string) => [...args, `exec ${line.replace('allwrite', allwriteBin)}`]
+  let [address, output] = [host.address, '']
+  let stop = async (): Promise<unknown> => undefined
+  context.after(() => stop())
+  return {
+    dir,
+    address: () => address,
+    output: () => output,
+    stop: () => stop(),
+    /** Resolves with the exit code. */
+    start(line: string): Promise<number> {
+      output = ''
+      const child = spawn(enter, words(line), { env, cwd: root })
+      child.stderr.setEncoding('utf8').on('data', (text: string) => (output += text))
+      const exited = once(child, 'exit').then(([code]) => Number(code))
+      stop = () => (child.kill('SIGTERM'), exited)
+      return exited
+    },
+    async type(line: string): Promise<string> {
+      const { code, stdout, stderr } = await run(enter, words(line), { env })
+      assert.equal(code, 0, stderr)
+      return stdout
+    },
+    async code(path: string): Promise<number> {
+      return (await fetch(`http://${address}:15435${path}`)).status
+    },
+    untilReady(): Promise<boolean> {
+      return until(`${address} is ready`, async () => (await this.code('/machine/readiness')) === 200, patiently).catch(
+        () => assert.fail(output),
+      )
+    },
+    moveTo(last: number): void {
+      address = address.replace(/\d+$/, String(last))
+      execFileSync('ip', ['-n', `host${number}`, 'address', 'flush', 'dev', 'eth0'])
+      execFileSync('ip', ['-n', `host${number}`, 'address', 'add', `${address}/24`, 'dev', 'eth0'])
+    },
+  }
+}
+
+type Machine = ReturnType<typeof machineOn>
+
+/** Waits until the first machine shows exactly these machines, each with a vote. */
+const untilVoters = (machines: readonly Machine[]): Promise<boolean> =>
+  until(
+    'all machines vote at their addresses',
+    async () => {
+      const status: { machines: Record<string, string>[] } = JSON.parse(
+        await (await fetch(`http://${machines[0]!.address()}:15435/status`)).text(),
+      )
+      assert.deepEqual(
+        status.machines.map(({ address, state, vote, etcd }) => `${address} ${state} ${vote} ${etcd}`).toSorted(),
+        machines.map(({ address }) => `${address()}:15441 up true up`).toSorted(),
+      )
+      return true
+    },
+    patiently,
+  )
+
+test(
+  'a mistyped address can be corrected, and a machine keeps its vote when its address changes',
+  { skip },
+  async (context) => {
+    const [one, two, three] = [machineOn(context, 1), machineOn(context, 2), machineOn(context, 3)]
+    void one.start('allwrite up --nodes 1')
+    await one.untilReady()
+    await one.type('allwrite token --address db1x')
+    const command = (await one.type(`allwrite token --address ${one.address()}`)).trim()
+    for (const machine of [two, three]) void machine.start(`${command} --witness`)
+    await untilVoters([one, two, three])
+
+    await three.stop()
+    three.moveTo(103)
+    void three.start('allwrite up')
+    await untilVoters([one, two, three])
+    assert.match(three.output(), /the address of this machine has changed from \S+\.3 to \S+\.103/)
+
+    await one.stop()
+    one.moveTo(101)
+    void one.start(`allwrite up --address ${one.address()}`)
+    await untilVoters([two, one, three])
+    await one.untilReady()
+    await one.type('allwrite psql -c "create table moved ()"')
+  },
+)
+
+test('machines with a peer list keep an existing cluster, and reject a wrong secret', { skip }, async (context) => {
+  const [first, old, third] = [machineOn(context, 4), machineOn(context, 5), machineOn(context, 6)]
+  const names = [first, old, third].map(({ address }, at) => `${address()} db${at + 1}\n`)
+  writeFileSync(join(root, 'hosts'), `127.0.0.1 localhost\n${names.join('')}`)
+  // The test bed has its own mount namespace, so this machine's file is unaffected.
+  execFileSync('mount', ['--bind', join(root, 'hosts'), '/etc/hosts'])
+  execFileSync('sh', ['-c', '(umask 077; openssl rand -hex 32 > cluster.secret)'], { cwd: root })
+  writeFileSync(join(root, 'wrong.secret'), 'w'.repeat(32))
+  writeFileSync(join(root, 'password'), 'p@ss word/ü\r\n')
+  const up = 'allwrite up --peers db1,db2,db3 --secret-file cluster.secret --listen 0.0.0.0'
+  const query = (machine: Machine, sql: string) =>
+    withClient(
+      `postgresql://postgres:${encodeURIComponent('p@ss word/ü')}@${machine.address()}:15432/postgres`,
+      (client) => client.query(sql),
+    )
+
+  void old.start('allwrite up --nodes 1 --password-file password')
+  await old.untilReady()
+  await query(old, 'create table orders as select 1 as id')
+  await old.stop()
+
+  void first.start(up)
+  void third.start(up.replace('cluster.secret', 'wrong.secret'))
+  await until(
+    'the first machine waits',
+    () => /db2:15441 \(connect .*db3:15441 \(the two machines have different secrets/.test(first.output()),
+    patiently,
+  )
+  assert.deepEqual([await first.code('/machine/liveness'), await first.code('/readiness')], [200, 503])
+  assert.equal(await third.stop(), 0)
+  void third.start(up)
+  void old.start(up)
+  await untilVoters([old, first, third])
+  await first.untilReady()
+  assert.equal((await query(first, 'select from orders')).rowCount, 1)
+
+  // A removed machine exits once, and joins again at its next start.
+  await third.stop()
+  await old.type(`allwrite remove ${/(m\d) .* db3:/.exec(await old.type('allwrite status'))?.[1]} --for-good`)
+  assert.equal(await third.start(up), 1)
+  assert.match(third.output(), /was removed from the cluster[^]*With a peer list, start it again/)
+  void third.start(up)
+  await untilVoters([old, first, third])
+  await third.untilReady()
+  assert.equal(readdirSync(join(third.dir, 'removed')).length, 1)
+})
