@@ -153,7 +153,7 @@ export interface TableReservation {
   /** After the first {@link acquire}, waits briefly for migrations that began earlier. They may change its later tables. */
   waitForMigrations(): Promise<void>
   /** True if the reservation has reached a time limit. It then reserves nothing until it is released. */
-  readonly isSpent: boolean
+  readonly isExhausted: boolean
   /** Idempotent. Afterwards, the object can be used again. */
   release(): void
 }

@@ -110,7 +110,7 @@ async function findInOwnJournal(
   if (fork === undefined) {
     if (currentEpoch(registry).region === regionOf(file))
       warn(
-        'this machine still counts its region as the primary; if there was a failover, let it reach the other region first',
+        'this machine still assumes that its region is the primary; if there was a failover, let it reach the other region first',
       )
     return []
   }

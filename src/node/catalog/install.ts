@@ -123,6 +123,7 @@ export const installSchema = async (
     sqlFile('catalog/sql/capture/exact-output.sql'),
     sqlFile('catalog/sql/apply/dropped-roles.sql'),
     sqlFile('catalog/sql/apply/apply.sql', { setExact: losslessSetClauses, applyMark }),
+    sqlFile('catalog/sql/apply/index-validity.sql'),
     sqlFile('catalog/sql/capture/catalog-writes.sql'),
     sqlFile('catalog/sql/ddl/enum-labels.sql'),
     sqlFile('catalog/sql/ddl/role-oids.sql'),

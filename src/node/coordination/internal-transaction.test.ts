@@ -83,7 +83,7 @@ const setUp = () => {
     },
     createReservation: () => ({
       acquire: () => undefined,
-      isSpent: false,
+      isExhausted: false,
       waitForMigrations: () => Promise.resolve(),
       release: () => undefined,
     }),

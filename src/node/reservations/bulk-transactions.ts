@@ -10,7 +10,7 @@ import type { QualifiedName } from '../catalog/relations.ts'
 import { locksWholeTable } from '../order/table-keys.ts'
 import type { SchemaCache } from '../schema/schema-cache.ts'
 import { bulkRowsMin } from './prediction.ts'
-import { shownName, type LocalSession } from './session.ts'
+import { qualifiedText, type LocalSession } from './session.ts'
 
 /** Returns the tables of which the transaction has written at least {@link bulkRowsMin} rows, by the given counts. */
 const largeTables = ({ announced }: StreamedTransaction, counts: readonly number[]): QualifiedName[] =>
@@ -30,7 +30,7 @@ export const reserveWhileRunning = async (
   const local = await findSession()
   // The transaction holds row locks already, so every further write of another transaction may abort it.
   if (local?.session.state === 'explicit' || (local?.session.state === 'submitted' && local.isCommittingBlock))
-    await local.session.reservation.acquire(tables.map(shownName), { drain: false })
+    await local.session.reservation.acquire(tables.map(qualifiedText), { drain: false })
 }
 
 /**
@@ -49,5 +49,5 @@ export const reserveAtCommit = (
     const family = schema.familyOf(table)
     return family !== undefined && locksWholeTable(keys, family.hash)
   })
-  return session.reservation.acquire(tables.map(shownName), { drain: false })
+  return session.reservation.acquire(tables.map(qualifiedText), { drain: false })
 }

@@ -32,7 +32,7 @@ export interface LocalSession {
   isCommittingBlock: boolean
 }
 
-export const shownName = ({ schema, name }: QualifiedName): string => `${schema}.${name}`
+export const qualifiedText = ({ schema, name }: QualifiedName): string => `${schema}.${name}`
 
 type Stop = RoundTripResult | 'cancelled' | undefined
 
@@ -53,7 +53,7 @@ export const reservationHooks = (
     reserved.mayName(statement.text) &&
     !(session.state === 'idle' && holdsRemoteLocks(pid))
 
-  /** The node retries an autocommit statement, so only a copy that has lost needs a reservation. */
+  /** The node retries an autocommit statement, so it needs a reservation only if it copies a table and has lost a conflict. */
   const mayBeBulk = (statement: ClassifiedStatement | undefined): statement is WriteStatement => {
     if (statement?.kind !== 'write') return false
     const { state, work } = session
@@ -98,7 +98,8 @@ export const reservationHooks = (
   const reserve = async (statement: WriteStatement): Promise<Stop> => {
     const prediction = await predictor.predict(statement, session)
     if ('status' in prediction) return failWith(prediction)
-    const acquiring = prediction.length > 0 && session.reservation.acquire(prediction.map(shownName), { drain: true })
+    const acquiring =
+      prediction.length > 0 && session.reservation.acquire(prediction.map(qualifiedText), { drain: true })
     return acquiring && (await waitAsForLock(session, acquiring)) ? 'cancelled' : undefined
   }
 

@@ -47,7 +47,7 @@ const setUp = (mayStall = false) => {
   /** Returns the time until the reservation ends by itself, in ms. */
   const lifetime = async (): Promise<number> => {
     const sinceMs = nowMs
-    while (!reservation.isSpent) {
+    while (!reservation.isExhausted) {
       nowMs += renewMs
       timer?.()
       await tick()

@@ -49,7 +49,7 @@ interface Held {
 }
 
 export class BackendReservation implements TableReservation {
-  isSpent = false
+  isExhausted = false
   readonly #services: ReservationServices
   readonly #pid: number
   readonly #mayStall: boolean
@@ -65,7 +65,7 @@ export class BackendReservation implements TableReservation {
 
   acquire(scope: ReservedScope, terms: ReservationTerms): Promise<void> | undefined {
     const isForDdl = terms.ddl === true
-    if (this.isSpent || (isForDdl && this.#services.isAlone())) return undefined
+    if (this.isExhausted || (isForDdl && this.#services.isAlone())) return undefined
     const held = this.#held.filter((one) => one.isForDdl || !isForDdl)
     const covers = (name?: string): boolean =>
       held.some(({ tables }) => tables === 'all' || (name !== undefined && tables.has(name)))
@@ -103,7 +103,7 @@ export class BackendReservation implements TableReservation {
   }
 
   release(): void {
-    this.isSpent = false
+    this.isExhausted = false
     this.#acquiring = undefined
     if (this.#held.length === 0) return
     this.#stopWatching?.()
@@ -129,7 +129,7 @@ export class BackendReservation implements TableReservation {
       const isStalled = !this.#mayStall && now() - latestMs >= limitMs
       if (!isStalled && now() - sinceMs < durationMsMax) return this.#watch(sinceMs, idleMs ? now() : latestMs)
       this.release()
-      this.isSpent = true
+      this.isExhausted = true
     }
     this.#stopWatching = after(renewMs, () => void check())
   }

@@ -158,7 +158,8 @@ export const schemaChanges: Readonly<Record<string, Action>> = {
   },
   'reattach-partition': {
     weight: 3,
-    fits: ({ has }) => has('range-partitions') || has('attached-partition'),
+    // An index whose function writes is invalid on some nodes (docs/sql.md). If the origin is one of them, ATTACH builds another.
+    fits: ({ has }) => (has('range-partitions') || has('attached-partition')) && !has('writing-index'),
     make: () => [
       'ALTER TABLE t DETACH PARTITION t_0',
       'UPDATE t_0 SET n = (n + 1) % 10',

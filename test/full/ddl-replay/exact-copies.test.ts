@@ -407,6 +407,37 @@ test('the copy that a failed REINDEX CONCURRENTLY leaves on one node can be drop
   await assertHealthy()
 })
 
+test(
+  'an index that is invalid on one node changes neither ATTACH PARTITION nor CLUSTER ON there',
+  { skip },
+  async () => {
+    await onNode(1, [
+      emptySchema,
+      `create table log (n int); create function note(i int) returns void language sql as 'insert into s.log values (i)';
+     create function noted(i int) returns int immutable language plpgsql as $$ begin perform s.note(i); return i; end $$`,
+      'create table t (id int) partition by list (id); create table part partition of t for values in (1); insert into t values (1)',
+      'create index on t (noted(id))',
+    ])
+    const indexes = `select indexrelid::regclass::text, indisvalid from pg_index where indrelid = 'part'::regclass order by 1`
+    const reattach = 'alter table t detach partition part; alter table t attach partition part for values in (1)'
+    await onNode(1, [reattach, 'alter table part cluster on part_noted_idx'])
+    assert.deepEqual(await onNode(1, [indexes]), [['part_noted_idx', true]])
+    assert.deepEqual(await onNode(2, [indexes]), [['part_noted_idx', false]])
+    // As on one server, an invalid index cannot serve the partitioned table, so all nodes build another.
+    await onNode(2, [reattach])
+    assert.deepEqual(await onNode(1, [indexes]), [
+      ['part_noted_idx', true],
+      ['part_noted_idx1', false],
+    ])
+    assert.deepEqual(await onNode(2, [indexes]), [
+      ['part_noted_idx', false],
+      ['part_noted_idx1', true],
+    ])
+    await onNode(1, [emptySchema])
+    await assertHealthy()
+  },
+)
+
 test('a background index build gives way to a transaction that it waits for and then blocks', { skip }, async () => {
   await onNode(1, [emptySchema, 'create table t (id int)'])
   await onNode(2, ['table t'])

@@ -122,9 +122,8 @@ test(
           ({ name, heap, rss, descriptors }) =>
             `${name} ${(heap / mebibyte).toFixed(1)}/${(rss / mebibyte).toFixed(0)} MiB ${descriptors} files`,
         )
-      context.diagnostic(
-        `round ${round}: ${counts.visits} sessions, write ${latency.toFixed(1)} ms; ${uses.join(', ')}`,
-      )
+      // A diagnostic would appear only at the end, and the runner kills a test that is silent for ten minutes.
+      console.log(`# round ${round}: ${counts.visits} sessions, write ${latency.toFixed(1)} ms; ${uses.join(', ')}`)
     }
     await Promise.all([writer!, migrator!, ...reports].map((client) => client.end()))
 

@@ -36,7 +36,7 @@ const statementTimeout = {
   sqlState: '57014',
 }
 
-/** The server takes a backend for idle while its statement waits in the agent. */
+/** The server treats a backend as idle while its statement waits in the agent. */
 const idleTimeouts = ['idle_in_transaction_session_timeout', 'idle_session_timeout']
 
 /** Applies `statement_timeout` to a command of several steps, as a cancel of whichever wait is running or comes next. */

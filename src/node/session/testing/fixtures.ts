@@ -290,7 +290,7 @@ export class FakeNodeApi implements NodeApi {
   /** Reserves nothing by default. */
   createReservation: NodeApi['createReservation'] = () => ({
     acquire: () => undefined,
-    isSpent: false,
+    isExhausted: false,
     waitForMigrations: () => Promise.resolve(),
     release: () => undefined,
   })

@@ -29,7 +29,7 @@ const open = async (): Promise<Bench> => {
   const held = new Set<string>()
   const state: Bench['state'] = { onAcquire: () => undefined }
   nodeApi.createReservation = () => ({
-    isSpent: false,
+    isExhausted: false,
     waitForMigrations: () => Promise.resolve(),
     acquire(tables) {
       const more = [tables].flat().filter((table) => !held.has(table))

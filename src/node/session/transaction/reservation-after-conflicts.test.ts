@@ -21,7 +21,7 @@ const lostBy = (table: string): Conflict => ({
 const setUp = (isSecondary = false) => {
   const log: string[] = []
   const state = {
-    isSpent: false,
+    isExhausted: false,
     acquire: (tables: ReservedScope): Promise<void> | undefined => void log.push(`take ${String(tables)}`),
     release: () => void log.push('release'),
   }
@@ -63,7 +63,7 @@ test('DDL that loses after using a whole reservation gets no other, so writers w
   const { lose, loseOften, log, state } = setUp()
   await loseOften('a')
   await lose('a')
-  state.isSpent = true
+  state.isExhausted = true
   equal(await lose('a'), false)
   equal(await lose('b'), false)
   deepEqual(log, ['take a'])

@@ -56,7 +56,7 @@ export class StatementReservation {
     this.#lost += 1
     if (table !== '' && table !== 'schema') this.#tables.add(table)
     const isDue = triedMs >= longAttemptMs || this.#lost >= (schemaChange ? ddlConflictsMax : rowConflictsMax)
-    if (!isDue || this.#reservation.isSpent) return false
+    if (!isDue || this.#reservation.isExhausted) return false
     // A row change does not justify reserving all tables, nor delaying the primary region from a secondary one.
     if (!schemaChange && (this.#tables.size === 0 || this.#nodeApi.isSecondary)) return false
     const scope = this.#tables.size === 0 ? 'all' : [...this.#tables]

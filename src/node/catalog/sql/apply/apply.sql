@@ -220,6 +220,8 @@ DECLARE
   saved jsonb;
   enum pg_catalog.text := settings OPERATOR(pg_catalog.->>) 'allwrite.enum';
   labels pg_catalog.oid[];
+  validity pg_catalog.jsonb := settings OPERATOR(pg_catalog.->>) 'allwrite.index_validity';
+  borrowed pg_catalog.oid[];
   new_role pg_catalog.text := settings OPERATOR(pg_catalog.->>) 'allwrite.new_role';
 BEGIN
   IF pg_catalog.to_regrole(new_role) IS NOT NULL THEN new_role := NULL; END IF;
@@ -232,6 +234,7 @@ BEGIN
   ELSIF statement OPERATOR(pg_catalog.~*) '\mcreate\M.*\mlike\M.*\mincluding\M' THEN
     PERFORM allwrite.open_sequences(statement);
   END IF;
+  IF validity IS NOT NULL THEN borrowed := allwrite.borrow_validity(validity); END IF;
   PERFORM allwrite.open_to_role(role);
   SELECT pg_catalog.jsonb_object_agg(name, pg_catalog.current_setting(name, true)) INTO saved FROM pg_catalog.jsonb_object_keys(settings) AS name;
   PERFORM pg_catalog.set_config(s.key, s.value, true) FROM pg_catalog.jsonb_each_text(settings) s;
@@ -251,6 +254,7 @@ BEGIN
   ELSE
     EXECUTE allwrite.role_call() USING statement;
   END IF;
+  IF validity IS NOT NULL THEN PERFORM allwrite.restore_validity(validity, borrowed); END IF;
   IF enum IS NOT NULL THEN
     PERFORM allwrite.adopt_label_oids(enum::pg_catalog.regtype, labels, (settings OPERATOR(pg_catalog.->>) 'allwrite.label_oids')::pg_catalog.oid[]);
   END IF;
