@@ -22,7 +22,7 @@ const root = mkdtempSync(join(tmpdir(), 'allwrite-addresses-'))
 chmodSync(root, 0o755)
 after(() => rmSync(root, { recursive: true, force: true }))
 
-const machineOn = (context: TestContext, number: number) => {
+const machineOn = (context: TestContext, number: number, name?: string) => {
   const host = hosts[number - 1]!
   const dir = join(root, String(number))
   const env = { ...process.env, ALLWRITE_DATA: dir, ALLWRITE_LISTEN: '0.0.0.0' }
@@ -34,6 +34,7 @@ const machineOn = (context: TestContext, number: number) => {
   return {
     dir,
     address: () => address,
+    registeredAs: () => name ?? address,
     output: () => output,
     stop: () => stop(),
     /** Resolves with the exit code. */
@@ -78,7 +79,7 @@ const untilVoters = (machines: readonly Machine[]): Promise<boolean> =>
       )
       assert.deepEqual(
         status.machines.map(({ address, state, vote, etcd }) => `${address} ${state} ${vote} ${etcd}`).toSorted(),
-        machines.map(({ address }) => `${address()}:15441 up true up`).toSorted(),
+        machines.map(({ registeredAs }) => `${registeredAs()}:15441 up true up`).toSorted(),
       )
       return true
     },
@@ -113,8 +114,8 @@ test(
 )
 
 test('machines with a peer list keep an existing cluster, and reject a wrong secret', { skip }, async (context) => {
-  const [first, old, third] = [machineOn(context, 4), machineOn(context, 5), machineOn(context, 6)]
-  const names = [first, old, third].map(({ address }, at) => `${address()} db${at + 1}\n`)
+  const [first, old, third] = [machineOn(context, 4, 'db1'), machineOn(context, 5, 'db2'), machineOn(context, 6, 'db3')]
+  const names = [first, old, third].map(({ address, registeredAs }) => `${address()} ${registeredAs()}\n`)
   writeFileSync(join(root, 'hosts'), `127.0.0.1 localhost\n${names.join('')}`)
   // The test bed has its own mount namespace, so this machine's file is unaffected.
   execFileSync('mount', ['--bind', join(root, 'hosts'), '/etc/hosts'])

@@ -37,6 +37,8 @@ const mountCommands = ({ image, spec, volumes }: ContainerOptions): readonly str
     (one: ApiObject, other: ApiObject) => +(one.mountPath === '/tmp') - +(other.mountPath === '/tmp'),
   )
   return [
+    // The user has no name, as with the arbitrary UIDs of OpenShift.
+    'mount --bind /dev/null /etc/passwd',
     // These hold the mount points that this machine lacks.
     ...['/run', '/var/lib'].map((path) => `mount -t tmpfs -o mode=755 none ${path}`),
     ...mounts.flatMap(({ name, mountPath, readOnly }: ApiObject) => {
