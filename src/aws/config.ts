@@ -4,10 +4,10 @@
  * @module
  */
 import * as v from 'valibot'
-import { AllwriteError } from '../core/errors.ts'
 import { closedObject, namedMembers, parseAs, text as nonEmptyText } from '../core/json-schema.ts'
 import { readTextFile } from '../wire/text-file.ts'
 import { policySchema, type Policy } from './policy.ts'
+import { parseStrictJson } from './strict-json.ts'
 
 /** The account in the cluster's ARNs, unless aws.json names one. */
 export const defaultAccount = '000000000000'
@@ -89,36 +89,4 @@ export async function readAwsConfig(path: string): Promise<AwsConfig | undefined
  * @throws AllwriteError configuration, naming the invalid member
  */
 export const parseAwsConfig = (text: string, path: string): AwsConfig =>
-  parseAs(configSchema, parseJson(text, `"${path}"`), `"${path}" is invalid`)
-
-const invalid = (what: string, problem: string, hint?: string): AllwriteError =>
-  new AllwriteError('configuration', `${what} is invalid: ${problem}`, { hint })
-
-function parseJson(text: string, what: string): unknown {
-  let value: unknown
-  try {
-    value = JSON.parse(text)
-  } catch (thrown) {
-    // The parser's own message quotes the text, which may contain a secret URL.
-    const offset = /at position (\d+)/.exec(String(thrown))?.[1]
-    const where = offset === undefined ? 'the file' : `line ${lineAt(text, Number(offset))}`
-    throw invalid(what, `${where} is not valid JSON`, 'JSON allows no comments and no trailing commas.')
-  }
-  rejectDuplicateMembers(text, what)
-  return value
-}
-
-const lineAt = (text: string, offset: number): number => text.slice(0, offset).split('\n').length
-
-/** `JSON.parse` keeps only the last of two members with the same name, which could drop a Deny statement. */
-function rejectDuplicateMembers(validJson: string, what: string): void {
-  const openObjects: Set<unknown>[] = []
-  for (const { 0: token, 1: name, 2: colon, index } of validJson.matchAll(/("(?:[^"\\]|\\.)*")(\s*:)?|[{}]/g)) {
-    if (token === '{') openObjects.push(new Set())
-    if (token === '}') openObjects.pop()
-    if (name === undefined || colon === undefined) continue
-    if (openObjects.at(-1)?.has(JSON.parse(name)))
-      throw invalid(what, `line ${lineAt(validJson, index)} repeats the member ${name}`)
-    openObjects.at(-1)?.add(JSON.parse(name))
-  }
-}
+  parseAs(configSchema, parseStrictJson(text, `"${path}"`), `"${path}" is invalid`)

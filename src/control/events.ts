@@ -59,14 +59,18 @@ export function prettyReporter(write: (text: string) => void, options: PrettyOpt
     inconsistent: paint.red('✗'),
     down: paint.red('✗'),
   }
+  /** The nodes that were asked to stop. It is no failure if they go down. */
+  const stopping = new Set<string>()
   return (event) => {
     switch (event.event) {
       case 'progress':
         return write(`${paint.dim('·')} ${event.node ? `${event.node}: ` : ''}${event.text}\n`)
-      case 'node':
-        return write(
-          `${event.stopped ? mark.stopping : mark[event.state]} ${event.id} ${formatNodeState(event)}${event.note ? `: ${event.note}` : ''}\n`,
-        )
+      case 'node': {
+        const isStopped = (stopping.delete(event.id) && event.state === 'down') || event.stopped === true
+        if (event.state === 'stopping') stopping.add(event.id)
+        const [sign, state] = isStopped ? [mark.stopping, 'stopped'] : [mark[event.state], formatNodeState(event)]
+        return write(`${sign} ${event.id} ${state}${event.note ? `: ${event.note}` : ''}\n`)
+      }
       case 'stopped':
         return write(`${paint.dim('·')} stopped\n`)
       case 'ready':

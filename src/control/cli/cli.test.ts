@@ -97,7 +97,9 @@ test('a usage error is printed on stderr and exits with code 2', async () => {
     [['restore', '--from', 'a', '--to', 'b', '--time', 'noon'], /such as .* 2026-05-01/],
     [['kill'], /missing required argument 'node'/],
     [['bogus'], /unknown command 'bogus'/],
-    [['status', '--bogus'], /unknown option '--bogus'/],
+    [['status', '--bogus'], /^allwrite: error: unknown option '--bogus'\n\(see "allwrite status --help"\)/],
+    [['key', 'drop'], /see "allwrite key drop --help"/],
+    [['start'], /to start the cluster, run "allwrite up"/],
   ]
   await Promise.all(
     cases.map(async ([words, stderrText]) => {
@@ -106,6 +108,40 @@ test('a usage error is printed on stderr and exits with code 2', async () => {
       match(stderr, stderrText)
     }),
   )
+})
+
+test('"version", "down" and --data before the command do what they say', async () => {
+  equal((await run(['version'])).stdout, '1.2.3\n')
+  for (const words of [
+    ['down', '--data', '/absent'],
+    ['--data', '/absent', 'stop'],
+    ['--data=/absent', 'key', 'list'],
+  ])
+    match((await run(words)).stderr, /^allwrite: error: .*"\/absent"/)
+})
+
+test('a policy that repeats a member or is no JSON is rejected with its file and line', async (context) => {
+  const dir = mkdtempSync(join(tmpdir(), 'allwrite-test-'))
+  context.after(() => rmSync(dir, { recursive: true }))
+  const statement = (effect: string) => `"Statement": { "Effect": "${effect}", "Action": "*", "Resource": "*" }`
+  for (const [bytes, problem] of [
+    [
+      `{ ${statement('Deny')},\n${statement('Allow')} }`,
+      /policy\.json" is invalid: line 2 repeats the member "Statement"/,
+    ],
+    [`{ ${statement('Deny')},\n}`, /policy\.json" is invalid: line 2 is not valid JSON/],
+    [Buffer.from(`\uFEFF{ ${statement('Maybe')} }`, 'utf16le'), /Effect must be "Allow" or "Deny"/],
+  ] as const) {
+    writeFileSync(join(dir, 'policy.json'), bytes)
+    match((await run(['key', 'create', 'app', '--policy', `file://${dir}/policy.json`])).stderr, problem)
+  }
+})
+
+test('a node that was asked to stop is reported as stopped, and one that crashed as down', () => {
+  let output = ''
+  const report = prettyReporter((text) => (output += text), { color: false, secrets: false, startedAt: 0 })
+  for (const state of ['stopping', 'down', 'serving', 'down'] as const) report({ event: 'node', id: 'n1', state })
+  equal(output, '○ n1 stopping\n○ n1 stopped\n● n1 serving\n✗ n1 down\n')
 })
 
 test('an option can be set through its environment variable', async () => {

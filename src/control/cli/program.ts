@@ -50,7 +50,7 @@ export async function runCli(argv: readonly string[], programs: Programs): Promi
     .description('Allwrite is multi-master replication for PostgreSQL.')
     .version(programs.release)
     .exitOverride()
-    .showHelpAfterError('(see "allwrite --help")')
+    .configureOutput({ outputError: (text, write) => write(`allwrite: ${text}`) })
     .addHelpText(
       'after',
       examples(
@@ -95,8 +95,13 @@ export async function runCli(argv: readonly string[], programs: Programs): Promi
   addRestore(program)
   addClone(program)
   addKey(program)
+  program
+    .command('version')
+    .description('print the release')
+    .action(() => void process.stdout.write(`${programs.release}\n`))
+  pointToHelp(program, 'allwrite')
   try {
-    await program.parseAsync(argv)
+    await program.parseAsync(withDataAfterCommand(program, argv.slice(2)), { from: 'user' })
     return exitCode
   } catch (thrown) {
     // commander has already printed its own errors. --help and --version also arrive here, with exit code 0.
@@ -104,4 +109,21 @@ export async function runCli(argv: readonly string[], programs: Programs): Promi
     process.stderr.write(formatCliError(thrown))
     return exitCodes.failed
   }
+}
+
+/** Makes the usage errors of each command refer to that command's help. */
+function pointToHelp(command: Command, path: string): void {
+  command.showHelpAfterError(`(see "${path} --help")`)
+  for (const child of command.commands) pointToHelp(child, `${path} ${child.name()}`)
+}
+
+/** Accepts `allwrite --data DIR status` as `allwrite status --data DIR`. */
+function withDataAfterCommand(program: Command, words: readonly string[]): readonly string[] {
+  const data = words.slice(0, words[0] === '--data' ? 2 : words[0]?.startsWith('--data=') ? 1 : 0)
+  const rest = words.slice(data.length)
+  const depthOf = (command: Command, at: number): number => {
+    const child = command.commands.find((one) => [one.name(), ...one.aliases()].includes(rest[at] ?? ''))
+    return child === undefined ? at : depthOf(child, at + 1)
+  }
+  return rest.toSpliced(depthOf(program, 0), 0, ...data)
 }

@@ -11,13 +11,15 @@ import { notRunningError } from '../errors.ts'
 import { dataOption, examples, nodeArgument, printProgress } from '../option.ts'
 
 export function addStart(program: Command): void {
-  program
+  const command: Command = program
     .command('start')
     .description('start a stopped or killed node, and wait until it is ready')
-    .argument('<node>', nodeArgument)
+    .argument('[node]', nodeArgument)
+    .usage('[options] <node>')
     .addOption(dataOption())
     .addHelpText('after', examples('allwrite start n2', 'allwrite start n2 --data /var/lib/allwrite'))
-    .action(async (node: string, options: unknown) => {
+    .action(async (node: string | undefined, options: unknown) => {
+      if (node === undefined) command.error('error: missing the node to start; to start the cluster, run "allwrite up"')
       const dir = String(fieldsOf(options)['data'])
       if (!(await requestSupervisor(dir, { command: 'start', node }, printProgress)))
         throw notRunningError(resolve(dir))

@@ -21,6 +21,7 @@ const stopWithinMsMax = 60_000
 export function addStop(program: Command): void {
   program
     .command('stop')
+    .alias('down')
     .description('stop the cluster or one node; a stopped node stays down until "allwrite start"')
     .argument('[node]', nodeArgument)
     .addOption(dataOption())

@@ -3,10 +3,12 @@
  *
  * @module
  */
-import { readFileSync } from 'node:fs'
 import type { Command } from 'commander'
+import { policySchema } from '../../../../aws/policy.ts'
+import { parseStrictJson } from '../../../../aws/strict-json.ts'
 import { AllwriteError } from '../../../../core/errors.ts'
-import { errorTextOf } from '../../../../postgres/index.ts'
+import { parseAs } from '../../../../core/json-schema.ts'
+import { readOptionFile } from '../../../config/option-files.ts'
 import { database } from '../../../config/options.ts'
 import { fieldsOf } from '../../../json.ts'
 import { withNode } from '../../node-client.ts'
@@ -67,15 +69,14 @@ async function createKey(name: string, options: unknown): Promise<void> {
   }
 }
 
+/** Validates the policy as it is written. After a conversion to `jsonb`, a repeated member would be gone. */
 function readPolicy(fileOrJson: string): string {
-  if (fileOrJson.trimStart().startsWith('{')) return fileOrJson
-  try {
-    return readFileSync(fileOrJson, 'utf8').replace(/^\uFEFF/, '')
-  } catch (thrown) {
-    throw new AllwriteError('configuration', `could not read the policy "${fileOrJson}"`, {
-      detail: errorTextOf(thrown),
-    })
-  }
+  const isJson = fileOrJson.trimStart().startsWith('{')
+  // The AWS CLI names files in this way.
+  const path = fileOrJson.replace(/^file:\/\//, '')
+  const [text, what] = isJson ? [fileOrJson, 'the policy'] : [readOptionFile(path), `the policy "${path}"`]
+  parseAs(policySchema, parseStrictJson(text, what), `${what} is invalid`)
+  return text
 }
 
 /** An imported secret comes from the environment, because other users can read a command line. */
@@ -96,10 +97,19 @@ async function listKeys(options: unknown): Promise<void> {
   const { rows } = await withNode(String(data), database, (client) =>
     client.query<ListedKey>('SELECT * FROM allwrite.access_keys ORDER BY name'),
   )
-  const width = Math.max(0, ...rows.map((row) => row.access_key_id.length))
-  const line = (row: ListedKey): string =>
-    `${row.access_key_id.padEnd(width)}  ${row.created.toISOString()}  ${row.name}\n`
-  process.stdout.write(json === true ? `${JSON.stringify(rows)}\n` : rows.map(line).join(''))
+  if (json === true) return void process.stdout.write(`${JSON.stringify(rows)}\n`)
+  const lines = [
+    ['access key', 'created', 'name'],
+    ...rows.map((row) => [row.access_key_id, row.created.toISOString(), row.name]),
+  ]
+  const width = (column: number): number => Math.max(...lines.map((cells) => cells[column]?.length ?? 0))
+  for (const cells of lines)
+    process.stdout.write(
+      `${cells
+        .map((cell, at) => cell.padEnd(width(at)))
+        .join('  ')
+        .trimEnd()}\n`,
+    )
 }
 
 async function dropKey(idOrName: string, options: unknown): Promise<void> {
