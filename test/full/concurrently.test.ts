@@ -266,6 +266,24 @@ test('a partitioned index assembled from concurrently built partition indexes is
   await equalEverywhere()
 })
 
+test('ATTACH PARTITION and CLUSTER ON do not wait for a node whose index awaits its repair', async () => {
+  await on(1).query(`create table orders (id int) partition by list (id); create index orders_id on orders (id);
+    create table orders_1 (id int); insert into orders_1 values (1); create index orders_1_id on orders_1 (id)`)
+  await assertAllEqual(cluster)
+  // The repair on n2 waits for this snapshot.
+  const reader = await cluster.connect(2)
+  await reader.query('begin isolation level repeatable read; select 1')
+  await changeSilently(cluster, 2, `update pg_index set indisvalid = false where indexrelid = 'orders_1_id'::regclass`)
+  await on(1).query(`set statement_timeout = '30s'; alter table orders attach partition orders_1 for values in (1)`)
+  await on(1).query('alter table orders_1 cluster on orders_1_id; reset statement_timeout')
+  await on(2).query('insert into orders values (1)')
+  assert.equal(await stateAt(2, 'orders_1_id'), 'invalid')
+  await reader.end()
+  await everywhere('orders_1_id', 'valid')
+  await everywhere('orders_1_id_idx', 'none')
+  await equalEverywhere()
+})
+
 test('a row that a node accepted before its index was ready is also applied on nodes that have the index', async () => {
   await on(1).query('create table wide (id int primary key, t text)')
   await assertAllEqual(cluster)

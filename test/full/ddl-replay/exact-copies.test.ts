@@ -418,10 +418,11 @@ test(
       'create table t (id int) partition by list (id); create table part partition of t for values in (1); insert into t values (1)',
       'create index on t (noted(id))',
     ])
-    const indexes = `select indexrelid::regclass::text, indisvalid from pg_index where indrelid = 'part'::regclass order by 1`
+    const indexes = `select indexrelid::regclass::text, indisvalid from pg_index
+    where indrelid = 'part'::regclass and indexrelid::regclass::text !~ '_ccnew' order by 1`
     const reattach = 'alter table t detach partition part; alter table t attach partition part for values in (1)'
     await onNode(1, [reattach, `${reattach}; truncate t; insert into t values (1)`])
-  await onNode(1, ['alter table part cluster on part_noted_idx'])
+    await onNode(1, ['alter table part cluster on part_noted_idx'])
     assert.deepEqual(await onNode(1, [indexes]), [['part_noted_idx', true]])
     assert.deepEqual(await onNode(2, [indexes]), [['part_noted_idx', false]])
     // As on one server, an invalid index cannot serve the partitioned table, so all nodes build another.

@@ -93,7 +93,9 @@ function open(host: DatabaseHost, databases: Map<DatabaseId, IndexBuilds>): Data
     },
   }
   return {
-    beforeSqlApply: (records) => builds.ready(records),
+    // From this version on, a record says which indexes were valid (catalog/sql/apply/index-validity.sql).
+    beforeSqlApply: async (records) =>
+      host.clusterVersion() < clusterVersions['0.4.0'] ? builds.ready(records) : undefined,
     afterSqlApply: () => builds.scheduleRepair(),
     startCommands: (resumed) => builds.begin(resumed),
     applyingPid: () => builds.beginningPid,

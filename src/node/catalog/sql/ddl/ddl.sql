@@ -335,7 +335,10 @@ BEGIN
   END IF;
   IF tag IN ('CREATE TABLE', 'CREATE INDEX', 'ALTER TABLE') THEN PERFORM allwrite.note_code(allwrite.may_have_run_code(statement, relations)); END IF;
   IF tag IN ('CREATE INDEX', 'ALTER TABLE') THEN settings := settings || allwrite.indexed_tables(relations); END IF;
-  IF tag IN ('ALTER TABLE', 'ALTER MATERIALIZED VIEW') AND statement ~* '\m(attach|cluster)\M' THEN settings := settings || allwrite.index_validity(relations); END IF;
+  IF tag IN ('ALTER TABLE', 'ALTER INDEX', 'ALTER MATERIALIZED VIEW') AND statement ~* '\m(attach|cluster)\M'
+     OR tag = 'CREATE INDEX' AND EXISTS (SELECT FROM pg_class c WHERE c.oid = ANY (made) AND c.relkind = 'I') THEN
+    settings := settings || allwrite.index_validity(relations);
+  END IF;
   FOR labels IN SELECT * FROM allwrite.written_labels() WHERE tag IN ('CREATE TYPE', 'ALTER TYPE') LOOP
     settings := settings || labels.settings;
     objects := objects || labels.objects;
