@@ -1,9 +1,9 @@
 /**
- * Encodes old row values. If a backtrack window is set, a record carries them along with its changes. They are never
- * applied.
+ * Encodes old row values. If a backtrack window is set or the cluster has several regions, a record carries them along
+ * with its changes. They are never applied.
  *
  * With a window, every table has REPLICA IDENTITY FULL, so that logical decoding delivers old rows. If the primary key
- * alone identifies a table's rows, its changes are replicated in the same form as without a window, and each is
+ * is all that apply needs, a table's changes are replicated in the same form as without a window, and each is
  * preceded by a message with the replaced values. The apply worker therefore has nothing extra to read, and an
  * unchanged column costs one byte. The changes of all other tables include their old rows with or without a window.
  *

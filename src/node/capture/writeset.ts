@@ -113,7 +113,7 @@ export interface WritesetOptions {
   readonly transactionNumber: () => number
   /** Yields to other work between the slices of a large transaction. */
   readonly pause: () => Promise<void>
-  /** Present if a backtrack window is set. The record then includes its author and the previous values of its rows. */
+  /** Present with a backtrack window or several regions. The record then includes its author and the previous values of its rows. */
   readonly past?: {
     readonly author: Author
     /** Returns the narrowed form of a table whose primary key identifies its rows. */

@@ -75,6 +75,8 @@ export interface Relation extends QualifiedName {
    * it was declared so, or for a backtrack window.
    */
   readonly onlyKey: ReadonlySet<string> | undefined
+  /** The primary key's columns, if other nodes need no other old values to apply a change. */
+  readonly applyKey: ReadonlySet<string> | undefined
   readonly columns: readonly CatalogColumn[]
   /** Names of stored generated columns. */
   readonly generated: ReadonlySet<string>
@@ -299,7 +301,8 @@ const relationOf = (
   indexed: raw.indexed,
   replicaIdentity: replicaIdentities[raw.identity] ?? 'default',
   identityColumns: indexes.find((index) => index.identity)?.columns.flatMap(({ name }) => name ?? []),
-  onlyKey: onlyKey(raw, indexes),
+  onlyKey: indexes.length === 1 ? applyKey(raw, indexes) : undefined,
+  applyKey: applyKey(raw, indexes),
   columns: [...columns.values()],
   generated: new Set(raw.columns.flatMap(({ name, generated }) => (generated === 's' ? name : []))),
   indexes: indexes.map((index) => known.indexes.get(index.oid)!.index!),
@@ -307,8 +310,13 @@ const relationOf = (
   keyColumns: new Set(indexes.filter(isHeapKey).flatMap(({ columns }) => columns.flatMap(({ name }) => name ?? []))),
 })
 
-const onlyKey = ({ inherits }: RawRelation, [index, another]: readonly RawIndex[]): ReadonlySet<string> | undefined =>
-  index?.primary === true && index.immediate && !index.exclusion && another === undefined && !inherits
+const isPlain = ({ immediate, exclusion }: RawIndex): boolean => immediate && !exclusion
+
+const applyKey = (
+  { inherits }: RawRelation,
+  [index, ...others]: readonly RawIndex[],
+): ReadonlySet<string> | undefined =>
+  index?.primary === true && isPlain(index) && others.every((other) => isPlain(other) && !other.identity) && !inherits
     ? new Set(index.columns.flatMap(({ name }) => name ?? []))
     : undefined
 

@@ -5,6 +5,8 @@
  *
  * @module
  */
+import type { Relation } from '../../wire/pgoutput/messages.ts'
+import type { NarrowedRelation } from '../capture/old-values.ts'
 import { setMaxListeners } from 'node:events'
 import { setTimeout as delay } from 'node:timers/promises'
 import type pg from 'pg'
@@ -145,19 +147,22 @@ const nodeApiOf = (
 }
 
 const openSubmissions = (
-  { order, inspector, pastSince, wallClock, topology }: SessionsContext,
+  { order, inspector, pastSince, wallClock, topology, clusterVersion }: SessionsContext,
   { id, schema, hooks, reservations }: Owner,
   capture: Capture,
   connect: (purpose: string) => Promise<Query>,
 ): Submissions => {
   let reader: Promise<Query> | undefined
   const requestSpeculativeApply = soleHook(hooks, 'requestSpeculativeApply')
+  const narrowed = (relation: Relation): NarrowedRelation | undefined => schema.narrowed(relation, clusterVersion())
   return order.openSubmissions({
     ...(id === firstDatabase ? {} : { database: id }),
     capture,
     build: (transaction, dependencies, kind, user) =>
       buildWriteset(transaction, {
-        ...(pastSince === undefined ? {} : { past: { author: { ms: wallClock(), user }, narrowed: schema.narrowed } }),
+        ...((pastSince !== undefined || topology().hasRegions) && {
+          past: { author: { ms: wallClock(), user }, narrowed },
+        }),
         dependencies,
         keys: schema.keys.begin({ ...kind, schemaChange: transaction.statements }),
         statementsOf,

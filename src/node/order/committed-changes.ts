@@ -32,7 +32,7 @@ export interface Transaction {
   /** The index of the record in its journal entry. */
   readonly index: number
   readonly node: string
-  /** Undefined if the origin node had no backtrack window. */
+  /** Undefined if the origin node had neither a backtrack window nor peers in another region. */
   readonly author: Author | undefined
 }
 

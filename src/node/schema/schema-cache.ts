@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { clusterVersions } from '../../core/cluster-version.ts'
 import type { DatabaseId } from '../../core/ids.ts'
 import type { WrittenTables } from '../../core/writeset.ts'
 import type { Relation as StreamRelation, RowChange } from '../../wire/pgoutput/messages.ts'
@@ -78,10 +79,10 @@ export interface SchemaCache {
   /** Returns the names of the relation's stored generated columns. */
   readonly generatedOf: (relation: StreamRelation) => ReadonlySet<string>
   /**
-   * Returns how to replicate changes to a table that logs old rows only for a backtrack window
+   * Returns how to replicate changes to a table that logs old rows only for a backtrack window or for regions
    * (capture/old-values.ts). Undefined means unchanged.
    */
-  readonly narrowed: (relation: StreamRelation) => NarrowedRelation | undefined
+  readonly narrowed: (relation: StreamRelation, clusterVersion: number) => NarrowedRelation | undefined
   /** Whether SQL can apply the change together with others of its table (apply/sql-applier/bulk-changes.ts). */
   readonly isAnyOrder: (relation: StreamRelation, change: RowChange) => boolean
   /**
@@ -257,9 +258,11 @@ export const createSchemaCache = async (
       return relation !== undefined && isPartition(relation) ? relation.root : undefined
     },
     generatedOf: ({ schema, name }) => state.relations.find(schema, name)?.generated ?? noColumns,
-    narrowed(relation) {
+    narrowed(relation, clusterVersion) {
       if (relation.identity !== 'f') return undefined
-      const keys = state.relations.find(relation.schema, relation.name)?.onlyKey
+      const known = state.relations.find(relation.schema, relation.name)
+      // Release 0.3.0 reorders updates without old rows, which another unique index does not allow.
+      const keys = clusterVersion >= clusterVersions['0.4.0'] ? known?.applyKey : known?.onlyKey
       return keys && narrowToPrimaryKey(relation, keys)
     },
     isAnyOrder(relation, change) {
