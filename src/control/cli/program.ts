@@ -35,6 +35,8 @@ import { addStart } from './commands/start.ts'
 import { addStatus } from './commands/status.ts'
 import { addStop } from './commands/stop.ts'
 import { addToken } from './commands/token.ts'
+import { addTransactions } from './commands/undo/transactions.ts'
+import { addUndo } from './commands/undo/undo.ts'
 import { addUp } from './commands/up.ts'
 import { addUpgrade } from './commands/upgrade/upgrade.ts'
 import { addVerifyNodes } from './commands/verify-nodes/command.ts'
@@ -91,6 +93,8 @@ export async function runCli(argv: readonly string[], programs: Programs): Promi
   addVerifyNodes(program, done)
   addBacktrack(program)
   addHistory(program)
+  addTransactions(program)
+  addUndo(program)
   addBackup(program)
   addRestore(program)
   addClone(program)

@@ -69,7 +69,7 @@ export function addBacktrack(program: Command): void {
 }
 
 /** Times mean the same as for `restore`. Positions, and the other formats that PostgreSQL accepts, are left to the server. */
-function parseTarget(text: string): string {
+export function parseTarget(text: string): string {
   const ms = parseKnownTime(text, Date.now())
   return ms === undefined ? text : new Date(ms).toISOString()
 }
@@ -101,7 +101,7 @@ const number = (row: Row, name: string): number => Number(row[name] ?? 0)
 const word = (value: unknown): string => (typeof value === 'string' && value !== '' ? value : '-')
 
 /** Formats the numbers of changed rows in one table. */
-const sums = (row: Row): string => {
+export const sums = (row: Row): string => {
   const parts = ['inserted', 'updated', 'deleted'].flatMap((name) =>
     number(row, name) > 0 ? `${number(row, name)} ${name}` : [],
   )

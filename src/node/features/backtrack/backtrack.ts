@@ -1,5 +1,5 @@
 /**
- * Backtrack and row history (ADR 58). Answers the upcalls of the SQL functions in schema.sql by reading the journal.
+ * Backtrack, row history (ADR 58) and undo (ADR 90). Answers the upcalls of the SQL functions in schema.sql and undo/ by reading the journal.
  *
  * Contract
  * - The journal is the only store: records carry old rows along with their changes (old-values.ts). If no backtrack window is
@@ -19,6 +19,9 @@ import { candidateKeys, readRowHistory, type KeyColumn, type KeyTexts } from './
 import { changedTables, previewBacktrack, computeCompensatingChanges, type Scanner, type TableId } from './scans.ts'
 import { stageCompensatingChanges, stageKeys } from './staging.ts'
 import { resolveBacktrackTarget, findBacktrackRange, type BacktrackRange, type Target } from './timeline.ts'
+import { rejectLaterDdl } from './undo/later-ddl.ts'
+import { readReversal, stageWrites, type TransactionId } from './undo/reversal.ts'
+import { listTransactions, type TransactionFilter } from './undo/transactions.ts'
 import {
   copyIn,
   createUpcallTracker,
@@ -31,6 +34,9 @@ import {
 
 /** The first word of a backtrack upcall. */
 export const aboutPast = 'past'
+
+/** The tables in which the agent leaves its responses. */
+export const requestTables = ['allwrite.past_answer', 'allwrite.past_row', 'allwrite.row_change']
 
 export interface BacktracksOptions extends Omit<Scanner, 'journal'> {
   readonly journal: Pick<Journal, 'read' | 'tail'>
@@ -51,7 +57,19 @@ export interface BacktracksOptions extends Omit<Scanner, 'journal'> {
 /** A request, as the SQL functions send it. */
 interface Question {
   readonly request: string
-  readonly do: 'reach' | 'plan' | 'reserve' | 'undo' | 'preview' | 'rows' | 'keys' | 'history'
+  readonly do:
+    | 'reach'
+    | 'plan'
+    | 'reserve'
+    | 'undo'
+    | 'preview'
+    | 'rows'
+    | 'keys'
+    | 'history'
+    | 'locked'
+    | 'transactions'
+    | 'reverse'
+    | 'check'
   readonly target?: Target
   readonly tables?: readonly TableId[] | null
   readonly hasOidColumn?: boolean
@@ -62,6 +80,11 @@ interface Question {
   readonly rowsMax?: number
   readonly key?: readonly KeyColumn[]
   readonly spellings?: readonly KeyTexts[]
+  readonly filter?: TransactionFilter
+  /** For `reverse`: the transactions to undo. */
+  readonly transactions?: readonly TransactionId[]
+  /** For `check`: the position after which to look for DDL. */
+  readonly after?: Position
 }
 
 const noWindow = (): AllwriteError =>
@@ -109,7 +132,26 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
     return { at, more, shapes }
   }
 
+  /** The transactions may have committed on another node just before the call, so this node first catches up. */
+  const answerForUndo = async (client: pg.Client, upcall: Question): Promise<object> => {
+    await options.catchUp()
+    const { request, filter, transactions = [], after, hasOidColumn } = upcall
+    const only = upcall.tables ?? undefined
+    if (after !== undefined) {
+      const to = options.applied()
+      await rejectLaterDdl(options, { after, to, tables: only, hasOidColumn })
+      return { after: to }
+    }
+    const known = await readRange()
+    if (filter !== undefined) return { rows: await listTransactions(options, known, filter, only) }
+    const { writes, ...plan } = await readReversal(options, known, transactions, only)
+    await copyIn(client, 'COPY allwrite.row_change FROM STDIN', stageWrites(request, writes))
+    return plan
+  }
+
   const answerOf = async (client: pg.Client, upcall: Question): Promise<object> => {
+    if (upcall.do === 'locked') return {}
+    if (['transactions', 'reverse', 'check'].includes(upcall.do)) return answerForUndo(client, upcall)
     // A history is traced back from the table's current name, so it must include the DDL that the session has seen.
     if (upcall.key !== undefined) await options.catchUp()
     const known = await readRange()
@@ -142,8 +184,8 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
       const old = requests
       requests = []
       const client = await connecting
-      await client.query('DELETE FROM allwrite.past_answer WHERE request = ANY ($1::uuid[])', [old])
-      await client.query('DELETE FROM allwrite.past_row WHERE request = ANY ($1::uuid[])', [old])
+      for (const table of requestTables)
+        await client.query(`DELETE FROM ${table} WHERE request = ANY ($1::uuid[])`, [old])
     }
     const tracker = createUpcallTracker({
       open: async () => ({ answers: await options.openAnswers() }),

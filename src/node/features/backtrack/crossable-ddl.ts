@@ -37,7 +37,8 @@ const crossableCalls = setOf('allwrite.', 'begin_refresh end_refresh make_unique
 /** These statements carry the rows of a materialized view (catalog/sql/ddl/materialized-views.sql). */
 const refreshedRows = 'INSERT INTO allwrite.refreshed_rows ('
 
-const calledBy = ({ targetList }: Tree): string =>
+/** Returns the name of the function that a SELECT calls. */
+export const calledBy = ({ targetList }: Tree): string =>
   names(unwrap(unwrap(list(targetList)[0]).body['val']).body['funcname']).join('.')
 
 /** Returns true if a statement changes neither the rows nor the storage of an existing table. */

@@ -1,8 +1,16 @@
-/** Backtrack and row history (backtrack.ts). */
+/** Backtrack, undo and row history (backtrack.ts). */
 import { position, type Position } from '../../../core/ids.ts'
-import { losslessSetClauses, sqlFile, type Feature, type Query } from '../../feature-api.ts'
-import { aboutPast, createBacktracks } from './backtrack.ts'
+import {
+  losslessSetClauses,
+  sqlFile,
+  type Feature,
+  type Query,
+  type ServingHooks,
+  type ServingHost,
+} from '../../feature-api.ts'
+import { aboutPast, createBacktracks, requestTables } from './backtrack.ts'
 import { createEarliestPointWatch } from './earliest-point.ts'
+import { followRegions } from './old-rows.ts'
 
 /** Returns the position from which the node retains all certification results, or undefined if no window is set. */
 const windowStart = async (query: Query): Promise<Position | undefined> => {
@@ -10,9 +18,26 @@ const windowStart = async (query: Query): Promise<Position | undefined> => {
   return row?.['since'] == null ? undefined : position(Number(row['since']))
 }
 
+const serve = (host: ServingHost): ServingHooks => {
+  const backtracks = createBacktracks({
+    ...host,
+    since: () => windowStart(host.query),
+    applied: () => host.nodeApi.applied(),
+    connect: () => host.connect('backtracks', 'SET default_transaction_read_only = off; SET lock_timeout = 0'),
+  })
+  return { upcalls: ({ pid }) => [backtracks.enter(pid)] }
+}
+
 export const backtrack: Feature = {
-  sql: sqlFile('features/backtrack/schema.sql', { aboutPast, setExact: losslessSetClauses }),
-  resetSql: 'DELETE FROM allwrite.past_answer; DELETE FROM allwrite.past_row',
+  sql: [
+    sqlFile('features/backtrack/schema.sql', { aboutPast, setExact: losslessSetClauses }),
+    sqlFile('features/backtrack/old-rows.sql'),
+    sqlFile('features/backtrack/undo/conditional-writes.sql', { setExact: losslessSetClauses }),
+    sqlFile('features/backtrack/undo/constraints.sql', { setExact: losslessSetClauses }),
+    sqlFile('features/backtrack/undo/undo.sql'),
+    sqlFile('features/backtrack/undo/lost-changes.sql'),
+  ].join(''),
+  resetSql: [...requestTables, 'allwrite.written_row'].map((table) => `DELETE FROM ${table}`).join('; '),
   monitor({ journal, order, query, now, closing }) {
     const since = (): Promise<Position | undefined> => windowStart(query)
     const watch = createEarliestPointWatch({
@@ -28,13 +53,5 @@ export const backtrack: Feature = {
       status: () => ({ earliest: watch.current && { position: watch.current.earliest, ms: watch.current.ms } }),
     }
   },
-  serve(host) {
-    const backtracks = createBacktracks({
-      ...host,
-      since: () => windowStart(host.query),
-      applied: () => host.nodeApi.applied(),
-      connect: () => host.connect('backtracks', 'SET default_transaction_read_only = off; SET lock_timeout = 0'),
-    })
-    return { upcalls: ({ pid }) => [backtracks.enter(pid)] }
-  },
+  open: (host) => ({ poll: followRegions(host), serve }),
 }

@@ -35,7 +35,7 @@ export interface Range {
 
 export interface Scanner extends HistoryReader {
   readonly database: DatabaseId
-  readonly schema: Pick<SchemaCache, 'keyNamesOf' | 'defersKey' | 'generatedOf' | 'tableHash'>
+  readonly schema: Pick<SchemaCache, 'keyNamesOf' | 'defersKey' | 'generatedOf' | 'rootOf' | 'tableHash'>
 }
 
 /** The maximum number of rows in one backtrack. Each needs about 300 bytes of memory. */
@@ -43,13 +43,13 @@ export const rowsMax = 5_000_000
 /** The maximum number of lines in a preview, and of versions in a row history. */
 export const linesMax = 10_000
 
-const wantedOf = (tables: readonly TableId[] | undefined): ((relation: Relation) => boolean) => {
+export const wantedOf = (tables: readonly TableId[] | undefined): ((relation: Relation) => boolean) => {
   if (tables === undefined) return () => true
   const names = new Set(tables.map(([schema, name]) => tableName(schema, name)))
   return ({ schema, name }) => names.has(tableName(schema, name))
 }
 
-const cut = (text: string): string => {
+export const cut = (text: string): string => {
   const line = text.replaceAll(/\s+/g, ' ').trim()
   return line.length > 100 ? `${line.slice(0, 100)}…` : line
 }
@@ -60,23 +60,28 @@ const refused = (what: string, { position }: Transaction): AllwriteError =>
     hint: `Backtrack to position ${position} or later. To recover an earlier state, restore a backup into a separate cluster with --before ${position} and copy the table from there.`,
   })
 
-/** Returns visitor callbacks that throw on TRUNCATE, and on DDL and large objects that a backtrack cannot cross. */
-const barriers = (
-  { schema }: Scanner,
-  { tables, hasOidColumn }: Range,
-): Pick<ChangeVisitor, 'truncate' | 'statement' | 'largeObject'> => {
+/** Returns a test of whether a record wrote or locked one of these tables. Undefined means all tables. */
+export const concernsTables = ({ schema }: Scanner, tables: Range['tables']): ((record: WritesetRecord) => boolean) => {
   const hashes = new Set(
     tables?.flatMap(([namespace, name]) => {
       const hash = schema.tableHash(`${namespace}.${name}`)
       return hash === undefined ? [] : hashText(hash)
     }),
   )
-  const concerns = ({ keys }: WritesetRecord): boolean => {
+  return ({ keys }) => {
     if (tables === undefined) return true
     for (let at = 0; at < keys.length; at += keyBytes)
       if (hashes.has(hashText(keys.subarray(at, at + hashBytes)))) return true
     return false
   }
+}
+
+/** Returns visitor callbacks that throw on TRUNCATE, and on DDL and large objects that a backtrack cannot cross. */
+const barriers = (
+  scanner: Scanner,
+  { tables, hasOidColumn }: Range,
+): Pick<ChangeVisitor, 'truncate' | 'statement' | 'largeObject'> => {
+  const concerns = concernsTables(scanner, tables)
   return {
     truncate(transaction, relation) {
       throw refused(`TRUNCATE of table "${relation.schema}.${relation.name}"`, transaction)

@@ -7,19 +7,6 @@
  * validated at the end, as ADD FOREIGN KEY would validate them.
  */
 
--- True if the table keeps old rows, which requires a backtrack window. False if a publication omits some of its
--- columns, because PostgreSQL would then reject every UPDATE under REPLICA IDENTITY FULL.
-CREATE OR REPLACE FUNCTION allwrite.keeps_past(target oid) RETURNS boolean
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT EXISTS (SELECT FROM allwrite.backtrack_window) AND NOT EXISTS (
-    SELECT FROM pg_publication p
-     WHERE p.pubname <> 'allwrite' AND (p.pubupdate OR p.pubdelete)
-       AND (EXISTS (SELECT FROM pg_publication_rel r WHERE r.prpubid = p.oid AND r.prattrs IS NOT NULL
-                       AND (r.prrelid = target OR r.prrelid IN (SELECT a.relid FROM pg_partition_ancestors(target) a)))
-            OR p.pubgencols <> 's' AND EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attgenerated = 's' AND NOT a.attisdropped)))
-$$;
-REVOKE ALL ON FUNCTION allwrite.keeps_past(oid) FROM PUBLIC;
-
 -- The agent's response to each request, and the rows staged for a backtrack. Both are node-local and short-lived.
 CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.past_answer (request uuid PRIMARY KEY, answer jsonb NOT NULL);
 CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.past_row (request uuid NOT NULL, shape integer NOT NULL, "row" text[] NOT NULL);
@@ -40,7 +27,7 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE mine uuid := gen_random_uuid(); found jsonb; said text; detail text; hint text;
 BEGIN
   IF current_setting('transaction_isolation') NOT IN ('read committed', 'read uncommitted') THEN
-    RAISE EXCEPTION 'backtrack and row history are not supported at isolation level %', upper(current_setting('transaction_isolation')) USING ERRCODE = '0A000',
+    RAISE EXCEPTION 'backtrack, undo and row history are not supported at isolation level %', upper(current_setting('transaction_isolation')) USING ERRCODE = '0A000',
       HINT = 'Use READ COMMITTED: BEGIN ISOLATION LEVEL READ COMMITTED.';
   END IF;
   PERFORM allwrite.ask_agent(concat('@aboutPast@ ', question || jsonb_build_object('request', mine, 'hasOidColumn', allwrite.has_oid_column(question->'tables'))));
@@ -241,7 +228,8 @@ BEGIN
   ), reached AS (
     SELECT l.oid, bool_or(l.changes) AS changes
       FROM (SELECT named.oid, true AS changes FROM named
-            UNION SELECT f.confrelid, false FROM pg_constraint f JOIN named ON named.oid = f.conrelid WHERE f.contype = 'f'
+            UNION SELECT coalesce(p.relid::oid, f.confrelid), false FROM pg_constraint f JOIN named ON named.oid = f.conrelid
+                    LEFT JOIN pg_partition_tree(f.confrelid) p ON true WHERE f.contype = 'f'
             UNION SELECT f.conrelid, false FROM pg_constraint f JOIN named ON named.oid = f.confrelid WHERE f.contype = 'f') l
      GROUP BY l.oid)
   SELECT jsonb_agg(jsonb_build_array(n.nspname, c.relname)), string_agg(c.oid::text, ' '),
@@ -396,12 +384,19 @@ BEGIN
 END $$;
 REVOKE ALL ON FUNCTION allwrite.check_references(jsonb) FROM PUBLIC;
 
+-- Returns true if the transaction has written and locked nothing.
+CREATE OR REPLACE FUNCTION allwrite.is_fresh_transaction() RETURNS boolean
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT allwrite.raw_pg_current_xact_id_if_assigned() IS NULL AND (SELECT l.closed IS NULL AND l.of_rows IS NULL FROM allwrite.tables_locked() l)
+$$;
+REVOKE ALL ON FUNCTION allwrite.is_fresh_transaction() FROM PUBLIC;
+
 CREATE OR REPLACE FUNCTION allwrite.go_back(target jsonb, tables jsonb) RETURNS TABLE (table_name text, inserted bigint, updated bigint, deleted bigint)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET session_replication_role = replica @setExact@ AS $$
 DECLARE
   plan jsonb := allwrite.ask_past(jsonb_build_object('do', 'plan', 'target', target, 'tables', tables));
   wanted jsonb := plan->'tables'; undo jsonb; shape jsonb; part integer; done jsonb := '{}'; what text; met bigint;
-  fresh boolean := allwrite.raw_pg_current_xact_id_if_assigned() IS NULL AND (SELECT l.closed IS NULL AND l.of_rows IS NULL FROM allwrite.tables_locked() l);
+  fresh boolean := allwrite.is_fresh_transaction();
 BEGIN
   IF jsonb_array_length(wanted) = 0 THEN RETURN; END IF;
   LOOP

@@ -43,7 +43,7 @@ export const findBacktrackRange = async (
   return { earliest: toPosition(authored.position - 1), ms: authored.author.ms, because, latest: applied }
 }
 
-const beyond = (what: string, { earliest, ms, because }: BacktrackRange): AllwriteError =>
+export const beyond = (what: string, { earliest, ms, because }: BacktrackRange): AllwriteError =>
   new AllwriteError('position_trimmed', `${what} is before the earliest backtrack point`, {
     detail: `The earliest point is position ${earliest} (${timeText(ms)}), because ${
       because === 'journal' ? 'the journal has no older entries' : 'the backtrack window was set at that time'

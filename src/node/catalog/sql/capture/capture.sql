@@ -167,7 +167,7 @@ BEGIN
     FROM (SELECT * FROM pg_class WHERE oid = ANY (written) OFFSET 0) c JOIN pg_namespace n ON n.oid = c.relnamespace
    WHERE n.nspname IN ('pg_catalog', 'information_schema', 'allwrite') AND c.relkind = 'r'
      AND c.relname NOT IN ('pg_statistic', 'pg_statistic_ext_data', 'pg_largeobject') AND NOT (c.oid = ANY (allwrite.watched_catalogs()) AND c.oid <> ALL (coalesce(closed, '{}')))
-     AND CASE n.nspname WHEN 'allwrite' THEN c.relname NOT IN ('ddl', 'statements', 'quiet_until', 'quiet_command', 'catalog_checkpoint', 'command_count', 'sequence', 'range', 'rewritten', 'bulk_load', 'shadowed_type', 'past_row', 'notification', 'message', 'concurrent', 'database_command', 'connection', 'procedure',
+     AND CASE n.nspname WHEN 'allwrite' THEN c.relname NOT IN ('ddl', 'statements', 'quiet_until', 'quiet_command', 'catalog_checkpoint', 'command_count', 'sequence', 'range', 'rewritten', 'bulk_load', 'shadowed_type', 'past_row', 'row_change', 'written_row', 'notification', 'message', 'concurrent', 'database_command', 'connection', 'procedure',
                                                                  'access_key', 'lambda_event', 'subscription', 'subscription_progress', 'subscription_table', 'living_session', 'transaction_commit', 'deferred_capture',
                                                                  'large_object', 'large_object_pages', 'claimed_large_object', 'dirty_page', 'streaming')
               WHEN 'information_schema' THEN true

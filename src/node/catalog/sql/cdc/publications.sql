@@ -54,7 +54,7 @@ BEGIN
    LIMIT 1;
   IF found.pubname IS NOT NULL THEN
     RAISE EXCEPTION 'publication "%" without all columns of table % is not supported in a cluster', found.pubname, found.name
-      USING ERRCODE = '0A000', DETAIL = 'The table has REPLICA IDENTITY FULL: it was declared so, the table has no primary key or has another unique index, or the cluster has a backtrack window.',
+      USING ERRCODE = '0A000', DETAIL = 'The table has REPLICA IDENTITY FULL: it was declared so, the table has no primary key or has another unique index, or the cluster has a backtrack window or several regions.',
       HINT = 'Publish all columns (use publish_generated_columns for stored generated columns), or publish only inserts and truncates.';
   END IF;
 END $$;

@@ -68,6 +68,10 @@ BEGIN
   relations := relations
     || ARRAY(SELECT k.confrelid FROM pg_constraint k WHERE k.conrelid = ANY (relations) AND k.contype = 'f' AND allwrite.own_write(k.xmin))
     || ARRAY(SELECT p.relid::oid FROM pg_publication_rel r, pg_partition_tree(r.prrelid) p WHERE r.prrelid = ANY (relations) AND allwrite.own_write(r.xmin));
+  -- A publication of all tables or of a schema names no table, but omits their generated columns, which FULL does not allow (keeps_past).
+  IF EXISTS (SELECT FROM pg_publication p WHERE p.pubname <> 'allwrite' AND allwrite.own_write(p.xmin)) OR EXISTS (SELECT FROM pg_publication_namespace s WHERE allwrite.own_write(s.xmin)) THEN
+    relations := relations || ARRAY(SELECT c.oid FROM pg_class c WHERE c.relreplident = 'f' AND EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attgenerated = 's'));
+  END IF;
   FOR target IN
     SELECT c.oid, c.relreplident, i.*, EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attgenerated = 'v' AND NOT a.attisdropped) AS has_virtual,
            NOT c.relispartition AND EXISTS (SELECT FROM pg_inherits h WHERE h.inhrelid = c.oid) AS inherits
@@ -105,7 +109,7 @@ BEGIN
     effective := (SELECT c.relreplident FROM pg_class c WHERE c.oid = target.oid);
     CONTINUE WHEN effective = target.declared;
     RAISE NOTICE 'table "%" uses REPLICA IDENTITY % in a cluster', target.relname, CASE effective WHEN 'f' THEN 'FULL' ELSE 'DEFAULT' END USING DETAIL = CASE
-      WHEN effective = 'f' THEN 'Conflict detection or backtrack needs more old values than the requested identity provides.'
+      WHEN effective = 'f' THEN 'Conflict detection, backtrack or a regional failover needs more old values than the requested identity provides.'
       WHEN target.declared = 'n' THEN 'Other nodes need the primary key to apply updates and deletes.'
       WHEN target.declared = 'i' THEN 'The index does not cover the primary key and all other unique indexes.'
       ELSE 'Under FULL, PostgreSQL rejects updates of a replicated table that has a virtual generated column.' END;

@@ -1,0 +1,95 @@
+/**
+ * Rejects an undo if later DDL or TRUNCATE may have changed what the journaled rows mean. The journal has tables, columns and values only as text.
+ *
+ * @module
+ */
+import { AllwriteError } from '../../../../core/errors.ts'
+import type { Statement } from '../../../../core/writeset.ts'
+import {
+  agentRole,
+  list,
+  parseJournaled,
+  readCommittedChanges,
+  unwrap,
+  type Transaction,
+} from '../../../feature-api.ts'
+import { calledBy, keepsTables } from '../crossable-ddl.ts'
+import { concernsTables, cut, wantedOf, type Range, type Scanner, type TableId } from '../scans.ts'
+
+/** The forms of ALTER TABLE that keep the rows and columns. An undo checks its rows against the constraints that exist then. */
+const harmlessAlterations: ReadonlySet<unknown> = new Set(
+  `AddConstraint ValidateConstraint ColumnDefault SetNotNull DropNotNull SetStatistics SetRelOptions ResetRelOptions ChangeOwner
+   AttachPartition EnableRowSecurity DisableRowSecurity EnableTrig DisableTrig`
+    .split(/\s+/)
+    .map((name) => `AT_${name}`),
+)
+
+/** The calls that the agent journals beside such a command. */
+const harmlessCalls: ReadonlySet<string> = new Set(
+  'suspend_evaluation resume_evaluation block_writers compare_digest settle_tables'
+    .split(' ')
+    .map((name) => `allwrite.${name}`),
+)
+
+/** Names a statement in an error. The agent's own statements would mean nothing to a user. */
+export const describeDdl = ({ role, text }: Statement): string =>
+  role === agentRole ? 'a schema change' : `schema change "${cut(text)}"`
+
+/** Returns true if DDL that locked a table has left its rows and columns as they were. */
+function keepsRows(statement: Statement): boolean {
+  if (keepsTables(statement)) return true
+  const { type, body = {} } = parseJournaled(statement.text) ?? {}
+  if (type === 'SelectStmt') return harmlessCalls.has(calledBy(body))
+  if (type === 'AlterTableStmt')
+    return list(body['cmds']).every((one) => harmlessAlterations.has(unwrap(one).body['subtype']))
+  // A new table can take the name of an earlier one only after a DROP or RENAME, which is rejected.
+  return (
+    type === 'CreateStmt' ||
+    type === 'CreateTrigStmt' ||
+    (type === 'DropStmt' && body['removeType'] === 'OBJECT_TRIGGER')
+  )
+}
+
+/** Returns true if DDL changes the names of these tables, or the text of values, without locking the tables. */
+function changesText(statement: Statement, tables: readonly TableId[]): boolean {
+  if (keepsTables(statement)) return false
+  const { type, body = {} } = parseJournaled(statement.text) ?? {}
+  if (type === 'AlterEnumStmt') return body['oldVal'] !== undefined
+  if (type === 'AlterTableStmt') return body['objtype'] === 'OBJECT_TYPE'
+  return body['renameType'] === 'OBJECT_SCHEMA' && tables.some(([schema]) => schema === body['subname'])
+}
+
+const hint = 'Clone the cluster or restore a backup at a time before the transaction, and copy the rows from there.'
+
+const crossed = (what: string, { position }: Transaction): AllwriteError =>
+  new AllwriteError('unsupported', `cannot undo a transaction from before ${what} at position ${position}`, {
+    detail: 'The journaled rows may no longer correspond to the rows of the table.',
+    hint,
+  })
+
+/** @throws AllwriteError unsupported if the range has such a change, or if one of the tables no longer exists */
+export async function rejectLaterDdl(scanner: Scanner, { after, to, tables = [], hasOidColumn }: Range): Promise<void> {
+  for (const [schema, name] of tables) {
+    if (scanner.schema.tableHash(`${schema}.${name}`) !== undefined) continue
+    throw new AllwriteError(
+      'unsupported',
+      `cannot undo changes to table "${schema}.${name}", because it has been dropped or renamed`,
+      { hint },
+    )
+  }
+  const concerns = concernsTables(scanner, tables)
+  await readCommittedChanges(scanner, after, to, {
+    wants: wantedOf(tables),
+    change: () => undefined,
+    truncate(transaction, { schema, name }) {
+      throw crossed(`TRUNCATE of table "${schema}.${name}"`, transaction)
+    },
+    statement(transaction, statement, record) {
+      if (changesText(statement, tables) || (concerns(record) && !keepsRows(statement)))
+        throw crossed(describeDdl(statement), transaction)
+    },
+    largeObject(transaction, kind) {
+      if (hasOidColumn === true && kind === 'delete') throw crossed('the removal of a large object', transaction)
+    },
+  })
+}
