@@ -56,7 +56,8 @@ test(
   'the report has exactly the lost commits, and its SQL export repeats them',
   { skip: needsCluster || missing('psql'), timeout: 600_000 },
   async (t) => {
-    await using cluster = await startCluster({ nodes: 2 })
+    // With a window, the journal has old values, as it has with several regions.
+    await using cluster = await startCluster({ nodes: 2, args: ['--backtrack-window', '1h'] })
     assert.match(await cluster.command(['region', 'lost']), /no lost transactions/)
     const [one, two] = await Promise.all([cluster.connect(1), cluster.connect(2)])
     for (const client of [one, two]) client.on('error', () => undefined)
@@ -117,7 +118,7 @@ test(
     writeFileSync(script, await cluster.command(['region', 'lost', '--sql']))
     await one.query('drop schema app cascade; truncate race')
     await one.query(schema)
-    const { code, stderr } = await run('psql', ['-X', '-f', script, cluster.urlOf(1)])
+    const { code, stderr } = await run('psql', ['-X', '-v', 'discard_data=on', '-f', script, cluster.urlOf(1)])
     assert.equal(code, 0, stderr)
     assert.deepEqual((await one.query(contentsSql)).rows, expected)
     const { rows } = await one.query(`select id || ' ' || who as winner from race order by id`)
@@ -127,5 +128,6 @@ test(
       'unacknowledged commits are not repeated',
     )
     await assertAllEqual(cluster)
+    for (const client of [one, two]) await client.query(`insert into app.account (name) values ('after the script')`)
   },
 )

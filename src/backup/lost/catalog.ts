@@ -1,5 +1,5 @@
 /**
- * Looks up what a report of lost transactions needs and the journal does not contain: database names and generated columns.
+ * Looks up the names of the databases for a report of lost transactions, because the journal does not contain them.
  *
  * @module
  */
@@ -9,8 +9,6 @@ import type { Query } from '../../node/util/query.ts'
 
 export interface DatabaseCatalog {
   readonly name: string
-  /** Each column as the JSON of its schema, table and name. */
-  readonly generatedColumns: ReadonlySet<string>
 }
 
 /** The databases by their ID in the journal. */
@@ -26,8 +24,6 @@ export interface CatalogOptions {
 
 const answerMsMax = 5_000
 const databasesSql = 'SELECT oid::text, datname::text AS name FROM pg_database WHERE datallowconn'
-const generatedSql = `SELECT n.nspname::text AS schema, c.relname::text AS "table", a.attname::text AS name
-  FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid JOIN pg_namespace n ON n.oid = c.relnamespace WHERE a.attgenerated <> ''`
 
 /** Reads the catalog from the first server that responds. Returns undefined if none does. */
 export const readCatalog = async ({
@@ -49,11 +45,7 @@ export const readCatalog = async ({
       const catalog = new Map<number, DatabaseCatalog>()
       for (const row of await run(socketDir, database, databasesSql)) {
         const name = row['name'] ?? ''
-        const columns = await run(socketDir, name, generatedSql)
-        const generatedColumns = new Set(
-          columns.map((one) => JSON.stringify([one['schema'], one['table'], one['name']])),
-        )
-        catalog.set(name === database ? firstDatabase : Number(row['oid']), { name, generatedColumns })
+        catalog.set(name === database ? firstDatabase : Number(row['oid']), { name })
       }
       return catalog
     } catch {

@@ -16,12 +16,19 @@ import type { Statement } from '../../core/writeset.ts'
 import type { Journal } from '../../journal/contract.ts'
 import { seedCertifier } from '../../node/order/certification-loop.ts'
 import { readChunksOf } from '../../node/order/chunk-tracker.ts'
-import { readCommittedChanges, type HistoryReader, type Transaction } from '../../node/order/committed-changes.ts'
+import {
+  readCommittedChanges,
+  type HistoryReader,
+  type JournaledChange,
+  type Transaction,
+} from '../../node/order/committed-changes.ts'
+import { rowValuesOf, type RowValues } from '../../node/order/row-tracker.ts'
+import { loadParser } from '../../node/parser/parser.ts'
 import { openCertificationLog, type StoredResults } from '../../node/recovery/certification-log.ts'
 import type { Relation, Value } from '../../wire/pgoutput/messages.ts'
 
 /** Column values in text form. A column that the journal does not have is absent. */
-export type Row = Readonly<Record<string, string | null>>
+type Row = RowValues
 
 export interface TableName {
   readonly schema: string
@@ -43,10 +50,17 @@ export type LostChange =
   | ({ readonly kind: 'statement'; readonly transactional: boolean } & Statement)
   | { readonly kind: 'large object'; readonly action: 'insert' | 'update' | 'delete' }
 
+/** A row change as the journal has it. Its values are valid only during the visitor's call. */
+export interface JournaledRow {
+  readonly relation: Relation
+  readonly change: JournaledChange
+  readonly identity: readonly Value[] | undefined
+}
+
 /** Receives the changes in commit order. Transactions that changed only Allwrite's own tables are skipped. */
 export interface LostVisitor {
   begin(transaction: Transaction, database: DatabaseId): void
-  change(change: LostChange): void
+  change(change: LostChange, row?: JournaledRow): void
   end(): void
 }
 
@@ -104,14 +118,6 @@ const findAborted = async ({ journal, certificationLogs }: LostSource): Promise<
   return aborted
 }
 
-const rowOf = ({ columns }: Relation, values: readonly Value[], onlyKey = false): Row =>
-  Object.fromEntries(
-    columns.flatMap(({ name, key }, index) => {
-      const value = values[index]
-      return value === undefined || (onlyKey && !key) ? [] : [[name, value && Buffer.from(value).toString()]]
-    }),
-  )
-
 const nameOf = ({ schema, name }: Relation): TableName => ({ schema, table: name })
 
 /** The tables whose rows start a command that cannot run in a transaction. */
@@ -135,6 +141,8 @@ export const readLostTransactions = async (source: LostSource, visitor: LostVisi
   const { journal, after } = source
   const { first, last } = await journal.tail()
   const aborted = await findAborted(source)
+  // Visitors inspect the DDL.
+  await loadParser()
   const { signal } = new AbortController()
   const reader: HistoryReader = {
     journal,
@@ -152,10 +160,10 @@ export const readLostTransactions = async (source: LostSource, visitor: LostVisi
     if (isOpen) visitor.end()
     isOpen = false
   }
-  const report = (transaction: Transaction, change: LostChange): void => {
+  const report = (transaction: Transaction, change: LostChange, row?: JournaledRow): void => {
     if (!isOpen) visitor.begin(transaction, database)
     isOpen = true
-    visitor.change(change)
+    visitor.change(change, row)
   }
   await readCommittedChanges(reader, toPosition(Math.max(after, first - 1)), last, {
     wants: () => true,
@@ -166,21 +174,21 @@ export const readLostTransactions = async (source: LostSource, visitor: LostVisi
     },
     change(transaction, relation, change, identity) {
       if (relation.schema === 'allwrite') {
-        const { statement, role, settings } = change.kind === 'insert' ? rowOf(relation, change.new) : ({} as Row)
+        const { statement, role, settings } = change.kind === 'insert' ? rowValuesOf(relation, change.new) : ({} as Row)
         if (statement == null || statement === '') return
         const command = { text: statement, role: role ?? '', settings: JSON.parse(settings ?? '{}') }
         return report(transaction, { kind: 'statement', transactional: false, ...command })
       }
-      const table = nameOf(relation)
+      const [table, row] = [nameOf(relation), { relation, change, identity }]
       if (change.kind === 'insert')
-        return report(transaction, { kind: 'insert', ...table, new: rowOf(relation, change.new) })
+        return report(transaction, { kind: 'insert', ...table, new: rowValuesOf(relation, change.new) }, row)
       const before = {
-        key: rowOf(relation, identity ?? (change.kind === 'update' ? change.new : []), true),
+        key: rowValuesOf(relation, identity ?? (change.kind === 'update' ? change.new : []), true),
         wholeRow: relation.identity === 'f',
-        ...(change.old !== null && { old: rowOf(relation, change.old) }),
+        ...(change.old !== null && { old: rowValuesOf(relation, change.old) }),
       }
-      if (change.kind === 'delete') return report(transaction, { kind: 'delete', ...table, ...before })
-      report(transaction, { kind: 'update', ...table, ...before, new: rowOf(relation, change.new) })
+      if (change.kind === 'delete') return report(transaction, { kind: 'delete', ...table, ...before }, row)
+      report(transaction, { kind: 'update', ...table, ...before, new: rowValuesOf(relation, change.new) }, row)
     },
     truncate: (transaction, relation) => report(transaction, { kind: 'truncate', ...nameOf(relation) }),
     statement(transaction, journaled) {

@@ -12,7 +12,12 @@ export function addRegionLost(region: Command): void {
     .command('lost')
     .description('list the transactions that this machine had committed and that a failover lost')
     .addOption(new Option('--json', 'print the transactions and their rows as JSON').conflicts('sql'))
-    .addOption(new Option('--sql', 'print a psql script that repeats the transactions'))
+    .addOption(
+      new Option(
+        '--sql',
+        'print a psql script that repeats the transactions, except those that conflict with newer data',
+      ),
+    )
     .addOption(dataOption())
     .addHelpText('after', examples('allwrite region lost', 'allwrite region lost --sql > lost.sql'))
     .action(async (options: unknown) => {

@@ -7,8 +7,9 @@
 import { existsSync, readdirSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { readCatalog, type Catalog } from '../../backup/lost/catalog.ts'
-import { jsonFormat, listFormat, sqlFormat } from '../../backup/lost/formats.ts'
+import { jsonFormat, listFormat } from '../../backup/lost/formats.ts'
 import { readLostTransactions } from '../../backup/lost/read.ts'
+import { sqlFormat } from '../../backup/lost/script.ts'
 import { certificationLogFile } from '../../backup/index.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { firstDatabase, parseNodeName } from '../../core/ids.ts'
@@ -53,7 +54,7 @@ export async function reportLostTransactions(data: string, { format, write, warn
   const socketDirs = runtime === undefined ? [] : file.members.map(socketsIn(runtime).node)
   const catalog = await readCatalog({ socketDirs, database, agentSecret: secrets.agentSecret })
   if (catalog === undefined && manifests.length > 0)
-    warn('no node of this machine is running, so other databases are shown by OID and --sql includes generated columns')
+    warn('no node of this machine is running, so other databases are shown by OID')
   const output = formats[format](write, catalog ?? firstDatabaseOnly)
   for (const { epoch, region, after, last, survivingNodes, certificationLogs, ...paths } of manifests) {
     await using journal = await openFileJournal({
@@ -76,7 +77,7 @@ export async function reportLostTransactions(data: string, { format, write, warn
   output.end()
 }
 
-const firstDatabaseOnly: Catalog = new Map([[firstDatabase, { name: database, generatedColumns: new Set() }]])
+const firstDatabaseOnly: Catalog = new Map([[firstDatabase, { name: database }]])
 
 function readManifests(dir: string, warn: (text: string) => void): readonly LostEntries[] {
   const names = existsSync(lostRoot(dir)) ? readdirSync(lostRoot(dir)) : []
