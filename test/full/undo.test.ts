@@ -83,6 +83,8 @@ test('an undo restores tables of every kind, and can itself be undone', { skip }
     `update parted set part = 3 - part, v = v * 1.0 where id % 3 = ${random.int(3)}`,
   ]
   await client.query(`set timezone = 'Asia/Kolkata'; set extra_float_digits = -3; set datestyle = 'German'`)
+  const [start] = await column('select latest_position from allwrite.backtrack_reach()')
+  const atStart = await checksums(client)
   for (let round = 0; round < 4; round++) {
     const sums = await checksums(client)
     const ids: string[] = []
@@ -97,6 +99,8 @@ test('an undo restores tables of every kind, and can itself be undone', { skip }
     await undo(reversal)
     assert.deepEqual(await checksums(client), changed, `seed ${random.seed}, round ${round}`)
   }
+  await client.query('select from allwrite.backtrack($1)', [start])
+  assert.deepEqual(await checksums(client), atStart, 'a backtrack crosses the undos')
   await client.query('reset all')
   await assertAllEqual(cluster)
 })
