@@ -163,7 +163,7 @@ test('a feature imports the core only through feature-api.ts, and no other featu
 /** For the core and each feature, the objects of schema allwrite that it uses although another feature defines them. */
 const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   core: {
-    backtrack: 'keeps_past',
+    backtrack: 'keeps_past set_has_regions',
     'concurrent-indexes': 'make_unique',
     databases: 'database_command journal_access',
     'large-objects': `capture_large_objects check_large_objects empty_owned_large_objects large_object replace_lo_manage

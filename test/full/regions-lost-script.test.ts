@@ -41,6 +41,7 @@ test(
     await using newPrimary = eu.cluster
     await until('the table logs old rows', async () => (await rowsOf(us, identity))[0]?.[0] === 'f')
     await runAll(eu, ['insert into child values (5)'])
+    assert.deepEqual(await rowsOf(eu, identity), [['f']])
 
     bed.cut(here, there)
     bed.cut(there, here)

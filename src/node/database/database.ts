@@ -141,6 +141,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     onProgress: context.onProgress,
     agentSecret: context.agentSecret,
     pastSince: context.pastSince,
+    hasRegions: context.topology().hasRegions,
     subscription: { publisherDir: context.publisherDir, publisherPort: port, publisherUser: user },
   })
   const classifier = createStatementClassifier({

@@ -22,6 +22,7 @@ export interface DatabaseOptions extends CollationsContext {
    * Set if a backtrack window is configured. The node keeps all certification results from at least this position on.
    */
   readonly pastSince: Position | undefined
+  readonly hasRegions: boolean
 }
 
 /** Switches the database to the formats that this cluster version allows. Idempotent. */
@@ -48,6 +49,7 @@ export const prepareDatabase = async (admin: pg.Client, options: DatabaseOptions
     await admin.query('INSERT INTO allwrite.backtrack_window (since) VALUES ($1) ON CONFLICT DO NOTHING', [
       options.pastSince,
     ])
+  await admin.query('SELECT allwrite.set_has_regions($1)', [options.hasRegions])
   await admin.query('SELECT allwrite.settle()')
   await registerExtensionMembers(admin)
 }

@@ -2,8 +2,8 @@
  * Decides which tables log their old rows: all of them, if a backtrack window is set or if the cluster has several regions (ADR 90).
  */
 
--- Has one row while this node has peers in another region (old-rows.ts). It is node-local.
-CREATE TABLE IF NOT EXISTS allwrite.has_regions (only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row));
+-- Has one row while this node has peers in another region (old-rows.ts). It is unlogged, because the agent writes it without capture (RULES 5).
+CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.has_regions (only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row));
 REVOKE ALL ON allwrite.has_regions FROM PUBLIC;
 
 -- True if the table keeps old rows. False if a publication omits some of its columns,
@@ -19,15 +19,19 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 REVOKE ALL ON FUNCTION allwrite.keeps_past(oid) FROM PUBLIC;
 
--- Records whether the cluster has several regions, and returns the tables whose replica identity may have to change.
-CREATE OR REPLACE FUNCTION allwrite.set_has_regions(wanted boolean) RETURNS SETOF oid
+CREATE OR REPLACE FUNCTION allwrite.set_has_regions(wanted boolean) RETURNS void
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
   DELETE FROM allwrite.has_regions;
   INSERT INTO allwrite.has_regions SELECT WHERE wanted;
+$$;
+
+-- Returns the tables whose replica identity may have to change.
+CREATE OR REPLACE FUNCTION allwrite.tables_to_switch() RETURNS SETOF oid
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT c.oid FROM pg_class c WHERE c.relkind IN ('r', 'p') AND c.relpersistence = 'p' AND c.oid >= 16384 AND c.relnamespace <> 'allwrite'::regnamespace
      AND (c.relreplident = 'f') <> allwrite.keeps_past(c.oid);
 $$;
-REVOKE ALL ON FUNCTION allwrite.set_has_regions(boolean) FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.set_has_regions(boolean), allwrite.tables_to_switch() FROM PUBLIC;
 
 -- Changes the replica identity of one table while the node serves. The lock keeps a transaction from writing the table under both identities. Returns
 -- false if the lock is not granted soon, because later writers wait in the same queue.

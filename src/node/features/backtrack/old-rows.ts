@@ -28,8 +28,8 @@ export function followRegions(host: DatabaseHost): () => void {
       const query = queryOf(client)
       await query('SET default_transaction_read_only = off')
       if (recorded !== wanted) {
-        for (const { oid } of await query('SELECT allwrite.set_has_regions($1)::text AS oid', [wanted]))
-          pending.add(oid)
+        await query('SELECT allwrite.set_has_regions($1)', [wanted])
+        for (const { oid } of await query('SELECT allwrite.tables_to_switch()::text AS oid')) pending.add(oid)
         recorded = wanted
       }
       for (const oid of pending)
