@@ -17,9 +17,9 @@ export const deriveId = (key: Buffer | string, label: string, length: number): s
 
 /**
  * Returns the DbClusterResourceId, which policies for `rds-db:connect` name. It is not a secret.
- * @param vouchKey the key that nodes and proxies share (login/proxy-token.ts)
+ * @param sealKey a key that nodes and proxies share, and that no rotation changes (login/proxy-token.ts)
  */
-export const clusterResourceId = (vouchKey: Buffer): string => `cluster-${deriveId(vouchKey, 'rds resource id', 26)}`
+export const clusterResourceId = (sealKey: Buffer): string => `cluster-${deriveId(sealKey, 'rds resource id', 26)}`
 
 /** Returns the key that may call every action of the RDS API, even while no node is serving. It cannot log in. */
 export const rootAccessKey = (agentSecret: string): AccessKeyPair => ({

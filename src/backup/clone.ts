@@ -8,6 +8,7 @@ import { dirname } from 'node:path'
 import { assert } from '../core/errors.ts'
 import { nodeName } from '../core/ids.ts'
 import { createProgressReporter, describeTransfer } from '../core/progress.ts'
+import { withAgentPassword } from '../core/secrets.ts'
 import type { Donor } from '../node/join/donor.ts'
 import { connectAsAgent, queryOf } from '../node/server/server.ts'
 import { takeBaseBackup } from '../postgres/index.ts'
@@ -49,13 +50,15 @@ const copyData = async (
     onProgress(`copying ${name} with reflinks`)
     const peer = cluster.nodes.find(({ node }) => node === donor.node)
     assert(peer !== undefined, 'a donor is one of the nodes')
-    const client = await connectAsAgent({
+    const connection = {
       socketDir: peer.runtimeDir,
       database: cluster.database,
-      agentPassword: cluster.agentSecret,
       name: 'clone',
       onLost: () => undefined,
-    })
+    }
+    const client = await withAgentPassword(cluster.secrets(), (agentPassword) =>
+      connectAsAgent({ ...connection, agentPassword }),
+    )
     try {
       await reflinkDataDirectory({ source, target: dataDir, fsync, query: queryOf(client), signal })
     } finally {

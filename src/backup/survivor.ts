@@ -31,7 +31,10 @@ export interface Survivor extends Pick<ServerOptions, 'dataDir' | 'pgBin'> {
   readonly nodeDir: string
 }
 
-export interface SurvivorOptions extends Pick<ServerOptions, 'database' | 'agentPassword' | 'userSettings'> {
+export interface SurvivorOptions extends Pick<
+  ServerOptions,
+  'database' | 'agentPassword' | 'originalSecret' | 'userSettings'
+> {
   /** The cluster's directory. */
   readonly dir: string
   readonly nodes: readonly Survivor[]
@@ -102,7 +105,7 @@ const limitBacktrack = async (server: LocalServer, since: Position): Promise<voi
 /** Runs the node's server without apply workers or clients. The clean stop ends all connections and makes any change durable. */
 const withServer = async <T>(
   { nodeDir, dataDir, pgBin }: Survivor,
-  { dir, database, agentPassword, userSettings, nodes }: SurvivorOptions,
+  { dir, database, agentPassword, originalSecret, userSettings, nodes }: SurvivorOptions,
   work: (server: LocalServer) => Promise<T>,
 ): Promise<T> => {
   const sockets = runtimeDir(dir)
@@ -113,6 +116,7 @@ const withServer = async <T>(
       dataDir,
       database,
       agentPassword,
+      originalSecret,
       userSettings,
       templateDir: null,
       socketDir: join(sockets, 'recover'),

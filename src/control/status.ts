@@ -10,6 +10,7 @@ import { pathsOf, urlsOf, type ClusterDir } from './data-dir/cluster-dir.ts'
 import type { AgentState } from './ipc/messages.ts'
 import type { RegionStatus } from './regions/index.ts'
 import { storedVersionStatus } from './upgrade/version-status.ts'
+import type { RotationStatus } from './rotation/phases.ts'
 
 /**
  * The state that the agent reports, or one of these:
@@ -93,6 +94,8 @@ export interface ClusterStatus {
   readonly nodes: readonly NodeStatus[]
   /** The current problem with the journal, if any. */
   readonly trouble?: string
+  /** Set while the cluster's keys are being rotated. */
+  readonly rotation?: RotationStatus
   /** Set only in a multi-machine cluster. */
   readonly machines?: readonly MachineStatus[]
   /** This machine's region. Set only if the cluster has several regions, as is `regions`. */

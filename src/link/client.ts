@@ -75,16 +75,20 @@ export interface Tunnel {
 
 /**
  * Opens a tunnel. A socket file left by a killed process is replaced.
+ * @param credentials returns the current credentials, for each new connection
  * @throws the system error if the address is in use
  */
-export const openTunnel = async ({ at, machine, name }: Tunnel, credentials: Credentials): Promise<AsyncDisposable> => {
+export const openTunnel = async (
+  { at, machine, name }: Tunnel,
+  credentials: () => Credentials,
+): Promise<AsyncDisposable> => {
   const open = new Set<Socket>()
   const server = createServer((socket) => {
     open.add(socket)
     socket.once('close', () => open.delete(socket))
     configureSocket(socket)
     socket.on('error', () => undefined)
-    openService(machine, name, credentials).then(
+    openService(machine, name, credentials()).then(
       (stream) => pipeSockets(socket, stream),
       () => socket.destroy(),
     )

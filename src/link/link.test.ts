@@ -79,7 +79,7 @@ after(async () => {
 
 const wayTo = async (name: string, credentials: Credentials, machine = 'm1'): Promise<Socket> => {
   const at = { socket: within('way') }
-  open.push(await openTunnel({ at, machine: { name: machine, host: '127.0.0.1', port }, name }, credentials))
+  open.push(await openTunnel({ at, machine: { name: machine, host: '127.0.0.1', port }, name }, () => credentials))
   return connect({ path: at.socket })
 }
 
@@ -126,4 +126,25 @@ test('a revoked machine reaches no offer, loses its open streams, and can learn 
   await once(stream, 'close')
   equal(await isRevokedBy(server, removedNow, 10_000), true)
   equal(await say(await wayTo('clients n1', await credentialsOf(authority, 'm2')), 'hello', 'n1 hello'), 'n1 hello')
+})
+
+test('a renewal keeps the streams of a CA that is still trusted, and closes and rejects those of a dropped one', async () => {
+  const next = await makeAuthority('the next CA')
+  const both = next.cert + authority.cert
+  const server = await credentialsOf(next, 'm1')
+  const early = { ...(await credentialsOf(authority, 'm2')), ca: both }
+  const late = { ...(await credentialsOf(next, 'm3')), ca: both }
+  const echo = async (stream: Socket): Promise<string> => {
+    stream.write('hello')
+    return String((await once(stream, 'data'))[0])
+  }
+  const oldStream = await wayTo('clients n1', early)
+  equal(await echo(oldStream), 'n1 hello')
+  link.renew({ ...server, ca: both })
+  const newStream = await wayTo('clients n1', late)
+  deepEqual([await echo(oldStream), await echo(newStream)], ['n1 hello', 'n1 hello'])
+  link.renew(server)
+  await once(oldStream, 'close')
+  equal(await echo(newStream), 'n1 hello')
+  equal(await say(await wayTo('clients n1', early), 'hello', ''), '')
 })

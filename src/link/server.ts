@@ -9,9 +9,11 @@
  *
  * @module
  */
+import { X509Certificate } from 'node:crypto'
 import type { Socket } from 'node:net'
 import { createServer, type TLSSocket } from 'node:tls'
 import { AllwriteError } from '../core/errors.ts'
+import { splitCertificates } from '../trust/certificates.ts'
 import {
   forwardToService,
   configureSocket,
@@ -38,6 +40,8 @@ export interface LinkOptions {
 export interface Link extends AsyncDisposable {
   /** Adds to the revoked names, and closes the open streams of those machines. */
   revoke(names: readonly string[]): void
+  /** Uses these credentials from now on, and closes the open streams whose certificate is from a CA that they no longer list. */
+  renew(credentials: Credentials): void
 }
 
 /** The maximum length of a service name, in bytes. */
@@ -51,16 +55,22 @@ const guestsMax = 16
 export const serveLink = async (options: LinkOptions): Promise<Link> => {
   const { host, port, credentials, guests } = options
   const revoked = new Set(options.revoked)
-  /** Each open stream, with the name in its certificate if the authority signed it. */
-  const open = new Map<Socket, string | undefined>()
+  /** Each open stream, with its certificate and the name in it if an authority signed it. */
+  const open = new Map<Socket, { readonly machine: string; readonly cert: X509Certificate } | undefined>()
+  let authorities = authoritiesOf(credentials)
+  const isTrusted = (cert: X509Certificate): boolean => authorities.some(({ publicKey }) => cert.verify(publicKey))
   const isRevoked = (machine: string | undefined): boolean => machine !== undefined && revoked.has(machine)
   let strangers = 0
   const accept = (stream: TLSSocket): void => {
-    const machine = stream.authorized ? String(stream.getPeerCertificate().subject.CN) : undefined
+    const shown = stream.authorized ? stream.getPeerCertificate() : undefined
+    const peer = shown && { machine: String(shown.subject.CN), cert: new X509Certificate(shown.raw) }
+    // A handshake that began before `renew` was verified against the earlier authorities.
+    if (peer !== undefined && !isTrusted(peer.cert)) return void stream.destroy()
+    const machine = peer?.machine
     const isMember = machine !== undefined && !isRevoked(machine)
     if (!isMember && strangers >= guestsMax) return void stream.destroy()
     if (!isMember) strangers++
-    open.set(stream, machine)
+    open.set(stream, peer)
     stream.once('close', () => {
       open.delete(stream)
       if (!isMember) strangers--
@@ -99,7 +109,12 @@ export const serveLink = async (options: LinkOptions): Promise<Link> => {
   return {
     revoke(names) {
       for (const name of names) revoked.add(name)
-      for (const [stream, machine] of open) if (isRevoked(machine)) stream.destroy()
+      for (const [stream, peer] of open) if (isRevoked(peer?.machine)) stream.destroy()
+    },
+    renew(next) {
+      server.setSecureContext({ ...next, minVersion: 'TLSv1.3' })
+      authorities = authoritiesOf(next)
+      for (const [stream, peer] of open) if (peer !== undefined && !isTrusted(peer.cert)) stream.destroy()
     },
     [Symbol.asyncDispose]: () =>
       new Promise((resolve) => {
@@ -108,6 +123,9 @@ export const serveLink = async (options: LinkOptions): Promise<Link> => {
       }),
   }
 }
+
+const authoritiesOf = ({ ca }: Credentials): readonly X509Certificate[] =>
+  splitCertificates(ca).map((pem) => new X509Certificate(pem))
 
 /** Calls `then` with the first line, and leaves the remaining bytes in the stream. */
 const readName = (stream: Socket, then: (name: string) => void): void => {

@@ -25,7 +25,7 @@ export const partingRequest = 'parting'
 
 export const loopback = '127.0.0.1'
 
-/** A machine's certificate and key, and the cluster's CA certificate, all as PEM. */
+/** A machine's certificate and key, and the cluster's CA certificate, all as PEM. During a rotation, `ca` has two certificates. */
 export interface Credentials {
   readonly ca: string
   readonly cert: string

@@ -29,8 +29,8 @@ export interface Admission {
   readonly now: () => number
   /** The secret from which salts for nonexistent roles are derived. It is the same on all nodes of a cluster. */
   readonly mockSecret: Buffer
-  /** The key that authenticates this cluster's proxies. It also opens sealed verifiers. */
-  readonly vouchKey: Buffer
+  /** The key that opens sealed verifiers. */
+  readonly sealKey: Buffer
   /** Logs in the members of `rds_iam`. Without it, they are rejected. */
   readonly tokens?: TokenLogin
   /** If true, every client must present a token, so only the members of `rds_iam` can log in. */
@@ -67,7 +67,7 @@ export const identifyClient = async (
   const exchange = async (): Promise<ScramKeys> => {
     if (tokens !== undefined && (isMember || admission.tokenRequired === true))
       return tokens.authenticate(channel, user, isMember ? role : undefined, wrongCertificate)
-    const { verifier, sealedKeys } = passwordOf(role, isMember, admission.vouchKey)
+    const { verifier, sealedKeys } = passwordOf(role, isMember, admission.sealKey)
     const keys = await authenticate(channel, user, {
       role: role && { ...role, verifier },
       wrongCertificate,
@@ -90,10 +90,10 @@ export const identifyClient = async (
 const passwordOf = (
   role: RoleRecord | undefined,
   logsInByToken: boolean,
-  vouchKey: Buffer,
+  sealKey: Buffer,
 ): { readonly verifier: string | null; readonly sealedKeys?: ScramKeys } => {
   if (role === undefined || logsInByToken) return { verifier: null }
-  const unsealed = unsealVerifier(vouchKey, role.verifier)
+  const unsealed = unsealVerifier(sealKey, role.verifier)
   return unsealed === undefined ? { verifier: role.verifier } : { verifier: unsealed.former, sealedKeys: unsealed.keys }
 }
 
@@ -115,7 +115,7 @@ export const identifyByPassword = async (
   peer: Peer,
   login: Login & { readonly password: string },
   role: (RoleRecord & { readonly logsInByToken?: boolean }) | undefined,
-  { rules, throttle, now, mockSecret, vouchKey }: Omit<Admission, 'lookupRole'>,
+  { rules, throttle, now, mockSecret, sealKey }: Omit<Admission, 'lookupRole'>,
   gone: AbortSignal,
 ): Promise<ScramKeys> => {
   const { user, password } = login
@@ -125,7 +125,7 @@ export const identifyByPassword = async (
   if (waitMs !== undefined) throttle.failed(peer.address, user, now())
   await waitForThrottle(waitMs, user, gone)
   const logsInByToken = role?.logsInByToken ?? role?.memberOf.includes(iamRole) === true
-  const { verifier, sealedKeys } = passwordOf(role, logsInByToken, vouchKey)
+  const { verifier, sealedKeys } = passwordOf(role, logsInByToken, sealKey)
   const stored = role?.expired === false && verifier ? parseVerifier(verifier) : undefined
   const keys = await checkPassword(password, stored ?? mockVerifier(mockSecret, user))
   if (keys === undefined || hasWrongCertificate(rule, peer, user))

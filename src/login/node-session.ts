@@ -66,7 +66,7 @@ export class NodeSession implements Disposable {
   /** Logs in with the proxies' role. */
   static openAsProxy(node: NodePort, database: string, { password, vouchKey }: ProxyKeys): Promise<NodeSession> {
     const credentials = { kind: 'password', password } as const
-    return NodeSession.open(node, { user: proxyRole, credentials, database, applicationName: 'allwrite' }, vouchKey)
+    return NodeSession.open(node, { user: proxyRole, credentials, database, applicationName: 'allwrite' }, vouchKey())
   }
 
   /** False if the connection is closed, or if the node has sent a message while it was idle, such as a FATAL error. */

@@ -1,8 +1,8 @@
 import { equal, notDeepEqual, notEqual } from 'node:assert/strict'
 import { test } from 'node:test'
-import { verifyProxyToken, proxyKeys, signProxyToken, type ProxyTokenSubject } from './proxy-token.ts'
+import { deriveVouchKey, verifyProxyToken, proxyKeys, signProxyToken, type ProxyTokenSubject } from './proxy-token.ts'
 
-const { vouchKey } = proxyKeys('secret')
+const vouchKey = deriveVouchKey('secret')
 const what: ProxyTokenSubject = { user: 'ann', database: 'shop', connection: '00ff' }
 const nowMs = 1_800_000_000_000
 
@@ -22,12 +22,12 @@ test('a token that is malformed, tampered with or from another cluster is reject
   const later = `${Number(time) + 1}.${hex}`
   for (const text of ['', '.', time, `${time}.`, `${time}.${'0'.repeat(64)}`, later, `${word}0`, `1e3.${hex}`])
     equal(verifyProxyToken(vouchKey, what, text, nowMs), false, text)
-  equal(verifyProxyToken(proxyKeys('another').vouchKey, what, word, nowMs), false)
+  equal(verifyProxyToken(deriveVouchKey('another'), what, word, nowMs), false)
 })
 
 test('the derived proxy keys differ from the agent secret and from each other', () => {
-  const keys = proxyKeys('secret')
+  const keys = proxyKeys(() => ({ agentSecret: 'secret' }))
   notEqual(keys.password, 'secret')
-  notDeepEqual(keys.vouchKey, keys.mockSecret)
-  notEqual(keys.password, keys.vouchKey.toString('hex'))
+  notDeepEqual(keys.vouchKey(), keys.mockSecret)
+  notEqual(keys.password, keys.vouchKey().toString('hex'))
 })

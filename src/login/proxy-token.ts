@@ -6,6 +6,7 @@
  * @module
  */
 import { createHmac, timingSafeEqual } from 'node:crypto'
+import { permanentSecret, type ClusterSecrets } from '../core/secrets.ts'
 
 /** The role that a proxy uses for its own queries. It exists on every node, cannot be altered and owns nothing. */
 export const proxyRole = 'allwrite_proxy'
@@ -20,22 +21,32 @@ export const proxyTokenParameter = 'allwrite.vouch'
 const validMs = 60_000
 
 export interface ProxyKeys {
-  /** The password of {@link proxyRole}. */
+  /** The password of {@link proxyRole}. A node accepts it only together with a token. */
   readonly password: string
-  readonly vouchKey: Buffer
+  /** Returns the key that signs tokens. Unlike the other keys, it changes in a rotation. */
+  readonly vouchKey: () => Buffer
+  /** The key of sealed verifiers (iam/sealed-verifier.ts), from which the cluster's resource ID is also derived. */
+  readonly sealKey: Buffer
   /** The secret from which salts for nonexistent roles are derived. It is the same on nodes and proxies. */
   readonly mockSecret: Buffer
 }
 
+export const deriveVouchKey = (secret: string): Buffer => createHmac('sha256', secret).update('proxy vouch').digest()
+
 /**
- * Derives a proxy's keys from the cluster's secret.
- * @param agentSecret the secret that a cluster's nodes and proxies share and that clients must not know
+ * Derives a proxy's keys.
+ * @param secrets returns the current secrets, which a cluster's nodes and proxies share and clients must not know
  */
-export const proxyKeys = (agentSecret: string): ProxyKeys => ({
-  password: createHmac('sha256', agentSecret).update('proxy password').digest('hex'),
-  vouchKey: createHmac('sha256', agentSecret).update('proxy vouch').digest(),
-  mockSecret: createHmac('sha256', agentSecret).update('mock').digest(),
-})
+export const proxyKeys = (secrets: () => ClusterSecrets): ProxyKeys => {
+  const permanent = permanentSecret(secrets())
+  return {
+    password: createHmac('sha256', permanent).update('proxy password').digest('hex'),
+    vouchKey: () => deriveVouchKey(secrets().agentSecret),
+    // Release 0.3.0 had one key for both purposes.
+    sealKey: deriveVouchKey(permanent),
+    mockSecret: createHmac('sha256', permanent).update('mock').digest(),
+  }
+}
 
 /** The connection that a token is bound to. A token cannot be used or adapted for any other. */
 export interface ProxyTokenSubject {

@@ -25,6 +25,7 @@ import { newestClusterVersion } from '../core/cluster-version.ts'
 import { AllwriteError } from '../core/errors.ts'
 import { nodeName } from '../core/ids.ts'
 import { verifyCommandType, type VerifyResponse } from '../core/verification.ts'
+import { acceptedSecrets, rereading } from '../core/secrets.ts'
 import { connectFileJournal } from '../journal/file/client.ts'
 import { startLogRotation } from '../postgres/index.ts'
 import { appVerifier } from '../node/server/app-role.ts'
@@ -58,6 +59,7 @@ const { sendMessage: send, sendFinalMessage: sendFinal } = await openChannel({
 const run = async (): Promise<void> => {
   if (path === '') throw new AllwriteError('configuration', 'usage: agent CONFIG.json')
   const config = readAgentConfig(path)
+  const secrets = rereading(() => readAgentConfig(path))
   const clusterDir = dirname(config.nodeDir)
   const logFile = pino.destination({
     dest: join(config.nodeDir, 'agent.log'),
@@ -203,7 +205,8 @@ const run = async (): Promise<void> => {
       },
     },
     agentSecret: config.agentSecret,
-    appRole: { name: config.appUser, verifier: appVerifier(config.appUser, config.appPassword, config.agentSecret) },
+    secrets,
+    appRole: { name: config.appUser, verifier: appVerifier(config.appUser, config.appPassword, config) },
     journal: connectFileJournal({
       socketPath: config.journalSocket,
       random: Math.random,
@@ -273,6 +276,7 @@ const run = async (): Promise<void> => {
     database: config.database,
     sessionsMax: running.server.sessionsMax,
     agentSecret: config.agentSecret,
+    secrets,
     tls:
       config.tlsCert === null || config.tlsKey === null
         ? undefined
@@ -292,7 +296,7 @@ const run = async (): Promise<void> => {
       takeWrites: (move) => takeOver(({ writeNodes }) => writeNodes.take(move)),
       peers,
       verify: async (command) => (await peers.call(verifyCommandType, command)) as VerifyResponse,
-      token: deriveHttpToken(config.agentSecret),
+      tokens: () => acceptedSecrets(secrets()).map(deriveHttpToken),
       // The link runs as our user, but forwards connections from any user of the other machines.
       async isRelayed(owner) {
         const link = findChildren().get(configPathOf(clusterDir, 'link'))

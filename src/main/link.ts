@@ -2,8 +2,9 @@
  * The link process. It accepts connections from the other machines, and forwards local sockets and ports to them.
  *
  * Contract: argv[2] names a JSON file (control/machines/link-config.ts), which is reread on SIGHUP. The process sends
- * `ready` on the socket in argv[3] (control/ipc/channel.ts) when it is listening and has set up its tunnels. It exits with
- * status 0 on SIGTERM or SIGINT, and with 1 if it cannot listen.
+ * `ready` on the socket in argv[3] (control/ipc/channel.ts) when it is listening and has set up its tunnels. On
+ * `reopen`, it reads its certificates again and repeats `ready`. It exits with status 0 on SIGTERM or SIGINT, and with 1 if it cannot
+ * listen.
  *
  * @module
  */
@@ -20,21 +21,26 @@ import { startLogRotation } from '../postgres/index.ts'
 const againMs = 1_000
 
 const [, , path = '', socketPath] = process.argv
-const { sendMessage: send, sendFinalMessage: sendFinal } = await openChannel({ path: socketPath, dir: dirname(path) })
+let onReopen: () => void = () => undefined
+const { sendMessage: send, sendFinalMessage: sendFinal } = await openChannel({
+  path: socketPath,
+  dir: dirname(path),
+  onMessage: ({ type }) => (type === 'reopen' ? onReopen() : undefined),
+})
 
 const run = async (): Promise<void> => {
   if (path === '') throw new AllwriteError('configuration', 'usage: link CONFIG.json')
   startLogRotation(join(dirname(path), 'link.log'))
   let config = readLinkConfig(path)
   let offers = new Map(Object.entries(config.offers))
-  const credentials = readCredentials(config.dir)
+  let credentials = readCredentials(config.dir)
   const open = new Map<string, AsyncDisposable>()
 
   const openOnce = async (tunnel: Tunnel): Promise<void> => {
     const key = JSON.stringify(tunnel)
     if (open.has(key)) return
     try {
-      open.set(key, await openTunnel(tunnel, credentials))
+      open.set(key, await openTunnel(tunnel, () => credentials))
     } catch (thrown) {
       const { message } = AllwriteError.from(thrown)
       send({
@@ -69,6 +75,11 @@ const run = async (): Promise<void> => {
     link.revoke(config.revoked ?? [])
     void apply()
   })
+  onReopen = () => {
+    credentials = readCredentials(config.dir)
+    link.renew(credentials)
+    send({ type: 'ready', postgresPid: null })
+  }
   send({ type: 'ready', postgresPid: null })
 }
 

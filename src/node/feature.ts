@@ -17,6 +17,7 @@ import type { EventQueueCounts } from '../core/event-queue.ts'
 import type { DatabaseId, Incarnation, NodeId, Position } from '../core/ids.ts'
 import type { Topology } from '../core/topology.ts'
 import type { WritesetRecord } from '../core/writeset.ts'
+import type { ClusterSecrets } from '../core/secrets.ts'
 import type { Journal } from '../journal/contract.ts'
 import type { NodeAddress } from '../login/node-login.ts'
 import type { SqlApplier } from './apply/sql-applier/sql-applier.ts'
@@ -64,7 +65,10 @@ export interface NodeServices {
   /** The directory that contains the server's data directory. */
   readonly nodeDir: string
   readonly server: LocalServer
+  /** The secret with which the node was started, and which its server accepts. */
   readonly agentSecret: string
+  /** Returns the cluster's current secrets, for communication with other nodes. */
+  readonly secrets: () => ClusterSecrets
   /** Runs a query in the first database. */
   readonly query: Query
   readonly inspector: Inspector

@@ -28,6 +28,7 @@ import {
 } from '../core/ids.ts'
 import { createProgressReporter } from '../core/progress.ts'
 import { topologyOf, type Placement, type Topology } from '../core/topology.ts'
+import type { ClusterSecrets } from '../core/secrets.ts'
 import type { Journal } from '../journal/contract.ts'
 import type { NodeAddress } from '../login/node-login.ts'
 import { createBlockerWatch } from './apply/blockers.ts'
@@ -98,7 +99,10 @@ export interface NodeOptions {
    */
   readonly runtimeDir: string
   readonly server: Omit<ServerOptions, 'socketDir' | 'logFile' | 'onExit' | 'agentPassword'>
+  /** The secret at the time of the start. The node's server accepts only this one. */
   readonly agentSecret: string
+  /** Returns the cluster's current secrets, which a rotation changes while the node runs. */
+  readonly secrets: () => ClusterSecrets
   /** The application role and its SCRAM verifier, the same on all nodes. The role is created if it does not exist. */
   readonly appRole: { readonly name: string; readonly verifier: string }
   readonly journal: Journal
@@ -221,6 +225,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   const serverOptions = {
     ...options.server,
     agentPassword: options.agentSecret,
+    originalSecret: options.secrets().originalSecret,
     socketDir: runtimeDir,
     logFile: join(nodeDir, 'postgres.log'),
   }
@@ -326,6 +331,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     nodeDir,
     server,
     agentSecret: options.agentSecret,
+    secrets: options.secrets,
     query: adminQuery,
     inspector,
     order,

@@ -51,8 +51,8 @@ export interface ProxyOptions {
   readonly runtime?: RuntimeConfig
   /** The cluster's HTTP API: `http://127.0.0.1:15435`. */
   readonly api: string
-  /** The cluster's HTTP token. Nodes require it to move the pinned writer, except from their own user on their own machine. */
-  readonly token?: string | undefined
+  /** Returns the cluster's HTTP token. Nodes require it to move the pinned writer, except from their own user on their own machine. */
+  readonly token?: () => string | undefined
   /** The maximum lag of a reader endpoint's nodes, in journal entries. */
   readonly lagMax?: number
   /** The maximum age of a reader endpoint's data, in ms. */
@@ -117,13 +117,13 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
     for (const { routes } of open) routes.update(known())
   }
   const writer = createPinnedWriter({
-    take: (node, epoch) => requestWriterTakeover(node, epoch, options.token),
+    take: (node, epoch) => requestWriterTakeover(node, epoch, options.token?.()),
     onChange: update,
     now,
     log: options.log,
   })
   const writeNodes = createWriteNodeChoice({
-    take: (node, move) => requestWriteNodeMove(node, move, options.token),
+    take: (node, move) => requestWriteNodeMove(node, move, options.token?.()),
     now,
     log: options.log,
   })

@@ -159,7 +159,7 @@ test('the loss of the newest frame that a follower wrote is detected', async () 
     clusterFiles: [],
     nodes: [],
     database: '',
-    agentSecret: '',
+    secrets: () => ({ agentSecret: '' }),
     onState: (_, point) => void (archived = point.position),
     onProgress: () => undefined,
     wallClock: Date.now,

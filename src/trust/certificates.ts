@@ -87,6 +87,9 @@ export const hostsOfMachine = (name: string): readonly string[] => {
 export const fingerprintOf = (certPem: string): string =>
   createHash('sha256').update(new X509Certificate(certPem).raw).digest('base64url')
 
+/** Returns each certificate of a PEM text. */
+export const splitCertificates = (pem: string): readonly string[] => pem.split(/(?=-----BEGIN CERTIFICATE-----)/)
+
 const newKeys = (): Promise<KeyPairKeyObjectResult> => promisify(generateKeyPair)('ec', { namedCurve: 'P-256' })
 
 const periodOf = (years: number): { readonly notBefore: Date; readonly notAfter: Date } => {

@@ -5,12 +5,13 @@
  */
 import type { ErrorCode } from '../../core/errors.ts'
 import type { NodeId, Position } from '../../core/ids.ts'
+import type { ClusterSecrets } from '../../core/secrets.ts'
 import type { DiagnosticApply } from '../../node/order/executor.ts'
 import type { Inconsistency } from '../../node/status.ts'
 import type { TableChecksums } from '../table-checksums.ts'
 
 /** The first node of a new cluster. */
-export interface ReplayNode {
+export interface ReplayNode extends ClusterSecrets {
   /** The cluster's directory, followed by the paths in it that the node uses. `nodeDir` must already exist. */
   readonly dir: string
   readonly nodeDir: string
@@ -23,7 +24,6 @@ export interface ReplayNode {
   readonly database: string
   readonly appUser: string
   readonly appPassword: string
-  readonly agentSecret: string
   readonly pgBin: string | undefined
   readonly fsync: boolean
 }

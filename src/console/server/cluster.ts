@@ -5,6 +5,7 @@
  */
 import type { LatencyHistogram } from '../../core/latency.ts'
 import type { VerificationSummary } from '../../core/verification.ts'
+import type { ClusterSecrets } from '../../core/secrets.ts'
 import type { HbaRule } from '../../wire/hba/rules.ts'
 import type {
   DemoFigures,
@@ -29,7 +30,7 @@ export interface Cluster {
   /** Returns the pg_hba.conf rules as of the last reload. */
   rules(): readonly HbaRule[]
   /** The superuser that the agents connect as. Its password is the cluster's secret. */
-  readonly agent: { readonly user: string; readonly secret: string }
+  readonly agent: { readonly user: string; readonly secrets: () => ClusterSecrets }
   /** Returns the role under which a session from a one-time link runs SQL, and that role's stored password. */
   owner(): { readonly user: string; readonly password: string }
   /** The database that every cluster has. */

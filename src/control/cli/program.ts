@@ -31,6 +31,7 @@ import { addReload } from './commands/reload.ts'
 import { addRemove } from './commands/remove.ts'
 import { addRestart } from './commands/restart.ts'
 import { addRestore } from './commands/restore.ts'
+import { addRotate } from '../rotation/command.ts'
 import { addStart } from './commands/start.ts'
 import { addStatus } from './commands/status.ts'
 import { addStop } from './commands/stop.ts'
@@ -83,6 +84,7 @@ export async function runCli(argv: readonly string[], programs: Programs): Promi
   addReload(program)
   addRemove(program)
   addRestart(program)
+  addRotate(program)
   addUpgrade(program, programs)
   addClusterVersion(program)
   addDrain(program)

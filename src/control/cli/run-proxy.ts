@@ -6,6 +6,7 @@
 import { createServer } from 'node:http'
 import { resolve } from 'node:path'
 import { AllwriteError } from '../../core/errors.ts'
+import { rereading } from '../../core/secrets.ts'
 import { startProxy, type EndpointSpec, type Pooling, type Proxy } from '../../proxy/index.ts'
 import { readSecrets } from '../data-dir/cluster-dir.ts'
 import { requestSupervisor } from '../ipc/control-client.ts'
@@ -37,7 +38,7 @@ export async function runProxy(fields: Readonly<Record<string, unknown>>): Promi
   await using proxy = await startProxy({
     host: listenHost,
     api: typeof fields['api'] === 'string' ? fields['api'].replace(/\/$/, '') : await apiOf(String(fields['data'])),
-    token: findHttpToken(resolve(String(fields['data']))),
+    token: () => findHttpToken(resolve(String(fields['data']))),
     endpoints,
     ...pooling(fields),
     ...(typeof readerLag === 'number' ? { lagMax: readerLag } : {}),
@@ -75,7 +76,7 @@ function pooling(fields: Readonly<Record<string, unknown>>): { readonly pooling?
   const path = (value: unknown) => (typeof value === 'string' ? resolve(value) : null)
   const tls = { tlsCert: path(tlsCert), tlsKey: path(tlsKey) }
   requireTlsPair(tls)
-  const pooling = poolingOf({ dir, secrets }, { pool: settings, ...tls })
+  const pooling = poolingOf({ dir, secrets: rereading(() => readSecrets(dir) ?? secrets) }, { pool: settings, ...tls })
   return pooling === undefined ? {} : { pooling }
 }
 

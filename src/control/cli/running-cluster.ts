@@ -5,6 +5,7 @@
  */
 import type { LiveCopyOptions } from '../../backup/index.ts'
 import { nodeId } from '../../core/ids.ts'
+import { rereading } from '../../core/secrets.ts'
 import { timeLimit } from '../../journal/cancel.ts'
 import type { Journal } from '../../journal/contract.ts'
 import { connectFileJournal } from '../../journal/file/client.ts'
@@ -46,7 +47,7 @@ export async function withCluster(dir: string, work: (cluster: RunningCluster) =
       })),
       dataDirOf: paths.pgData,
       database,
-      agentSecret: secrets.agentSecret,
+      secrets: rereading(() => readSecrets(dir) ?? secrets),
       clusterFiles: [paths.cluster, paths.secret, paths.hba, paths.settings, paths.root, paths.aws],
       onProgress: printProgress,
       wallClock: Date.now,

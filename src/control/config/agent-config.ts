@@ -69,8 +69,10 @@ export const agentConfigSchema = v.object({
   /** The default role for clients. It appears to them as a superuser. */
   appUser: text,
   appPassword: text,
-  /** The password of the superuser `allwrite`. The agents also derive their other secrets from it. */
+  /** The cluster's secrets (core/secrets.ts). The supervisor rewrites the file in each phase of a rotation. */
   agentSecret: text,
+  otherSecret: v.optional(text),
+  originalSecret: v.optional(text),
   database: text,
   /** If false, the node is declared disposable. */
   fsync: v.boolean(),

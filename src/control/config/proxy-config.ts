@@ -5,6 +5,7 @@
  */
 import * as v from 'valibot'
 import { fields, listOf, parseAs, text, wholeNumber } from '../../core/json-schema.ts'
+import { rereading, type ClusterSecrets } from '../../core/secrets.ts'
 import { proxyKeys } from '../../login/proxy-token.ts'
 import { validatePoolSettings, type Pooling, type ProxyOptions, type RuntimeConfig } from '../../proxy/index.ts'
 import { pathsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
@@ -21,11 +22,11 @@ export function proxyConfig(
   runtime?: RuntimeConfig,
 ): ProxyConfig {
   const ports = endpointPorts(cluster.file.basePort)
-  const pooling = poolingOf(cluster, options)
+  const pooling = poolingOf({ dir: cluster.dir, secrets: () => cluster.secrets }, options)
   return {
     host: options.listen,
     api: `http://${hostAt(options.listen)}:${ports.http}`,
-    token: deriveHttpToken(cluster.secrets.agentSecret),
+    token: () => deriveHttpToken(cluster.secrets.agentSecret),
     endpoints: [
       { name: 'cluster', kind: 'cluster', port: ports.cluster },
       { name: 'reader', kind: 'reader', port: ports.reader },
@@ -44,13 +45,13 @@ export function proxyConfig(
  * The keys grant no more than the privileges of the proxy's role.
  */
 export function poolingOf(
-  { dir, secrets }: Pick<ClusterDir, 'dir' | 'secrets'>,
+  { dir, secrets }: { readonly dir: string; readonly secrets: () => ClusterSecrets },
   { pool, tlsCert, tlsKey }: Pick<UpOptions, 'pool' | 'tlsCert' | 'tlsKey'>,
 ): Pooling | undefined {
   if (pool === undefined) return undefined
   const { hba, root } = pathsOf(dir)
   return {
-    keys: proxyKeys(secrets.agentSecret),
+    keys: proxyKeys(secrets),
     database,
     hbaFile: hba,
     settings: pool,
@@ -61,10 +62,16 @@ export function poolingOf(
 /** Converts the configuration to the JSON that {@link readProxyConfig} reads, with binary keys in hexadecimal. */
 export function proxyJson(config: ProxyConfig): object {
   const { pooling } = config
-  if (pooling === undefined) return config
-  const { password, vouchKey, mockSecret } = pooling.keys
-  const keys = { password, vouchKey: vouchKey.toString('hex'), mockSecret: mockSecret.toString('hex') }
-  return { ...config, pooling: { ...pooling, keys } }
+  const token = config.token?.()
+  if (pooling === undefined) return { ...config, token }
+  const { password, vouchKey, sealKey, mockSecret } = pooling.keys
+  const keys = {
+    password,
+    vouchKey: vouchKey().toString('hex'),
+    sealKey: sealKey.toString('hex'),
+    mockSecret: mockSecret.toString('hex'),
+  }
+  return { ...config, token, pooling: { ...pooling, keys } }
 }
 
 const hex = v.pipe(
@@ -94,7 +101,7 @@ const configSchema = v.object({
   staleMsMax: v.exactOptional(v.number()),
   pooling: v.exactOptional(
     v.object({
-      keys: v.object({ password: text, vouchKey: hex, mockSecret: hex }),
+      keys: v.object({ password: text, vouchKey: hex, sealKey: v.exactOptional(hex), mockSecret: hex }),
       database: text,
       hbaFile: text,
       settings: v.pipe(
@@ -108,6 +115,17 @@ const configSchema = v.object({
   runtime: v.exactOptional(v.object({ settings: fields, endpoints: endpointsSchema })),
 })
 
-/** @throws AllwriteError configuration, naming the file */
-export const readProxyConfig = (path: string): ProxyConfig =>
-  parseAs(configSchema, readJson(path), `"${path}" is invalid`)
+/**
+ * Reads the configuration. The credentials that a rotation changes are read again at each use.
+ * @throws AllwriteError configuration, naming the file
+ */
+export function readProxyConfig(path: string): ProxyConfig {
+  const current = rereading(() => parseAs(configSchema, readJson(path), `"${path}" is invalid`))
+  const { pooling, ...rest } = current()
+  const config = { ...rest, token: () => current().token }
+  if (pooling === undefined) return config
+  // A supervisor of release 0.3.0 writes no sealKey.
+  const { sealKey = pooling.keys.vouchKey } = pooling.keys
+  const vouchKey = (): Buffer => (current().pooling ?? pooling).keys.vouchKey
+  return { ...config, pooling: { ...pooling, keys: { ...pooling.keys, sealKey, vouchKey } } }
+}

@@ -1,7 +1,7 @@
 /**
  * The layout of the cluster directory, and the state that persists in it between runs.
  *
- *     DIR/cluster.json   members, ports, journal       DIR/secret      passwords, 0600, created once
+ *     DIR/cluster.json   members, ports, journal       DIR/secret      passwords, 0600
  *     DIR/template/      initdb's result               DIR/journal/    the journal's segments
  *     DIR/n1/ …          agent.json, logs, pgdata/     DIR/run/        run-time state, for the next supervisor
  *     DIR/pg_hba.conf, DIR/root.crt   optional user files: client authentication rules and trusted CAs
@@ -21,11 +21,14 @@ import { randomBytes } from 'node:crypto'
 import { existsSync, mkdirSync, readdirSync, realpathSync, renameSync, rmSync } from 'node:fs'
 import { isIPv6 } from 'node:net'
 import { dirname, join, resolve } from 'node:path'
+import * as v from 'valibot'
 import { newestClusterVersion, oldestClusterVersion } from '../../core/cluster-version.ts'
 import { AllwriteError } from '../../core/errors.ts'
+import { tryParseAs } from '../../core/json-schema.ts'
+import type { ClusterSecrets } from '../../core/secrets.ts'
 import { readLocalState } from '../../journal/etcd/local-state.ts'
 import { serverIdentity, systemCode, errorTextOf } from '../../postgres/index.ts'
-import { fieldsOf, readJson, writeJson } from '../json.ts'
+import { readJson, writeJson } from '../json.ts'
 import {
   appUser,
   database,
@@ -78,15 +81,15 @@ export const writeClusterFile = (dir: string, file: ClusterFile): void =>
 /** Used instead of an etcd address if the cluster's own machines run etcd. */
 export const ownEtcd = 'own'
 
-export interface Secrets {
+export interface Secrets extends ClusterSecrets {
   readonly appPassword: string
-  readonly agentSecret: string
 }
 
 export interface ClusterDir {
   /** The absolute path without symbolic links, as it appears in command lines. */
   readonly dir: string
   readonly file: ClusterFile
+  /** A rotation updates the supervisor's object in place, so read its fields when they are needed. */
   readonly secrets: Secrets
 }
 
@@ -105,6 +108,8 @@ export interface OpenClusterDir extends ClusterDir {
   rollBack(): void
   /** Saves a new journal location, this machine's number or a higher cluster version. */
   change(part: Pick<ClusterFile, 'machine' | 'clusterVersion'> & { readonly journal?: string | undefined }): void
+  /** Durably replaces the cluster's secrets. */
+  changeSecrets(next: Required<ClusterSecrets>): void
   /**
    * Durably adds a member and creates its empty directory.
    * @param number the number assigned by a multi-machine cluster. A single machine uses {@link ClusterFile.nextNode}.
@@ -263,6 +268,13 @@ export function openClusterDir(dir: string, requested: RequestedSettings): OpenC
       const { journal: now, ...rest } = { ...file, ...part }
       write({ ...rest, ...(now !== undefined && { journal: now }) })
     },
+    changeSecrets(next) {
+      // An operator may have written a new appPassword to the file since it was read.
+      const inFile = readSecrets(dir)
+      const changed = { ...(inFile ?? secrets), ...next }
+      if (JSON.stringify(changed) !== JSON.stringify(inFile)) writeJson(paths.secret, changed)
+      Object.assign(secrets, next)
+    },
     addMember(number) {
       const { members, nextNode } = file
       const node = number ?? nextNode
@@ -389,14 +401,24 @@ const numbersOf = (value: unknown): readonly number[] | undefined => {
     : undefined
 }
 
+const secretsSchema = v.object({
+  appPassword: v.string(),
+  agentSecret: v.string(),
+  originalSecret: v.optional(v.string()),
+  otherSecret: v.optional(v.string()),
+})
+
+/** Returns a new password or secret with 192 random bits. */
+export const generateSecret = (): string => randomBytes(24).toString('base64url')
+
 /** Returns the cluster's passwords, or undefined if they have not been generated yet. */
 export function readSecrets(dir: string): Secrets | undefined {
   const path = pathsOf(dir).secret
   const fields = readJson(path)
   if (!fields) return undefined
-  const { appPassword, agentSecret } = fieldsOf(fields)
-  if (typeof appPassword === 'string' && typeof agentSecret === 'string') return { appPassword, agentSecret }
-  throw damaged(path)
+  const secrets = tryParseAs(secretsSchema, fields)
+  if (secrets === undefined) throw damaged(path)
+  return secrets
 }
 
 function makeSecrets(dir: string, isOld: boolean, password: string | undefined): Secrets {
@@ -405,8 +427,7 @@ function makeSecrets(dir: string, isOld: boolean, password: string | undefined):
     throw new AllwriteError('configuration', `"${pathsOf(dir).secret}" is missing`, {
       hint: 'Restore the file from a backup.',
     })
-  const random = () => randomBytes(24).toString('base64url')
-  const secrets = { appPassword: password ?? random(), agentSecret: random() }
+  const secrets = { appPassword: password ?? generateSecret(), agentSecret: generateSecret() }
   writeJson(pathsOf(dir).secret, secrets)
   return secrets
 }

@@ -33,8 +33,8 @@ import { hidePassword } from '../config/url-password.ts'
 export interface ClusterApiOptions {
   readonly host: string
   readonly port: number
-  /** The bearer token that authorizes other users (http-access.ts). */
-  readonly token: string
+  /** Returns the bearer tokens that authorize other users (http-access.ts). */
+  readonly tokens: () => readonly string[]
   /** If set, the port accepts HTTPS as well as plain HTTP. */
   readonly tls?: TlsSource | undefined
   readonly console?: Pick<ConsoleServer, 'serve'>

@@ -41,7 +41,7 @@ async function serve(hasCertificate = false) {
   const api = await serveClusterApi({
     host: '127.0.0.1',
     port,
-    token: 'token',
+    tokens: () => ['token'],
     tls: hasCertificate
       ? await openTlsSource({ certFile: join(dir, 'cert'), keyFile: join(dir, 'key') }, () => undefined)
       : undefined,

@@ -56,7 +56,7 @@ async function serveCluster() {
   const api = await serveClusterApi({
     host: '127.0.0.1',
     port: reserved.port,
-    token,
+    tokens: () => [token],
     status: () => downStatus({ dir: '/d', file, secrets: { appPassword: 'top@secret', agentSecret: 'x' } }),
     view: () => emptyView,
     whyNotReady: () => undefined,
@@ -73,7 +73,7 @@ async function serveNode(more: Partial<NodeApiOptions> = {}) {
   const status = (): never => {
     throw new Error('these tests request no status')
   }
-  return { ...(await listen(createNodeApi({ name: 'n1', token, status, take, ...more }))), taken }
+  return { ...(await listen(createNodeApi({ name: 'n1', tokens: () => [token], status, take, ...more }))), taken }
 }
 
 test('another local user needs the token to change anything, but not to read', { skip: needsRoot }, async () => {

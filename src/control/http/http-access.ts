@@ -26,8 +26,8 @@ export interface Denial {
 }
 
 export interface HttpAccess {
-  /** If undefined, no token is accepted. */
-  readonly token?: string
+  /** Returns the accepted tokens. There are two during a rotation. If undefined, no token is accepted. */
+  readonly tokens?: () => readonly string[]
   /** Whether the socket carries another client's bytes, so that its owner does not identify the sender. */
   readonly isRelayed?: (owner: SocketOwner) => Promise<boolean>
 }
@@ -71,10 +71,10 @@ export function transportOf({ socket, headers: { host = '' } }: IncomingMessage)
   }
 }
 
-function hasToken({ headers }: IncomingMessage, { token }: HttpAccess): boolean {
+function hasToken({ headers }: IncomingMessage, { tokens }: HttpAccess): boolean {
   const sent = /^Bearer +(\S+)$/i.exec(headers.authorization ?? '')?.[1]
   const digest = (text: string): Buffer => createHash('sha256').update(text).digest()
-  return sent !== undefined && token !== undefined && timingSafeEqual(digest(sent), digest(token))
+  return sent !== undefined && (tokens?.() ?? []).some((token) => timingSafeEqual(digest(sent), digest(token)))
 }
 
 function checkHostAndOrigin({ socket, headers: { host, origin } }: IncomingMessage): Denial | undefined {

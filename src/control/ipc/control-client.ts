@@ -23,7 +23,16 @@ const answerWithinMsMax = 180_000
 const startWithinMsMax = 24 * 3_600_000
 /** `allwrite reload` must also finish if the supervisor hangs, and a registry change if the network is partitioned. */
 const shortWithinMsMax: Partial<Record<Command, number>> = { reload: 10_000, registry: 25_000 }
-const long: ReadonlySet<Command> = new Set(['start', 'add', 'remove', 'restart', 'drain', 'region', 'upgrade'])
+const long: ReadonlySet<Command> = new Set([
+  'start',
+  'add',
+  'remove',
+  'restart',
+  'drain',
+  'region',
+  'upgrade',
+  'rotate',
+])
 
 /**
  * Runs one command on the supervisor of `dir`.

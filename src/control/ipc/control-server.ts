@@ -71,6 +71,10 @@ export interface ControlTarget {
    * @returns true in the second case
    */
   upgrade(successor: Successor, onProgress: ProgressCallback): Promise<boolean>
+  /** Replaces the cluster's CA and its secret, or waits for the rotation that is in progress. */
+  rotate(onProgress: ProgressCallback): Promise<void>
+  /** Stores the keys of a rotation that another machine has begun. */
+  receiveKeys(keys: unknown): Promise<void>
   /** Returns the report that this machine sends to the other machines. */
   report(): MachineReport
 }
@@ -96,6 +100,8 @@ export const commands = [
   'follow',
   'console',
   'reload',
+  'rotate',
+  'rotation_keys',
   'region',
   'registry',
   'hold_version',
@@ -123,6 +129,8 @@ export interface ControlRequest {
   readonly change?: RegionChange
   /** For `registry`: the expected version and its replacement. */
   readonly swap?: { readonly base: Registry; readonly next: Registry }
+  /** For `rotation_keys`. */
+  readonly keys?: object
   /** For `upgrade`. */
   readonly successor?: Successor
 }
@@ -222,6 +230,10 @@ async function run(request: Fields, controlled: ControlTarget, onProgress: Progr
     }
     case 'reload':
       return controlled.reloadRules()
+    case 'rotate':
+      return controlled.rotate(onProgress)
+    case 'rotation_keys':
+      return controlled.receiveKeys(request['keys'])
     case 'region':
       return controlled.changeRegions(parseRegionChange(request['change']), onProgress)
     case 'hold_version':

@@ -3,15 +3,18 @@
  * of the cluster's certificate authority (CA), and this machine's own pair. Every machine holds a full copy of the
  * data, so every machine may admit new ones.
  *
+ * During a rotation, `ca.crt` has a second certificate, which is trusted too. The first one belongs to `ca.key`.
+ *
  * @module
  */
-import { mkdirSync, readFileSync } from 'node:fs'
+import { existsSync, mkdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Credentials } from '../../link/streams.ts'
 import {
   hostsOfMachine,
   issueCertificate,
   issueRevocationList,
+  splitCertificates,
   type CertificateWithKey,
 } from '../../trust/certificates.ts'
 import { replaceFileSync } from '../../wire/durable-file.ts'
@@ -41,10 +44,20 @@ export const issueMachineCertificate = async (
   const own = await issueCertificate({ cert, key }, { name, hosts: [name, ...hostsOfMachine(host)] })
   const files = credentialFiles(dir)
   mkdirSync(join(dir, 'tls'), { recursive: true, mode: 0o700 })
+  if (!readIfExists(files.ca).startsWith(cert) || readIfExists(files.caKey) !== key) writeAuthority(dir, { cert, key })
+  replaceFileSync(files.key, own.key)
   // Append the CA certificate to the chain, because a joining machine knows only its hash.
-  const texts = { ca: cert, caKey: key, key: own.key, cert: `${own.cert.trimEnd()}\n${cert}` }
-  for (const name of ['ca', 'caKey', 'key', 'cert'] as const) replaceFileSync(files[name], texts[name])
+  replaceFileSync(files.cert, `${own.cert.trimEnd()}\n${cert}`)
 }
+
+/** @param otherCert the certificate of a second CA to trust */
+export const writeAuthority = (dir: string, { cert, key }: CertificateWithKey, otherCert = ''): void => {
+  const { ca, caKey } = credentialFiles(dir)
+  replaceFileSync(ca, cert + otherCert)
+  replaceFileSync(caKey, key)
+}
+
+const readIfExists = (path: string): string => (existsSync(path) ? readFileSync(path, 'utf8') : '')
 
 /** Writes the revocation list by which this machine's etcd member rejects the `removed` machines. */
 export const writeRevocationList = async (dir: string, removed: readonly number[]): Promise<void> =>
@@ -52,7 +65,8 @@ export const writeRevocationList = async (dir: string, removed: readonly number[
 
 export const readAuthority = (dir: string): CertificateWithKey => {
   const { ca, caKey } = credentialFiles(dir)
-  return { cert: readFileSync(ca, 'utf8'), key: readFileSync(caKey, 'utf8') }
+  const [cert = ''] = splitCertificates(readFileSync(ca, 'utf8'))
+  return { cert, key: readFileSync(caKey, 'utf8') }
 }
 
 export const readCredentials = (dir: string): Credentials => {

@@ -14,6 +14,7 @@ import { fieldsOf, type Fields } from '../json.ts'
 import type { Declaration } from '../peers/declaration.ts'
 import { answerProbe, isProbe } from '../peers/probe.ts'
 import { currentEpoch, regionNames } from '../regions/epochs.ts'
+import { requireNoRotation } from '../rotation/record.ts'
 import { requireJoinerVersion } from '../upgrade/releases.ts'
 import { recordOf, requiredVersion } from '../upgrade/version-record.ts'
 import { addressKey } from './address.ts'
@@ -58,6 +59,7 @@ export const createJoinHandler = (options: JoinHandlerOptions): JoinHandler => {
       // A removal revokes tokens, but not the secret of the peer list, which is in no data directory.
       if (isDeclared) checkToken(declaration().secret, String(request['token']), Date.now(), 0)
       else checkToken(secrets.agentSecret, String(request['token']), Date.now(), removedMachines(against).length)
+      requireNoRotation(dir, against)
       requireJoinerVersion(request['versionMax'], requiredVersion(recordOf(against)))
     }
     requireAdmissible(registry.now())

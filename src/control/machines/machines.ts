@@ -31,6 +31,7 @@ import { createRdsStore, type RdsStore } from '../rds/store.ts'
 import type { LocalProcesses } from '../regions/controller.ts'
 import { regionNames, regionOf } from '../regions/index.ts'
 import { openRegions, type OpenRegions } from '../regions/open.ts'
+import { requireNoRotation } from '../rotation/record.ts'
 import type { MachineStatus } from '../status.ts'
 import { stopTimeoutsMs } from '../supervisor/stop-timeouts.ts'
 import { createClusterVersion, type ClusterVersion, type ClusterVersionOptions } from '../upgrade/cluster-version.ts'
@@ -66,6 +67,8 @@ export interface Machines extends AsyncDisposable {
   readonly regions: OpenRegions
   readonly version: ClusterVersion
   readonly swapRegistry: RegistryCache['swap']
+  readonly registry: Pick<RegistryCache, 'now' | 'self' | 'change'>
+  readonly restartEtcd: ManagedEtcd['restart']
   /** The nodes on other machines, in ascending order. */
   readonly nodes: readonly NodeReport[]
   /** Returns the name of the node's machine, if the cluster has several machines. */
@@ -448,6 +451,8 @@ export const openMachines = (options: MachinesOptions): Machines => {
     regions,
     version,
     rds,
+    registry,
+    restartEtcd: () => etcd.restart(),
     async swapRegistry(base, next) {
       const mustWait = next.handover !== undefined && controller.isMovingJournal
       return mustWait ? { isSwapped: false, registry: registry.now() } : registry.swap(base, next)
@@ -519,6 +524,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
     },
     async makeToken(address) {
       const { machine, journal } = cluster.file
+      requireNoRotation(dir, machine === undefined ? undefined : registry.now())
       const isAlone = others.size === 0 && journal !== ownEtcd && options.peers === undefined
       if (machine === undefined) await open(address ?? options.address)
       // Until another machine has joined, nothing depends on the address, so a mistake can be corrected.

@@ -74,6 +74,11 @@ export interface ManagedEtcd {
    * retried.
    */
   run(): void
+  /**
+   * Restarts this machine's member, if it has one, so that it reads the trusted CAs again. Resolves when it has a leader.
+   * @throws AllwriteError unavailable if a voting member is down, so that the restart could cost the quorum
+   */
+  restart(): Promise<void>
   stop(): Promise<void>
   /** Works like `stop`, but does not wait for a transfer of leadership. */
   kill(): Promise<void>
@@ -89,6 +94,8 @@ const leaderStaysMs = 60_000
 const answerMsMax = 10_000
 /** A member that takes longer to report its status counts as down, ms. */
 const probeMsMax = 3_000
+/** The time that a member gets to respond after a restart, in ms. */
+const restartMsMax = 60_000
 
 export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
   const { dir, self, registry, onProgress } = options
@@ -270,6 +277,27 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     }
   }
 
+  const restart = async (): Promise<void> => {
+    if (running === undefined) return stopEtcdMember(join(dir, 'etcd'))
+    if ((await poll()) === undefined) throw new AllwriteError('unavailable', 'etcd has no quorum')
+    const down = machines().find(({ machine }) => voters?.has(machineName(machine)) && !responding?.has(machine))
+    if (down !== undefined)
+      throw new AllwriteError('unavailable', `the etcd member of ${machineName(down.machine)} is down`)
+    // A process that is still joining is started again by its supervisor.
+    if (!isMember || member === undefined) return stopEtcdMember(join(dir, 'etcd'))
+    // The CA that signs the revocation list may have changed.
+    revokedCount = undefined
+    await revokeRemoved()
+    try {
+      await member.stop()
+      closing.signal.throwIfAborted()
+      await member.resume(AbortSignal.any([closing.signal, AbortSignal.timeout(restartMsMax)]))
+    } catch (thrown) {
+      isMember = false
+      throw thrown
+    }
+  }
+
   const stop = async (): Promise<void> => {
     closing.abort()
     await running
@@ -287,6 +315,7 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
           },
     leader: () => leaderMachine,
     revokeRemoved,
+    restart,
     address: () => formatEtcdAddress(addressOf(machines()), (path) => path),
     async begin() {
       const own = await open()

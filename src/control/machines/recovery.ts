@@ -20,6 +20,8 @@ import { makeClusterDir, openClusterDir, pathsOf, type ClusterDir } from '../dat
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { lockCluster } from '../data-dir/lock.ts'
 import { deleteRegionState } from '../regions/local-state.ts'
+import { discardKeys } from '../rotation/keys.ts'
+import { withoutRotation } from '../rotation/record.ts'
 import { readLastPgBin } from '../supervisor/node-slot.ts'
 import { database } from '../config/options.ts'
 import { findRunningProcesses } from '../supervisor/unattended.ts'
@@ -66,10 +68,11 @@ export const recoverSingleMachine = (directory: string, onProgress: ProgressCall
       hasRegions,
       onUncleanStop: (copied) => reconcileNodes(cluster, copied, onProgress),
     })
+    discardKeys(dir)
     await issueMachineCertificate(dir, self.machine, self.host, await makeAuthority('allwrite'))
     const left = members.map((node) => ({ node, machine: self.machine }))
     deleteRegionState(dir)
-    writeRegistry(dir, { ...withoutRegions(registry), machines: [self], members: left })
+    writeRegistry(dir, { ...withoutRegions(withoutRotation(registry)), machines: [self], members: left })
     if (existsSync(join(dir, 'etcd'))) renameSync(join(dir, 'etcd'), join(removed, `etcd-${stamp}`))
     cluster.change({ journal: undefined })
     await fsyncDirectory(dir)
@@ -92,7 +95,7 @@ const reconcileNodes = async (
     pgBin: readLastPgBin(dir, node) ?? undefined,
   }))
   if (nodes.some(({ pgBin }) => pgBin === undefined)) await installPostgres(onProgress)
-  const login = { database, agentPassword: secrets.agentSecret }
+  const login = { database, agentPassword: secrets.agentSecret, originalSecret: secrets.originalSecret }
   return reconcileSurvivors({ ...login, dir, nodes, last, userSettings: paths.settings, onProgress })
 }
 

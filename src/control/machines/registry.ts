@@ -17,6 +17,7 @@ import { get, put, unchanged } from '../../journal/etcd/messages.ts'
 import { readJson, writeJson } from '../json.ts'
 import type { RdsState } from '../rds/state.ts'
 import type { Epoch } from '../regions/epochs.ts'
+import type { RotationRecord } from '../rotation/phases.ts'
 import type { VersionRecord } from '../upgrade/version-record.ts'
 
 export interface MachineEntry {
@@ -54,6 +55,8 @@ export interface Registry {
   readonly preferZone?: string
   /** Absent until a release after 0.3.0 records it. Earlier releases keep the field when they change the registry. */
   readonly clusterVersion?: VersionRecord
+  /** Set while the cluster's keys are being rotated. */
+  readonly rotation?: RotationRecord
   /** The state of the RDS API. Absent until the API has changed something. */
   readonly rds?: RdsState
   /** The last epoch names the primary region. Absent, as are all later fields, until a machine joins in a second region. */

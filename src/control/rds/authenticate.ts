@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { acceptedSecrets } from '../../core/secrets.ts'
 import { rootAccessKey } from '../../aws/cluster-access.ts'
 import { parsePolicy, type Policy } from '../../aws/policy.ts'
 import { deriveSigningKey, isSignedBy, parseSignature, type Signature, type SignedRequest } from '../../aws/sigv4.ts'
@@ -32,7 +33,6 @@ const rootPolicy: Policy = { statements: [{ effect: 'Allow', actions: ['*'], res
 
 /** The returned function throws an RdsError or a SignatureError. */
 export function createAuthenticator(host: RdsHost): (request: SignedRequest) => Promise<Caller> {
-  const root = rootAccessKey(host.cluster.secrets.agentSecret)
   let waiting = 0
   let previous: Promise<unknown> = Promise.resolve()
 
@@ -57,7 +57,9 @@ export function createAuthenticator(host: RdsHost): (request: SignedRequest) => 
     const mismatch = new RdsError('SignatureDoesNotMatch', 'The signature does not match the request and the key.')
     if (signature.service !== 'rds' && signature.service !== 'sts')
       throw new RdsError('InvalidAction', 'This endpoint serves only the RDS API and GetCallerIdentity of STS.')
-    if (signature.accessKeyId === root.accessKeyId) {
+    const roots = acceptedSecrets(host.cluster.secrets).map(rootAccessKey)
+    const root = roots.find(({ accessKeyId }) => accessKeyId === signature.accessKeyId)
+    if (root !== undefined) {
       if (!isSignedBy(request, signature, deriveSigningKey(root.secretAccessKey, signature))) throw mismatch
       return { signature, name: 'root', policy: rootPolicy }
     }

@@ -88,7 +88,7 @@ export class RdsRequest implements RequestFacts {
   }
 
   get clusterResourceId(): string {
-    return clusterResourceId(proxyKeys(this.host.cluster.secrets.agentSecret).vouchKey)
+    return clusterResourceId(proxyKeys(() => this.host.cluster.secrets).sealKey)
   }
 
   get basePort(): number {

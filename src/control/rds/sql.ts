@@ -5,6 +5,7 @@
  */
 import { createHash, createHmac } from 'node:crypto'
 import { AllwriteError } from '../../core/errors.ts'
+import { permanentSecret } from '../../core/secrets.ts'
 import { NodeSession } from '../../login/node-session.ts'
 import { proxyKeys } from '../../login/proxy-token.ts'
 import { database as firstDatabase } from '../config/options.ts'
@@ -33,7 +34,7 @@ export async function callSql<Result>(
   database = firstDatabase,
 ): Promise<Result> {
   using session = await openSession(host, database)
-  const key = createHash('sha256').update(host.cluster.secrets.agentSecret).digest()
+  const key = createHash('sha256').update(permanentSecret(host.cluster.secrets)).digest()
   for (let attempt = 1; ; attempt++) {
     const request = JSON.stringify({ ...call, ms: Date.now() })
     const proof = createHmac('sha256', key).update(request).digest('hex')
@@ -48,11 +49,12 @@ export async function callSql<Result>(
 async function openSession(host: RdsHost, database: string): Promise<NodeSession> {
   const isLocal = (id: number): number => Number(host.cluster.file.members.includes(id))
   const nodes = host.view().nodes.filter(({ serving, draining }) => serving && !draining)
+  const keys = proxyKeys(() => host.cluster.secrets)
   let failure: unknown = new AllwriteError('unavailable', 'no node is serving')
   for (const { id, ...address } of nodes.toSorted((one, other) => isLocal(other.id) - isLocal(one.id))) {
     try {
       const node = { node: id, host: address.host, port: address.port }
-      return await NodeSession.openAsProxy(node, database, proxyKeys(host.cluster.secrets.agentSecret))
+      return await NodeSession.openAsProxy(node, database, keys)
     } catch (thrown) {
       failure = thrown
     }

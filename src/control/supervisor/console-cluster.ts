@@ -46,7 +46,7 @@ export function createConsoleCluster(parts: ConsoleClusterParts): Cluster {
       return (await journal.tail(signal)).last
     },
     rules,
-    agent: { user: superuser, secret: cluster.secrets.agentSecret },
+    agent: { user: superuser, secrets: () => cluster.secrets },
     // Read the file again, because an operator who changes the password writes the new one there.
     owner: () => ({ user: appUser, password: (readSecrets(cluster.dir) ?? cluster.secrets).appPassword }),
     database,

@@ -3,7 +3,6 @@
  *
  * @module
  */
-import { existsSync, readFileSync } from 'node:fs'
 import { setImmediate as nextTick } from 'node:timers/promises'
 import { createConsoleServer, type ConsoleServer } from '../../console/server/index.ts'
 import { deferred } from '../../core/deferred.ts'
@@ -12,9 +11,9 @@ import { openHbaSource, type HbaSource } from '../../login/hba-source.ts'
 import { openTlsSource, type TlsSource } from '../../login/tls.ts'
 import { requireClusterVersion } from '../../core/cluster-version.ts'
 import { newerWriteNodes, noWriteNodes, writeNodesVersion, type WriteNodes } from '../../core/write-nodes.ts'
+import { acceptedSecrets } from '../../core/secrets.ts'
 import { moveWriteNode } from './write-node-move.ts'
 import { newerPin, type ClusterView, type Pin, type ProxyStatus } from '../../proxy/index.ts'
-import { replaceFileSync } from '../../wire/durable-file.ts'
 import type { Child } from './child.ts'
 import { createConsoleCluster } from './console-cluster.ts'
 import { pathsOf, urlsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
@@ -36,6 +35,7 @@ import {
   verificationMetrics,
   versionMetrics,
 } from '../http/metrics.ts'
+import { publishHttpToken } from '../http/token-file.ts'
 import { createCommandRouter } from '../machines/command-routing.ts'
 import { machineName } from '../machines/credentials.ts'
 import type { Machines } from '../machines/machines.ts'
@@ -47,6 +47,7 @@ import { clearOperatorState, writeOperatorState, type OperatorState } from '../d
 import { removeSocketDir } from '../data-dir/socket-dir.ts'
 import { createRdsApi } from '../rds/index.ts'
 import { runtimeConfigOf } from '../rds/state.ts'
+import type { Rotation } from '../rotation/rotation.ts'
 import { consoleUrl, type ClusterStatus } from '../status.ts'
 import { requestKeptBinaries } from '../upgrade/kept-binaries.ts'
 import { checkSuccessor, type Successor } from '../upgrade/successor.ts'
@@ -75,6 +76,7 @@ export interface LiveClusterParts {
   readonly runtime: string
   readonly programs: Programs
   readonly rollingRestart: RollingRestart
+  readonly rotation: Rotation
   /** The operator state that was persisted by the previous supervisor. */
   readonly operatorState: OperatorState
 }
@@ -185,6 +187,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
         ...regionFieldsOf(node),
       })),
       ...(trouble !== undefined && { trouble }),
+      ...(parts.rotation.status && { rotation: parts.rotation.status }),
       ...(machines.status && { machines: machines.status }),
       ...(hasRegions && { region: regions.own, regions: regionStatus }),
       ...(regions.rpoMs !== undefined && { rpoMs: regions.rpoMs }),
@@ -350,6 +353,8 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     kill,
     stopped: stopped.promise,
     upgrade,
+    rotate: (onProgress) => parts.rotation.run(onProgress),
+    receiveKeys: (keys) => parts.rotation.receive(keys),
     holdVersion: () => machines.version.hold(),
     raiseVersion: () => machines.version.raise(),
     get state() {
@@ -399,8 +404,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       controls.push(await serveControl(sockets.machine, supervisor))
     },
     async serveHttp() {
-      const token = deriveHttpToken(cluster.secrets.agentSecret)
-      publishToken(pathsOf(cluster.dir).httpToken, token)
+      publishHttpToken(cluster)
       hba = await openHbaSource(pathsOf(cluster.dir).hba)
       const tls = await openTls()
       const rules = () => hba?.rules() ?? []
@@ -409,7 +413,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
         requiresTls: tls !== undefined,
       })
       api = await serveClusterApi({
-        token,
+        tokens: () => acceptedSecrets(cluster.secrets).map(deriveHttpToken),
         tls,
         console: webConsole,
         serveRds: (request, response) => rds.serve(request, response),
@@ -451,11 +455,6 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   const commands = createCommandRouter(supervisor, machines)
   const rds = createRdsApi({ ...parts, commands, view, log: (text) => report({ event: 'progress', text }) })
   return supervisor
-}
-
-/** Writes the file only if it is missing or differs, so that a cluster can still start on a full disk. */
-function publishToken(path: string, token: string): void {
-  if (!existsSync(path) || readFileSync(path, 'utf8') !== `${token}\n`) replaceFileSync(path, `${token}\n`)
 }
 
 const noPin: Pin = { epoch: 0, node: 0 }

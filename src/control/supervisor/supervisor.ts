@@ -38,6 +38,7 @@ import type { UpOptions } from '../config/options.ts'
 import { emptyOperatorState, readOperatorState } from '../data-dir/operator-state.ts'
 import { proxyConfig, proxyJson } from '../config/proxy-config.ts'
 import { runtimeConfigOf } from '../rds/state.ts'
+import { openRotation } from '../rotation/rotation.ts'
 import { openSocketDir, socketsIn } from '../data-dir/socket-dir.ts'
 import { startNodes } from './start-nodes.ts'
 import { stopTimeoutsMs } from './stop-timeouts.ts'
@@ -277,6 +278,7 @@ async function startLocked(
   })
   const all = { journal, slots, link: machines.link, proxy }
   const rollingRestart: RollingRestart = createRollingRestart(all, operations, isUp, onProgress)
+  const rotation = openRotation({ cluster, machines, slots, proxy, operations, isUp, onProgress })
 
   supervisor = createLiveCluster({
     cluster,
@@ -292,6 +294,7 @@ async function startLocked(
     lock,
     programs,
     rollingRestart,
+    rotation,
     runtime,
     operatorState,
   })
@@ -327,6 +330,7 @@ async function startLocked(
       if (isUp()) onProgress(`could not restart all outdated processes: ${AllwriteError.from(thrown).message}`)
     })
     machines.version.watch()
+    rotation.watch()
     return started
   } catch (thrown) {
     if (isTakenOver && signal?.aborted !== true && machines.removal === undefined) await started.release()

@@ -87,7 +87,7 @@ export class TokenLogin {
     channel.socket.write(authenticationCleartextPassword())
     const token = (await readPassword(channel)) ?? reject('the token is too long')
     const principal = await verifyToken(token, user, {
-      resourceId: clusterResourceId(keys.vouchKey),
+      resourceId: clusterResourceId(keys.sealKey),
       config: config(),
       lookupSigningKey: (signature) => this.#lookupSigningKey(signature),
       sts: this.#sts,
@@ -104,8 +104,8 @@ export class TokenLogin {
     if (!role.canLogin)
       throw new AllwriteError('protocol', `role "${user}" is not permitted to log in`, { sqlState: '28000' })
     const unsealed =
-      unsealVerifier(keys.vouchKey, role.verifier) ??
-      unsealVerifier(keys.vouchKey, await this.#sealOnce(user, role.verifier)) ??
+      unsealVerifier(keys.sealKey, role.verifier) ??
+      unsealVerifier(keys.sealKey, await this.#sealOnce(user, role.verifier)) ??
       reject('the role was changed during the login')
     log({ user, clientAddress, principal }, 'IAM token accepted')
     channel.socket.write(authenticationOk())
@@ -139,7 +139,7 @@ export class TokenLogin {
   /** Replaces the role's verifier unless it has changed since the lookup. Returns the verifier that the role has then. */
   async #seal(user: string, former: string): Promise<string> {
     const { keys, database, node, log } = this.#options
-    const values = [user, former, sealVerifier(keys.vouchKey, former)]
+    const values = [user, former, sealVerifier(keys.sealKey, former)]
     const signal = AbortSignal.timeout(sealMsMax)
     for (let attempt = 1; ; attempt++) {
       try {

@@ -16,6 +16,7 @@
  * @module
  */
 import { createHash } from 'node:crypto'
+import { permanentSecret, type ClusterSecrets } from '../../core/secrets.ts'
 import { exportDirectory, exportPrefix } from './bulk-loads.ts'
 import { releaseMembersSql } from './extension-members.ts'
 import { applyMark, hiddenWriteState } from './hidden-writes.ts'
@@ -51,10 +52,8 @@ export interface FeatureSql {
   readonly resetSql?: string
 }
 
-export interface InstallOptions {
-  /** The secret that callers of `allwrite.journal_statement` must present. Only its SHA-256 is stored. */
-  readonly agentSecret: string
-}
+/** Callers of `allwrite.journal_statement` must present `agentSecret`. Only hashes of the secrets are stored. */
+export type InstallOptions = Omit<ClusterSecrets, 'otherSecret'>
 
 /**
  * The version in `allwrite.installed` for all builds that record a hash of their SQL. Older builds write 27 and no
@@ -89,6 +88,15 @@ const isDeadlock = (thrown: unknown): boolean => thrown instanceof Error && 'cod
 const quiet =
   'SET LOCAL session_replication_role = replica; SET LOCAL search_path = pg_catalog; SET LOCAL client_min_messages = warning'
 
+/** Returns the statements that leave the SHA-256 of `text` as the only row of `table`. */
+const storeHash = (table: string, text: string): readonly string[] => {
+  const digest = createHash('sha256').update(text, 'utf8').digest('hex')
+  return [
+    `INSERT INTO ${table} VALUES ('\\x${digest}') ON CONFLICT DO NOTHING`,
+    `DELETE FROM ${table} WHERE sha256 <> '\\x${digest}'`,
+  ]
+}
+
 /**
  * Installs or updates schema `allwrite` in the connected database, unless it is already current. Idempotent, and runs
  * in one transaction.
@@ -98,7 +106,6 @@ export const installSchema = async (
   features: readonly FeatureSql[],
   options: InstallOptions,
 ): Promise<void> => {
-  const digest = createHash('sha256').update(options.agentSecret, 'utf8').digest('hex')
   const steps = [
     quiet,
     releaseMembersSql,
@@ -152,7 +159,7 @@ export const installSchema = async (
     sqlFile('reservations/prediction.sql'),
     sqlFile('catalog/sql/capture/row-locks.sql'),
     sqlFile('catalog/sql/session/outcome.sql'),
-    proxyRoleSql(options.agentSecret),
+    proxyRoleSql(permanentSecret(options)),
     sqlFile('catalog/sql/ddl/materialized-views.sql'),
     sqlFile('catalog/sql/ddl/extensions.sql'),
     sqlFile('catalog/sql/capture/seg.sql'),
@@ -168,8 +175,8 @@ export const installSchema = async (
     // Late, because it locks catalogs that every backend reads.
     sqlFile('catalog/sql/capture/catalog-guards.sql'),
     `SELECT allwrite.settle_triggers(oid) FROM pg_class WHERE relnamespace = 'allwrite'::regnamespace AND relkind = 'r' AND relpersistence = 'p'`,
-    `INSERT INTO allwrite.secret VALUES ('\\x${digest}') ON CONFLICT DO NOTHING`,
-    `DELETE FROM allwrite.secret WHERE sha256 <> '\\x${digest}'`,
+    ...storeHash('allwrite.secret', permanentSecret(options)),
+    ...storeHash('allwrite.agent_secret', `agent ${options.agentSecret}`),
   ]
   const catalogSteps = features.flatMap((feature) => feature.catalogSteps ?? [])
   const sha256 = await fingerprint(client, [...catalogSteps, ...steps])

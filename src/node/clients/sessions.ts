@@ -10,6 +10,7 @@ import type { EventQueueCounts } from '../../core/event-queue.ts'
 import type { NodeId } from '../../core/ids.ts'
 import { xid as toXid } from '../../core/ids.ts'
 import { assert } from '../../core/errors.ts'
+import { acceptedSecrets, type ClusterSecrets } from '../../core/secrets.ts'
 import { clientAddressOf } from '../../wire/pgwire/client-address.ts'
 import { soleHook } from '../util/hooks.ts'
 import type { SessionClient } from '../contract.ts'
@@ -30,7 +31,7 @@ import { runSession, type Session } from '../session/session.ts'
 import { createTickets } from './login/tickets.ts'
 import { createThrottle } from '../../login/throttle.ts'
 import { openTlsSource, type TlsFiles } from '../../login/tls.ts'
-import { proxyKeys } from '../../login/proxy-token.ts'
+import { deriveVouchKey, proxyKeys } from '../../login/proxy-token.ts'
 import { runReplication, type Replication, type ReplicationOptions } from '../replication/relay.ts'
 import { userSlotsMax } from '../util/limits.ts'
 import type { Counts } from '../order/outcome-counters.ts'
@@ -44,7 +45,9 @@ export interface SessionsOptions {
   readonly port: number
   readonly database: string
   readonly sessionsMax: number
+  /** The secret with which the node was started. */
   readonly agentSecret: string
+  readonly secrets: () => ClusterSecrets
   readonly tls: TlsFiles | undefined
   /** The path of the cluster's pg_hba.conf, which may not exist. */
   readonly hbaFile: string
@@ -252,8 +255,8 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     endReplications()
   })
 
-  const keys = proxyKeys(options.agentSecret)
-  const { mockSecret, vouchKey } = keys
+  const keys = proxyKeys(options.secrets)
+  const { mockSecret, sealKey } = keys
   const tokens = new TokenLogin({
     keys,
     database: options.database,
@@ -277,7 +280,8 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     isReadOnly: (user, database) => running.databases.defaults.isReadOnly(user, database),
     reservedRoles: new Set([agentRole]),
     mockSecret,
-    vouchKey,
+    sealKey,
+    vouchKeys: () => acceptedSecrets(options.secrets()).map(deriveVouchKey),
     tokens,
     rules: () => hba.rules(),
     throttle: createThrottle(),

@@ -13,6 +13,7 @@ import { createHash, createHmac, timingSafeEqual } from 'node:crypto'
 import { request as httpRequest, type IncomingMessage, type ServerResponse } from 'node:http'
 import { json } from 'node:stream/consumers'
 import { AllwriteError, assert } from '../../core/errors.ts'
+import { acceptedSecrets, type ClusterSecrets } from '../../core/secrets.ts'
 import { peerPathPrefix, type NodeAddress } from '../../login/node-login.ts'
 
 /** How long a sender waits for a response, in ms. */
@@ -35,7 +36,7 @@ export interface PeerRequests {
 }
 
 export interface PeerRequestsOptions {
-  readonly agentSecret: string
+  readonly secrets: () => ClusterSecrets
   readonly addresses: () => readonly NodeAddress[]
   /** Calls `run` once after `ms`, and returns a function that cancels the call. */
   readonly after: (ms: number, run: () => void) => () => void
@@ -43,8 +44,10 @@ export interface PeerRequestsOptions {
 
 const digest = (text: string): Buffer => createHash('sha256').update(text).digest()
 
-export const createPeerRequests = ({ agentSecret, addresses, after }: PeerRequestsOptions): PeerRequests => {
-  const authorization = `Bearer ${createHmac('sha256', agentSecret).update('allwrite peer requests').digest('base64url')}`
+const authorizationOf = (secret: string): string =>
+  `Bearer ${createHmac('sha256', secret).update('allwrite peer requests').digest('base64url')}`
+
+export const createPeerRequests = ({ secrets, addresses, after }: PeerRequestsOptions): PeerRequests => {
   const handlers = new Map<string, (body: unknown) => Promise<unknown>>()
   const overdue = new Set<{ readonly node: number }>()
 
@@ -52,6 +55,7 @@ export const createPeerRequests = ({ agentSecret, addresses, after }: PeerReques
     const response = await new Promise<IncomingMessage>((resolve, reject) => {
       const path = peerPathPrefix + type
       const signal = AbortSignal.timeout(overdueMsMax)
+      const authorization = authorizationOf(secrets().agentSecret)
       httpRequest({ host, port, path, method: 'POST', headers: { authorization }, agent: false, signal }, resolve)
         .on('error', reject)
         .end(JSON.stringify(body))
@@ -62,7 +66,8 @@ export const createPeerRequests = ({ agentSecret, addresses, after }: PeerReques
   }
 
   const execute = async (request: IncomingMessage): Promise<readonly [status: number, result: unknown]> => {
-    if (!timingSafeEqual(digest(request.headers.authorization ?? ''), digest(authorization)))
+    const sent = digest(request.headers.authorization ?? '')
+    if (!acceptedSecrets(secrets()).some((secret) => timingSafeEqual(sent, digest(authorizationOf(secret)))))
       return [401, { message: 'authentication is required' }]
     const handler = handlers.get(request.url?.slice(peerPathPrefix.length) ?? '')
     if (handler === undefined) return [404, { message: 'not found' }]

@@ -140,6 +140,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     log,
     onProgress: context.onProgress,
     agentSecret: context.agentSecret,
+    originalSecret: context.secrets().originalSecret,
     pastSince: context.pastSince,
     hasRegions: context.topology().hasRegions,
     subscription: { publisherDir: context.publisherDir, publisherPort: port, publisherUser: user },

@@ -8,14 +8,13 @@ import { clusterVersions } from '../../core/cluster-version.ts'
 import type { NodeId, Position } from '../../core/ids.ts'
 import { fixAgentSettings } from '../catalog/agent-settings.ts'
 import { reindexChangedCollations, type CollationsContext } from '../catalog/collations.ts'
-import { installSchema, type FeatureSql } from '../catalog/install.ts'
+import { installSchema, type FeatureSql, type InstallOptions } from '../catalog/install.ts'
 import { registerExtensionMembers } from '../catalog/extension-members.ts'
 import { prepareSubscription, type SubscriptionOptions } from '../server/server.ts'
 
-export interface DatabaseOptions extends CollationsContext {
+export interface DatabaseOptions extends CollationsContext, InstallOptions {
   readonly features: readonly FeatureSql[]
   readonly node: NodeId
-  readonly agentSecret: string
   readonly clusterVersion: number
   readonly subscription: SubscriptionOptions
   /**
@@ -33,7 +32,7 @@ export const enableFormats = async (admin: pg.Client, clusterVersion: number): P
 export const prepareDatabase = async (admin: pg.Client, options: DatabaseOptions): Promise<void> => {
   await admin.query('SET default_transaction_read_only = off; SET session_replication_role = replica')
   await reindexChangedCollations(admin, options)
-  await installSchema(admin, options.features, { agentSecret: options.agentSecret })
+  await installSchema(admin, options.features, options)
   await fixAgentSettings(admin)
   await enableFormats(admin, options.clusterVersion)
   await admin.query('SELECT allwrite.scan_reused_xids(); SELECT allwrite.skip_reused_xids()')

@@ -45,7 +45,8 @@ export const adoptCopy = async (options: AdoptOptions): Promise<void> => {
     const admin = await server.connect('join')
     const query = queryOf(admin)
     await admin.query('SET default_transaction_read_only = off; SET session_replication_role = replica')
-    await installSchema(admin, options.features, { agentSecret: options.server.agentPassword })
+    const { agentPassword: agentSecret, originalSecret } = options.server
+    await installSchema(admin, options.features, { agentSecret, originalSecret })
     await prepareSubscription(admin, options.subscription)
     // The other databases' subscriptions get their connection string when the database is opened. Keep them disabled
     // until then.

@@ -17,6 +17,7 @@ import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeName, type NodeId, type Position } from '../../core/ids.ts'
+import { withAgentPassword, type ClusterSecrets } from '../../core/secrets.ts'
 import { timeLimit } from '../../journal/cancel.ts'
 import { serverSocketIn } from '../../postgres/index.ts'
 import { originPosition } from '../recovery/progress.ts'
@@ -104,7 +105,8 @@ export interface Donor extends AsyncDisposable {
 
 export interface DonorOptions {
   readonly database: string
-  readonly agentSecret: string
+  /** Returns the cluster's current secrets. */
+  readonly secrets: () => ClusterSecrets
 }
 
 /**
@@ -112,16 +114,14 @@ export interface DonorOptions {
  * @returns undefined if it cannot be a donor now, because it is down, catching up or inconsistent
  */
 export const connectDonor = async (peer: Peer, options: DonorOptions): Promise<Donor | undefined> => {
-  const { database, agentSecret } = options
-  const client = await connectAsAgent({
-    socketDir: peer.runtimeDir,
-    database,
-    agentPassword: agentSecret,
-    name: 'copy',
-    answerMsMax,
-    onLost: () => undefined,
-  }).catch(() => undefined)
-  if (client === undefined) return undefined
+  const { database } = options
+  const connection = { socketDir: peer.runtimeDir, database, name: 'copy', answerMsMax, onLost: () => undefined }
+  const login = await withAgentPassword(options.secrets(), async (password) => ({
+    password,
+    client: await connectAsAgent({ ...connection, agentPassword: password }),
+  })).catch(() => undefined)
+  if (login === undefined) return undefined
+  const { client, password } = login
   const query = queryOf(client)
   const donor: Donor = {
     node: peer.node,
@@ -143,7 +143,7 @@ export const connectDonor = async (peer: Peer, options: DonorOptions): Promise<D
         socketPath: serverSocketIn(peer.runtimeDir),
         user: agentRole,
         database,
-        credentials: { kind: 'password', password: agentSecret },
+        credentials: { kind: 'password', password },
         settings: [['replication', 'true']],
         signal: limit.signal,
       })

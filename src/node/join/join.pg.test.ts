@@ -58,7 +58,7 @@ writeFileSync(join(donorFolder, 'verdicts'), 'what the donor remembers')
 const connect = (): Promise<Donor | undefined> =>
   connectDonor(
     { node: n1, runtimeDir: dirname(home.server.socketPath), nodeDir: donorFolder },
-    { database, agentSecret: password },
+    { database, secrets: () => ({ agentSecret: password }) },
   )
 
 const newHome = (): { nodeDir: string; dataDir: string } => {

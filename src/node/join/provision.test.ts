@@ -43,7 +43,7 @@ const options = (more: Partial<ProvisionOptions> = {}): ProvisionOptions => {
     signal: new AbortController().signal,
     database: 'postgres',
     hasTemplate: true,
-    agentSecret: 'secret',
+    secrets: () => ({ agentSecret: 'secret' }),
     peers: () => [],
     placement: () => ({ region: 'main', primaryRegion: 'main', peers: [] }),
     regionLock: { tryAcquire: () => Promise.resolve(true) },

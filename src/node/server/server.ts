@@ -32,6 +32,7 @@ import type { Query } from '../util/query.ts'
 import { databasesMax, subscriptionsMax, userSlotsMax } from '../util/limits.ts'
 import { quietOrigins } from '../catalog/install.ts'
 import { agentRole } from '../catalog/agent-role.ts'
+import { setAgentPassword } from './agent-password.ts'
 
 export { agentRole }
 
@@ -72,6 +73,8 @@ export interface ServerOptions {
   readonly sessionsMax: number
   readonly database: string
   readonly agentPassword: string
+  /** Set if the cluster's secret has been rotated. The data directory may then have an earlier password, which is replaced. */
+  readonly originalSecret?: string | undefined
   /** The path of `postgresql.conf` in the cluster's directory. */
   readonly userSettings: string
   /** The number of nodes on this machine. */
@@ -234,6 +237,20 @@ export const startServer = async (options: ServerOptions): Promise<LocalServer> 
     settings = {},
   ): Promise<pg.Client> => connectAsAgent({ ...options, database, name, onLost, settings })
   const connectSpare = (name: string, database?: string): Promise<pg.Client> => connect(name, database, () => undefined)
+  const reloadFiles = async (): Promise<void> => {
+    process.kill(postgres.pid, 'SIGHUP')
+    // The postmaster forwards the signal to its backends before it accepts another connection.
+    await probe(socketPath, reloadMsMax)
+  }
+  if (options.originalSecret !== undefined) {
+    const { dataDir, agentPassword: password } = options
+    await setAgentPassword({ dataDir, password, connect: () => connectSpare('password'), reload: reloadFiles }).catch(
+      async (thrown: unknown) => {
+        await postgres.stop('immediate')
+        throw thrown
+      },
+    )
+  }
   let current = formatSettings(started.settings)
   let [version, reloading] = [0, 0]
   const reload = async (): Promise<void> => {
@@ -247,9 +264,7 @@ export const startServer = async (options: ServerOptions): Promise<LocalServer> 
     }
     reloading++
     try {
-      process.kill(postgres.pid, 'SIGHUP')
-      // The postmaster forwards the signal to its backends before it accepts another connection.
-      await probe(socketPath, reloadMsMax)
+      await reloadFiles()
     } finally {
       version++
       reloading--

@@ -161,7 +161,7 @@ class PoolListener implements Pool {
       throttle: options.throttle,
       now: () => performance.now(),
       mockSecret: options.keys.mockSecret,
-      vouchKey: options.keys.vouchKey,
+      sealKey: options.keys.sealKey,
       tokens: new TokenLogin({
         keys: options.keys,
         database: options.database,
@@ -460,7 +460,7 @@ class PoolListener implements Pool {
       ['database', database],
       ...kind.parameters,
       ['allwrite.connection', id ?? ''],
-      [proxyTokenParameter, signProxyToken(proxy.vouchKey, { user, database, connection: id ?? '' }, Date.now())],
+      [proxyTokenParameter, signProxyToken(proxy.vouchKey(), { user, database, connection: id ?? '' }, Date.now())],
     ] as const
     const login = await loginToNode(target, parameters, { kind: 'keys', ...keys })
     const connection: ServerConnection = new ServerConnection({

@@ -129,8 +129,8 @@ export class Authenticator {
     const { user, database } = login
     // The agents' role has the cluster's secret as its password. It must not be possible to test guesses here.
     const role = user === agent.user ? undefined : await lookupRole(user, true)
-    const { mockSecret, vouchKey } = proxyKeys(agent.secret)
-    const admission = { rules, now, throttle: this.#throttle, mockSecret, vouchKey }
+    const { mockSecret, sealKey } = proxyKeys(agent.secrets)
+    const admission = { rules, now, throttle: this.#throttle, mockSecret, sealKey }
     const keys = await identifyByPassword(peer, login, role, admission, gone).catch((thrown: unknown) => {
       const { sqlState, message, hint } = AllwriteError.from(thrown)
       throw new HttpError(sqlState === '53300' ? 429 : 401, message, hint)

@@ -7,6 +7,7 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import type pg from 'pg'
 import { AllwriteError } from '../../../core/errors.ts'
+import { withAgentPassword } from '../../../core/secrets.ts'
 import { roleOf } from '../../../login/authenticate.ts'
 import type { ConsoleRole } from '../access/authenticator.ts'
 import type { Cluster, NodeSnapshot } from '../cluster.ts'
@@ -106,8 +107,11 @@ export class Catalog {
   ): Promise<readonly Row[]> {
     for (const node of nodes) {
       try {
-        const pool = await this.#poolOf(node)
-        if (pool.waitingCount < waitingMax) return (await pool.query<Row>(sql, values)).rows
+        const rows = await withAgentPassword(this.#cluster.agent.secrets(), async (password) => {
+          const pool = await this.#poolOf(node, password)
+          return pool.waitingCount < waitingMax ? (await pool.query<Row>(sql, values)).rows : undefined
+        })
+        if (rows !== undefined) return rows
       } catch {
         // Try the next node. The caller may not be logged in, so it does not get the reason.
       }
@@ -115,17 +119,21 @@ export class Catalog {
     throw noNodeError()
   }
 
-  async #poolOf({ info, server }: NodeSnapshot): Promise<pg.Pool> {
+  async #poolOf({ info, server }: NodeSnapshot, password: string): Promise<pg.Pool> {
     // Loaded on first use, because most supervisors never serve a console.
     const { Pool } = await import('pg')
     if (this.#isClosed) throw noNodeError()
     const { agent, database } = this.#cluster
     let pool = this.#pools.get(info.id)
+    if (pool !== undefined && pool.options.password !== password) {
+      pool.end().catch(() => undefined)
+      pool = undefined
+    }
     if (pool === undefined) {
       pool = new Pool({
         ...server,
         user: agent.user,
-        password: agent.secret,
+        password,
         database,
         ssl: false,
         application_name: 'allwrite console',

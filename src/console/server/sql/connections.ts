@@ -129,11 +129,11 @@ export class Connections {
 
   /** Connects to the first of the nodes that accepts a session. */
   async #open(identity: SqlIdentity, database: string, nodes: readonly NodeSnapshot[]): Promise<NodeSession> {
-    const { vouchKey } = proxyKeys(this.#cluster.agent.secret)
+    const { vouchKey } = proxyKeys(this.#cluster.agent.secrets)
     let failure: unknown
     for (const node of nodes) {
       try {
-        return await NodeSession.open(node.client, { ...identity, database, applicationName }, vouchKey)
+        return await NodeSession.open(node.client, { ...identity, database, applicationName }, vouchKey())
       } catch (thrown) {
         const error = AllwriteError.from(thrown)
         if (error.sqlState === '28P01' && identity.credentials.kind === 'password')

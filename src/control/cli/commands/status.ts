@@ -23,6 +23,7 @@ import { unattendedStatus } from '../../supervisor/unattended.ts'
 import { describeVersion } from '../../upgrade/version-status.ts'
 import { formatCliError, exitCodes } from '../errors.ts'
 import { dataOption, examples } from '../option.ts'
+import { describeRotation } from '../../rotation/phases.ts'
 
 export function addStatus(program: Command, done: (exitCode: number) => void): void {
   program
@@ -54,9 +55,9 @@ export function addStatus(program: Command, done: (exitCode: number) => void): v
 
 /** Only this command adds the root access key. It is not part of the status that the supervisor serves. */
 function awsAccessOf(dir: string): object | undefined {
-  const secret = readSecrets(dir)?.agentSecret
-  if (secret === undefined) return undefined
-  return { resourceId: clusterResourceId(proxyKeys(secret).vouchKey), ...rootAccessKey(secret) }
+  const secrets = readSecrets(dir)
+  if (secrets === undefined) return undefined
+  return { resourceId: clusterResourceId(proxyKeys(() => secrets).sealKey), ...rootAccessKey(secrets.agentSecret) }
 }
 
 /** Returns the status with the currently valid password in its URLs. */
@@ -201,6 +202,7 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
     ...(status.writeNodes?.length ? ['', ...writeNodeLines(status)] : []),
     ...(status.backtrack === undefined ? [] : ['', `earliest backtrack point: ${status.backtrack.earliestTime}`]),
     ...(status.verification === undefined ? [] : ['', verificationLine(status.verification, paint)]),
+    ...(status.rotation === undefined ? [] : ['', paint.yellow(`key rotation: ${describeRotation(status.rotation)}`)]),
     ...(status.state === 'unattended' ? ['', paint.red(unattendedWords)] : []),
     ...(status.trouble === undefined ? [] : ['', paint.red(`journal: ${status.trouble}`)]),
     ...(machines.length === 0 ? [] : ['', paint.dim(machineTitle ?? ''), ...machines]),

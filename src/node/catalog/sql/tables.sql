@@ -59,14 +59,17 @@ CREATE TABLE IF NOT EXISTS allwrite.heartbeat (node integer PRIMARY KEY, positio
 CREATE TABLE IF NOT EXISTS allwrite.notification (channel text STORAGE PLAIN NOT NULL, payload text STORAGE PLAIN NOT NULL);
 ALTER TABLE allwrite.notification REPLICA IDENTITY FULL;
 
+-- The key that encrypts stored secrets (features/iam). A rotation does not change it.
 CREATE TABLE IF NOT EXISTS allwrite.secret (sha256 bytea PRIMARY KEY);
+-- The hash of the agent's current secret. It has a prefix, so that it never equals that key.
+CREATE TABLE IF NOT EXISTS allwrite.agent_secret (sha256 bytea PRIMARY KEY);
 
 -- Fails unless the caller has presented the agent's secret. It protects the SECURITY DEFINER functions that the agent
 -- calls in a client's backend, which every role must be able to execute.
 CREATE OR REPLACE FUNCTION allwrite.assert_agent(secret text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  IF NOT EXISTS (SELECT FROM allwrite.secret s WHERE s.sha256 = sha256(convert_to(secret, 'UTF8'))) THEN
+  IF NOT EXISTS (SELECT FROM allwrite.agent_secret s WHERE s.sha256 = sha256(convert_to('agent ' || secret, 'UTF8'))) THEN
     RAISE EXCEPTION 'permission denied' USING ERRCODE = '42501', DETAIL = 'Only the node''s agent may call this function.';
   END IF;
 END $$;

@@ -58,6 +58,8 @@ export interface RejectedLogin {
 }
 
 export interface LoginContext extends Admission {
+  /** Returns the keys that authenticate this cluster's proxies. There are two during a rotation. */
+  readonly vouchKeys: () => readonly Buffer[]
   readonly nodeApi: Pick<NodeApi, 'serving' | 'applied' | 'catchUp' | 'isCutOff'>
   /** Returns true if the node is draining and admits no new sessions. */
   readonly drained: () => boolean
@@ -338,11 +340,12 @@ const reserved = (user: string): AllwriteError =>
  * Returns true if a proxy vouches for the login. The proxy has already authenticated the client, by the same rules and
  * with its real address.
  */
-const isOfProxy = ({ user, database, settings }: StartupMessage, { vouchKey }: LoginContext): boolean => {
+const isOfProxy = ({ user, database, settings }: StartupMessage, { vouchKeys }: LoginContext): boolean => {
   const parameters = new Map(settings)
   const proxyToken = parameters.get(proxyTokenParameter)
   const connection = parameters.get(poolParameter) ?? ''
-  return proxyToken !== undefined && verifyProxyToken(vouchKey, { user, database, connection }, proxyToken, Date.now())
+  if (proxyToken === undefined) return false
+  return vouchKeys().some((key) => verifyProxyToken(key, { user, database, connection }, proxyToken, Date.now()))
 }
 
 const checkDatabase = async (asked: string, context: LoginContext): Promise<void> => {

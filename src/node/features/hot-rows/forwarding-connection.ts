@@ -30,7 +30,7 @@ import { FirstColumns, forwardingParameter, poolParameter, type BatchedStatement
 
 export interface ForwardingTarget {
   readonly address: NodeAddress
-  readonly vouchKey: Buffer
+  readonly vouchKey: () => Buffer
 }
 
 export interface ForwardingLogin {
@@ -96,7 +96,7 @@ export class ForwardingConnection {
         ...Object.entries(settings),
         [poolParameter, id],
         [forwardingParameter, 'on'],
-        [proxyTokenParameter, signProxyToken(vouchKey, { user, database, connection: id }, Date.now())],
+        [proxyTokenParameter, signProxyToken(vouchKey(), { user, database, connection: id }, Date.now())],
       ],
       { kind: 'keys', ...keys },
     )

@@ -11,7 +11,7 @@ export const hotRows: Feature = {
       id: host.database,
       order: host.order,
       addresses: () => host.addresses().filter(({ node }) => host.topology().isInPrimary(node)),
-      vouchKey: proxyKeys(host.agentSecret).vouchKey,
+      vouchKey: proxyKeys(host.secrets).vouchKey,
       nodeApi: host.nodeApi,
       counts: () => host.submissions.counts,
       internal: () => host.connectInternal('visits'),

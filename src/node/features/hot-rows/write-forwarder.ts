@@ -57,7 +57,7 @@ export interface WriteForwarderOptions {
   readonly database: string
   /** Returns the current addresses of the other nodes in the primary region. */
   readonly addresses: () => readonly NodeAddress[]
-  readonly vouchKey: Buffer
+  readonly vouchKey: () => Buffer
   readonly nodeApi: Pick<NodeApi, 'applied' | 'whenApplied' | 'catchUp' | 'isSecondary' | 'isCutOff'>
   readonly id: DatabaseId
   readonly order: Pick<Order, 'appendAdvisory' | 'watch'>

@@ -236,7 +236,7 @@ export class ControlConnection {
       ['user', proxyRole],
       ['database', database],
       ['application_name', 'allwrite pool'],
-      [proxyTokenParameter, signProxyToken(keys.vouchKey, { user: proxyRole, database, connection: '' }, Date.now())],
+      [proxyTokenParameter, signProxyToken(keys.vouchKey(), { user: proxyRole, database, connection: '' }, Date.now())],
     ] as const
     try {
       const login = await loginToNode(target, parameters, { kind: 'password', password: keys.password })

@@ -72,7 +72,12 @@ export async function loginAtFakes(port: number): Promise<Socket> {
 export const fakePool = () => ({
   host: '127.0.0.1',
   port: 0,
-  keys: { password, vouchKey: Buffer.alloc(32, 2), mockSecret: Buffer.alloc(32, 3) },
+  keys: {
+    password,
+    vouchKey: () => Buffer.alloc(32, 2),
+    sealKey: Buffer.alloc(32, 2),
+    mockSecret: Buffer.alloc(32, 3),
+  },
   database: 'postgres',
   rules: defaultRules,
   reload: () => Promise.resolve(),

@@ -7,9 +7,9 @@ import { sqlFile } from '../../sql-file.ts'
 
 const saltBytes = 16
 
-/** @param agentSecret the same on all nodes, so that the role's verifier is the same too */
+/** @param agentSecret the cluster's permanent secret, which is the same on all nodes, so that the role's verifier is the same too */
 export const proxyRoleSql = (agentSecret: string): string => {
   const salt = createHmac('sha256', agentSecret).update('proxy salt').digest().subarray(0, saltBytes)
-  const verifier = verifierOfPassword(proxyKeys(agentSecret).password, salt, defaultIterations)
+  const verifier = verifierOfPassword(proxyKeys(() => ({ agentSecret })).password, salt, defaultIterations)
   return sqlFile('catalog/sql/session/proxy-role.sql', { proxyRole, verifier })
 }

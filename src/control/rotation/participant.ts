@@ -1,0 +1,101 @@
+/**
+ * Executes each phase of a rotation on this machine when it is due, and confirms it. Every step can be repeated, so a supervisor
+ * that starts during a rotation continues it.
+ *
+ * Agents and proxies read their configuration files whenever they need a key, and the link reloads its certificates, so they keep
+ * their connections. etcd reads the trusted CAs only when it starts, and so does a node's server the agent's password.
+ *
+ * @module
+ */
+import { setTimeout as delay } from 'node:timers/promises'
+import { AllwriteError } from '../../core/errors.ts'
+import type { OpenClusterDir } from '../data-dir/cluster-dir.ts'
+import type { ProgressCallback } from '../ipc/control-server.ts'
+import { issueMachineCertificate, readAuthority } from '../machines/credentials.ts'
+import type { Machines } from '../machines/machines.ts'
+import type { Child } from '../supervisor/child.ts'
+import type { NodeSlot } from '../supervisor/node-slot.ts'
+import type { Operations } from '../supervisor/operations.ts'
+import { enterPhase } from './keys.ts'
+import { advance, nextStep, recordOutcome, type Step } from './phases.ts'
+import type { RecordStore } from './record.ts'
+
+export interface ParticipantOptions {
+  readonly cluster: OpenClusterDir
+  readonly machines: Pick<Machines, 'link' | 'registry' | 'others' | 'restartEtcd' | 'version'>
+  readonly slots: ReadonlyMap<number, NodeSlot>
+  readonly proxy: Child
+  readonly operations: Pick<Operations, 'restart'>
+  /** Returns false once the supervisor is stopping. */
+  readonly isUp: () => boolean
+  /** Writes to the supervisor's output. */
+  readonly onProgress: ProgressCallback
+}
+
+/** The interval between checks whether a step is due, in ms. */
+const pollEveryMs = 250
+/** The delay before a failed step is repeated, in ms. */
+const retryMs = 2_000
+
+/** Runs until the supervisor stops. */
+export async function participate(options: ParticipantOptions, store: RecordStore): Promise<void> {
+  const { cluster, isUp, onProgress } = options
+  /** The restarts are not repeated if a later part of their step, or its confirmation, fails. */
+  let attempt = { step: '', restartedNodes: new Set<number>(), isDone: false }
+
+  const poll = async (): Promise<void> => {
+    const { record, machines } = store.now()
+    if (record === undefined) return
+    const step = nextStep(record, machines)
+    // The only machine that had not confirmed the phase was removed.
+    if (step === undefined) return void (await store.change((state) => advance(state.record, state.machines)))
+    if (step.machine !== (cluster.file.machine ?? 1)) return
+    if (attempt.step !== JSON.stringify(step))
+      attempt = { step: JSON.stringify(step), restartedNodes: new Set(), isDone: false }
+    let problem: string | undefined
+    try {
+      attempt.isDone ||= await execute(options, step, attempt.restartedNodes)
+      if (!attempt.isDone) return
+    } catch (thrown) {
+      problem = AllwriteError.from(thrown).message
+    }
+    // A node that was stopped with its supervisor may have been skipped, and may be left running for the next one.
+    if (!isUp()) return
+    if (problem === undefined || problem !== record.problem?.message) {
+      onProgress(`key rotation: phase "${step.phase}" ${problem === undefined ? 'is complete' : `failed: ${problem}`}`)
+      await store.change((state) => recordOutcome(state.record, step, state.machines, problem))
+    }
+    if (problem !== undefined) await delay(retryMs, undefined, { ref: false })
+  }
+
+  while (isUp()) {
+    // The journal reports an etcd or a primary region that does not respond.
+    await poll().catch(() => undefined)
+    await delay(pollEveryMs, undefined, { ref: false })
+  }
+}
+
+/** @returns false if the keys have not arrived yet */
+async function execute(options: ParticipantOptions, step: Step, restartedNodes: Set<number>): Promise<boolean> {
+  const { cluster, machines, slots, proxy, operations, onProgress } = options
+  const hasKeys = enterPhase(cluster, step)
+  if (step.phase === 'distribute') return hasKeys
+  if (!hasKeys) throw new AllwriteError('configuration', 'the new keys are missing from the data directory')
+  for (const slot of slots.values()) slot.writeConfig()
+  proxy.writeConfig()
+  // The restart also ends the sessions that were opened with the old keys. It precedes the link's reload, which would
+  // close their tunnels without waiting for their transactions.
+  for (const { id, child } of step.phase === 'drop' ? slots.values() : []) {
+    if (!child.wanted || restartedNodes.has(id)) continue
+    await operations.restart([id], undefined, onProgress)
+    restartedNodes.add(id)
+  }
+  const { dir, file } = cluster
+  if (file.machine === undefined) return true
+  if (step.phase === 'use')
+    await issueMachineCertificate(dir, file.machine, machines.registry.self().host, readAuthority(dir))
+  if (!(await machines.link.reopen())) throw new AllwriteError('unavailable', 'the link is restarting')
+  // etcd reads its own certificate at each handshake.
+  if (step.phase !== 'use') await machines.restartEtcd()
+  return true
+}
