@@ -57,7 +57,8 @@ test('after a rotation under load no machine accepts the old credentials, and no
   const [old, oldToken] = [await copyCredentials(m(2), root), await makeToken()]
   await assertAccepted(m(1), old, true)
   const load = startLoad([m(1).url, m(2).url], 1)
-  const { code, stderr } = await rotate(m(2)).finally(() => load.stop())
+  const { code, stderr } = await rotate(m(2))
+  await load.stop()
   assert.equal(code, 0, stderr)
   assert.deepEqual([load.acknowledged.length > 0, describeErrors(load)], [true, 'none'])
   await assertNothingLost(m(1), load)

@@ -22,7 +22,6 @@ const archive = join(root, 'archive')
 let cluster: Cluster
 let args: readonly string[]
 let earlyKey: TestKey
-let lateKey: TestKey
 
 const query = async <Row extends object>(at: Cluster, sql: string, values: string[] = []): Promise<readonly Row[]> =>
   (await withClient(at.url, (client) => client.query<Row>(sql, values))).rows
@@ -75,7 +74,9 @@ test('`allwrite rotate` revokes the credentials of a single machine, and its cli
   const old = await copyCredentials(cluster, root)
   await assertAccepted(cluster, old, true)
   const load = startLoad([cluster.url], 1)
-  await cluster.command(['rotate'], 300_000).finally(() => load.stop())
+  const { code, stderr } = await run(allwriteBin, ['rotate', '--data', cluster.dir])
+  await load.stop()
+  assert.equal(code, 0, stderr)
   assert.deepEqual([load.acknowledged.length > 0, describeErrors(load)], [true, 'none'])
   await assertNothingLost(cluster, load)
   await assertAccepted(cluster, old, false)
@@ -84,7 +85,7 @@ test('`allwrite rotate` revokes the credentials of a single machine, and its cli
 })
 
 test('a backup from before a rotation restores to a later position, and a later backup too', { skip }, async () => {
-  lateKey = await createKey('late')
+  const lateKey = await createKey('late')
   await assertKeyWorks(cluster, lateKey)
   await assertAllEqual(cluster)
   const position = String((await cluster.status())[0]?.position)
@@ -110,5 +111,5 @@ test('a node that was stopped during two rotations starts afterwards', { skip },
   for (let count = 0; count < 2; count++) await cluster.command(['rotate'])
   await cluster.command(['start', 'n1'])
   await assertAccepted(cluster, old, false)
-  await assertKeyWorks(cluster, lateKey)
+  await assertKeyWorks(cluster, earlyKey)
 })
