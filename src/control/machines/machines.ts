@@ -46,6 +46,7 @@ import { hasNeededVote, missingQuorum } from './quorum.ts'
 import { holdersOf, removedMachines, withoutMachine } from './registry.ts'
 import { removeMachine } from './removal.ts'
 import { askForRevocation, removedError } from './revocation.ts'
+import { createSharedState, readUnsharedDocuments, type SharedState } from './shared-state.ts'
 import { makeToken } from './token.ts'
 
 export interface Machines extends AsyncDisposable {
@@ -60,6 +61,7 @@ export interface Machines extends AsyncDisposable {
   readonly hasNeededVote: boolean
   /** This machine's peer list, if it has one. */
   readonly peers: readonly string[] | undefined
+  readonly shared: SharedState
   /** The state of the RDS API, which all machines share. */
   readonly rds: RdsStore
   /** True if this machine has a zone and is not the only one. */
@@ -154,7 +156,8 @@ export const openMachines = (options: MachinesOptions): Machines => {
     onChange: () => (registry.isRemoved ? options.onRemoved() : apply()),
   })
   const { self } = registry
-  const rds = createRdsStore(cluster, registry, options.onChange)
+  const shared = createSharedState(cluster, registry, options.onChange)
+  const rds = createRdsStore(shared)
   const version = createClusterVersion({
     ...options,
     registry,
@@ -434,7 +437,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
       members: members.map((node) => ({ node, machine: 1 })),
       nextMachine: 2,
       clusterVersion: { current: version.current },
-      ...(rds.stored && { rds: rds.stored }),
+      ...readUnsharedDocuments(dir),
       nextNode,
     })
     cluster.change({ machine: 1 })
@@ -450,6 +453,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
     link,
     regions,
     version,
+    shared,
     rds,
     registry,
     restartEtcd: () => etcd.restart(),

@@ -1,15 +1,11 @@
 /**
- * Stores the state of the RDS API. It is in `DIR/rds.json` until the cluster is opened to other machines, and in the
- * registry from then on. The file does not exist until the API has changed something.
+ * Stores the state of the RDS API, which all machines share (machines/shared-state.ts).
  *
  * @module
  */
 import { randomUUID } from 'node:crypto'
-import { join } from 'node:path'
 import { AllwriteError } from '../../core/errors.ts'
-import type { ClusterDir } from '../data-dir/cluster-dir.ts'
-import { readJson, writeJson } from '../json.ts'
-import type { RegistryCache } from '../machines/registry-cache.ts'
+import type { SharedState } from '../machines/shared-state.ts'
 import { emptyState, type RdsState } from './state.ts'
 
 export interface RdsStore {
@@ -26,26 +22,14 @@ export interface RdsStore {
 const stateBytesMax = 256 * 1024
 const editsKept = 16
 
-export function createRdsStore(cluster: ClusterDir, registry: RegistryCache, onChange: () => void): RdsStore {
-  const path = join(cluster.dir, 'rds.json')
-  const fields = readJson(path)
-  // Only Allwrite writes the file.
-  let local: RdsState | undefined = fields && { ...emptyState(), ...fields }
-  const hasRegistry = (): boolean => cluster.file.machine !== undefined
+export function createRdsStore(shared: SharedState): RdsStore {
   return {
     get stored() {
-      return hasRegistry() ? registry.now().rds : local
+      return shared.stored.rds
     },
-    async change(edit) {
+    change(edit) {
       const id = randomUUID()
-      if (registry.isShared) await registry.change((before) => ({ ...before, rds: edited(before.rds, id, edit) }))
-      else if (hasRegistry()) registry.write({ ...registry.now(), rds: edited(registry.now().rds, id, edit) })
-      else {
-        const next = edited(local, id, edit)
-        writeJson(path, next)
-        local = next
-      }
-      onChange()
+      return shared.change('rds', (before) => edited(before, id, edit))
     },
   }
 }
