@@ -9,6 +9,7 @@ import type { EndpointKind } from '../proxy/index.ts'
 import { pathsOf, urlsOf, type ClusterDir } from './data-dir/cluster-dir.ts'
 import type { AgentState } from './ipc/messages.ts'
 import type { RegionStatus } from './regions/index.ts'
+import type { ConfigurationStatus } from './settings/messages.ts'
 import { storedVersionStatus } from './upgrade/version-status.ts'
 import type { RotationStatus } from './rotation/phases.ts'
 
@@ -91,6 +92,8 @@ export interface ClusterStatus {
   readonly backtrack?: { readonly earliestPosition: number; readonly earliestTime: string }
   /** The result of the latest verification. Absent if there has been none, or no running node knows of it. */
   readonly verification?: VerificationSummary
+  /** The state of postgresql.conf and pg_hba.conf on all machines. Absent unless the supervisor has started its journal. */
+  readonly configuration?: ConfigurationStatus | undefined
   readonly nodes: readonly NodeStatus[]
   /** The current problem with the journal, if any. */
   readonly trouble?: string

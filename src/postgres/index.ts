@@ -58,7 +58,7 @@ export { findAllInPath, findInPath } from './path.ts'
 export { probe, type ProbeResult } from './probe.ts'
 export { existingRuntimeDir, runtimeDir, serverSocketIn, serverSocketPort, socketPathBytesMax } from './runtime-dir.ts'
 export { startPostgres, type PostgresExit, type PostgresOptions, type PostgresServer, type StopMode } from './server.ts'
-export { allowedSettings, requiresRestart } from './settings/allowed.ts'
+export { allowedSettings, isAllowed, requiresRestart } from './settings/allowed.ts'
 export {
   configure,
   formatSettings,
@@ -67,7 +67,7 @@ export {
   readSettings,
   saveLastGoodSettings,
 } from './settings/configure.ts'
-export { maxConnectionsOf, type Setting } from './settings/file.ts'
+export { maxConnectionsOf, parseSettings, type Setting } from './settings/file.ts'
 export { isTunable } from './settings/tunable.ts'
 export { validateSettings } from './settings/validate.ts'
 export { systemCode, errorTextOf } from './system-error.ts'

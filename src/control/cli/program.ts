@@ -5,6 +5,7 @@
  * @module
  */
 import { Command, CommanderError } from 'commander'
+import { addConfig } from '../settings/command.ts'
 import type { Programs } from '../supervisor/supervisor.ts'
 import { formatCliError, exitCodes } from './errors.ts'
 import { addAdd } from './commands/add.ts'
@@ -82,6 +83,7 @@ export async function runCli(argv: readonly string[], programs: Programs): Promi
   addRegionChanges(region)
   addRegionLost(region)
   addReload(program)
+  addConfig(program)
   addRemove(program)
   addRestart(program)
   addRotate(program)

@@ -8,7 +8,7 @@ import { readAwsConfig } from '../../aws/config.ts'
 import { locateBinaries, readSettings, validateSettings, type Setting } from '../../postgres/index.ts'
 import { openTlsSource } from '../../login/tls.ts'
 import { readHba } from '../../wire/hba/read.ts'
-import { pathsOf } from '../data-dir/cluster-dir.ts'
+import { pathsOf, readClusterFile } from '../data-dir/cluster-dir.ts'
 import type { UpOptions } from './options.ts'
 
 /**
@@ -25,11 +25,12 @@ export async function checkUserConfigFiles(
 }
 
 /**
- * Has PostgreSQL validate postgresql.conf.
+ * Has PostgreSQL validate postgresql.conf, except on a witness, which may lack the memory that the nodes have.
  * @param pgBin as for `locateBinaries`
  * @throws AllwriteError configuration
  */
 export async function checkSettings(dir: string, pgBin: string | null): Promise<void> {
+  if (readClusterFile(dir)?.members.length === 0) return
   const path = pathsOf(dir).settings
   const settings = await readSettings(path)
   if (settings.length > 0) await validateSettings(settings, path, await locateBinaries(pgBin))

@@ -12,6 +12,7 @@ import { serveLines, type LineClient, type LineError } from './line-server.ts'
 import type { SwapResult } from '../machines/registry-cache.ts'
 import type { Registry } from '../machines/registry.ts'
 import { parseRegionChange, type RegionChange } from '../regions/requests.ts'
+import { parseSettingsRequest, type SettingsRequest } from '../settings/messages.ts'
 import type { MachineReport } from '../supervisor/node-report.ts'
 import type { ClusterStatus } from '../status.ts'
 import { parseSuccessor, type Successor } from '../upgrade/successor.ts'
@@ -58,6 +59,8 @@ export interface ControlTarget {
   createConsoleLink(): string
   /** Makes the console use the current pg_hba.conf. */
   reloadRules(): Promise<void>
+  /** Changes the cluster-wide configuration. For a check, returns the reason if this machine cannot use the settings. */
+  configure(request: SettingsRequest, onProgress: ProgressCallback): Promise<string | undefined>
   /** Runs a switchover or a failover and resolves when the new primary region commits, or sets the RPO bound. */
   changeRegions(change: RegionChange, onProgress: ProgressCallback): Promise<void>
   /** Changes the registry on behalf of a machine that does not hold it. */
@@ -102,6 +105,7 @@ export const commands = [
   'reload',
   'rotate',
   'rotation_keys',
+  'config',
   'region',
   'registry',
   'hold_version',
@@ -125,6 +129,8 @@ export interface ControlRequest {
   readonly pgBin?: string
   /** For `token`: the address at which other machines reach this one. */
   readonly address?: string
+  /** For `config`. */
+  readonly config?: SettingsRequest
   /** For `region`. */
   readonly change?: RegionChange
   /** For `registry`: the expected version and its replacement. */
@@ -146,6 +152,8 @@ export type ControlResult =
       readonly token?: string
       /** For `console`: the one-time link. */
       readonly link?: string
+      /** For `config`: the reason why the machine cannot use the settings that it was asked to check. */
+      readonly rejection?: string
       /** For `registry`. */
       readonly swapped?: SwapResult
       /** For `upgrade`: true if the supervisor is about to be replaced. */
@@ -176,6 +184,10 @@ export const serveControl = (path: string, controlled: ControlTarget): Promise<A
     if (request['command'] === 'upgrade') {
       const isHandingOver = await controlled.upgrade(parseSuccessor(request['successor']), onProgress)
       return { isHandingOver, status: controlled.status() }
+    }
+    if (request['command'] === 'config') {
+      const rejection = await controlled.configure(parseSettingsRequest(request['config']), onProgress)
+      return { rejection, status: controlled.status() }
     }
     if (request['command'] === 'follow') await follow(controlled, client)
     else await run(request, controlled, onProgress)
@@ -241,6 +253,7 @@ async function run(request: Fields, controlled: ControlTarget, onProgress: Progr
     case 'raise_version':
       return controlled.raiseVersion()
     case 'upgrade':
+    case 'config':
     case 'registry':
     case 'console':
     case 'token':

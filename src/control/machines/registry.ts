@@ -18,6 +18,7 @@ import { readJson, writeJson } from '../json.ts'
 import type { RdsState } from '../rds/state.ts'
 import type { Epoch } from '../regions/epochs.ts'
 import type { RotationRecord } from '../rotation/phases.ts'
+import type { StoredSettings } from '../settings/messages.ts'
 import type { VersionRecord } from '../upgrade/version-record.ts'
 
 export interface MachineEntry {
@@ -59,6 +60,8 @@ export interface Registry {
   readonly rotation?: RotationRecord
   /** The state of the RDS API. Absent until the API has changed something. */
   readonly rds?: RdsState
+  /** The cluster-wide postgresql.conf and pg_hba.conf. Absent before cluster version 4. */
+  readonly settings?: StoredSettings
   /** The last epoch names the primary region. Absent, as are all later fields, until a machine joins in a second region. */
   readonly epochs?: readonly Epoch[]
   readonly revision?: number

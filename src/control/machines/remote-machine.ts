@@ -27,6 +27,8 @@ export interface RemoteMachine extends Disposable {
   readonly software: Software | undefined
   /** The machine's peer list, from the latest report. */
   readonly peers: readonly string[] | undefined
+  /** From the latest report, unless that is older than {@link hungMsMax}. */
+  readonly settings: MachineReport['settings']
   /** The region part of the latest report, and that report's age. */
   readonly region: { readonly report: NonNullable<MachineReport['region']>; readonly ageMs: number } | undefined
   /** Returns the state of a node on that machine. */
@@ -133,6 +135,9 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     },
     get software() {
       return last && softwareOf(last.report)
+    },
+    get settings() {
+      return last && performance.now() - last.at <= hungMsMax ? last.report.settings : undefined
     },
     get region() {
       return last?.report.region && { report: last.report.region, ageMs: performance.now() - last.at }

@@ -48,6 +48,7 @@ import { removeSocketDir } from '../data-dir/socket-dir.ts'
 import { createRdsApi } from '../rds/index.ts'
 import { runtimeConfigOf } from '../rds/state.ts'
 import type { Rotation } from '../rotation/rotation.ts'
+import { createClusterSettings } from '../settings/index.ts'
 import { consoleUrl, type ClusterStatus } from '../status.ts'
 import { requestKeptBinaries } from '../upgrade/kept-binaries.ts'
 import { checkSuccessor, type Successor } from '../upgrade/successor.ts'
@@ -95,6 +96,8 @@ export interface LiveCluster extends Supervisor {
   readonly state: ClusterStatus['state']
   serveControl(sockets: { readonly control: string; readonly machine: string }): Promise<void>
   serveHttp(): Promise<void>
+  /** Installs the cluster-wide configuration, and follows its changes from then on. */
+  startSettings(): Promise<void>
   /** Call this when a node's state or the membership has changed. */
   changed(): void
   up(): void
@@ -181,6 +184,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       journalPosition,
       ...backtrackOf(own()),
       ...verificationOf(nodes),
+      configuration: settings.status,
       nodes: nodes.map((node) => ({
         ...node.status(journalPosition),
         ...machines.locationOf(node.id),
@@ -273,6 +277,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   const leave = async () => {
     clearInterval(timer)
     rds[Symbol.dispose]()
+    settings[Symbol.dispose]()
     for (const control of controls) await control[Symbol.asyncDispose]()
     webConsole?.[Symbol.dispose]()
     await api?.[Symbol.asyncDispose]()
@@ -387,6 +392,8 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       return consoleUrl(urls.http, options.tlsCert !== null) + webConsole.createLinkFragment()
     },
     reloadRules: async () => void (await Promise.all([hba?.reload(), rds.reload()])),
+    configure: (request, onProgress) => settings.handle(request, onProgress),
+    startSettings: () => settings.start(),
     changeRegions: (change, onProgress) => regions.change(change, onProgress),
     swapRegistry: (base, next) => machines.swapRegistry(base, next),
     report: () => ({
@@ -394,6 +401,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       details: details(),
       peers: machines.peers,
       software: machines.version.software,
+      settings: settings.report,
       nodes: own().map((slot) => {
         const { id, state, draining, agentStatus = null } = slot
         return { id, state, draining, word: agentStatus, status: slot.status(lastPosition(all())) }
@@ -454,6 +462,12 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   }
   const commands = createCommandRouter(supervisor, machines)
   const rds = createRdsApi({ ...parts, commands, view, log: (text) => report({ event: 'progress', text }) })
+  const settings = createClusterSettings({
+    ...parts,
+    isUp: () => state === 'up',
+    reloadRules: async () => hba?.reload(),
+    log: (text) => report({ event: 'progress', text }),
+  })
   return supervisor
 }
 

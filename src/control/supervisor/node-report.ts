@@ -8,6 +8,7 @@ import { newestSummary } from '../../core/verification.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
 import type { AgentStatus } from '../ipc/messages.ts'
 import type { RegionReport } from '../regions/protocol.ts'
+import type { SettingsReport } from '../settings/messages.ts'
 import type { ClusterStatus, NodeState, NodeStatus } from '../status.ts'
 import type { Software } from '../upgrade/releases.ts'
 
@@ -47,6 +48,8 @@ export interface MachineReport {
   readonly software?: Software
   /** Absent unless the machine runs with a peer list. */
   readonly peers?: readonly string[] | undefined
+  /** Absent if the machine is waiting for its journal, or runs a release before 0.4.0. */
+  readonly settings?: SettingsReport | undefined
   /** Absent if the cluster has no regions. */
   readonly region?: (RegionReport & { readonly isJournalUp: boolean }) | undefined
 }

@@ -315,6 +315,7 @@ async function startLocked(
     await journal.start()
     // The journal has waited for a quorum, so machines that were down at the first check may respond now.
     await machines.version.requireCompatible()
+    await started.startSettings()
     signal?.throwIfAborted()
     const wanted = [...slots.values()].filter(({ staysDown }) => !staysDown)
     const down = wanted.filter(({ child }) => child.pid === undefined)

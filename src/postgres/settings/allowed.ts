@@ -17,7 +17,10 @@ const restartNames = namesOf(`
   max_locks_per_transaction max_pred_locks_per_transaction autovacuum_worker_slots autovacuum_freeze_max_age
   autovacuum_multixact_freeze_max_age track_activity_query_size shared_preload_libraries`)
 
-export const requiresRestart = (name: string): boolean => restartNames.includes(name)
+const libraryRestartNames = ['pg_stat_statements.max', 'pg_prewarm.autoprewarm']
+
+export const requiresRestart = (name: string): boolean =>
+  restartNames.includes(name) || libraryRestartNames.includes(name)
 
 /** Titles and names, for `allwrite reload --list`. A trailing `*` stands for a family of settings. */
 export const allowedSettings: Readonly<Record<string, readonly string[]>> = {

@@ -35,8 +35,10 @@ export interface HbaRule {
   readonly clientCert: ClientCert
 }
 
+export const defaultHbaText = 'host all all all scram-sha-256\n'
+
 /** Returns the rules that apply if there is no pg_hba.conf. */
-export const defaultRules = (): readonly HbaRule[] => parseHba('host all all all scram-sha-256', 'default')
+export const defaultRules = (): readonly HbaRule[] => parseHba(defaultHbaText, 'default')
 
 /**
  * Parses the text of a pg_hba.conf file.

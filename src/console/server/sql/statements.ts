@@ -62,7 +62,7 @@ const statementsSql = (schema: string): string => `
 const createHint = 'Run CREATE EXTENSION pg_stat_statements in the database "postgres".'
 const notLoaded: ApiError = {
   message: 'pg_stat_statements is not loaded',
-  hint: `Add shared_preload_libraries = 'pg_stat_statements' to postgresql.conf in the data directory, and run "allwrite restart --all". ${createHint}`,
+  hint: `Add pg_stat_statements to shared_preload_libraries with "allwrite config set". ${createHint}`,
 }
 const notCreated: ApiError = {
   message: 'pg_stat_statements is loaded, but its extension is in no schema that a superuser owns',

@@ -18,6 +18,7 @@ import { fieldsOf } from '../../json.ts'
 import { quorumWarnings } from '../../machines/quorum.ts'
 import type { RegionStatus } from '../../regions/index.ts'
 import { findValidPassword, withPassword } from '../../config/password.ts'
+import { configurationWarnings } from '../../settings/status.ts'
 import { downStatus, formatNodeState, type ClusterStatus, type MachineStatus, type NodeStatus } from '../../status.ts'
 import { unattendedStatus } from '../../supervisor/unattended.ts'
 import { describeVersion } from '../../upgrade/version-status.ts'
@@ -209,6 +210,7 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
     ...(regions.length === 0 ? [] : ['', paint.dim(regionTitle ?? ''), ...regions]),
     ...(status.rpoMs === undefined ? [] : [`RPO bound: ${status.rpoMs / 1000} s${rpoState}`]),
     ...versionLines(status),
+    ...configurationWarnings(status.configuration).map((warning) => paint.yellow(`warning: ${warning}`)),
     ...[...quorumWarnings(status.machines ?? []), status.clusterVersion?.problem ?? []]
       .flat()
       .map((warning) => paint.yellow(`warning: ${warning}`)),

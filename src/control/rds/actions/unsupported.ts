@@ -21,7 +21,7 @@ const alternatives: readonly (readonly [RegExp, string])[] = [
   [/ProxyEndpoint/, 'Use CreateDBProxy or CreateDBClusterEndpoint.'],
   [/Export/, 'Use pg_dump, or aws_s3.query_export_to_s3().'],
   [/Snapshot|Backup/, 'Use CreateDBClusterSnapshot or "allwrite backup".'],
-  [/Parameter|OptionGroup/, 'Edit postgresql.conf in the data directory, and run "allwrite reload".'],
+  [/Parameter|OptionGroup/, 'Use "allwrite config set".'],
   [/Role/, 'Write the policy for S3 and Lambda to aws.json in the data directory, and run "allwrite reload".'],
   [/Subnet|SecurityGroup/, 'Use --listen and pg_hba.conf.'],
   [/Certificate/, 'Use --tls-cert and --tls-key.'],

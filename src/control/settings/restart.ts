@@ -1,0 +1,117 @@
+/**
+ * The rolling restart after a change of settings that PostgreSQL reads only at start-up.
+ *
+ * No machine coordinates it. Each restarts its own nodes, and first acquires the lock `restartingNode` in the stored
+ * document. It releases the lock only when the node serves with the new settings. If the node fails or its machine dies,
+ * the lock therefore stays, and no other node restarts. The lock of a removed node is void.
+ *
+ * The settings that a server runs with are those of its last successful start, which its agent records. A new supervisor
+ * therefore needs no other state to continue.
+ *
+ * @module
+ */
+import { AllwriteError } from '../../core/errors.ts'
+import { parseSettings, readLastGoodSettings, readSettings } from '../../postgres/index.ts'
+import { pathsOf } from '../data-dir/cluster-dir.ts'
+import type { NodeSlot } from '../supervisor/node-slot.ts'
+import { describeError, isRunning, storedOf, type SettingsHost } from './host.ts'
+import { isInstalled } from './local-files.ts'
+import type { StoredSettings } from './messages.ts'
+import { restartKeyOf } from './text.ts'
+
+export interface SettingsRestart {
+  /** Returns this machine's nodes that must restart, and the failure that has stopped the rolling restart. */
+  observe(stored: StoredSettings): Promise<{ readonly pending: readonly number[]; readonly failure?: string }>
+  /** Performs the next step, if there is one. @throws AllwriteError if the step must be repeated */
+  step(): Promise<void>
+}
+
+export function createSettingsRestart(host: SettingsHost): SettingsRestart {
+  const { cluster, slots, machines, operations, log } = host
+  const paths = pathsOf(cluster.dir)
+  /** The last restart, if it failed. It is not repeated with the same settings. */
+  let failure: { readonly node: number; readonly key: string; readonly text: string } | undefined
+  const hasFailed = (node: number, key: string | undefined): boolean => failure?.node === node && failure.key === key
+
+  /** Returns undefined if this machine's file does not have the stored values, so that a restart would not apply them. */
+  const wantedKey = async ({ 'postgresql.conf': file }: StoredSettings): Promise<string | undefined> => {
+    if (file === undefined) return undefined
+    const key = restartKeyOf(parseSettings(file.text, 'postgresql.conf'))
+    return key === (await readSettings(paths.settings).then(restartKeyOf, () => undefined)) ? key : undefined
+  }
+  const runningKey = async (node: number): Promise<string | undefined> => {
+    const settings = await readLastGoodSettings(paths.pgData(node))
+    return settings && restartKeyOf(settings)
+  }
+  /** A node that is down or starting reads the file anyway. The holder of the lock must also prove that it serves. */
+  const findPending = async (key: string | undefined): Promise<readonly NodeSlot[]> => {
+    const pending: NodeSlot[] = []
+    for (const slot of slots.values()) {
+      const isOutdated = key !== undefined && key !== (await runningKey(slot.id))
+      const isHolder = slot.id === storedOf(host).restartingNode
+      // Stopping a node that has failed must not let the same settings reach the next one.
+      const isExcused = slot.staysDown && !hasFailed(slot.id, key)
+      if (isHolder ? !isExcused && (isOutdated || slot.state !== 'serving') : isRunning(slot) && isOutdated)
+        pending.push(slot)
+    }
+    return pending
+  }
+
+  const isMember = (node: number | undefined): boolean =>
+    node !== undefined && (slots.has(node) || machines.ownerOf(node) !== undefined)
+  const moveLock = (from: number | undefined, to: number | undefined): Promise<void> =>
+    machines.shared.change('settings', (before: StoredSettings = {}) => {
+      const { restartingNode, ...files } = before
+      return restartingNode === from ? { ...files, ...(to !== undefined && { restartingNode: to }) } : before
+    })
+
+  const restart = async (slot: NodeSlot, key: string): Promise<void> => {
+    const { id, name, child } = slot
+    const { pid } = child
+    let cause = 'PostgreSQL did not start, so the node runs with its previous settings (see its agent.log)'
+    log(`${name}: restarting to apply the cluster's postgresql.conf`)
+    try {
+      await (child.wanted ? operations.restart([id], undefined, log) : operations.start(id, log))
+      if ((await runningKey(id)) === key) return
+    } catch (thrown) {
+      const wasAttempted = pid === undefined || child.pid !== pid
+      if (!wasAttempted || AllwriteError.from(thrown).code === 'cancelled') throw thrown
+      cause = describeError(thrown)
+    }
+    failure = {
+      node: id,
+      key,
+      text: `the rolling restart has stopped, because ${name} cannot use the new settings: ${cause}`,
+    }
+  }
+
+  return {
+    async observe(stored) {
+      const key = await wantedKey(stored)
+      const pending = (await findPending(key)).map(({ id }) => id)
+      return { pending, ...(failure && pending.some((node) => hasFailed(node, key)) && { failure: failure.text }) }
+    },
+    async step() {
+      const stored = storedOf(host)
+      const { restartingNode: holder, 'postgresql.conf': file } = stored
+      if (!host.isUp() || (file !== undefined && !isInstalled(cluster.dir, 'postgresql.conf', file))) return
+      const key = await wantedKey(stored)
+      const pending = await findPending(key)
+      if (holder === undefined || !isMember(holder)) {
+        const next = pending.find(({ id }) => operations.canRestart(id))
+        if (next !== undefined && !operations.isBusy) await moveLock(holder, next.id)
+        return
+      }
+      const slot = slots.get(holder)
+      if (slot === undefined) return
+      if (!pending.includes(slot)) {
+        failure = undefined
+        return moveLock(holder, undefined)
+      }
+      if (key === undefined || hasFailed(holder, key) || operations.isBusy || slot.staysDown) return
+      if (!slot.child.wanted) return restart(slot, key)
+      const isOutdated = isRunning(slot) && key !== (await runningKey(holder))
+      if (isOutdated && operations.canRestart(holder)) await restart(slot, key)
+    },
+  }
+}
