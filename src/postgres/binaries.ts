@@ -1,6 +1,7 @@
 /**
  * Locates the PostgreSQL binaries. If the user names a directory, those binaries are used. Otherwise Allwrite uses
- * conda-forge's build if it is installed, or the npm package.
+ * conda-forge's build if it is installed, or the npm package. Commands first call default-binaries.ts, which may name the
+ * directory of a PostgreSQL that is installed on the machine.
  *
  * @module
  */
@@ -30,7 +31,7 @@ export interface PostgresBinaries {
  * The only supported major version. Earlier ones do not publish generated columns, so other nodes could not update rows that
  * have them. A later one must be tested first, because Allwrite depends on details of the catalogs, the WAL and the grammar.
  */
-const supportedMajor = 18
+export const supportedMajor = 18
 
 /**
  * @param pgBin a directory with `postgres` and `initdb`, or `'path'` to search PATH. If absent or null, the binaries

@@ -54,6 +54,7 @@ export {
   type ProcessActivity,
 } from './proc.ts'
 export { condaForgeBinDir, installPostgres } from './bundled-postgres.ts'
+export { chooseDefaultBinaries, describeBinariesChange } from './default-binaries.ts'
 export { findAllInPath, findInPath } from './path.ts'
 export { probe, type ProbeResult } from './probe.ts'
 export { existingRuntimeDir, runtimeDir, serverSocketIn, serverSocketPort, socketPathBytesMax } from './runtime-dir.ts'

@@ -10,6 +10,7 @@ import { AllwriteError } from '../core/errors.ts'
 import {
   checkDataDir,
   copyDataDir,
+  describeBinariesChange,
   stopLeftoverServer,
   initDatabase,
   locateBinaries,
@@ -77,6 +78,13 @@ test('a started server responds immediately, uses UTF-8, C.UTF-8, checksums and 
   equal(statSync(options.dataDir).mode & 0o777, 0o700)
   deepEqual(await server.stop('fast'), { code: 0, signal: null })
   deepEqual(processesOf(options.dataDir), [])
+})
+
+test('a data directory records the binaries that it last ran with', async () => {
+  const options = await newNode()
+  await (await startPostgres(options)).stop('fast')
+  equal(describeBinariesChange([options.dataDir], binaries), undefined)
+  match(describeBinariesChange([options.dataDir], { ...binaries, postgres: '/opt/postgres' }) ?? '', /to "\/opt"/)
 })
 
 test('a wrong password is rejected on the socket', async () => {

@@ -109,7 +109,7 @@ export const withRunOptions = (command: Command): Command =>
     .addOption(
       new Option(
         '--pg-bin <dir>',
-        'directory of the PostgreSQL binaries, version 18 or newer; "path" searches PATH (default: the conda-forge build if available, otherwise the npm build)',
+        'directory of the PostgreSQL binaries, version 18; "path" searches PATH (default: the conda-forge build, an installed PostgreSQL 18, or the npm build)',
       ).env('ALLWRITE_PG_BIN'),
     )
     .addOption(

@@ -22,7 +22,7 @@
  */
 import { existsSync } from 'node:fs'
 import { AllwriteError } from '../../core/errors.ts'
-import { installPostgres, locateBinaries } from '../../postgres/index.ts'
+import { chooseDefaultBinaries, describeBinariesChange, locateBinaries } from '../../postgres/index.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
 import { hasTemplate, makeClusterDir, openClusterDir, pathsOf } from '../data-dir/cluster-dir.ts'
 import type { Reporter } from '../events.ts'
@@ -109,7 +109,7 @@ async function startLocked(
     left && mustKeepBinaries(dir, requested.pgBin)
       ? readNodeBinaries(dir, [...left.agents.keys()], requested.pgBin)
       : undefined
-  const options = kept === undefined ? requested : { ...requested, pgBin: kept.pgBin }
+  let options = kept === undefined ? requested : { ...requested, pgBin: kept.pgBin }
   const cluster = openClusterDir(dir, options)
   const { members } = cluster.file
   if (options.nodes !== undefined && options.nodes !== members.length) {
@@ -121,8 +121,12 @@ async function startLocked(
     report({ event: 'progress', text })
   }
   await requirePorts(cluster, options, left)
-  if (options.pgBin === null) await installPostgres((text) => report({ event: 'progress', text }), signal)
+  const onProgress = (text: string) => report({ event: 'progress', text })
+  const dataDirs = [pathsOf(dir).template, ...members.map((node) => pathsOf(dir).pgData(node))]
+  options = { ...options, pgBin: options.pgBin ?? (await chooseDefaultBinaries({ dataDirs, onProgress, signal })) }
   const binaries = await locateBinaries(options.pgBin)
+  const binariesChange = kept === undefined ? describeBinariesChange(dataDirs, binaries) : undefined
+  if (binariesChange !== undefined) onProgress(binariesChange)
   await checkSettings(dir, options.pgBin)
   if (hasTemplate(cluster.file)) {
     if (!existsSync(pathsOf(dir).template))
@@ -166,7 +170,6 @@ async function startLocked(
   const watchers = new Set<() => void>()
   let supervisor: LiveCluster | undefined
   const isUp = (): boolean => supervisor?.state === 'up'
-  const onProgress = (text: string) => report({ event: 'progress', text })
   const listeners = new Set<Reporter>()
   const changed = () => {
     supervisor?.changed()
