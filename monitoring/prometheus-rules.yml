@@ -99,7 +99,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: No machine of the cluster has recorded a backup
-          description: 'Run "allwrite backup".'
+          description: 'Start the machines with --backup-to.'
 
       - alert: AllwriteBackupOld
         expr: min by (job, cluster) (allwrite_backup_age_seconds) > 2 * 86400
@@ -107,7 +107,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The newest base backup is {{ $value | humanizeDuration }} old
-          description: 'Schedule "allwrite backup" daily. "backup --follow" archives the journal, but does not repeat the base backup.'
+          description: 'Check "allwrite status" and --backup-every. "backup --follow" does not repeat the base backup.'
 
       - alert: AllwriteArchiveLagging
         expr: min by (job, cluster) (allwrite_archive_lag_seconds) > 300
@@ -115,7 +115,23 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The journal archive is {{ $value | humanizeDuration }} behind
-          description: 'Check that "allwrite backup --follow" is running and can reach its destination.'
+          description: 'Check "allwrite status", or that "allwrite backup --follow" is running and can reach its destination.'
+
+      - alert: AllwriteBackupFailing
+        expr: allwrite_backup_failure == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Backups fail on {{ $labels.instance }}: {{ $labels.reason }}'
+          description: '"allwrite status" shows the details.'
+
+      - alert: AllwriteBackupNotRunning
+        expr: max by (job, cluster) (allwrite_backup_active) == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: No machine runs the cluster's backups
+          description: A machine of the primary region needs --backup-to, a node and a quorum.
 
       - alert: AllwriteJournalNearCap
         expr: >-

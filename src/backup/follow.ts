@@ -8,17 +8,21 @@
  *    the archive.
  * 3. If the journal has trimmed the entries after the archive's end, the follower first takes a new base backup. The
  *    gap remains, and no restore can cross it.
+ * 4. Several followers may write to one archive at once. Their frames overlap, and each deletes only its own.
+ * 5. A follower archives one history. If a failover replaces the journal, it fails, and the next one continues from the fork.
  *
  * @module
  */
 import { deferred } from '../core/deferred.ts'
-import { assert } from '../core/errors.ts'
+import { AllwriteError, assert } from '../core/errors.ts'
 import { nodeId, position as toPosition, type Position } from '../core/ids.ts'
 import { createRetentionPin } from '../node/join/retention-pin.ts'
 import { openArchiveWriter, type ArchiveWriter } from './archive/writer.ts'
-import { openArchive } from './archive/catalog.ts'
+import type { JournalTail } from '../journal/contract.ts'
+import { readEntries } from './archive/journal-archive.ts'
+import { openHistory } from './history/view.ts'
 import { latestRestorePoint, readArchive } from './restore-target.ts'
-import type { TimedPosition } from './archive/frame.ts'
+import { recordOf, type TimedPosition } from './archive/frame.ts'
 import { readEnd, writeEnd } from './archive/gaps.ts'
 import type { Destination } from './destination/destination.ts'
 import { takeBackup, type BackupOptions } from './take-backup.ts'
@@ -37,16 +41,19 @@ const seenMs = 10_000
 const silentMs = 10_000
 /** If a slow destination delays reading for longer than this, the time of reading no longer approximates the commit time, ms. */
 const stallMsMax = 1_000
+/** The same applies if the journal has not responded for this long, for example on a partitioned or suspended machine, ms. */
+const contactMsMax = 5_000
 
 /**
  * Runs until the signal aborts.
  *
  * @throws AllwriteError any error of `takeBackup`, the journal or the destination
  */
-export const followJournal = async (options: BackupOptions): Promise<void> => {
-  const { destination } = options
-  await openArchive(destination, options.identity)
-  const next = toPosition((await joinArchive(options)) + 1)
+export const followJournal = async (requested: BackupOptions): Promise<void> => {
+  const destination = await openHistory(requested.destination, requested.history, requested.clusterVersion)
+  const options = { ...requested, destination }
+  const next = toPosition((await joinArchive(options, () => takeBackup(requested))) + 1)
+  const backlog = createBacklog(options)
   const ending = new AbortController()
   const failure = deferred<never>()
   let recorded = await readEnd(destination)
@@ -61,7 +68,7 @@ export const followJournal = async (options: BackupOptions): Promise<void> => {
     })
     recording.catch(failure.reject)
   })
-  const report = createTeller(options, writer)
+  const report = createTeller(options, writer, backlog)
   const timer = setInterval(() => {
     writer.flush().catch(failure.reject)
     report().catch(failure.reject)
@@ -69,7 +76,7 @@ export const followJournal = async (options: BackupOptions): Promise<void> => {
   options.onProgress(`following the journal from position ${next}`)
   try {
     const signal = AbortSignal.any([options.signal, ending.signal])
-    await Promise.race([copyEntries({ ...options, signal }, writer), failure.promise])
+    await Promise.race([copyEntries({ ...options, signal }, writer, backlog), failure.promise])
     await writer.flush()
     await recording
   } finally {
@@ -79,18 +86,40 @@ export const followJournal = async (options: BackupOptions): Promise<void> => {
 }
 
 /** Returns the archive's last position, after taking a new base backup if the journal cannot be followed from there. */
-const joinArchive = async (options: BackupOptions): Promise<Position> => {
+const joinArchive = async (options: BackupOptions, takeBase: () => Promise<unknown>): Promise<Position> => {
   const { destination, journal, signal } = options
   // Pin the journal, so that nothing is trimmed from now on.
   using retentionPin = createRetentionPin(journal, followReporter)
   await retentionPin.begin(signal)
-  const { first } = await journal.tail(signal)
   const end = await archiveEnd(destination)
+  const { first, last } = await journal.tail(signal)
+  if (end !== undefined && end > last)
+    options.onProgress(`waiting for the journal to reach the archive's position ${end}`)
+  if (end !== undefined && end >= first) await requireSameEntry(options, end)
   if (end !== undefined && end + 1 >= first) return end
-  await takeBackup(options)
+  await takeBase()
   const begun = await archiveEnd(destination)
   assert(begun !== undefined, 'a new base backup is restorable')
   return begun
+}
+
+/** A journal that was restored from a disk snapshot keeps its identity, but reuses positions for other entries. */
+const requireSameEntry = async ({ destination, journal, signal }: BackupOptions, at: Position): Promise<void> => {
+  const archived: Buffer[] = []
+  try {
+    for await (const entries of readEntries(destination, at, at)) archived.push(...entries.map(recordOf))
+  } catch (thrown) {
+    // The next base backup replaces a damaged frame.
+    if (thrown instanceof AllwriteError && thrown.code === 'journal_corrupt') return
+    throw thrown
+  }
+  for await (const entries of journal.read(at, { to: at, signal })) {
+    if (entries.every((entry) => archived[0]?.equals(recordOf(entry)))) continue
+    throw new AllwriteError('configuration', `the journal has diverged from the archive in "${destination.name}"`, {
+      detail: `They have different entries at position ${at}. The cluster may have been restored from a disk snapshot.`,
+      hint: 'Choose another destination.',
+    })
+  }
 }
 
 /** Returns the last position to which the newest backup can be restored, or undefined if there is none. */
@@ -100,13 +129,46 @@ const archiveEnd = async (destination: Destination): Promise<Position | undefine
   return newest && latestRestorePoint(archive, newest)?.position
 }
 
-const copyEntries = async ({ journal, wallClock, signal }: BackupOptions, writer: ArchiveWriter): Promise<void> => {
+/** Tracks the entries whose commit times are unknown, because the follower was not reading when they were committed. */
+interface Backlog {
+  /** Returns the journal's extent, and records that the journal responds. */
+  tail(): Promise<JournalTail>
+  /** Returns the end of the backlog, and a time by which it was committed. */
+  end(): Promise<TimedPosition>
+  /** Adds everything that the journal holds now to the backlog. */
+  extend(): Promise<void>
+}
+
+const createBacklog = ({ journal, wallClock, signal }: BackupOptions): Backlog => {
+  let end: TimedPosition = { position: toPosition(0), ms: 0 }
+  let contactMs = -Infinity
+  const isOutOfContact = (): boolean => wallClock() - contactMs > contactMsMax
+  const tail = async (mustExtend: boolean): Promise<JournalTail> => {
+    const extent = await journal.tail(signal)
+    if (mustExtend || isOutOfContact()) end = { position: extent.last, ms: wallClock() }
+    contactMs = wallClock()
+    return extent
+  }
+  return {
+    tail: () => tail(false),
+    extend: async () => void (await tail(true)),
+    async end() {
+      if (isOutOfContact()) await tail(true)
+      return end
+    },
+  }
+}
+
+const copyEntries = async (
+  { journal, wallClock, signal }: BackupOptions,
+  writer: ArchiveWriter,
+  backlog: Backlog,
+): Promise<void> => {
   try {
-    let { last } = await journal.tail(signal)
-    let lastMs = wallClock()
+    await backlog.extend()
     for await (const batch of journal.read(toPosition(writer.end + 1), { signal })) {
+      const { position: last, ms: lastMs } = await backlog.end()
       const ms = wallClock()
-      // The commit times of entries that were already in the journal are unknown.
       await writer.add(
         batch.filter(({ position }) => position <= last),
         lastMs,
@@ -117,10 +179,7 @@ const copyEntries = async ({ journal, wallClock, signal }: BackupOptions, writer
         ms,
         true,
       )
-      if (wallClock() - ms > stallMsMax) {
-        last = (await journal.tail(signal)).last
-        lastMs = wallClock()
-      }
+      if (wallClock() - ms > stallMsMax) await backlog.extend()
     }
   } catch (error) {
     if (!signal.aborted) throw error
@@ -128,8 +187,8 @@ const copyEntries = async ({ journal, wallClock, signal }: BackupOptions, writer
 }
 
 /** Reports the archive's progress to the journal, the archive and monitoring, and warns if the journal does not respond. */
-const createTeller = (options: BackupOptions, writer: ArchiveWriter): (() => Promise<void>) => {
-  const { destination, journal, wallClock, signal, onProgress } = options
+const createTeller = (options: BackupOptions, writer: ArchiveWriter, backlog: Backlog): (() => Promise<void>) => {
+  const { destination, journal, wallClock, onProgress } = options
   /** The Unix time at which the pending request to the journal was sent. */
   let asked: number | undefined
   let isSilent = false
@@ -151,7 +210,7 @@ const createTeller = (options: BackupOptions, writer: ArchiveWriter): (() => Pro
       return
     }
     asked = ms
-    const tail = await journal.tail(signal).catch(() => undefined)
+    const tail = await backlog.tail().catch(() => undefined)
     asked = undefined
     if (isSilent && tail !== undefined) onProgress('the journal is responding again')
     if (tail !== undefined) isSilent = false

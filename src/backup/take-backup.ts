@@ -22,7 +22,6 @@ import {
   writeManifest,
   dataPrefixOf,
   writeBackupFile,
-  openArchive,
   requireAllFiles,
   certificationResultsFile,
   type BackupManifest,
@@ -33,6 +32,10 @@ import { damagedFrames, framesFrom, listFrames, contiguousEnd } from './archive/
 import { copyLiveNode, type CopiedData, type LiveCopy, type LiveCopyOptions } from './live-copy.ts'
 import { createPieceWriter } from './archive/pieces.ts'
 import type { Destination } from './destination/destination.ts'
+import { abandonedText } from './history/choose.ts'
+import { identityOf, type History } from './history/history.ts'
+import { readHistories } from './history/stored.ts'
+import { openHistory } from './history/view.ts'
 import { clearLeftovers, pruneArchive, removePrefix } from './archive/prune.ts'
 
 /** Each round reads the needed frames back and writes the missing ones. A healthy archive needs two. */
@@ -40,8 +43,11 @@ const archiveRoundsMax = 5
 
 export interface BackupOptions extends LiveCopyOptions {
   readonly destination: Destination
-  /** The unique identity of this cluster's journal. */
-  readonly identity: string
+  /** The history to which the journal belongs. */
+  readonly history: History
+  readonly clusterVersion: number
+  /** Marks new base backups as taken by the cluster's schedule (schedule.ts). */
+  readonly isScheduled?: true
   /** The rate limit for reading from a donor, bytes per second. */
   readonly copyRate: number
   /** The number of newest base backups to keep in the archive. Undefined keeps all. */
@@ -59,17 +65,21 @@ export interface BackupOptions extends LiveCopyOptions {
  * @throws AllwriteError unavailable if no node can be copied now
  * @throws AllwriteError configuration if the destination is not an archive, or belongs to another cluster
  */
-export const takeBackup = async (options: BackupOptions): Promise<string> => {
-  const { destination, keep: count, wallClock } = options
-  await openArchive(destination, options.identity)
-  await clearLeftovers(destination, wallClock())
+export const takeBackup = async (requested: BackupOptions): Promise<string> => {
+  const { destination: root, history, keep: count, wallClock } = requested
+  const destination = await openHistory(root, history, requested.clusterVersion)
+  const options = { ...requested, destination }
+  await clearLeftovers(root, wallClock())
   const begun = new Date(wallClock())
   const name = await copyLiveNode(
     options,
     (donor) => archiveData(options, donor),
     (copy) => archiveCopy(options, copy, begun),
   )
-  if (count !== undefined) await pruneArchive(destination, count)
+  const surviving = (await readHistories(root)).at(-1)!
+  // The surviving history may depend on the backups from before the fork, so an abandoned one deletes nothing.
+  if (identityOf(surviving) !== identityOf(history)) options.onProgress(`warning: ${abandonedText(history, surviving)}`)
+  else if (count !== undefined) await pruneArchive(destination, count)
   return name
 }
 
@@ -87,7 +97,14 @@ const archiveCopy = async (options: BackupOptions, copy: LiveCopy<ArchivedData>,
   for (const path of options.clusterFiles.filter((path) => existsSync(path))) {
     files.push(await writeBackupFile(destination, directory, basename(path), readFileSync(path)))
   }
-  const whole: BackupManifest = { version: 1, ...facts, ...data, codec: bestCodec, files }
+  const whole: BackupManifest = {
+    version: 1,
+    ...facts,
+    ...data,
+    codec: bestCodec,
+    files,
+    ...(options.isScheduled && { isScheduled: true }),
+  }
   await requireAllFiles(destination, whole)
   const name = await writeManifest(destination, whole, begun)
   options.onState('backup', whole)

@@ -6,6 +6,7 @@
 import type { ClusterVersionInfo } from '../console/api.ts'
 import type { VerificationSummary } from '../core/verification.ts'
 import type { EndpointKind } from '../proxy/index.ts'
+import type { BackupStatus } from './backups/status.ts'
 import { pathsOf, urlsOf, type ClusterDir } from './data-dir/cluster-dir.ts'
 import type { AgentState } from './ipc/messages.ts'
 import type { RegionStatus } from './regions/index.ts'
@@ -94,6 +95,8 @@ export interface ClusterStatus {
   readonly verification?: VerificationSummary
   /** The state of postgresql.conf and pg_hba.conf on all machines. Absent unless the supervisor has started its journal. */
   readonly configuration?: ConfigurationStatus | undefined
+  /** Absent if no machine has a backup schedule. */
+  readonly backups?: BackupStatus
   readonly nodes: readonly NodeStatus[]
   /** The current problem with the journal, if any. */
   readonly trouble?: string

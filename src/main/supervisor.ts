@@ -39,6 +39,7 @@ export const programs: Programs = {
   proxy: entry('proxy'),
   link: entry('link'),
   cli: entry('cli'),
+  backup: entry('backup'),
   release: String(readJson(join(packageRoot, 'package.json'))?.['version']),
   get build() {
     return buildOf(packageRoot)

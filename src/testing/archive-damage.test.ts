@@ -1,6 +1,6 @@
 /** The commands report missing and damaged parts of the archived journal. They do so before they need a server, so the copy is empty. */
 // test:full only: too slow for every commit.
-import { deepEqual, equal, match, ok } from 'node:assert/strict'
+import { deepEqual, equal, match, ok, rejects } from 'node:assert/strict'
 import { existsSync, mkdtempSync, readdirSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -22,6 +22,7 @@ import { incarnation, nodeId, position } from '../core/ids.ts'
 import { openFileJournal } from '../journal/file/local.ts'
 import { allwriteBin } from './cluster.ts'
 import { run } from './tools.ts'
+import { unforkedHistory } from '../backup/history/history.ts'
 import { until } from './wait.ts'
 
 const root = mkdtempSync(join(tmpdir(), 'allwrite-damage-'))
@@ -144,6 +145,70 @@ test('a listing that misses frames during compaction is not mistaken for a gap',
   equal((await chooseBackup(await readArchive(racing), { kind: 'end' })).to, 40)
 })
 
+const followerOptions = (
+  destination: Destination,
+  journal: BackupOptions['journal'],
+  signal: AbortSignal,
+): BackupOptions => ({
+  destination,
+  journal,
+  history: unforkedHistory('a journal'),
+  clusterVersion: 4,
+  copyRate: 0,
+  keep: undefined,
+  clusterFiles: [],
+  nodes: [],
+  database: '',
+  secrets: () => ({ agentSecret: '' }),
+  onState: () => undefined,
+  onProgress: () => undefined,
+  wallClock: Date.now,
+  signal,
+})
+
+test('a follower rejects a journal that has other entries than the archive', async () => {
+  const { destination } = await newArchive()
+  await using journal = await openFileJournal({ directory: mkdtempSync(join(root, 'journal-')) })
+  for (let at = 1; at <= 41; at++) await journal.append(idOf(at), Buffer.from('y'))
+  const following = followJournal(followerOptions(destination, journal, AbortSignal.timeout(60_000)))
+  await rejects(following, /the journal has diverged from the archive/)
+  equal((await readArchive(destination)).end, 40)
+})
+
+test('a follower that was suspended records no commit times for the entries that it missed', async () => {
+  const { destination } = await newArchive()
+  await using journal = await newJournal()
+  const stop = new AbortController()
+  let [archived, now] = [0, 1_000]
+  const read = journal.read.bind(journal)
+  journal.read = async function* (from, options) {
+    for await (const batch of read(from, options)) {
+      if (batch[0]?.position === 42) now += 60_000
+      yield batch
+    }
+  }
+  const following = followJournal({
+    ...followerOptions(destination, journal, stop.signal),
+    onState: (_, point) => void (archived = point.position),
+    wallClock: () => now,
+  })
+  try {
+    await until('the follower is running', () => archived === 40)
+    await journal.append(idOf(41), Buffer.from('x'))
+    await until('the follower reports position 41', () => archived === 41)
+    await journal.append(idOf(42), Buffer.from('x'))
+    await until('the follower reports position 42', () => archived === 42)
+  } finally {
+    stop.abort()
+    await following
+  }
+  const { frames } = await readArchive(destination)
+  deepEqual(
+    frames.slice(-2).map(({ isLive }) => isLive),
+    [true, false],
+  )
+})
+
 test('the loss of the newest frame that a follower wrote is detected', async () => {
   const { where, destination } = await newArchive()
   await using journal = await newJournal()
@@ -151,19 +216,8 @@ test('the loss of the newest frame that a follower wrote is detected', async () 
   const stop = new AbortController()
   let archived = 0
   const options: BackupOptions = {
-    destination,
-    journal,
-    identity: 'a journal',
-    copyRate: 0,
-    keep: undefined,
-    clusterFiles: [],
-    nodes: [],
-    database: '',
-    secrets: () => ({ agentSecret: '' }),
+    ...followerOptions(destination, journal, stop.signal),
     onState: (_, point) => void (archived = point.position),
-    onProgress: () => undefined,
-    wallClock: Date.now,
-    signal: stop.signal,
   }
   const following = followJournal(options)
   await until('the follower reports position 41', () => archived === 41).finally(() => stop.abort())

@@ -249,6 +249,14 @@ test('backup: a restore produces a working cluster', options, async () => {
   await restored.end()
 })
 
+test('backup: a cluster with a destination backs itself up', options, async () => {
+  own.set('/mnt/backups', join(root, 'scheduled-backups'))
+  const scheduled = { ALLWRITE_DATA: 'scheduled', ALLWRITE_NODES: '1' }
+  const server = await begin('allwrite up --backup-to /mnt/backups', /backup: following the journal/, scheduled)
+  assert.match(await type('allwrite status', scheduled), /running on m1\nlast base backup: 2/)
+  await server.end()
+})
+
 test('machines: machines join, one is removed, and the last survivor is recovered', options, async () => {
   up = await begin('allwrite up', isUp)
   const line = await type('allwrite token --address db1.example.com')

@@ -121,7 +121,7 @@ test('DDL, a large transaction, a bulk load and a backup continue across switcho
 })
 
 test(
-  'a failover reports lost DDL and bulk loads, disables subscriptions and starts a new backup',
+  'a failover reports lost DDL and bulk loads, disables subscriptions and continues a backup destination',
   options,
   async (t) => {
     const [primary, target] = roles()
@@ -146,8 +146,7 @@ test(
     await target.cluster.command(['region', 'failover', nameOf(target), '--allow-data-loss'])
     await query(target.cluster.url, `insert into unfinished values (0, 'new'); create table lost (other int)`)
     assert.deepEqual(await query(target.cluster.url, 'select enabled from allwrite.subscriptions'), [[false]])
-    await assert.rejects(target.cluster.command(['backup', '--to', archive]), /another/)
-    await target.cluster.command(['backup', '--to', join(root, 'after-failover')])
+    await target.cluster.command(['backup', '--to', archive])
 
     // The pool would replay the transaction on the rebuilt node, where the first login to each other database waits for it.
     await unfinished.end()

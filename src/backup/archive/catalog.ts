@@ -10,7 +10,8 @@
  *     data/<id>/secret …     files from the cluster's directory; they contain login credentials
  *
  * A base backup exists only if its `copies/<time>.json` exists, so the remains of a killed backup are never mistaken
- * for one. Each backup has its own id, so concurrent backups do not collide.
+ * for one. Each backup has its own id, so concurrent backups do not collide. After a regional failover, the destination
+ * holds several histories (history/stored.ts).
  *
  * @module
  */
@@ -55,6 +56,8 @@ export interface BackupManifest {
   /** The pieces of the compressed data, in order. */
   readonly pieces: readonly BackupFile[]
   readonly files: readonly BackupFile[]
+  /** Set if the cluster's schedule took the backup. Only such a backup expires with the retention period. */
+  readonly isScheduled?: true
 }
 
 export interface StoredBackup extends BackupManifest {
@@ -62,7 +65,7 @@ export interface StoredBackup extends BackupManifest {
 }
 
 export const certificationResultsFile = 'verdicts'
-const copiesFolder = 'copies/'
+export const manifestPrefix = 'copies/'
 const namePattern = /^copies\/(\d{8}T\d{6}Z(?:-\d+)?)\.json$/
 
 export const dataPrefix = 'data/'
@@ -74,21 +77,33 @@ export const dataPrefixOf = ({ id }: Pick<BackupManifest, 'id'>): string => `${d
  * @throws AllwriteError configuration if the destination contains no archive
  */
 export const listBackups = async (destination: Destination): Promise<readonly StoredBackup[]> => {
-  if ((await readIdentity(destination)) === undefined) {
-    throw new AllwriteError('configuration', `there are no backups in "${destination.name}"`, {
-      hint: 'Take a backup with "allwrite backup --to".',
-    })
-  }
-  const objects = await destination.list(copiesFolder)
+  if ((await readIdentity(destination)) === undefined) throw noBackupsError(destination)
+  const objects = await destination.list(manifestPrefix)
   const copies = await Promise.all(objects.map(({ name }) => readCopy(destination, name)))
   return copies.flat().sort((a, b) => a.position - b.position || a.ms - b.ms)
 }
 
+export const noBackupsError = ({ name }: Destination): AllwriteError =>
+  new AllwriteError('configuration', `there are no backups in "${name}"`, {
+    hint: 'Take a backup with "allwrite backup --to".',
+  })
+
+/** The name of a manifest that describes no backup. */
+const formatMarker = '00000000T000000Z'
+
+/**
+ * Makes releases before 0.4.0 reject the destination, as they do if any manifest has another version. They know of only
+ * one history, so they would restore abandoned commits and delete the data of the other histories.
+ */
+export const rejectOlderReleases = (destination: Destination): Promise<void> =>
+  writeJson(destination, manifestPathOf(formatMarker), { version: 2 })
+
 const readCopy = async (destination: Destination, path: string): Promise<StoredBackup[]> => {
   const name = namePattern.exec(path)?.[1]
-  const facts = name === undefined ? undefined : ((await readJson(destination, path)) as BackupManifest | undefined)
+  if (name === undefined || name === formatMarker) return []
+  const facts = (await readJson(destination, path)) as BackupManifest | undefined
   // Another backup may have just pruned it.
-  if (name === undefined || facts === undefined) return []
+  if (facts === undefined) return []
   if (facts.version !== 1) {
     throw new AllwriteError('configuration', `"${path}" in "${destination.name}" was written by a newer Allwrite`)
   }
@@ -97,19 +112,19 @@ const readCopy = async (destination: Destination, path: string): Promise<StoredB
 
 /** Writes the manifest that turns the objects in `data/` into a base backup. Returns the backup's unique name. */
 export const writeManifest = async (destination: Destination, facts: BackupManifest, begun: Date): Promise<string> => {
-  const taken = new Set((await destination.list(copiesFolder)).map((object) => object.name))
+  const taken = new Set((await destination.list(manifestPrefix)).map((object) => object.name))
   const time = begun.toISOString().replaceAll(/[-:]|\.\d+/g, '')
   let name = time
-  for (let i = 2; taken.has(pathOf(name)); i++) name = `${time}-${i}`
-  await writeJson(destination, pathOf(name), facts)
+  for (let i = 2; taken.has(manifestPathOf(name)); i++) name = `${time}-${i}`
+  await writeJson(destination, manifestPathOf(name), facts)
   return name
 }
 
-const pathOf = (name: string): string => `${copiesFolder}${name}.json`
+export const manifestPathOf = (name: string): string => `${manifestPrefix}${name}.json`
 
 /** Deletes the manifests, so that these backups no longer exist. Their data objects remain. */
 export const deleteManifests = (destination: Destination, copies: readonly StoredBackup[]): Promise<void> =>
-  destination.remove(copies.map(({ name }) => pathOf(name)))
+  destination.remove(copies.map(({ name }) => manifestPathOf(name)))
 
 /** Writes an object of a backup that is in progress, and returns its size and checksum. */
 export const writeBackupFile = async (
@@ -164,27 +179,21 @@ export const damagedBackupError = (copy: StoredBackup, detail: string, cause?: u
 const sha256 = (bytes: Buffer): string => createHash('sha256').update(bytes).digest('hex')
 
 /**
- * Initializes the destination as an archive of this journal, or verifies that it already is one.
+ * Initializes the destination as an archive of this journal, unless it already is an archive.
  *
- * @throws AllwriteError configuration if it contains other files, or the backups of another cluster
+ * @throws AllwriteError configuration if it contains other files
  */
 export const openArchive = async (destination: Destination, identity: string): Promise<void> => {
-  if ((await readIdentity(destination)) === undefined) {
-    if (!(await destination.isEmpty())) {
-      throw new AllwriteError('configuration', `"${destination.name}" is not empty and contains no backups`, {
-        hint: 'Choose another destination with --to.',
-      })
-    }
-    await writeJson(destination, archiveFile, { version: 1, journal: identity })
-  }
-  if ((await readIdentity(destination)) === identity) return
-  throw new AllwriteError('configuration', `"${destination.name}" contains the backups of another cluster`, {
-    detail: 'A restored cluster counts as a different cluster, because its positions continue from the restore point.',
-    hint: 'Choose another destination with --to.',
+  // In this order, an archive that another writer is creating is not mistaken for other files.
+  if (await destination.isEmpty()) return writeJson(destination, archiveFile, { version: 1, journal: identity })
+  if ((await readIdentity(destination)) !== undefined) return
+  throw new AllwriteError('configuration', `"${destination.name}" is not empty and contains no backups`, {
+    hint: 'Choose another destination.',
   })
 }
 
-const readIdentity = async (destination: Destination): Promise<string | undefined> => {
+/** Returns the identity of the journal for which the archive was created, or undefined if there is no archive. */
+export const readIdentity = async (destination: Destination): Promise<string | undefined> => {
   const facts = (await readJson(destination, archiveFile)) as { readonly journal: string } | undefined
   return facts?.journal
 }

@@ -63,6 +63,16 @@ export interface FrameParts extends FrameHead {
   readonly records: readonly Buffer[]
 }
 
+/** Returns the part of a frame that ends at `last`, with the time at which that entry arrived. */
+export const truncateFrame = ({ first, ms, isLive, moments, entries }: Frame, last: Position): FrameParts => ({
+  first,
+  last,
+  ms: moments.find(({ position }) => position >= last)?.ms ?? ms,
+  isLive,
+  moments: moments.filter(({ position }) => position < last),
+  records: entries.filter(({ position }) => position <= last).map(recordOf),
+})
+
 export const encodeFrame = ({ first, last, ms, isLive, moments, records }: FrameParts): Buffer => {
   const times = Buffer.alloc(4 + momentBytes * moments.length)
   times.writeUInt32BE(moments.length)

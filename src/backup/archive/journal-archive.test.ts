@@ -22,6 +22,8 @@ import { framesFrom, listFrames, readEntries, readFrame } from './journal-archiv
 import { initialAdmissions } from '../initial-admissions.ts'
 import { directoryDestination } from '../destination/directory.ts'
 import type { Destination } from '../destination/destination.ts'
+import { unforkedHistory } from '../history/history.ts'
+import { recordHistory } from '../history/stored.ts'
 import { clearLeftovers, pruneArchive } from './prune.ts'
 import { writeSeen } from './times.ts'
 
@@ -224,7 +226,7 @@ test('a destination that contains other files or the backups of another cluster 
   const place = newPlace()
   await openArchive(place, 'a journal')
   await openArchive(place, 'a journal')
-  await rejects(openArchive(place, 'another'), /contains the backups of another cluster/)
+  await rejects(recordHistory(place, unforkedHistory('another'), 4), /contains the backups of another cluster/)
   const other = newPlace()
   writeFileSync(join(other.name, 'letter'), 'Dear')
   await rejects(openArchive(other, 'a journal'), /is not empty and contains no backups/)

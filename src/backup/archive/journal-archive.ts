@@ -18,32 +18,31 @@ export interface ArchivedFrame extends FrameHead {
   readonly name: string
 }
 
-const directory = 'journal/'
+export const framePrefix = 'journal/'
 /** Frames that are read concurrently, to hide a bucket's latency. */
 const readsMax = 8
 const namePattern = /^journal\/(\d+)-(\d+)-(\d+)-(live|late)$/
 
 export const frameName = ({ first, last, ms, isLive }: FrameHead): string =>
-  `${directory}${String(first).padStart(16, '0')}-${last}-${ms}-${isLive ? 'live' : 'late'}`
+  `${framePrefix}${String(first).padStart(16, '0')}-${last}-${ms}-${isLive ? 'live' : 'late'}`
+
+/** Returns undefined if the object is not a frame. */
+export const parseFrameName = (name: string): ArchivedFrame | undefined => {
+  const [, first, last, ms, kind] = namePattern.exec(name) ?? []
+  if (kind === undefined) return undefined
+  return {
+    name,
+    first: toPosition(Number(first)),
+    last: toPosition(Number(last)),
+    ms: Number(ms),
+    isLive: kind === 'live',
+  }
+}
 
 /** Returns all frames, sorted by their first position. */
 export const listFrames = async (destination: Destination): Promise<readonly ArchivedFrame[]> => {
-  const objects = await destination.list(directory)
-  return objects
-    .flatMap(({ name }) => {
-      const [, first, last, ms, kind] = namePattern.exec(name) ?? []
-      if (kind === undefined) return []
-      return [
-        {
-          name,
-          first: toPosition(Number(first)),
-          last: toPosition(Number(last)),
-          ms: Number(ms),
-          isLive: kind === 'live',
-        },
-      ]
-    })
-    .sort((a, b) => a.first - b.first)
+  const objects = await destination.list(framePrefix)
+  return objects.flatMap(({ name }) => parseFrameName(name) ?? []).sort((a, b) => a.first - b.first)
 }
 
 /**

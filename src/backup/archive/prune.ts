@@ -6,7 +6,8 @@
  */
 import { dataPrefix, dataPrefixOf, deleteManifests, listBackups, type StoredBackup } from './catalog.ts'
 import { listFrames } from './journal-archive.ts'
-import type { Destination } from '../destination/destination.ts'
+import type { Destination, StoredObject } from '../destination/destination.ts'
+import { readHistories } from '../history/stored.ts'
 
 /** The time without writes after which a backup counts as abandoned, ms. A running backup writes more often. */
 const silentMsMax = 3_600_000
@@ -33,9 +34,7 @@ const deleteBackups = async (
   old: readonly StoredBackup[],
   kept: readonly StoredBackup[],
 ): Promise<void> => {
-  // Delete the manifests before the data. After a crash in between, `clearLeftovers` removes the data.
-  await deleteManifests(destination, old)
-  for (const copy of old) await removePrefix(destination, dataPrefixOf(copy))
+  await deleteBackupData(destination, old)
   // A backup in progress may need any entry.
   if (kept.length === 0) return
   const needed = Math.min(...kept.map(({ from }) => from))
@@ -43,17 +42,29 @@ const deleteBackups = async (
   await destination.remove(frames.filter(({ last }) => last < needed).map(({ name }) => name))
 }
 
+/** Deletes base backups, but no journal entries. */
+export const deleteBackupData = async (destination: Destination, copies: readonly StoredBackup[]): Promise<void> => {
+  // Delete the manifests before the data. After a crash in between, `clearLeftovers` removes the data.
+  await deleteManifests(destination, copies)
+  for (const copy of copies) await removePrefix(destination, dataPrefixOf(copy))
+}
+
 export const removePrefix = async (destination: Destination, directory: string): Promise<void> =>
   destination.remove((await destination.list(directory)).map(({ name }) => name))
 
+const directoryOf = (name: string): string => name.slice(0, name.lastIndexOf('/') + 1)
+
+/** Returns the data objects that belong to no complete backup of any history. */
+export const listUnfinished = async (root: Destination): Promise<readonly StoredObject[]> => {
+  const objects = await root.list(dataPrefix)
+  const copies = await Promise.all((await readHistories(root)).map((history) => listBackups(history.objects)))
+  const known = new Set(copies.flat().map(dataPrefixOf))
+  return objects.filter(({ name }) => !known.has(directoryOf(name)))
+}
+
 /** Deletes data that belongs to neither a complete backup nor a running one. */
-export const clearLeftovers = async (destination: Destination, now: number): Promise<void> => {
-  const known = new Set((await listBackups(destination)).map(dataPrefixOf))
-  const written = new Map<string, number>()
-  const objects = await destination.list(dataPrefix)
-  const folderOf = (name: string): string => name.slice(0, name.lastIndexOf('/') + 1)
-  for (const { name, ms } of objects) written.set(folderOf(name), Math.max(ms, written.get(folderOf(name)) ?? 0))
-  const isLeftover = (directory: string): boolean =>
-    !known.has(directory) && (written.get(directory) ?? 0) < now - silentMsMax
-  await destination.remove(objects.map(({ name }) => name).filter((name) => isLeftover(folderOf(name))))
+export const clearLeftovers = async (root: Destination, now: number): Promise<void> => {
+  const objects = await listUnfinished(root)
+  const running = new Set(objects.filter(({ ms }) => ms >= now - silentMsMax).map(({ name }) => directoryOf(name)))
+  await root.remove(objects.map(({ name }) => name).filter((name) => !running.has(directoryOf(name))))
 }

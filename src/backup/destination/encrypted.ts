@@ -36,10 +36,9 @@ export const encryptedDestination = async (destination: Destination, key: string
   try {
     encrypter.addRecipient(await identityToRecipient(key))
     decrypter.addIdentity(key)
-  } catch (thrown) {
-    throw new AllwriteError('configuration', 'the encryption key is invalid', {
-      detail: AllwriteError.from(thrown).message,
-    })
+  } catch {
+    // The library's message quotes the key.
+    throw new AllwriteError('configuration', 'the encryption key is invalid')
   }
   return {
     name: destination.name,

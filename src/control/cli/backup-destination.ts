@@ -7,6 +7,12 @@ import { Option, type Command } from 'commander'
 import type { Archive, DestinationOptions } from '../../backup/index.ts'
 import { quoteShellWord } from '../../core/quote.ts'
 import { fieldsOf } from '../json.ts'
+import { printProgress } from './option.ts'
+
+export interface ArchiveSource extends DestinationOptions {
+  /** The history to read. If undefined, it is the surviving one. */
+  readonly history: string | undefined
+}
 
 /** Loads the backup module lazily, because most commands do not need it. */
 export const loadBackupModule = () => import('../../backup/index.ts')
@@ -14,28 +20,34 @@ export const loadBackupModule = () => import('../../backup/index.ts')
 export const keyOption = (): Option =>
   new Option('--key-file <file>', 'file that contains the backup encryption key').env('ALLWRITE_BACKUP_KEY_FILE')
 
+export const historyOption = (): Option =>
+  new Option('--history <name>', 'read a history that a regional failover abandoned (default: the surviving history)')
+
 /** Returns `--key-file` for a subcommand of `backup`. The parent command has the same option and consumes it first. */
 export const keyFileOf = (command: Command): unknown => fieldsOf(command.optsWithGlobals())['keyFile']
 
-export const toDestinationOptions = (where: unknown, keyFile: unknown): DestinationOptions => ({
+export const toDestinationOptions = (where: unknown, keyFile: unknown, history?: unknown): ArchiveSource => ({
+  history: typeof history === 'string' ? history : undefined,
   where: String(where),
   keyFile: typeof keyFile === 'string' && keyFile !== '' ? keyFile : undefined,
 })
 
-/** Reads the current contents of a backup destination. */
-export async function openArchiveAt(from: DestinationOptions): Promise<Archive> {
-  const { openDestination, readArchive } = await loadBackupModule()
-  return readArchive(await openDestination(from))
+/** Reads the current contents of a backup destination. If a failover has forked its history, prints what is abandoned. */
+export async function openArchiveAt(from: ArchiveSource): Promise<Archive> {
+  const { chooseHistory, openDestination, readArchive } = await loadBackupModule()
+  const { destination, notices } = await chooseHistory(await openDestination(from), from.history)
+  for (const notice of notices) printProgress(notice)
+  return readArchive(destination)
 }
 
 /** Returns the command that creates `target` from a destination, for a hint. */
 export function formatRestoreCommand(
   command: 'restore' | 'clone',
-  { where, keyFile }: DestinationOptions,
+  { where, keyFile, history }: ArchiveSource,
   target: string,
   { nodes, pgBin }: { readonly nodes?: number | undefined; readonly pgBin: string | undefined },
 ): string {
-  const options = Object.entries({ from: where, to: target, 'key-file': keyFile, nodes, 'pg-bin': pgBin })
+  const options = Object.entries({ from: where, to: target, 'key-file': keyFile, history, nodes, 'pg-bin': pgBin })
   const words = options.flatMap(([name, value]) => (value === undefined ? [] : [`--${name}`, String(value)]))
   return ['allwrite', command, ...words].map(quoteShellWord).join(' ')
 }

@@ -27,6 +27,7 @@ import {
 } from '../config/options.ts'
 import { readSecretFile } from '../config/option-files.ts'
 import { parseHost } from '../machines/address.ts'
+import { parseRetention, readBackupSchedule } from '../backups/options.ts'
 import { withConfigFile } from './config-file.ts'
 import { addressOption, checkedOption, dataOption } from './option.ts'
 import {
@@ -179,8 +180,24 @@ export const withRunOptions = (command: Command): Command =>
     .addOption(
       new Option(
         '--backup-to <place>',
-        'destination of the snapshots that the RDS API takes: a directory or s3://bucket/prefix',
+        "destination of the cluster's backups and the RDS API's snapshots: a directory or s3://bucket/prefix",
       ).env('ALLWRITE_BACKUP_TO'),
+    )
+    .addOption(
+      checkedOption(
+        '--backup-every <time>',
+        `interval between base backups; off also disables continuous archiving (default: ${defaults.backupEvery})`,
+        'ALLWRITE_BACKUP_EVERY',
+        parseVerifyEvery,
+      ),
+    )
+    .addOption(
+      checkedOption(
+        '--backup-retain <time>',
+        `period for which point-in-time recovery stays possible (default: ${defaults.backupRetain})`,
+        'ALLWRITE_BACKUP_RETAIN',
+        parseRetention,
+      ),
     )
     .addOption(
       new Option('--backup-key-file <file>', 'file that contains the encryption key of that destination').env(
@@ -257,6 +274,7 @@ export function readRunOptions(fields: Readonly<Record<string, unknown>>): UpOpt
     pool: poolOf(fields['pool']),
     name: text('name') ?? undefined,
     backupTo: backupTo === undefined || backupTo.startsWith('s3://') ? backupTo : resolve(backupTo),
+    backupSchedule: readBackupSchedule(backupTo, fields),
     backupKeyFile: backupKeyFile && resolve(backupKeyFile),
   })
 }

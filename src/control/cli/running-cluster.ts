@@ -26,15 +26,24 @@ export interface RunningCluster extends LiveCopyOptions {
   readonly clusterFiles: readonly string[]
 }
 
-/** @throws AllwriteError unavailable if the cluster is not running */
-export async function withCluster(dir: string, work: (cluster: RunningCluster) => Promise<void>): Promise<void> {
+/**
+ * @param identity the identity that the journal must have, in hexadecimal
+ * @throws AllwriteError unavailable if the cluster is not running
+ */
+export async function withCluster(
+  dir: string,
+  work: (cluster: RunningCluster) => Promise<void>,
+  { signal = createInterruptSignal(), identity }: { readonly signal?: AbortSignal; readonly identity?: string } = {},
+): Promise<void> {
   const runtime = findSocketDir(dir)
   const file = readClusterFile(dir)
   const secrets = readSecrets(dir)
   if (runtime === undefined || file === undefined || secrets === undefined) throw notRunningError(dir)
   const paths = pathsOf(dir)
-  const signal = createInterruptSignal()
-  const journal = connectFileJournal({ socketPath: socketsIn(runtime).journal })
+  const journal = connectFileJournal({
+    socketPath: socketsIn(runtime).journal,
+    ...(identity !== undefined && { identity: Buffer.from(identity, 'hex') }),
+  })
   try {
     await requireAnswer(journal, dir, signal)
     await work({

@@ -4,6 +4,7 @@
  * @module
  */
 import { isIP } from 'node:net'
+import type { Schedule } from '../../backup/schedule.ts'
 import { parseDurationMs } from '../../core/duration.ts'
 import type { DemoFigures } from '../../console/api.ts'
 import { AllwriteError } from '../../core/errors.ts'
@@ -68,9 +69,11 @@ export interface UpOptions {
   readonly pool: Partial<PoolSettings> | undefined
   /** The cluster's identifier in the RDS API. */
   readonly name?: string | undefined
-  /** The destination of the RDS API's snapshots, and the file with its encryption key. */
+  /** The destination of the cluster's backups and the RDS API's snapshots, and the file with its encryption key. */
   readonly backupTo?: string | undefined
   readonly backupKeyFile?: string | undefined
+  /** If undefined, this machine takes no part in the cluster's backups. */
+  readonly backupSchedule?: Schedule | undefined
   /** Set by `allwrite demo`. The console then shows these figures and allows killing nodes. */
   readonly demo?: () => DemoFigures
 }
@@ -89,6 +92,8 @@ export const defaults = {
   copyRate: '32MB',
   slotWal: '4GB',
   verifyEvery: '24h',
+  backupEvery: '1d',
+  backupRetain: '7d',
   logLevel: 'info',
   logFormat: 'json',
 } as const
@@ -246,7 +251,7 @@ export function parseDuration(text: string): number {
   return ms > 0 ? ms : refuse(`duration: "${text}"`, 'more than 0')
 }
 
-/** Parses `--verify-every`. Returns the interval in ms, or false for `off`. */
+/** Parses `--verify-every` and `--backup-every`. Returns the interval in ms, or false for `off`. */
 export function parseVerifyEvery(text: string): number | false {
   if (text === 'off') return false
   const ms = parseDurationMs(text)

@@ -11,6 +11,7 @@ import type { WriteNodes } from '../../core/write-nodes.ts'
 import { voterCountFor } from '../../etcd/membership-plan.ts'
 import { inRegionOfEtcd } from '../machines/quorum.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
+import type { BackupReport } from '../backups/election.ts'
 import { isReady } from './health.ts'
 import type { DatabaseCounts } from '../ipc/messages.ts'
 import type { RegionStatus } from '../regions/index.ts'
@@ -199,7 +200,11 @@ export interface MachineSample {
 /** Formats the metrics of this machine's backups, journal and certificates. */
 export const machineMetrics = (sample: MachineSample): string =>
   [
-    gauge('allwrite_backup_age_seconds', 'Age of the last base backup taken on this machine.', sample.backupAgeSeconds),
+    gauge(
+      'allwrite_backup_age_seconds',
+      'Age of the last base backup that this machine took or found.',
+      sample.backupAgeSeconds,
+    ),
     gauge(
       'allwrite_archive_lag_seconds',
       'Time since the archive last contained every commit.',
@@ -215,6 +220,22 @@ export const machineMetrics = (sample: MachineSample): string =>
       'gauge',
       'Unix time at which the certificate expires; 0 if it is unreadable.',
       sample.certificates.map(({ name, expirySeconds }) => [{ certificate: name }, expirySeconds]),
+    ),
+  ].join('')
+
+/** Formats this machine's part in the cluster's backups. Without a schedule, the series are omitted. */
+export const backupMetrics = (report: BackupReport | undefined): string =>
+  [
+    gauge(
+      'allwrite_backup_active',
+      "Whether this machine runs the cluster's backups.",
+      report && flag(report.isActive),
+    ),
+    family(
+      'allwrite_backup_failure',
+      'gauge',
+      "1 while a failure of the cluster's backups on this machine is unresolved.",
+      report?.failure === undefined ? [] : [[{ reason: report.failure.message }, 1]],
     ),
   ].join('')
 

@@ -8,6 +8,7 @@ import { makeAuthority } from '../../trust/certificates.ts'
 import { sampleMachine } from './machine-sample.ts'
 import { issueMachineCertificate } from '../machines/credentials.ts'
 import {
+  backupMetrics,
   clusterMetrics,
   machineMetrics,
   nodeMetrics,
@@ -22,6 +23,7 @@ test('the dashboard and the alert rules name only metrics that exist', () => {
   const told = [
     clusterMetrics({ journalPosition: 0, paused: false, pinned: { epoch: 0, node: 0 } }),
     machineMetrics({ certificates: [] }),
+    backupMetrics(undefined),
     quorumMetrics([]),
     regionMetrics([]),
     verificationMetrics(undefined),

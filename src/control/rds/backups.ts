@@ -9,6 +9,7 @@ import { listBackups, type StoredBackup } from '../../backup/archive/catalog.ts'
 import { deleteBackup } from '../../backup/archive/prune.ts'
 import type { Destination } from '../../backup/destination/destination.ts'
 import { archiveFile, openDestination } from '../../backup/destination/open.ts'
+import { chooseHistory } from '../../backup/history/choose.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { fieldsOf } from '../json.ts'
 import { ownMachine, type RdsHost } from './host.ts'
@@ -30,11 +31,12 @@ const open = (host: RdsHost): Promise<Destination> =>
 
 export async function readBackups(host: RdsHost): Promise<readonly StoredBackup[]> {
   const place = await open(host)
-  return (await place.read(archiveFile)) === undefined ? [] : listBackups(place)
+  return (await place.read(archiveFile)) === undefined ? [] : listBackups((await chooseHistory(place)).destination)
 }
 
 export async function removeBackup(host: RdsHost, name: string): Promise<void> {
-  if ((await readBackups(host)).some((backup) => backup.name === name)) await deleteBackup(await open(host), name)
+  if (!(await readBackups(host)).some((backup) => backup.name === name)) return
+  await deleteBackup((await chooseHistory(await open(host))).destination, name)
 }
 
 /** Runs `allwrite backup` as a separate process, because the supervisor must stay responsive to detect failed nodes. */

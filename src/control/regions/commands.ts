@@ -269,7 +269,7 @@ const failOver = async (
   onProgress(
     `region "${region}" is ${isRepeat ? 'already ' : ''}the primary region (epoch ${number}); it has all commits up to position ${after}`,
   )
-  if (!isRepeat) onProgress('Subscriptions are disabled, and backups need a new destination.')
+  if (!isRepeat) onProgress('Subscriptions are disabled. Check that backups continue in this region.')
 }
 
 const requireUnavailablePrimary = async (context: CommandContext, region: string): Promise<void> => {

@@ -14,6 +14,7 @@ import { newerWriteNodes, noWriteNodes, writeNodesVersion, type WriteNodes } fro
 import { acceptedSecrets } from '../../core/secrets.ts'
 import { moveWriteNode } from './write-node-move.ts'
 import { newerPin, type ClusterView, type Pin, type ProxyStatus } from '../../proxy/index.ts'
+import { createClusterBackups } from '../backups/index.ts'
 import type { Child } from './child.ts'
 import { createConsoleCluster } from './console-cluster.ts'
 import { pathsOf, urlsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
@@ -26,6 +27,7 @@ import { deriveHttpToken } from '../http/http-access.ts'
 import type { JournalWatch } from './journal-watch.ts'
 import { readMachineFiles, sampleMachine } from '../http/machine-sample.ts'
 import {
+  backupMetrics,
   clusterMetrics,
   machineMetrics,
   nodeMetrics,
@@ -137,6 +139,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       if (isGivenUp) slot.child.send({ type: 'cut_off' })
     }
   }, pollEveryMs)
+  const backups = createClusterBackups({ ...parts, state: () => state })
   const stopped = deferred<Successor | undefined>()
 
   const pin = (): Pin =>
@@ -185,6 +188,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       ...backtrackOf(own()),
       ...verificationOf(nodes),
       configuration: settings.status,
+      ...backups.status(),
       nodes: nodes.map((node) => ({
         ...node.status(journalPosition),
         ...machines.locationOf(node.id),
@@ -227,6 +231,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     return [
       clusterMetrics({ journalPosition, paused: isPaused(), pinned: pin(), writeNodes: writeNodes() }),
       machineMetrics(sampleMachine(cluster, options, Date.now())),
+      backupMetrics(backups.report()),
       quorumMetrics(machines.status ?? []),
       versionMetrics(
         machines.version.status,
@@ -250,7 +255,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   const details = (): MachineDetails => {
     if (files === undefined || performance.now() - files.readMs > filesReuseMs)
       files = { state: readMachineFiles(cluster, options), readMs: performance.now() }
-    return { files: files.state, proxy: parts.proxyStatus() }
+    return { files: files.state, proxy: parts.proxyStatus(), backups: backups.report() }
   }
 
   const openTls = async (): Promise<TlsSource | undefined> => {
@@ -310,6 +315,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     if (canHandOver) await settle(own().map((slot) => slot.stop(stopTimeoutsMs.agent, drainMs)))
     await settle([proxy.stop(stopTimeoutsMs.proxy)])
     await settle(own().map((slot) => slot.stop(stopTimeoutsMs.agent)))
+    await settle([backups.stop()])
     await settle([journal.stop(stopTimeoutsMs.journal)])
     await settle([Promise.resolve(machines[Symbol.asyncDispose]())])
     await finish()
@@ -456,6 +462,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     async release() {
       state = 'stopping'
       for (const child of [proxy, journal, ...own().map((slot) => slot.child)]) child.release()
+      await backups.stop()
       await machines.release()
       await leave()
     },

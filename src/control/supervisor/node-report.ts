@@ -6,6 +6,7 @@
 import type { MachineFiles } from '../../console/server/cluster.ts'
 import { newestSummary } from '../../core/verification.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
+import type { BackupReport } from '../backups/election.ts'
 import type { AgentStatus } from '../ipc/messages.ts'
 import type { RegionReport } from '../regions/protocol.ts'
 import type { SettingsReport } from '../settings/messages.ts'
@@ -30,6 +31,8 @@ export interface NodeReport {
 export interface MachineDetails {
   readonly files: MachineFiles
   readonly proxy: ProxyStatus | undefined
+  /** Absent if the machine has no backup schedule. */
+  readonly backups?: BackupReport | undefined
 }
 
 /** The report that a machine sends to the other machines every 250 ms. */

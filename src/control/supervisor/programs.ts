@@ -13,6 +13,8 @@ export interface Programs {
   readonly link: string
   /** The command line, which the RDS API runs to take a snapshot. */
   readonly cli?: string
+  /** The worker that the supervisor runs for the cluster's backups. */
+  readonly backup?: string
   /** The version of the package, such as `0.4.0`. */
   readonly release: string
   /** An identifier that differs for each build of these programs. */

@@ -10,7 +10,7 @@ import { isRegistryShared, readRegistry } from '../machines/registry.ts'
 import { hasHoldFile } from './hold-file.ts'
 
 /** Returns the version that a machine without a supervisor last knew. */
-export function storedVersionStatus({ dir, file }: ClusterDir): ClusterVersionInfo {
+export function storedVersionStatus({ dir, file }: Pick<ClusterDir, 'dir' | 'file'>): ClusterVersionInfo {
   const registry = readRegistry(dir)
   const shared = isRegistryShared(file, registry) ? registry?.clusterVersion : undefined
   return {

@@ -5,15 +5,20 @@
  */
 import type { Command } from 'commander'
 import { resolve } from 'node:path'
-import { writeBackupRanges, writeBackupState, type BackupPoint } from '../../../backup/backup-state.ts'
-import type { Archive, BackupOptions, Destination } from '../../../backup/index.ts'
+import type { Archive } from '../../../backup/index.ts'
 import { AllwriteError } from '../../../core/errors.ts'
-import { pathsOf } from '../../data-dir/cluster-dir.ts'
 import { fieldsOf } from '../../json.ts'
 import { defaults, parseRate } from '../../config/options.ts'
 import { checkedOption, dataOption, examples, printProgress } from '../option.ts'
-import { openArchiveAt, loadBackupModule, keyFileOf, keyOption, toDestinationOptions } from '../backup-destination.ts'
-import { withCluster } from '../running-cluster.ts'
+import {
+  openArchiveAt,
+  loadBackupModule,
+  historyOption,
+  keyFileOf,
+  keyOption,
+  toDestinationOptions,
+} from '../backup-destination.ts'
+import { createInterruptSignal } from '../interrupt.ts'
 import { addVerify } from './verify.ts'
 
 export function addBackup(program: Command): void {
@@ -52,42 +57,29 @@ export function addBackup(program: Command): void {
       const { to, data, copyRate, follow, keep, keyFile } = fieldsOf(options)
       // Not a required option: the commands below have none.
       if (typeof to !== 'string') command.error("error: option '--to <place>' is missing")
-      const { followJournal, journalIdentity, openDestination, takeBackup } = await loadBackupModule()
-      const destination = await openDestination(toDestinationOptions(to, keyFile))
-      const dir = resolve(String(data))
-      const recordState = stateRecorder(dir)
-      let isListed = false
-      const onState: BackupOptions['onState'] = (field, point) => {
-        recordState(field, point)
-        if (field !== 'archived' || isListed) return
-        isListed = true
-        void recordRanges(dir, destination, true)
+      const { openDestination, takeBackup } = await loadBackupModule()
+      const { followAcrossFailovers, withBackupOptions } = await import('../../backups/run.ts')
+      const request = {
+        dir: resolve(String(data)),
+        destination: await openDestination(toDestinationOptions(to, keyFile)),
+        copyRate: typeof copyRate === 'number' ? copyRate : parseRate(defaults.copyRate),
+        keep: typeof keep === 'number' ? keep : undefined,
+        onProgress: printProgress,
+        signal: createInterruptSignal(),
       }
-      await withCluster(dir, async (cluster) => {
-        const options = {
-          ...cluster,
-          destination,
-          identity: journalIdentity(pathsOf(dir).journal),
-          copyRate: typeof copyRate === 'number' ? copyRate : parseRate(defaults.copyRate),
-          keep: typeof keep === 'number' ? keep : undefined,
-          onState,
-        }
-        if (follow === true) return followJournal(options)
-        process.stdout.write(`${await takeBackup(options)}\n`)
-        await recordRanges(dir, destination, false)
-      })
+      if (follow === true) return followAcrossFailovers(request)
+      await withBackupOptions(request, async (options) => void process.stdout.write(`${await takeBackup(options)}\n`))
     })
   backup
     .command('list')
     .description('list the backups, the recovery range of each, and any gaps in the archived journal')
     .argument('<place>', 'backup location: a directory or s3://bucket/prefix')
     .option('--quick', 'check object names only; do not read the journal after the newest backup')
+    .addOption(historyOption())
     .addOption(keyOption())
     .action(async (from: string, options: unknown, command: Command) => {
-      await list(
-        await openArchiveAt(toDestinationOptions(from, keyFileOf(command))),
-        fieldsOf(options)['quick'] !== true,
-      )
+      const { quick, history } = fieldsOf(options)
+      await list(await openArchiveAt(toDestinationOptions(from, keyFileOf(command), history)), quick !== true)
     })
   backup
     .command('key')
@@ -122,37 +114,6 @@ async function list(archive: Archive, readsFrames: boolean): Promise<void> {
   // These stay out of the table, which scripts parse.
   for (const gap of archive.gaps) printProgress(`gap in the archived journal: ${gapsText([gap])}`)
   for (const { message } of problems) printProgress(message)
-}
-
-/** A full or read-only data directory must not stop a backup, so a failure is only reported, once. */
-function stateRecorder(dir: string): BackupOptions['onState'] {
-  let isFailing = false
-  return (field, point) => {
-    try {
-      writeBackupState(dir, field, point)
-      isFailing = false
-    } catch (thrown) {
-      if (!isFailing)
-        printProgress(`could not record backup progress for monitoring: ${AllwriteError.from(thrown).message}`)
-      isFailing = true
-    }
-  }
-}
-
-/** Records the destination's backups for the console's timeline. A failure is only reported. */
-async function recordRanges(dir: string, destination: Destination, isFollowing: boolean): Promise<void> {
-  const pointOf = ({ position, ms }: BackupPoint): BackupPoint => ({ position, ms })
-  try {
-    const { latestRestorePoint, readArchive } = await loadBackupModule()
-    const archive = await readArchive(destination)
-    const ranges = archive.copies.flatMap((copy) => {
-      const end = latestRestorePoint(archive, copy)
-      return end === undefined ? [] : [{ from: pointOf(copy), to: pointOf(end.ms < copy.ms ? copy : end) }]
-    })
-    writeBackupRanges(dir, destination.name, ranges, isFollowing)
-  } catch (thrown) {
-    printProgress(`could not record the list of backups for the console: ${AllwriteError.from(thrown).message}`)
-  }
 }
 
 function parseKeep(text: string): number {

@@ -5,7 +5,7 @@
  */
 import type { Command } from 'commander'
 import { resolve } from 'node:path'
-import type { DestinationOptions, RestoreTarget } from '../../../backup/index.ts'
+import type { RestoreTarget } from '../../../backup/index.ts'
 import { fieldsOf } from '../../json.ts'
 import { nodesMax, parseNodes } from '../../config/options.ts'
 import { restoreClusterDir } from '../../data-dir/restore-cluster.ts'
@@ -17,7 +17,9 @@ import {
   formatRestoreCommand,
   openArchiveAt,
   loadBackupModule,
+  historyOption,
   keyOption,
+  type ArchiveSource,
   toDestinationOptions,
 } from '../backup-destination.ts'
 
@@ -37,6 +39,7 @@ export function addRestore(program: Command): void {
         parseNodes,
       ),
     )
+    .addOption(historyOption())
     .addOption(keyOption())
     .addOption(pgBinOption())
     .addHelpText(
@@ -47,9 +50,9 @@ export function addRestore(program: Command): void {
       ),
     )
     .action(async (options: unknown) => {
-      const { from, to, nodes, keyFile, pgBin, ...point } = fieldsOf(options)
+      const { from, to, nodes, keyFile, history, pgBin, ...point } = fieldsOf(options)
       await run({
-        from: toDestinationOptions(from, keyFile),
+        from: toDestinationOptions(from, keyFile, history),
         target: resolve(String(to)),
         wanted: readRecoveryTarget(point),
         nodes: typeof nodes === 'number' ? nodes : undefined,
@@ -59,7 +62,7 @@ export function addRestore(program: Command): void {
 }
 
 interface RestoreRequest {
-  readonly from: DestinationOptions
+  readonly from: ArchiveSource
   readonly target: string
   readonly wanted: RestoreTarget
   readonly nodes: number | undefined

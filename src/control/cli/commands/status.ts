@@ -11,6 +11,7 @@ import { clusterResourceId, rootAccessKey } from '../../../aws/cluster-access.ts
 import { AllwriteError } from '../../../core/errors.ts'
 import { describeSummary, type VerificationSummary } from '../../../core/verification.ts'
 import { proxyKeys } from '../../../login/proxy-token.ts'
+import { backupLines } from '../../backups/status.ts'
 import { readClusterFile, readSecrets } from '../../data-dir/cluster-dir.ts'
 import { requestSupervisor } from '../../ipc/control-client.ts'
 import { hidePassword, wantsColor } from '../../events.ts'
@@ -204,6 +205,7 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
     ...(status.backtrack === undefined ? [] : ['', `earliest backtrack point: ${status.backtrack.earliestTime}`]),
     ...(status.verification === undefined ? [] : ['', verificationLine(status.verification, paint)]),
     ...(status.rotation === undefined ? [] : ['', paint.yellow(`key rotation: ${describeRotation(status.rotation)}`)]),
+    ...backupLines(status.backups, paint.red),
     ...(status.state === 'unattended' ? ['', paint.red(unattendedWords)] : []),
     ...(status.trouble === undefined ? [] : ['', paint.red(`journal: ${status.trouble}`)]),
     ...(machines.length === 0 ? [] : ['', paint.dim(machineTitle ?? ''), ...machines]),

@@ -11,7 +11,7 @@ import type { Command } from 'commander'
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
-import type { Archive, TableChecksums, StoredBackup, DestinationOptions } from '../../../backup/index.ts'
+import type { Archive, TableChecksums, StoredBackup } from '../../../backup/index.ts'
 import { AllwriteError } from '../../../core/errors.ts'
 import type { Position } from '../../../core/ids.ts'
 import { fieldsOf } from '../../json.ts'
@@ -24,7 +24,9 @@ import {
   openArchiveAt,
   loadBackupModule,
   keyFileOf,
+  historyOption,
   keyOption,
+  type ArchiveSource,
   toDestinationOptions,
 } from '../backup-destination.ts'
 
@@ -40,6 +42,7 @@ export function addVerify(backup: Command): void {
       '--work <dir>',
       'working directory with enough free space for one restored node (default: the system temporary directory)',
     )
+    .addOption(historyOption())
     .addOption(keyOption())
     .addOption(pgBinOption())
     .addHelpText(
@@ -47,9 +50,10 @@ export function addVerify(backup: Command): void {
       examples('allwrite backup verify /mnt/backups', 'allwrite backup verify /mnt/backups 20260501T030000Z'),
     )
     .action(async (from: string, name: string | undefined, options: unknown, command: Command) => {
-      const { work, pgBin } = fieldsOf(options)
+      const { work, history, pgBin } = fieldsOf(options)
       const workDir = typeof work === 'string' ? resolve(work) : tmpdir()
-      process.stdout.write(`${await verify(toDestinationOptions(from, keyFileOf(command)), name, workDir, pgBin)}\n`)
+      const source = toDestinationOptions(from, keyFileOf(command), history)
+      process.stdout.write(`${await verify(source, name, workDir, pgBin)}\n`)
     })
 }
 
@@ -66,12 +70,7 @@ interface Workspace {
  * @returns a summary of the checks that passed
  * @throws AllwriteError with the reason if the backup is invalid
  */
-async function verify(
-  from: DestinationOptions,
-  name: string | undefined,
-  work: string,
-  pgBin: unknown,
-): Promise<string> {
+async function verify(from: ArchiveSource, name: string | undefined, work: string, pgBin: unknown): Promise<string> {
   const { gapsText, inspectBackup, latestRestorePoint, requireNoProblems } = await loadBackupModule()
   const archive = await openArchiveAt(from)
   const copy = name === undefined ? archive.copies.at(-1) : archive.copies.find((one) => one.name === name)

@@ -1,0 +1,57 @@
+/**
+ * Chooses the history that a reader of a destination sees, and describes the parts that it omits.
+ *
+ * @module
+ */
+import { AllwriteError } from '../../core/errors.ts'
+import { listBackups } from '../archive/catalog.ts'
+import { listFrames } from '../archive/journal-archive.ts'
+import type { Destination } from '../destination/destination.ts'
+import { historyName, sharedUntil, type History } from './history.ts'
+import { readHistories, type StoredHistory } from './stored.ts'
+import { viewHistory } from './view.ts'
+
+export interface ChosenHistory {
+  readonly destination: Destination
+  /** Messages for the user. There are none unless the destination knows of a failover. */
+  readonly notices: readonly string[]
+}
+
+/**
+ * @param name the history to read. By default, it is the surviving one.
+ * @throws AllwriteError configuration if the destination contains no archive, or no such history
+ */
+export const chooseHistory = async (root: Destination, name?: string): Promise<ChosenHistory> => {
+  const all = await readHistories(root)
+  const surviving = all.at(-1)!
+  const chosen = name === undefined ? surviving : all.find((one) => historyName(one) === name)
+  if (chosen === undefined) {
+    throw new AllwriteError('configuration', `there is no history "${name}" in "${root.name}"`, {
+      detail: `The destination contains ${all.map(historyName).join(', ')}.`,
+    })
+  }
+  const destination = viewHistory(all, chosen)
+  if (chosen !== surviving) return { destination, notices: [`warning: ${abandonedText(chosen, surviving)}`] }
+  const abandoned = await Promise.all(all.slice(0, -1).map((one) => describeAbandoned(one, surviving)))
+  const { region, after } = surviving.branches.at(-1)!
+  const using = `using history ${historyName(surviving)}, which the failover to region "${region}" started after position ${after}`
+  return { destination, notices: all.length === 1 ? [] : [using, ...abandoned.flat()] }
+}
+
+export const abandonedText = (history: History, surviving: History): string =>
+  `a failover abandoned history ${historyName(history)} after position ${sharedUntil(history, surviving)}; the cluster continued with history ${historyName(surviving)}`
+
+const describeAbandoned = async (history: StoredHistory, surviving: History): Promise<readonly string[]> => {
+  const until = sharedUntil(history, surviving)
+  const backups = (await listBackups(history.objects)).filter(({ position }) => position > until)
+  const end = (await listFrames(history.objects)).reduce((highest, { last }) => Math.max(highest, last), 0)
+  const parts = [
+    ...(end > until ? [`positions ${until + 1} to ${end}`] : []),
+    ...backups.map(({ name }) => `backup ${name}`),
+  ]
+  if (parts.length === 0) return []
+  const name = historyName(history)
+  return [
+    `abandoned by a failover: ${parts.join(', ')} of history ${name}; to read that history, add --history ${name}`,
+  ]
+}

@@ -1,0 +1,41 @@
+/**
+ * The options of `up` and `join` that set the backup schedule. Pure.
+ *
+ * @module
+ */
+import type { Schedule } from '../../backup/schedule.ts'
+import { AllwriteError } from '../../core/errors.ts'
+import { defaults, parseDuration } from '../config/options.ts'
+import type { Fields } from '../json.ts'
+
+/** Parses `--backup-retain`. A unit is required, because `7` would otherwise keep seven seconds instead of seven days. */
+export function parseRetention(text: string): number {
+  if (/[a-z]/i.test(text)) return parseDuration(text)
+  throw new AllwriteError('configuration', `invalid retention period: "${text}"`, {
+    detail: 'Expected a number with a unit, such as 7d.',
+  })
+}
+
+/**
+ * Returns undefined if the machine has no destination, or the schedule is off.
+ * @param fields the parsed options
+ * @throws AllwriteError configuration
+ */
+export function readBackupSchedule(destination: string | undefined, fields: Fields): Schedule | undefined {
+  const { backupEvery, backupRetain } = fields
+  // The status and the log show the destination.
+  if (/^s3:\/\/[^/]*[:@]/.test(destination ?? '')) {
+    throw new AllwriteError('configuration', '--backup-to must not contain credentials or a port', {
+      hint: 'Set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL instead.',
+    })
+  }
+  if (backupEvery === false) return undefined
+  if (destination === undefined) {
+    if (backupEvery === undefined && backupRetain === undefined) return undefined
+    throw new AllwriteError('configuration', '--backup-every and --backup-retain require --backup-to')
+  }
+  return {
+    everyMs: typeof backupEvery === 'number' ? backupEvery : parseDuration(defaults.backupEvery),
+    retainMs: typeof backupRetain === 'number' ? backupRetain : parseDuration(defaults.backupRetain),
+  }
+}
