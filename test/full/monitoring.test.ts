@@ -184,7 +184,10 @@ test(
       })
     assert.deepEqual(await alertNames(), [])
     more = gauges([3 * 86_400, 600, 15, 1e6, 0, Date.now() / 1000 + 86_400])
+    more += 'allwrite_backup_active 0\nallwrite_backup_failure{reason="no bucket"} 1\n'
     await untilAlerts(
+      'BackupFailing',
+      'BackupNotRunning',
       'BackupOld',
       'ArchiveLagging',
       'JournalNearCap',
