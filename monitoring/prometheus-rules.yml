@@ -99,7 +99,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: No machine of the cluster has recorded a backup
-          description: 'Start the machines with --backup-to.'
+          description: 'Start the machines with --backup-to and --backup-every.'
 
       - alert: AllwriteBackupOld
         expr: min by (job, cluster) (allwrite_backup_age_seconds) > 2 * 86400
@@ -131,7 +131,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: No machine runs the cluster's backups
-          description: A machine of the primary region needs --backup-to, a node and a quorum.
+          description: A machine of the primary region needs a backup schedule, a node and a quorum.
 
       - alert: AllwriteJournalNearCap
         expr: >-

@@ -28,6 +28,9 @@ export const needsS3: string | false =
     ? 'micromamba, which brings MinIO, is not installed'
     : false
 
+/** Returns MinIO's directory. A test bed has no route to a registry, so call this before entering one. */
+export const installS3 = (): Promise<string> => provideFromCondaForge(minio)
+
 export interface TestS3 extends AsyncDisposable {
   /** An empty bucket: `s3://…`. */
   readonly bucket: string
@@ -52,7 +55,7 @@ export const s3Env = (address: string) => ({
 
 /** Starts the service, and resolves when its bucket exists. */
 export const startS3 = async (): Promise<TestS3> => {
-  const program = join(await provideFromCondaForge(minio), minio.program)
+  const program = join(await installS3(), minio.program)
   // On a real disk, MinIO's fsync for each object would take most of a test's time.
   const memory = '/dev/shm'
   const folder = mkdtempSync(join(existsSync(memory) ? memory : tmpdir(), 'allwrite-s3-'))

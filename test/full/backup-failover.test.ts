@@ -57,7 +57,7 @@ test(
     const [scheduled, followed] = [join(root, 'scheduled'), join(root, 'followed')]
     const bed = createTestBed(2)
     {
-      await using regions = await startRegions(bed, ['us', 'eu'], ['--backup-to', scheduled])
+      await using regions = await startRegions(bed, ['us', 'eu'], ['--backup-to', scheduled, '--backup-every', '1d'])
       const [us, eu] = [regions.machines[0]!, regions.machines[1]!]
       const note = ({ cluster }: Machine, text: string) => query(cluster.url, `insert into note values ('${text}')`)
       // This follower's machine loses its journal and its node when it returns.

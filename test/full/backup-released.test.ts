@@ -20,8 +20,9 @@ const continueArchive = async (release: string, destination: string): Promise<vo
     await cluster.command(['backup', '--to', destination])
     await query(cluster.url, 'insert into note values (1)')
     await cluster.stop()
-    process.env['ALLWRITE_BACKUP_TO'] = destination
-    await cluster.upgrade().finally(() => delete process.env['ALLWRITE_BACKUP_TO'])
+    const schedule = { ALLWRITE_BACKUP_TO: destination, ALLWRITE_BACKUP_EVERY: '1d' }
+    Object.assign(process.env, schedule)
+    await cluster.upgrade().finally(() => Object.keys(schedule).forEach((name) => delete process.env[name]))
     await query(cluster.url, 'insert into note values (2)')
     await untilBackups(cluster, 'there is a scheduled backup', ({ lastBackup }) => lastBackup !== null)
   }

@@ -64,7 +64,7 @@ test(
   { ...options, skip: needsCluster || needsEtcd },
   async () => {
     const destination = join(root, 'takeover')
-    const args = ['--backup-to', destination]
+    const args = ['--backup-to', destination, '--backup-every', '1d']
     await using first = await startCluster({ nodes: 1, room: 1, fsync: true, args })
     await using second = await startCluster({ nodes: 1, room: 1, joins: first, args })
     await using witness = await startCluster({ nodes: 0, joins: first, args })

@@ -249,10 +249,14 @@ test('backup: a restore produces a working cluster', options, async () => {
   await restored.end()
 })
 
-test('backup: a cluster with a destination backs itself up', options, async () => {
+test('backup: a cluster with a schedule backs itself up', options, async () => {
   own.set('/mnt/backups', join(root, 'scheduled-backups'))
   const scheduled = { ALLWRITE_DATA: 'scheduled', ALLWRITE_NODES: '1' }
-  const server = await begin('allwrite up --backup-to /mnt/backups', /backup: following the journal/, scheduled)
+  const server = await begin(
+    'allwrite up --backup-to /mnt/backups --backup-every 1d',
+    /backup: following the journal/,
+    scheduled,
+  )
   assert.match(await type('allwrite status', scheduled), /running on m1\nlast base backup: 2/)
   await server.end()
 })

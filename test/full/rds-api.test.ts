@@ -72,17 +72,7 @@ const writers = async () =>
 
 before(async () => {
   if (skip !== false) return
-  const args = [
-    '--name',
-    'shop',
-    '--backup-to',
-    backups,
-    '--backup-every',
-    'off',
-    '--backtrack-window',
-    '1h',
-    ...(await tlsArguments(root)),
-  ]
+  const args = ['--name', 'shop', '--backup-to', backups, '--backtrack-window', '1h', ...(await tlsArguments(root))]
   cluster = await startCluster({ nodes: 2, room: 87, args })
   access = await rdsAccessOf(cluster)
   secrets.push(access.aws.secretAccessKey)

@@ -20,18 +20,19 @@ test('the active machine keeps the backups, unless it is impaired and another on
 test('if the active machine is away, the status says that no machine runs the backups, and the lag grows', () => {
   const away = machines({ isActive: true, backup: { position: 5, ms: 0 }, archived: { position: 9, ms: 1_000 } })
   deepEqual(backupLines(backupStatusOf([], away, 61_000), String).slice(1), [
-    'backups to /b: not running; the primary region needs a machine with --backup-to and a node',
+    'backups to /b: not running; the primary region needs a machine with --backup-every and a node',
     'last base backup: 1970-01-01T00:00:00.000Z, at position 5',
     'archive lag: 60 s, at position 9',
   ])
   equal(backupStatusOf([], [], 0), undefined)
 })
 
-test('a destination turns the schedule on, and options that would lose backups or show a secret are rejected', () => {
-  deepEqual(readBackupSchedule('/b', {}), { everyMs: 86_400_000, retainMs: 7 * 86_400_000 })
+test('only an interval turns the schedule on, and options that would lose backups or show a secret are rejected', () => {
+  deepEqual(readBackupSchedule('/b', { backupEvery: 1_000 }), { everyMs: 1_000, retainMs: 7 * 86_400_000 })
   equal(readBackupSchedule('/b', { backupEvery: false }), undefined)
-  equal(readBackupSchedule(undefined, {}), undefined)
-  throws(() => readBackupSchedule(undefined, { backupEvery: 1_000 }), /require --backup-to/)
+  equal(readBackupSchedule('/b', {}), undefined)
+  throws(() => readBackupSchedule('/b', { backupRetain: 1_000 }), /requires --backup-every/)
+  throws(() => readBackupSchedule(undefined, { backupEvery: 1_000 }), /requires --backup-to/)
   throws(() => readBackupSchedule('s3://key:secret@bucket', {}), /must not contain credentials/)
   throws(() => parseRetention('7'), /invalid retention period/)
 })

@@ -17,7 +17,7 @@ export function parseRetention(text: string): number {
 }
 
 /**
- * Returns undefined if the machine has no destination, or the schedule is off.
+ * Returns undefined if the machine has no schedule.
  * @param fields the parsed options
  * @throws AllwriteError configuration
  */
@@ -29,13 +29,13 @@ export function readBackupSchedule(destination: string | undefined, fields: Fiel
       hint: 'Set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL instead.',
     })
   }
-  if (backupEvery === false) return undefined
-  if (destination === undefined) {
-    if (backupEvery === undefined && backupRetain === undefined) return undefined
-    throw new AllwriteError('configuration', '--backup-every and --backup-retain require --backup-to')
-  }
+  if (backupEvery === undefined && backupRetain !== undefined)
+    throw new AllwriteError('configuration', '--backup-retain requires --backup-every')
+  // A destination alone serves only the RDS API's snapshots. Retention must not delete from it unasked.
+  if (typeof backupEvery !== 'number') return undefined
+  if (destination === undefined) throw new AllwriteError('configuration', '--backup-every requires --backup-to')
   return {
-    everyMs: typeof backupEvery === 'number' ? backupEvery : parseDuration(defaults.backupEvery),
+    everyMs: backupEvery,
     retainMs: typeof backupRetain === 'number' ? backupRetain : parseDuration(defaults.backupRetain),
   }
 }

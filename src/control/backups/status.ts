@@ -61,7 +61,7 @@ export function backupLines(status: BackupStatus | undefined, highlight: (line: 
     '',
     machine === null
       ? highlight(
-          `backups to ${destination}: not running; the primary region needs a machine with --backup-to and a node`,
+          `backups to ${destination}: not running; the primary region needs a machine with --backup-every and a node`,
         )
       : `backups to ${destination}: running on ${machine}`,
     `last base backup: ${lastBackup === null ? 'none known' : `${lastBackup.time}, at position ${lastBackup.position}`}`,

@@ -186,7 +186,7 @@ export const withRunOptions = (command: Command): Command =>
     .addOption(
       checkedOption(
         '--backup-every <time>',
-        `interval between base backups; off also disables continuous archiving (default: ${defaults.backupEvery})`,
+        'interval between base backups, such as 1d; also enables continuous archiving (default: off)',
         'ALLWRITE_BACKUP_EVERY',
         parseVerifyEvery,
       ),

@@ -92,7 +92,6 @@ export const defaults = {
   copyRate: '32MB',
   slotWal: '4GB',
   verifyEvery: '24h',
-  backupEvery: '1d',
   backupRetain: '7d',
   logLevel: 'info',
   logFormat: 'json',

@@ -3,12 +3,14 @@
  * built image. The tests share one release and run in order.
  */
 import assert from 'node:assert/strict'
-import { writeFileSync } from 'node:fs'
+import { connect, createServer } from 'node:net'
+import { pipeline } from 'node:stream'
 import { after, before, test } from 'node:test'
 import { withClient } from '#testing/client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { needsEtcd } from '#testing/etcd.ts'
 import { describeErrors, lostRows, startLoad, type Load } from '#testing/load.ts'
+import { installS3, startS3 } from '#testing/s3.ts'
 import { loadTableWithoutKey } from '#testing/test-bed/machines.ts'
 import { createTestBed, enterTestBed, needsTestBed, switchAddress } from '#testing/test-bed/network-namespaces.ts'
 import { missing } from '#testing/tools.ts'
@@ -20,6 +22,7 @@ import { startKubelet, type Kubelet, type RunningPod } from './kubelet.ts'
 const skip = needsCluster || needsTestBed || needsEtcd || missing('micromamba')
 if (skip === false) {
   await installKubernetes()
+  await installS3()
   process.env['ALLWRITE_TEST_IMAGE'] ??= JSON.stringify(buildImage())
 }
 enterTestBed()
@@ -106,7 +109,6 @@ before(async () => {
   kubelet = startKubelet(plane, 'shop', JSON.parse(process.env['ALLWRITE_TEST_IMAGE']!), hosts)
 })
 after(async () => {
-  if (process.env['PODLOG']) writeFileSync(process.env['PODLOG'], kubelet.output())
   await load?.stop()
   await kubelet?.[Symbol.asyncDispose]()
   await plane?.[Symbol.asyncDispose]()
@@ -203,17 +205,33 @@ step('the cluster scales from 3 to 5 machines and back', async () => {
   await assertNothingLost()
 })
 
-step('an upgrade replaces one pod at a time', async () => {
+step('an upgrade replaces one pod at a time, and turns on backups that can be restored', async () => {
+  await using s3 = await startS3()
+  // MinIO listens on the switch's loopback interface, which the pods cannot reach.
+  const port = Number(new URL(s3.env['AWS_ENDPOINT_URL']!).port)
+  createServer((socket) => pipeline(socket, connect(port, '127.0.0.1'), socket, () => undefined))
+    .listen(9000, switchAddress)
+    .unref()
+  const credentials = Object.entries({ ...s3.env, AWS_ENDPOINT_URL: `http://${switchAddress}:9000` })
+  await plane.sh(
+    'kubectl -n shop create secret generic s3 --from-env-file=/dev/stdin',
+    credentials.map((pair) => pair.join('=')).join('\n'),
+  )
   const old = [...kubelet.pods.values()]
   let fewest = 3
   const timer = setInterval(() => {
     fewest = Math.min(fewest, [...kubelet.pods.values()].filter(({ isReady }) => isReady).length)
   }, 100)
   await type(
-    'helm upgrade shop packaging/helm/allwrite -n shop --reset-then-reuse-values --set image.tag=0.4.1 --wait --timeout 9m',
+    'helm upgrade shop packaging/helm/allwrite -n shop --reset-then-reuse-values --set backup.to=s3://backups/shop,backup.credentialsSecret=s3 --wait --timeout 9m',
   ).finally(() => clearInterval(timer))
   await untilReplaced(old)
   assert.deepEqual([await untilSettled(3), fewest], [['m2', 'm3', 'm4'], 2])
   await assertNothingLost()
+  await load!.stop()
+  await until('there is a base backup', async () => (await status()).backups.lastBackup !== null, patiently)
+  await type('kubectl -n shop exec shop-0 -- allwrite backup verify s3://backups/shop --work /var/lib/allwrite')
+  await type('kubectl -n shop exec shop-0 -- allwrite config set work_mem=16MB')
+  assert.match(await type(`kubectl -n shop exec shop-1 -- allwrite psql -c 'show work_mem'`), /16MB/)
   await type('kubectl -n shop exec shop-0 -- allwrite verify --fast')
 })
