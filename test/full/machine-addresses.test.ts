@@ -26,7 +26,7 @@ const machineOn = (context: TestContext, number: number, name?: string) => {
   const host = hosts[number - 1]!
   const dir = join(root, String(number))
   const env = { ...process.env, ALLWRITE_DATA: dir, ALLWRITE_LISTEN: '0.0.0.0' }
-  const [enter = '', ...args] = [...host.enter, 'sh', '-c']
+  const [enter, ...args] = [...host.enter, 'sh', '-c']
   const words = (line: string) => [...args, `exec ${line.replace('allwrite', allwriteBin)}`]
   let [address, output] = [host.address, '']
   let stop = async (): Promise<unknown> => undefined

@@ -8,7 +8,7 @@ import { randomUUID } from 'node:crypto'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import type { Address } from '../../link/guest.ts'
-import { serveLink } from '../../link/server.ts'
+import { serveLink, type LinkOptions } from '../../link/server.ts'
 import { runtimeDir } from '../../postgres/index.ts'
 import { issueCertificate, makeAuthority } from '../../trust/certificates.ts'
 import { defaults, endpointPorts, machinePorts, type PeerOptions, type UpOptions } from '../config/options.ts'
@@ -64,7 +64,7 @@ export const meetPeers = async (
       hint: 'Add this machine to the list. If its name does not resolve to one of its interfaces, pass the name with --address.',
     })
   }
-  await using _lock = await lockCluster(dir)
+  await using _ = await lockCluster(dir)
   if (isRemoved) onProgress(`this machine was removed from the cluster; moved its data to "${setMachineAside(dir)}"`)
   const options = { ...requested, dir, basePort, address: self.host }
   const hasJoined = await meet({ options, self, read, onProgress, signal })
@@ -83,11 +83,14 @@ const meet = async (rendezvous: Rendezvous): Promise<boolean> => {
     peers: peers.map(addressKey),
   })
   let waitingFor = 'the peers have not been asked yet'
-  await using _http = await serveWaiting(options.listen, endpointPorts(options.basePort).http, () => waitingFor)
-  await using _probes = await serveProbes(rendezvous, async (request) => {
-    const declaration = read()
-    return answerProbe(request, declaration.secret, stateOf(declaration))
-  })
+  await using _ = await serveWhileWaiting(
+    rendezvous,
+    () => waitingFor,
+    async (request) => {
+      const declaration = read()
+      return answerProbe(request, declaration.secret, stateOf(declaration))
+    },
+  )
   for (let round = 0; !signal.aborted; round++) {
     const declaration = read()
     const { peers, secret } = declaration
@@ -131,27 +134,34 @@ const tryJoin = async (
   }
 }
 
-/** Offers the join service on the link's port, with a certificate that nobody verifies. */
-const serveProbes = async ({ options, self }: Rendezvous, answer: LineHandler): Promise<AsyncDisposable> => {
+/** Serves the health checks, and offers the join service on the link's port, with a certificate that nobody verifies. */
+const serveWhileWaiting = async (
+  { options, self }: Rendezvous,
+  reason: () => string,
+  answer: LineHandler,
+): Promise<AsyncDisposable> => {
   const authority = await makeAuthority('allwrite')
   const certificate = await issueCertificate(authority, { name: 'peer', hosts: [self.host] })
   const socket = socketsIn(runtimeDir(options.dir)).join
-  const service = await serveLines(socket, answer)
-  const link = await serveLink({
+  const link: LinkOptions = {
     host: listenAddressFor(options.listen, self.host),
     port: self.port,
     credentials: { ca: authority.cert, ...certificate },
     offers: () => new Map([[serviceNames.join, { socket }]]),
     guests: new Set([serviceNames.join]),
     revoked: [],
-  }).catch(async (thrown: unknown) => {
-    await service[Symbol.asyncDispose]()
+  }
+  const servers: AsyncDisposable[] = []
+  const close = async (): Promise<void> => {
+    for (const server of servers.toReversed()) await server[Symbol.asyncDispose]()
+  }
+  try {
+    servers.push(await serveWaiting(options.listen, endpointPorts(options.basePort).http, reason))
+    servers.push(await serveLines(socket, answer))
+    servers.push(await serveLink(link))
+    return { [Symbol.asyncDispose]: close }
+  } catch (thrown) {
+    await close()
     throw thrown
-  })
-  return {
-    async [Symbol.asyncDispose]() {
-      await link[Symbol.asyncDispose]()
-      await service[Symbol.asyncDispose]()
-    },
   }
 }

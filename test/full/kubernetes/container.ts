@@ -67,7 +67,10 @@ export const startContainer = (options: ContainerOptions): Container => {
   const [program = '', ...words] = [
     ...host.enter,
     ...'unshare --pid --ipc --mount-proc --kill-child'.split(' '),
-    ...['sh', '-ec', `${mountCommands(options).join('; ')}; exec "$@"`, 'sh'],
+    'sh',
+    '-ec',
+    `${mountCommands(options).join('; ')}; exec "$@"`,
+    'sh',
     ...asUser,
     ...command,
     ...args,

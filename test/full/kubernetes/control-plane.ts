@@ -33,9 +33,9 @@ export interface ControlPlane extends AsyncDisposable {
   /** Sends a request to the API server. Returns undefined if the object does not exist. */
   readonly api: (method: string, path: string, body?: object) => Promise<ApiObject>
   /** Runs a shell command in the checkout, with helm and kubectl configured. */
-  readonly attempt: (command: string, input?: string) => Promise<ToolResult>
+  readonly attempt: (command: string) => Promise<ToolResult>
   /** Like `attempt`, but the command must succeed. Returns its output. */
-  readonly sh: (command: string, input?: string) => Promise<string>
+  readonly sh: (command: string) => Promise<string>
 }
 
 /** @param advertised an address of this machine other than loopback, which the API server requires but does not listen on */
@@ -110,13 +110,12 @@ export const startControlPlane = async (advertised: string): Promise<ControlPlan
   })
 
   const env = { KUBECONFIG: path('kubeconfig'), HOME: dir }
-  const attempt: ControlPlane['attempt'] = (command, input = '') =>
-    run('sh', ['-c', command], { cwd: root, env, input, msMax: 560_000 })
+  const attempt: ControlPlane['attempt'] = (command) => run('sh', ['-c', command], { cwd: root, env, msMax: 560_000 })
   return {
     api,
     attempt,
-    async sh(command, input) {
-      const { code, stdout, stderr } = await attempt(command, input)
+    async sh(command) {
+      const { code, stdout, stderr } = await attempt(command)
       assert.equal(code, 0, `${command}\n${stdout}${stderr}`)
       assert.doesNotMatch(stderr, /warning/i, command)
       return stdout

@@ -158,7 +158,8 @@ step(
     const old = pod(0)
     await type('kubectl -n shop delete pod shop-0')
     await untilReplaced([old])
-    assert.deepEqual(await untilSettled(3).finally(() => others.stop()), ['m1', 'm2', 'm3'])
+    assert.deepEqual(await untilSettled(3), ['m1', 'm2', 'm3'])
+    await others.stop()
     assert.equal(describeErrors(others), 'none')
     await assertNothingLost()
   },
@@ -212,11 +213,9 @@ step('an upgrade replaces one pod at a time, and turns on backups that can be re
   createServer((socket) => pipeline(socket, connect(port, '127.0.0.1'), socket, () => undefined))
     .listen(9000, switchAddress)
     .unref()
-  const credentials = Object.entries({ ...s3.env, AWS_ENDPOINT_URL: `http://${switchAddress}:9000` })
-  await plane.sh(
-    'kubectl -n shop create secret generic s3 --from-env-file=/dev/stdin',
-    credentials.map((pair) => pair.join('=')).join('\n'),
-  )
+  const stringData = { ...s3.env, AWS_ENDPOINT_URL: `http://${switchAddress}:9000` }
+  await plane.api('POST', '/api/v1/namespaces/shop/secrets', { metadata: { name: 's3' }, stringData })
+  const machines = await untilSettled(3)
   const old = [...kubelet.pods.values()]
   let fewest = 3
   const timer = setInterval(() => {
@@ -226,7 +225,7 @@ step('an upgrade replaces one pod at a time, and turns on backups that can be re
     'helm upgrade shop packaging/helm/allwrite -n shop --reset-then-reuse-values --set backup.to=s3://backups/shop,backup.credentialsSecret=s3 --wait --timeout 9m',
   ).finally(() => clearInterval(timer))
   await untilReplaced(old)
-  assert.deepEqual([await untilSettled(3), fewest], [['m2', 'm3', 'm4'], 2])
+  assert.deepEqual([await untilSettled(3), fewest], [machines, 2])
   await assertNothingLost()
   await load!.stop()
   await until('there is a base backup', async () => (await status()).backups.lastBackup !== null, patiently)
