@@ -225,7 +225,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
       listenAt,
       registry: registry.now,
       refreshRegistry: registry.refresh,
-      onPoll: () => reportQuorum(),
+      onPoll: () => onEtcdPoll(),
       isLive: (machine) => others.get(machine)?.isLive ?? false,
       onProgress: options.onProgress,
     })
@@ -343,6 +343,15 @@ export const openMachines = (options: MachinesOptions): Machines => {
     else if (performance.now() - quorumSeenAt < quorumGraceMs) return
     if (missing !== reportedQuorum) options.onProgress(missing ?? 'quorum reached')
     reportedQuorum = missing
+  }
+
+  let hadNeededVote = cluster.file.journal === undefined
+  const onEtcdPoll = (): void => {
+    reportQuorum()
+    const machines = status()
+    // A poll without a quorum says nothing about the votes. One slow poll must not take all machines out of service.
+    if (machines === undefined || missingQuorum(machines) === undefined)
+      hadNeededVote = machines === undefined || hasNeededVote(machines, machineName(self().machine))
   }
 
   /** Records the removal if another machine has revoked this one. A machine that sends its reports has not. */
@@ -499,11 +508,8 @@ export const openMachines = (options: MachinesOptions): Machines => {
       if (registry.isShared) await registry.change((before) => ({ ...before, paused }))
     },
     get hasNeededVote() {
-      const { machine = 1, journal } = cluster.file
-      const machines = status()
-      return (
-        journal !== ownEtcd || !usesEtcd() || machines === undefined || hasNeededVote(machines, machineName(machine))
-      )
+      const { journal } = cluster.file
+      return journal !== ownEtcd || !usesEtcd() || others.size === 0 || hadNeededVote
     },
     get peers() {
       return peerList.keys

@@ -1,7 +1,7 @@
 import { deepEqual, equal, match } from 'node:assert/strict'
 import { test } from 'node:test'
 import type { MachineStatus } from '../status.ts'
-import { missingQuorum, quorumWarnings, removalWarning } from './quorum.ts'
+import { hasNeededVote, missingQuorum, quorumWarnings, removalWarning } from './quorum.ts'
 
 type State = Partial<MachineStatus>
 
@@ -43,4 +43,16 @@ test('a machine without a quorum names the machines that it waits for', () => {
 test('a removal warns if it leaves fewer than three machines', () => {
   match(removalWarning(2) ?? '', /one voting member/)
   equal(removalWarning(3), undefined)
+})
+
+test('a machine is needed as a voter until it has a running member, or the others have all votes', () => {
+  const clusterOf = (...machines: readonly Partial<MachineStatus>[]): MachineStatus[] =>
+    machines.map((one, at) => ({ id: `m${at + 1}`, address: '', state: 'up', vote: true, etcd: 'up', ...one }))
+  const learner = { vote: false }
+  equal(hasNeededVote(clusterOf({}, {}, {}), 'm3'), true)
+  equal(hasNeededVote(clusterOf({}, {}, { etcd: 'down' }), 'm3'), false)
+  equal(hasNeededVote(clusterOf({}, {}, learner), 'm3'), false)
+  equal(hasNeededVote(clusterOf({}, {}, {}, learner), 'm4'), true)
+  // The vote of the machine's former self does not count.
+  equal(hasNeededVote(clusterOf({ state: 'leaving' }, {}, {}, learner), 'm4'), false)
 })

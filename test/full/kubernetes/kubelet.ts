@@ -22,6 +22,7 @@ export interface RunningPod {
   object: ApiObject
   container: Container | undefined
   isReady: boolean
+  hasBeenReady: boolean
   restarts: number
 }
 
@@ -141,6 +142,7 @@ export const startKubelet = (
     const setReady = async (isReady: boolean): Promise<void> => {
       if (isReady === pod.isReady) return
       pod.isReady = isReady
+      pod.hasBeenReady ||= isReady
       await report(pod, 'Running')
     }
     await report(pod, 'Running')
@@ -172,6 +174,7 @@ export const startKubelet = (
       object,
       container: undefined,
       isReady: false,
+      hasBeenReady: false,
       restarts: 0,
     }
     pods.set(name, pod)

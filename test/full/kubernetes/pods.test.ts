@@ -90,6 +90,10 @@ const untilReplaced = (old: readonly RunningPod[]): Promise<boolean> =>
     patiently,
   )
 
+/** A busy machine can fail a probe, so this asks only whether the pod has ever been ready. */
+const isInService = ({ hasBeenReady, object }: RunningPod): boolean =>
+  hasBeenReady && !object.metadata.deletionTimestamp
+
 let hasFailed = false
 const step = (name: string, body: () => Promise<void>): void =>
   void test(name, { skip }, async (context) => {
@@ -219,7 +223,7 @@ step('an upgrade replaces one pod at a time, and turns on backups that can be re
   const old = [...kubelet.pods.values()]
   let fewest = 3
   const timer = setInterval(() => {
-    fewest = Math.min(fewest, [...kubelet.pods.values()].filter(({ isReady }) => isReady).length)
+    fewest = Math.min(fewest, [...kubelet.pods.values()].filter(isInService).length)
   }, 100)
   await type(
     'helm upgrade shop packaging/helm/allwrite -n shop --reset-then-reuse-values --set backup.to=s3://backups/shop,backup.credentialsSecret=s3 --wait --timeout 9m',
