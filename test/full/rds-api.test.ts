@@ -131,7 +131,7 @@ test('an invalid request gets the error code of RDS, and changes nothing', { ski
     Code: 'InvalidAction',
     message: /allwrite up/,
   })
-  await assert.rejects(rds.describeDBParameterGroups({}), { Code: 'InvalidAction', message: /postgresql\.conf/ })
+  await assert.rejects(rds.describeDBParameterGroups({}), { Code: 'InvalidAction', message: /allwrite config set/ })
   assert(!existsSync(join(cluster.dir, 'rds.json')))
 })
 

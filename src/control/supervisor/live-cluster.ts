@@ -165,6 +165,8 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       const staleMs = agentStatus && staleMsOf(agentStatus.position)
       return hasRegions && { region: regions.regionOfNode(id), ...(staleMs !== undefined && { staleMs }) }
     }
+    // A removed node stays assigned until the database's next write.
+    const assignments = (writeNodes()?.assignments ?? []).filter((one) => nodes.some(({ id }) => id === one.node))
     const trouble = regions.trouble ?? parts.journalWatch.trouble
     return {
       state,
@@ -179,7 +181,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       endpoints: [...options.endpoints, ...created].map(({ name, kind, port }) => ({ name, kind, url: urls.at(port) })),
       paused: isPaused(),
       pinned: epoch === 0 ? null : { epoch, node: `n${node}` },
-      writeNodes: (writeNodes()?.assignments ?? []).map((one) => ({
+      writeNodes: assignments.map((one) => ({
         database: one.database,
         node: `n${one.node}`,
         ...(hasRegions && { region: one.region }),

@@ -23,9 +23,8 @@ CREATE INDEX IF NOT EXISTS written_row_index ON allwrite.written_row (request, r
 REVOKE ALL ON allwrite.row_change, allwrite.written_row FROM PUBLIC;
 
 -- The state of one change: the ctid of its row, the reason why it must not be written, and the current values of the columns that differ.
-DO $$ BEGIN
-  IF to_regtype('allwrite.row_match') IS NULL THEN CREATE TYPE allwrite.row_match AS (number integer, place tid, conflict text, present jsonb); END IF;
-END $$;
+-- Only its row type is used. Dumps omit the tables of this schema, but not its composite types (catalog/extension-members.ts).
+CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.row_match (number integer, place tid, conflict text, present jsonb);
 
 -- Lists the stored columns. as_text prints the value of row "o". The type has no modifier, so that a value that is too long is not truncated.
 CREATE OR REPLACE FUNCTION allwrite.row_columns(target regclass) RETURNS TABLE (name text, as_text text, type text, assignable boolean)
