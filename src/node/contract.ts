@@ -107,9 +107,15 @@ export interface Submission {
   readonly participant: Participant
   /** The login role. Absent for the node's own transactions. */
   readonly user?: string
-  /** The number of client transactions batched into this one. @default 1 */
-  readonly transactions?: number
+  readonly batch?: Batch | undefined
   readonly conditions?: readonly Condition[]
+}
+
+/** The autocommit statements that share one transaction (session/batching). */
+export interface Batch {
+  readonly statements: number
+  /** The LSN at which each statement after the first began. Empty unless the journal keeps history. */
+  readonly boundaries: readonly number[]
 }
 
 /** What a record depends on besides its own rows. */

@@ -312,6 +312,35 @@ test('an undo is rejected if DDL, TRUNCATE or missing old values keep it from be
   )
 })
 
+test('an undo reverses one statement of a batch, and keeps the statements of other clients', { skip }, async () => {
+  await client.query(`create table batched (id int primary key, n int);
+    create table batched_child (id int primary key references batched on delete cascade)`)
+  const writers = await Promise.all([1, 1, 1, 1, 1].map((node) => cluster.connect(node)))
+  const statements = [
+    'insert into batched values (4, 0) on conflict do nothing',
+    'update batched set n = 1 where id = 0',
+    'with gone as (delete from batched where id = 1) update batched set n = 9 where id = 2',
+    'update batched set n = 1 where id = 3',
+    'insert into batched values (5, 0)',
+  ]
+  await until('the mistake shares a transaction with two other statements', async () => {
+    await client.query(
+      'delete from batched; insert into batched select generate_series(1, 3), 0; insert into batched_child values (1)',
+    )
+    await Promise.all(writers.map((writer, i) => writer.query(statements[i]!)))
+    return (
+      (await column('select 1 from batched where xmin::text = (select xmin::text from batched where id = 2)')).length >=
+      3
+    )
+  })
+  await Promise.all(writers.map((writer) => writer.end()))
+  const [id] = await column(`select id from allwrite.find_transactions(only_table => 'batched_child', max_count => 1)`)
+  await undo(String(id))
+  assert.deepEqual(await rowsOf('batched'), ['(1,0)', '(2,0)', '(3,1)', '(4,0)', '(5,0)'])
+  assert.deepEqual(await rowsOf('batched_child'), ['(1)'])
+  await assertAllEqual(cluster)
+})
+
 test('transactions that share a position are undone separately', { skip }, async () => {
   await client.query('create table shared (id int primary key)')
   const writers = await Promise.all([1, 1, 1, 1].map((node) => cluster.connect(node)))

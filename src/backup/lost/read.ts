@@ -168,7 +168,7 @@ export const readLostTransactions = async (source: LostSource, visitor: LostVisi
   await readCommittedChanges(reader, toPosition(Math.max(after, first - 1)), last, {
     wants: () => true,
     wantsOwn: ({ name }) => commandTables.has(name),
-    record(id) {
+    begin(id) {
       end()
       database = id
     },

@@ -116,6 +116,8 @@ export interface WritesetOptions {
   /** Present with a backtrack window or several regions. The record then includes its author and the previous values of its rows. */
   readonly past?: {
     readonly author: Author
+    /** The LSNs that separate batched statements. The record repeats its author at each. */
+    readonly boundaries?: readonly number[] | undefined
     /** Returns the narrowed form of a table whose primary key identifies its rows. */
     readonly narrowed: (relation: Relation) => NarrowedRelation | undefined
   }
@@ -199,6 +201,8 @@ class Translator implements FrameReader {
   #next: CapturedStatement | undefined
   /** The number of statements that have been placed. */
   #placed = 0
+  /** The number of boundaries between batched statements that have been marked. */
+  #marked = 0
   /** Whether a command may have renamed tables that its keys do not cover. */
   #renamesUnknown = false
   #scope: ConflictScope = 'none'
@@ -262,6 +266,7 @@ class Translator implements FrameReader {
 
   message(message: Buffer, at: number): void {
     while (this.placeStatement(at));
+    this.#markBoundaries(at)
     if (message[0] === MessageType.relation) this.#define(message)
     else if (message[0] === MessageType.truncate) {
       this.empty = false
@@ -293,6 +298,13 @@ class Translator implements FrameReader {
       return new Uint8Array(0)
     addDependencyKeys(dependencies, keys)
     return keys.pack()
+  }
+
+  #markBoundaries(upTo: number): void {
+    const { past } = this.#options
+    if (past?.boundaries === undefined) return
+    for (; (past.boundaries[this.#marked] ?? Infinity) <= upTo; this.#marked++)
+      this.#out.add(authorMessage(past.author))
   }
 
   #relationAt(local: number): Relation {

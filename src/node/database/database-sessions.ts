@@ -146,22 +146,27 @@ const nodeApiOf = (
   }
 }
 
+/** Returns true if records must include their authors and old values, for an undo or for a report of lost transactions. */
+export const keepsHistory = ({ pastSince, topology }: SessionsContext): boolean =>
+  pastSince !== undefined || topology().hasRegions
+
 const openSubmissions = (
-  { order, inspector, pastSince, wallClock, topology, clusterVersion }: SessionsContext,
+  context: SessionsContext,
   { id, schema, hooks, reservations }: Owner,
   capture: Capture,
   connect: (purpose: string) => Promise<Query>,
 ): Submissions => {
+  const { order, inspector, wallClock, topology, clusterVersion } = context
   let reader: Promise<Query> | undefined
   const requestSpeculativeApply = soleHook(hooks, 'requestSpeculativeApply')
   const narrowed = (relation: Relation): NarrowedRelation | undefined => schema.narrowed(relation, clusterVersion())
   return order.openSubmissions({
     ...(id === firstDatabase ? {} : { database: id }),
     capture,
-    build: (transaction, dependencies, kind, user) =>
+    build: (transaction, dependencies, kind, { user = '', batch }) =>
       buildWriteset(transaction, {
-        ...((pastSince !== undefined || topology().hasRegions) && {
-          past: { author: { ms: wallClock(), user }, narrowed },
+        ...(keepsHistory(context) && {
+          past: { author: { ms: wallClock(), user }, boundaries: batch?.boundaries, narrowed },
         }),
         dependencies,
         keys: schema.keys.begin({ ...kind, schemaChange: transaction.statements }),

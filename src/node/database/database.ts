@@ -30,7 +30,7 @@ import {
   mergeSchemaChanges,
   type SchemaChanges,
 } from '../catalog/schema-changes.ts'
-import { openDatabaseSessions, type DatabaseSessions, type SessionsContext } from './database-sessions.ts'
+import { keepsHistory, openDatabaseSessions, type DatabaseSessions, type SessionsContext } from './database-sessions.ts'
 import type { ApplyTarget } from '../order/executor.ts'
 import { enableFormats, prepareDatabase } from './prepare.ts'
 import { sqlOriginName } from '../recovery/progress.ts'
@@ -396,6 +396,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     batchQueues: new BatchQueues(
       createBatchableTables(query, () => classifier.state),
       reservations.hasRemote,
+      () => keepsHistory(context),
     ),
     applier,
     async startCommands(resumed) {

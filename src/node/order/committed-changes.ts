@@ -7,7 +7,7 @@
  * @module
  */
 import { databaseOf, decodeEntry } from '../../core/entry.ts'
-import { nodeName, type DatabaseId, type NodeId, type Position } from '../../core/ids.ts'
+import { nodeName, type DatabaseId, type Position } from '../../core/ids.ts'
 import type { GroupEntry, Statement, WritesetRecord } from '../../core/writeset.ts'
 import type { Journal } from '../../journal/contract.ts'
 import {
@@ -26,10 +26,10 @@ import type { Order } from './order.ts'
 import { isLargeObjectTable } from '../capture/decoder.ts'
 import { parseAuthor, type Author } from '../capture/old-values.ts'
 
-/** One transaction. */
+/** One transaction of a client: a record, or one of its batched statements. */
 export interface Transaction {
   readonly position: Position
-  /** The index of the record in its journal entry. */
+  /** Numbers the transactions of a journal entry in commit order, possibly with gaps. */
   readonly index: number
   readonly node: string
   /** Undefined if the origin node had neither a backtrack window nor peers in another region. */
@@ -50,8 +50,8 @@ export interface ChangeVisitor {
   readonly wants: (relation: Relation) => boolean
   /** Returns true to receive the rows of one of the agent's own tables too. */
   readonly wantsOwn?: (relation: Relation) => boolean
-  /** Called before the changes of each committed record. */
-  readonly record?: (database: DatabaseId) => void
+  /** Called before the changes of each transaction. */
+  readonly begin?: (database: DatabaseId) => void
   /** @param identity the replica identity before the change; undefined for an insert, and if an update left it unchanged */
   readonly change: (
     transaction: Transaction,
@@ -75,14 +75,17 @@ export interface HistoryReader {
 
 const ownSchema = 'allwrite'
 
-/** Returns a function that consumes the messages of one record. */
+/**
+ * Returns a function that consumes the messages of one record.
+ * @param begin starts the entry's next transaction
+ */
 const recordReader = (
-  head: { position: Position; index: number; node: NodeId },
+  begin: () => Transaction,
   record: WritesetRecord,
   visitor: ChangeVisitor,
 ): ((message: Buffer) => void) => {
   const relations: (Relation | undefined)[] = []
-  let transaction: Transaction = { ...head, node: nodeName(head.node), author: undefined }
+  let transaction = begin()
   let past: readonly Value[] | undefined
   /** The record's number for the table of large objects. */
   let largeObjects: number | undefined
@@ -98,6 +101,7 @@ const recordReader = (
         return
       }
       case MessageType.author:
+        if (transaction.author !== undefined) transaction = begin()
         transaction = { ...transaction, author: parseAuthor(message) }
         return
       case MessageType.past:
@@ -170,10 +174,14 @@ export const readCommittedChanges = async (
       const entry = decodeEntry(id, payload)
       if (entry.kind !== 'group' || (database !== 'all' && databaseOf(entry) !== database)) continue
       const aborted = order.abortedAt(position)
+      let count = 0
+      const begin = (): Transaction => {
+        visitor.begin?.(databaseOf(entry))
+        return { position, index: count++, node: nodeName(entry.node), author: undefined }
+      }
       for (const [index, record] of entry.records.entries()) {
-        if (aborted.includes(index)) continue
-        visitor.record?.(databaseOf(entry))
-        await readRecord(reader, entry, record, recordReader({ position, index, node: entry.node }, record, visitor))
+        if (aborted.includes(index)) count += 1
+        else await readRecord(reader, entry, record, recordReader(begin, record, visitor))
       }
     }
   }

@@ -57,7 +57,7 @@ export interface SubmissionsOptions extends SerializableTurnsOptions {
     transaction: StreamedTransaction,
     dependencies: Dependencies,
     kind: TransactionKind,
-    user: string,
+    submission: Pick<Submission, 'user' | 'batch'>,
   ) => Promise<Writeset>
   /** Builds the writeset of a transaction that holds locks but changed nothing. */
   readonly buildUnwritten: (dependencies: Dependencies, kind: TransactionKind) => Writeset
@@ -205,10 +205,10 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     changes: StreamedTransaction,
     dependencies: Dependencies,
     kind: TransactionKind,
-    user: string,
+    submission: Submission,
   ): Promise<Writeset> => {
     try {
-      return await options.build(changes, dependencies, kind, user)
+      return await options.build(changes, dependencies, kind, submission)
     } finally {
       // Dispose of the log before the record is sent, because a later error could no longer be reported to the client.
       changes.log.dispose()
@@ -263,7 +263,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const known = submission.isSchemaStable?.() ?? false
     const isSchemaStable = known instanceof Promise ? await known : known
     const kind = { isSchemaStable, keepsState: submission.keepsState === true }
-    const written = changes === undefined ? undefined : await build(changes, dependencies, kind, submission.user ?? '')
+    const written = changes === undefined ? undefined : await build(changes, dependencies, kind, submission)
     const writeset = written?.empty === false ? written : unwritten(dependencies, kind)
     if (writeset === undefined) return commitAlone(submission.participant)
     const speculative = await requestSpeculativeApply(state, writeset, captured)
@@ -351,7 +351,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
         if (outcome.kind === 'committed' && !outcome.local) orphanedAt = Math.max(orphanedAt, outcome.position)
         if (outcome.kind !== 'committed') state.speculative?.withdraw()
         if (outcome.kind === 'committed')
-          counters.countCommit(submission.transactions ?? 1, performance.now() - submittedMs)
+          counters.countCommit(submission.batch?.statements ?? 1, performance.now() - submittedMs)
         // Brute-force aborts are counted in `abort`.
         else if (outcome.kind === 'aborted' && outcome.conflict.reason !== 'brute_force')
           counters.countConflict(outcome.conflict)

@@ -35,6 +35,7 @@ export const MessageType = {
   settings: 0x47, // G
   /** The old row that the next row change replaces (node/capture/old-values.ts). */
   past: 0x50, // P
+  /** Begins a client's transaction. A record of batched statements has several. */
   author: 0x57, // W
   /** The start of a bulk load, and its rows in COPY text format (node/catalog/bulk-loads.ts). */
   load: 0x4c, // L

@@ -48,8 +48,11 @@ export class BatchQueues {
   readonly #batchQueues = new Map<string, Queue>()
   readonly #tables: BatchableTables
   readonly #hasRemoteReservation: () => boolean
+  readonly #keepsHistory: () => boolean
 
-  constructor(tables: BatchableTables, hasRemoteReservation: () => boolean) {
+  /** @param keepsHistory returns true if the journal must show which statement changed each row */
+  constructor(tables: BatchableTables, hasRemoteReservation: () => boolean, keepsHistory: () => boolean) {
+    this.#keepsHistory = keepsHistory
     this.#tables = tables
     this.#hasRemoteReservation = hasRemoteReservation
   }
@@ -67,7 +70,7 @@ export class BatchQueues {
     const key = `${fingerprint} ${context}`
     let queue = this.#batchQueues.get(key)
     if (queue === undefined) {
-      queue = new Queue(context, () => this.#batchQueues.delete(key))
+      queue = new Queue(context, this.#keepsHistory, () => this.#batchQueues.delete(key))
       this.#batchQueues.set(key, queue)
     }
     const joined = queue
@@ -87,6 +90,7 @@ interface Group {
 
 class Queue {
   readonly #context: string
+  readonly #keepsHistory: () => boolean
   readonly #onEmpty: () => void
   #waiting: Waiting[] = []
   readonly #groups = new Set<Group>()
@@ -98,8 +102,9 @@ class Queue {
   #unpipelinedRuns = 0
   #timer: NodeJS.Timeout | undefined
 
-  constructor(context: string, onEmpty: () => void) {
+  constructor(context: string, keepsHistory: () => boolean, onEmpty: () => void) {
     this.#context = context
+    this.#keepsHistory = keepsHistory
     this.#onEmpty = onEmpty
   }
 
@@ -179,6 +184,7 @@ class Queue {
       core,
       members.map(({ member }) => member),
       this.#context,
+      this.#keepsHistory(),
     )
     try {
       const { answered, conflicts } = await transaction.run(this.#unpipelinedRuns === 0)

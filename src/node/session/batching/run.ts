@@ -11,6 +11,7 @@
  *
  * @module
  */
+import { parseLsn } from '../../../core/ids.ts'
 import { backendType } from '../../../wire/pgwire/frames.ts'
 import {
   bindUnnamed,
@@ -43,6 +44,7 @@ const noTypes = Buffer.alloc(2)
 const beginSql = Buffer.from('BEGIN READ WRITE')
 const timeoutSql = Buffer.from(`SET LOCAL lock_timeout = ${lockMs}`)
 const immediateSql = Buffer.from('SET CONSTRAINTS ALL IMMEDIATE')
+const boundarySql = Buffer.from('SELECT pg_catalog.pg_current_wal_insert_lsn()')
 /** Counts the transaction for its pooled connections, unless it wrote nothing. */
 const countSql = Buffer.from(
   'SELECT CASE WHEN allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL THEN allwrite.count_transactions($1) END',
@@ -52,32 +54,33 @@ const textType = Buffer.from([0, 1, 0, 0, 0, 25])
 const passing = 'allwrite'
 const closePassing = close('S', passing)
 
-/** Routes each response to its member. Responses arrive in statement order. */
-class Answers {
-  readonly #members: readonly BatchedStatement[]
-  /** The number of agent statements still to complete before the members' statements. */
-  #before: number
-  #at = 0
-  /** The results of the agent statements that follow the members' statements. */
-  readonly ours = new FirstColumns()
+/** Receives the response to one statement. */
+interface Recipient {
+  take(kind: number, buffer: Buffer, start: number, end: number): void
+}
 
-  constructor(members: readonly BatchedStatement[], before: number) {
-    this.#members = members
-    this.#before = before
+const discarded: Recipient = { take: () => undefined }
+
+/** Statements for one round trip. Their responses arrive in the same order. */
+class Pipeline {
+  readonly batch = new PreparedBatch()
+  readonly #recipients: Recipient[] = []
+  #answered = 0
+  /** The results of the agent's final statements, which have no other recipient. */
+  readonly results = new FirstColumns()
+
+  /** Executes the statement that was bound last. */
+  execute(recipient: Recipient): void {
+    this.batch.messages.push(executeUnnamed)
+    this.#recipients.push(recipient)
   }
 
   readonly take = (kind: number, buffer: Buffer, start: number, end: number): void => {
-    const ends = kind === backendType.complete || kind === backendType.empty
     // The agent sent the Parse and Close messages, not the clients.
     if (kind === backendType.parseComplete || kind === backendType.closeComplete) return
-    if (this.#before > 0) {
-      if (ends) this.#before -= 1
-      return
-    }
-    const member = this.#members[this.#at]
-    if (ends) this.#at += 1
-    if (member === undefined) this.ours.take(kind, buffer, start)
-    else member.take(kind, buffer, start, end)
+    const recipient: Recipient = this.#recipients[this.#answered] ?? this.results
+    if (kind === backendType.complete || kind === backendType.empty) this.#answered += 1
+    recipient.take(kind, buffer, start, end)
   }
 }
 
@@ -96,14 +99,21 @@ export class BatchTransaction {
   readonly #core: Core
   readonly #members: readonly BatchedStatement[]
   readonly #context: string
+  readonly #recordsBoundaries: boolean
+  /** The LSNs between the statements of the current attempt. */
+  #boundaries = new FirstColumns()
   /** The server's error for one of the statements. */
   #error: SharedError | undefined
 
-  /** @param context the session context that all members share */
-  constructor(core: Core, members: readonly BatchedStatement[], context: string) {
+  /**
+   * @param context the session context that all members share
+   * @param recordsBoundaries true if an undo must be able to reverse each statement alone
+   */
+  constructor(core: Core, members: readonly BatchedStatement[], context: string, recordsBoundaries: boolean) {
     this.#core = core
     this.#members = members
     this.#context = context
+    this.#recordsBoundaries = recordsBoundaries
   }
 
   /**
@@ -129,7 +139,7 @@ export class BatchTransaction {
     if (this.#members.some(({ catalogState }) => catalogState !== state)) return 'failed'
     try {
       await this.#begin()
-      const captured = await (pipelined ? this.#capture(this.#statements(), this.#members) : this.#inSteps())
+      const captured = await (pipelined ? this.#capture(this.#statements()) : this.#inSteps())
       if (captured === undefined) {
         await core.rollbackImplicit()
         return this.#error === undefined ? 'failed' : await this.#report(this.#error)
@@ -157,6 +167,7 @@ export class BatchTransaction {
   async #begin(): Promise<void> {
     const core = this.#core
     this.#error = undefined
+    this.#boundaries = new FirstColumns()
     const committing = waitForLocalCommits(core.options.nodeApi)
     if (committing) await committing
     core.beginRequest()
@@ -168,24 +179,25 @@ export class BatchTransaction {
   }
 
   async #inSteps(): Promise<Captured | undefined> {
-    const { answer } = await this.#exchange(this.#statements(), this.#members)
-    return answer.error === undefined ? this.#capture(new PreparedBatch(), []) : undefined
+    const { answer } = await this.#exchange(this.#statements())
+    return answer.error === undefined ? this.#capture(new Pipeline()) : undefined
   }
 
   /** Sends these messages followed by the capture call. Returns undefined if the transaction must be rolled back. */
-  async #capture(batch: PreparedBatch, members: readonly BatchedStatement[]): Promise<Captured | undefined> {
+  async #capture(pipeline: Pipeline): Promise<Captured | undefined> {
     const { nodeApi } = this.#core.options
     const nonce = nodeApi.captureNonce()
     let captured: Captured | undefined
     try {
       const late = nodeApi.applied()
-      this.#count(batch)
-      const { answer, values, capture } = await this.#exchangeCapturing(nonce, batch, members)
+      this.#count(pipeline.batch)
+      const { answer, values, capture } = await this.#exchangeCapturing(nonce, pipeline)
       if (answer.error !== undefined || this.#members.some(({ tooLong }) => tooLong)) return undefined
       if (this.#core.bruteForce.passing) await this.#core.waitForCancels()
       const [xid, locks] = capture?.split(' ') ?? []
       if (xid !== undefined) this.#counted(values[0])
-      captured = { nonce, late, xid, locks, transactions: this.#members.length }
+      const boundaries = this.#boundaries.values.map((text = '') => Number(parseLsn(text)))
+      captured = { nonce, late, xid, locks, batch: { statements: this.#members.length, boundaries } }
       return captured
     } finally {
       if (captured === undefined) nodeApi.discardNonce(nonce)
@@ -195,17 +207,16 @@ export class BatchTransaction {
   /** Sends the batch and the capture call in one write. */
   async #exchangeCapturing(
     nonce: string,
-    batch: PreparedBatch,
-    members: readonly BatchedStatement[],
+    pipeline: Pipeline,
   ): Promise<Exchanged & { readonly capture: string | undefined }> {
     const core = this.#core
     if (!this.#members.some(({ statement }) => statement.mayLock)) {
-      pushCapture(core.prepared, nonce, this.#context, batch)
-      const exchanged = await this.#exchange(batch, members)
+      pushCapture(core.prepared, nonce, this.#context, pipeline.batch)
+      const exchanged = await this.#exchange(pipeline)
       return { ...exchanged, capture: exchanged.values.at(-1) }
     }
     core.channel.cork()
-    const exchanging = this.#exchange(batch, members)
+    const exchanging = this.#exchange(pipeline)
     const capturing = captureWithRowLocks(core, nonce)
     core.channel.uncork()
     const [{ answer, values }, captured] = await Promise.all([exchanging, capturing])
@@ -232,15 +243,19 @@ export class BatchTransaction {
     for (const [i, member] of this.#pooled.entries()) member.announce(each[i] ?? '')
   }
 
-  #statements(): PreparedBatch {
+  #statements(): Pipeline {
     const { prepared } = this.#core
-    const batch = new PreparedBatch()
+    const pipeline = new Pipeline()
+    const { batch } = pipeline
     const { messages } = batch
-    for (const sql of this.#first()) {
+    const executeOwn = (sql: Buffer, recipient: Recipient): void => {
       prepared.bind(sql, noTypes, noParameters, batch)
-      messages.push(executeUnnamed)
+      pipeline.execute(recipient)
     }
-    for (const { sql, types, values, lasting, describes } of this.#members) {
+    for (const sql of this.#first()) executeOwn(sql, discarded)
+    for (const member of this.#members) {
+      const { sql, types, values, lasting, describes } = member
+      if (this.#recordsBoundaries && member !== this.#members[0]) executeOwn(boundarySql, this.#boundaries)
       if (lasting) prepared.bind(sql, types, values, batch)
       else {
         // Close it first, because a failed batch may have left it behind. Close it again immediately, because the
@@ -249,9 +264,9 @@ export class BatchTransaction {
         messages.push(closePassing, parsed, bindUnnamed(passing, values), closePassing)
       }
       if (describes) messages.push(describeUnnamed)
-      messages.push(executeUnnamed)
+      pipeline.execute(member)
     }
-    return batch
+    return pipeline
   }
 
   /**
@@ -266,12 +281,10 @@ export class BatchTransaction {
     ]
   }
 
-  async #exchange(batch: PreparedBatch, members: readonly BatchedStatement[]): Promise<Exchanged> {
-    const core = this.#core
-    const answers = new Answers(members, members.length === 0 ? 0 : this.#first().length)
-    const answer = await exchangePrepared(core, batch, answers.take)
+  async #exchange({ batch, take, results }: Pipeline): Promise<Exchanged> {
+    const answer = await exchangePrepared(this.#core, batch, take)
     if (answer.error !== undefined && answer.errorFrame !== undefined)
       this.#error = { fields: answer.error, frame: answer.errorFrame }
-    return { answer, values: answers.ours.values }
+    return { answer, values: results.values }
   }
 }

@@ -21,7 +21,7 @@ import { errorFrame, outcomeUnknownError, undecodableWriteError } from '../proto
 import { captureFast, captureWithRowLocks } from './capture-call.ts'
 import { captureDeferred, closeCursors, PausedCommit } from './paused-commit.ts'
 import { BackendLost, hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
-import { waitForLocalCommits, type Conflict, type Outcome, type Submission } from '../../contract.ts'
+import { waitForLocalCommits, type Batch, type Conflict, type Outcome, type Submission } from '../../contract.ts'
 import { encodeAgentStatement } from '../backend/agent-statements.ts'
 import { reportCommit, reportSequenceValues } from '../protocol/pool-reports.ts'
 import type { Core } from '../core.ts'
@@ -162,7 +162,7 @@ export class TransactionCommitter {
    * Like `end`, for a transaction that is already captured. It ran at READ COMMITTED and made no changes other than to
    * rows.
    */
-  async endCaptured({ nonce, late, xid, locks, transactions }: Captured): Promise<EndResult> {
+  async endCaptured({ nonce, late, xid, locks, batch }: Captured): Promise<EndResult> {
     const core = this.#core
     if (xid === undefined) {
       core.options.nodeApi.discardNonce(nonce)
@@ -175,7 +175,7 @@ export class TransactionCommitter {
     this.#count = undefined
     this.#hasRenamedRow = false
     this.#submitted(nonce, xid, 'COMMIT')
-    return this.#settle(await this.#submit(work, transactions), false, work)
+    return this.#settle(await this.#submit(work, batch), false, work)
   }
 
   /**
@@ -191,9 +191,9 @@ export class TransactionCommitter {
     out.pass(encodeAnnouncement(this.#count, parts))
   }
 
-  #submit(work: TransactionEffects, transactions = 1): Promise<Outcome> {
+  #submit(work: TransactionEffects, batch?: Batch): Promise<Outcome> {
     return submit(this.#core, {
-      transactions,
+      batch,
       nonce: this.#nonce,
       early: this.#early(work),
       late: this.#late,

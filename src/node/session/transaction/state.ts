@@ -8,7 +8,7 @@
 import type { Position } from '../../../core/ids.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
-import type { Conflict } from '../../contract.ts'
+import type { Batch, Conflict } from '../../contract.ts'
 import type { Plan } from '../../statement/plan.ts'
 
 /**
@@ -207,8 +207,7 @@ export interface Captured {
   readonly xid: string | undefined
   /** Locks that the transaction may hold on unwritten rows, as `allwrite.capture_locking()` reports them. */
   readonly locks?: string | undefined
-  /** The number of client transactions batched into this one. */
-  readonly transactions: number
+  readonly batch: Batch
 }
 
 /** The interface through which statements and aborts end a session's transactions. Implemented in commit.ts. */
