@@ -69,11 +69,11 @@ export const fixtures = {
       `INSERT INTO h.audit SELECT tg_tag, object_identity FROM pg_event_trigger_dropped_objects() WHERE schema_name = 'h' AND object_type <> 'trigger'`,
     ),
   ],
-  // In a cluster, setval() can fire an event trigger, and a concurrent index build fires none (docs/sql.md).
+  // In a cluster, setval() can fire an event trigger, a concurrent index build fires none, and that of REINDEX cannot write (docs/sql.md).
   audit_command: [
     plpgsql(
       'audit_command() RETURNS event_trigger',
-      `INSERT INTO h.audit SELECT tg_event, tg_tag WHERE tg_tag <> 'ALTER SEQUENCE' AND current_query() !~ 'CONCURRENTLY|UNIQUE INDEX +ON t [(]n, id[)]'`,
+      `INSERT INTO h.audit SELECT tg_event, tg_tag WHERE tg_tag NOT IN ('ALTER SEQUENCE', 'REINDEX') AND current_query() !~ 'CONCURRENTLY|UNIQUE INDEX +ON t [(]n, id[)]'`,
     ),
   ],
 } satisfies Record<string, readonly string[]>
