@@ -49,7 +49,7 @@ export const connectAsGuest = async (address: Address, authority: string, name: 
  * authenticate the answer, and send no secret.
  * @throws the system or TLS error
  */
-export const askAsStranger = async (
+export const requestUnauthenticated = async (
   address: Address,
   name: string,
   line: string,

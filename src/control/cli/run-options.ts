@@ -19,7 +19,7 @@ import {
   parseRate,
   parseRegion,
   parseSize,
-  parseVerifyEvery,
+  parseIntervalOrOff,
   parseSwitch,
   parseZone,
   type PeerOptions,
@@ -104,7 +104,7 @@ export const withRunOptions = (command: Command): Command =>
         '--verify-every <time>',
         `interval at which the cluster compares its nodes, as "allwrite verify" does, or off (default: ${defaults.verifyEvery})`,
         'ALLWRITE_VERIFY_EVERY',
-        parseVerifyEvery,
+        parseIntervalOrOff,
       ),
     )
     .addOption(
@@ -188,7 +188,7 @@ export const withRunOptions = (command: Command): Command =>
         '--backup-every <time>',
         'interval between base backups, such as 1d; also enables continuous archiving (default: off)',
         'ALLWRITE_BACKUP_EVERY',
-        parseVerifyEvery,
+        parseIntervalOrOff,
       ),
     )
     .addOption(

@@ -251,7 +251,7 @@ export function parseDuration(text: string): number {
 }
 
 /** Parses `--verify-every` and `--backup-every`. Returns the interval in ms, or false for `off`. */
-export function parseVerifyEvery(text: string): number | false {
+export function parseIntervalOrOff(text: string): number | false {
   if (text === 'off') return false
   const ms = parseDurationMs(text)
   return ms >= 1_000 ? ms : refuse(`interval: "${text}"`, 'a time of at least 1s, or off')

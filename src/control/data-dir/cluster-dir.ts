@@ -327,7 +327,8 @@ function setAside(dir: string, node: number): string | undefined {
   return target
 }
 
-const timestamp = (): string => new Date().toISOString().replaceAll(/[-:]|\.\d+/g, '')
+/** Returns the current time, for the name of a directory in `DIR/removed`. */
+export const timestamp = (): string => new Date().toISOString().replaceAll(/[-:]|\.\d+/g, '')
 
 /**
  * Moves the files of a removed machine to `DIR/removed`, so that the directory can join a cluster again. Call with the lock held.

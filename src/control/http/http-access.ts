@@ -9,7 +9,8 @@
  *
  * @module
  */
-import { createHash, createHmac, timingSafeEqual } from 'node:crypto'
+import { createHmac } from 'node:crypto'
+import { isSameSecret } from '../../wire/constant-time.ts'
 import { readFileSync } from 'node:fs'
 import type { IncomingMessage } from 'node:http'
 import { isIP, type Socket } from 'node:net'
@@ -73,8 +74,7 @@ export function transportOf({ socket, headers: { host = '' } }: IncomingMessage)
 
 function hasToken({ headers }: IncomingMessage, { tokens }: HttpAccess): boolean {
   const sent = /^Bearer +(\S+)$/i.exec(headers.authorization ?? '')?.[1]
-  const digest = (text: string): Buffer => createHash('sha256').update(text).digest()
-  return sent !== undefined && (tokens?.() ?? []).some((token) => timingSafeEqual(digest(sent), digest(token)))
+  return sent !== undefined && (tokens?.() ?? []).some((token) => isSameSecret(sent, token))
 }
 
 function checkHostAndOrigin({ socket, headers: { host, origin } }: IncomingMessage): Denial | undefined {

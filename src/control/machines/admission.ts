@@ -76,7 +76,7 @@ export const admitMachine = (registry: Registry, request: Omit<JoinRequest, 'tok
     const entry = { ...known, ...asked }
     return { ...registry, machines: machines.map((other) => (other === known ? entry : other)) }
   }
-  const former = new Set(formerSelves(registry, asked).map((entry) => entry.machine))
+  const former = new Set(machinesReplacedBy(registry, asked).map((entry) => entry.machine))
   const staying = members.filter((member) => !former.has(member.machine))
   if (staying.length + nodes > nodesMax)
     throw new AllwriteError('configuration', `the cluster has ${staying.length} nodes, and the maximum is ${nodesMax}`)
@@ -96,7 +96,10 @@ export const admitMachine = (registry: Registry, request: Omit<JoinRequest, 'tok
 }
 
 /** Returns the machines that a joining machine replaces: those at its address, if it is declared. */
-export const formerSelves = ({ machines }: Registry, asked: Omit<MachineEntry, 'machine'>): readonly MachineEntry[] =>
+export const machinesReplacedBy = (
+  { machines }: Registry,
+  asked: Omit<MachineEntry, 'machine'>,
+): readonly MachineEntry[] =>
   machines.filter((entry) => asked.isDeclared && entry.id !== asked.id && addressKey(entry) === addressKey(asked))
 
 export interface JoinOptions {

@@ -18,7 +18,7 @@ import { requireNoRotation } from '../rotation/record.ts'
 import { requireJoinerVersion } from '../upgrade/releases.ts'
 import { recordOf, requiredVersion } from '../upgrade/version-record.ts'
 import { addressKey } from './address.ts'
-import { admitMachine, formerSelves, portableJournal, readUserConfigFiles, type Admission } from './admission.ts'
+import { admitMachine, machinesReplacedBy, portableJournal, readUserConfigFiles, type Admission } from './admission.ts'
 import { machineName, readAuthority } from './credentials.ts'
 import type { RegistryCache } from './registry-cache.ts'
 import { removedMachines, type MachineEntry, type Registry } from './registry.ts'
@@ -48,7 +48,7 @@ export const createJoinHandler = (options: JoinHandlerOptions): JoinHandler => {
   const requireDeclared = (asked: Omit<MachineEntry, 'machine'>): void => {
     if (!declaration().peers.some((peer) => addressKey(peer) === addressKey(asked)))
       throw new AllwriteError('configuration', `${addressKey(asked)} is not in the peer list of the other machines`)
-    const running = formerSelves(registry.now(), asked).find(({ machine }) => options.isLive(machine))
+    const running = machinesReplacedBy(registry.now(), asked).find(({ machine }) => options.isLive(machine))
     if (running !== undefined)
       throw new AllwriteError('unavailable', `${machineName(running.machine)} is still running at ${addressKey(asked)}`)
   }

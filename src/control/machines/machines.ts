@@ -42,7 +42,7 @@ import { createRegistryCache, type RegistryCache } from './registry-cache.ts'
 import { linkConfig } from './link-config.ts'
 import { followMachine, type RemoteMachine } from './remote-machine.ts'
 import { createManagedEtcd, type ManagedEtcd } from './managed-etcd.ts'
-import { hasNeededVote, missingQuorum } from './quorum.ts'
+import { isEtcdReady, missingQuorum } from './quorum.ts'
 import { holdersOf, removedMachines, withoutMachine } from './registry.ts'
 import { removeMachine } from './removal.ts'
 import { askForRevocation, removedError } from './revocation.ts'
@@ -58,7 +58,7 @@ export interface Machines extends AsyncDisposable {
   /** The machine that hosts the leader of the cluster's own etcd, if there is one. */
   readonly etcdLeader: number | undefined
   /** False while the fault tolerance of the cluster's own etcd depends on a vote that this machine lacks. */
-  readonly hasNeededVote: boolean
+  readonly isEtcdReady: boolean
   /** This machine's peer list, if it has one. */
   readonly peers: readonly string[] | undefined
   readonly shared: SharedState
@@ -345,13 +345,13 @@ export const openMachines = (options: MachinesOptions): Machines => {
     reportedQuorum = missing
   }
 
-  let hadNeededVote = cluster.file.journal === undefined
+  let wasEtcdReady = cluster.file.journal === undefined
   const onEtcdPoll = (): void => {
     reportQuorum()
     const machines = status()
     // A poll without a quorum says nothing about the votes. One slow poll must not take all machines out of service.
     if (machines === undefined || missingQuorum(machines) === undefined)
-      hadNeededVote = machines === undefined || hasNeededVote(machines, machineName(self().machine))
+      wasEtcdReady = machines === undefined || isEtcdReady(machines, machineName(self().machine))
   }
 
   /** Records the removal if another machine has revoked this one. A machine that sends its reports has not. */
@@ -507,9 +507,9 @@ export const openMachines = (options: MachinesOptions): Machines => {
     async setPaused(paused) {
       if (registry.isShared) await registry.change((before) => ({ ...before, paused }))
     },
-    get hasNeededVote() {
+    get isEtcdReady() {
       const { journal } = cluster.file
-      return journal !== ownEtcd || !usesEtcd() || others.size === 0 || hadNeededVote
+      return journal !== ownEtcd || !usesEtcd() || others.size === 0 || wasEtcdReady
     },
     get peers() {
       return peerList.keys

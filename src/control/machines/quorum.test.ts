@@ -1,7 +1,7 @@
 import { deepEqual, equal, match } from 'node:assert/strict'
 import { test } from 'node:test'
 import type { MachineStatus } from '../status.ts'
-import { hasNeededVote, missingQuorum, quorumWarnings, removalWarning } from './quorum.ts'
+import { isEtcdReady, missingQuorum, quorumWarnings, removalWarning } from './quorum.ts'
 
 type State = Partial<MachineStatus>
 
@@ -49,10 +49,10 @@ test('a machine is needed as a voter until it has a running member, or the other
   const clusterOf = (...machines: readonly Partial<MachineStatus>[]): MachineStatus[] =>
     machines.map((one, at) => ({ id: `m${at + 1}`, address: '', state: 'up', vote: true, etcd: 'up', ...one }))
   const learner = { vote: false }
-  equal(hasNeededVote(clusterOf({}, {}, {}), 'm3'), true)
-  equal(hasNeededVote(clusterOf({}, {}, { etcd: 'down' }), 'm3'), false)
-  equal(hasNeededVote(clusterOf({}, {}, learner), 'm3'), false)
-  equal(hasNeededVote(clusterOf({}, {}, {}, learner), 'm4'), true)
+  equal(isEtcdReady(clusterOf({}, {}, {}), 'm3'), true)
+  equal(isEtcdReady(clusterOf({}, {}, { etcd: 'down' }), 'm3'), false)
+  equal(isEtcdReady(clusterOf({}, {}, learner), 'm3'), false)
+  equal(isEtcdReady(clusterOf({}, {}, {}, learner), 'm4'), true)
   // The vote of the machine's former self does not count.
-  equal(hasNeededVote(clusterOf({ state: 'leaving' }, {}, {}, learner), 'm4'), false)
+  equal(isEtcdReady(clusterOf({ state: 'leaving' }, {}, {}, learner), 'm4'), false)
 })

@@ -48,7 +48,7 @@ export const quorumWarnings = (all: readonly MachineStatus[]): readonly string[]
  * Returns true if the cluster's fault tolerance does not wait for `self`: it has a running voting member, or the other machines
  * have all votes. An orchestrator may then stop the next machine.
  */
-export const hasNeededVote = (all: readonly MachineStatus[], self: string): boolean => {
+export const isEtcdReady = (all: readonly MachineStatus[], self: string): boolean => {
   const staying = inRegionOfEtcd(all).filter(({ state }) => state !== 'leaving')
   const voters = staying.filter(({ vote }) => vote === true)
   const own = voters.find(({ id }) => id === self)

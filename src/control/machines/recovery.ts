@@ -16,7 +16,7 @@ import { leaveEtcd, openCopy, type SurvivorProgress } from '../../journal/etcd/l
 import { installPostgres } from '../../postgres/index.ts'
 import { makeAuthority } from '../../trust/certificates.ts'
 import { fsyncDirectory } from '../../wire/durable-file.ts'
-import { makeClusterDir, openClusterDir, pathsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
+import { makeClusterDir, openClusterDir, pathsOf, type ClusterDir, timestamp } from '../data-dir/cluster-dir.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { lockCluster } from '../data-dir/lock.ts'
 import { deleteRegionState } from '../regions/local-state.ts'
@@ -59,7 +59,7 @@ export const recoverSingleMachine = (directory: string, onProgress: ProgressCall
     }
     await stopEtcdMember(join(dir, 'etcd'))
     const { removed, journal: journalDir } = pathsOf(dir)
-    const stamp = new Date().toISOString().replaceAll(/[-:]|\.\d+/g, '')
+    const stamp = timestamp()
     mkdirSync(removed, { recursive: true, mode: 0o700 })
     onProgress('copying the journal')
     const last = await leaveEtcd(journalDir, {

@@ -104,12 +104,12 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
 
   const self = (): MachineEntry => {
     const entry = now().machines.find(({ machine }) => machine === cluster.file.machine)
-    if (entry !== undefined) return asStarted(entry)
+    if (entry !== undefined) return withStartOptions(entry)
     throw removedError(cluster)
   }
 
   let address: OwnAddress | undefined
-  const asStarted = (entry: MachineEntry): MachineEntry => {
+  const withStartOptions = (entry: MachineEntry): MachineEntry => {
     const { isDetected: _isDetected, isDeclared: _isDeclared, ...rest } = entry
     const { host, isDetected } = address ?? entry
     const { zone, peers } = options
@@ -127,7 +127,9 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
   /** Returns the registry with this start's address and options applied. */
   const withWishes = (before: Registry): Registry => {
     const { preferZone } = options
-    const machines = before.machines.map((entry) => (entry.machine === cluster.file.machine ? asStarted(entry) : entry))
+    const machines = before.machines.map((entry) =>
+      entry.machine === cluster.file.machine ? withStartOptions(entry) : entry,
+    )
     return { ...before, machines, ...(preferZone !== undefined && { preferZone }) }
   }
 

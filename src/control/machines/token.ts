@@ -7,8 +7,9 @@
  *
  * @module
  */
-import { createHmac, timingSafeEqual } from 'node:crypto'
+import { createHmac } from 'node:crypto'
 import { AllwriteError } from '../../core/errors.ts'
+import { isSameSecret } from '../../wire/constant-time.ts'
 
 /** How long a token is valid, in ms. */
 export const tokenLifetimeMs = 24 * 3_600_000
@@ -41,9 +42,7 @@ export const parseTokenFingerprint = (token: string): string => {
  */
 export const checkToken = (agentSecret: string, token: string, nowMs: number, removals: number): void => {
   const [, , validity = '', seal = ''] = token.trim().split('.')
-  const shown = Buffer.from(seal, 'base64url')
-  const right = sealOf(agentSecret, validity)
-  if (shown.length !== right.length || !timingSafeEqual(shown, right))
+  if (!isSameSecret(Buffer.from(seal, 'base64url'), sealOf(agentSecret, validity)))
     throw new AllwriteError('configuration', 'the token was not issued by this cluster')
   const [until = '', removalsAtIssue = '0'] = validity.split('-')
   if (Number(removalsAtIssue) < removals)

@@ -3,12 +3,12 @@
  *
  * Rules
  * 1. An empty machine joins if a peer is a member of a cluster.
- * 2. A machine founds the cluster only if every other peer has answered that it is empty, and has the same peer list. The founder
+ * 2. A machine bootstraps the cluster only if every other peer has answered that it is empty, and has the same peer list. That machine
  *    is the standalone machine if there is one, and otherwise the first peer.
  * 3. A standalone machine never gives up its data. If another peer has data too, the operator must choose.
  *
- * Two machines never both found a cluster. Of two empty ones with the same list, only one is first. A machine with data answers
- * `standalone` or `member` or not at all, and each of these stops every other founder.
+ * Two machines never both bootstrap a cluster. Of two empty ones with the same list, only one is first. A machine with data answers
+ * `standalone` or `member` or not at all, and each of these stops every other bootstrap.
  *
  * @module
  */
@@ -17,7 +17,7 @@ import type { PeerState, ProbeResult } from './probe.ts'
 export type OwnState = Exclude<PeerState, { kind: 'member' }>
 
 export type Decision =
-  | { readonly kind: 'found' }
+  | { readonly kind: 'bootstrap' }
   | { readonly kind: 'join'; readonly members: readonly string[]; readonly authority: string }
   | { readonly kind: 'wait' | 'refuse'; readonly reason: string }
 
@@ -51,6 +51,6 @@ export const decide = (own: OwnState, results: ReadonlyMap<string, ProbeResult>)
   })
   if (obstacles.length > 0)
     return wait(`no peer is in a cluster, and a new one needs all peers: ${obstacles.join(', ')}`)
-  const [founder = own.kind === 'standalone' ? own.self : own.peers[0]] = withData
-  return founder === own.self ? { kind: 'found' } : wait(`${founder} is about to start the cluster`)
+  const [creator = own.kind === 'standalone' ? own.self : own.peers[0]] = withData
+  return creator === own.self ? { kind: 'bootstrap' } : wait(`${creator} is about to start the cluster`)
 }

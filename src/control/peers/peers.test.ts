@@ -29,24 +29,24 @@ const scratch = (context: TestContext): string => {
   return dir
 }
 
-test('in every combination of states, at most one machine founds a cluster, and only if all others are known to be empty', () => {
+test('in every combination of states, at most one machine bootstraps a cluster, and only if all others are known to be empty', () => {
   const statesOf = (self: string): readonly ProbeResult[] => [
     ...[peers, peers.toReversed()].flatMap((list) => [stateOf(self, 'empty', list), stateOf(self, 'standalone', list)]),
     member,
     down,
   ]
-  let founded = 0
+  let created = 0
   for (const a of statesOf('a:1'))
     for (const b of statesOf('b:1'))
       for (const c of statesOf('c:1')) {
         const all = [a, b, c]
-        const founders = all.filter((own) => 'self' in own && decisionOf(own, all).kind === 'found')
-        ok(founders.length <= 1)
-        founded += founders.length
-        for (const other of all) ok(founders.length === 0 || founders[0] === other || other.kind === 'empty')
+        const creators = all.filter((own) => 'self' in own && decisionOf(own, all).kind === 'bootstrap')
+        ok(creators.length <= 1)
+        created += creators.length
+        for (const other of all) ok(creators.length === 0 || creators[0] === other || other.kind === 'empty')
       }
   // For each of the two lists: all machines are empty, or one of the three is standalone.
-  equal(founded, 2 * 4)
+  equal(created, 2 * 4)
 })
 
 test('an empty machine joins a member even if it is first and other peers are down', () => {

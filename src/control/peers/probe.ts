@@ -7,11 +7,12 @@
  *
  * @module
  */
-import { createHmac, randomUUID, timingSafeEqual } from 'node:crypto'
+import { createHmac, randomUUID } from 'node:crypto'
 import * as v from 'valibot'
 import { AllwriteError } from '../../core/errors.ts'
 import { listOf, tryParseAs } from '../../core/json-schema.ts'
-import { askAsStranger, type Address } from '../../link/guest.ts'
+import { requestUnauthenticated, type Address } from '../../link/guest.ts'
+import { isSameSecret } from '../../wire/constant-time.ts'
 import type { Fields } from '../json.ts'
 import { serviceNames } from '../machines/link-config.ts'
 
@@ -42,17 +43,12 @@ const answerMsMax = 3_000
 const proofOf = (secret: string, ...parts: readonly string[]): string =>
   createHmac('sha256', secret).update(JSON.stringify(parts)).digest('base64url')
 
-const isEqual = (shown: unknown, expected: string): boolean => {
-  const [one, other] = [Buffer.from(String(shown)), Buffer.from(expected)]
-  return one.length === other.length && timingSafeEqual(one, other)
-}
-
 export const isProbe = (request: Fields): boolean => 'probe' in request
 
 /** @throws AllwriteError configuration if the request does not prove the secret */
 export const answerProbe = (request: Fields, secret: string, state: PeerState): object => {
   const nonce = String(request['probe'])
-  if (!isEqual(request['proof'], proofOf(secret, 'probe', nonce)))
+  if (!isSameSecret(String(request['proof']), proofOf(secret, 'probe', nonce)))
     throw new AllwriteError('configuration', 'the two machines have different secrets')
   const text = JSON.stringify(state)
   return { state: text, proof: proofOf(secret, 'state', nonce, text) }
@@ -64,7 +60,7 @@ export const probe = async (peer: Address, secret: string): Promise<ProbeResult>
   const request = JSON.stringify({ probe: nonce, proof: proofOf(secret, 'probe', nonce) })
   let text: string
   try {
-    text = await askAsStranger(peer, serviceNames.join, request, answerMsMax)
+    text = await requestUnauthenticated(peer, serviceNames.join, request, answerMsMax)
   } catch (thrown) {
     return { kind: 'unknown', reason: AllwriteError.from(thrown).message }
   }
@@ -73,7 +69,7 @@ export const probe = async (peer: Address, secret: string): Promise<ProbeResult>
   // The text is not authenticated, and is going to be printed.
   if ('error' in answer)
     return { kind: 'unknown', reason: answer.error.message.replaceAll(/[^ -~]/g, '').slice(0, 200) }
-  const isProven = isEqual(answer.proof, proofOf(secret, 'state', nonce, answer.state))
+  const isProven = isSameSecret(answer.proof, proofOf(secret, 'state', nonce, answer.state))
   const state = isProven ? tryParseAs(v.pipe(v.string(), v.parseJson(), stateSchema), answer.state) : undefined
   return state ?? { kind: 'unknown', reason: 'its answer does not prove the secret' }
 }

@@ -1,6 +1,6 @@
 /**
  * The declarative start (ADR 92). A machine that is not in a cluster probes its peers, and answers their probes, until it can
- * found the cluster or join it (decision.ts). A machine that is in a cluster starts without them.
+ * bootstrap the cluster or join it (decision.ts). A machine that is in a cluster starts without them.
  *
  * @module
  */
@@ -39,11 +39,11 @@ interface Rendezvous {
 }
 
 /**
- * Resolves when the supervisor may start: this machine is in a cluster, or is to found it.
+ * Resolves when the supervisor may start: this machine is in a cluster, or is to bootstrap it.
  * @returns the options for that start
  * @throws AllwriteError configuration | cancelled
  */
-export const meetPeers = async (
+export const joinOrBootstrap = async (
   requested: UpOptions,
   peerOptions: PeerOptions,
   onProgress: ProgressCallback,
@@ -67,12 +67,12 @@ export const meetPeers = async (
   await using _ = await lockCluster(dir)
   if (isRemoved) onProgress(`this machine was removed from the cluster; moved its data to "${setMachineAside(dir)}"`)
   const options = { ...requested, dir, basePort, address: self.host }
-  const hasJoined = await meet({ options, self, read, onProgress, signal })
+  const hasJoined = await probeUntilDecided({ options, self, read, onProgress, signal })
   return { ...options, nodes: hasJoined || stored !== undefined ? options.nodes : (options.nodes ?? 1) }
 }
 
-/** @returns true if the machine has joined, and false if it is the founder */
-const meet = async (rendezvous: Rendezvous): Promise<boolean> => {
+/** @returns true if the machine has joined, and false if it must bootstrap the cluster */
+const probeUntilDecided = async (rendezvous: Rendezvous): Promise<boolean> => {
   const { options, self, read, onProgress, signal } = rendezvous
   const kind = readClusterFile(options.dir) === undefined ? 'empty' : 'standalone'
   const instance = randomUUID()
@@ -96,7 +96,7 @@ const meet = async (rendezvous: Rendezvous): Promise<boolean> => {
     const { peers, secret } = declaration
     const results = await Promise.all(peers.map(async (peer) => [addressKey(peer), await probe(peer, secret)] as const))
     const decision = decide(stateOf(declaration), new Map(results))
-    if (decision.kind === 'found') return false
+    if (decision.kind === 'bootstrap') return false
     if (decision.kind === 'refuse') {
       throw new AllwriteError('configuration', decision.reason, {
         hint: 'Keep the data directory of one cluster, and start the other machines with empty ones.',

@@ -155,7 +155,8 @@ export async function runSupervisor(
     const { startSupervisor } = await import('../../supervisor/supervisor.ts')
     const { peers } = options
     const met =
-      peers && (await (await import('../../peers/rendezvous.ts')).meetPeers(options, peers, onProgress, cancel.signal))
+      peers &&
+      (await (await import('../../peers/rendezvous.ts')).joinOrBootstrap(options, peers, onProgress, cancel.signal))
     const supervisor = await startSupervisor(met ?? options, programs, report, cancel.signal)
     let failure: unknown
     const stop = () => {
