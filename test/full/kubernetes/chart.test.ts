@@ -69,12 +69,14 @@ test('with every feature enabled, the API server accepts the chart and its pods 
       [
         '--set tls.secretName=certificate,backup.to=s3://backups/shop,backup.credentialsSecret=s3,backup.encryptionSecret=key',
         '--set options.backtrack-window=24h,env[0].name=TZ,env[0].value=UTC,nodeSelector.disk=ssd,podAnnotations.team=shop',
+        '--set enabled=true --set-json image.tag=20261230',
         '--set prometheus.enabled=true,prometheus.labels.release=prometheus',
         '--set-file prometheus.rules=monitoring/prometheus-rules.yml',
       ].join(' '),
     ),
   )
   await makeReady(3)
+  assert.match((await get('pods/shop-0')).spec.containers[0].image, /:20261230$/)
   const rule = await get('prometheusrules/shop', 'apis/monitoring.coreos.com/v1')
   assert.equal(rule.metadata.labels.release, 'prometheus')
   assert.match(rule.spec.groups[0].rules[0].annotations.summary, /\{\{ \$labels\.instance \}\}/)
