@@ -149,9 +149,10 @@ test('machines with a peer list keep an existing cluster, and reject a wrong sec
   await first.untilReady()
   assert.equal((await query(first, 'select from orders')).rowCount, 1)
 
-  // A removed machine exits once, and joins again at its next start.
+  // A removed machine exits once, and joins again at its next start, even if it has missed a rotation.
   await third.stop()
   await old.type(`allwrite remove ${/(m\d) .* db3:/.exec(await old.type('allwrite status'))?.[1]} --for-good`)
+  await old.type('allwrite rotate')
   assert.equal(await third.start(up), 1)
   assert.match(third.output(), /was removed from the cluster[^]*With a peer list, start it again/)
   void third.start(up)

@@ -123,6 +123,9 @@ export const createJoinHandler = (options: JoinHandlerOptions): JoinHandler => {
       ? answerProbe(request, declaration().secret, {
           kind: 'member',
           authority: fingerprintOf(readAuthority(dir).cert),
+          machines: registry.now().machines.map(({ id }) => id),
+          removed: removedMachines(registry.now()),
+          epochs: JSON.stringify(registry.now().epochs ?? []),
         })
       : admit(request, onProgress)
 }

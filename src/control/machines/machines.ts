@@ -359,7 +359,9 @@ export const openMachines = (options: MachinesOptions): Machines => {
     const silent = registry
       .now()
       .machines.filter((entry) => entry.machine !== machine && !others.get(entry.machine)?.isLive)
-    const epochs = silent.length === 0 ? undefined : await askForRevocation(dir, silent)
+    if (silent.length === 0) return
+    const secret = options.peers && peerList.read().secret
+    const epochs = await askForRevocation({ dir, machine, registry: registry.now(), secret }, silent)
     if (epochs === undefined || closing.signal.aborted) return
     registry.write(withoutMachine({ ...registry.now(), ...(epochs.length > 0 && { epochs }) }, machine))
   }

@@ -11,6 +11,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import { listOf, tryParseAs, wholeNumber } from '../../core/json-schema.ts'
 import { isRevokedBy, readPartingText } from '../../link/client.ts'
 import { readClusterFile, type ClusterDir } from '../data-dir/cluster-dir.ts'
+import { probe } from '../peers/probe.ts'
 import type { Epoch } from '../regions/epochs.ts'
 import { machineName, readCredentials } from './credentials.ts'
 import { readRegistry, type MachineEntry, type Registry } from './registry.ts'
@@ -50,20 +51,46 @@ const epochsSchema: v.GenericSchema<string, readonly Epoch[]> = v.pipe(
   ),
 )
 
+export interface RevocationQuery {
+  readonly dir: string
+  readonly machine: number
+  /** This machine's copy, which may be outdated. */
+  readonly registry: Registry
+  /** The secret of the peer list, if the machine has one. */
+  readonly secret: string | undefined
+}
+
+/** Returns the peer's epochs as JSON, if it reports the removal. */
+type Question = (query: RevocationQuery, peer: MachineEntry) => Promise<string | undefined>
+
+const askWithCertificate: Question = async ({ dir }, { machine, host, port }) => {
+  const [link, credentials] = [{ name: machineName(machine), host, port }, readCredentials(dir)]
+  if (!(await isRevokedBy(link, credentials, answerMsMax))) return undefined
+  return readPartingText(link, credentials, answerMsMax)
+}
+
+/** After a rotation, neither side trusts the other's certificate, but both still have the secret of the peer list. */
+const askWithSecret: Question = async ({ machine, registry, secret }, peer) => {
+  const state = secret === undefined ? undefined : await probe(peer, secret)
+  if (state?.kind !== 'member') return undefined
+  // Another cluster may use the same secret and addresses.
+  const isSameCluster = registry.machines.some(({ id }) => state.machines.includes(id))
+  return isSameCluster && state.removed.includes(machine) ? state.epochs : undefined
+}
+
 /**
- * Asks `others` whether they have revoked the certificate in `dir`. If one has, returns the longest list of epochs that they report, which
+ * Asks `others` whether they have removed this machine. If one has, returns the longest list of epochs that they report, which
  * is empty if the cluster has no regions.
  */
 export const askForRevocation = async (
-  dir: string,
+  query: RevocationQuery,
   others: readonly MachineEntry[],
 ): Promise<readonly Epoch[] | undefined> => {
-  const credentials = readCredentials(dir)
-  const ask = async ({ machine, host, port }: MachineEntry): Promise<readonly Epoch[] | undefined> => {
-    const link = { name: machineName(machine), host, port }
-    if (!(await isRevokedBy(link, credentials, answerMsMax))) return undefined
-    return tryParseAs(epochsSchema, await readPartingText(link, credentials, answerMsMax)) ?? []
-  }
-  const answers = await Promise.all(others.map(ask))
-  return answers.filter((epochs) => epochs !== undefined).toSorted((one, other) => other.length - one.length)[0]
+  const answers = await Promise.all(
+    others.flatMap((peer) => [askWithCertificate(query, peer), askWithSecret(query, peer)]),
+  )
+  return answers
+    .filter((text) => text !== undefined)
+    .map((text) => tryParseAs(epochsSchema, text) ?? [])
+    .toSorted((one, other) => other.length - one.length)[0]
 }

@@ -19,7 +19,13 @@ const stateOf = (self: string, kind: OwnState['kind'] = 'empty', list = peers): 
   instance: self,
 })
 const down: ProbeResult = { kind: 'unknown', reason: 'refused' }
-const member: ProbeResult = { kind: 'member', authority: 'ca' }
+const member: ProbeResult & { kind: 'member' } = {
+  kind: 'member',
+  authority: 'ca',
+  machines: [],
+  removed: [],
+  epochs: '[]',
+}
 const decisionOf = (own: OwnState, results: readonly ProbeResult[]) =>
   decide(own, new Map(results.map((result, at) => [peers[at]!, result])))
 
@@ -52,7 +58,7 @@ test('in every combination of states, at most one machine bootstraps a cluster, 
 test('an empty machine joins a member even if it is first and other peers are down', () => {
   const own = stateOf('a:1')
   deepEqual(decisionOf(own, [own, down, member]), { kind: 'join', members: ['c:1'], authority: 'ca' })
-  equal(decisionOf(own, [own, { kind: 'member', authority: 'another' }, member]).kind, 'wait')
+  equal(decisionOf(own, [own, { ...member, authority: 'another' }, member]).kind, 'wait')
 })
 
 test('a machine with data never joins another cluster', () => {

@@ -1,5 +1,5 @@
 /**
- * The probe, by which a machine that is not in a cluster asks a peer for its state. It is a request to the link's join service.
+ * The probe, by which a machine without a valid certificate asks a peer for its state. It is a request to the link's join service.
  *
  * Neither side can verify a certificate yet, so both prove that they know the shared secret. The answer's proof covers the
  * request's nonce and the whole state. The state of a member includes the hash of the cluster's CA, by which the join then
@@ -10,14 +10,22 @@
 import { createHmac, randomUUID } from 'node:crypto'
 import * as v from 'valibot'
 import { AllwriteError } from '../../core/errors.ts'
-import { listOf, tryParseAs } from '../../core/json-schema.ts'
+import { listOf, tryParseAs, wholeNumber } from '../../core/json-schema.ts'
 import { requestUnauthenticated, type Address } from '../../link/guest.ts'
 import { isSameSecret } from '../../wire/constant-time.ts'
 import type { Fields } from '../json.ts'
 import { serviceNames } from '../machines/link-config.ts'
 
 const stateSchema = v.variant('kind', [
-  v.object({ kind: v.literal('member'), authority: v.string() }),
+  v.object({
+    kind: v.literal('member'),
+    authority: v.string(),
+    /** The IDs of the cluster's machines, and the numbers of the removed ones. */
+    machines: listOf(v.string()),
+    removed: listOf(wholeNumber),
+    /** The epochs of the cluster's regions, as JSON. */
+    epochs: v.string(),
+  }),
   v.object({
     /** `standalone`: the machine has a cluster's data, but has never accepted other machines. */
     kind: v.picklist(['empty', 'standalone']),
