@@ -87,6 +87,12 @@ export const hostsOfMachine = (name: string): readonly string[] => {
 export const fingerprintOf = (certPem: string): string =>
   createHash('sha256').update(new X509Certificate(certPem).raw).digest('base64url')
 
+/** Returns the host names that a certificate of this module is valid for. */
+export const dnsNamesOf = (certPem: string): readonly string[] =>
+  (new X509Certificate(certPem).subjectAltName ?? '')
+    .split(', ')
+    .flatMap((name) => /^DNS:([^"]+)$/.exec(name)?.[1] ?? [])
+
 /** Returns each certificate of a PEM text. */
 export const splitCertificates = (pem: string): readonly string[] => pem.split(/(?=-----BEGIN CERTIFICATE-----)/)
 

@@ -115,7 +115,9 @@ test(
 
 test('machines with a peer list keep an existing cluster, and reject a wrong secret', { skip }, async (context) => {
   const [first, old, third] = [machineOn(context, 4, 'db1'), machineOn(context, 5, 'db2'), machineOn(context, 6, 'db3')]
-  const names = [first, old, third].map(({ address, registeredAs }) => `${address()} ${registeredAs()}\n`)
+  const names = [first, old, third].map(
+    ({ address, registeredAs }) => `${address()} ${registeredAs()} ${registeredAs()}.shop.test\n`,
+  )
   writeFileSync(join(root, 'hosts'), `127.0.0.1 localhost\n${names.join('')}`)
   // The test bed has its own mount namespace, so this machine's file is unaffected.
   execFileSync('mount', ['--bind', join(root, 'hosts'), '/etc/hosts'])
@@ -159,4 +161,28 @@ test('machines with a peer list keep an existing cluster, and reject a wrong sec
   await untilVoters([old, first, third])
   await third.untilReady()
   assert.equal(readdirSync(join(third.dir, 'removed')).length, 1)
+
+  // All machines can change their names at once, if the old names still resolve.
+  const all = [old, first, third]
+  const renamed = all.map((machine) => ({ ...machine, registeredAs: () => `${machine.registeredAs()}.shop.test` }))
+  const upRenamed = up.replaceAll(/db\d/g, '$&.shop.test')
+  await Promise.all(all.map(({ stop }) => stop()))
+  for (const machine of all) void machine.start(upRenamed)
+  await untilVoters(renamed)
+  await old.untilReady()
+
+  // After the loss of two disks, the empty machines wait for the recovery of the survivor.
+  await Promise.all([first.stop(), third.stop()])
+  await until('the quorum is lost', async () => (await old.code('/machine/readiness')) === 503, patiently)
+  for (const machine of [first, third]) {
+    rmSync(machine.dir, { recursive: true })
+    void machine.start(upRenamed)
+  }
+  await until('an empty machine reports why it waits', () => /waiting: could not join/.test(first.output()), patiently)
+  await old.stop()
+  await old.type('allwrite recover --for-good')
+  void old.start(upRenamed)
+  await untilVoters(renamed)
+  await first.untilReady()
+  assert.equal((await query(first, 'select from orders')).rowCount, 1)
 })

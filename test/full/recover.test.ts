@@ -24,6 +24,9 @@ test(
     await runFor(1_000)
     await load.stop()
     assert(load.acknowledged.length > 0)
+    // The number of this node must not be used again.
+    await lost.command(['add'])
+    await lost.reload()
 
     await lost.killEverything()
     await assert.rejects(left.command(['recover', '--for-good']), /is already running/)
@@ -40,7 +43,7 @@ test(
     await using added = await startCluster({ nodes: 1, room: 3, joins: left })
     assert.deepEqual(
       added.nodes.map(({ id }) => id),
-      ['n2', 'n3'],
+      ['n2', 'n4'],
     )
     await assertAllEqual(added)
   },

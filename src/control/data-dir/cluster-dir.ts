@@ -107,7 +107,11 @@ export interface OpenClusterDir extends ClusterDir {
    */
   rollBack(): void
   /** Saves a new journal location, this machine's number or a higher cluster version. */
-  change(part: Pick<ClusterFile, 'machine' | 'clusterVersion'> & { readonly journal?: string | undefined }): void
+  change(
+    part: Partial<Pick<ClusterFile, 'machine' | 'clusterVersion' | 'nextNode'>> & {
+      readonly journal?: string | undefined
+    },
+  ): void
   /** Durably replaces the cluster's secrets. */
   changeSecrets(next: Required<ClusterSecrets>): void
   /**

@@ -11,6 +11,7 @@ import { existsSync, mkdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Credentials } from '../../link/streams.ts'
 import {
+  dnsNamesOf,
   hostsOfMachine,
   issueCertificate,
   issueRevocationList,
@@ -30,6 +31,14 @@ export const credentialFiles = (dir: string) => ({
 /** Returns the machine's name as it appears in its certificate. */
 export const machineName = (machine: number): string => `m${machine}`
 
+const formerNamesMax = 8
+
+/** Returns the names in the machine's last certificate. The other machines use them until a quorum has stored a new address. */
+const formerNames = (certPath: string, machine: string): readonly string[] => {
+  const [owner, ...names] = existsSync(certPath) ? dnsNamesOf(readFileSync(certPath, 'utf8')) : []
+  return owner === machine ? names.slice(0, formerNamesMax) : []
+}
+
 /**
  * Issues a certificate for `machine` and stores it in that machine's directory.
  * @param host the address at which other machines reach it
@@ -41,8 +50,9 @@ export const issueMachineCertificate = async (
   { cert, key }: CertificateWithKey,
 ): Promise<void> => {
   const name = machineName(machine)
-  const own = await issueCertificate({ cert, key }, { name, hosts: [name, ...hostsOfMachine(host)] })
   const files = credentialFiles(dir)
+  const hosts = new Set([name, ...hostsOfMachine(host), ...formerNames(files.cert, name)])
+  const own = await issueCertificate({ cert, key }, { name, hosts: [...hosts] })
   mkdirSync(join(dir, 'tls'), { recursive: true, mode: 0o700 })
   if (!readIfExists(files.ca).startsWith(cert) || readIfExists(files.caKey) !== key) writeAuthority(dir, { cert, key })
   replaceFileSync(files.key, own.key)

@@ -31,6 +31,8 @@ export interface JoinHandlerOptions {
   /** Reads the peer list and the secret. @throws AllwriteError configuration if this machine has none */
   readonly declaration: () => Declaration
   readonly isLive: (machine: number) => boolean
+  /** Returns the reason why this machine cannot admit another one yet, if there is one. */
+  readonly obstacle: () => string | undefined
 }
 
 /**
@@ -80,6 +82,8 @@ export const createJoinHandler = (options: JoinHandlerOptions): JoinHandler => {
     }
     const asked = { id, host, port: Number(port), ...named, ...flags, nodes: Number(nodes), etcd: ports }
     if (isDeclared) requireDeclared(asked)
+    const obstacle = options.obstacle()
+    if (obstacle !== undefined) throw new AllwriteError('unavailable', obstacle, { hint: 'Try again later.' })
     if (!cluster.file.fsync) {
       throw new AllwriteError('configuration', 'cannot add a machine to a cluster that runs with "--fsync off"', {
         detail:

@@ -119,6 +119,8 @@ export interface MachinesOptions extends Pick<ClusterVersionOptions, 'release' |
   /** The host at which other machines reach this one. If undefined, the stored one is kept. */
   readonly address: string | undefined
   readonly peers: PeerOptions | undefined
+  /** Returns true from the end of this machine's start until its stop begins. */
+  readonly isUp: () => boolean
   /** Reopens the journal with the current configuration. */
   readonly renewJournal: () => Promise<void>
   /** Switches the journal process to a new etcd address. */
@@ -265,6 +267,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
   const discardEtcd = async (keep: boolean): Promise<void> => {
     await etcd.kill()
     etcd = createEtcd()
+    reportedQuorum = undefined
     registry.closeEtcd()
     announcedAddress = ''
     if (cluster.file.journal !== undefined) cluster.change({ journal: undefined })
@@ -276,7 +279,17 @@ export const openMachines = (options: MachinesOptions): Machines => {
 
   const peerList = openPeerList(options.peers, machinePorts(cluster.file.basePort).port)
   const isLive = (machine: number): boolean => machine === cluster.file.machine || others.get(machine)?.isLive === true
-  const admit = createJoinHandler({ cluster, registry, moveJournalToEtcd, isLive, declaration: peerList.read })
+  const obstacle = (): string | undefined =>
+    // A join may move the journal to etcd, which would interrupt its start.
+    cluster.file.journal === undefined && !options.isUp() ? 'the cluster is starting or stopping' : reportedQuorum
+  const admit = createJoinHandler({
+    cluster,
+    registry,
+    moveJournalToEtcd,
+    isLive,
+    obstacle,
+    declaration: peerList.read,
+  })
 
   let announcedAddress = ''
   let isStarted = false

@@ -74,7 +74,7 @@ export const recoverSingleMachine = (directory: string, onProgress: ProgressCall
     deleteRegionState(dir)
     writeRegistry(dir, { ...withoutRegions(withoutRotation(registry)), machines: [self], members: left })
     if (existsSync(join(dir, 'etcd'))) renameSync(join(dir, 'etcd'), join(removed, `etcd-${stamp}`))
-    cluster.change({ journal: undefined })
+    cluster.change({ journal: undefined, nextNode: Math.max(registry.nextNode, cluster.file.nextNode) })
     await fsyncDirectory(dir)
     const names = members.map((node) => `n${node}`).join(', ')
     onProgress(

@@ -230,6 +230,7 @@ async function startLocked(
       journal.send({ type: 'etcd', address: etcd })
     },
     release: programs.release,
+    isUp,
     isUpToDate: () => isUp() && rollingRestart.isComplete,
     onVersion: () => slots.forEach((slot) => slot.writeConfig()),
     onProgress,

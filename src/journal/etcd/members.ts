@@ -17,6 +17,7 @@
  * @module
  */
 import { isDeepStrictEqual } from 'node:util'
+import { setMaxListeners } from 'node:events'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import { timeLimit } from '../cancel.ts'
@@ -194,6 +195,8 @@ export class Members {
         clearTimeout(timer)
         timer = setTimeout(() => {
           this.deprioritize(member, `${member.name} is not responding`)
+          // Without a quorum, many attempts are pending at once. All of them end with the request.
+          setMaxListeners(0, others.signal)
           member.probe()
           void askNewLeader()
           askNext()
