@@ -17,7 +17,7 @@ enterTestBed()
 
 const skip = needsCluster || needsTestBed || needsEtcd
 const patiently = { msMax: 240_000, everyMs: 500 }
-const hosts = skip === false ? createTestBed(6).hosts : []
+const hosts = skip === false ? createTestBed(7).hosts : []
 const root = mkdtempSync(join(tmpdir(), 'allwrite-addresses-'))
 chmodSync(root, 0o755)
 after(() => rmSync(root, { recursive: true, force: true }))
@@ -161,6 +161,23 @@ test('machines with a peer list keep an existing cluster, and reject a wrong sec
   await untilVoters([old, first, third])
   await third.untilReady()
   assert.equal(readdirSync(join(third.dir, 'removed')).length, 1)
+
+  // A machine that has run with a list of its own holds another cluster.
+  const trial = machineOn(context, 7)
+  const list = join(root, 'peers')
+  const upFromFile = up.replace('--peers db1,db2,db3', '--peers-file peers')
+  writeFileSync(list, trial.address())
+  void trial.start(upFromFile)
+  await trial.untilReady()
+  writeFileSync(list, `db1,db2,db3,${trial.address()}`)
+  await until(
+    'the smaller cluster is not ready',
+    async () => (await trial.code('/machine/readiness')) === 503,
+    patiently,
+  )
+  await trial.stop()
+  assert.equal(await trial.start(upFromFile), 1)
+  assert.match(trial.output(), /this machine and db.* hold different clusters/)
 
   // All machines can change their names at once, if the old names still resolve.
   const all = [old, first, third]

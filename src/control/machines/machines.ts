@@ -26,6 +26,7 @@ import { machinePorts, type PeerOptions } from '../config/options.ts'
 import { requireFreePorts } from '../config/ports.ts'
 import { socketsIn } from '../data-dir/socket-dir.ts'
 import { openPeerList } from '../peers/declaration.ts'
+import { findOtherCluster } from '../peers/other-cluster.ts'
 import { watchDepartures } from '../peers/departures.ts'
 import { createRdsStore, type RdsStore } from '../rds/store.ts'
 import type { LocalProcesses } from '../regions/controller.ts'
@@ -57,8 +58,8 @@ export interface Machines extends AsyncDisposable {
   readonly status: readonly MachineStatus[] | undefined
   /** The machine that hosts the leader of the cluster's own etcd, if there is one. */
   readonly etcdLeader: number | undefined
-  /** False while the fault tolerance of the cluster's own etcd depends on a vote that this machine lacks. */
-  readonly isEtcdReady: boolean
+  /** The reason why this machine must fail its readiness check, whatever the state of its nodes. */
+  readonly whyNotReady: string | undefined
   /** This machine's peer list, if it has one. */
   readonly peers: readonly string[] | undefined
   readonly shared: SharedState
@@ -379,10 +380,20 @@ export const openMachines = (options: MachinesOptions): Machines => {
     registry.write(withoutMachine({ ...registry.now(), ...(epochs.length > 0 && { epochs }) }, machine))
   }
 
-  const watchRevocation = async (machine: number): Promise<void> => {
+  let otherCluster: AllwriteError | undefined
+  const checkPeers = async (machine: number): Promise<void> => {
+    const [found] = await Promise.all([
+      options.peers && findOtherCluster(peerList.read(), registry.now()),
+      checkRevocation(machine),
+    ])
+    if (found !== undefined && otherCluster === undefined && isStarted) options.onProgress(found.message)
+    otherCluster = found
+  }
+
+  const watchPeers = async (machine: number): Promise<void> => {
     while (!registry.isRemoved) {
       await delay(revocationCheckEveryMs, undefined, { signal: closing.signal })
-      await checkRevocation(machine).catch(() => undefined)
+      await checkPeers(machine).catch(() => undefined)
     }
     options.onRemoved()
   }
@@ -430,9 +441,10 @@ export const openMachines = (options: MachinesOptions): Machines => {
 
   const start = async (requested: string | undefined): Promise<void> => {
     if (cluster.file.machine === undefined) return
-    await checkRevocation(cluster.file.machine)
+    await checkPeers(cluster.file.machine)
     closing.signal.throwIfAborted()
     if (registry.isRemoved) throw removedError(cluster)
+    if (otherCluster !== undefined) throw otherCluster
     await useAddress(cluster.file.machine, requested)
     guests ??= await serveLines(sockets.join, (request, { send }) => admit(request, (progress) => send({ progress })))
     apply()
@@ -443,7 +455,7 @@ export const openMachines = (options: MachinesOptions): Machines => {
     isStarted = true
     if (usesEtcd() && cluster.file.journal === ownEtcd) etcd.run()
     void registry.watch(closing.signal).catch(() => undefined)
-    void watchRevocation(cluster.file.machine).catch(() => undefined)
+    void watchPeers(cluster.file.machine).catch(() => undefined)
     if (options.peers !== undefined) void removeDeparted(cluster.file.machine).catch(() => undefined)
   }
 
@@ -522,9 +534,9 @@ export const openMachines = (options: MachinesOptions): Machines => {
     async setPaused(paused) {
       if (registry.isShared) await registry.change((before) => ({ ...before, paused }))
     },
-    get isEtcdReady() {
-      const { journal } = cluster.file
-      return journal !== ownEtcd || !usesEtcd() || others.size === 0 || wasEtcdReady
+    get whyNotReady() {
+      const isReady = cluster.file.journal !== ownEtcd || !usesEtcd() || others.size === 0 || wasEtcdReady
+      return isReady ? otherCluster?.message : 'this machine has no running voting member in etcd'
     },
     get peers() {
       return peerList.keys

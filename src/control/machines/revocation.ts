@@ -11,7 +11,7 @@ import { AllwriteError } from '../../core/errors.ts'
 import { listOf, tryParseAs, wholeNumber } from '../../core/json-schema.ts'
 import { isRevokedBy, readPartingText } from '../../link/client.ts'
 import { readClusterFile, type ClusterDir } from '../data-dir/cluster-dir.ts'
-import { probe } from '../peers/probe.ts'
+import { isSameCluster, probe } from '../peers/probe.ts'
 import type { Epoch } from '../regions/epochs.ts'
 import { machineName, readCredentials } from './credentials.ts'
 import { readRegistry, type MachineEntry, type Registry } from './registry.ts'
@@ -73,9 +73,7 @@ const askWithCertificate: Question = async ({ dir }, { machine, host, port }) =>
 const askWithSecret: Question = async ({ machine, registry, secret }, peer) => {
   const state = secret === undefined ? undefined : await probe(peer, secret)
   if (state?.kind !== 'member') return undefined
-  // Another cluster may use the same secret and addresses.
-  const isSameCluster = registry.machines.some(({ id }) => state.machines.includes(id))
-  return isSameCluster && state.removed.includes(machine) ? state.epochs : undefined
+  return isSameCluster(state, registry) && state.removed.includes(machine) ? state.epochs : undefined
 }
 
 /**

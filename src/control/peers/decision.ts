@@ -19,7 +19,8 @@ export type OwnState = Exclude<PeerState, { kind: 'member' }>
 export type Decision =
   | { readonly kind: 'bootstrap' }
   | { readonly kind: 'join'; readonly members: readonly string[]; readonly authority: string }
-  | { readonly kind: 'wait' | 'refuse'; readonly reason: string }
+  | { readonly kind: 'wait'; readonly reason: string }
+  | { readonly kind: 'refuse'; readonly withData: readonly string[] }
 
 /** @param results the result for each entry of `own.peers`, including this machine's own */
 export const decide = (own: OwnState, results: ReadonlyMap<string, ProbeResult>): Decision => {
@@ -34,8 +35,7 @@ export const decide = (own: OwnState, results: ReadonlyMap<string, ProbeResult>)
     return wait(`another machine answers at this machine's address ${own.self}`)
 
   const withData = others.filter((peer) => ['member', 'standalone'].includes(resultOf(peer).kind))
-  if (own.kind === 'standalone' && withData.length > 0)
-    return { kind: 'refuse', reason: `this machine and ${withData.join(', ')} hold different clusters` }
+  if (own.kind === 'standalone' && withData.length > 0) return { kind: 'refuse', withData }
 
   const members = others.filter((peer) => resultOf(peer).kind === 'member')
   const [authority, another] = new Set(members.map(resultOf).map((one) => ('authority' in one ? one.authority : '')))

@@ -15,6 +15,7 @@ import { requestUnauthenticated, type Address } from '../../link/guest.ts'
 import { isSameSecret } from '../../wire/constant-time.ts'
 import type { Fields } from '../json.ts'
 import { serviceNames } from '../machines/link-config.ts'
+import type { Registry } from '../machines/registry.ts'
 
 const stateSchema = v.variant('kind', [
   v.object({
@@ -50,6 +51,10 @@ const answerMsMax = 3_000
 
 const proofOf = (secret: string, ...parts: readonly string[]): string =>
   createHmac('sha256', secret).update(JSON.stringify(parts)).digest('base64url')
+
+/** Another cluster may use the same secret and addresses, but has none of the same machine IDs. */
+export const isSameCluster = (peer: PeerState & { kind: 'member' }, { machines }: Registry): boolean =>
+  machines.some(({ id }) => peer.machines.includes(id))
 
 export const isProbe = (request: Fields): boolean => 'probe' in request
 

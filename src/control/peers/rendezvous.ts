@@ -25,6 +25,7 @@ import { recordedRemoval } from '../machines/revocation.ts'
 import { makeToken } from '../machines/token.ts'
 import { decide, type OwnState } from './decision.ts'
 import { findSelf, readDeclaration, type Declaration } from './declaration.ts'
+import { differentClustersError } from './other-cluster.ts'
 import { answerProbe, probe } from './probe.ts'
 
 /** The pause between two rounds of probes, in ms. */
@@ -97,11 +98,7 @@ const probeUntilDecided = async (rendezvous: Rendezvous): Promise<boolean> => {
     const results = await Promise.all(peers.map(async (peer) => [addressKey(peer), await probe(peer, secret)] as const))
     const decision = decide(stateOf(declaration), new Map(results))
     if (decision.kind === 'bootstrap') return false
-    if (decision.kind === 'refuse') {
-      throw new AllwriteError('configuration', decision.reason, {
-        hint: 'Keep the data directory of one cluster, and start the other machines with empty ones.',
-      })
-    }
+    if (decision.kind === 'refuse') throw differentClustersError(decision.withData)
     // A member may be cut off from the quorum, so each round tries another one.
     const reason =
       decision.kind === 'join'

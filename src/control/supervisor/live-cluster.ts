@@ -250,7 +250,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     if (state !== 'up') return `the machine is ${state}`
     // A witness only routes sessions.
     if (!(slots.size > 0 ? own() : all()).some(isReady)) return 'no node of this machine is serving'
-    return machines.isEtcdReady ? undefined : 'this machine has no running voting member in etcd'
+    return machines.whyNotReady
   }
 
   let files: { readonly state: MachineDetails['files']; readonly readMs: number } | undefined
