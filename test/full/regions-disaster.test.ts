@@ -1,8 +1,12 @@
 /** The loss of a primary region that has an RPO bound, and whose machine is removed before it returns. */
 import assert from 'node:assert/strict'
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { existsSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { test } from 'node:test'
 import { withClient } from '#testing/client.ts'
-import { needsCluster } from '#testing/cluster.ts'
+import { allwriteBin, needsCluster } from '#testing/cluster.ts'
 import { createTestBed, enterTestBed, needsTestBed } from '#testing/test-bed/network-namespaces.ts'
 import { startRegions } from '#testing/test-bed/regions.ts'
 import { until } from '#testing/wait.ts'
@@ -43,6 +47,16 @@ test(
     await eu.command(['remove', 'm1', '--for-good'])
     bed.heal()
     await assert.rejects(us.restart(), /was removed from the cluster/)
+    assert.match(await us.command(['region', 'lost']), /insert public.load: 1 row\n1 lost transaction$/m)
+
+    // With a peer list, the next start moves the data aside, and then waits for its peers.
+    const secret = join(us.dir, '..', 'secret')
+    writeFileSync(secret, 's'.repeat(32))
+    const peers = ['--peers', '127.0.0.1,127.0.0.1:1', '--address', '127.0.0.1', '--secret-file', secret]
+    const waiting = spawn(allwriteBin, ['up', '--data', us.dir, ...peers], { stdio: 'ignore' })
+    const exited = once(waiting, 'exit')
+    await until('the data has moved', () => !existsSync(join(us.dir, 'machines.json'))).finally(() => waiting.kill())
+    await exited
     assert.match(await us.command(['region', 'lost']), /insert public.load: 1 row\n1 lost transaction$/m)
   },
 )

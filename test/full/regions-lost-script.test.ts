@@ -55,6 +55,11 @@ test(
       'create table fresh (id serial primary key)',
       'insert into fresh default values',
       'insert into account (balance) values (7)',
+      `insert into account (id, balance, email) values (-1, 0, 'lost')`,
+      'insert into child values (-1)',
+      'update account set balance = 9 where id = -1',
+      `create sequence "Invoice"; create table invoice (code text primary key default 'INV-' || nextval('"Invoice"'))`,
+      'insert into invoice default values',
     ])
     await newPrimary.command(['region', 'failover', 'eu', '--allow-data-loss'])
     await until('the new primary serves', () => rowsOf(eu, 'select'))
@@ -62,11 +67,12 @@ test(
       'update account set balance = balance - 50 where id in (1, 3)',
       'delete from account where id = 2',
       'insert into child values (5)',
+      `insert into account (id, balance, email) values (-1, 0, 'newer')`,
     ])
     bed.heal()
     await until(
       'the old primary has set its journal aside',
-      async () => /^9 lost/m.test(await oldPrimary.command(['region', 'lost'])),
+      async () => /^14 lost/m.test(await oldPrimary.command(['region', 'lost'])),
       { msMax: 240_000, everyMs: 2_000 },
     )
 
@@ -86,10 +92,14 @@ test(
       /key \(5\) is still referenced/,
       /does not contain the old values/,
       /TRUNCATE/,
+      /another row has the same primary key/,
+      /key \(-1\) refers to a row .* that a skipped transaction created/,
+      /a skipped transaction created the row/,
     ]
     assert.equal(warnings.length, expected.length, stderr)
     for (const [at, pattern] of expected.entries()) assert.match(warnings[at]!, pattern)
     assert.deepEqual(await rowsOf(eu, 'select id, balance, email, length(document) from account order by id'), [
+      [-1, 0, 'newer', null],
       [1, 50, 'new', 96_000],
       [3, 50, '3', 96_000],
       [4, 100, '4', 96_000],
@@ -98,6 +108,9 @@ test(
     ])
     assert.deepEqual(await rowsOf(eu, 'table child'), [[5], [5]])
     assert.deepEqual(await rowsOf(eu, 'select n from computed'), [[1]])
-    await runAll(eu, ['insert into fresh default values', 'insert into account default values'])
+    await runAll(
+      eu,
+      ['fresh', 'account', 'invoice'].map((table) => `insert into ${table} default values`),
+    )
   },
 )

@@ -62,6 +62,16 @@ export interface LostVisitor {
   begin(transaction: Transaction, database: DatabaseId): void
   change(change: LostChange, row?: JournaledRow): void
   end(): void
+  /** Called when a sequence is created or restarted, or a node leases a range of it. */
+  lease?(database: DatabaseId, lease: Lease): void
+}
+
+export interface Lease {
+  /** The quoted and qualified name. */
+  readonly sequence: string
+  readonly increment: bigint
+  /** The last value that any node may have allocated. */
+  readonly last: bigint
 }
 
 export interface LostSource {
@@ -120,6 +130,12 @@ const findAborted = async ({ journal, certificationLogs }: LostSource): Promise<
 
 const nameOf = ({ schema, name }: Relation): TableName => ({ schema, table: name })
 
+/** Converts a row of `allwrite.sequence`, in which `next` has the type numeric. */
+const leaseOf = ({ name, next, increment }: Row): Lease => {
+  const step = BigInt(String(increment))
+  return { sequence: String(name), increment: step, last: BigInt(String(next).replace(/\.0*$/, '')) - step }
+}
+
 /** The tables whose rows start a command that cannot run in a transaction. */
 const commandTables: ReadonlySet<string> = new Set(['concurrent', 'database_command'])
 
@@ -167,12 +183,16 @@ export const readLostTransactions = async (source: LostSource, visitor: LostVisi
   }
   await readCommittedChanges(reader, toPosition(Math.max(after, first - 1)), last, {
     wants: () => true,
-    wantsOwn: ({ name }) => commandTables.has(name),
+    wantsOwn: ({ name }) => commandTables.has(name) || name === 'sequence',
     begin(id) {
       end()
       database = id
     },
     change(transaction, relation, change, identity) {
+      if (relation.schema === 'allwrite' && relation.name === 'sequence') {
+        if (change.kind !== 'delete') visitor.lease?.(database, leaseOf(rowValuesOf(relation, change.new)))
+        return
+      }
       if (relation.schema === 'allwrite') {
         const { statement, role, settings } = change.kind === 'insert' ? rowValuesOf(relation, change.new) : ({} as Row)
         if (statement == null || statement === '') return

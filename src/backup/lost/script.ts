@@ -11,9 +11,9 @@ import { createRowTracker, type ConditionalWrite, type TableIdentity } from '../
 import type { Relation } from '../../wire/pgoutput/messages.ts'
 import { discardsData } from './discards-data.ts'
 import { describeEpoch, describeHead, headOf, type CreateFormat, type Head } from './formats.ts'
-import type { JournaledRow, LostChange } from './read.ts'
+import type { JournaledRow, Lease, LostChange } from './read.ts'
 
-/** A transaction is written in parts of about this size, so that a large one needs little memory. */
+/** A transaction is written in parts of about this size, so that the server needs little memory for a large one. */
 const partRowsMax = 5_000
 const partCharactersMax = 4 * 1024 * 1024
 
@@ -62,6 +62,11 @@ const connectSql = (id: number, name: string | null): string[] => {
   return [
     `SELECT ${conninfo} AS lost_database FROM pg_database WHERE ${where} \\gset`,
     '\\connect -reuse-previous=on :lost_database',
+    noTimeoutsSql,
+    `\\if :{?${skippedKeysOf(id)}}`,
+    '\\else',
+    `\\set ${skippedKeysOf(id)} {}`,
+    '\\endif',
   ]
 }
 
@@ -73,17 +78,12 @@ const settingsSql = (settings: Readonly<Record<string, string>>): string[] =>
 /** The agent's own statements run as the role that runs the script. */
 const roleSql = (role: string): string[] => (role === 'allwrite' ? [] : [`SET ROLE ${quoteIdentifier(role)};`])
 
-/** The lowest and highest integer that was written to each column of a table. Any of the columns may have a sequence. */
-type IntegerRanges = Map<string, readonly [bigint, bigint]>
+/** A timeout would stop the script halfway. */
+const noTimeoutsSql =
+  'SET statement_timeout = 0; SET lock_timeout = 0; SET transaction_timeout = 0; SET idle_in_transaction_session_timeout = 0;'
 
-function widen(ranges: IntegerRanges, { wanted }: ConditionalWrite): void {
-  for (const [name, text] of Object.entries(wanted)) {
-    if (text === null || !/^-?\d{1,19}$/.test(text)) continue
-    const value = BigInt(text)
-    const [low, high] = ranges.get(name) ?? [value, value]
-    ranges.set(name, [value < low ? value : low, value > high ? value : high])
-  }
-}
+/** Returns the psql variable for the keys that a database's skipped transactions would have created. */
+const skippedKeysOf = (database: number): string => `lost_keys_${database}`
 
 interface TransactionScript {
   change(change: LostChange, row: JournaledRow | undefined): void
@@ -93,10 +93,13 @@ interface TransactionScript {
 /** Writes one transaction. The psql variable `lost_ok` is true until one of its steps has a conflict. */
 function scriptTransaction(
   { position }: Head,
+  database: number,
   emit: (lines: readonly string[]) => void,
-  onWrite: (write: ConditionalWrite) => void,
 ): TransactionScript {
   const label = `position ${position}`
+  const skippedKeys = skippedKeysOf(database)
+  /** The psql variables that hold the changes of each part. */
+  const parts: string[] = []
   let tracker = createRowTracker(identityOf)
   /** The definition that each table has in the current part. A bulk load has its own. */
   const definitions = new Map<string, Relation>()
@@ -117,9 +120,13 @@ function scriptTransaction(
   const flushRows = (isComplete: boolean): void => {
     if (!isUnchecked) return
     const writes = [...tracker.writes('repeat')]
-    for (const write of writes) onWrite(write)
     const changes = literal(`[\n  ${writes.map(jsonOf).join(',\n  ')}\n]`)
-    step([`SELECT allwrite.repeat_changes('${label}', ${changes}, complete => ${isComplete}) AS lost_ok \\gset`])
+    const part = `lost_rows_${parts.length + 1}`
+    parts.push(part)
+    emit([`SELECT ${changes} AS ${part} \\gset`])
+    step([
+      `SELECT allwrite.repeat_changes('${label}', :'${part}', :'${skippedKeys}', complete => ${isComplete}) AS lost_ok \\gset`,
+    ])
     tracker = createRowTracker(identityOf)
     definitions.clear()
     isUnchecked = !isComplete
@@ -165,13 +172,16 @@ function scriptTransaction(
       // psql needs standard_conforming_strings to find the end of a statement, even of one that it skips.
       emit(settingsSql(change.settings))
       step([...roleSql(change.role), `${change.text}\n;`, 'RESET ROLE;'])
-      emit(['RESET ALL;'])
+      emit(['RESET ALL;', noTimeoutsSql])
     },
     end() {
       flushTruncate()
       flushRows(true)
       const [commit, rollback] = inTransaction ? [['COMMIT;'], ['ROLLBACK;']] : [[], []]
-      step([...commit, '\\else', ...rollback, '\\set lost_skipped on'])
+      const noteKeys = parts.map(
+        (part) => `SELECT allwrite.add_skipped_keys(:'${skippedKeys}', :'${part}') AS ${skippedKeys} \\gset`,
+      )
+      step([...commit, '\\else', ...rollback, ...noteKeys, '\\set lost_skipped on'])
     },
   }
 }
@@ -185,14 +195,12 @@ export const sqlFormat: CreateFormat = (write, catalog) => {
     if (connected !== id) emit(connectSql(id, catalog.get(id)?.name ?? null))
     connected = id
   }
-  /** By database, and then by the SQL literals of the table's schema and name. */
-  const integers = new Map<number, Map<string, IntegerRanges>>()
-  const noteIntegers = (database: number, row: ConditionalWrite): void => {
-    const tables = integers.get(database) ?? new Map<string, IntegerRanges>()
-    const table = `${literal(row.schema)}, ${literal(row.table)}`
-    const ranges: IntegerRanges = tables.get(table) ?? new Map()
-    widen(ranges, row)
-    if (ranges.size > 0) integers.set(database, tables.set(table, ranges))
+  /** The furthest leased value, by database and sequence. */
+  const leased = new Map<number, Map<string, bigint>>()
+  const lease = (database: number, { sequence, increment, last }: Lease): void => {
+    const sequences = leased.get(database) ?? new Map<string, bigint>()
+    const isFurthest = (last - (sequences.get(sequence) ?? last)) * increment >= 0n
+    if (isFurthest) leased.set(database, sequences.set(sequence, last))
   }
 
   write(preamble)
@@ -205,25 +213,24 @@ export const sqlFormat: CreateFormat = (write, catalog) => {
           const head = headOf(epoch, transaction, database, catalog)
           write(`\n-- ${describeHead(head)}\n`)
           // A pool may have replayed a transaction that was never acknowledged, so such a transaction is commented out.
-          if (head.neverAcknowledged) current = scriptTransaction(head, emitAsComment, () => undefined)
+          if (head.neverAcknowledged) current = scriptTransaction(head, database, emitAsComment)
           else {
             connect(database)
-            current = scriptTransaction(head, emit, (row) => noteIntegers(database, row))
+            current = scriptTransaction(head, database, emit)
           }
         },
         change: (change, row) => current.change(change, row),
         end: () => current.end(),
+        lease,
       }
     },
     endEpoch: () => undefined,
     end() {
-      for (const [database, tables] of integers) {
+      for (const [database, sequences] of leased) {
         write('\n-- Advance the sequences past the values that the lost transactions used.\n')
         connect(database)
-        for (const [table, ranges] of tables) {
-          const json = JSON.stringify(Object.fromEntries([...ranges].map(([name, range]) => [name, range.map(String)])))
-          emit([`SELECT allwrite.advance_sequences(${table}, ${literal(json)}) \\gset`])
-        }
+        for (const [sequence, last] of sequences)
+          emit([`SELECT allwrite.advance_sequence(${literal(sequence)}, ${last}) \\gset`])
       }
       write(epilogue)
     },

@@ -348,6 +348,13 @@ export function setMachineAside(dir: string): string {
   return target
 }
 
+/** Returns the directories that {@link setMachineAside} has created, oldest first. */
+export function removedMachineDirs(dir: string): readonly string[] {
+  const { removed } = pathsOf(dir)
+  const names = existsSync(removed) ? readdirSync(removed).filter((name) => name.startsWith('machine-')) : []
+  return names.toSorted().map((name) => join(removed, name))
+}
+
 /** Creates `DIR/n<i>` if it is missing: on the first start, or after a user deleted it to have the node rebuilt. */
 export const makeNodeDir = (dir: string, node: number): void => {
   mkdirSync(pathsOf(dir).node(node), { recursive: true, mode: folderMode() })

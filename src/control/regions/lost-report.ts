@@ -1,6 +1,6 @@
 /**
  * `allwrite region lost`: prints the transactions in `DIR/lost` (lost-directory.ts), and those that a removed machine still has in its
- * journal. It also works when the cluster is down.
+ * journal, even after its move to `DIR/removed`. It also works when the cluster is down.
  *
  * @module
  */
@@ -16,7 +16,7 @@ import { firstDatabase, parseNodeName } from '../../core/ids.ts'
 import { openFileJournal } from '../../journal/file/local.ts'
 import { readIdentity, readLastPosition } from '../../journal/regions/history.ts'
 import { database } from '../config/options.ts'
-import { pathsOf, readClusterFile, readSecrets, type ClusterFile } from '../data-dir/cluster-dir.ts'
+import { pathsOf, readClusterFile, readSecrets, removedMachineDirs } from '../data-dir/cluster-dir.ts'
 import { findSocketDir, socketsIn } from '../data-dir/socket-dir.ts'
 import { readJson } from '../json.ts'
 import { readRegistry } from '../machines/registry.ts'
@@ -44,15 +44,18 @@ export interface LostReportOptions {
 export async function reportLostTransactions(data: string, { format, write, warn }: LostReportOptions): Promise<void> {
   const dir = resolve(data)
   const [file, secrets] = [readClusterFile(dir), readSecrets(dir)]
-  if (file === undefined || secrets === undefined) {
+  const removed = removedMachineDirs(dir)
+  if (file === undefined && removed.length === 0) {
     throw new AllwriteError('configuration', `there is no cluster in "${dir}"`, {
       hint: 'Specify the data directory of a machine of the old primary region with --data.',
     })
   }
-  const manifests = [...readManifests(dir, warn), ...(await findInOwnJournal(dir, file, warn))]
+  const manifests: LostEntries[] = []
+  for (const machineDir of [...removed, dir])
+    manifests.push(...readManifests(machineDir, warn), ...(await findInOwnJournal(machineDir, warn)))
   const runtime = manifests.length === 0 ? undefined : findSocketDir(dir)
-  const socketDirs = runtime === undefined ? [] : file.members.map(socketsIn(runtime).node)
-  const catalog = await readCatalog({ socketDirs, database, agentSecret: secrets.agentSecret })
+  const socketDirs = runtime === undefined || file === undefined ? [] : file.members.map(socketsIn(runtime).node)
+  const catalog = secrets && (await readCatalog({ socketDirs, database, agentSecret: secrets.agentSecret }))
   if (catalog === undefined && manifests.length > 0)
     warn('no node of this machine is running, so other databases are shown by OID')
   const output = formats[format](write, catalog ?? firstDatabaseOnly)
@@ -97,19 +100,15 @@ function readManifests(dir: string, warn: (text: string) => void): readonly Lost
 }
 
 /** A removed machine never enters the new epoch, so it does not move its journal. */
-async function findInOwnJournal(
-  dir: string,
-  file: ClusterFile,
-  warn: (text: string) => void,
-): Promise<readonly LostEntries[]> {
-  const registry = readRegistry(dir)
-  if (registry?.epochs === undefined) return []
+async function findInOwnJournal(dir: string, warn: (text: string) => void): Promise<readonly LostEntries[]> {
+  const [file, registry] = [readClusterFile(dir), readRegistry(dir)]
+  if (file === undefined || registry?.epochs === undefined) return []
   const { journal, node } = pathsOf(dir)
   const local = readRegionState(dir) ?? { epochs: registry.epochs.slice(0, 1) }
   const stored = isRemoved(registry, file.machine) ? await readIdentity(journal) : undefined
   const fork = stored === undefined ? undefined : findFork(stored, local, registry)
   if (fork === undefined) {
-    if (currentEpoch(registry).region === regionOf(file))
+    if (!isRemoved(registry, file.machine) && currentEpoch(registry).region === regionOf(file))
       warn(
         'this machine still assumes that its region is the primary; if there was a failover, let it reach the other region first',
       )

@@ -7,8 +7,14 @@
 CREATE OR REPLACE FUNCTION allwrite.collate_clause(collation_oid oid) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$ SELECT CASE WHEN collation_oid = 0 THEN '' ELSE ' COLLATE ' || collation_oid::regcollation END $$;
 
+DROP FUNCTION IF EXISTS allwrite.reference_checks(regclass), allwrite.check_written_rows(uuid);
+
+-- Returns the name under which the skipped keys (lost-changes.sql) list a table.
+CREATE OR REPLACE FUNCTION allwrite.root_name(target regclass) RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$ SELECT coalesce(pg_partition_root(target), target)::text $$;
+
 -- Returns a query for each foreign key from or to a table. It reads the written rows "w", and returns the number and the message of each violation.
-CREATE OR REPLACE FUNCTION allwrite.reference_checks(target regclass) RETURNS SETOF text
+CREATE OR REPLACE FUNCTION allwrite.reference_checks(target regclass, skipped jsonb) RETURNS SETOF text
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE family oid[] := target::oid || ARRAY(SELECT a.relid::oid FROM pg_partition_ancestors(target) a); key record;
 BEGIN
@@ -35,6 +41,12 @@ BEGIN
          WHERE CASE WHEN pg_catalog.num_nulls(%1$s) = 0 THEN NOT EXISTS (SELECT FROM %4$s p WHERE %5$s) ELSE %6$L AND pg_catalog.num_nonnulls(%1$s) > 0 END$sql$,
         key.child_key, format(') is not present in table %s, which violates foreign key "%s"', key.confrelid::regclass, key.conname), target, key.parents, key.refers, key.is_full);
     END IF;
+    IF key.conrelid = ANY (family) AND skipped ? allwrite.root_name(key.confrelid) THEN
+      RETURN NEXT format($sql$
+        SELECT w.number, pg_catalog.concat('key (', pg_catalog.concat_ws(', ', %1$s), %2$L) FROM w, LATERAL (SELECT %1$s FROM ONLY %3$s c WHERE c.ctid = w.place OFFSET 0) c
+         WHERE EXISTS (SELECT FROM (SELECT %4$s FROM pg_catalog.jsonb_array_elements($4->%5$L::text) w (old_row)) p WHERE %6$s)$sql$,
+        key.child_key, format(') refers to a row of table %s that a skipped transaction created', key.confrelid::regclass), target, key.old_key, allwrite.root_name(key.confrelid), key.refers);
+    END IF;
     IF key.confrelid = ANY (family) THEN
       RETURN NEXT format($sql$
         SELECT w.number, pg_catalog.concat('key (', pg_catalog.concat_ws(', ', %s), %L) FROM w, LATERAL (SELECT %s WHERE w.old_row IS NOT NULL OFFSET 0) p
@@ -60,8 +72,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
    WHERE k.conrelid = target AND k.contype IN ('p', 'u', 'x') AND k.condeferrable
 $$;
 
--- Returns the changes of a request whose rows violate one of these constraints, and forgets the written rows.
-CREATE OR REPLACE FUNCTION allwrite.check_written_rows(request uuid) RETURNS SETOF allwrite.row_match
+-- Returns the changes of a request whose rows violate one of these constraints or refer to a skipped key, and forgets the written rows.
+CREATE OR REPLACE FUNCTION allwrite.check_written_rows(request uuid, skipped jsonb) RETURNS SETOF allwrite.row_match
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off @setExact@ AS $$
 DECLARE written record; query text;
 BEGIN
@@ -69,14 +81,14 @@ BEGIN
     FOR query IN SELECT format($sql$
         WITH w AS NOT MATERIALIZED (SELECT w.* FROM pg_catalog.unnest($3) u (number), LATERAL (SELECT * FROM allwrite.written_row w WHERE w.request = $1 AND w.relation = $2 AND w.number = u.number OFFSET 0) w)
         SELECT v.number, NULL::tid, v.message COLLATE pg_catalog."default", NULL::jsonb FROM (%s) v (number, message)$sql$, c.query)
-      FROM unnest(ARRAY(SELECT allwrite.reference_checks(written.relation) UNION ALL SELECT allwrite.deferred_checks(written.relation))) c (query) ORDER BY 1
+      FROM unnest(ARRAY(SELECT allwrite.reference_checks(written.relation, skipped) UNION ALL SELECT allwrite.deferred_checks(written.relation))) c (query) ORDER BY 1
     LOOP
       PERFORM allwrite.use_journal_path(true);
-      RETURN QUERY EXECUTE query USING request, written.relation, written.numbers;
+      RETURN QUERY EXECUTE query USING request, written.relation, written.numbers, skipped;
       PERFORM allwrite.use_journal_path(false);
     END LOOP;
   END LOOP;
   DELETE FROM allwrite.written_row w WHERE w.request = check_written_rows.request;
 END $$;
 
-REVOKE ALL ON FUNCTION allwrite.collate_clause, allwrite.reference_checks, allwrite.deferred_checks, allwrite.check_written_rows FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.collate_clause, allwrite.root_name, allwrite.reference_checks, allwrite.deferred_checks, allwrite.check_written_rows FROM PUBLIC;

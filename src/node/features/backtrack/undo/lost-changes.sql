@@ -1,12 +1,43 @@
 /**
  * The functions that the script of `allwrite region lost --sql` calls (backup/lost/script.ts). They need no backtrack window.
+ *
+ * If a skipped transaction created a key, an unrelated row may have that key now. Later transactions must neither change that row nor refer to it.
+ * The script therefore keeps the skipped keys, as {table: [{column: value}]}, in a psql variable, which survives rollbacks and reconnections.
  */
+
+DROP FUNCTION IF EXISTS allwrite.repeat_changes(text, jsonb, boolean), allwrite.advance_sequences(text, text, jsonb);
+
+-- Lists the key columns of each unique index on plain columns.
+CREATE OR REPLACE FUNCTION allwrite.unique_keys(target regclass) RETURNS SETOF text[]
+LANGUAGE sql STABLE ROWS 2 SET search_path = pg_catalog, pg_temp AS $$
+  SELECT ARRAY(SELECT a.attname::text FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = ANY (i.indkey[:i.indnkeyatts - 1]))
+    FROM pg_index i WHERE i.indrelid = target AND i.indisunique AND i.indexprs IS NULL AND i.indpred IS NULL
+$$;
+
+-- Lists the unique keys that each change creates or, unless `created`, those by which it finds its row.
+CREATE OR REPLACE FUNCTION allwrite.keys_of_changes(changes jsonb, created boolean) RETURNS TABLE (number bigint, root text, key jsonb)
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  WITH change AS MATERIALIZED (
+    SELECT e.number, to_regclass(format('%I.%I', e.c->>'schema', e.c->>'table')) AS target, e.c FROM jsonb_array_elements(changes) WITH ORDINALITY e (c, number)),
+  index AS MATERIALIZED (
+    SELECT t.target, allwrite.root_name(t.target) AS root, k.names FROM (SELECT DISTINCT target FROM change) t, allwrite.unique_keys(t.target) k (names))
+  SELECT c.number, i.root, k.key FROM change c JOIN index i USING (target), LATERAL (
+      SELECT jsonb_strip_nulls(jsonb_object_agg(n, coalesce(CASE WHEN created THEN c.c->'new'->n END, c.c->'key'->n))) AS key FROM unnest(i.names) n) k
+   WHERE k.key ?& i.names AND CASE WHEN created THEN c.c->'new' ?| i.names ELSE c.c->>'action' <> 'insert' END
+$$;
+
+-- Adds the keys that one part of a skipped transaction would have created.
+CREATE OR REPLACE FUNCTION allwrite.add_skipped_keys(skipped jsonb, changes jsonb) RETURNS jsonb
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT skipped || coalesce(jsonb_object_agg(t.root, coalesce(skipped->t.root, '[]') || t.keys), '{}')
+    FROM (SELECT k.root, jsonb_agg(k.key) AS keys FROM allwrite.keys_of_changes(changes, true) k GROUP BY k.root) t
+$$;
 
 /*
  * Writes one part of a lost transaction, as conditional writes. Returns false, after a warning for each conflict, if the caller must roll back.
  * complete: no more rows follow before the next DDL or the commit, so the foreign keys of all parts are checked.
  */
-CREATE OR REPLACE FUNCTION allwrite.repeat_changes(label text, changes jsonb, complete boolean) RETURNS boolean
+CREATE OR REPLACE FUNCTION allwrite.repeat_changes(label text, changes jsonb, skipped jsonb, complete boolean) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_custom_plan AS $$
 DECLARE
   -- The state after the transaction's earlier parts.
@@ -24,10 +55,15 @@ BEGIN
   INSERT INTO allwrite.row_change
   SELECT mine, first + e.number, e.number, e.c->>'schema', e.c->>'table', e.c->>'action', coalesce(e.c->'key', '{}'), coalesce(e.c->'old', '{}'), coalesce(e.c->'new', '{}'), e.c->>'conflict'
     FROM jsonb_array_elements(changes) WITH ORDINALITY e (c, number);
+  IF skipped <> '{}' THEN
+    UPDATE allwrite.row_change c SET conflict = 'a skipped transaction created the row' WHERE c.request = mine AND c.number = ANY (ARRAY(
+      SELECT first + k.number::integer FROM allwrite.keys_of_changes(changes, false) k
+       WHERE (k.root, k.key) IN (SELECT t.key, jsonb_array_elements(t.value) FROM jsonb_each(skipped) t)));
+  END IF;
   matches := allwrite.match_rows(mine);
   IF NOT EXISTS (SELECT FROM unnest(matches) m WHERE m.conflict IS NOT NULL) THEN
     matches := allwrite.write_rows(mine, matches, cardinality(matches));
-    IF cardinality(matches) = 0 AND complete THEN matches := ARRAY(SELECT allwrite.check_written_rows(mine)); END IF;
+    IF cardinality(matches) = 0 AND complete THEN matches := ARRAY(SELECT allwrite.check_written_rows(mine, skipped)); END IF;
   END IF;
   FOR conflict IN SELECT allwrite.describe_conflicts(mine, matches) LOOP
     RAISE WARNING '% is skipped: %', label, conflict;
@@ -38,36 +74,29 @@ BEGIN
 END $$;
 
 /*
- * Moves the sequences of a table's columns past the values that lost transactions used. ranges: [lowest, highest] by column name.
+ * Moves a sequence past the last value that the old primary region leased.
  *
  * A node may have leased these values again since the failover, even if the sequence is already beyond them. So the sequence always restarts, after
  * both these values and all leases.
  */
-CREATE OR REPLACE FUNCTION allwrite.advance_sequences(schema_name text, table_name text, ranges jsonb) RETURNS void
+CREATE OR REPLACE FUNCTION allwrite.advance_sequence(name text, lost numeric) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE target regclass := to_regclass(format('%I.%I', schema_name, table_name)); used record; leased bigint;
+DECLARE target regclass := to_regclass(name); declared record; last numeric;
 BEGIN
-  FOR used IN
-    SELECT s.seqrelid::regclass AS sequence, s.seqincrement AS step, s.seqmin, s.seqmax,
-           greatest(min((ranges->a.attname->>0)::numeric), s.seqmin) AS low, least(max((ranges->a.attname->>1)::numeric), s.seqmax) AS high
-      FROM pg_attribute a CROSS JOIN LATERAL (
-        SELECT d.objid FROM pg_depend d WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = a.attrelid AND d.refobjsubid = a.attnum AND d.classid = 'pg_class'::regclass
-        UNION SELECT d.refobjid FROM pg_attrdef f JOIN pg_depend d ON d.classid = 'pg_attrdef'::regclass AND d.objid = f.oid AND d.refclassid = 'pg_class'::regclass
-               WHERE f.adrelid = a.attrelid AND f.adnum = a.attnum) d
-      JOIN pg_sequence s ON s.seqrelid = d.objid
-     WHERE a.attrelid = ANY (target::oid || ARRAY(SELECT p.relid::oid FROM pg_partition_ancestors(target) p)) AND ranges ? a.attname
-     GROUP BY s.seqrelid, s.seqincrement, s.seqmin, s.seqmax ORDER BY 1
-  LOOP
-    CONTINUE WHEN used.low > used.high;
-    -- This changes nothing, but it locks the sequence and conflicts with any later lease.
-    EXECUTE format('ALTER SEQUENCE %s INCREMENT BY %s', used.sequence, used.step);
-    leased := (pg_get_sequence_data(used.sequence)).last_value;
-    IF leased = (CASE WHEN used.step > 0 THEN used.seqmax ELSE used.seqmin END) THEN
-      RAISE WARNING 'sequence % was not advanced, because all of its values have been leased', used.sequence USING HINT = 'Set it with setval().';
-    ELSE
-      PERFORM setval(used.sequence, (CASE WHEN used.step > 0 THEN greatest(leased, used.high) ELSE least(leased, used.low) END)::bigint);
-    END IF;
-  END LOOP;
+  SELECT s.seqincrement AS step, s.seqmin, s.seqmax INTO declared FROM pg_sequence s WHERE s.seqrelid = target;
+  IF NOT FOUND THEN
+    RAISE WARNING 'sequence % was not advanced to %, because it does not exist', name, lost;
+    RETURN;
+  END IF;
+  -- This changes nothing, but it locks the sequence and conflicts with any later lease.
+  EXECUTE format('ALTER SEQUENCE %s INCREMENT BY %s', target, declared.step);
+  last := (pg_get_sequence_data(target)).last_value;
+  last := CASE WHEN declared.step > 0 THEN greatest(last, lost, declared.seqmin) ELSE least(last, lost, declared.seqmax) END;
+  IF last + declared.step BETWEEN declared.seqmin AND declared.seqmax THEN
+    PERFORM setval(target, last::bigint);
+  ELSE
+    RAISE WARNING 'sequence % was not advanced, because all of its values have been leased', target USING HINT = 'Set it with setval().';
+  END IF;
 END $$;
 
-REVOKE ALL ON FUNCTION allwrite.repeat_changes, allwrite.advance_sequences FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.unique_keys, allwrite.keys_of_changes, allwrite.add_skipped_keys, allwrite.repeat_changes, allwrite.advance_sequence FROM PUBLIC;

@@ -87,7 +87,7 @@ BEGIN
     END IF;
     BEGIN
       failed := allwrite.write_rows(mine, matches, violations_max);
-      IF cardinality(failed) = 0 THEN failed := ARRAY(SELECT allwrite.check_written_rows(mine)); END IF;
+      IF cardinality(failed) = 0 THEN failed := ARRAY(SELECT allwrite.check_written_rows(mine, '{}')); END IF;
       IF cardinality(failed) > 0 THEN RAISE triggered_action_exception; END IF;
     EXCEPTION WHEN triggered_action_exception THEN
       IF (cardinality(failed) > 0) IS NOT TRUE THEN RAISE; END IF;
