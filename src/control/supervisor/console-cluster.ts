@@ -91,7 +91,10 @@ function snapshotOf(parts: ConsoleClusterParts): ClusterSnapshot {
   const members: readonly MachineStatus[] = status.machines ?? [
     { id: local, address: addressOf(status.http), state: 'up', release: machines.version.software.release },
   ]
-  const { journal } = cluster.file
+  // If the journal moves to etcd, the machines of a secondary region do not record that.
+  const primary = status.regions?.find(({ role }) => role === 'primary')
+  const hasSeveralHolders = primary !== undefined && members.filter(({ region }) => region === primary.name).length > 1
+  const journal = cluster.file.journal ?? (hasSeveralHolders ? ownEtcd : undefined)
   const leader = machines.etcdLeader === undefined ? null : machineName(machines.etcdLeader)
   const { backtrack } = backtrackOf(reports)
   const proxies = members.flatMap(({ id, state }) => (state === 'away' ? [] : (details.get(id)?.proxy ?? [])))
@@ -105,7 +108,9 @@ function snapshotOf(parts: ConsoleClusterParts): ClusterSnapshot {
     machines: members.map(
       ({ id, address, zone = null, region, state, release = null, vote = null, etcd }): MachineSnapshot => {
         const { files, proxy } = details.get(id) ?? {}
-        const member = journal === ownEtcd ? { up: etcd === 'up', voter: vote, leader: id === leader } : null
+        // A secondary region has no etcd members, and does not monitor those of the primary region.
+        const member =
+          journal === ownEtcd && etcd !== undefined ? { up: etcd === 'up', voter: vote, leader: id === leader } : null
         const info = {
           id,
           address,
