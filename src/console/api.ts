@@ -63,6 +63,14 @@ export interface Commands {
   readonly 'backtrack/preview': { readonly request: PreviewRequest; readonly response: BacktrackPreview }
   /** Responds when the backtrack has committed. To undo it, send the same request with `position: undoPosition`. */
   readonly 'backtrack/run': { readonly request: BacktrackRequest; readonly response: BacktrackResult }
+  /** Changes nothing. A node reads the journal of the whole period, so do not poll this route. */
+  readonly 'undo/search': { readonly request: TransactionSearch; readonly response: FoundTransactions }
+  /** Changes nothing. Of the constraints, it checks only primary keys. */
+  readonly 'undo/preview': { readonly request: UndoSelection; readonly response: UndoReport }
+  /** Responds when the undo has committed. */
+  readonly 'undo/run': { readonly request: UndoRequest; readonly response: UndoReport }
+  /** Exists only in demo mode. Overwrites the email address of every account. */
+  readonly 'demo/mistake': { readonly request: NoFields; readonly response: { readonly updated: number } }
   /** Changes nothing. It is a POST because keys must stay out of URLs. */
   readonly 'row-history': { readonly request: RowHistoryRequest; readonly response: RowHistory }
   /** Responds at once. The progress and the result appear in {@link Overview.operations}. */
@@ -172,7 +180,10 @@ export interface MachineInfo {
   readonly release: string | null
   /** True for the machine that serves this console. */
   readonly isLocal: boolean
-  /** Null unless the cluster runs its own etcd. `voter` is null while there is no quorum. */
+  /**
+   * Null unless the machine is a member of the cluster's own etcd, and the machine that serves this console monitors it.
+   * Both are then in the primary region. `voter` is null while there is no quorum.
+   */
   readonly etcd: { readonly up: boolean; readonly voter: boolean | null; readonly leader: boolean } | null
 }
 
@@ -309,6 +320,10 @@ export interface DemoFigures {
     readonly total: number
     /** Transfers that were acknowledged before the audit began, but have no row. */
     readonly missingTransfers: number
+    /** Accounts whose balance differs from the opening balance plus their recorded transfers. */
+    readonly wrongBalances: number
+    /** Accounts that no longer have their original email address. */
+    readonly wrongEmails: number
   } | null
   readonly expectedTotal: number
 }
@@ -528,7 +543,7 @@ export interface Author {
 
 export interface RowDifference {
   readonly table: string
-  /** The change that the backtrack would make. */
+  /** The change that the backtrack or undo would make. */
   readonly action: 'insert' | 'update' | 'delete'
   /** Empty if the table has no primary key. */
   readonly key: RowValues
@@ -550,6 +565,68 @@ export interface BacktrackResult extends BacktrackRequest {
   readonly tables: readonly RowCounts[]
   /** A backtrack to this position undoes this one. Null if there was nothing to undo. */
   readonly undoPosition: number | null
+}
+
+export type ChangeKind = 'insert' | 'update' | 'delete' | 'truncate' | 'ddl' | 'large object'
+
+export interface TransactionSearch {
+  readonly database: string
+  /** Both ends are inclusive. The default is the whole backtrack window. */
+  readonly since?: number | undefined
+  readonly until?: number | undefined
+  readonly table?: string | undefined
+  readonly role?: string | undefined
+  readonly kind?: ChangeKind | undefined
+  /** `largest` orders by the number of changed rows. */
+  readonly sort: 'newest' | 'oldest' | 'largest'
+}
+
+export interface FoundTransactions {
+  /** The first 200 matches, in the requested order. */
+  readonly transactions: readonly TransactionInfo[]
+  readonly hasMore: boolean
+  /** The 20 largest of all matches that changed at least 10 rows, largest first. */
+  readonly largest: readonly TransactionInfo[]
+}
+
+export interface TransactionInfo extends Author, Omit<RowCounts, 'table'> {
+  /** Such as `4711`, or `4711:2` if the position has several transactions. */
+  readonly id: string
+  readonly kinds: readonly ChangeKind[]
+  readonly rowCount: number
+  /** The first five tables that the transaction changed. */
+  readonly tables: readonly string[]
+  readonly tableCount: number
+  /** The beginning of its first DDL statement. */
+  readonly ddl: string | null
+}
+
+export interface UndoSelection {
+  readonly database: string
+  /** 1 to 500 values of {@link TransactionInfo.id}. */
+  readonly ids: readonly string[]
+}
+
+export interface UndoRequest extends UndoSelection {
+  /** If true, rows with a conflict are left as they are. By default, a conflict fails the whole undo with 55000. */
+  readonly skipConflicts?: boolean
+}
+
+/** The changes that an undo would make, or has made. The counts of changes exclude the conflicts. */
+export interface UndoReport extends Omit<RowCounts, 'table'> {
+  readonly rowCount: number
+  readonly conflicts: number
+  /** The first 100 rows, beginning with the conflicts. */
+  readonly rows: readonly UndoRow[]
+}
+
+export interface UndoRow extends Omit<RowDifference, 'current'> {
+  /** The values that the transactions wrote. Null for `insert`. */
+  readonly expected: RowValues | null
+  /** The reason why the row cannot be restored. */
+  readonly conflict: string | null
+  /** The current values of the columns that differ from `expected`, if any do. */
+  readonly current: RowValues | null
 }
 
 export interface RowHistoryRequest {

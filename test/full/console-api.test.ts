@@ -8,7 +8,7 @@ import { after, before, describe, test } from 'node:test'
 import { withClient } from '#testing/client.ts'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { until } from '#testing/wait.ts'
-import type { NodeActionRequest } from '#console/api.ts'
+import type { NodeActionRequest, TransactionSearch } from '#console/api.ts'
 import { ConsoleClient } from './console-client.ts'
 
 const database = 'postgres'
@@ -204,6 +204,76 @@ void describe('the console of one machine', { skip: needsCluster }, () => {
     assert.match(rejected.text, /cannot backtrack past TRUNCATE.*"hint"/)
   })
 
+  test('the search for an undo filters by time, table, role and kind, and finds large transactions beyond its list', async () => {
+    await sql('create table stock (id integer primary key, amount integer)')
+    await sql('insert into stock select generate_series(1, 30), 1')
+    const asBoss = Object.assign(new URL(cluster.urlOf(2)), { username: 'boss', password: 'pässword' })
+    await withClient(asBoss.href, (client) => client.query('delete from stock where id > 18'))
+    await withClient(cluster.urlOf(1), async (client) => {
+      for (let round = 0; round < 201; round++) await client.query('update stock set amount = amount + 1 where id = 1')
+    })
+    const search = (filters: Partial<TransactionSearch>) =>
+      admin.post('undo/search', { database, table: 'stock', sort: 'newest', ...filters })
+    const sizes = async (filters: Partial<TransactionSearch>) =>
+      (await search(filters)).transactions.map(({ rowCount }) => rowCount)
+    const { transactions, hasMore, largest } = await search({})
+    assert.deepEqual([transactions.filter(({ rowCount }) => rowCount === 1).length, hasMore], [200, true])
+    assert.deepEqual(
+      largest.map(({ rowCount, role, node, tables }) => [rowCount, role, node, tables]),
+      [
+        [30, 'postgres', 'n1', ['public.stock']],
+        [12, 'boss', 'n2', ['public.stock']],
+      ],
+    )
+    assert.deepEqual((await sizes({ sort: 'largest' })).slice(0, 3), [30, 12, 1])
+    assert.deepEqual(await sizes({ role: 'boss' }), [12])
+    assert.deepEqual(await sizes({ kind: 'insert' }), [30])
+    assert.deepEqual(await sizes({ since: largest[0]?.time ?? 0, until: largest[1]?.time ?? 0 }), [12, 30])
+    assert.match(
+      (await admin.send('undo/search', { database, table: 'absent', sort: 'newest' })).text,
+      /does not exist/,
+    )
+  })
+
+  test('only a superuser can undo, and a conflict changes nothing unless it is skipped', async () => {
+    const boss = await login('boss')
+    await sql(
+      'create table drafts (id integer primary key, body text); create table tags (id integer primary key, name text)',
+    )
+    await sql(`insert into drafts values (1, repeat('x', 5000)); insert into tags values (1, 'right')`)
+    await sql(`delete from drafts; update tags set name = '${secret}'; insert into tags values (2, null)`)
+    await sql(`update tags set name = 'later' where id = 1`)
+    const search = { database, table: 'drafts', kind: 'delete', sort: 'newest' } as const
+    const selection = { database, ids: (await boss.post('undo/search', search)).transactions.map(({ id }) => id) }
+    for (const route of ['undo/search', 'undo/preview', 'undo/run'])
+      assert.equal((await monitor.send(route, { ...search, ...selection, skipConflicts: true })).status, 403)
+
+    const preview = await boss.post('undo/preview', selection)
+    assert.deepEqual(
+      [preview.rowCount, preview.conflicts, preview.rows[0]?.conflict],
+      [2, 1, 'the row has been changed'],
+    )
+    assert.deepEqual(
+      preview.rows.map((row) => [row.table, row.action, row.expected, row.restored, row.current]),
+      [
+        ['public.tags', 'update', { name: secret }, { name: 'right' }, { name: 'later' }],
+        ['public.drafts', 'insert', null, { id: '1', body: `${'x'.repeat(1000)}…` }, null],
+        ['public.tags', 'delete', { id: '2', name: null }, null, null],
+      ],
+    )
+    const state = () =>
+      sql('select (select length(body) from drafts), array(select name from tags order by id) as names')
+    assert.match((await boss.send('undo/run', selection)).text, /"sqlState":"55000"/)
+    assert.deepEqual(await state(), [{ length: null, names: ['later', null] }])
+    assert.deepEqual(await boss.post('undo/run', { ...selection, skipConflicts: true }), preview)
+    assert.deepEqual(await state(), [{ length: 5000, names: ['later'] }])
+    assert.equal((await boss.post('undo/search', { database, sort: 'newest' })).transactions[0]?.role, 'boss')
+    assert.match(
+      (await monitor.get('events')).events.find(({ kind }) => kind === 'backtrack')?.text ?? '',
+      /^Undo of .* by role "boss"; rows changed: 2, skipped: 1$/,
+    )
+  })
+
   test('a backup ends its warning, and appears as an event and on the timeline', async (t) => {
     const dir = mkdtempSync(join(tmpdir(), 'allwrite-test-'))
     t.after(() => rmSync(dir, { recursive: true }))
@@ -251,7 +321,7 @@ void describe('the console of one machine', { skip: needsCluster }, () => {
     await until('both nodes down', () => stream.latest?.nodes.every(({ state }) => state === 'down'))
     const { warnings, events } = await monitor.get('overview')
     assert.ok(warnings.some(({ command }) => command.startsWith('allwrite start n2 ')))
-    assert.ok(events.some(({ text: words }) => words === 'n2 is down'))
+    assert.ok(events.some(({ text: words }) => words === 'n2 was stopped by a command'))
     assert.equal((await monitor.send('conflicts')).status, 503)
     await act(admin, { action: 'start', node: 'n1' })
     await until('n1 serving', () => stream.latest?.nodes[0]?.state === 'serving')
@@ -292,4 +362,17 @@ test('the console of every machine shows and controls the whole cluster', { skip
     assert.ok(warnings.some(({ id }) => id === 'one-vote'))
   }
   assert.match((await act(witness, { action: 'drain', node: 'n1' })).join(), /n1 is drained/)
+})
+
+test('no console shows etcd as down because a machine is in a secondary region', { skip: needsCluster }, async () => {
+  await using first = await startCluster({ nodes: 1, room: 2, fsync: true, args: ['--region', 'us'] })
+  await using distant = await startCluster({ nodes: 1, room: 3, joins: first, args: ['--region', 'eu'] })
+  await using witness = await startCluster({ nodes: 0, room: 3, joins: first })
+  const [primary, secondary] = [await ConsoleClient.byLink(witness), await ConsoleClient.byLink(distant)]
+  const members = async (client: ConsoleClient) => (await client.get('overview')).machines.map(({ etcd }) => etcd?.up)
+  await until('both members', async () => (await members(primary)).filter(Boolean).length === 2, { everyMs: 200 })
+  await until('all machines', async () => (await members(secondary)).length === 3, { everyMs: 200 })
+  assert.deepEqual(await members(primary), [true, undefined, true])
+  assert.deepEqual(await members(secondary), [undefined, undefined, undefined])
+  assert.equal((await secondary.get('overview')).journal.kind, 'etcd')
 })

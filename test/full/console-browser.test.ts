@@ -195,6 +195,7 @@ describe('the web console in a browser', { skip: needsCluster || needsBrowser },
     await rowWith(page, 'Row history', 'oops').getByRole('deletion').getByText(markup).waitFor()
     const inserted = /Position (\d+)/.exec(await rowWith(page, 'Row history', 'Insert').innerText())?.[1] ?? ''
 
+    await page.getByRole('button', { name: 'Backtrack', exact: true }).click()
     const form = page.getByRole('region', { name: 'Backtrack', exact: true })
     await form.getByLabel('Table').fill('items')
     await form.getByLabel('Return to').selectOption('position')
@@ -209,18 +210,67 @@ describe('the web console in a browser', { skip: needsCluster || needsBrowser },
     await page.getByRole('button', { name: 'Backtrack…' }).click()
     await confirm(page, 'Backtrack')
     assert.deepEqual(await items(), right)
+    assert.match(await rowWith(page, 'Recent backtracks', '2 updated').innerText(), /\bitems in postgres/)
     await rowWith(page, 'Recent backtracks', '2 updated').getByRole('button', { name: 'Undo' }).click()
     await confirm(page, 'Undo backtrack')
     assert.deepEqual(await items(), wrong)
   })
 
-  test('a killed node is shown as down, and returns when it is started from the console', async () => {
+  test('an undo lists its conflicts, takes transactions from several searches, and skips rows only on request', async () => {
+    await using client = await connect(2)
+    const names = async (): Promise<unknown[]> =>
+      (await client.query('select name, count(*)::int from labels group by 1 order by 2')).rows
+    await client.query('create table labels (id int primary key, name text)')
+    await client.query("insert into labels select generate_series(1, 40), 'right'")
+    await client.query("update labels set name = 'wrong'")
+    await client.query('update labels set name = $1 where id = 7', [markup])
+    await client.query('delete from labels where id = 8')
+
+    await using tab = await openByLink('Time travel')
+    const { page } = tab
+    const [card, dialog] = [page.getByRole('region', { name: 'Undo transactions' }), page.getByRole('dialog')]
+    await page
+      .getByRole('region', { name: 'Timeline' })
+      .getByRole('button', { name: '40 updated in public.labels' })
+      .press('Enter')
+    await rowWith(page, 'Transactions', '40 updated').getByRole('checkbox', { checked: true }).waitFor()
+    await card.getByRole('button', { name: 'Preview undo' }).click()
+    await dialog.getByText('2 rows cannot be restored').waitFor()
+    await rowWith(page, 'Rows to restore', '(id)=(7)').getByText(markup).waitFor()
+    await rowWith(page, 'Rows to restore', '(id)=(8)').getByText('the row no longer exists').waitFor()
+    await assertNoMarkup(page)
+    assert(await dialog.getByRole('button', { name: 'Undo' }).isDisabled())
+    await confirm(page, 'Go back')
+
+    const search = async (kind: string): Promise<void> => {
+      await card.getByRole('combobox', { name: 'Kind' }).selectOption(kind)
+      await card.getByRole('button', { name: 'Search' }).click()
+    }
+    await card.getByLabel('Table', { exact: true }).fill('labels')
+    await card.getByRole('combobox', { name: 'Period' }).selectOption('custom')
+    await search('ddl')
+    assert(await rowWith(page, 'Transactions', 'create table labels').getByRole('checkbox').isDisabled())
+    await search('delete')
+    await rowWith(page, 'Transactions', '1 deleted').getByRole('checkbox').check()
+    await card.getByRole('button', { name: 'Preview undo' }).click()
+    await dialog.getByText('1 row cannot be restored').waitFor()
+    await dialog.getByLabel('Skip rows that have a conflict').check()
+    await confirm(page, 'Undo')
+    assert.deepEqual(await names(), [
+      { name: markup, count: 1 },
+      { name: 'right', count: 39 },
+    ])
+    await card.getByRole('button', { name: 'Show skipped rows' }).click()
+    await rowWith(page, 'Skipped rows', '(id)=(7)').waitFor()
+  })
+
+  test('a killed node is shown as stopped, and returns when it is started from the console', async () => {
     await using tab = await openByLink('Overview')
     const { page } = tab
     await page.getByLabel('Node n2').getByText('Serving').waitFor()
     assert.equal(await page.getByRole('button', { name: /^Kill/ }).count(), 0, 'only the demo has Kill buttons')
     await cluster.command(['kill', 'n2'])
-    await page.getByLabel('Node n2').getByText('Down', { exact: true }).waitFor()
+    await page.getByLabel('Node n2').getByText('Stopped', { exact: true }).waitFor()
     await page.getByLabel('Cluster health').getByText('1 of 2 nodes serving').waitFor()
     await page.getByRole('region', { name: 'Events' }).getByText(/n2/).first().waitFor()
     await goTo(page, 'Nodes')

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { goTo, needsBrowser, startBrowser } from '#testing/browser.ts'
-import { largeCluster, serveSyntheticConsole } from './console-synthetic.ts'
+import { clusterWithRegions, serveSyntheticConsole } from './console-synthetic.ts'
 
 /** Above this, a page that is redrawn every second becomes sluggish. */
 const elementsMax = 2_000
@@ -21,7 +21,7 @@ for (const width of [1440, 390]) {
         Conflicts: 'In 1,000 tables',
         Sessions: '1–50 of 2,000',
         Statements: '1–25 of 1,000',
-        'Time travel': '7 backups',
+        'Time travel': '1–8 of 200',
         Nodes: 'n16',
       }
       for (const [title, text] of Object.entries(texts)) {
@@ -84,18 +84,7 @@ test(
 
 test('the topology groups machines by region, and shows the role and lag of each', { skip: needsBrowser }, async () => {
   await using server = await serveSyntheticConsole()
-  const cluster = largeCluster()
-  const secondary = { role: 'secondary', rpoBlocked: false } as const
-  const overview = {
-    ...cluster,
-    machines: cluster.machines.map((machine, at) => ({ ...machine, region: ['us', 'us', 'us', 'eu', 'asia'][at]! })),
-    regions: [
-      { name: 'us', role: 'primary', lagMs: 0, contactAgeMs: 0, rpoBlocked: false },
-      { ...secondary, name: 'eu', lagMs: 120, contactAgeMs: 200 },
-      { ...secondary, name: 'asia', lagMs: 45_000, contactAgeMs: 45_000 },
-    ] as const,
-  }
-  server.responses.overview = () => overview
+  server.responses.overview = clusterWithRegions
   await using browser = await startBrowser()
   await using tab = await browser.open(server.url, { viewport: { width: 390, height: 900 } })
   for (const [name, text, machine] of [

@@ -9,7 +9,16 @@ import { readFile } from 'node:fs/promises'
 import { createServer, type ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { extname, join } from 'node:path'
-import type { Conflicts, MetricHistory, NodeInfo, Overview, Queries, SessionRow, Timeline } from '#console/api.ts'
+import type {
+  Conflicts,
+  FoundTransactions,
+  MetricHistory,
+  NodeInfo,
+  Overview,
+  Queries,
+  SessionRow,
+  Timeline,
+} from '#console/api.ts'
 import { root } from '../system/installed.ts'
 
 const range = (length: number): number[] => Array.from({ length }, (_, index) => index)
@@ -73,6 +82,34 @@ export const largeCluster = (time = Date.now()): Overview => ({
   })),
   operations: [],
 })
+
+/** Three regions, one of them cut off, as the primary region sees them. Only its machines are etcd members. */
+export function clusterWithRegions(): Overview {
+  const cluster = largeCluster()
+  const regions = ['us', 'us', 'us', 'eu', 'asia']
+  const secondary = { role: 'secondary', rpoBlocked: false } as const
+  return {
+    ...cluster,
+    machines: cluster.machines.map((machine, index) => ({
+      ...machine,
+      address: `${machine.address}:15441`,
+      region: regions[index]!,
+      zone: index < 3 ? `us-east-1${'abc'[index]}` : null,
+      state: index === 4 ? 'away' : 'up',
+      etcd: index < 3 ? machine.etcd : null,
+    })),
+    nodes: range(5).map((index) => ({
+      ...nodeOf(index),
+      machine: `m${index + 1}`,
+      state: index === 4 ? 'down' : 'serving',
+    })),
+    regions: [
+      { name: 'us', role: 'primary', lagMs: 0, contactAgeMs: 0, rpoBlocked: false },
+      { ...secondary, name: 'eu', lagMs: 120, contactAgeMs: 200 },
+      { ...secondary, name: 'asia', lagMs: 45_000, contactAgeMs: 45_000 },
+    ],
+  }
+}
 
 const history = (now: number): MetricHistory => ({
   stepMs: 10_000,
@@ -160,7 +197,31 @@ function timeline(now: number): Timeline {
   }
 }
 
-export type Responses = {
+function foundTransactions(now: number): FoundTransactions {
+  const transactions = range(200).map((rank) => {
+    const ageMs = (200_000 + rank * rank * 137_000) % 890_000
+    const [position, rowCount] = [48_211_907 - ageMs - rank, Math.ceil(250_000 / (rank + 1) ** 3)]
+    const tableCount = rank === 2 ? 1_000 : 1
+    return {
+      id: String(position),
+      position,
+      time: now - ageMs,
+      node: nodeName(rank),
+      role: 'shop',
+      kinds: ['update'] as const,
+      inserted: 0,
+      updated: rowCount,
+      deleted: 0,
+      rowCount,
+      tables: range(Math.min(tableCount, 5)).map((index) => tableName(rank + index)),
+      tableCount,
+      ddl: null,
+    }
+  })
+  return { transactions, hasMore: true, largest: transactions.slice(0, 20) }
+}
+
+export type Responses = { 'undo/search': () => FoundTransactions } & {
   -readonly [Route in keyof Queries]: (parameters: URLSearchParams) => Queries[Route]['response']
 }
 
@@ -178,6 +239,7 @@ function largeResponses(): Responses {
     events: () => largeCluster(startedAt),
     conflicts: () => conflicts(Date.now()),
     timeline: () => timeline(Date.now()),
+    'undo/search': () => foundTransactions(Date.now()),
     sessions(parameters) {
       const { page, total } = search(
         range(2_000).map((index) => sessionOf(index, startedAt)),

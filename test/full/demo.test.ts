@@ -1,4 +1,4 @@
-/** `allwrite demo` shows a failover with figures that it really measures, and leaves nothing behind. */
+/** `allwrite demo` shows a failover and an undo with figures that it really measures, and leaves nothing behind. */
 import assert from 'node:assert/strict'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
@@ -43,7 +43,7 @@ test(
         'each node is killed and started in turn, and no client sees an error or loses a transfer',
         async () => {
           for (const node of ['n1', 'n2']) {
-            await press('Kill', node, 'Down')
+            await press('Kill', node, 'Stopped')
             await moreTransfers()
             await press('Start', node, 'Serving')
           }
@@ -54,11 +54,51 @@ test(
         },
       )
 
+      await t.test('a second click on Start does not kill the node', async () => {
+        await press('Kill', 'n2', 'Stopped')
+        const start = page.getByRole('button', { name: 'Start n2' })
+        const place = await start.boundingBox()
+        await press('Start', 'n2', 'Serving')
+        assert.deepEqual(await start.boundingBox(), place)
+        assert(await start.isDisabled())
+      })
+
+      const makeMistake = async (): Promise<void> => {
+        await page.getByRole('button', { name: 'Run a wrong UPDATE' }).click()
+        await page.getByText('1,000 accounts with a wrong email address').waitFor()
+        await moreTransfers()
+      }
+
+      await t.test('the mistake is undone exactly while the transfers continue', async () => {
+        await makeMistake()
+        await page.getByRole('link', { name: 'Find the UPDATE and undo it' }).click()
+        await page.getByRole('button', { name: '1,000 updated in public.accounts' }).click()
+        await page.getByRole('button', { name: 'Preview undo' }).click()
+        await page.getByRole('dialog').getByRole('button', { name: 'Undo' }).click()
+        await page.getByText(/^Undid transaction \S+ 1,000 updated$/).waitFor()
+        await goTo(page, 'Overview')
+        await page.getByText('All email addresses are correct').waitFor()
+        await moreTransfers()
+        await figure('Audited total').getByText('All balances match the transfers').waitFor()
+        await figure('Acknowledged transfers').getByText('None is missing').waitFor()
+        assert.equal(await numberOf('Client errors'), 0, await figure('Client errors').innerText())
+      })
+
+      await t.test('the audit fails after a backtrack of the accounts alone, although the total is right', async () => {
+        const before = new Date().toISOString()
+        await makeMistake()
+        await type(`allwrite backtrack --data ${dir} --to ${before} --table accounts --yes`)
+        await figure('Audited total')
+          .getByText(/The transfers do not match \d+ balances/)
+          .waitFor()
+        await figure('Audited total').getByText('$1,000,000').waitFor()
+      })
+
       await t.test('the audit notices deleted transfers and a changed total', async () => {
         await sql(
           'delete from transfers where (connection, number) in (select connection, number from transfers order by number limit 3)',
         )
-        await sql('insert into accounts values (0, 7)')
+        await sql("insert into accounts values (0, 7, '')")
         await figure('Acknowledged transfers').getByText('3 missing').waitFor()
         await figure('Audited total').getByText('$1,000,007').waitFor()
       })
@@ -80,7 +120,7 @@ test(
       })
 
       // Ctrl-C must also work while the clients are waiting for a node.
-      for (const node of ['n1', 'n2']) await press('Kill', node, 'Down')
+      for (const node of ['n1', 'n2']) await press('Kill', node, 'Stopped')
     } finally {
       await demo.end()
     }

@@ -28,15 +28,30 @@ const auditedTransfersPerMs = 200
 
 const schema = `
   CREATE EXTENSION pg_stat_statements;
-  CREATE TABLE accounts (id int PRIMARY KEY, balance bigint NOT NULL);
+  CREATE TABLE accounts (id int PRIMARY KEY, balance bigint NOT NULL, email text NOT NULL);
   CREATE TABLE transfers (
     connection int, number int, source int NOT NULL, target int NOT NULL, amount int NOT NULL,
     PRIMARY KEY (connection, number)
   )`
 
-const auditSql = `SELECT (SELECT coalesce(sum(balance), 0) FROM accounts) AS total, count(*) AS found
-FROM transfers JOIN unnest($1::int[], $2::int[]) AS acknowledged (connection, last) USING (connection)
-WHERE number <= last`
+const originalEmailSql = `'customer' || id || '@example.com'`
+
+/** One statement, so that it reads the balances and the transfers in the same snapshot. */
+const auditSql = `WITH expected AS (
+  SELECT id, sum(change) AS balance FROM (
+    SELECT generate_series(1, ${accountCount}) AS id, ${openingBalance} AS change
+    UNION ALL SELECT source, -amount FROM transfers
+    UNION ALL SELECT target, amount FROM transfers) AS changes
+  GROUP BY id)
+SELECT coalesce(sum(accounts.balance), 0)::float8 AS total,
+  count(*) FILTER (WHERE accounts.balance IS DISTINCT FROM expected.balance)::int AS "wrongBalances",
+  count(*) FILTER (WHERE email <> ${originalEmailSql})::int AS "wrongEmails",
+  (SELECT $3::int - count(*)::int
+   FROM transfers JOIN unnest($1::int[], $2::int[]) AS acknowledged (connection, last) USING (connection)
+   WHERE number <= last) AS "missingTransfers"
+FROM accounts FULL JOIN expected USING (id)`
+
+type AuditRow = Omit<NonNullable<DemoFigures['audit']>, 'time'>
 
 export class Bank {
   readonly #tally = new Tally(() => performance.now())
@@ -64,7 +79,7 @@ export class Bank {
   async start(): Promise<void> {
     await this.#withClient('bank setup', async (client) => {
       await client.query(schema)
-      await client.query('INSERT INTO accounts SELECT id, $2 FROM generate_series(1, $1) AS id', [
+      await client.query(`INSERT INTO accounts SELECT id, $2, ${originalEmailSql} FROM generate_series(1, $1) AS id`, [
         accountCount,
         openingBalance,
       ])
@@ -120,8 +135,8 @@ export class Bank {
         for (;;) {
           const time = Date.now()
           const { connections, counts, total: acknowledged } = this.#tally.acknowledged()
-          const { rows } = await client.query<{ total: string; found: string }>(auditSql, [connections, counts])
-          this.#audit = { time, total: Number(rows[0]?.total), missingTransfers: acknowledged - Number(rows[0]?.found) }
+          const [row] = (await client.query<AuditRow>(auditSql, [connections, counts, acknowledged])).rows
+          if (row !== undefined) this.#audit = { time, ...row }
           await delay(auditEveryMs + acknowledged / auditedTransfersPerMs)
         }
         // The console shows the age of the latest audit, so a failed one needs no report.

@@ -5,6 +5,7 @@
  */
 import * as v from 'valibot'
 import type { Commands, Conflicts, NodeActionRequest, PreviewRequest, Queries } from '../api.ts'
+import { mistakeSql } from '../demo/mistake.ts'
 import type { Level, Viewer } from './access/authenticator.ts'
 import type { Cluster } from './cluster.ts'
 import { HttpError } from './http/errors.ts'
@@ -17,6 +18,7 @@ import type { Connections } from './sql/connections.ts'
 import { SessionList } from './sql/sessions.ts'
 import { StatementStatistics } from './sql/statements.ts'
 import { TimeTravel } from './sql/time-travel.ts'
+import { findTransactions, previewUndo, runUndo } from './sql/undo.ts'
 
 export interface Route<Response extends object = object> {
   readonly level: Level
@@ -103,6 +105,42 @@ export function createRoutes({ cluster, monitor, catalog, connections }: RouteSe
         return result
       },
     },
+    'undo/search': {
+      level: 'admin',
+      handle(input, { identity }) {
+        const search = { ...scopeOf(input), ...parseInput(transactionsInput, input) }
+        if ((search.since ?? 0) > (search.until ?? Infinity))
+          throw new HttpError(400, 'the period ends before it begins')
+        return connections.use(identity(), search.database, (connection) => findTransactions(connection, search))
+      },
+    },
+    'undo/preview': {
+      level: 'admin',
+      handle(input, { identity }) {
+        const request = parseInput(undoInput, input)
+        return connections.use(identity(), request.database, (connection) => previewUndo(connection, request))
+      },
+    },
+    'undo/run': {
+      level: 'admin',
+      async handle(input, viewer) {
+        const request = parseInput(undoInput, input)
+        const { database, ids } = request
+        const report = await connections.use(viewer.identity(), database, (connection) => runUndo(connection, request))
+        const what = `Undo of transaction ${ids[0]}${ids.length > 1 ? ` and ${ids.length - 1} more` : ''} in database "${database}"`
+        const counts = `rows changed: ${report.rowCount}, skipped: ${report.conflicts}`
+        if (report.rowCount > 0)
+          monitor.record(eventOf('backtrack', 'warning', `${what} by ${nameOf(viewer)}; ${counts}`))
+        return report
+      },
+    },
+    'demo/mistake': {
+      level: 'admin',
+      handle(_, { identity }) {
+        if (cluster.demo === undefined) throw new HttpError(403, 'this action is available only in demo mode')
+        return connections.use(identity(), cluster.database, (connection) => connection.query(mistakeSql, []))
+      },
+    },
     'row-history': {
       level: 'admin',
       handle: (input, { identity }) => timeTravel.rowHistory(identity(), parseInput(rowInput, input)),
@@ -160,9 +198,27 @@ function scopeOf(input: unknown): Pick<PreviewRequest, 'database' | 'table'> {
 
 /** The limits are those of `allwrite.past_target()`: 15 digits, and a year with four. */
 const positionSchema = integer(0, 10 ** 15 - 1)
+const timeSchema = integer(0, Date.UTC(9999, 0))
+
+const transactionsInput = {
+  since: v.optional(timeSchema),
+  until: v.optional(timeSchema),
+  role: optionalText,
+  kind: v.optional(oneOf(['insert', 'update', 'delete', 'truncate', 'ddl', 'large object'])),
+  sort: oneOf(['newest', 'oldest', 'largest']),
+}
+const undoInput = {
+  database: text,
+  ids: v.pipe(
+    v.array(v.pipe(text, v.regex(/^\d{1,15}(?::\d{1,6})?$/, 'must be an ID such as 4711 or 4711:2'))),
+    v.nonEmpty('must not be empty'),
+    v.maxLength(500, 'must have at most 500 transactions'),
+  ),
+  skipConflicts: v.nullish(v.boolean('must be true or false'), false),
+}
 
 function targetOf(input: unknown): PreviewRequest['target'] {
-  const { time } = parseInput({ target: v.object({ time: v.nullish(integer(0, Date.UTC(9999, 0))) }) }, input).target
+  const { time } = parseInput({ target: v.object({ time: v.nullish(timeSchema) }) }, input).target
   return time == null ? parseInput({ target: v.object({ position: positionSchema }) }, input).target : { time }
 }
 

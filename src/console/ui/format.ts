@@ -62,6 +62,9 @@ export function formatDate(ms: number): string {
   return [time.getFullYear(), time.getMonth() + 1, time.getDate()].map(twoDigits).join('-')
 }
 
+/** Returns the value for an input of type `datetime-local`. */
+export const formatTimeInput = (ms: number): string => `${formatDate(ms)}T${formatClock(ms)}`
+
 /** Returns the time of day, preceded by the date unless that is today. */
 export const formatTime = (ms: number): string =>
   formatDate(ms) === formatDate(Date.now()) ? formatClock(ms) : `${formatDate(ms)} ${formatClock(ms)}`

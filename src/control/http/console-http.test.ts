@@ -137,7 +137,17 @@ test('every console route needs a session, and a logout ends it', async () => {
     'tables',
   ])
     equal(await server.status(`/console/api/${route}`, { headers }), 401, route)
-  for (const route of ['sessions/signal', 'backtrack/preview', 'backtrack/run', 'row-history', 'nodes/action'])
+  for (const route of [
+    'sessions/signal',
+    'backtrack/preview',
+    'backtrack/run',
+    'undo/search',
+    'undo/preview',
+    'undo/run',
+    'demo/mistake',
+    'row-history',
+    'nodes/action',
+  ])
     equal(await server.status(`/console/api/${route}`, { headers, body: drain }), 401, route)
 })
 
@@ -187,6 +197,11 @@ test('invalid input is rejected before anything runs, and kill exists only in de
     equal(await post('backtrack/run', { database: 'postgres', position: 1, ...more }), 400)
   equal(await server.status('/console/api/history?seconds=0', { headers: { cookie } }), 400)
   equal(await post('nodes/action', { ...drain, action: 'kill' }), 403)
+  equal(await post('demo/mistake', {}), 403)
+  for (const more of [{ ids: [] }, { ids: ['1,2'] }, { ids: [1] }, { skipConflicts: 'no' }])
+    equal(await post('undo/run', { database: 'postgres', ids: ['1'], ...more }), 400)
+  for (const more of [{ sort: 'size' }, { kind: 'select' }, { since: 1e20 }, { since: 2, until: 1 }])
+    equal(await post('undo/search', { database: 'postgres', sort: 'newest', ...more }), 400)
   equal(await post('login', { user: 'postgres', password: 'p' }, { 'x-forwarded-for': '192.0.2.1' }), 403)
   equal(server.state.actions, 0)
 })

@@ -91,6 +91,7 @@ function nodeEvents(before: NodeSnapshot['info'] | undefined, after: NodeSnapsho
   if (state === 'down' && before.state === 'stopping')
     return [...events, eventOf('node', 'info', `${id} has stopped`, id)]
   const [severity, description] = stateDescriptions[state]
+  if (after.stopped) return [...events, eventOf('node', severity, `${id} was stopped by a command`, id)]
   const reason = note === null || severity === 'info' ? '' : `: ${note}`
   return [...events, eventOf(state === 'joining' ? 'rebuild' : 'node', severity, `${id} ${description}${reason}`, id)]
 }

@@ -130,7 +130,7 @@ test('each warning has a command, critical ones come first, and a healthy cluste
     ]),
     [
       ['A disk on m1 is filling', 'du -h --max-depth 1 /d'],
-      ['n2 is down', 'allwrite start n2 DIR'],
+      ['n2 is stopped', 'allwrite start n2 DIR'],
       ['The cluster has one vote', 'allwrite token DIR'],
       ['There is no backup', 'allwrite backup --to /mnt/backups DIR'],
       ['The server certificate on m1 expires in 1 day', 'openssl x509 -noout -enddate -in /c'],

@@ -44,7 +44,7 @@ function* nodeWarnings({ id, state, stopped, draining, note }: NodeSnapshot['inf
     yield {
       id: `node-state-${id}`,
       severity: stopped ? 'warning' : severity,
-      title: `${id} ${description}`,
+      title: `${id} ${stopped ? 'is stopped' : description}`,
       detail: stopped
         ? 'A command stopped this node. It stays down until it is started.'
         : (note ?? 'It receives no new clients.'),

@@ -30,10 +30,10 @@ const valueLengthMax = 1_000
 const backtracksMax = 20
 
 /** The table in parameter $1, or NULL if that is empty. The search path has no user schema, so `public` is added here. */
-const tableSql = `(SELECT CASE WHEN cardinality(parse_ident(name)) = 1 THEN 'public.' || name ELSE name END::regclass FROM nullif($1::text, '') name)`
-const timeSql = 'round(extract(epoch FROM "time") * 1000) AS "time"'
+export const tableSql = `(SELECT CASE WHEN cardinality(parse_ident(name)) = 1 THEN 'public.' || name ELSE name END::regclass FROM nullif($1::text, '') name)`
+export const timeSql = 'round(extract(epoch FROM "time") * 1000) AS "time"'
 /** Truncates the values of a JSON object on the server, because a value can have a gigabyte. */
-const shortened = (object: string): string => `
+export const shortened = (object: string): string => `
   CASE WHEN jsonb_typeof(${object}) = 'object' THEN (
     SELECT coalesce(jsonb_object_agg(v.key, CASE WHEN length(v.value) > ${valueLengthMax} THEN left(v.value, ${valueLengthMax}) || '…' ELSE v.value END), '{}')
       FROM jsonb_each_text(${object}) v) END`
@@ -121,7 +121,7 @@ export class TimeTravel {
     const result = await this.#connections.use(identity, database, async (connection): Promise<BacktrackResult> => {
       const tables = await connection
         .query<readonly RowCounts[]>(backtrackSql, [table, String(position)])
-        .catch(explainLoss)
+        .catch((thrown: unknown) => explainLoss(thrown, 'backtrack'))
       // Each attempt sends a notice, and the last attempt is the one that committed.
       const undo = connection.notices.flatMap((notice) => /position (\d+) undoes it/.exec(notice)?.[1] ?? []).at(-1)
       return { ...request, time: Date.now(), tables, undoPosition: tables.length > 0 && undo ? Number(undo) : null }
@@ -137,11 +137,12 @@ export class TimeTravel {
   }
 }
 
-function explainLoss(thrown: unknown): never {
+/** Rethrows an error. If the connection was lost, the new error says that the outcome is unknown. */
+export function explainLoss(thrown: unknown, operation: 'backtrack' | 'undo'): never {
   if (!/^(?:08|57P)/.test(AllwriteError.from(thrown).sqlState)) throw thrown
-  throw new AllwriteError('unavailable', 'lost the connection to the node during the backtrack', {
-    detail: 'The backtrack may have committed.',
-    hint: 'Preview the same target again. A backtrack that has committed is listed as a transaction.',
+  throw new AllwriteError('unavailable', `lost the connection to the node during the ${operation}`, {
+    detail: `The ${operation} may have committed.`,
+    hint: `Search the newest transactions before you repeat it. If the ${operation} has committed, it is among them.`,
     cause: thrown,
   })
 }

@@ -66,18 +66,33 @@ export function Dialog({
   )
 }
 
-interface ConfirmProps extends Pick<DialogProps, 'title' | 'onClose' | 'children'> {
+interface ConfirmProps extends Pick<DialogProps, 'title' | 'onClose' | 'children' | 'isWide'> {
   readonly confirmLabel: string
   readonly isDestructive?: boolean
+  /** If true, the user cannot confirm. */
+  readonly isDisabled?: boolean
   /** If it rejects, the dialog stays open and shows the error. */
   readonly onConfirm: () => Promise<void>
 }
 
 /** Asks before an action, and stays open until the server has responded. */
-export function Confirm({ title, onClose, children, confirmLabel, isDestructive, onConfirm }: ConfirmProps): VNode {
+export function Confirm({
+  title,
+  onClose,
+  children,
+  confirmLabel,
+  isDestructive,
+  isDisabled = false,
+  isWide = false,
+  onConfirm,
+}: ConfirmProps): VNode {
   const { isBusy, error, run } = useTask<void>()
   const isOpen = useRef(true)
   useLayoutEffect(() => () => void (isOpen.current = false), [])
+  // In a long dialog, the error would otherwise appear outside the visible part.
+  useLayoutEffect(() => {
+    if (error !== undefined) document.querySelector('dialog [role=alert]')?.scrollIntoView({ block: 'center' })
+  }, [error])
   // A second Escape or a navigation closes even a busy dialog. A failure must still reach the user.
   const act = (): Promise<void> =>
     onConfirm().then(
@@ -91,15 +106,15 @@ export function Confirm({ title, onClose, children, confirmLabel, isDestructive,
     <button
       type="button"
       class={isDestructive === true ? 'button danger' : 'button primary'}
-      aria-disabled={isBusy}
-      onClick={() => isBusy || run(act)}
+      aria-disabled={isBusy || isDisabled}
+      onClick={() => isBusy || isDisabled || run(act)}
     >
       {isBusy && <Icon name="busy" />}
       {confirmLabel}
     </button>
   )
   return (
-    <Dialog title={title} onClose={onClose} closeLabel="Go back" actions={confirm} isBusy={isBusy}>
+    <Dialog title={title} onClose={onClose} closeLabel="Go back" actions={confirm} isBusy={isBusy} isWide={isWide}>
       {children}
       <ErrorNotice error={error} />
     </Dialog>

@@ -1,5 +1,5 @@
 /**
- * Shows the state of a node as a word and an icon.
+ * Shows the state of a node as an icon and the word that `allwrite status` uses.
  *
  * @module
  */
@@ -17,14 +17,18 @@ const appearances: Readonly<Record<NodeState, Appearance>> = {
   catching_up: ['Catching up', 'warn', 'busy'],
   stopping: ['Stopping', 'warn', 'busy'],
   down: ['Down', 'bad', 'failed'],
-  silent: ['Unresponsive', 'warn', 'warning'],
+  silent: ['Silent', 'warn', 'warning'],
   hung: ['Hung', 'bad', 'failed'],
-  isolated: ['No quorum', 'bad', 'failed'],
+  isolated: ['Isolated', 'bad', 'failed'],
   inconsistent: ['Inconsistent', 'bad', 'failed'],
 }
 
-const appearanceOf = ({ state, draining, sessions }: NodeInfo): Appearance =>
-  state === 'serving' && draining ? [sessions > 0 ? 'Draining' : 'Drained', 'warn', 'paused'] : appearances[state]
+function appearanceOf({ state, stopped, draining, sessions }: NodeInfo): Appearance {
+  if (stopped) return ['Stopped', 'bad', 'stopped']
+  return state === 'serving' && draining
+    ? [sessions > 0 ? 'Draining' : 'Drained', 'warn', 'paused']
+    : appearances[state]
+}
 
 export const toneOf = (node: NodeInfo): Tone => appearanceOf(node)[1]
 

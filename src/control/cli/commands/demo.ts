@@ -86,7 +86,7 @@ function describeDemo(supervisor: Supervisor, { clients }: DemoFigures): string 
     '',
     `  ${paint.bold(paint.green('Allwrite demo'))}  ${clients} clients are transferring money on ${nodes.length} node${nodes.length === 1 ? '' : 's'}`,
     '',
-    '  Open this one-time link, and kill a node:',
+    '  Open this one-time link, and kill a node or undo a mistake:',
     '',
     `    ${paint.cyan(supervisor.createConsoleLink())}`,
     '',
@@ -112,6 +112,8 @@ function describeResult({
     `  Client errors           ${clientErrors}`,
     `  Longest pause           ${longestPauseMs} ms`,
     `  Audited total           ${audit.total} (expected ${expectedTotal})`,
+    `  Wrong balances          ${audit.wrongBalances}`,
+    `  Wrong email addresses   ${audit.wrongEmails}`,
     '',
   ].join('\n')
 }

@@ -8,6 +8,7 @@ import type { DemoFigures, Overview } from '../../../api.ts'
 import { Stat } from '../../components/basics.tsx'
 import { Icon } from '../../components/icon.tsx'
 import { formatCount, formatDuration, formatRate, plural, unknown } from '../../format.ts'
+import { DemoMistake } from './demo-mistake.tsx'
 
 /** An older audit no longer describes the present, ms. */
 const auditAgeMsMax = 10_000
@@ -96,12 +97,15 @@ export function DemoPanel({ demo, cluster }: { readonly demo: DemoFigures; reado
           label="Audited total"
           value={audit === null ? unknown : `$${formatCount(audit.total)}`}
           {...verdict(
-            audit?.total === expectedTotal,
-            'Same as at the start',
-            `Should be $${formatCount(expectedTotal)}`,
+            audit?.total === expectedTotal && audit.wrongBalances === 0,
+            'All balances match the transfers',
+            audit?.total === expectedTotal
+              ? `The transfers do not match ${plural(audit.wrongBalances, 'balance')}`
+              : `Should be $${formatCount(expectedTotal)}`,
           )}
         />
       </dl>
+      <DemoMistake audit={audit} />
     </section>
   )
 }

@@ -12,7 +12,16 @@ import { Icon } from '../../components/icon.tsx'
 import { startNodeAction } from '../../components/node-actions.ts'
 import { isReporting, NodeStateBadge, toneOf } from '../../components/node-state.tsx'
 import { isAdmin, toApiError } from '../../data/client.ts'
-import { compareNames, formatBytes, formatCount, formatDuration, formatRate, plural, unknown } from '../../format.ts'
+import {
+  capitalize,
+  compareNames,
+  formatBytes,
+  formatCount,
+  formatDuration,
+  formatRate,
+  plural,
+  unknown,
+} from '../../format.ts'
 import { Wires, type Wire } from './wires.tsx'
 
 /** A cluster with more nodes than this is drawn more compactly, and with fewer idle wires. */
@@ -38,10 +47,14 @@ function Endpoint({ endpoint: { name, address, clients, waiting } }: { readonly 
   )
 }
 
-/** One button that changes its action, so that it keeps the keyboard focus. */
-function KillButton({ node }: { readonly node: NodeInfo }): VNode {
-  const action = node.stopped ? 'start' : 'kill'
-  const label = node.stopped ? 'Start' : 'Kill'
+/**
+ * Start and Kill each keep their place, so that a repeated click cannot trigger the opposite action. They use
+ * aria-disabled, because a disabled button would lose the keyboard focus.
+ */
+function DemoButton({ node, action }: { readonly node: NodeInfo; readonly action: 'start' | 'kill' }): VNode {
+  const label = capitalize(action)
+  const isEnabled = node.stopped === (action === 'start')
+  const style = action === 'start' ? 'primary' : 'risky'
   const act = (): void =>
     void startNodeAction({ action, node: node.id }).catch((thrown: unknown) =>
       showToast('bad', `${label} ${node.id} failed: ${toApiError(thrown).message}`),
@@ -49,11 +62,11 @@ function KillButton({ node }: { readonly node: NodeInfo }): VNode {
   return (
     <button
       type="button"
-      class={`button small ${node.stopped ? 'primary' : 'risky'}`}
+      class={`button small ${isEnabled ? style : ''}`}
       aria-label={`${label} ${node.id}`}
-      onClick={act}
+      aria-disabled={!isEnabled}
+      onClick={() => isEnabled && act()}
     >
-      <Icon name={action} />
       {label}
     </button>
   )
@@ -78,7 +91,12 @@ function Node({ node, canKill }: { readonly node: NodeInfo; readonly canKill: bo
         {figure('Sessions', formatCount(node.sessions))}
         {figure('Lag', formatRate(node.lag))}
       </dl>
-      {canKill && <KillButton node={node} />}
+      {canKill && (
+        <div class="node-buttons">
+          <DemoButton node={node} action="start" />
+          <DemoButton node={node} action="kill" />
+        </div>
+      )}
       {node.note !== null && !node.stopped && <p class="muted">{node.note}</p>}
     </li>
   )
@@ -141,7 +159,8 @@ function EtcdRole({ etcd }: { readonly etcd: NonNullable<MachineInfo['etcd']> })
 
 const journalKinds = { file: 'Local files', etcd: 'etcd', 'external-etcd': 'External etcd' } as const
 
-function Journal({ cluster: { journal, machines, nodes } }: Props): VNode {
+function Journal({ cluster: { journal, machines, nodes, regions } }: Props): VNode {
+  const primary = regions?.find(({ role }) => role === 'primary')
   return (
     <section
       class={journal.problem === null ? 'box journal' : 'box journal tone-bad'}
@@ -154,6 +173,12 @@ function Journal({ cluster: { journal, machines, nodes } }: Props): VNode {
         <span class="faint">{journalKinds[journal.kind]}</span>
       </header>
       <dl>
+        {primary && (
+          <>
+            <dt>Region</dt>
+            <dd class="wrap">{primary.name}</dd>
+          </>
+        )}
         <dt>Position</dt>
         <dd>{nodes.some(isReporting) ? formatCount(journal.position) : unknown}</dd>
         {journal.bytes !== null && (
@@ -223,10 +248,20 @@ function Zones({ cluster, region }: Props & { readonly region?: string }): VNode
 /** A region that has not reported for this many ms counts as out of contact. */
 const contactMsMax = 5_000
 
-function describeRegion({ role, lagMs, contactAgeMs }: RegionInfo): string {
-  if (contactAgeMs === null) return `${role}, no contact`
-  if (contactAgeMs > contactMsMax) return `${role}, no contact for ${formatDuration(contactAgeMs)}`
-  return role === 'primary' || lagMs === null ? role : `${role}, lag ${formatDuration(lagMs)}`
+function RegionState({
+  region: { role, lagMs, contactAgeMs, rpoBlocked },
+}: {
+  readonly region: RegionInfo
+}): VNode | null {
+  const problem = (text: string): VNode => (
+    <Badge tone="bad" icon="failed">
+      {text}
+    </Badge>
+  )
+  if (contactAgeMs === null) return problem('No contact')
+  if (contactAgeMs > contactMsMax) return problem(`No contact for ${formatDuration(contactAgeMs)}`)
+  if (rpoBlocked) return problem('Commits wait for the RPO bound')
+  return role === 'primary' || lagMs === null ? null : <Badge icon="clock">Lag {formatDuration(lagMs)}</Badge>
 }
 
 export function Topology({ cluster }: Props): VNode {
@@ -241,7 +276,9 @@ export function Topology({ cluster }: Props): VNode {
         {cluster.regions?.map((region) => (
           <section key={region.name} class="region" aria-label={`Region ${region.name}`}>
             <h3>
-              Region {region.name} <span class="muted">{describeRegion(region)}</span>
+              <span>Region {region.name}</span>
+              <Badge tone={region.role === 'primary' ? 'accent' : 'neutral'}>{capitalize(region.role)}</Badge>
+              <RegionState region={region} />
             </h3>
             <Zones cluster={cluster} region={region.name} />
           </section>

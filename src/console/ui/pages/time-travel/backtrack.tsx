@@ -14,9 +14,9 @@ import { Field, Select } from '../../components/inputs.tsx'
 import { Table, type Column } from '../../components/table.tsx'
 import { command, isAdmin } from '../../data/client.ts'
 import { useTask } from '../../data/hooks.ts'
-import { capitalize, formatClock, formatDate, formatDuration, formatTime, plural } from '../../format.ts'
+import { formatDuration, formatTime, formatTimeInput, plural } from '../../format.ts'
 import { describeCounts } from './changes.tsx'
-import { ConfirmBacktrack, describeScope, Preview, type Plan } from './preview.tsx'
+import { ConfirmBacktrack, Preview, type Plan } from './preview.tsx'
 import { TablePicker, useTables, type Scope } from './table-picker.tsx'
 import { TimelineCard } from './timeline.tsx'
 
@@ -33,8 +33,6 @@ const targetKinds = [
 
 /** The ages that have a shortcut, if the backtrack window covers them, ms. */
 const shortcutAgesMs = [10_000, 60_000, 300_000, 3_600_000]
-
-const timeText = (ms: number): string => `${formatDate(ms)}T${formatClock(ms)}`
 
 function requestOf({ database, table, by, target }: Form): PreviewRequest {
   return {
@@ -128,7 +126,7 @@ function RecentBacktracks({
 }: Pick<Timeline, 'backtracks'> & { readonly onUndo: (backtrack: BacktrackResult, position: number) => void }): VNode {
   const columns: readonly Column<BacktrackResult>[] = [
     { title: 'Time', cell: ({ time }) => formatTime(time) },
-    { title: 'Tables', kind: 'main', cell: (backtrack) => capitalize(describeScope(backtrack)) },
+    { title: 'Tables', kind: 'main', cell: ({ table = 'All tables', database }) => `${table} in ${database}` },
     { title: 'To position', kind: 'number', cell: ({ position }) => position },
     { title: 'Rows', cell: ({ tables }) => describeCounts(tables) },
     {
@@ -197,7 +195,7 @@ export function Backtrack({ timeline, databases, initialScope, onBacktracked }: 
         key={ageMs}
         type="button"
         class="button small"
-        onClick={() => preview({ ...form, by: 'time', target: timeText(timeline.now.time - ageMs) })}
+        onClick={() => preview({ ...form, by: 'time', target: formatTimeInput(timeline.now.time - ageMs) })}
       >
         {formatDuration(ageMs)} ago
       </button>
@@ -213,7 +211,7 @@ export function Backtrack({ timeline, databases, initialScope, onBacktracked }: 
       <TimelineCard
         timeline={timeline}
         chosenMs={chosenMs}
-        onChoose={(ms) => change({ ...form, by: 'time', target: timeText(ms) })}
+        onChoose={(ms) => change({ ...form, by: 'time', target: formatTimeInput(ms) })}
       />
       <Card
         title="Backtrack"
@@ -237,13 +235,17 @@ export function Backtrack({ timeline, databases, initialScope, onBacktracked }: 
             />
           )}
           {timeline.backtrack === null && (
-            <Notice tone="neutral" title="Backtrack and row history are off">
+            <Notice tone="neutral" title="Undo, backtrack and row history are off">
               <p>To keep old row versions, start the cluster with a backtrack window on every machine.</p>
               <Command text="allwrite up --backtrack-window 24h" />
             </Notice>
           )}
           {timeline.backtrack !== null && !isAdmin() && (
-            <Notice tone="neutral" icon="lock" title="Only superusers can backtrack or look up row values" />
+            <Notice
+              tone="neutral"
+              icon="lock"
+              title="Only superusers can backtrack, undo transactions or look up row values"
+            />
           )}
           {isOutside && plan === undefined && error === undefined && (
             <OutsideWindow timeline={timeline} ms={chosenMs} />

@@ -16,8 +16,24 @@ export const ChangeBadge = ({ change }: { readonly change: RowDifference['action
   <Badge tone={changeTones[change]}>{capitalize(change)}</Badge>
 )
 
+/** Names a row, and the change that a backtrack or an undo makes to it. */
+export const RowHeading = ({
+  row: { action, table, key },
+}: {
+  readonly row: Pick<RowDifference, 'action' | 'table' | 'key'>
+}): VNode => (
+  <>
+    <ChangeBadge change={action} /> {table}{' '}
+    {Object.keys(key).length > 0 && (
+      <code class="muted">
+        ({Object.keys(key).join(', ')})=({Object.values(key).join(', ')})
+      </code>
+    )}
+  </>
+)
+
 /** Sums the counts as text, such as `2 inserted, 40 updated`. */
-export function describeCounts(counts: readonly RowCounts[]): string {
+export function describeCounts(counts: readonly Omit<RowCounts, 'table'>[]): string {
   const parts = (['inserted', 'updated', 'deleted'] as const).flatMap((kind) => {
     const sum = counts.reduce((total, count) => total + count[kind], 0)
     return sum === 0 ? [] : [`${formatCount(sum)} ${kind}`]
@@ -25,13 +41,13 @@ export function describeCounts(counts: readonly RowCounts[]): string {
   return parts.length === 0 ? 'No rows' : parts.join(', ')
 }
 
-export const authorColumns: readonly Column<Author>[] = [
+export const authorColumns: readonly Column<Author & { readonly id?: string }>[] = [
   {
     title: 'Time',
-    cell: ({ time, position }) => (
+    cell: ({ time, position, id }) => (
       <>
         <span class="nowrap">{time === null ? unknown : formatTime(time)}</span>
-        <small>Position {position}</small>
+        <small>Position {id ?? position}</small>
       </>
     ),
   },

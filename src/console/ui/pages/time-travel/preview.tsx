@@ -11,7 +11,7 @@ import { showToast } from '../../components/feedback.tsx'
 import { Table, type Column } from '../../components/table.tsx'
 import { command } from '../../data/client.ts'
 import { formatCount, plural } from '../../format.ts'
-import { authorColumns, ChangeBadge, describeCounts, ValueChanges } from './changes.tsx'
+import { authorColumns, describeCounts, RowHeading, ValueChanges } from './changes.tsx'
 
 export interface Plan {
   readonly request: BacktrackRequest
@@ -27,15 +27,10 @@ const differenceColumns: readonly Column<RowDifference>[] = [
   {
     title: 'Change that the backtrack makes',
     kind: 'main',
-    cell: ({ action, table, key, current, restored }) => (
+    cell: (row) => (
       <>
-        <ChangeBadge change={action} /> {table}{' '}
-        {Object.keys(key).length > 0 && (
-          <code class="muted">
-            ({Object.keys(key).join(', ')})=({Object.values(key).join(', ')})
-          </code>
-        )}
-        <ValueChanges before={current} after={restored} />
+        <RowHeading row={row} />
+        <ValueChanges before={row.current} after={row.restored} />
       </>
     ),
   },
@@ -141,7 +136,10 @@ export function ConfirmBacktrack({ plan: { request, preview, isUndo }, onDone, o
         Writers of the affected tables wait until it has committed. You can undo it afterwards.
       </p>
       <Notice tone="warn" title="All later commits to these tables are undone">
-        <p>This includes commits that were made after the preview.</p>
+        <p>
+          This includes commits that were made after the preview. To keep later commits, use “Undo transactions”
+          instead.
+        </p>
       </Notice>
     </Confirm>
   )

@@ -1,28 +1,82 @@
 /**
- * The timeline of the backtrack window, the restorable periods and the base backups. A slider on it chooses a point.
+ * The timeline of the backtrack window, the restorable periods and the base backups. For a backtrack, a slider on it
+ * chooses a point. For an undo, it also shows the large transactions that a search has found.
  *
  * @module
  */
 import type { VNode } from 'preact'
 import { useState } from 'preact/hooks'
-import type { Timeline } from '../../../api.ts'
+import type { Timeline, TransactionInfo } from '../../../api.ts'
 import { Card } from '../../components/basics.tsx'
 import { Segmented } from '../../components/inputs.tsx'
 import { formatClock, formatDate, formatDuration, formatPeriod, formatTime, plural } from '../../format.ts'
+import { describeCounts } from './changes.tsx'
+import { canUndo, describeTables } from './transactions.tsx'
 
 const spanMsMin = 60_000
 const dayMs = 86_400_000
 const tickShares = [0, 0.25, 0.5, 0.75]
 
-const zoomOptions = [
-  ['window', 'Backtrack window'],
-  ['all', 'All backups'],
-] as const
+/** The result of a search for transactions. */
+interface Search {
+  readonly fromMs: number
+  readonly toMs: number
+  /** Largest first. Undefined unless the search has succeeded. */
+  readonly largest: readonly TransactionInfo[] | undefined
+  readonly selectedIds: readonly string[]
+  readonly onToggle: (id: string) => void
+}
 
 interface Props {
   readonly timeline: Timeline
-  readonly chosenMs: number | undefined
-  readonly onChoose: (ms: number) => void
+  readonly search?: Search
+  readonly chosenMs?: number | undefined
+  /** If absent, there is no slider. */
+  readonly onChoose?: (ms: number) => void
+}
+
+/** Returns the periods that the timeline can show, shortest first. */
+function zoomsOf(
+  { now, backups, restorable, backtrack }: Timeline,
+  search: Search | undefined,
+): { label: string; fromMs: number; toMs: number }[] {
+  const earliestMs = backtrack?.earliest?.time ?? Infinity
+  const oldestMs = Math.min(backups[0]?.time ?? Infinity, restorable[0]?.from.time ?? Infinity)
+  return [
+    search !== undefined && search.fromMs > earliestMs && { label: 'Search', fromMs: search.fromMs, toMs: search.toMs },
+    earliestMs < Infinity && { label: 'Backtrack window', fromMs: earliestMs, toMs: now.time },
+    oldestMs < earliestMs && { label: 'All backups', fromMs: oldestMs, toMs: now.time },
+  ].filter((zoom) => zoom !== false)
+}
+
+function describeLargest({ largest }: Search): string {
+  if (largest === undefined) return ''
+  return largest[0] === undefined
+    ? 'The search found none'
+    : `Up to ${plural(largest[0].rowCount, 'row')}. Click a bar to select its transaction.`
+}
+
+/** Draws a bar for each large transaction. The heights are logarithmic, and smaller bars are in front of larger ones. */
+function spikesOf({ largest = [], selectedIds, onToggle }: Search, percent: (ms: number) => number): VNode[] {
+  return largest.flatMap((transaction) => {
+    const { id, time, rowCount } = transaction
+    if (time === null) return []
+    const label = `Transaction ${id} at ${formatTime(time)}: ${describeCounts([transaction])} in ${describeTables(transaction)}`
+    const height = (100 * Math.log(rowCount)) / Math.log(largest[0]?.rowCount ?? rowCount)
+    return (
+      <button
+        key={id}
+        type="button"
+        class="spike"
+        title={label}
+        aria-label={label}
+        aria-pressed={selectedIds.includes(id)}
+        disabled={!canUndo(transaction)}
+        style={{ left: `${percent(time)}%`, height: `${height}%` }}
+        onClick={() => onToggle(id)}
+      />
+    )
+  })
 }
 
 function describeWindow({ backtrack }: Timeline): string {
@@ -33,19 +87,20 @@ function describeWindow({ backtrack }: Timeline): string {
     : `${length}, since ${formatTime(backtrack.earliest.time)}`
 }
 
-export function TimelineCard({ timeline, chosenMs, onChoose }: Props): VNode {
+export function TimelineCard({ timeline, search, chosenMs, onChoose }: Props): VNode {
   const { now, backups, restorable, backtrack, backtracks } = timeline
-  const [zoom, setZoom] = useState<'window' | 'all'>('all')
+  const [wantedZoom, setZoom] = useState(search === undefined ? 'All backups' : 'Search')
   const earliestMs = backtrack?.earliest?.time
-  const oldestMs = Math.min(now.time, backups[0]?.time ?? Infinity, restorable[0]?.from.time ?? Infinity)
-  const canZoom = earliestMs !== undefined && oldestMs < earliestMs
-  const startMs = canZoom && zoom === 'window' ? earliestMs : Math.min(oldestMs, earliestMs ?? Infinity)
-  const fromMs = Math.floor(Math.min(startMs, now.time - spanMsMin) / 1000) * 1000
-  const spanMs = now.time - fromMs
+  const zooms = zoomsOf(timeline, search)
+  const zoom = zooms.find(({ label }) => label === wantedZoom) ?? zooms[0]
+  const toMs = zoom?.toMs ?? now.time
+  const fromMs = Math.floor(Math.min(zoom?.fromMs ?? toMs, toMs - spanMsMin) / 1000) * 1000
+  const spanMs = toMs - fromMs
 
   const percent = (ms: number): number => Math.min(Math.max((100 * (ms - fromMs)) / spanMs, 0), 100)
   const bar = (from: number, to: number): VNode | false =>
-    to >= fromMs && (
+    to >= fromMs &&
+    from <= toMs && (
       <i
         key={from}
         class="bar"
@@ -54,7 +109,8 @@ export function TimelineCard({ timeline, chosenMs, onChoose }: Props): VNode {
       />
     )
   const mark = (ms: number, title: string): VNode | false =>
-    ms >= fromMs && (
+    ms >= fromMs &&
+    ms <= toMs && (
       <i
         key={`${ms} ${title}`}
         class="mark"
@@ -96,10 +152,30 @@ export function TimelineCard({ timeline, chosenMs, onChoose }: Props): VNode {
   return (
     <Card
       title="Timeline"
-      actions={canZoom && <Segmented label="Zoom" options={zoomOptions} value={zoom} onChange={setZoom} />}
+      actions={
+        zoom &&
+        zooms.length > 1 && (
+          <Segmented
+            label="Zoom"
+            options={zooms.map(({ label }) => [label, label] as const)}
+            value={zoom.label}
+            onChange={setZoom}
+          />
+        )
+      }
     >
       <div class="timeline">
         <dl>
+          {search && (
+            <div class="lane tone-warn">
+              <dt>Large transactions</dt>
+              <dd class="faint">{describeLargest(search)}</dd>
+              <dd class="track spikes">
+                {search.largest && bar(search.fromMs, search.toMs)}
+                {spikesOf(search, percent)}
+              </dd>
+            </div>
+          )}
           {lanes.map(({ name, tone, summary, shapes }) => (
             <div key={name} class={`lane tone-${tone}`}>
               <dt>{name}</dt>
@@ -108,27 +184,29 @@ export function TimelineCard({ timeline, chosenMs, onChoose }: Props): VNode {
             </div>
           ))}
         </dl>
-        <div class="slider">
-          <input
-            type="range"
-            aria-label="Point in time"
-            aria-valuetext={formatTime(chosenMs ?? now.time)}
-            min={fromMs / 1000}
-            max={Math.floor(now.time / 1000)}
-            value={Math.floor((chosenMs ?? now.time) / 1000)}
-            onInput={(event) => onChoose(event.currentTarget.valueAsNumber * 1000)}
-          />
-          <div class="playhead" aria-hidden="true" style={{ left: `${percent(chosenMs ?? now.time)}%` }}>
-            <span style={{ translate: `-${percent(chosenMs ?? now.time)}% 0` }}>
-              {chosenMs === undefined ? 'Drag to choose a point' : formatTime(chosenMs)}
-            </span>
+        {onChoose && (
+          <div class="slider">
+            <input
+              type="range"
+              aria-label="Point in time"
+              aria-valuetext={formatTime(chosenMs ?? now.time)}
+              min={fromMs / 1000}
+              max={Math.floor(now.time / 1000)}
+              value={Math.floor((chosenMs ?? now.time) / 1000)}
+              onInput={(event) => onChoose(event.currentTarget.valueAsNumber * 1000)}
+            />
+            <div class="playhead" aria-hidden="true" style={{ left: `${percent(chosenMs ?? now.time)}%` }}>
+              <span style={{ translate: `-${percent(chosenMs ?? now.time)}% 0` }}>
+                {chosenMs === undefined ? 'Drag to choose a point' : formatTime(chosenMs)}
+              </span>
+            </div>
           </div>
-        </div>
+        )}
         <div class="ticks" aria-hidden="true">
           {tickShares.map((share) => (
             <span key={share}>{tick(fromMs + share * spanMs)}</span>
           ))}
-          <span>Now</span>
+          <span>{toMs === now.time ? 'Now' : tick(toMs)}</span>
         </div>
       </div>
     </Card>
