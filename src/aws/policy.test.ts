@@ -54,3 +54,16 @@ test('an unsupported or malformed policy element is rejected by name', () => {
     throws(() => parsePolicy({ Statement: [statement] }), message)
   throws(() => parsePolicy({}), /Statement is missing/)
 })
+
+test('a statement for GovCloud or China applies, and a Deny applies in every partition', () => {
+  const buckets = ['aws', 'aws-us-gov', 'aws-cn'].map((partition) => `arn:${partition}:s3:::a`)
+  for (const written of buckets) {
+    const policy = parsePolicy({
+      Statement: [allow('*', `${written}/*`), { ...allow('*', `${written}/secret`), Effect: 'Deny' }],
+    })
+    for (const requested of buckets) {
+      equal(isAllowed(policy, 's3:GetObject', `${requested}/open`), true)
+      equal(isAllowed(policy, 's3:GetObject', `${requested}/secret`), false)
+    }
+  }
+})

@@ -77,12 +77,18 @@ export const policySchema = v.pipe(
  */
 export const parsePolicy = (document: unknown): Policy => parseAs(policySchema, document, 'invalid policy')
 
+/**
+ * Makes a statement apply in all partitions, such as `aws-us-gov` and `aws-cn`. The partition follows from the region,
+ * which the client chooses, so a client could otherwise avoid a Deny statement.
+ */
+const inDefaultPartition = (arn: string): string => arn.replace(/^arn:aws-[a-z-]+:/, 'arn:aws:')
+
 /** Returns true if a statement allows the action on the resource, and no statement denies it. */
 export function isAllowed(policy: Policy, action: string, resource: string): boolean {
   const applicable = policy.statements.filter(
     ({ actions, resources }) =>
       actions.some((pattern) => matches(pattern, action.toLowerCase())) &&
-      resources.some((pattern) => matches(pattern, resource)),
+      resources.some((pattern) => matches(inDefaultPartition(pattern), inDefaultPartition(resource))),
   )
   return applicable.length > 0 && applicable.every(({ effect }) => effect === 'Allow')
 }
