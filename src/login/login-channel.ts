@@ -24,6 +24,8 @@ export interface Channel {
   reader: ByteReader
   /** True if TLS is active. */
   secure: boolean
+  /** True if the server has a certificate, whether or not the client uses TLS. */
+  offersTls: boolean
   /** The hash for channel binding. Set if TLS is active and the server certificate provides one. */
   endPointHash: Buffer | undefined
   /** The restriction from a proxy's preamble, if one preceded the client's first byte. */
@@ -38,6 +40,7 @@ export const openChannel = (socket: Socket): Channel => ({
   socket,
   reader: createByteReader(socket),
   secure: false,
+  offersTls: false,
   endPointHash: undefined,
   binding: undefined,
   clientCertificate: { state: 'unchecked' },
@@ -61,6 +64,7 @@ const httpMethods: ReadonlySet<string> = new Set(['GET ', 'HEAD', 'OPTI', 'POST'
  * @throws AllwriteError to be sent to the client as FATAL; ClosedError if the client disconnects
  */
 export const readOpening = async (channel: Channel, tls: TlsSource | undefined): Promise<Opening> => {
+  channel.offersTls = tls !== undefined
   const start = await channel.reader.peek(4)
   if (httpMethods.has(start.toString('latin1'))) return { kind: 'http' }
   if (start.readInt32BE(0) === preambleBytes && isPreamble(await channel.reader.peek(8))) {

@@ -145,7 +145,7 @@ test('a role’s first token logins succeed concurrently on all nodes and endpoi
 })
 
 test(
-  'the AWS CLI’s token logs in with a key from the command line',
+  'the AWS CLI’s token logs in with a key from the command line, also if it is signed for port 443',
   { skip: skip || needsPackages(awsCli) },
   async () => {
     await admin.query('create role app login; grant rds_iam to app')
@@ -161,12 +161,13 @@ test(
       /^AWS_ACCESS_KEY_ID=(.+)\nAWS_SECRET_ACCESS_KEY=(.+)\n$/.exec(printed) ?? []
     secrets.add(secretAccessKey)
     const { stdout } = await runAws(
-      'aws rds generate-db-auth-token --hostname DB.example --port 15432 --username app',
+      'aws rds generate-db-auth-token --hostname DB.example --port 443 --username app',
       awsEnv(status.http, { accessKeyId, secretAccessKey }),
     )
     for (const url of nodeAndPool()) await logIn(url, 'app', stdout, { database: 'shop' })
 
     const listed = await typed('allwrite key list')
+    assert.match(listed, /^access key +created +name\n/)
     assert(listed.includes(accessKeyId) && !listed.includes(secretAccessKey))
     await typed('allwrite key drop app')
     assert.equal(await outcomeOf(logIn(cluster.url, 'app', stdout)), '28P01')
@@ -274,6 +275,15 @@ test(
   },
 )
 
+test('with the default sslmode of libpq, the last hint points to the rejected token', { skip }, async () => {
+  for (const url of nodeAndPool()) {
+    const env = { ...libpqEnv(url), PGUSER: 'ann', PGPASSWORD: 'not a token', PGSSLMODE: 'prefer' }
+    const { stderr } = await run('psql', ['-X', '-c', 'select'], { env })
+    assert.match(stderr, /PAM authentication failed for user "ann".*HINT: .*the token was rejected/s)
+    assert.doesNotMatch(stderr, /--tls-cert/)
+  }
+})
+
 test('rds_iam cannot be dropped or renamed', { skip }, async () => {
   for (const sql of [
     'drop role if exists missing, rds_iam',
@@ -355,6 +365,12 @@ test('only superusers manage keys, and an invalid key is rejected with its reaso
   assert.match((await create('a', { Statement: [{ ...statement, Effect: 'allow' }] })).detail, /Effect/)
   assert.match((await create('a', { Statement: [{ ...statement, Resource: [] }] })).detail, /Resource/)
   assert.match((await create('a', [])).detail, /Statement/)
+  const repeated = `{"Statement": ${JSON.stringify({ ...statement, Effect: 'Deny' })}, "Statement": ${JSON.stringify(statement)}}`
+  assert.match(
+    (await errorOf(admin.query(`select allwrite.create_access_key('a', '${repeated}')`))).detail,
+    /two members/,
+  )
+  await admin.query(`select allwrite.create_access_key('typed', $1::jsonb)`, [{ Statement: statement }])
   assert.equal((await create('everyone', { Statement: statement })).code, '42710')
   assert.equal((await create('a b', { Statement: statement })).code, '22023')
 })

@@ -76,7 +76,10 @@ export class TokenLogin {
     if (!channel.secure)
       throw new AllwriteError('protocol', `IAM authentication of user "${user}" requires TLS`, {
         sqlState: '28000',
-        hint: 'Connect with sslmode=require or stronger. The cluster needs --tls-cert and --tls-key.',
+        // With its default sslmode, libpq reconnects without TLS after a failed login, and prints this error last.
+        hint: channel.offersTls
+          ? 'If "PAM authentication failed" precedes this error, the token was rejected and the client then retried without TLS. Use sslmode=require or stronger.'
+          : 'Start the cluster with --tls-cert and --tls-key.',
       })
     const { keys, config, log } = this.#options
     const clientAddress = channel.socket.remoteAddress

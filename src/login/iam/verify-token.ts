@@ -69,8 +69,11 @@ async function verifyRdsToken(token: string, user: string, context: TokenContext
   if (signature.service !== 'rds-db') throw new Error('the token is not signed for the service rds-db')
   const found = await context.lookupSigningKey(signature)
   if (found === undefined) throw new Error('the access key does not exist')
-  // The AWS CLI signs the host in lower case, and the JavaScript signer as it was typed. Both print it as typed.
-  if (![host, host.toLowerCase()].some((name) => isSignedBy(requestTo(name), signature, found.key)))
+  // The AWS CLI signs the host in lower case and without the default port of HTTPS, and the JavaScript signer as it was
+  // typed. Both print it as typed.
+  if (
+    ![host, host.toLowerCase().replace(/:443$/, '')].some((name) => isSignedBy(requestTo(name), signature, found.key))
+  )
     throw new Error(`the signature does not match the access key ${signature.accessKeyId}`)
   return { name: signature.accessKeyId, policy: parsePolicy(found.policy), region: signature.region }
 }
