@@ -52,6 +52,7 @@ export type {
 } from './statement/contract.ts'
 export { catalogWritePlan, isJournaled, planOf, type Plan } from './statement/plan.ts'
 export type { StatementRule } from './statement/rules.ts'
+export { invalidValue, lambdaTimeoutDefaults, parseTimeoutMs } from './statement/settings/allwrite-settings.ts'
 export { targetsOf } from './statement/targets.ts'
 export { refuse } from './statement/unsupported.ts'
 

@@ -49,6 +49,8 @@ export interface Feature extends FeatureSql {
   readonly statements?: StatementRule
   /** The control files and scripts of the extensions that the feature provides, by file name. */
   readonly extensionFiles?: Readonly<Record<string, string>>
+  /** The defaults of the feature's custom settings. Without one, SHOW fails until the session has set a value. */
+  readonly settings?: Readonly<Record<string, string>>
   /** Starts the feature's periodic work for the whole node. */
   readonly monitor?: (node: NodeServices) => NodeMonitor
   /** For a feature whose state spans databases. Runs once, before any database opens, and returns the hooks that share that state. */

@@ -234,6 +234,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   const server = await startServer({
     ...serverOptions,
     settings: {
+      ...Object.fromEntries(features.flatMap(({ settings = {} }) => Object.entries(settings))),
       ...options.server.settings,
       'allwrite.pid_offset': String(pidOffset),
       extension_control_path: writeExtensionFiles(features, nodeDir, runtimeDir),

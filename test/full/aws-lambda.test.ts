@@ -129,7 +129,8 @@ test('a failed, reset or slow invocation is reported and not sent again', { skip
     assert.deepEqual(await call(), {
       code: '38000',
       message: 'lambda invocation failed',
-      detail: '"app-echo" returned error "Unhandled", details: "{"a":1}".',
+      detail:
+        '"arn:aws:lambda:us-east-1:000000000000:function:app-echo" returned error "Unhandled", details: "{"a":1}".',
       hint: '',
     })
     for (const fail of ['reset', 'status 500']) {
@@ -140,10 +141,60 @@ test('a failed, reset or slow invocation is reported and not sent again', { skip
     functions.reset((_, response) => once(response, 'close'))
     await client.query('set aws_lambda.request_timeout_ms = 200')
     assert.equal((await call()).detail, `AWS Lambda client returned 'Request timed out'.`)
-    await client.query(`set aws_lambda.request_timeout_ms = 'soon'`)
+    await client.query(`select set_config('aws_lambda.request_timeout_ms', 'soon', false)`)
     assert.equal((await call()).code, '22023')
   }),
 )
+
+test('a refused connection has the error text of Aurora', { skip }, async () => {
+  const stopped = await startFunctionService()
+  await stopped[Symbol.asyncDispose]()
+  await configureAws(cluster, { ...config(), functions: { 'app-hook': { url: `http://${stopped.address}/` } } })
+  const { detail, hint } = await errorOf(query(1, `select ${invoke('app-hook')}`))
+  await configureAws(cluster, config())
+  assert.equal(detail, `AWS Lambda client returned 'Unable to connect to endpoint'.`)
+  assert.match(hint, /ECONNREFUSED/)
+})
+
+test('SET accepts exactly the timeouts that a call accepts', { skip }, () =>
+  withClient(cluster.url, async (client) => {
+    const set = (value: string) => client.query(`set aws_lambda.request_timeout_ms = ${value}`)
+    for (const value of ['0', '-1', '900001', `'16min'`, `'soon'`])
+      assert.equal(await outcomeOf(set(value)), '22023', value)
+    for (const value of [`'30s'`, `'15 min'`, `'30000ms'`, 'default']) {
+      await set(value)
+      assert.equal(await valueOf(client, `select status_code from ${invoke('app-echo')}`), 200, value)
+    }
+  }),
+)
+
+test('the size limit of an event includes its idempotency key', { skip }, async () => {
+  const limit = 1024 * 1024
+  const padding = limit - `{"a": "", "eventId": "${randomUUID()}"}`.length
+  const send = (bytes: number) => query(1, `select ${event(`jsonb_build_object('a', repeat('x', ${bytes}))`)}`)
+  assert.equal(await outcomeOf(send(padding + 1)), '54000')
+  await send(padding)
+  await untilNoEvents(1)
+  assert.equal(functions.calls[0]?.body.length, limit)
+})
+
+test('an event is held at once after a permanent error, and retried after any other', { skip }, async () => {
+  functions.reset(({ body }, response) => response.writeHead(Number(body)).end('{}'))
+  for (const name of ['app-echo', 'app-hook'])
+    await query(1, `select ${event('to_json(status)', name)} from unnest(array[404, 410, 413, 503]) status`)
+  const settled = 'select bool_and(held or attempts > 1) from allwrite.lambda_events'
+  await until('each event is held or was retried', async () => (await query(1, settled)) === true)
+  const held = `select concat_ws(' ', function_name, payload, attempts) from allwrite.lambda_events where held order by 1`
+  assert.deepEqual(await query(1, `select array(${held})`), [
+    'app-echo 404 1',
+    'app-echo 413 1',
+    'app-hook 410 1',
+    'app-hook 413 1',
+  ])
+  functions.reset()
+  await query(1, 'select allwrite.retry_lambda_events()')
+  await untilNoEvents(1)
+})
 
 test('a cancel ends an invocation and closes its request', { skip }, () =>
   on(1, async (client) => {
@@ -180,9 +231,12 @@ test('a role can invoke only after the grants of Aurora, and cannot read events'
     assert.equal(await asClerk(`select ${invoke('app-echo')}`), '42501')
     await client.query('grant usage on schema aws_lambda to clerk')
     assert.equal(await asClerk(`select ${invoke('app-echo')}`), '42501')
-    await client.query('grant execute on all functions in schema aws_lambda to clerk')
+    await client.query(
+      'grant execute on function aws_lambda.invoke(text, json, text, text, text, json, varchar) to clerk',
+    )
     assert.equal(await asClerk(`select ${invoke('app-echo')}, ${event(`'{}'::json`)}`), 'ok')
     for (const sql of [
+      `select ${invoke('app-echo', `'{}'::jsonb`)}`,
       'select * from allwrite.lambda_events',
       'select allwrite.retry_lambda_events()',
       'select allwrite.discard_held_lambda_events()',

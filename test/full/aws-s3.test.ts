@@ -9,7 +9,13 @@ import { buffer } from 'node:stream/consumers'
 import { pipeline } from 'node:stream/promises'
 import { after, before, test } from 'node:test'
 import { gunzipSync, gzipSync } from 'node:zlib'
-import { GetObjectCommand, ListMultipartUploadsCommand, PutObjectCommand, type S3Client } from '@aws-sdk/client-s3'
+import {
+  GetObjectCommand,
+  HeadObjectCommand,
+  ListMultipartUploadsCommand,
+  PutObjectCommand,
+  type S3Client,
+} from '@aws-sdk/client-s3'
 import type { Client } from 'pg'
 import { from as copyFrom, to as copyTo } from 'pg-copy-streams'
 import { countBulkLoads } from '#testing/bulk-loads.ts'
@@ -160,6 +166,79 @@ test('an import reads what an export wrote, and replicates it', { skip }, () =>
     await load(client, 'public."Mixed"', 'data/mixed', `DELIMITER ';' CSV`, 'ID, "P", r')
     assert.deepEqual(await rowsOf(client, '"Mixed"'), ['(7,"(1,x)",samples,default,14)'])
     await assertAllEqual(cluster)
+  }),
+)
+
+test('every object of a split export can be imported, and gzip objects have a Content-Encoding', { skip }, () =>
+  on(1, async (client) => {
+    // The limits are scaled down from GiB to MiB. A writeset has the values as text, and 38 more bytes for each of these rows.
+    const writesetBytesMax = 4 * 1024 * 1024
+    await client.query('create table parts (id int, data bytea)')
+    for (const [rows, repeats, format] of [
+      [2_500, 250, 'format binary'],
+      [1_250, 250, 'format csv, header, compression gzip'],
+      [60_000, 0, 'format text'],
+    ] as const) {
+      const query = `select i, decode(repeat(left(md5(i::text), 8), ${repeats}), 'hex') from generate_series(1, ${rows}) i`
+      const options = `${format}, file_size_mb 1`
+      assert.equal((await save(client, query, 'data/split', options)).files_uploaded, '3', format)
+      await client.query('truncate parts')
+      for (const Key of ['data/split', 'data/split_part2', 'data/split_part3']) {
+        const { ContentEncoding } = await s3.send(new HeadObjectCommand({ Bucket, Key }))
+        assert.equal(ContentEncoding, format.includes('gzip') ? 'gzip' : undefined)
+        await load(client, 'parts', Key, options)
+      }
+      assert.deepEqual(await rowsOf(client, 'parts'), await rowsOf(client, `(${query})`))
+      const writesets = `select sum(length(p::text) + 38) from parts p group by xmin::text order by 1 desc`
+      assert(Number(await valueOf(client, writesets)) < writesetBytesMax, format)
+    }
+    for (const size of ['', '0', '1.5', '65537', `'1GB'`])
+      assert.equal(await outcomeOf(save(client, 'select 1', 'data/split', `file_size_mb ${size}`)), '22023', size)
+  }),
+)
+
+test('an import error names the target table, and no staging table or file of the node', { skip }, () =>
+  on(1, async (client) => {
+    await client.query('create table "Größe $&" (id int primary key)')
+    for (const [text, where] of [
+      ['1\nx\n', 'COPY Größe $&, line 2, column id: "x"'],
+      ['1\n1\n', undefined],
+    ] as const) {
+      await put('data/invalid', text)
+      await assert.rejects(load(client, '"Größe $&"', 'data/invalid'), { where })
+    }
+  }),
+)
+
+test('EXECUTE on one function is enough, and opens only its direction', { skip }, () =>
+  on(1, async (client) => {
+    const importing = `select aws_s3.table_import_from_s3('granted', '', '', '${Bucket}', 'data/granted', '')`
+    const exporting = `select aws_s3.query_export_to_s3('select 1', '${Bucket}', 'data/granted')`
+    const signature = '(text, text, text, text, text, text)'
+    await client.query(`create table granted (n int); grant insert on granted to public;
+      create role importer; create role exporter; create role member in role exporter; create role no_usage; create role helper_only;
+      grant usage on schema aws_s3 to importer, exporter, helper_only;
+      grant execute on function aws_s3.table_import_from_s3${signature} to importer, no_usage;
+      grant execute on function aws_s3.query_export_to_s3${signature} to exporter, no_usage;
+      grant execute on function aws_s3._privileged to helper_only;
+      create function import_for_all() returns text language sql security definer as $$${importing}$$;
+      alter function import_for_all owner to importer`)
+    await put('data/granted', '1\n')
+    for (const role of ['importer', 'exporter', 'member', 'no_usage', 'helper_only', 'outsider']) {
+      const [mayImport, mayExport] = [role === 'importer', role === 'exporter' || role === 'member']
+      await client.query(`set session authorization ${role}`)
+      for (const [sql, isAllowed] of [
+        [importing, mayImport],
+        [exporting, mayExport],
+        [`select allwrite.aws_import('granted', '', '', '${Bucket}', 'data/granted', '', null, null, null)`, mayImport],
+        [`select allwrite.aws_export('select 1', '${Bucket}', 'data/granted', '', '', '')`, mayExport],
+        [`select aws_s3._privileged('hide_statement', '{}')`, false],
+        [`select allwrite.aws_s3_execute('{postgres,hide_statement}')`, false],
+        ['select import_for_all()', true],
+      ] as const)
+        assert.equal(await outcomeOf(client.query(sql)), isAllowed ? 'ok' : '42501', `${role}: ${sql}`)
+    }
+    assert.doesNotMatch(await dumpOf(cluster.urlOf(1)), /allwrite_s3_call|aws_s3_execute/)
   }),
 )
 
@@ -491,5 +570,37 @@ test('a cancel ends a stalled transfer, a broken download imports nothing, and n
     const exchange = join(cluster.dir, 'n1', 'exchange')
     assert(existsSync(exchange))
     await until('the files are removed', () => readdirSync(exchange).length === 0)
+  })
+})
+
+test('a broken download resumes unless the object was replaced, also with a legacy name', { skip }, async () => {
+  await using breaking = await startFunctionService()
+  useAwsEndpoints(breaking.address)
+  await configureAws(cluster, { policy: { Statement: allow('s3:GetObject', 'arn:aws-us-gov:s3:::Old_Bucket/*') } })
+  await cluster.stop()
+  await cluster.restart()
+  const object = '301,a\n302,b\n303,c\n'
+  const serve = (bytesPerResponse: number, versionAt: (offset: number) => string): void =>
+    breaking.reset(async ({ headers }, response) => {
+      const offset = Number(/\d+/.exec(headers.range ?? '0'))
+      response.writeHead(offset > 0 ? 206 : 200, {
+        ETag: versionAt(offset),
+        'Content-Length': object.length - offset,
+        'Content-Range': `bytes ${offset}-${object.length - 1}/${object.length}`,
+      })
+      await new Promise((resolve) => response.write(object.slice(offset, offset + bytesPerResponse), resolve))
+      response.destroy()
+    })
+  await on(1, async (client) => {
+    const sql = `select aws_s3.table_import_from_s3('resumed', '', 'csv', 'Old_Bucket', 'a//b', 'us-gov-west-1')`
+    await client.query('create table resumed (like people)')
+    serve(10, String)
+    assert.match((await errorOf(client.query(sql))).detail, /replaced during the download/)
+    serve(1, () => 'same')
+    assert.deepEqual([await outcomeOf(client.query(sql)), breaking.calls.length], ['58000', 5])
+    serve(10, () => 'same')
+    await client.query(sql)
+    assert.deepEqual(await rowsOf(client, 'resumed'), ['(301,a)', '(302,b)', '(303,c)'])
+    assert.match(breaking.calls[0]?.url ?? '', /^\/Old_Bucket\/a\/\/b\?/)
   })
 })

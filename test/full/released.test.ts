@@ -63,6 +63,13 @@ const iamRoleChanges = [
 /** The same result, for a release that has `rds_iam`. */
 const staffRole = ['create role staff connection limit 3', 'grant staff to clerk']
 
+/** The release that added `rds_iam` also added `aws_s3`. */
+const exportGrant = [
+  'create extension aws_s3 cascade',
+  'grant usage on schema aws_s3 to clerk',
+  'grant execute on function aws_s3.query_export_to_s3(text, text, text, text, text, text) to clerk',
+]
+
 /** On each node, allocates sequence values and writes to both databases. */
 const work = async (cluster: Cluster, nodes: readonly number[]): Promise<void> => {
   const sale = `with one as (insert into customer (name) values (gen_random_uuid()) returning id)
@@ -117,7 +124,8 @@ for (const { release, hasBackups, hasMachines, hasIamRole } of releases)
       await ask(released, 1, 'alter table customer add column checked timestamptz default now()')
       await ask(released, 1, 'alter table customer add column token uuid default gen_random_uuid()')
       await ask(released, 1, 'create index on invoice (customer)')
-      for (const statement of hasIamRole ? staffRole : iamRoleChanges) await ask(released, 1, statement)
+      for (const statement of hasIamRole ? [...staffRole, ...exportGrant] : iamRoleChanges)
+        await ask(released, 1, statement)
       await ask(released, 1, `update invoice set state = 'paid' where id % 3 = 0`)
       await work(released, [1])
       await ask(released, 1, 'refresh materialized view concurrently by_state')
@@ -139,6 +147,12 @@ for (const { release, hasBackups, hasMachines, hasIamRole } of releases)
         ])
       const asClerk = Object.assign(new URL(opened.url), { username: 'clerk', password: 'of the release' }).href
       await withClient(asClerk, (client) => client.query('select from unpaid'))
+      // The call passes the privilege check, and fails only because the cluster has no aws.json.
+      if (hasIamRole)
+        await assert.rejects(
+          withClient(asClerk, (client) => client.query(`select aws_s3.query_export_to_s3('select', 'shop', 'out')`)),
+          /policy does not allow s3:PutObject/,
+        )
       await ask(opened, 2, 'alter table invoice add column total int default 0')
       await work(opened, [1, 2, 3])
       await ask(opened, 1, `select lo_from_bytea(1, 'new')`, 'second')

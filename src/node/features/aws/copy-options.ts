@@ -8,6 +8,7 @@ import { AllwriteError } from '../../../core/errors.ts'
 import { quoteIdentifier, quoteLiteral } from '../../../core/quote.ts'
 import { constant, list, names, parse, text, tree, unwrap, type Tree } from '../../feature-api.ts'
 import { callError, invalidArgument } from './errors.ts'
+import { exportFileBytes, exportFileMebibytesMax, mebibyte } from './limits.ts'
 
 /** A constant, a list of columns, all columns, or no value. */
 type OptionValue = string | readonly string[] | typeof allColumns | undefined
@@ -35,6 +36,8 @@ export interface ExportFormat {
   /** Undefined means the client encoding. */
   readonly encoding: string | undefined
   readonly gzip: boolean
+  /** The uncompressed size at which an object is full. */
+  readonly fileBytes: number
 }
 
 function parseCopy(options: string): Tree | undefined {
@@ -76,13 +79,21 @@ const sqlOf = (options: CopyOptions): string =>
 const hasHeader = (options: CopyOptions): boolean =>
   options.has('header') && !/^(?:false|off|0)$/i.test(text(options.get('header')) ?? '')
 
-/** Removes Allwrite's own option, `compression`. Returns true if it requests gzip. */
+/** Removes Allwrite's own option `compression`. Returns true if it requests gzip. */
 function takeCompression(options: CopyOptions): boolean {
   const value = options.has('compression') ? options.get('compression') : 'none'
   if (value !== 'gzip' && value !== 'none')
     throw invalidArgument('invalid compression', 'Available values: gzip, none.')
   options.delete('compression')
   return value === 'gzip'
+}
+
+/** Removes Allwrite's own option `file_size_mb`. Returns the size in bytes. */
+function takeFileSize(options: CopyOptions): number {
+  const size = Number(text(options.get('file_size_mb')))
+  if (!options.delete('file_size_mb')) return exportFileBytes
+  if (Number.isInteger(size) && size >= 1 && size <= exportFileMebibytesMax) return size * mebibyte
+  throw invalidArgument('invalid file_size_mb', `Specify an integer from 1 to ${exportFileMebibytesMax}.`)
 }
 
 /** @throws AllwriteError */
@@ -92,8 +103,9 @@ export function parseImportOptions(given: string): ImportFormat {
     throw new AllwriteError('unsupported', 'the COPY option DEFAULT is not supported in an import from S3', {
       hint: 'Omit the column from the column list, or import into a staging table.',
     })
-  // An import detects gzip by itself. FREEZE would apply to the staging table only.
+  // An import accepts the options of its export, and detects gzip by itself. FREEZE would apply to the staging table only.
   takeCompression(options)
+  takeFileSize(options)
   options.delete('freeze')
   return {
     sql: sqlOf(options),
@@ -109,6 +121,7 @@ export function parseImportOptions(given: string): ImportFormat {
 export function parseExportOptions(given: string): { readonly sql: string; readonly format: ExportFormat } {
   const options = parseOptions(given)
   const gzip = takeCompression(options)
+  const fileBytes = takeFileSize(options)
   const textOf = (name: string): string | undefined => text(options.get(name))
   const name = textOf('format')
   const isCsv = name === 'csv'
@@ -127,6 +140,7 @@ export function parseExportOptions(given: string): { readonly sql: string; reado
       forceQuote: forced === allColumns ? 'all' : typeof forced === 'object' ? forced : [],
       encoding: textOf('encoding'),
       gzip,
+      fileBytes,
     },
   }
 }

@@ -6,6 +6,9 @@ export const callError = (sqlState: string, message: string, details: ErrorDetai
 
 export const invalidArgument = (message: string, hint?: string): AllwriteError => callError('22023', message, { hint })
 
+/** The SQLSTATE of a failed delivery that no retry can fix. It never reaches a client. */
+export const undeliverableState = '22000'
+
 export type ErrorData = Pick<AllwriteError, 'sqlState' | 'message' | 'detail' | 'hint'>
 
 export function errorDataOf(thrown: unknown): ErrorData {

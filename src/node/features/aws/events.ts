@@ -10,7 +10,7 @@
  */
 import type { EventQueueCounts } from '../../../core/event-queue.ts'
 import type { InternalTransactions, ServingHost } from '../../feature-api.ts'
-import { errorDataOf, storableText } from './errors.ts'
+import { errorDataOf, storableText, undeliverableState } from './errors.ts'
 import type { LambdaEvent } from './lambda-calls.ts'
 
 /** The number of concurrent deliveries per node and database. */
@@ -31,9 +31,9 @@ const dueSql = `SELECT id, function_name AS name, region, qualifier, payload FRO
 const deliveredSql = 'DELETE FROM allwrite.lambda_event WHERE id = ANY ($1::uuid[])'
 
 const failedSql = `UPDATE allwrite.lambda_event e
-    SET attempts = attempts + 1, last_error = f.error, held = held OR hold_at <= now(),
+    SET attempts = attempts + 1, last_error = f.error, held = held OR f.is_permanent OR hold_at <= now(),
         due_at = now() + make_interval(secs => least(2 ^ least(attempts, 10), ${backoffSecondsMax}))
-   FROM unnest($2::uuid[], $3::text[]) f (id, error) WHERE e.id = f.id AND e.node = $1`
+   FROM unnest($2::uuid[], $3::text[], $4::boolean[]) f (id, error, is_permanent) WHERE e.id = f.id AND e.node = $1`
 
 const heartbeatSql = `UPDATE allwrite.lambda_event SET heartbeats = heartbeats + 1
   WHERE id = (SELECT id FROM allwrite.lambda_event WHERE node = $1 AND NOT held ORDER BY due_at, id LIMIT 1)`
@@ -63,8 +63,8 @@ export class EventDispatcher {
   #isWatching = false
   /** The events that are being sent or whose result is not stored yet, with the time at which each was started. */
   readonly #started = new Map<string, number>()
-  /** The results that are not stored yet: an error text, or null after a delivery. */
-  readonly #results = new Map<string, string | null>()
+  /** The results that are not stored yet: a failure, or null after a delivery. */
+  readonly #results = new Map<string, { readonly error: string; readonly isPermanent: boolean } | null>()
   /** The state of each other node's oldest due event, and the time since which it has been unchanged. */
   #oldest = new Map<number, { readonly state: string; readonly since: number }>()
   #lastHeartbeat = 0
@@ -153,19 +153,21 @@ export class EventDispatcher {
       await this.#send(event)
       this.#results.set(event.id, null)
     } catch (thrown) {
-      const { message, detail } = errorDataOf(thrown)
+      const { sqlState, message, detail } = errorDataOf(thrown)
       const text = detail === undefined ? message : `${message}: ${detail}`
-      this.#results.set(event.id, storableText(text.slice(0, errorLengthMax)))
+      const error = storableText(text.slice(0, errorLengthMax))
+      this.#results.set(event.id, { error, isPermanent: sqlState === undeliverableState })
     }
     this.#wake()
   }
 
   async #storeResults(transactions: InternalTransactions): Promise<void> {
     const results = [...this.#results]
-    const delivered = results.flatMap(([id, error]) => (error === null ? [id] : []))
-    const failed = new Map(results.filter(([, error]) => error !== null))
+    const delivered = results.flatMap(([id, failure]) => (failure === null ? [id] : []))
+    const failed = results.flatMap(([id, failure]) => (failure === null ? [] : [{ id, ...failure }]))
+    const columns = (['id', 'error', 'isPermanent'] as const).map((name) => failed.map((row) => row[name]))
     if (delivered.length > 0) await transactions.run(deliveredSql, [delivered])
-    if (failed.size > 0) await transactions.run(failedSql, [this.#host.node, [...failed.keys()], [...failed.values()]])
+    if (failed.length > 0) await transactions.run(failedSql, [this.#host.node, ...columns])
     for (const [id] of results) {
       this.#results.delete(id)
       this.#started.delete(id)

@@ -1,7 +1,14 @@
 /** Aurora's extensions aws_commons, aws_s3 and aws_lambda (docs/aws.md). */
-import { sqlFile, type DatabaseHooks, type DatabaseHost, type Feature } from '../../feature-api.ts'
+import {
+  lambdaTimeoutDefaults,
+  sqlFile,
+  type DatabaseHooks,
+  type DatabaseHost,
+  type Feature,
+} from '../../feature-api.ts'
 import { EventDispatcher } from './events.ts'
 import { exchangeName } from './exchange.ts'
+import { hideStagingTable } from './import-errors.ts'
 import { sendEvent } from './lambda-calls.ts'
 import { eventBytesMax, exportBatchBytes, payloadBytesMax } from './limits.ts'
 import { createAwsServices, type AwsServices } from './services.ts'
@@ -37,6 +44,7 @@ function openDatabase(services: AwsServices, host: DatabaseHost): DatabaseHooks 
       const dispatcher = new EventDispatcher(serving, (event) => sendEvent(services, event, serving.signal))
       events = dispatcher
       return {
+        session: () => ({ editError: hideStagingTable }),
         upcalls: (backend) => [createAwsUpcalls(services, serving, dispatcher, backend)],
         eventQueue: () => (services.config() === undefined ? undefined : dispatcher.counts),
       }
@@ -50,6 +58,7 @@ export const aws: Feature = {
     sqlFile('features/aws/s3.sql', { batchBytes: exportBatchBytes }),
     sqlFile('features/aws/lambda.sql', { eventBytesMax, payloadBytesMax }),
   ].join('\n'),
+  settings: lambdaTimeoutDefaults,
   extensionFiles: {
     ...extension('aws_commons', 'argument types for aws_s3 and aws_lambda'),
     ...extension('aws_s3', 'import from and export to S3', 'aws_commons'),

@@ -1,6 +1,8 @@
 /** Handles the upcalls of `aws_lambda.invoke` (lambda.sql), and sends events. */
+import { randomUUID } from 'node:crypto'
+import { invalidValue, lambdaTimeoutDefaults, parseTimeoutMs } from '../../feature-api.ts'
 import { callError, invalidArgument } from './errors.ts'
-import { eventsMax } from './limits.ts'
+import { eventBytesMax, eventsMax } from './limits.ts'
 import type { AwsServices } from './services.ts'
 import { parseFunctionName, type Argument } from './targets.ts'
 
@@ -12,22 +14,19 @@ export type InvokeRequest = FunctionRequest &
     readonly logType: 'None' | 'Tail'
   }
 
-export type EventRequest = FunctionRequest & { readonly isObject: boolean }
+export type EventRequest = FunctionRequest & { readonly isObject: boolean; readonly bytes: number }
 
 /** A row of `allwrite.lambda_event`. */
 export type LambdaEvent = FunctionRequest & { readonly id: string; readonly payload: string }
 
-/** The longest run time of a Lambda function, in ms. */
-const timeoutMsMax = 900_000
 const eventTimeouts = { connectMs: 5_000, requestMs: 30_000 }
 
-function parseTimeout(setting: string, value: Argument, defaultMs: number): number {
-  if (!value) return defaultMs
-  if (/^\d+$/.test(value) && Number(value) >= 1 && Number(value) <= timeoutMsMax) return Number(value)
-  throw invalidArgument(
-    `invalid value for parameter "aws_lambda.${setting}": "${value}"`,
-    `Specify milliseconds from 1 to ${timeoutMsMax}.`,
-  )
+/** SET rejects an invalid value, but `set_config()` can still store one. */
+function parseTimeout(setting: keyof typeof lambdaTimeoutDefaults, given: Argument): number {
+  const value = given || lambdaTimeoutDefaults[setting]
+  const invalid = invalidValue(setting, value)
+  if (invalid !== undefined) throw invalidArgument(invalid.message, invalid.hint)
+  return parseTimeoutMs(value)
 }
 
 export async function invokeFunction(
@@ -36,8 +35,8 @@ export async function invokeFunction(
   base64: string,
   signal: AbortSignal,
 ): Promise<object> {
-  const connectMs = parseTimeout('connect_timeout_ms', request.connectTimeout, 1_000)
-  const requestMs = parseTimeout('request_timeout_ms', request.requestTimeout, 3_000)
+  const connectMs = parseTimeout('aws_lambda.connect_timeout_ms', request.connectTimeout)
+  const requestMs = parseTimeout('aws_lambda.request_timeout_ms', request.requestTimeout)
   const target = await authorize(parseFunctionName(request))
   const { type, logType, context } = request
   const release = await invocations.acquire(signal)
@@ -57,11 +56,18 @@ export async function checkEvent({ authorize }: AwsServices, request: EventReque
       `the payload of an event for function "${name}" must be a JSON object`,
       `The cluster adds the member "${eventId}" to it.`,
     )
+  const bytes = request.bytes + (eventId === undefined ? 0 : Buffer.byteLength(`, ${memberOf(eventId, randomUUID())}`))
+  if (bytes > eventBytesMax)
+    throw callError('54000', 'the payload is too large', {
+      detail: `With its idempotency key, it has ${bytes} bytes, and the limit is ${eventBytesMax}.`,
+    })
   if (queued >= eventsMax)
     throw callError('53400', 'too many Lambda events are waiting for delivery', {
       hint: 'See allwrite.lambda_events for the cause.',
     })
 }
+
+const memberOf = (name: string, value: string): string => `${JSON.stringify(name)}: ${JSON.stringify(value)}`
 
 /**
  * Adds a member to the text of a JSON object. Parsing the text would round large numbers. The member is the last one, so
@@ -70,7 +76,7 @@ export async function checkEvent({ authorize }: AwsServices, request: EventReque
 function withMember(json: string, name: string, value: string): string {
   const open = json.trim().slice(0, -1).trimEnd()
   if (!open.startsWith('{')) return json
-  return `${open}${open === '{' ? '' : ', '}${JSON.stringify(name)}: ${JSON.stringify(value)}}`
+  return `${open}${open === '{' ? '' : ', '}${memberOf(name, value)}}`
 }
 
 /** Makes one attempt to deliver an event, under the current policy. @throws AllwriteError */

@@ -63,7 +63,7 @@ BEGIN
     RAISE EXCEPTION 'the payload is too large' USING ERRCODE = '54000', DETAIL = format('It has %s bytes, and the limit is %s.', length(data), bytes_max);
   END IF;
   IF invocation_type = 'Event' THEN
-    result := allwrite.aws_request('event_check', request || jsonb_build_object('isObject', coalesce(payload, '{}') IS JSON OBJECT));
+    result := allwrite.aws_request('event_check', request || jsonb_build_object('isObject', coalesce(payload, '{}') IS JSON OBJECT, 'bytes', length(data)));
     INSERT INTO allwrite.lambda_event (function_name, region, qualifier, payload, node)
     VALUES (function_name, region, qualifier, coalesce(payload, '{}'), (result ->> 'node')::integer);
     status := 202;

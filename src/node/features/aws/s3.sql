@@ -2,8 +2,8 @@
  * Implements the extension aws_s3.
  *
  * aws_import() and aws_export() run with the caller's privileges and search_path, because they run the caller's query,
- * defaults and triggers. They reach the privileged steps through aws_s3._privileged(). A role that may execute that
- * function can pass it any arguments, so the steps trust none of them.
+ * defaults and triggers. They reach the privileged steps through allwrite_s3_call(). Every role can call that with any
+ * arguments, so the steps trust none of them.
  */
 
 -- ### Privileged steps
@@ -51,32 +51,69 @@ BEGIN
     RAISE WARNING 'the object starts with a % byte order mark, which COPY reads as data', download ->> 'byteOrderMark'
       USING HINT = 'Save the file as UTF-8 without a byte order mark.';
   END IF;
-  EXECUTE format('COPY %s FROM %L %s', staging, download ->> 'file', download ->> 'options');
+  -- The comment is for import-errors.ts. Only a line break could end it.
+  EXECUTE format(E'-- import into %s\nCOPY %s FROM %L %s', (SELECT translate(c.relname, E'\r\n', '  ') FROM pg_class c WHERE c.oid = target),
+                 staging, download ->> 'file', download ->> 'options');
   EXECUTE format('ALTER TABLE %s OWNER TO %I', staging, owner);
   RETURN jsonb_build_object('table', staging, 'selectList', select_list, 'bytes', download -> 'bytes');
 END $$;
 REVOKE ALL ON FUNCTION allwrite.aws_stage_import(regclass, name[], name, jsonb) FROM PUBLIC;
 
-CREATE OR REPLACE FUNCTION allwrite.aws_s3_step(step text, arguments jsonb, data bytea) RETURNS jsonb
+-- Adds the calling role to a step's arguments. A composite result type would appear in dumps.
+CREATE OR REPLACE FUNCTION allwrite.aws_s3_identify(state bytea[], step text, arguments jsonb, data bytea) RETURNS bytea[]
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE response jsonb;
 BEGIN
+  RETURN ARRAY[convert_to(current_user, 'UTF8'), convert_to(step, 'UTF8'), convert_to(arguments::text, 'UTF8'), data];
+END $$;
+
+-- Runs a step if the calling role may execute one of the extension's functions for the step's direction.
+CREATE OR REPLACE FUNCTION allwrite.aws_s3_execute(state bytea[]) RETURNS jsonb
+LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  caller name := convert_from(state[1], 'UTF8');
+  step text := convert_from(state[2], 'UTF8');
+  arguments jsonb := convert_from(state[3], 'UTF8');
+  required name := CASE WHEN step IN ('hide_statement', 'import') THEN 'table_import_from_s3' ELSE 'query_export_to_s3' END;
+  columns name[]; response jsonb;
+BEGIN
+  IF NOT EXISTS (
+    SELECT FROM pg_proc p JOIN pg_depend d ON d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e' JOIN pg_extension e ON e.oid = d.refobjid
+     WHERE p.proname = required AND e.extname = 'aws_s3'
+       AND has_function_privilege(caller, p.oid, 'EXECUTE') AND has_schema_privilege(caller, p.pronamespace, 'USAGE')) THEN
+    RAISE EXCEPTION 'permission denied for function %', required USING ERRCODE = '42501';
+  END IF;
   CASE step
     WHEN 'hide_statement' THEN
       -- The statement may contain credentials, and the server would log it, or the calling function's statement, after
       -- any error in the transaction.
       PERFORM set_config('log_min_error_statement', 'panic', true), set_config('log_error_verbosity', 'terse', true);
     WHEN 'import' THEN
-      response := allwrite.aws_stage_import((arguments ->> 'table')::oid, ARRAY(SELECT jsonb_array_elements_text(arguments -> 'columns')),
-                                            arguments ->> 'owner', arguments -> 'request');
+      columns := ARRAY(SELECT jsonb_array_elements_text(arguments -> 'columns'));
+      SELECT allwrite.aws_stage_import((arguments ->> 'table')::oid, columns, caller, arguments -> 'request') INTO response;
     WHEN 'export_check' THEN
       response := allwrite.aws_request(step, arguments);
       -- Let PostgreSQL validate the options.
       EXECUTE 'COPY (SELECT WHERE false) TO ''/dev/null'' ' || (response ->> 'options');
     WHEN 'export_write', 'export_finish', 'export_abort' THEN
-      response := allwrite.aws_request(step, arguments, data);
+      response := allwrite.aws_request(step, arguments, state[4]);
   END CASE;
   RETURN response;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.aws_s3_identify(bytea[], text, jsonb, bytea), allwrite.aws_s3_execute(bytea[]) FROM PUBLIC;
+
+-- A SECURITY DEFINER function cannot identify its caller, so this is an aggregate over one row (ADR 81). Its transition
+-- function runs as the caller. PostgreSQL checks the privileges on both functions for the aggregate's owner, so no other
+-- role can pass a state of its own to the final function.
+-- It is in pg_catalog because tools call pg_get_functiondef() on the functions of all other schemas, which fails for an aggregate.
+CREATE OR REPLACE AGGREGATE pg_catalog.allwrite_s3_call(step text, arguments jsonb, data bytea) (
+  SFUNC = allwrite.aws_s3_identify, STYPE = bytea[], FINALFUNC = allwrite.aws_s3_execute, FINALFUNC_MODIFY = READ_WRITE);
+
+-- The body of aws_s3._privileged(), which only release 0.3.0 uses. That function stays in the extension, because dumps
+-- contain grants on it. Such a grant must not open either direction.
+CREATE OR REPLACE FUNCTION allwrite.aws_s3_step(step text, arguments jsonb, data bytea) RETURNS jsonb
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  RAISE EXCEPTION 'permission denied for function _privileged' USING ERRCODE = '42501';
 END $$;
 REVOKE ALL ON FUNCTION allwrite.aws_s3_step(text, jsonb, bytea) FROM PUBLIC;
 
@@ -121,9 +158,9 @@ CREATE OR REPLACE FUNCTION allwrite.aws_import(table_name text, column_list text
 LANGUAGE plpgsql AS $$
 DECLARE
   target pg_catalog.regclass; columns pg_catalog.name[]; insert_into pg_catalog.text; staged pg_catalog.jsonb; imported pg_catalog.int8;
-  is_load boolean := false;
+  arguments pg_catalog.jsonb; is_load boolean := false;
 BEGIN
-  IF pg_catalog.num_nonnulls(access_key, secret_key, session_token) > 0 THEN PERFORM aws_s3._privileged('hide_statement', '{}'); END IF;
+  IF pg_catalog.num_nonnulls(access_key, secret_key, session_token) > 0 THEN PERFORM pg_catalog.allwrite_s3_call('hide_statement', '{}', ''); END IF;
   IF table_name IS NULL THEN RAISE EXCEPTION 'the table name must not be null' USING ERRCODE = '22023'; END IF;
   target := table_name;
   columns := allwrite.aws_import_columns(target, column_list);
@@ -132,9 +169,10 @@ BEGIN
     pg_catalog.array_to_string(ARRAY(SELECT pg_catalog.quote_ident(c) FROM pg_catalog.unnest(columns) c), ', '));
   -- Checks the columns and the privileges before the download, and fires no trigger.
   EXECUTE pg_catalog.concat('EXPLAIN ', insert_into, 'NULL', pg_catalog.repeat(', NULL', pg_catalog.cardinality(columns) - 1), ' WHERE false');
-  staged := aws_s3._privileged('import', pg_catalog.jsonb_build_object('table', target::pg_catalog.oid, 'columns', columns, 'owner', current_user,
+  arguments := pg_catalog.jsonb_build_object('table', target::pg_catalog.oid, 'columns', columns,
     'request', pg_catalog.jsonb_build_object('bucket', bucket, 'path', file_path, 'region', region, 'options', options,
-                                             'accessKey', access_key, 'secretKey', secret_key, 'sessionToken', session_token)));
+                                             'accessKey', access_key, 'secretKey', secret_key, 'sessionToken', session_token));
+  SELECT pg_catalog.allwrite_s3_call('import', arguments, '') INTO staged;
   insert_into := pg_catalog.concat(insert_into, staged ->> 'selectList', ' FROM ', staged ->> 'table');
   IF allwrite.load_threshold(pg_catalog.concat(target), insert_into) IS NOT NULL THEN
     PERFORM WHERE allwrite.aws_load_step(target, columns, imported);
@@ -166,7 +204,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE data bytea := array_send(batch); slice_bytes CONSTANT integer := 2 * @batchBytes@;
 BEGIN
   FOR start IN 21 .. length(data) BY slice_bytes LOOP
-    PERFORM aws_s3._privileged('export_write', request, substr(data, start, slice_bytes));
+    PERFORM pg_catalog.allwrite_s3_call('export_write', request, substr(data, start, slice_bytes));
   END LOOP;
 END $$;
 
@@ -176,11 +214,12 @@ LANGUAGE plpgsql AS $$
 DECLARE
   request pg_catalog.jsonb := pg_catalog.jsonb_build_object('export', pg_catalog.gen_random_uuid(), 'bucket', bucket, 'path', file_path, 'region', region,
                                                             'options', options, 'kmsKey', kms_key);
-  plan pg_catalog.jsonb := aws_s3._privileged('export_check', request);
-  is_binary boolean := plan ->> 'format' = 'binary';
-  encoding pg_catalog.name := coalesce(plan ->> 'encoding', pg_catalog.pg_client_encoding());
+  plan pg_catalog.jsonb; is_binary boolean; encoding pg_catalog.name;
   exported record; batch pg_catalog.bytea[] := '{}'; encoded pg_catalog.bytea; batch_bytes pg_catalog.int8 := 0; result pg_catalog.jsonb;
 BEGIN
+  SELECT pg_catalog.allwrite_s3_call('export_check', request, '') INTO plan;
+  is_binary := plan ->> 'format' = 'binary';
+  encoding := coalesce(plan ->> 'encoding', pg_catalog.pg_client_encoding());
   BEGIN
     FOR exported IN EXECUTE query LOOP
       encoded := CASE WHEN is_binary THEN pg_catalog.record_send(exported) ELSE pg_catalog.convert_to(exported::pg_catalog.text, encoding) END;
@@ -195,10 +234,10 @@ BEGIN
     -- If the query returned no rows, the record has its columns, all NULL.
     IF NOT request ? 'columns' THEN request := request || allwrite.aws_export_layout(pg_catalog.row_to_json(exported), plan ->> 'null', encoding); END IF;
     PERFORM allwrite.aws_export_rows(request, batch);
-    result := aws_s3._privileged('export_finish', request);
+    SELECT pg_catalog.allwrite_s3_call('export_finish', request, '') INTO result;
   EXCEPTION WHEN OTHERS OR query_canceled OR assert_failure THEN
     -- The caller may catch the error and continue, so the upload cannot be left to the end of the statement.
-    IF request ? 'columns' THEN PERFORM aws_s3._privileged('export_abort', request); END IF;
+    IF request ? 'columns' THEN PERFORM pg_catalog.allwrite_s3_call('export_abort', request, ''); END IF;
     RAISE;
   END;
   rows_uploaded := result ->> 'rows';

@@ -28,10 +28,16 @@ export interface FunctionName {
 /** A function that the policy allows. */
 export interface FunctionTarget extends FunctionName, FunctionConfig {
   readonly region: string
+  readonly arn: string
 }
 
 /** S3's limit of 1,024 bytes, less room for the suffix `_partN`. */
 const keyBytesMax = 1014
+
+const collapseSlashes = (key: string): string => key.replaceAll(/\/{2,}/g, '/')
+
+const partitionOf = (region: string): string =>
+  region.startsWith('cn-') ? 'aws-cn' : region.startsWith('us-gov-') ? 'aws-us-gov' : 'aws'
 
 function parseRegion(region: Argument): string | undefined {
   if (!region) return undefined
@@ -44,13 +50,22 @@ function parseRegion(region: Argument): string | undefined {
 export function parseS3Location(given: { bucket: Argument; path: Argument; region: Argument }): S3Location {
   const prefix = (given.bucket ?? '').replace(/\/$/, '')
   const [bucket = '', ...segments] = `${prefix}/${(given.path ?? '').replace(/^\//, '')}`.split('/')
-  if (!/^[a-z0-9][a-z0-9.-]{2,62}$/.test(bucket))
+  // Legacy names may have capitals and underscores. The SDK puts such a name into the path, not the host name.
+  if (!/^[A-Za-z0-9][\w.-]{2,254}$/.test(bucket))
     throw invalidArgument('invalid bucket name', 'Pass the name of the bucket, not a URL or an ARN.')
   const key = segments.join('/')
   // Some services normalize such paths, and would then access an object other than the one that the policy allowed.
-  if (key.split(/[/\\]/).some((segment) => /^\.{0,2}$/.test(segment)))
-    throw invalidArgument('invalid file path', 'No segment of the path may be empty, "." or "..".')
-  if (Buffer.byteLength(key) > keyBytesMax) throw invalidArgument(`the file path is longer than ${keyBytesMax} bytes`)
+  if (
+    collapseSlashes(key)
+      .split(/[/\\]/)
+      .some((segment) => /^\.{0,2}$/.test(segment))
+  )
+    throw invalidArgument(
+      'invalid file path',
+      'The first and last segments of the path must not be empty, and no segment may be "." or "..".',
+    )
+  if (Buffer.byteLength(key.replace(/_part\d{1,4}$/, '')) > keyBytesMax)
+    throw invalidArgument(`the file path is longer than ${keyBytesMax} bytes`)
   return { bucket, key, region: parseRegion(given.region) }
 }
 
@@ -84,7 +99,9 @@ export function assertObjectAllowed(
   action: 's3:GetObject' | 's3:PutObject',
   { bucket, key }: S3Location,
 ): asserts policy {
-  assertAllowed(policy, action, `arn:aws:s3:::${bucket}/${key}`)
+  // S3 keeps repeated slashes, but other services collapse them, so the policy must allow both objects.
+  for (const name of new Set([key, collapseSlashes(key)]))
+    assertAllowed(policy, action, `arn:aws:s3:::${bucket}/${name}`)
 }
 
 /** @throws AllwriteError 42501 */
@@ -103,7 +120,8 @@ export function authorizeFunction(
   } = configured?.url === undefined
     ? given
     : { name: given.name, account: undefined, qualifier: undefined, region: undefined }
-  const arn = `arn:aws:lambda:${region}:${account ?? config?.account ?? defaultAccount}:function:${name}`
-  assertAllowed(config?.policy, 'lambda:InvokeFunction', qualifier === undefined ? arn : `${arn}:${qualifier}`)
-  return { ...configured, name, account, qualifier, region }
+  const unqualified = `arn:${partitionOf(region)}:lambda:${region}:${account ?? config?.account ?? defaultAccount}:function:${name}`
+  const arn = qualifier === undefined ? unqualified : `${unqualified}:${qualifier}`
+  assertAllowed(config?.policy, 'lambda:InvokeFunction', arn)
+  return { ...configured, name, account, qualifier, region, arn }
 }

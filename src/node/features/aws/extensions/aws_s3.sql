@@ -2,8 +2,7 @@
 
 CREATE SCHEMA aws_s3;
 
--- A SECURITY DEFINER function cannot check its caller. This one is therefore in the extension's schema, where the grants
--- on the extension's functions cover it.
+-- Only release 0.3.0 uses this function. See aws_s3_step() in ../s3.sql.
 CREATE FUNCTION aws_s3._privileged(step text, arguments jsonb, data bytea DEFAULT '') RETURNS jsonb
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS 'SELECT allwrite.aws_s3_step($1, $2, $3)';
 

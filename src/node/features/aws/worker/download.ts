@@ -29,6 +29,8 @@ export interface Download {
 
 const gzipMagic = Buffer.from([0x1f, 0x8b])
 const bufferBytes = 1024 * 1024
+/** The number of requests for one object. The SDK itself retries each one until its response has begun. */
+const requestsMax = 5
 
 /** Writes the decompressed data to the file, and returns the size of the original data. */
 export async function saveObject(
@@ -76,30 +78,47 @@ async function byteOrderMarkOf(file: string): Promise<Download['byteOrderMark']>
   return /^(?:fffe|feff)/.test(start) ? 'UTF-16' : undefined
 }
 
-/** @throws AllwriteError */
-export async function download(
-  { location, credentials, file }: DownloadOptions,
-  signal: AbortSignal,
-): Promise<Download> {
-  try {
-    const { sdk, client } = await openS3(location.region, credentials)
-    const request = new sdk.GetObjectCommand({ Bucket: location.bucket, Key: location.key })
-    const body = (await client.send(request, { abortSignal: signal })).Body as Readable
+/** Yields the bytes of an object. If the connection breaks, it requests the rest of the same version. */
+async function* readObject({ location, credentials }: DownloadOptions, signal: AbortSignal): AsyncGenerator<Buffer> {
+  const { sdk, client } = await openS3(location.region, credentials)
+  let offset = 0
+  let version: string | undefined
+  for (let requests = 1; ; requests++) {
+    const Range = offset > 0 ? `bytes=${offset}-` : undefined
+    const request = new sdk.GetObjectCommand({ Bucket: location.bucket, Key: location.key, Range })
+    const { Body, ETag, ContentRange } = await client.send(request, { abortSignal: signal })
+    const body = Body as Readable
     // The SDK's own timeout ends with the response headers.
     const silence = setTimeout(() => body.destroy(new Error('The download stalled')), s3SilenceMsMax)
-    async function* watched(): AsyncGenerator<Buffer> {
-      for await (const chunk of body) {
+    try {
+      if (offset > 0 && ETag !== version) throw new Error('The object was replaced during the download')
+      if (offset > 0 && !ContentRange?.startsWith(`bytes ${offset}-`))
+        throw new Error('The service cannot resume a broken download')
+      version = ETag
+      for await (const chunk of body as AsyncIterable<Buffer>) {
         signal.throwIfAborted()
         silence.refresh()
-        yield chunk as Buffer
+        offset += chunk.length
+        yield chunk
       }
-    }
-    try {
-      return { bytes: await saveObject(watched(), file), byteOrderMark: await byteOrderMarkOf(file) }
+      return
+    } catch (thrown) {
+      const canResume = systemCodeOf(thrown) === 'ECONNRESET' && version !== undefined && !signal.aborted
+      if (!canResume || requests === requestsMax) throw thrown
     } finally {
       clearTimeout(silence)
       body.destroy()
     }
+  }
+}
+
+/** @throws AllwriteError */
+export async function download(options: DownloadOptions, cancelled: AbortSignal): Promise<Download> {
+  const { location, file } = options
+  const ended = new AbortController()
+  const chunks = readObject(options, AbortSignal.any([cancelled, ended.signal]))
+  try {
+    return { bytes: await saveObject(chunks, file), byteOrderMark: await byteOrderMarkOf(file) }
   } catch (thrown) {
     const code = systemCodeOf(thrown)
     if (code === 'ENOSPC' || code === 'EDQUOT') throw callError('53100', 'the node has no disk space for the object')
@@ -108,5 +127,8 @@ export async function download(
         detail: `The gzip data is damaged: ${describeFailure(thrown)}.`,
       })
     throw s3Error('read', location, thrown)
+  } finally {
+    ended.abort()
+    await chunks.return(undefined)
   }
 }

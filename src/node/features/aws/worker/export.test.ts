@@ -2,6 +2,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { gunzipSync } from 'node:zlib'
 import { parsePolicy } from '../../../../aws/policy.ts'
+import { rowFramingBytes } from '../limits.ts'
 import { Export } from './export.ts'
 
 const csv = { format: 'csv', delimiter: ',', null: '', header: true, quote: '"', escape: '"', forceQuote: [] } as const
@@ -11,9 +12,8 @@ async function exportRows(Resource: string, gzip: boolean, objects: Map<string, 
   const options = {
     location: { bucket: 'shop', key: 'out', region: undefined },
     policy: parsePolicy({ Statement: { Effect: 'Allow', Action: 's3:PutObject', Resource } }),
-    format: { ...csv, encoding: undefined, gzip },
+    format: { ...csv, encoding: undefined, gzip, fileBytes: 2 * rowFramingBytes(1) },
     layout: { encoding: 'UTF8', nullBase64: '', columns: [{ name: 'id', base64: btoa('id') }] },
-    fileBytes: 10,
   }
   const running = new Export(options, ({ key }) => {
     const chunks: Buffer[] = []

@@ -9,7 +9,7 @@ import { createGzip, type Gzip } from 'node:zlib'
 import type { Policy } from '../../../../aws/policy.ts'
 import type { ExportFormat } from '../copy-options.ts'
 import { callError } from '../errors.ts'
-import { exportFileBytes, exportRowBytesMax } from '../limits.ts'
+import { exportFilesMax, exportRowBytesMax, rowFramingBytes } from '../limits.ts'
 import { assertObjectAllowed, type S3Location } from '../targets.ts'
 import { RowFormatter, type ExportLayout } from './row-formatter.ts'
 import type { Upload } from './upload.ts'
@@ -20,8 +20,6 @@ export interface ExportOptions {
   readonly policy: Policy
   readonly format: ExportFormat
   readonly layout: ExportLayout
-  /** The uncompressed size at which an object is full. */
-  readonly fileBytes?: number
 }
 
 export interface ExportTotals {
@@ -36,6 +34,7 @@ interface OpenFile {
   readonly gzip: Gzip | undefined
   /** The formatted bytes that have been written to it, before compression. */
   bytes: number
+  rows: number
 }
 
 const lengthBytes = 4
@@ -69,7 +68,6 @@ export class Export {
     this.#missingBytes -= chunk.length
     if (this.#missingBytes > 0) return
     const data = this.#partial.length === 1 ? chunk : Buffer.concat(this.#partial)
-    const { fileBytes = exportFileBytes } = this.#options
     let offset = 0
     this.#missingBytes = 0
     while (offset + lengthBytes <= data.length) {
@@ -81,12 +79,13 @@ export class Export {
         this.#missingBytes = end - data.length
         break
       }
-      if (this.#rows > 0 && this.#file.bytes + this.#formatter.length >= fileBytes) {
-        await this.#closeFile()
+      if (this.#isFileFull()) {
+        await this.#closeFile(false)
         this.#file = this.#openFile()
       }
       this.#formatter.addRow(data, offset + lengthBytes, end)
       this.#rows++
+      this.#file.rows++
       offset = end
     }
     this.#partial = offset < data.length ? [data.subarray(offset)] : []
@@ -94,7 +93,7 @@ export class Export {
   }
 
   async finish(): Promise<ExportTotals> {
-    await this.#closeFile()
+    await this.#closeFile(true)
     for (const upload of this.#uploads) await upload.commit()
     return { rows: this.#rows, files: this.#uploads.length, bytes: this.#storedBytes }
   }
@@ -106,10 +105,21 @@ export class Export {
     await Promise.all(this.#uploads.map((upload) => upload.abort()))
   }
 
+  #isFileFull(): boolean {
+    const { format, layout } = this.#options
+    const { bytes, rows } = this.#file
+    const size = Math.max(bytes + this.#formatter.length, rows * rowFramingBytes(layout.columns.length))
+    return rows > 0 && size >= format.fileBytes
+  }
+
   #openFile(): OpenFile {
     if (this.#isAborted) throw callError('57014', 'the export was cancelled')
     const { location: first, policy, format } = this.#options
     const number = this.#uploads.length + 1
+    if (number > exportFilesMax)
+      throw callError('54000', `an export cannot have more than ${exportFilesMax} objects`, {
+        hint: 'Raise the option file_size_mb.',
+      })
     const location = number === 1 ? first : { ...first, key: `${first.key}_part${number}` }
     assertObjectAllowed(policy, 's3:PutObject', location)
     const upload = this.#createUpload(location)
@@ -117,16 +127,16 @@ export class Export {
     this.#formatter.addHeader()
     const gzip = format.gzip ? createGzip({ chunkSize: 64 * 1024 }) : undefined
     gzip?.on('data', (chunk: Buffer) => this.#compressed.push(chunk))
-    return { upload, gzip, bytes: 0 }
+    return { upload, gzip, bytes: 0, rows: 0 }
   }
 
-  async #closeFile(): Promise<void> {
+  async #closeFile(isLast: boolean): Promise<void> {
     const { upload, gzip } = this.#file
     this.#formatter.addTrailer()
     await this.#flush()
     if (gzip) await finished(gzip.end())
     await this.#store(this.#compressed.splice(0))
-    await upload.end()
+    await upload.end(isLast)
   }
 
   async #flush(): Promise<void> {

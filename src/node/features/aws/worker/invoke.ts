@@ -8,10 +8,10 @@ import { request as httpRequest, type IncomingMessage } from 'node:http'
 import { request as httpsRequest } from 'node:https'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../../../core/errors.ts'
-import { callError } from '../errors.ts'
+import { callError, undeliverableState } from '../errors.ts'
 import { payloadBytesMax } from '../limits.ts'
 import type { Argument, FunctionTarget } from '../targets.ts'
-import { describeFailure, openLambda, systemCodeOf } from './sdk.ts'
+import { credentialsHintOf, describeFailure, httpStatusOf, openLambda, systemCodeOf } from './sdk.ts'
 
 export interface Invocation {
   readonly target: FunctionTarget
@@ -75,7 +75,7 @@ async function post(
   const response = await new Promise<IncomingMessage>((resolve, reject) => {
     const send = url.protocol === 'https:' ? httpsRequest : httpRequest
     const request = send(url, { method: 'POST', headers, agent: false, signal }, resolve)
-    const timer = setTimeout(() => request.destroy(new Error('Connection timed out')), connectMs)
+    const timer = setTimeout(() => request.destroy(new DOMException('Connection timed out', 'TimeoutError')), connectMs)
     request.on('socket', (socket) => socket.once('connect', () => clearTimeout(timer)))
     request.on('close', () => clearTimeout(timer))
     request.on('error', reject).end(payload)
@@ -121,9 +121,39 @@ function asJson(text: string | undefined): string | undefined {
   }
 }
 
-/** The messages and details of the errors are Aurora's, because applications match them. @throws AllwriteError */
+/** The SDK also names a reset `TimeoutError`, but a reset has a system code. */
+function isConnectFailure(thrown: unknown): boolean {
+  const code = systemCodeOf(thrown)
+  if (code === undefined) return thrown instanceof Error && thrown.name === 'TimeoutError'
+  return ['ECONNREFUSED', 'ENOTFOUND', 'EAI_AGAIN', 'EHOSTUNREACH', 'ENETUNREACH'].includes(code)
+}
+
+/** Returns the client's message for a failed request, and a hint. */
+function explainFailure(thrown: unknown, isTimeout: boolean): readonly [string, string | undefined] {
+  if (isTimeout)
+    return ['Request timed out', 'The function may still run. To wait longer, raise aws_lambda.request_timeout_ms.']
+  if (isConnectFailure(thrown))
+    return [
+      'Unable to connect to endpoint',
+      `Check that the node can reach the endpoint (${systemCodeOf(thrown) ?? 'timeout'}).`,
+    ]
+  return [describeFailure(thrown), credentialsHintOf(thrown)]
+}
+
+/**
+ * Returns true if the event is too large or its function does not exist. For an HTTP function, 404 does not count,
+ * because gateways also return it during a deployment.
+ */
+const isUndeliverable = ({ type, target }: Invocation, status: number | undefined): boolean =>
+  type === 'Event' && (status === 413 || status === (target.url === undefined ? 404 : 410))
+
+/**
+ * Applications match error texts, so a function error and a failed connection have the message and DETAIL that Aurora's
+ * user guide shows. Other details quote the SDK for JavaScript, and may differ from Aurora's.
+ * @throws AllwriteError
+ */
 export async function invoke(invocation: Invocation, cancelled: AbortSignal): Promise<InvocationResult> {
-  const { name, url } = invocation.target
+  const { arn, url } = invocation.target
   // Loading the SDK does not count toward the timeout.
   const send: Send =
     url === undefined ? await prepareLambda(invocation) : (signal) => post(new URL(url), invocation, signal)
@@ -134,17 +164,17 @@ export async function invoke(invocation: Invocation, cancelled: AbortSignal): Pr
   const { failure, payload, ...result } = await sendWithRetries(send, stop.signal)
     .catch((thrown: unknown) => {
       if (thrown instanceof AllwriteError) throw thrown
-      const isTimeout = stop.signal.aborted
-      throw callError('58000', 'invoke API failed', {
-        detail: `AWS Lambda client returned '${isTimeout ? 'Request timed out' : describeFailure(thrown)}'.`,
-        hint: isTimeout
-          ? 'The function may still run. To wait longer, raise aws_lambda.request_timeout_ms.'
-          : undefined,
-      })
+      const [reason, hint] = explainFailure(thrown, stop.signal.aborted)
+      const sqlState = isUndeliverable(invocation, httpStatusOf(thrown)) ? undeliverableState : '58000'
+      throw callError(sqlState, 'invoke API failed', { detail: `AWS Lambda client returned '${reason}'.`, hint })
     })
     .finally(() => clearTimeout(timer))
   if (failure === undefined) return { ...result, payload: asJson(payload) }
-  throw callError('38000', 'lambda invocation failed', {
-    detail: `"${name}" returned error "${failure}", details: "${payload?.slice(0, detailLengthMax) ?? ''}".`,
-  })
+  throw callError(
+    isUndeliverable(invocation, result.status) ? undeliverableState : '38000',
+    'lambda invocation failed',
+    {
+      detail: `"${arn}" returned error "${failure}", details: "${payload?.slice(0, detailLengthMax) ?? ''}".`,
+    },
+  )
 }

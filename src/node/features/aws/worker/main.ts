@@ -25,7 +25,7 @@ const operations = {
   invoke,
   download,
   exportOpen({ id, kmsKey, ...options }: ExportOptions & { id: string; kmsKey: string | undefined }): void {
-    openExports.set(id, new Export(options, (location) => new S3Upload(location, kmsKey)))
+    openExports.set(id, new Export(options, (location) => new S3Upload(location, kmsKey, options.format.gzip)))
   },
   exportWrite: ({ id, base64 }: { id: string; base64: string }) => exportOf(id).write(Buffer.from(base64, 'base64')),
   exportFinish: ({ id }: { id: string }) => exportOf(id).finish(),

@@ -93,6 +93,21 @@ export async function openLambda(region: string, connectMs: number) {
 export const systemCodeOf = (thrown: unknown): string | undefined =>
   thrown instanceof Error && 'code' in thrown && typeof thrown.code === 'string' ? thrown.code : undefined
 
+/** Returns the status of the response for which the SDK threw an error. */
+export const httpStatusOf = (thrown: unknown): number | undefined =>
+  (thrown as { $metadata?: { httpStatusCode?: number } } | undefined)?.$metadata?.httpStatusCode
+
+/** Returns a hint if the SDK found no credentials. */
+export const credentialsHintOf = (thrown: unknown): string | undefined =>
+  thrown instanceof Error && thrown.name === 'CredentialsProviderError'
+    ? 'Set AWS credentials in the environment of the cluster. To use an EC2 instance role, set AWS_EC2_METADATA_DISABLED=false there.'
+    : undefined
+
+const accessDeniedHints = {
+  read: 'The credentials need s3:GetObject, and kms:Decrypt for a KMS key. Without s3:ListBucket, a missing object also causes this error.',
+  write: 'The credentials need s3:PutObject, and kms:GenerateDataKey and kms:Decrypt for a KMS key.',
+}
+
 /**
  * Describes a failure without secrets. The message of a network error contains the address. After a signature mismatch,
  * AWS quotes the request and its session token below the first line.
@@ -104,9 +119,9 @@ export function describeFailure(thrown: unknown): string {
   return (message.split('\n')[0] || name).replace(/\.$/, '')
 }
 
-/** Converts a failure of an S3 request. @param action for example `read` */
+/** Converts a failure of an S3 request. */
 export function s3Error(
-  action: string,
+  action: 'read' | 'write',
   { bucket, key }: { bucket: string; key: string },
   thrown: unknown,
 ): AllwriteError {
@@ -115,6 +130,6 @@ export function s3Error(
   if (name === 'NoSuchKey') return callError('58P01', `object "${key}" does not exist in bucket "${bucket}"`)
   return callError('58000', `could not ${action} object "${key}" in bucket "${bucket}"`, {
     detail: `Amazon S3 client returned '${describeFailure(thrown)}'.`,
-    hint: name === 'CredentialsProviderError' ? 'Set AWS credentials in the environment of the cluster.' : undefined,
+    hint: name === 'AccessDenied' ? accessDeniedHints[action] : credentialsHintOf(thrown),
   })
 }

@@ -1,5 +1,6 @@
 /** Uploads one object with bounded memory. The object becomes visible only on `commit`. */
 import { createHash } from 'node:crypto'
+import type { PutObjectRequest } from '@aws-sdk/client-s3'
 import { uploadPartBytes } from '../limits.ts'
 import type { S3Location } from '../targets.ts'
 import { openS3, s3Error } from './sdk.ts'
@@ -8,8 +9,8 @@ import { openS3, s3Error } from './sdk.ts'
 export interface Upload {
   /** Copies the data. */
   write(data: Buffer): Promise<void>
-  /** Uploads the remaining data, unless the object is small enough for `commit` to send it in one request. */
-  end(): Promise<void>
+  /** Uploads the remaining data. If an export's last object is small, `commit` sends it in one request instead. */
+  end(isLast: boolean): Promise<void>
   commit(): Promise<void>
   /** Removes the uploaded parts, unless the object is committed. */
   abort(): Promise<void>
@@ -23,7 +24,7 @@ const bodyOf = (Body: Buffer) => ({ Body, ContentMD5: createHash('md5').update(B
 export class S3Upload implements Upload {
   readonly #location: S3Location
   readonly #object: { readonly Bucket: string; readonly Key: string }
-  readonly #encryption: { readonly ServerSideEncryption?: 'aws:kms'; readonly SSEKMSKeyId?: string }
+  readonly #attributes: Pick<PutObjectRequest, 'ServerSideEncryption' | 'SSEKMSKeyId' | 'ContentEncoding'>
   readonly #aborted = new AbortController()
   #s3: ReturnType<typeof openS3> | undefined
   /** One buffer is filled while the other is uploaded. */
@@ -36,10 +37,14 @@ export class S3Upload implements Upload {
   #uploadId: string | undefined
   readonly #parts: { PartNumber: number; ETag: string | undefined }[] = []
 
-  constructor(location: S3Location, kmsKey: string | undefined) {
+  constructor(location: S3Location, kmsKey: string | undefined, isGzip: boolean) {
     this.#location = location
     this.#object = { Bucket: location.bucket, Key: location.key }
-    this.#encryption = kmsKey === undefined ? {} : { ServerSideEncryption: 'aws:kms', SSEKMSKeyId: kmsKey }
+    this.#attributes = {
+      ...(kmsKey !== undefined && { ServerSideEncryption: 'aws:kms', SSEKMSKeyId: kmsKey }),
+      // Aurora decompresses an object only if it has this metadata.
+      ...(isGzip && { ContentEncoding: 'gzip' }),
+    }
   }
 
   async write(data: Buffer): Promise<void> {
@@ -52,9 +57,9 @@ export class S3Upload implements Upload {
     }
   }
 
-  async end(): Promise<void> {
+  async end(isLast: boolean): Promise<void> {
     await this.#sending
-    if (this.#uploadId === undefined) return
+    if (isLast && this.#uploadId === undefined) return
     await this.#startPart()
     await this.#sending
     this.#filling = this.#spare = noBytes
@@ -65,7 +70,7 @@ export class S3Upload implements Upload {
     return this.#send(async ({ sdk, client }) => {
       if (this.#uploadId === undefined) {
         const body = bodyOf(this.#filling.subarray(0, this.#filledBytes))
-        await client.send(new sdk.PutObjectCommand({ ...this.#object, ...this.#encryption, ...body }), options)
+        await client.send(new sdk.PutObjectCommand({ ...this.#object, ...this.#attributes, ...body }), options)
         return
       }
       const input = { ...this.#object, UploadId: this.#uploadId, MultipartUpload: { Parts: this.#parts } }
@@ -92,7 +97,7 @@ export class S3Upload implements Upload {
     this.#filledBytes = 0
     const sending = this.#send(async ({ sdk, client }) => {
       // This request is never cancelled, because `abort` needs the ID that it returns.
-      const create = new sdk.CreateMultipartUploadCommand({ ...this.#object, ...this.#encryption })
+      const create = new sdk.CreateMultipartUploadCommand({ ...this.#object, ...this.#attributes })
       this.#uploadId ??= (await client.send(create)).UploadId
       const PartNumber = this.#parts.length + 1
       const part = new sdk.UploadPartCommand({ ...this.#object, UploadId: this.#uploadId, PartNumber, ...bodyOf(body) })
