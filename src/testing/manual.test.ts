@@ -62,6 +62,10 @@ test('every multi-host URL in the manual sets connect_timeout', () => {
   )
 })
 
+test('a command that blocks the terminal is the last one of its block in the README', () => {
+  assert.doesNotMatch(read('README.md'), /^npm (?:start|test|run demo)\b.*\n(?!```)/m)
+})
+
 test('every ADR, rule, trap and page that the code cites exists', () => {
   const decisions = new Set(below('docs/adr', /\d.*\.md$/).map((path) => Number(/(\d{4})-/.exec(path)?.[1])))
   const rules = new Set([...read('docs/design/rules.md').matchAll(/^## (\d+)\. /gm)].map(([, rule]) => Number(rule)))
