@@ -20,6 +20,12 @@ export const noServingNodeResponse = refusal(
   'Nodes may be starting or catching up. Try again, or check "allwrite status".',
 )
 
+export const noMembersResponse = refusal(
+  '57P03',
+  'this endpoint has no nodes',
+  'Its members have been removed, or it excludes all nodes. Change its members, or use another endpoint.',
+)
+
 export const noQuorumResponse = refusal(
   '57P03',
   'this machine cannot reach a majority of the cluster',

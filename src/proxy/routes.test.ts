@@ -2,7 +2,7 @@ import { deepEqual, equal, match } from 'node:assert/strict'
 import { test } from 'node:test'
 import { decodePreamble } from '../core/preamble.ts'
 import type { RouteEvent } from './contract.ts'
-import { failurePenaltyMs, createRoutes, type RoutesOptions } from './routes.ts'
+import { failurePenaltyMs, noMembersGraceMs, createRoutes, type RoutesOptions } from './routes.ts'
 import { nodeView as node } from './testing/node-view.ts'
 import { emptyView, type ClusterView, type NodeView } from './view.ts'
 
@@ -117,6 +117,22 @@ test('custom endpoints use only their members, or exclude the listed nodes', () 
   const others = routesOf({ excluded: new Set([1, 2]) })
   others.routes.update(viewOf([...nodes, node(4, { sessions: 5 })]))
   deepEqual([others.picks(), others.picks(new Set([3]))], [3, 4])
+})
+
+test('a custom endpoint rejects clients if its nodes are removed, but not if they are down', () => {
+  for (const options of [{ members: new Set([2]) }, { excluded: new Set([1]) }]) {
+    const { routes, clock } = routesOf(options)
+    equal(routes.closed(), undefined)
+    routes.update(viewOf([node(1), node(2, { serving: false, alive: false })]))
+    clock.ms += noMembersGraceMs
+    equal(routes.closed(), undefined)
+    routes.update(viewOf([node(1)]))
+    equal(routes.closed(), undefined, 'the view may be incomplete')
+    clock.ms += noMembersGraceMs
+    match(String(routes.closed()), /has no nodes/)
+    routes.setMembers({})
+    equal(routes.closed(), undefined)
+  }
 })
 
 test('a pinned endpoint routes only to the writer, with its epoch', () => {

@@ -11,6 +11,7 @@ import { assert } from '../core/errors.ts'
 import { encodePreamble } from '../core/preamble.ts'
 import type { EndpointKind, EndpointRoutes, RouteEvent, Target } from './contract.ts'
 import {
+  noMembersResponse,
   noQuorumResponse,
   regionCutOffResponse,
   readerLagResponse,
@@ -58,6 +59,9 @@ export const lagMaxDefault = 1_000
 /** How long a node that refused a connection ranks last, in ms. This is about two cluster status reports. */
 export const failurePenaltyMs = 1_000
 
+/** How long clients wait at an endpoint without nodes, in ms. A starting supervisor omits other machines' nodes for up to 4 s. */
+export const noMembersGraceMs = 5_000
+
 /** The relative imbalance that is tolerated before sessions move, because clients connect and disconnect constantly. */
 const unevenBy = 1 / 8
 
@@ -83,6 +87,7 @@ export function createRoutes(options: RoutesOptions): Routes {
   const badUntil = new Map<number, number>()
   const listeners = new Set<(event: RouteEvent) => void>()
   let lastPicked = 0
+  let emptySinceMs: number | undefined
 
   const emit = (event: RouteEvent): void => {
     for (const listener of listeners) listener(event)
@@ -95,6 +100,13 @@ export function createRoutes(options: RoutesOptions): Routes {
     if (kind === 'pinned') return node.id === view.pin.node
     return belongs(node) && !isStale(node) && (kind !== 'reader' || node.lag <= lagMax)
   }
+  /** The view also lists the nodes that are down, so an endpoint without any will not recover by itself. */
+  const checkMembers = (): void => {
+    const isCustom = kind !== 'pinned' && (members !== undefined || Boolean(excluded?.size))
+    const isEmpty = isCustom && view.nodes.length > 0 && !view.nodes.some(belongs)
+    emptySinceMs = isEmpty ? (emptySinceMs ?? now()) : undefined
+  }
+  const hasNoMembers = (): boolean => emptySinceMs !== undefined && now() - emptySinceMs >= noMembersGraceMs
   const isTooStale = (): boolean => {
     const serving = view.nodes.filter((node) => node.serving && belongs(node))
     return serving.length > 0 && serving.every(isStale)
@@ -152,6 +164,7 @@ export function createRoutes(options: RoutesOptions): Routes {
       view = next
       topology = topologyOfView(next)
       isInRegion = topology.others.some(topology.isNear) ? topology.isNear : topology.isInPrimary
+      checkMembers()
       const isDead = (node: NodeView | undefined): boolean => !(node?.alive ?? false)
       for (const node of before.nodes) {
         const after = next.nodes.find(({ id }) => id === node.id)
@@ -218,12 +231,14 @@ export function createRoutes(options: RoutesOptions): Routes {
       return best && targetOf(best, noBytes)
     },
     closed() {
+      if (hasNoMembers()) return noMembersResponse
       if (isTooStale()) return readerStaleResponse
       if (!view.isolated || kind === 'any') return undefined
       if (topology.isPrimary) return noQuorumResponse
       return kind === 'reader' ? undefined : regionCutOffResponse
     },
     refusal() {
+      if (hasNoMembers()) return noMembersResponse
       if (kind === 'pinned') return noPinnedWriterResponse
       if (isTooStale()) return readerStaleResponse
       return kind === 'reader' && view.nodes.some(({ id, serving }) => serving && isInRegion(id))
@@ -256,6 +271,7 @@ export function createRoutes(options: RoutesOptions): Routes {
     setMembers(nodes) {
       members = nodes.members && new Set(nodes.members)
       excluded = nodes.excluded && new Set(nodes.excluded)
+      checkMembers()
       if (view.nodes.some(mayTake)) emit({ type: 'available' })
     },
     connections: () => counts,

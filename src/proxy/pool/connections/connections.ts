@@ -17,6 +17,7 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import type { EndpointRoutes, Target } from '../../contract.ts'
+import { noMembersResponse } from '../../rejections.ts'
 import { NodeConnections, OpenFailure, waitWithTimeout } from './node-connections.ts'
 import type { Borrower, ServerConnection } from './server-connection.ts'
 import { connectionsMax, idleConnectionsMax, type PoolSettings } from '../settings.ts'
@@ -85,6 +86,8 @@ export interface NodeCounts {
 
 /** The delay before retrying nodes that refused a connection, in ms. */
 const retryMs = 50
+/** How often a request that waits for a node checks whether the endpoint still has members, in ms. */
+const refusalCheckMs = 1_000
 
 /** How long to wait for a connection that is being opened once the borrow timeout has expired, in ms. */
 const openMsMax = 5_000
@@ -154,8 +157,9 @@ export class Connections {
           : undefined
       const target = stays ?? this.#pick(request, tried)
       if (target === undefined) {
-        if (left <= 0) throw new NoNodeError(routes.refusal())
-        await this.#waitForNodes(Math.min(left, tried.size > 0 ? retryMs : left), signal)
+        const refusal = routes.refusal()
+        if (left <= 0 || refusal === noMembersResponse) throw new NoNodeError(refusal)
+        await this.#waitForNodes(Math.min(left, tried.size > 0 ? retryMs : refusalCheckMs), signal)
         tried = new Set()
         continue
       }
