@@ -16,6 +16,7 @@ import {
 import { Signer } from '@aws-sdk/rds-signer'
 import pg from 'pg'
 import { awsCli, awsEnv, needsPackages, runAws, tlsArguments, type TestKey } from '#testing/aws-clients.ts'
+import { withClient } from '#testing/client.ts'
 import { allwriteBin, needsCluster as skip, startCluster, type Cluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
@@ -104,6 +105,22 @@ test('the cluster and its nodes are described with filters and pages', { skip },
   assert(!existsSync(join(cluster.dir, 'rds.json')))
 })
 
+test('the descriptions report the real version, age, backups and encryption', { skip }, async () => {
+  const described = await describeCluster()
+  const [server] = await sql(`select split_part(current_setting('server_version'), ' ', 1) as version,
+    to_timestamp(system_identifier >> 32) as created from pg_control_system()`)
+  assert.deepEqual({ version: described.EngineVersion, created: described.ClusterCreateTime }, server)
+  const { BackupRetentionPeriod, LatestRestorableTime, StorageEncrypted, DBClusterMembers } = described
+  assert.deepEqual([BackupRetentionPeriod, LatestRestorableTime, StorageEncrypted], [0, undefined, false])
+  const { AvailabilityZone, MultiAZ, PromotionTier } = (await rds.describeDBInstances({})).DBInstances?.[0] ?? {}
+  assert.deepEqual(
+    [AvailabilityZone, MultiAZ, PromotionTier, DBClusterMembers?.[0]?.PromotionTier],
+    ['local', false, 1, 1],
+  )
+  const clones = await rds.describeDBClusters({ Filters: [{ Name: 'clone-group-id', Values: ['other'] }] })
+  assert.deepEqual(clones.DBClusters, [])
+})
+
 test('an invalid request gets the error code of RDS, and changes nothing', { skip }, async () => {
   await backtrackIsReady()
   const create = (DBInstanceIdentifier: string, more = {}) =>
@@ -119,6 +136,11 @@ test('an invalid request gets the error code of RDS, and changes nothing', { ski
     ['InvalidParameterValue', () => create('a', { StorageEncrypted: true })],
     ['InvalidParameterValue', () => rds.describeDBInstances({ Filters: [{ Name: 'colour', Values: ['red'] }] })],
     ['InvalidParameterValue', () => rds.modifyDBCluster({ ...shop, EngineVersion: '16.4' })],
+    ['InvalidParameterValue', () => rds.modifyDBCluster({ ...shop, EngineVersion: '18.99' })],
+    ['InvalidParameterValue', () => rds.modifyDBCluster({ ...shop, BackupRetentionPeriod: 7 })],
+    ['InvalidParameterValue', () => create('a', { PromotionTier: 16 })],
+    ['InvalidParameterValue', () => rds.modifyDBInstance({ DBInstanceIdentifier: 'n1', PromotionTier: 99 })],
+    ['InvalidParameterValue', () => rds.describeDBInstances({ Marker: 'nonsense' })],
     ['InvalidParameterValue', () => rds.backtrackDBCluster({ ...shop, BacktrackTo: new Date(0) })],
     ['InvalidDBClusterStateFault', () => rds.startDBCluster(shop)],
     ['DBProxyNotFoundFault', () => rds.describeDBProxies({ DBProxyName: 'other' })],
@@ -238,6 +260,33 @@ test('a custom endpoint opens, changes and closes at run time', { skip }, async 
   await rds.deleteDBClusterEndpoint(reports)
   assert.deepEqual(await described(), [])
   await until('the port is closed', async () => (await outcomeOf(query(address, 'select'))) === 'ECONNREFUSED', poll)
+})
+
+test('a custom endpoint never hangs after its last member is deleted', { skip }, async () => {
+  const [last, only] = [{ DBInstanceIdentifier: 'last' }, { DBClusterEndpointIdentifier: 'only' }]
+  const status = async () => (await rds.describeDBClusterEndpoints(only)).DBClusterEndpoints?.[0]?.Status
+  await rds.createDBInstance({ ...instance, ...last })
+  await waitUntilDBInstanceAvailable(waiting(rds), last)
+  const { Endpoint = '' } = await rds.createDBClusterEndpoint({
+    ...shop,
+    ...only,
+    EndpointType: 'ANY',
+    StaticMembers: ['last'],
+  })
+  await rds.deleteDBInstance(last)
+  await waitUntilDBInstanceDeleted(waiting(rds), last)
+  await until('the endpoint uses the other nodes', () => nodeAt(Endpoint), poll)
+  assert.equal(await status(), 'available')
+
+  await withClient(cluster.url.replace(new URL(cluster.url).host, Endpoint), async (session) => {
+    await rds.modifyDBClusterEndpoint({ ...only, ExcludedMembers: ['n1', 'n2'] })
+    await until('new clients are rejected', async () => (await outcomeOf(nodeAt(Endpoint))) === '57P03', poll)
+    assert.equal(await status(), 'inactive')
+    const startMs = performance.now()
+    await assert.rejects(session.query('select from items'), /this endpoint has no nodes/)
+    assert(performance.now() - startMs < 60_000, 'the session does not wait for ConnectionBorrowTimeout')
+  })
+  await rds.deleteDBClusterEndpoint(only)
 })
 
 test('a proxy enforces its own settings, which survive a restart', { skip }, async () => {

@@ -25,6 +25,7 @@ import {
   type PeerOptions,
   type UpOptions,
 } from '../config/options.ts'
+import { parseRdsDeclaration } from '../rds/declaration.ts'
 import { readSecretFile } from '../config/option-files.ts'
 import { parseHost } from '../machines/address.ts'
 import { parseRetention, readBackupSchedule } from '../backups/options.ts'
@@ -179,6 +180,12 @@ export const withRunOptions = (command: Command): Command =>
     )
     .addOption(
       new Option(
+        '--rds-declare <list>',
+        'attributes that the RDS API reports, such as DatabaseName=shop,StorageEncrypted=true',
+      ).env('ALLWRITE_RDS_DECLARE'),
+    )
+    .addOption(
+      new Option(
         '--backup-to <place>',
         "destination of the cluster's backups and the RDS API's snapshots: a directory or s3://bucket/prefix",
       ).env('ALLWRITE_BACKUP_TO'),
@@ -273,6 +280,7 @@ export function readRunOptions(fields: Readonly<Record<string, unknown>>): UpOpt
     readerStaleMs: number('readerStale'),
     pool: poolOf(fields['pool']),
     name: text('name') ?? undefined,
+    rdsDeclaration: parseRdsDeclaration(text('rdsDeclare') ?? ''),
     backupTo: backupTo === undefined || backupTo.startsWith('s3://') ? backupTo : resolve(backupTo),
     backupSchedule: readBackupSchedule(backupTo, fields),
     backupKeyFile: backupKeyFile && resolve(backupKeyFile),

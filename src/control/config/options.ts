@@ -10,6 +10,7 @@ import type { DemoFigures } from '../../console/api.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import type { EndpointSpec } from '../../proxy/index.ts'
 import { validatePoolSettings, settingFromText, type PoolSettings } from '../../proxy/pool/settings.ts'
+import type { RdsDeclaration } from '../rds/declaration.ts'
 
 /**
  * The validated options of `allwrite up`. If an option is undefined, the stored value applies, or otherwise the
@@ -69,6 +70,7 @@ export interface UpOptions {
   readonly pool: Partial<PoolSettings> | undefined
   /** The cluster's identifier in the RDS API. */
   readonly name?: string | undefined
+  readonly rdsDeclaration?: RdsDeclaration | undefined
   /** The destination of the cluster's backups and the RDS API's snapshots, and the file with its encryption key. */
   readonly backupTo?: string | undefined
   readonly backupKeyFile?: string | undefined

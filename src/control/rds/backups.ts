@@ -26,6 +26,21 @@ export function requireDestination({ options }: RdsHost): string {
 export const isReachable = (host: RdsHost, { destination, machine }: SnapshotRecord): boolean =>
   destination === host.options.backupTo && (destination.startsWith('s3://') || machine === ownMachine(host))
 
+const dayMs = 86_400_000
+
+/** Returns the whole days of `--backup-retain`, 0 without scheduled backups, or undefined if only other machines have a schedule. */
+export function retentionDaysOf({ options: { backupSchedule }, commands }: RdsHost): number | undefined {
+  if (backupSchedule !== undefined) return Math.floor(backupSchedule.retainMs / dayMs)
+  return commands.status().backups === undefined ? 0 : undefined
+}
+
+/** Returns the time up to which the archive has every commit, if there is also a scheduled base backup. */
+export function latestRestorableTimeOf({ commands }: RdsHost): Date | undefined {
+  const nowMs = Date.now()
+  const { lastBackup, archive } = commands.status().backups ?? {}
+  return lastBackup && archive ? new Date(nowMs - archive.lagMs) : undefined
+}
+
 const open = (host: RdsHost): Promise<Destination> =>
   openDestination({ where: requireDestination(host), keyFile: host.options.backupKeyFile })
 

@@ -148,7 +148,13 @@ const executors: Readonly<Record<Change['kind'], Executor>> = {
       const node = memberOf(execution)
       if (node !== undefined) await execution.host.commands.removeNode(node, execution.onProgress)
       return (draft) => {
-        draft.instances = draft.instances.filter(({ id }) => id !== execution.target)
+        // `node` is undefined if an earlier supervisor has removed it.
+        const removed = draft.instances.find(({ id }) => id === execution.target)
+        draft.instances = draft.instances.filter((record) => record !== removed)
+        for (const endpoint of draft.endpoints) {
+          endpoint.members = endpoint.members.filter((member) => member !== removed?.node)
+          endpoint.excluded = endpoint.excluded.filter((member) => member !== removed?.node)
+        }
       }
     },
   },

@@ -5,12 +5,14 @@
  */
 import { clusterResourceId } from '../../aws/cluster-access.ts'
 import { proxyKeys } from '../../login/proxy-token.ts'
-import { defaults } from '../config/options.ts'
+import { appUser, database, defaults } from '../config/options.ts'
 import type { ClusterStatus } from '../status.ts'
+import type { RdsDeclaration } from './declaration.ts'
 import { ownMachine, type RdsHost } from './host.ts'
 import { RdsError } from './protocol/errors.ts'
 import type { Parameters } from './protocol/parameters.ts'
 import type { XmlFields } from './protocol/xml.ts'
+import type { ServerFacts } from './server-facts.ts'
 import { emptyState, type Change, type RdsState } from './state.ts'
 
 /** The resource types, as they appear in ARNs. */
@@ -54,6 +56,8 @@ interface RequestFacts {
   readonly hostName: string
   /** True if the connection uses TLS or does not leave this machine. */
   readonly isPrivate: boolean
+  readonly isTerraform: boolean
+  readonly server: ServerFacts
 }
 
 export class RdsRequest implements RequestFacts {
@@ -64,6 +68,8 @@ export class RdsRequest implements RequestFacts {
   readonly region: string
   readonly hostName: string
   readonly isPrivate: boolean
+  readonly isTerraform: boolean
+  readonly server: ServerFacts
 
   constructor(facts: RequestFacts) {
     this.host = facts.host
@@ -73,6 +79,8 @@ export class RdsRequest implements RequestFacts {
     this.region = facts.region
     this.hostName = facts.hostName
     this.isPrivate = facts.isPrivate
+    this.isTerraform = facts.isTerraform
+    this.server = facts.server
   }
 
   get state(): RdsState {
@@ -85,6 +93,16 @@ export class RdsRequest implements RequestFacts {
 
   get clusterName(): string {
     return this.host.options.name ?? defaults.name
+  }
+
+  /** The attributes of `--rds-declare`, with their defaults. */
+  get declared(): RdsDeclaration & { readonly MasterUsername: string } {
+    return {
+      DatabaseName: database,
+      MasterUsername: appUser,
+      StorageEncrypted: false,
+      ...this.host.options.rdsDeclaration,
+    }
   }
 
   get clusterResourceId(): string {

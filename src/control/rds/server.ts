@@ -21,6 +21,8 @@ import { Parameters } from './protocol/parameters.ts'
 import { xmlDocument, type XmlFields } from './protocol/xml.ts'
 import { createQueue } from './queue.ts'
 import { RdsRequest } from './request.ts'
+import { createServerFactsReader } from './server-facts.ts'
+import { guardTerraform, isTerraform } from './terraform-guard.ts'
 
 export interface RdsServer {
   serve(request: IncomingMessage, response: ServerResponse): Promise<void>
@@ -37,6 +39,7 @@ const protocolParameters = ['Action', 'Version', ...presignParameters]
 /** @param signal aborts when the supervisor stops */
 export async function openRdsServer(host: RdsHost, signal: AbortSignal): Promise<RdsServer> {
   const authenticate = createAuthenticator(host)
+  const readServerFacts = createServerFactsReader(host)
   const aws = createAwsConfigSource(pathsOf(host.cluster.dir).aws)
   let isConfigured = false
   const reload = async (): Promise<void> => {
@@ -61,7 +64,8 @@ export async function openRdsServer(host: RdsHost, signal: AbortSignal): Promise
         return document(stsNamespace, { Arn: callerArn, UserId: accessKeyId, Account: account })
       throw new RdsError('InvalidAction', 'STS supports only GetCallerIdentity. Use a key from "allwrite key create".')
     }
-    const request = new RdsRequest({ host, id, parameters, account, region, ...connectionOf(incoming) })
+    const server = await readServerFacts()
+    const request = new RdsRequest({ host, server, id, parameters, account, region, ...connectionOf(incoming) })
     const result = await run(name, request, caller, callerArn)
     if (!/^(?:Describe|List)/.test(name)) host.log(`RDS API: accepted ${name} from ${callerArn}`)
     return document(rdsNamespace, result)
@@ -109,7 +113,7 @@ async function run(
   )
   if (unknown !== undefined)
     throw invalidValue(`${name} does not support the parameter ${unknown}. Supported: ${action.parameters.join(', ')}.`)
-  return action.run(request)
+  return request.isTerraform ? guardTerraform(name, request, () => action.run(request)) : action.run(request)
 }
 
 const rawQueryOf = ({ url = '' }: IncomingMessage): string => /\?(.*)/.exec(url)?.[1] ?? ''
@@ -132,11 +136,12 @@ async function readRequest(incoming: IncomingMessage): Promise<SignedRequest> {
   }
 }
 
-function connectionOf({ socket, headers }: IncomingMessage): {
-  readonly hostName: string
-  readonly isPrivate: boolean
-} {
+function connectionOf({
+  socket,
+  headers,
+}: IncomingMessage): Pick<RdsRequest, 'hostName' | 'isPrivate' | 'isTerraform'> {
   return {
+    isTerraform: isTerraform(headers['user-agent']),
     hostName: (headers.host ?? socket.localAddress ?? '').replace(/:\d+$/, ''),
     isPrivate:
       socket instanceof TLSSocket ||

@@ -20,6 +20,7 @@ export type SqlCall =
       readonly service: string
     }
   | { readonly do: 'setMasterVerifier'; readonly verifier: string }
+  | { readonly do: 'setRoleVerifier'; readonly role: string; readonly verifier: string }
   | { readonly do: 'listDatabases' }
   | { readonly do: 'checkBacktrack' | 'backtrack'; readonly target: string }
 

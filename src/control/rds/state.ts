@@ -100,6 +100,8 @@ export interface RdsState {
   changes: Change[]
   /** The IDs of the latest edits. They make an edit idempotent if the response of etcd is lost. */
   edits: string[]
+  /** Set until Terraform has applied a change (terraform-guard.ts). Absent if release 0.3.0 created the state. */
+  isNewToTerraform?: true
 }
 
 export const emptyResource = (): Resource => ({ tags: [], attributes: {} })
@@ -126,7 +128,12 @@ export const emptyState = (): RdsState => ({
   backtracks: [],
   changes: [],
   edits: [],
+  isNewToTerraform: true,
 })
+
+/** Returns the record of a node, if the API has created or changed it. */
+export const instanceOfNode = (state: RdsState | undefined, node: number): InstanceRecord | undefined =>
+  state?.instances.find((record) => record.node === node && !record.hasFailed)
 
 /** Returns the name of an endpoint or proxy in status reports and metrics. It cannot collide with a name of `--endpoint`. */
 export const listenerName = (type: 'endpoint' | 'proxy', id: string): string => `${type}:${id}`

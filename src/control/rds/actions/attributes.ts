@@ -8,8 +8,8 @@ import type { Parameters } from '../protocol/parameters.ts'
 import { NamedList } from '../protocol/xml.ts'
 import type { Attribute, Resource } from '../state.ts'
 
-/** The type of each stored parameter, by name. */
-export type AttributeTypes = Readonly<Record<string, 'text' | 'flag' | 'integer' | 'texts'>>
+/** The type of each stored parameter, by name. An object stands for an integer with an upper limit. */
+export type AttributeTypes = Readonly<Record<string, 'text' | 'flag' | 'integer' | 'texts' | { readonly max: number }>>
 
 const tagsMax = 50
 
@@ -31,7 +31,8 @@ export const commonAttributes: AttributeTypes = {
 /** Copies the request's attributes and tags to the resource. */
 export function storeAttributes(resource: Resource, parameters: Parameters, types: AttributeTypes = {}): void {
   for (const [name, type] of Object.entries(types)) {
-    const value: Attribute | undefined = parameters[type](name)
+    const value: Attribute | undefined =
+      typeof type === 'string' ? parameters[type](name) : parameters.integer(name, 0, type.max)
     if (value !== undefined) resource.attributes[name] = value
   }
   for (const tag of parameters.structures('Tags') ?? []) {

@@ -5,35 +5,38 @@
  */
 import { randomBytes } from 'node:crypto'
 import { setTimeout as delay } from 'node:timers/promises'
+import { AllwriteError } from '../../../core/errors.ts'
 import { requestWriterTakeover } from '../../../proxy/index.ts'
 import { verifierOfPassword } from '../../../wire/pgwire/scram-client.ts'
 import { defaultIterations } from '../../../wire/pgwire/scram.ts'
-import { appUser, database } from '../../config/options.ts'
+import { appUser } from '../../config/options.ts'
 import { deriveHttpToken } from '../../http/http-access.ts'
+import { latestRestorableTimeOf, retentionDaysOf } from '../backups.ts'
 import { errorText, invalidValue, RdsError } from '../protocol/errors.ts'
 import { listingParameters, pageOf } from '../protocol/listing.ts'
 import { NamedList, type XmlFields } from '../protocol/xml.ts'
 import { engine, onCluster, type Action, type Actions, type RdsRequest } from '../request.ts'
-import { callSql } from '../sql.ts'
-import { emptyResource, type Change } from '../state.ts'
+import { callSql, type SqlCall } from '../sql.ts'
+import { emptyResource, type Change, type Resource } from '../state.ts'
 import { commonAttributes, requireUnchanged, storeAttributes, tagListOf, type AttributeTypes } from './attributes.ts'
 import { customEndpointsOf } from './endpoints.ts'
 import { isGlobal } from './global-clusters.ts'
 import {
   clusterStatusOf,
-  engineVersionOf,
   findInstance,
   instancesOf,
+  promotionTierOf,
   requireClusterStatus,
   requireEngineVersion,
+  zonesOf,
 } from './topology.ts'
 
 const attributeTypes: AttributeTypes = {
   ...commonAttributes,
-  BackupRetentionPeriod: 'integer',
   DBClusterParameterGroupName: 'text',
   DeletionProtection: 'flag',
   NetworkType: 'text',
+  StorageType: 'text',
   VpcSecurityGroupIds: 'texts',
 }
 
@@ -44,17 +47,17 @@ const writerReportMsMax = 5_000
 const backtrackSeconds = ({ host }: RdsRequest): number => Math.ceil((host.options.backtrackMs ?? 0) / 1000)
 
 function describe(request: RdsRequest): XmlFields {
-  const { state, status, clusterName } = request
+  const { state, status, clusterName, declared, server, host } = request
   const { DBClusterParameterGroupName, DBSubnetGroupName, EnablePerformanceInsights, VpcSecurityGroupIds, ...plain } =
     state.cluster.attributes
   const members = instancesOf(request).map(({ record, node }) => ({
     DBInstanceIdentifier: record.id,
     IsClusterWriter: node !== undefined && node.id === status.pinned?.node,
     DBClusterParameterGroupStatus: 'in-sync',
-    PromotionTier: record.attributes['PromotionTier'] ?? 0,
+    PromotionTier: promotionTierOf(record),
   }))
   const groups = [VpcSecurityGroupIds ?? []].flat().map((id) => ({ VpcSecurityGroupId: id, Status: 'active' }))
-  const zones = new Set(status.machines?.flatMap(({ zone }) => zone ?? []))
+  const zones = zonesOf(request)
   return {
     DeletionProtection: false,
     ...plain,
@@ -64,23 +67,27 @@ function describe(request: RdsRequest): XmlFields {
     Status: clusterStatusOf(request),
     Engine: engine,
     EngineMode: 'provisioned',
-    EngineVersion: engineVersionOf(request),
-    DatabaseName: database,
-    MasterUsername: appUser,
+    EngineVersion: server.version,
+    ClusterCreateTime: server.createTime,
+    DatabaseName: declared.DatabaseName,
+    MasterUsername: declared.MasterUsername,
     Endpoint: request.hostName,
     ReaderEndpoint: request.hostName,
     Port: request.basePort,
     CustomEndpoints: customEndpointsOf(request),
-    AvailabilityZones: new NamedList('AvailabilityZone', [...zones]),
-    MultiAZ: zones.size > 1,
+    AvailabilityZones: new NamedList('AvailabilityZone', declared.AvailabilityZones ?? zones),
+    MultiAZ: zones.length > 1,
     DBClusterMembers: new NamedList('DBClusterMember', members),
     IAMDatabaseAuthenticationEnabled: true,
-    StorageEncrypted: false,
+    StorageEncrypted: declared.StorageEncrypted,
+    KmsKeyId: declared.KmsKeyId,
+    BackupRetentionPeriod: retentionDaysOf(host),
+    LatestRestorableTime: latestRestorableTimeOf(host),
     BacktrackWindow: backtrackSeconds(request),
     EarliestBacktrackTime: status.backtrack?.earliestTime,
     GlobalClusterIdentifier: isGlobal(request) ? clusterName : undefined,
     DBClusterParameterGroup: DBClusterParameterGroupName,
-    DBSubnetGroup: DBSubnetGroupName,
+    DBSubnetGroup: declared.DBSubnetGroupName ?? DBSubnetGroupName,
     PerformanceInsightsEnabled: EnablePerformanceInsights,
     VpcSecurityGroups: new NamedList('VpcSecurityGroupMembership', groups),
     TagList: tagListOf(state.cluster),
@@ -111,7 +118,7 @@ async function failOver(request: RdsRequest): Promise<XmlFields> {
       const node = nodes.find(({ id, serving, draining }) => id === record.node && serving && !draining)
       const isEligible =
         node !== undefined && node.region === primaryRegion && (wanted !== undefined || node.id !== pin.node)
-      return isEligible ? [{ node, tier: Number(record.attributes['PromotionTier'] ?? 0) }] : []
+      return isEligible ? [{ node, tier: promotionTierOf(record) }] : []
     })
     .toSorted((one, other) => one.tier - other.tier || one.node.lag - other.node.lag)
   if (target === undefined)
@@ -131,6 +138,32 @@ async function failOver(request: RdsRequest): Promise<XmlFields> {
   return { DBCluster: describe(request) }
 }
 
+function storeClusterAttributes(cluster: Resource, { parameters }: RdsRequest): void {
+  storeAttributes(cluster, parameters, attributeTypes)
+  if (!parameters.has('CloudwatchLogsExportConfiguration')) return
+  const change = parameters.structure('CloudwatchLogsExportConfiguration')
+  const stored = [cluster.attributes['EnabledCloudwatchLogsExports'] ?? []].flat().map(String)
+  const logTypes = new Set([...stored, ...(change.texts('EnableLogTypes') ?? [])])
+  for (const type of change.texts('DisableLogTypes') ?? []) logTypes.delete(type)
+  cluster.attributes['EnabledCloudwatchLogsExports'] = [...logTypes]
+}
+
+async function setMasterPassword(request: RdsRequest, password: string): Promise<void> {
+  if (!request.isPrivate)
+    throw new RdsError('InvalidParameterCombination', 'MasterUserPassword needs HTTPS or a client on the same machine.')
+  if (password.length < 8) throw invalidValue('MasterUserPassword must have at least 8 characters.')
+  requireClusterStatus(request, request.state)
+  const role = request.declared.MasterUsername
+  const verifier = verifierOfPassword(password, randomBytes(16), defaultIterations)
+  // A node of release 0.3.0 knows only the first call. It rejects the second, and so never changes the wrong role.
+  const call: SqlCall =
+    role === appUser ? { do: 'setMasterVerifier', verifier } : { do: 'setRoleVerifier', role, verifier }
+  await callSql(request.host, call, AbortSignal.timeout(passwordChangeMsMax)).catch((thrown: unknown) => {
+    if (AllwriteError.from(thrown).sqlState !== '42704') throw thrown
+    throw invalidValue(`The master user "${role}" does not exist. Create the role, or correct --rds-declare.`)
+  })
+}
+
 async function modify(request: RdsRequest): Promise<XmlFields> {
   const { parameters, host } = request
   request.requireCluster()
@@ -141,25 +174,26 @@ async function modify(request: RdsRequest): Promise<XmlFields> {
     parameters,
     'BacktrackWindow',
     backtrackSeconds(request),
-    'Start the cluster with --backtrack-window.',
+    'Start the cluster with --backtrack-window, or set backtrack_window to this value in Terraform.',
   )
-  requireUnchanged(parameters, 'EnableIAMDatabaseAuthentication', true, 'Only members of rds_iam log in by token.')
+  requireUnchanged(
+    parameters,
+    'EnableIAMDatabaseAuthentication',
+    true,
+    'Only members of rds_iam log in by token. In Terraform, set iam_database_authentication_enabled = true.',
+  )
+  requireUnchanged(
+    parameters,
+    'BackupRetentionPeriod',
+    retentionDaysOf(host) ?? 'set on another machine',
+    'Start the cluster with --backup-to, --backup-every and --backup-retain.',
+  )
   requireUnchanged(parameters, 'ManageMasterUserPassword', false, 'Use MasterUserPassword.')
   // Validate the attributes first, so that an invalid request changes nothing.
-  storeAttributes(emptyResource(), parameters, attributeTypes)
+  storeClusterAttributes(emptyResource(), request)
   const password = parameters.text('MasterUserPassword')
-  if (password !== undefined) {
-    if (!request.isPrivate)
-      throw new RdsError(
-        'InvalidParameterCombination',
-        'MasterUserPassword needs HTTPS or a client on the same machine.',
-      )
-    if (password.length < 8) throw invalidValue('MasterUserPassword must have at least 8 characters.')
-    requireClusterStatus(request, request.state)
-    const verifier = verifierOfPassword(password, randomBytes(16), defaultIterations)
-    await callSql(host, { do: 'setMasterVerifier', verifier }, AbortSignal.timeout(passwordChangeMsMax))
-  }
-  await request.change((draft) => storeAttributes(draft.cluster, parameters, attributeTypes))
+  if (password !== undefined) await setMasterPassword(request, password)
+  await request.change((draft) => storeClusterAttributes(draft.cluster, request))
   return { DBCluster: describe(request) }
 }
 
@@ -172,6 +206,9 @@ export const clusterActions: Actions = {
       const { page } = pageOf([request.clusterName], request.parameters, (name) => name, {
         'db-cluster-id': (name) => name,
         'db-cluster-resource-id': () => request.clusterResourceId,
+        // A clone is independent of its source, and no cluster is in an Active Directory domain.
+        'clone-group-id': () => [],
+        domain: () => [],
         engine: () => engine,
       })
       return {
@@ -199,6 +236,8 @@ export const clusterActions: Actions = {
       'BacktrackWindow',
       'EnableIAMDatabaseAuthentication',
       'ManageMasterUserPassword',
+      'BackupRetentionPeriod',
+      'CloudwatchLogsExportConfiguration',
       ...Object.keys(attributeTypes),
     ],
     resources: onCluster,

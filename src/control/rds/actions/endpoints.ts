@@ -33,6 +33,10 @@ const idOf = ({ parameters }: RdsRequest): string => parameters.identifier(idPar
 const onEndpoint = (request: RdsRequest): [ResourceName] => [['cluster-endpoint', idOf(request)]]
 
 function describe(request: RdsRequest, { id, type, portOffset, members, excluded }: EndpointRecord): Described {
+  const hasNodes = request.host
+    .view()
+    .nodes.some((node) => (members.length > 0 ? members.includes(node.id) : !excluded.includes(node.id)))
+  const isOpen = isConfigured(request, id) || isListening(request, listenerName('endpoint', id), portOffset)
   const instances = instancesOf(request)
   const identifiers = (nodes: readonly number[]): string[] =>
     nodes.flatMap((node) => instances.find(({ record }) => record.node === node)?.record.id ?? [])
@@ -42,7 +46,7 @@ function describe(request: RdsRequest, { id, type, portOffset, members, excluded
     DBClusterEndpointResourceIdentifier: `cluster-endpoint-${deriveId(request.clusterResourceId, id, 26)}`,
     DBClusterEndpointArn: request.arn('cluster-endpoint', id),
     Endpoint: `${request.hostName}:${request.basePort + portOffset}`,
-    Status: isListening(request, listenerName('endpoint', id), portOffset) ? 'available' : 'creating',
+    Status: isOpen ? (hasNodes ? 'available' : 'inactive') : 'creating',
     EndpointType: 'CUSTOM',
     CustomEndpointType: type,
     StaticMembers: identifiers(members),
@@ -62,7 +66,6 @@ function describeCustom(request: RdsRequest): readonly Described[] {
       excluded: [...excluded],
     }),
     ...(kind === 'any' && { Endpoint: `${listenHost}:${port}` }),
-    Status: 'available',
   }))
   return [...configured, ...request.state.endpoints.map((record) => describe(request, record))]
 }

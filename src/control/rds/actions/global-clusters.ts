@@ -12,7 +12,6 @@ import { listingParameters, pageOf } from '../protocol/listing.ts'
 import { NamedList, type XmlFields } from '../protocol/xml.ts'
 import { engine, type Actions, type RdsRequest, type ResourceName } from '../request.ts'
 import { tagListOf } from './attributes.ts'
-import { engineVersionOf } from './topology.ts'
 
 /** A secondary region that has not reported for this long is not shown as connected, in ms. */
 const contactAgeMsMax = 10_000
@@ -64,8 +63,8 @@ function describe(request: RdsRequest): XmlFields {
       IsDataLossAllowed: move.isFailover,
     },
     Engine: engine,
-    EngineVersion: engineVersionOf(request),
-    StorageEncrypted: false,
+    EngineVersion: request.server.version,
+    StorageEncrypted: request.declared.StorageEncrypted,
     GlobalClusterMembers: new NamedList('GlobalClusterMember', members),
     TagList: tagListOf(request.state.globalCluster),
   }

@@ -4,7 +4,8 @@
  * @module
  */
 import { deriveId } from '../../../aws/cluster-access.ts'
-import { appUser, database, listenHost, nodePort, nodesMax } from '../../config/options.ts'
+import { listenHost, nodePort, nodesMax } from '../../config/options.ts'
+import { retentionDaysOf } from '../backups.ts'
 import { invalidValue, RdsError } from '../protocol/errors.ts'
 import { listingParameters, pageOf } from '../protocol/listing.ts'
 import { NamedList, type XmlFields } from '../protocol/xml.ts'
@@ -13,11 +14,12 @@ import { emptyResource, type RdsState } from '../state.ts'
 import { commonAttributes, storeAttributes, tagListOf, type AttributeTypes } from './attributes.ts'
 import {
   editInstance,
-  engineVersionOf,
   findInstance,
   instancesOf,
+  promotionTierOf,
   requireClusterStatus,
   requireEngineVersion,
+  zonesOf,
   type Instance,
 } from './topology.ts'
 
@@ -27,7 +29,7 @@ const attributeTypes: AttributeTypes = {
   CACertificateIdentifier: 'text',
   DBInstanceClass: 'text',
   DBParameterGroupName: 'text',
-  PromotionTier: 'integer',
+  PromotionTier: { max: 15 },
   PubliclyAccessible: 'flag',
 }
 
@@ -42,26 +44,36 @@ export function addressOf(request: RdsRequest, node: number): { readonly Address
 }
 
 function describe(request: RdsRequest, { record, node, status }: Instance): XmlFields {
-  const { DBParameterGroupName, DBSubnetGroupName, EnablePerformanceInsights, ...plain } = record.attributes
+  const { declared, server } = request
+  const {
+    DBParameterGroupName,
+    DBSubnetGroupName = declared.DBSubnetGroupName,
+    EnablePerformanceInsights,
+    ...plain
+  } = record.attributes
   const groups = DBParameterGroupName === undefined ? [] : [{ DBParameterGroupName, ParameterApplyStatus: 'in-sync' }]
   return {
     DBInstanceClass: 'db.allwrite',
-    AvailabilityZone: request.status.machines?.find(({ id }) => id === node?.machine)?.zone,
-    PromotionTier: 0,
+    AvailabilityZone: node && zonesOf(request, node.machine)[0],
     ...plain,
+    PromotionTier: promotionTierOf(record),
+    // As in Aurora, only the cluster spans zones.
+    MultiAZ: false,
+    BackupRetentionPeriod: retentionDaysOf(request.host),
     DBInstanceIdentifier: record.id,
     DBInstanceArn: request.arn('db', record.id),
     DbiResourceId: record.resourceId,
     DBClusterIdentifier: request.clusterName,
     DBInstanceStatus: status,
     Engine: engine,
-    EngineVersion: engineVersionOf(request),
-    DBName: database,
-    MasterUsername: appUser,
+    EngineVersion: server.version,
+    DBName: declared.DatabaseName,
+    MasterUsername: declared.MasterUsername,
     Endpoint: node && record.node !== undefined ? addressOf(request, record.node) : undefined,
     InstanceCreateTime: record.createdMs === undefined ? undefined : new Date(record.createdMs),
     IAMDatabaseAuthenticationEnabled: true,
-    StorageEncrypted: false,
+    StorageEncrypted: declared.StorageEncrypted,
+    KmsKeyId: declared.KmsKeyId,
     DBParameterGroups: new NamedList('DBParameterGroup', groups),
     DBSubnetGroup: DBSubnetGroupName === undefined ? undefined : { DBSubnetGroupName },
     PerformanceInsightsEnabled: EnablePerformanceInsights,
@@ -163,6 +175,7 @@ export const instanceActions: Actions = {
         'db-cluster-id': () => request.clusterName,
         'db-instance-id': ({ record }) => record.id,
         'dbi-resource-id': ({ record }) => record.resourceId,
+        domain: () => [],
         engine: () => engine,
       })
       return {

@@ -3,7 +3,6 @@
  *
  * @module
  */
-import { appUser } from '../../config/options.ts'
 import { isReachable, readBackups, removeBackup, requireDestination } from '../backups.ts'
 import { ownMachine } from '../host.ts'
 import { RdsError } from '../protocol/errors.ts'
@@ -12,7 +11,7 @@ import { NamedList, type XmlFields } from '../protocol/xml.ts'
 import { engine, onCluster, type Actions, type RdsRequest, type ResourceName } from '../request.ts'
 import { emptyResource, type SnapshotRecord } from '../state.ts'
 import { storeAttributes, tagListOf } from './attributes.ts'
-import { engineVersionOf, requireClusterStatus } from './topology.ts'
+import { requireClusterStatus } from './topology.ts'
 
 const snapshotsMax = 100
 
@@ -52,8 +51,9 @@ const describe = (request: RdsRequest, record: SnapshotRecord): XmlFields => ({
   SnapshotCreateTime: new Date(record.createdMs ?? 0),
   Engine: engine,
   EngineMode: 'provisioned',
-  EngineVersion: engineVersionOf(request),
-  MasterUsername: appUser,
+  EngineVersion: request.server.version,
+  MasterUsername: request.declared.MasterUsername,
+  ClusterCreateTime: request.server.createTime,
   Port: request.basePort,
   StorageEncrypted: record.attributes['StorageEncrypted'],
   TagList: tagListOf(record),

@@ -3,14 +3,11 @@
  *
  * @module
  */
-import { readFileSync } from 'node:fs'
-import { join } from 'node:path'
 import { deriveId } from '../../../aws/cluster-access.ts'
-import { pathsOf } from '../../data-dir/cluster-dir.ts'
 import type { NodeState, NodeStatus } from '../../status.ts'
 import { invalidValue, RdsError } from '../protocol/errors.ts'
 import type { RdsRequest } from '../request.ts'
-import { emptyResource, type Change, type InstanceRecord, type RdsState } from '../state.ts'
+import { emptyResource, instanceOfNode, type Change, type InstanceRecord, type RdsState } from '../state.ts'
 
 export interface Instance {
   /** The stored record, or a default for a node that has none. */
@@ -53,7 +50,7 @@ export function instancesOf(request: RdsRequest, state = request.state): readonl
     )
   const members = request.status.nodes.map((node): Instance => {
     const number = Number(node.id.slice(1))
-    const record = state.instances.find((one) => one.node === number && !one.hasFailed) ?? {
+    const record = instanceOfNode(state, number) ?? {
       ...emptyResource(),
       id: node.id,
       node: number,
@@ -101,22 +98,19 @@ export function requireClusterStatus(request: RdsRequest, state: RdsState, allow
     throw new RdsError('InvalidDBClusterStateFault', `The cluster is ${status}. It must be ${allowed.join(' or ')}.`)
 }
 
-/** Returns PostgreSQL's major version, or undefined if this machine has no data directory. */
-export function engineVersionOf({ host: { cluster } }: RdsRequest): string | undefined {
-  for (const node of cluster.file.members) {
-    try {
-      return readFileSync(join(pathsOf(cluster.dir).pgData(node), 'PG_VERSION'), 'utf8').trim()
-    } catch {
-      // The node is being rebuilt.
-    }
-  }
-  return undefined
+export const promotionTierOf = ({ attributes }: InstanceRecord): number => Number(attributes['PromotionTier'] ?? 1)
+
+/** Returns the zones of all machines, or that of the named one. If no zone is set, it returns `local`. */
+export function zonesOf({ status, host }: RdsRequest, machine?: string): readonly string[] {
+  const machines = status.machines?.filter(({ id }) => machine === undefined || id === machine) ?? [host.options]
+  const zones = new Set(machines.flatMap(({ zone }) => zone ?? []))
+  return zones.size > 0 ? [...zones] : ['local']
 }
 
-/** @throws RdsError if the request asks for another major version */
-export function requireEngineVersion(request: RdsRequest): void {
-  const [wanted, current] = [request.parameters.text('EngineVersion'), engineVersionOf(request)]
-  if (wanted && wanted.split('.')[0] !== current)
+/** @throws RdsError if the request names a version other than the running one or its major version */
+export function requireEngineVersion({ parameters, server: { version: current } }: RdsRequest): void {
+  const wanted = parameters.text('EngineVersion')
+  if (wanted && wanted !== current && wanted !== current.split('.')[0])
     throw invalidValue(
       `The engine version is ${current}. To change the binaries, use "allwrite restart --all --pg-bin".`,
     )

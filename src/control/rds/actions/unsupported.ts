@@ -7,11 +7,12 @@ import { isAllowedOnCluster } from '../../../aws/cluster-access.ts'
 import type { Policy } from '../../../aws/policy.ts'
 import { RdsError } from '../protocol/errors.ts'
 import type { RdsRequest } from '../request.ts'
+import { replacementHint } from '../terraform-guard.ts'
 
 /** The first matching pattern applies. */
 const alternatives: readonly (readonly [RegExp, string])[] = [
   [/^CreateDBCluster$/, 'Create a cluster with "allwrite up". Terraform can then import it.'],
-  [/^DeleteDBCluster$/, 'Run "allwrite stop", and delete the data directory.'],
+  [/^DeleteDBCluster$/, `${replacementHint} To shut the cluster down, run "allwrite stop".`],
   [/^Restore.*ToPointInTime$/, 'Use "allwrite restore --time", or "allwrite clone" for a copy of the running cluster.'],
   [/^Restore.*FromS3$/, 'Load a dump with pg_restore.'],
   [/^Restore/, 'Use "allwrite restore".'],

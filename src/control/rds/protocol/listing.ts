@@ -10,6 +10,15 @@ export const listingParameters = ['Filters', 'MaxRecords', 'Marker'] as const
 
 const recordsMax = 100
 
+const markerOf = (key: string): string => Buffer.from(`<${key}>`).toString('base64url')
+
+function keyOfMarker(marker: string | undefined): string {
+  if (!marker) return ''
+  const key = Buffer.from(marker, 'base64url').toString().slice(1, -1)
+  if (markerOf(key) !== marker) throw invalidValue('Marker must be the value that the previous page returned.')
+  return key
+}
+
 /**
  * Returns one page. The marker is the key of the page's last item, so a deletion between two requests skips nothing.
  * @param keyOf returns a unique key, by which the items are sorted
@@ -29,7 +38,7 @@ export function pageOf<Item>(
     const wanted = (filter.texts('Values') ?? []).map(identifierOf)
     return (item: Item) => [valueOf(item)].flat().some((value) => wanted.includes(value.toLowerCase()))
   })
-  const after = Buffer.from(parameters.text('Marker') ?? '', 'base64url').toString()
+  const after = keyOfMarker(parameters.text('Marker'))
   const count = parameters.integer('MaxRecords', 1, recordsMax) ?? recordsMax
   const remaining = items
     .filter((item) => keyOf(item) > after && conditions.every((matches) => matches(item)))
@@ -37,6 +46,6 @@ export function pageOf<Item>(
   const last = remaining.length > count ? remaining[count - 1] : undefined
   return {
     page: remaining.slice(0, count),
-    Marker: last === undefined ? undefined : Buffer.from(keyOf(last)).toString('base64url'),
+    Marker: last === undefined ? undefined : markerOf(keyOf(last)),
   }
 }

@@ -32,6 +32,12 @@ test('a deletion between two pages skips no item', () => {
   assert.deepEqual(next, { page: ['c', 'd'], Marker: undefined })
 })
 
+test('an invented or truncated marker is rejected', () => {
+  const { Marker = '' } = pageOf(['first', 'second'], parse('MaxRecords=1'), String)
+  for (const marker of ['nonsense', '!', Marker.slice(0, -2)])
+    assert.throws(() => pageOf(['a'], parse(`Marker=${marker}`), String), /Marker must be/, marker)
+})
+
 test('text stays text in XML', () => {
   assert.equal(
     xmlDocument('R', 'ns', { Absent: undefined, List: new NamedList('Item', ['</R>&\r\0😀']), Plain: [false] }),

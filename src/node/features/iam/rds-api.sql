@@ -23,6 +23,7 @@ BEGIN
     WHEN 'listDatabases' THEN
       RETURN (SELECT json_agg(d.datname ORDER BY d.datname) FROM pg_database d WHERE d.datallowconn AND d.datname NOT IN ('template0', 'template1'));
     WHEN 'setMasterVerifier' THEN PERFORM allwrite.set_verifier('postgres', call->>'verifier');
+    WHEN 'setRoleVerifier' THEN PERFORM allwrite.set_verifier(call->>'role', call->>'verifier');
     WHEN 'checkBacktrack' THEN PERFORM allwrite.backtrack_position(call->>'target');
     WHEN 'backtrack' THEN PERFORM FROM allwrite.backtrack(call->>'target');
   END CASE;
