@@ -32,6 +32,10 @@ export interface NodeStatus {
   readonly lag: number
   /** The number of journal bytes that the node has read but not applied. */
   readonly lagBytes: number
+  /** The age of the oldest entry that the node has not applied, in ms. Absent if `lag` is 0 or the age is unknown. */
+  readonly lagMs?: number
+  /** The node's identifier in the RDS API. Absent unless the API has created or changed the node. */
+  readonly instance?: string
   readonly agentPid: number | null
   readonly postgresPid: number | null
   readonly sessions: number

@@ -231,7 +231,7 @@ const run = async (): Promise<void> => {
     async readGlobalDatabase() {
       const cluster = await requestSupervisor(clusterDir, 'status')
       if (cluster === undefined) throw new AllwriteError('unavailable', 'the supervisor is not running')
-      return globalDatabaseRows(cluster, config.region)
+      return globalDatabaseRows(cluster, config.region, config.node)
     },
     copyRate: config.copyRate,
     slotWalBytesMax: config.slotWal,

@@ -1,13 +1,20 @@
 /**
- * Converts the cluster's status into the rows of Aurora Global Database's monitoring functions
- * (node/features/activity/global-database.sql). Pure.
+ * Converts the cluster's status into the rows of Aurora's monitoring functions
+ * (node/features/activity/global-database.sql and monitoring/aurora-functions.sql). Pure.
  *
  * @module
  */
 import type { ClusterStatus } from '../status.ts'
 
-/** @param region the only region of a cluster whose status lists none */
-export function globalDatabaseRows({ regions, nodes, pinned, journalPosition }: ClusterStatus, region: string): object {
+/**
+ * @param region the only region of a cluster whose status lists none
+ * @param ownNode the number of the calling session's node
+ */
+export function globalDatabaseRows(
+  { regions, nodes, pinned, journalPosition }: ClusterStatus,
+  region: string,
+  ownNode: number,
+): object {
   const all = regions ?? [{ name: region, role: 'primary', position: journalPosition, lagMs: 0, contactAgeMs: 0 }]
   return {
     regions: all.map(({ name, role, position, lagMs, contactAgeMs }) => ({
@@ -22,6 +29,10 @@ export function globalDatabaseRows({ regions, nodes, pinned, journalPosition }: 
       const own = all.find(({ name }) => name === (node.region ?? region))
       return {
         name: node.id,
+        instance: node.instance,
+        isOwn: node.id === `n${ownNode}`,
+        // A secondary region that is cut off does not know the journal's end, so its lag in entries stays 0.
+        lagMs: own?.role === 'primary' ? (node.lag === 0 ? 0 : node.lagMs) : node.staleMs,
         isWriter: pinned?.node === node.id,
         region: node.region ?? region,
         applied: isKnown ? node.position : null,

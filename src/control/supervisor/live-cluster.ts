@@ -48,10 +48,10 @@ import { database, endpointPorts, type UpOptions } from '../config/options.ts'
 import { clearOperatorState, writeOperatorState, type OperatorState } from '../data-dir/operator-state.ts'
 import { removeSocketDir } from '../data-dir/socket-dir.ts'
 import { createRdsApi } from '../rds/index.ts'
-import { runtimeConfigOf } from '../rds/state.ts'
+import { instanceOfNode, runtimeConfigOf } from '../rds/state.ts'
 import type { Rotation } from '../rotation/rotation.ts'
 import { createClusterSettings } from '../settings/index.ts'
-import { consoleUrl, type ClusterStatus } from '../status.ts'
+import { consoleUrl, type ClusterStatus, type NodeStatus } from '../status.ts'
 import { requestKeptBinaries } from '../upgrade/kept-binaries.ts'
 import { checkSuccessor, type Successor } from '../upgrade/successor.ts'
 import { Staleness } from './staleness.ts'
@@ -161,9 +161,17 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     const created = runtimeConfigOf(machines.rds.stored, cluster.file.basePort)?.endpoints ?? []
     const regionStatus = regions.status()
     const hasRegions = regionStatus.length > 1
-    const regionFieldsOf = ({ id, agentStatus }: NodeReport) => {
-      const staleMs = agentStatus && staleMsOf(agentStatus.position)
-      return hasRegions && { region: regions.regionOfNode(id), ...(staleMs !== undefined && { staleMs }) }
+    const statusOf = (one: NodeReport): NodeStatus => {
+      const reported = one.status(journalPosition)
+      const staleMs = one.agentStatus && staleMsOf(one.agentStatus.position)
+      const instance = instanceOfNode(machines.rds.stored, one.id)?.id
+      return {
+        ...reported,
+        ...machines.locationOf(one.id),
+        ...(instance !== undefined && { instance }),
+        ...(staleMs !== undefined && reported.lag > 0 && { lagMs: staleMs }),
+        ...(hasRegions && { region: regions.regionOfNode(one.id), ...(staleMs !== undefined && { staleMs }) }),
+      }
     }
     // A removed node stays assigned until the database's next write.
     const assignments = (writeNodes()?.assignments ?? []).filter((one) => nodes.some(({ id }) => id === one.node))
@@ -191,11 +199,7 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       ...verificationOf(nodes),
       configuration: settings.status,
       ...backups.status(),
-      nodes: nodes.map((node) => ({
-        ...node.status(journalPosition),
-        ...machines.locationOf(node.id),
-        ...regionFieldsOf(node),
-      })),
+      nodes: nodes.map(statusOf),
       ...(trouble !== undefined && { trouble }),
       ...(parts.rotation.status && { rotation: parts.rotation.status }),
       ...(machines.status && { machines: machines.status }),
