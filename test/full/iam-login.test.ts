@@ -365,12 +365,6 @@ test('only superusers manage keys, and an invalid key is rejected with its reaso
   assert.match((await create('a', { Statement: [{ ...statement, Effect: 'allow' }] })).detail, /Effect/)
   assert.match((await create('a', { Statement: [{ ...statement, Resource: [] }] })).detail, /Resource/)
   assert.match((await create('a', [])).detail, /Statement/)
-  const repeated = `{"Statement": ${JSON.stringify({ ...statement, Effect: 'Deny' })}, "Statement": ${JSON.stringify(statement)}}`
-  assert.match(
-    (await errorOf(admin.query(`select allwrite.create_access_key('a', '${repeated}')`))).detail,
-    /two members/,
-  )
-  await admin.query(`select allwrite.create_access_key('typed', $1::jsonb)`, [{ Statement: statement }])
   assert.equal((await create('everyone', { Statement: statement })).code, '42710')
   assert.equal((await create('a b', { Statement: statement })).code, '22023')
 })

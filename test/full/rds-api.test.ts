@@ -119,6 +119,9 @@ test('the descriptions report the real version, age, backups and encryption', { 
   )
   const clones = await rds.describeDBClusters({ Filters: [{ Name: 'clone-group-id', Values: ['other'] }] })
   assert.deepEqual(clones.DBClusters, [])
+  // Release 0.3.0 stored any period, and had no schedule.
+  await rds.modifyDBCluster({ ...shop, BackupRetentionPeriod: 7 })
+  assert.equal((await describeCluster()).BackupRetentionPeriod, 7)
 })
 
 test('an invalid request gets the error code of RDS, and changes nothing', { skip }, async () => {
@@ -137,7 +140,6 @@ test('an invalid request gets the error code of RDS, and changes nothing', { ski
     ['InvalidParameterValue', () => rds.describeDBInstances({ Filters: [{ Name: 'colour', Values: ['red'] }] })],
     ['InvalidParameterValue', () => rds.modifyDBCluster({ ...shop, EngineVersion: '16.4' })],
     ['InvalidParameterValue', () => rds.modifyDBCluster({ ...shop, EngineVersion: '18.99' })],
-    ['InvalidParameterValue', () => rds.modifyDBCluster({ ...shop, BackupRetentionPeriod: 7 })],
     ['InvalidParameterValue', () => create('a', { PromotionTier: 16 })],
     ['InvalidParameterValue', () => rds.modifyDBInstance({ DBInstanceIdentifier: 'n1', PromotionTier: 99 })],
     ['InvalidParameterValue', () => rds.describeDBInstances({ Marker: 'nonsense' })],

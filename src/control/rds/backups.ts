@@ -13,6 +13,7 @@ import { chooseHistory } from '../../backup/history/choose.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { fieldsOf } from '../json.ts'
 import { ownMachine, type RdsHost } from './host.ts'
+import type { RdsRequest } from './request.ts'
 import { RdsError } from './protocol/errors.ts'
 import type { SnapshotRecord } from './state.ts'
 
@@ -28,11 +29,13 @@ export const isReachable = (host: RdsHost, { destination, machine }: SnapshotRec
 
 const dayMs = 86_400_000
 
-/** Returns the whole days of `--backup-retain`, 0 without scheduled backups, or undefined if only other machines have a schedule. */
-export function retentionDaysOf({ options: { backupSchedule }, commands }: RdsHost): number | undefined {
-  if (backupSchedule !== undefined) return Math.floor(backupSchedule.retainMs / dayMs)
-  return commands.status().backups === undefined ? 0 : undefined
-}
+/** Returns the whole days of this machine's `--backup-retain`, or undefined if it has no backup schedule. */
+export const scheduledRetentionDays = ({ options: { backupSchedule } }: RdsHost): number | undefined =>
+  backupSchedule && Math.floor(backupSchedule.retainMs / dayMs)
+
+/** Without a schedule, the operator runs the backups, and the API only stores the period. */
+export const retentionDaysOf = ({ host, state }: RdsRequest): number =>
+  scheduledRetentionDays(host) ?? Number(state.cluster.attributes['BackupRetentionPeriod'] ?? 0)
 
 /** Returns the time up to which the archive has every commit, if there is also a scheduled base backup. */
 export function latestRestorableTimeOf({ commands }: RdsHost): Date | undefined {

@@ -105,6 +105,10 @@ export class RdsRequest implements RequestFacts {
     }
   }
 
+  get hasDeclaration(): boolean {
+    return Object.keys(this.host.options.rdsDeclaration ?? {}).length > 0
+  }
+
   get clusterResourceId(): string {
     return clusterResourceId(proxyKeys(() => this.host.cluster.secrets).sealKey)
   }

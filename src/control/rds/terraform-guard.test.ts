@@ -4,7 +4,7 @@ import { emptyState, type RdsState } from './state.ts'
 import { guardTerraform } from './terraform-guard.ts'
 
 const call = (state: RdsState, action: string, run = (): string => 'done'): Promise<string> =>
-  guardTerraform(action, { state, change: async (edit) => edit(state) }, run)
+  guardTerraform(action, { state, hasDeclaration: false, change: async (edit) => edit(state) }, run)
 
 test('only a successful change to the cluster lets Terraform delete a snapshot', async () => {
   const state = emptyState()
@@ -18,5 +18,6 @@ test('only a successful change to the cluster lets Terraform delete a snapshot',
 test('Terraform can still delete instances if release 0.3.0 wrote the state', async () => {
   const state = emptyState()
   delete state.isNewToTerraform
+  state.cluster.attributes['DeletionProtection'] = true
   assert.equal(await call(state, 'DeleteDBInstance'), 'done')
 })

@@ -36,11 +36,12 @@ export const isTerraform = (userAgent = ''): boolean => userAgent.includes('terr
  */
 export async function guardTerraform<Result>(
   action: string,
-  request: Pick<RdsRequest, 'state' | 'change'>,
+  request: Pick<RdsRequest, 'state' | 'change' | 'hasDeclaration'>,
   run: () => Result | Promise<Result>,
 ): Promise<Result> {
   const { cluster, isNewToTerraform } = request.state
-  const isProtected = cluster.attributes['DeletionProtection'] === true
+  // Configurations for release 0.3.0 declare nothing, and may delete instances of a protected cluster.
+  const isProtected = request.hasDeclaration && cluster.attributes['DeletionProtection'] === true
   if (dependentDeletions.has(action) && (isProtected || isNewToTerraform)) {
     const condition = isProtected
       ? 'while the cluster has deletion protection'

@@ -11,7 +11,7 @@ import { verifierOfPassword } from '../../../wire/pgwire/scram-client.ts'
 import { defaultIterations } from '../../../wire/pgwire/scram.ts'
 import { appUser } from '../../config/options.ts'
 import { deriveHttpToken } from '../../http/http-access.ts'
-import { latestRestorableTimeOf, retentionDaysOf } from '../backups.ts'
+import { latestRestorableTimeOf, retentionDaysOf, scheduledRetentionDays } from '../backups.ts'
 import { errorText, invalidValue, RdsError } from '../protocol/errors.ts'
 import { listingParameters, pageOf } from '../protocol/listing.ts'
 import { NamedList, type XmlFields } from '../protocol/xml.ts'
@@ -33,6 +33,7 @@ import {
 
 const attributeTypes: AttributeTypes = {
   ...commonAttributes,
+  BackupRetentionPeriod: 'integer',
   DBClusterParameterGroupName: 'text',
   DeletionProtection: 'flag',
   NetworkType: 'text',
@@ -81,7 +82,7 @@ function describe(request: RdsRequest): XmlFields {
     IAMDatabaseAuthenticationEnabled: true,
     StorageEncrypted: declared.StorageEncrypted,
     KmsKeyId: declared.KmsKeyId,
-    BackupRetentionPeriod: retentionDaysOf(host),
+    BackupRetentionPeriod: retentionDaysOf(request),
     LatestRestorableTime: latestRestorableTimeOf(host),
     BacktrackWindow: backtrackSeconds(request),
     EarliestBacktrackTime: status.backtrack?.earliestTime,
@@ -182,12 +183,9 @@ async function modify(request: RdsRequest): Promise<XmlFields> {
     true,
     'Only members of rds_iam log in by token. In Terraform, set iam_database_authentication_enabled = true.',
   )
-  requireUnchanged(
-    parameters,
-    'BackupRetentionPeriod',
-    retentionDaysOf(host) ?? 'set on another machine',
-    'Start the cluster with --backup-to, --backup-every and --backup-retain.',
-  )
+  const retention = scheduledRetentionDays(host)
+  if (retention !== undefined)
+    requireUnchanged(parameters, 'BackupRetentionPeriod', retention, 'Set it with --backup-retain.')
   requireUnchanged(parameters, 'ManageMasterUserPassword', false, 'Use MasterUserPassword.')
   // Validate the attributes first, so that an invalid request changes nothing.
   storeClusterAttributes(emptyResource(), request)
@@ -236,7 +234,6 @@ export const clusterActions: Actions = {
       'BacktrackWindow',
       'EnableIAMDatabaseAuthentication',
       'ManageMasterUserPassword',
-      'BackupRetentionPeriod',
       'CloudwatchLogsExportConfiguration',
       ...Object.keys(attributeTypes),
     ],

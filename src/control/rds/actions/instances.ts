@@ -59,7 +59,7 @@ function describe(request: RdsRequest, { record, node, status }: Instance): XmlF
     PromotionTier: promotionTierOf(record),
     // As in Aurora, only the cluster spans zones.
     MultiAZ: false,
-    BackupRetentionPeriod: retentionDaysOf(request.host),
+    BackupRetentionPeriod: retentionDaysOf(request),
     DBInstanceIdentifier: record.id,
     DBInstanceArn: request.arn('db', record.id),
     DbiResourceId: record.resourceId,

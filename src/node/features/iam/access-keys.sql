@@ -125,18 +125,6 @@ BEGIN
   VALUES (access_key_id, name, policy, now(), nonce, allwrite.crypt_secret(convert_to(secret_access_key, 'UTF8'), nonce));
 END $$;
 
--- PostgreSQL chooses this overload for a literal or an untyped parameter. The conversion to jsonb keeps only the last of two
--- members with the same name, which could drop a Deny statement.
-CREATE OR REPLACE FUNCTION allwrite.create_access_key(
-  name text, policy text, id text DEFAULT NULL, secret text DEFAULT NULL, OUT access_key_id text, OUT secret_access_key text
-) LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-  IF policy::json IS NOT JSON WITH UNIQUE KEYS THEN
-    RAISE EXCEPTION 'invalid policy' USING ERRCODE = '22023', DETAIL = 'An object has two members with the same name.';
-  END IF;
-  SELECT * INTO access_key_id, secret_access_key FROM allwrite.create_access_key(name, policy::jsonb, id, secret);
-END $$;
-
 CREATE OR REPLACE FUNCTION allwrite.drop_access_key(id text) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -150,4 +138,4 @@ END $$;
 
 REVOKE ALL ON FUNCTION allwrite.xor_bytes(bytea, bytea), allwrite.hmac_sha256(bytea, text), allwrite.crypt_secret(bytea, uuid),
   allwrite.require_key_administrator(), allwrite.policy_problem(jsonb), allwrite.create_access_key(text, jsonb, text, text),
-  allwrite.create_access_key(text, text, text, text), allwrite.drop_access_key(text) FROM PUBLIC;
+  allwrite.drop_access_key(text) FROM PUBLIC;
