@@ -36,12 +36,17 @@
 export interface Queries {
   readonly session: { readonly request: NoFields; readonly response: SessionInfo }
   readonly overview: { readonly request: NoFields; readonly response: Overview }
-  /** `seconds` is the length of the period that ends now, 60 to 3600 (default 3600). */
+  /** `seconds` is the length of the period that ends now, 60 to 86400 (default 3600). */
   readonly history: { readonly request: { readonly seconds?: number }; readonly response: MetricHistory }
   /** The latest 500 events, newest first. */
   readonly events: { readonly request: NoFields; readonly response: { readonly events: readonly ClusterEvent[] } }
   /** `seconds` is as for `history`. */
   readonly conflicts: { readonly request: { readonly seconds?: number }; readonly response: Conflicts }
+  readonly load: { readonly request: LoadRequest; readonly response: Load }
+  readonly sizes: {
+    readonly request: { readonly database: string; readonly search?: string }
+    readonly response: Sizes
+  }
   readonly sessions: { readonly request: SessionsRequest; readonly response: Sessions }
   readonly statements: { readonly request: StatementsRequest; readonly response: Statements }
   readonly timeline: { readonly request: NoFields; readonly response: Timeline }
@@ -185,6 +190,16 @@ export interface MachineInfo {
    * Both are then in the primary region. `voter` is null while there is no quorum.
    */
   readonly etcd: { readonly up: boolean; readonly voter: boolean | null; readonly leader: boolean } | null
+  /** Absent if it is unknown, as is `disk`. */
+  readonly cpu?: CpuInfo
+  /** The file system with the least free space, among those of the journal and the nodes. */
+  readonly disk?: { readonly path: string; readonly freeBytes: number; readonly totalBytes: number }
+}
+
+export interface CpuInfo {
+  readonly cores: number
+  /** The utilization of all cores by all processes, 0 to 100. */
+  readonly percent: number
 }
 
 export type NodeState =
@@ -221,6 +236,8 @@ export interface NodeInfo {
   readonly lag: number
   readonly lagBytes: number
   readonly sessions: number
+  /** Such as `18.4`. Absent if the node has not reported it. */
+  readonly postgresVersion?: string
   readonly commitsPerSecond: number
 }
 
@@ -244,6 +261,10 @@ export interface MetricSample {
   readonly conflictsPerSecond: number
   /** The largest lag of any running node, in journal entries. */
   readonly lag: number
+  /** The CPU utilization of the busiest machine. Null if it is unknown. */
+  readonly cpuPercent: number | null
+  /** The least free disk space of any machine. Null if it is unknown. */
+  readonly diskFreeBytes: number | null
 }
 
 /**
@@ -342,7 +363,7 @@ export interface Conflicts {
   readonly commits: number
   /** The 50 tables with the most conflicts, most first. */
   readonly tables: readonly TableConflicts[]
-  /** The number of tables with conflicts, including those that `tables` omits. */
+  /** The number of tables with conflicts, including those that `tables` omits. Rows that name no table do not count. */
   readonly tableCount: number
   /** Most conflicts first. */
   readonly pairs: readonly NodePairConflicts[]
@@ -380,6 +401,66 @@ export interface RecentConflict {
   readonly winner: string | null
   /** Such as `(id)=(42)`. Null if the key is unknown, and always null with `monitor` access. */
   readonly key: string | null
+}
+
+// Load
+
+export type LoadDimension = 'wait' | 'statement' | 'role' | 'database' | 'node'
+
+/** A dimension that is given restricts the result to the sessions with that {@link LoadItem.name}. */
+export interface LoadRequest extends Readonly<Partial<Record<LoadDimension, string>>> {
+  /** The length of the period, 60 to 86400 (default 3600). */
+  readonly seconds?: number
+  /** The end of the period. Default: now. */
+  readonly to?: number
+  /** The dimension of {@link Load.series}. Default: `wait`. */
+  readonly by?: LoadDimension
+}
+
+/** A load is an average number of active sessions. */
+export interface Load {
+  readonly stepMs: number
+  /** The start of each step, oldest first; at most 120. */
+  readonly time: readonly number[]
+  /** The load in each step. Null if the step has no samples. */
+  readonly total: readonly (number | null)[]
+  /** The load over the sampled part of the period. */
+  readonly average: number
+  readonly by: LoadDimension
+  /** The six named items of that dimension with the most load. */
+  readonly series: readonly { readonly name: string; readonly values: readonly (number | null)[] }[]
+  /** The 25 items of each dimension with the most load, most first. */
+  readonly top: Readonly<Record<LoadDimension, readonly LoadItem[]>>
+  /** The running nodes that send no samples, because they run an earlier release. */
+  readonly missingNodes: readonly string[]
+}
+
+export interface LoadItem {
+  /** Empty if it is unknown or was not kept. A statement has no constants. */
+  readonly name: string
+  readonly load: number
+  /** Its three largest wait events, largest first. */
+  readonly waits: readonly { readonly name: string; readonly load: number }[]
+}
+
+// Table sizes
+
+/** The sizes on one node. */
+export interface Sizes {
+  readonly databaseBytes: number
+  /** The 200 largest tables and materialized views whose name contains `search`, largest first. */
+  readonly tables: readonly TableSize[]
+  /** The number of those that match. */
+  readonly total: number
+}
+
+export interface TableSize {
+  readonly name: string
+  /** Includes TOAST data. */
+  readonly tableBytes: number
+  readonly indexBytes: number
+  /** The planner's estimate. Null if the table has not been analyzed. */
+  readonly rows: number | null
 }
 
 // Sessions and statements
@@ -431,6 +512,8 @@ export interface SessionRow {
   readonly blockedBy: readonly { readonly pid: number; readonly node: string | null }[]
   /** The number of sessions that wait for this one. */
   readonly blocks: number
+  /** Set for a pool's connection that no client is using. It has no `client` and no `query`. */
+  readonly isUnused?: true
 }
 
 export interface SignalRequest {
@@ -463,6 +546,7 @@ export interface Statements {
 
 export interface StatementRow {
   readonly database: string
+  /** Empty in each database's row for COMMIT, which the agents measure for all roles together. */
   readonly role: string
   /** Normalized by PostgreSQL, and truncated to 1,024 characters. */
   readonly query: string

@@ -32,6 +32,9 @@ const settings = Object.entries({
   'allwrite.process_ids': 'cluster',
 })
 
+/** Ends each statement, so that monitoring can tell it from those of clients (core/activity/internal-sql.ts). */
+const ownSqlComment = '\n/* allwrite.internal */'
+
 const messageBytesMax = 64 * 1024 * 1024
 
 export class NodeSession implements Disposable {
@@ -86,7 +89,12 @@ export class NodeSession implements Disposable {
     try {
       const bytes = values.map((value) => Buffer.from(value).toString('latin1'))
       this.#socket.write(
-        Buffer.concat([parse('', sql), bindUnnamed('', textParameters(...bytes)), executeUnnamed, sync]),
+        Buffer.concat([
+          parse('', sql + ownSqlComment),
+          bindUnnamed('', textParameters(...bytes)),
+          executeUnnamed,
+          sync,
+        ]),
       )
       return JSON.parse(await this.#readResult()) as Result
     } catch (thrown) {

@@ -173,6 +173,8 @@ const run = async (): Promise<void> => {
       ...(sessions && { writeNodes: sessions.writeNodes.current }),
       counts: sessions?.counts ?? [],
       uptimeMs: Math.round(performance.now()),
+      load: [...(now?.load ?? [])],
+      postgresVersion: running?.server.version,
       ...(now?.earliest === undefined ? {} : { earliest: now.earliest }),
       ...(now?.verification === undefined ? {} : { verification: now.verification }),
       ...(now?.note === undefined ? {} : { note: now.note }),

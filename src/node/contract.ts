@@ -18,6 +18,7 @@
  *
  * @module
  */
+import type { AgentWait } from '../core/activity/load.ts'
 import type { Binding } from '../core/preamble.ts'
 import type { AllwriteError } from '../core/errors.ts'
 import type { NodeId, Position } from '../core/ids.ts'
@@ -170,8 +171,22 @@ export interface SessionClient {
   address: ClientAddress | undefined
   /** Set when a user terminates the session. A pool must then end its client's session, instead of continuing it on another connection. */
   terminated: boolean
-  /** The client's last statement, if it ran in an implicit transaction. The server then shows the agent's COMMIT instead. */
-  implicitStatement?: string | undefined
+  /** Returns what the session is doing. Absent for a replication connection. */
+  activity?: () => SessionActivity
+}
+
+/** A session's state as its client sees it. The server sees the agent's statements too, and none of the agent's waits. */
+export interface SessionActivity {
+  /** `internal`: the console, a pool's control connection, or a node that forwards statements. */
+  readonly client: 'direct' | 'pool' | 'internal'
+  readonly role: string
+  readonly database: string
+  /** The start of the client's running or latest statement. */
+  readonly statement: string
+  readonly isBackendBusy: boolean
+  readonly isInTransaction: boolean
+  /** Set while the client waits for the agent. `requestStart` is a Unix time in ms. */
+  readonly wait: { readonly event: AgentWait; readonly requestStart: number } | undefined
 }
 
 /** The node as sessions see it. */
@@ -216,6 +231,10 @@ export interface NodeApi {
   submit(submission: Submission): Promise<Outcome>
   /** Counts a conflict after which the session runs the transaction again. */
   countRetry(): void
+  /** Counts the brute-force abort of a transaction that has not been submitted. */
+  countAbort(conflict: Conflict): void
+  /** Returns what the participant's submitted transaction is waiting for. */
+  commitWaitOf(participant: Participant): AgentWait | undefined
   /** Reports that a statement that may write is starting. */
   writes(participant: Participant): void
   /**

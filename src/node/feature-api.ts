@@ -26,7 +26,7 @@ export { callLater, createPoller, type PollerOptions } from './util/timers.ts'
 
 export type { NodeLog } from './status.ts'
 
-export type { Condition, Conflict, NodeApi } from './contract.ts'
+export type { Condition, Conflict, NodeApi, SessionActivity } from './contract.ts'
 
 export { parse, replaceBytes, some, tokens, type ParsedStatement, type Token } from './parser/parser.ts'
 export { booleanWord, constant, isTree, list, names, optionOn, text, tree, unwrap, type Tree } from './parser/tree.ts'

@@ -114,7 +114,7 @@ export interface NodeServices {
 }
 
 export interface NodeMonitor {
-  poll(): Promise<void>
+  poll?(): Promise<void>
   status(): Partial<NodeStatus>
 }
 

@@ -402,7 +402,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     },
     slots: () => slots.enforce(),
     async past() {
-      for (const monitor of monitors) await monitor.poll()
+      for (const monitor of monitors) await monitor.poll?.()
     },
     onConflicts: (conflicts) => inconsistent('the apply worker found diverged rows', { conflicts }),
     log,

@@ -3,6 +3,7 @@
  *
  * @module
  */
+import type { LoadRow } from '../core/activity/load.ts'
 import type { Position } from '../core/ids.ts'
 import type { VerificationSummary } from '../core/verification.ts'
 
@@ -36,4 +37,6 @@ export interface NodeStatus {
   readonly earliest: { readonly position: Position; readonly ms: number } | undefined
   /** The result of the latest verification that this node knows of. */
   readonly verification?: VerificationSummary | undefined
+  /** The latest sample of the active sessions. */
+  readonly load?: readonly LoadRow[]
 }

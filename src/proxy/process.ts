@@ -5,6 +5,7 @@
  * @module
  */
 import { dirname, join } from 'node:path'
+import type { PoolActivity } from './pool/activity.ts'
 import { createAwsConfigSource } from '../aws/config.ts'
 import { deferred } from '../core/deferred.ts'
 import { AllwriteError } from '../core/errors.ts'
@@ -79,6 +80,8 @@ export interface ProxyStatus {
 }
 
 export interface PoolStatus {
+  /** Absent if the proxy belongs to an earlier release. */
+  readonly activity?: PoolActivity
   readonly failovers: FailoverCounts
   readonly pins: readonly (readonly [reason: string, sessions: number])[]
   readonly balancing: {
@@ -219,7 +222,12 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
 function poolStatus(pool: Pool): PoolStatus {
   const { atHome, saved, tables } = pool.balancing
   const homes = tables.flatMap(({ database, table, node }) => (node === undefined ? [] : [{ database, table, node }]))
-  return { failovers: { ...pool.failovers }, pins: [...pool.pins()], balancing: { atHome, saved, homes } }
+  return {
+    failovers: { ...pool.failovers },
+    pins: [...pool.pins()],
+    activity: pool.activity(),
+    balancing: { atHome, saved, homes },
+  }
 }
 
 interface Pools {

@@ -24,6 +24,17 @@ async function act(client: ConsoleClient, request: NodeActionRequest): Promise<r
   return progress
 }
 
+/** Waits until the load of the last minute has a wait event. Returns the load of that event. */
+const loadOf = (client: ConsoleClient, wait: string, more: Record<string, string> = {}) =>
+  until(
+    `load with the wait event ${wait}`,
+    async () => {
+      const load = await client.get('load', { seconds: '60', wait, ...more })
+      return load.average > 0 && load
+    },
+    { everyMs: 200 },
+  )
+
 void describe('the console of one machine', { skip: needsCluster }, () => {
   let cluster: Cluster
   let admin: ConsoleClient
@@ -108,6 +119,90 @@ void describe('the console of one machine', { skip: needsCluster }, () => {
           return (await admin.get('conflicts')).retried > 0
         })
       })
+    })
+  })
+
+  test('every conflict that no client has seen counts as retried', async () => {
+    // Only the first conflict of this cluster was returned to a client.
+    await until('one conflict that was not retried', async () => {
+      const { total, retried } = await admin.get('conflicts')
+      return total - retried === 1
+    })
+  })
+
+  test('while the journal stalls, commits and reads are active, with their own statements and waits', async () => {
+    const clients = await Promise.all([cluster.connect(1), cluster.connect(2), cluster.connect(2)])
+    const [explicit, autocommit, reader] = clients
+    const update = `update ${table} set amount = 1 where name = '${secret}'`
+    await reader.query(`set allwrite.consistency = 'cluster'`)
+    await explicit.query(`begin; update ${table} set amount = 2 where name = 'b'`)
+    await admin.get('sessions')
+    const journal = cluster.journalPid()
+    process.kill(journal, 'SIGSTOP')
+    const done = Promise.all([explicit.query('commit'), autocommit.query(update), reader.query('select 42')])
+    try {
+      await loadOf(admin, 'Allwrite: CatchUp', { statement: 'select ?', node: 'n2' })
+      await loadOf(admin, 'Allwrite: Journal', { statement: 'commit', node: 'n1', role: 'postgres' })
+      const { sessions } = await until('three waiting sessions', async () => {
+        const found = await admin.get('sessions', { show: 'active' })
+        return found.total === 3 && found
+      })
+      assert.deepEqual(sessions.map(({ state, wait, query }) => `${state}, ${wait}, ${query}`).sort(), [
+        'active, Allwrite: CatchUp, select 42',
+        'active, Allwrite: Journal, commit',
+        `active, Allwrite: Journal, ${update}`,
+      ])
+    } finally {
+      process.kill(journal, 'SIGCONT')
+      await done.finally(() => Promise.all(clients.map((client) => client.end())))
+    }
+    assert.doesNotMatch(JSON.stringify(await monitor.get('load')), /sécret|allwrite\./)
+    for (const query of ['by=table', 'seconds=86401', 'to=yesterday'])
+      assert.equal((await admin.send(`load?${query}`)).status, 400)
+  })
+
+  test('a write that waits for a migration is load, and table sizes do not wait for it', async () => {
+    await withClient(cluster.urlOf(1), async (migration) => {
+      const { tables, databaseBytes } = await monitor.get('sizes', { database, search: '<B>IT' })
+      const [real] = await sql(
+        `select pg_table_size('${table}')::int as data, pg_indexes_size('${table}')::int as indexes`,
+      )
+      assert.deepEqual(
+        tables.map(({ name, tableBytes, indexBytes }) => [name, tableBytes, indexBytes]),
+        [[table, real?.['data'], real?.['indexes']]],
+      )
+      assert.ok(databaseBytes > 2 ** 20)
+      await migration.query('begin')
+      await migration.query(`create index on ${table} (amount)`)
+      const written = sql(`update ${table} set amount = 2 where name = 'b'`, 2)
+      await loadOf(admin, 'Allwrite: Reservation', { node: 'n2' })
+      await migration.query(`alter table ${table} add extra integer`)
+      assert.equal((await monitor.get('sizes', { database })).tables[0]?.name, table)
+      await migration.query('rollback')
+      await written
+    })
+  })
+
+  test('a client that waits in the pool is load', async () => {
+    await withClient(cluster.url, async (client) => {
+      await withClient(cluster.url.replace(/postgres$/, 'pgbouncer'), async (pool) => {
+        await pool.query('PAUSE')
+        const waiting = client.query('select 1')
+        await loadOf(admin, 'Allwrite: Pool', { role: 'postgres', database }).finally(() => pool.query('RESUME'))
+        await waiting
+      })
+    })
+  })
+
+  test('a pool’s connection is unused after its client has left, but not while the client is pinned to it', async () => {
+    const urlOf = (name: string): string => `${cluster.url}?application_name=${name}`
+    const isShown = (search: string, query: string, isUnused?: true) => async () =>
+      (await admin.get('sessions', { search })).sessions.some((row) => row.query === query && row.isUnused === isUnused)
+    await withClient(urlOf('leaver'), (client) => client.query('select 1'))
+    await until('the unused connection', isShown('leaver', '', true), { everyMs: 200 })
+    await withClient(urlOf('stayer'), async (client) => {
+      await client.query('create temp table mine ()')
+      await until('the pinned session', isShown('stayer', 'create temp table mine ()'), { everyMs: 200 })
     })
   })
 
@@ -315,6 +410,38 @@ void describe('the console of one machine', { skip: needsCluster }, () => {
     assert.equal((await monitor.get('statements', { search: 'sécret' })).total, 0)
   })
 
+  test('the statements are only those of clients, and COMMIT has the time that the agents measured', async () => {
+    for (const node of [1, 2]) await sql('select pg_stat_statements_reset()', node)
+    await admin.get('sessions')
+    await admin.get('sizes', { database })
+    await withClient(cluster.url, async (client) => {
+      for (const statement of [
+        'create table own (id serial primary key)',
+        `set work_mem = '5MB'`,
+        'insert into own default values',
+        'begin',
+        'select from own for update',
+        'commit',
+        'delete from own',
+      ])
+        await client.query(statement)
+    })
+    const { statements } = await until(
+      'the last statement',
+      async () => {
+        const found = await admin.get('statements', { limit: '200' })
+        return found.statements.some(({ query }) => query === 'delete from own') && found
+      },
+      { everyMs: 500 },
+    )
+    const others = statements.filter(({ query }) => !/^[a-z].* (?:own|pg_stat_statements_reset)\b/.test(query))
+    assert.deepEqual(
+      others.map(({ query }) => query),
+      ['COMMIT'],
+    )
+    assert.ok(others[0] && others[0].calls >= 3 && others[0].meanMs > 0.1)
+  })
+
   test('the overview stays available while all nodes are down, and a link can start them', async () => {
     using stream = await monitor.watch()
     for (const node of ['n1', 'n2']) await cluster.command(['kill', node])
@@ -344,6 +471,13 @@ test('the console of every machine shows and controls the whole cluster', { skip
       },
       { everyMs: 100 },
     )
+    await client.query('select pg_sleep(3)')
+    await loadOf(witness, 'Timeout: PgSleep', { node: 'n1', statement: 'select pg_sleep(?)' })
+    const { nodes, machines } = await witness.get('overview')
+    assert.match(nodes[0]?.postgresVersion ?? '', /^18\./)
+    assert.ok(machines.every(({ cpu, disk }) => cpu && cpu.cores > 0 && disk && disk.freeBytes > 0))
+    const day = await witness.get('history', { seconds: '86400' })
+    assert.ok(day.cpuPercent.some(Boolean) && day.diskFreeBytes.some(Boolean))
   })
   await act(one, { action: 'add', machine: 'm2' })
   for (const [client, local] of [

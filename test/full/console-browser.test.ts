@@ -302,6 +302,31 @@ describe('the web console in a browser', { skip: needsCluster || needsBrowser },
     await rowWith(page, 'Nodes', 'n3').getByText('Serving').waitFor()
   })
 
+  test('a slow statement is found afterwards on Load, and on Statements without pg_stat_statements', async () => {
+    await using client = await connect(2)
+    await client.query(`select pg_sleep(3) as ${markedTable}`)
+    await using tab = await openByLink('Load')
+    const { page } = tab
+    await page.getByRole('button', { name: 'Timeout: PgSleep' }).click()
+    await rowWith(page, 'Top wait events', 'PgSleep').getByText('100%').waitFor()
+    await page.getByRole('group', { name: 'Group by' }).getByRole('button', { name: 'Statement' }).click()
+    await page.getByRole('figure').getByText(markup).waitFor()
+    await assertNoMarkup(page)
+    const plot = page.locator('.u-over')
+    await plot.dragTo(plot, { sourcePosition: { x: 10, y: 50 }, targetPosition: { x: 100, y: 50 } })
+    await page.getByText(/No (samples|load) in this period/).waitFor()
+    await page.getByRole('button', { name: 'Now' }).click()
+    await page.getByRole('figure').waitFor()
+    await goTo(page, 'Statements')
+    await rowWith(page, 'Top statements', 'pg_sleep(?)').waitFor()
+  })
+
+  test('the connection string of the cluster endpoint has no password', async () => {
+    await using tab = await openByLink('Nodes')
+    const shown = await rowWith(tab.page, 'Connection strings', 'cluster').locator('code').textContent()
+    assert.equal(shown, Object.assign(new URL(cluster.url), { password: '' }).href)
+  })
+
   test('an open page reports a stopped cluster, and asks for a login when the cluster is back', async () => {
     await using tab = await openByLink('Statements')
     const { page } = tab

@@ -18,6 +18,8 @@ for (const width of [1440, 390]) {
       const { page } = tab
       const texts = {
         Overview: 'Commits per second',
+        Load: 'Top wait events',
+        Tables: 'The 200 largest of 1,000 tables',
         Conflicts: 'In 1,000 tables',
         Sessions: '1–50 of 2,000',
         Statements: '1–25 of 1,000',

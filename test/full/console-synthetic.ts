@@ -12,6 +12,7 @@ import { extname, join } from 'node:path'
 import type {
   Conflicts,
   FoundTransactions,
+  Load,
   MetricHistory,
   NodeInfo,
   Overview,
@@ -70,7 +71,16 @@ export const largeCluster = (time = Date.now()): Overview => ({
   nodes: range(16).map(nodeOf),
   journal: { kind: 'etcd', position: 48_211_907, bytes: 3.4e9, leader: 'm2', problem: null },
   databases: ['postgres', 'shop'],
-  current: { time, commitsPerSecond: 2_310, latencyP50Ms: 4.2, latencyP99Ms: 18, conflictsPerSecond: 3.5, lag: 4 },
+  current: {
+    time,
+    commitsPerSecond: 2_310,
+    latencyP50Ms: 4.2,
+    latencyP99Ms: 18,
+    conflictsPerSecond: 3.5,
+    lag: 4,
+    cpuPercent: 60,
+    diskFreeBytes: 4e11,
+  },
   warnings: [],
   events: range(20).map((index) => ({
     id: 20 - index,
@@ -119,7 +129,35 @@ const history = (now: number): MetricHistory => ({
   latencyP99Ms: range(360).map((step) => 12 + 12 * noise(step + 40)),
   conflictsPerSecond: range(360).map((step) => 7 * noise(step + 90)),
   lag: range(360).map((step) => Math.round(9 * noise(step + 7))),
+  cpuPercent: range(360).map((step) => 40 + 30 * noise(step)),
+  diskFreeBytes: range(360).map((step) => 4e11 - step * 1e7),
 })
+
+function load(now: number): Load {
+  const waits = ['CPU', 'Allwrite: Journal', 'Lock: transactionid', 'IO: DataFileRead', 'Allwrite: Pool', 'Lock: tuple']
+  const items = (names: readonly string[]) =>
+    names.map((name, rank) => ({
+      name,
+      load: 12 / (rank + 1),
+      waits: waits.slice(0, 3).map((wait) => ({ name: wait, load: 4 / (rank + 1) })),
+    }))
+  return {
+    stepMs: 30_000,
+    time: range(120).map((step) => now - (120 - step) * 30_000),
+    total: range(120).map((step) => 60 * noise(step)),
+    average: 30,
+    by: 'wait',
+    series: waits.map((name, rank) => ({ name, values: range(120).map((step) => (24 * noise(step)) / (rank + 1)) })),
+    top: {
+      wait: items(waits),
+      statement: items(range(25).map(queryOf)),
+      role: items(['shop', 'r'.repeat(63)]),
+      database: items(['shop']),
+      node: items(range(16).map(nodeName)),
+    },
+    missingNodes: [],
+  }
+}
 
 function conflicts(now: number): Conflicts {
   const counted = (rank: number, scale: number): { count: number; series: number[] } => {
@@ -236,6 +274,17 @@ function largeResponses(): Responses {
     session: () => ({ user: { role: 'postgres', access: 'admin' }, acceptsPasswords: true }),
     overview: () => ({ ...largeCluster(startedAt), time: Date.now() }),
     history: () => history(Date.now()),
+    load: () => load(Date.now()),
+    sizes: () => ({
+      databaseBytes: 4e11,
+      total: 1_000,
+      tables: range(200).map((rank) => ({
+        name: tableName(rank),
+        tableBytes: 4e10 / (rank + 1),
+        indexBytes: 1e8,
+        rows: 2e8,
+      })),
+    }),
     events: () => largeCluster(startedAt),
     conflicts: () => conflicts(Date.now()),
     timeline: () => timeline(Date.now()),

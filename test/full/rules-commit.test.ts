@@ -198,7 +198,7 @@ test(
           await killer.query(
             `select pg_terminate_backend(pid) from pg_stat_activity
            where backend_type = 'client backend' and application_name = '' and usename = 'postgres' and pid <> pg_backend_pid()
-             and state like 'idle in transaction%' order by random() limit 1`,
+             and (state like 'idle in transaction%' or wait_event_type = 'Allwrite') order by random() limit 1`,
           )
         }
         await runFor(20)

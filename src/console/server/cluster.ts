@@ -3,6 +3,7 @@
  *
  * @module
  */
+import type { LoadRow } from '../../core/activity/load.ts'
 import type { LatencyHistogram } from '../../core/latency.ts'
 import type { VerificationSummary } from '../../core/verification.ts'
 import type { ClusterSecrets } from '../../core/secrets.ts'
@@ -72,6 +73,8 @@ export interface AgentCounters {
   /** The age of the agent when it reported these counters. */
   readonly uptimeMs: number | undefined
   readonly databases: readonly DatabaseCounters[]
+  /** The latest sample of the active sessions. An agent of an earlier release has none. */
+  readonly load?: readonly LoadRow[] | undefined
 }
 
 /** See node/order/outcome-counters.ts. An agent of an earlier release omits the optional fields. */
@@ -119,6 +122,12 @@ export interface MachineFiles {
 export interface PoolCounters {
   /** Transactions that were replayed after a conflict. */
   readonly retried: number
+  /** How many of those replays returned different results, so that the client got the error. */
+  readonly failedReplays: number
+  /** The clients that are waiting for a connection. */
+  readonly load: readonly LoadRow[]
+  /** The `host:port` of each client that keeps its connection. Undefined if the proxy runs an earlier release. */
+  readonly pinnedClients: readonly string[] | undefined
   /** Connections to nodes that were lost while a session was using them. */
   readonly lost: number
   /** The tables, by unqualified name, whose writers the pools route to one node. */

@@ -11,11 +11,13 @@ import type { Cluster } from './cluster.ts'
 import { HttpError } from './http/errors.ts'
 import { integer, oneOf, parseInput, text } from './http/input.ts'
 import { eventOf } from './monitor/events.ts'
-import { historySecondsMax } from './monitor/metric-history.ts'
+import { historySecondsMax } from './monitor/intervals.ts'
+import { loadDimensions } from './monitor/load-history.ts'
 import type { Monitor } from './monitor/monitor.ts'
 import type { Catalog } from './sql/catalog.ts'
 import type { Connections } from './sql/connections.ts'
 import { SessionList } from './sql/sessions.ts'
+import { readSizes } from './sql/sizes.ts'
 import { StatementStatistics } from './sql/statements.ts'
 import { TimeTravel } from './sql/time-travel.ts'
 import { findTransactions, previewUndo, runUndo } from './sql/undo.ts'
@@ -38,7 +40,7 @@ export interface RouteServices {
 
 /** Returns the routes by method and path, such as `GET overview`. */
 export function createRoutes({ cluster, monitor, catalog, connections }: RouteServices): ReadonlyMap<string, Route> {
-  const sessions = new SessionList(connections)
+  const sessions = new SessionList(cluster, connections)
   const statements = new StatementStatistics(cluster, catalog, connections)
   const timeTravel = new TimeTravel(cluster, connections)
   const audit = (viewer: Viewer, what: string, node: string | null = null): void =>
@@ -54,6 +56,18 @@ export function createRoutes({ cluster, monitor, catalog, connections }: RouteSe
         const conflicts = monitor.conflicts(secondsOf(input))
         return access === 'admin' ? conflicts : withoutKeys(conflicts)
       },
+    },
+    load: {
+      level: 'read',
+      handle(input) {
+        const { to, by, ...filter } = parseInput(loadInput, input)
+        return monitor.load({ seconds: secondsOf(input), to, by, filter })
+      },
+    },
+    sizes: {
+      level: 'read',
+      handle: (input, { identity }) =>
+        readSizes(connections, identity(), parseInput({ database: text, search: optionalText }, input)),
     },
     sessions: {
       level: 'read',
@@ -166,7 +180,7 @@ const nameOf = ({ role }: Viewer): string => (role === null ? 'a user with a one
 const optionalText = v.nullish(text, '')
 
 const secondsOf = (input: unknown): number =>
-  parseInput({ seconds: v.nullish(integer(60, historySecondsMax), historySecondsMax) }, input).seconds
+  parseInput({ seconds: v.nullish(integer(60, historySecondsMax), 3_600) }, input).seconds
 
 const page = (limitDefault: number, limitMax: number) => ({
   search: optionalText,
@@ -174,6 +188,11 @@ const page = (limitDefault: number, limitMax: number) => ({
   limit: v.nullish(integer(1, limitMax), limitDefault),
 })
 
+const loadInput = {
+  to: v.nullish(integer(0, Number.MAX_SAFE_INTEGER), Number.MAX_SAFE_INTEGER),
+  by: v.nullish(oneOf(loadDimensions), 'wait'),
+  ...v.entriesFromList(loadDimensions, optionalText),
+}
 const sessionsInput = {
   show: v.nullish(oneOf(['all', 'active', 'blocking']), 'all'),
   node: optionalText,

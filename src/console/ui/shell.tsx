@@ -14,10 +14,12 @@ import { command, isAdmin, session, toApiError } from './data/client.ts'
 import { followOverview, isDisconnected, overview } from './data/live.ts'
 import { formatTime } from './format.ts'
 import { ConflictsPage } from './pages/conflicts.tsx'
+import { LoadPage } from './pages/load/index.tsx'
 import { NodesPage } from './pages/nodes.tsx'
 import { OverviewPage } from './pages/overview/index.tsx'
 import { SessionsPage } from './pages/sessions.tsx'
 import { StatementsPage } from './pages/statements.tsx'
+import { TablesPage } from './pages/tables.tsx'
 import { TimeTravelPage } from './pages/time-travel/index.tsx'
 import { focusHeading, path } from './router.ts'
 import { theme, toggleTheme } from './theme.ts'
@@ -31,9 +33,11 @@ interface Page {
 
 const pages: readonly Page[] = [
   { path: '/', title: 'Overview', icon: 'overview', Content: OverviewPage },
+  { path: '/load', title: 'Load', icon: 'load', Content: LoadPage },
   { path: '/conflicts', title: 'Conflicts', icon: 'conflicts', Content: ConflictsPage },
   { path: '/sessions', title: 'Sessions', icon: 'sessions', Content: SessionsPage },
   { path: '/statements', title: 'Statements', icon: 'statements', Content: StatementsPage },
+  { path: '/tables', title: 'Tables', icon: 'database', Content: TablesPage },
   { path: '/time-travel', title: 'Time travel', icon: 'history', Content: TimeTravelPage },
   { path: '/nodes', title: 'Nodes', icon: 'nodes', Content: NodesPage },
 ]

@@ -43,6 +43,8 @@ const countsSchema: v.GenericSchema<unknown, DatabaseCounts> = v.object({
   affinities: v.exactOptional(listOf(v.object({ table: text, node: count }))),
 })
 
+const loadSchema = listOf(v.object({ wait: text, statement: text, role: text, database: text, count }))
+
 const agentStatusSchema = v.object({
   type: v.literal('status'),
   state: v.picklist(agentStates),
@@ -75,6 +77,9 @@ const agentStatusSchema = v.object({
   counts: listOf(countsSchema),
   /** The time since the agent started. Absent if the agent belongs to an earlier release. */
   uptimeMs: optional(v.number()),
+  /** The latest sample of the active sessions. An agent of an earlier release omits it, and the version. */
+  load: v.exactOptional(loadSchema),
+  postgresVersion: v.optional(text),
 })
 
 export type AgentStatus = Readonly<v.InferOutput<typeof agentStatusSchema>>
@@ -82,6 +87,7 @@ export type AgentStatus = Readonly<v.InferOutput<typeof agentStatusSchema>>
 const poolStatusSchema = v.object({
   failovers: object({ lost: count, replayed: count, differed: count, committed: count, masked: count, unknown: count }),
   pins: listOf(v.tuple([text, count])),
+  activity: v.exactOptional(object({ load: loadSchema, pinnedClients: listOf(text), failedReplays: count })),
   balancing: object({
     atHome: count,
     /** Negative if the routing cost more than it saved. */

@@ -107,7 +107,7 @@ function snapshotOf(parts: ConsoleClusterParts): ClusterSnapshot {
     endpoints: endpointsOf(status, proxies),
     machines: members.map(
       ({ id, address, zone = null, region, state, release = null, vote = null, etcd }): MachineSnapshot => {
-        const { files, proxy } = details.get(id) ?? {}
+        const { files, proxy, cpu } = details.get(id) ?? {}
         // A secondary region has no etcd members, and does not monitor those of the primary region.
         const member =
           journal === ownEtcd && etcd !== undefined ? { up: etcd === 'up', voter: vote, leader: id === leader } : null
@@ -120,6 +120,8 @@ function snapshotOf(parts: ConsoleClusterParts): ClusterSnapshot {
           release,
           isLocal: id === local,
           etcd: member,
+          ...(state !== 'away' && cpu && { cpu }),
+          ...(state !== 'away' && files?.disk && { disk: files.disk }),
         }
         return { info, files, pools: proxy && poolCountersOf(proxy) }
       },
@@ -132,11 +134,24 @@ function snapshotOf(parts: ConsoleClusterParts): ClusterSnapshot {
       const sessions = state === 'down' ? 0 : node.sessions
       const writesOf = (status.writeNodes ?? []).flatMap((one) => (one.node === id ? one.database : []))
       const flags = { draining, stopped: node.stopped === true, isWriter: status.pinned?.node === id, writesOf }
+      const version = word?.postgresVersion ? { postgresVersion: word.postgresVersion } : {}
       return {
-        info: { id, machine, address: addressOf(node.url), state, ...flags, note, position, lag, lagBytes, sessions },
+        info: {
+          id,
+          machine,
+          address: addressOf(node.url),
+          state,
+          ...flags,
+          note,
+          position,
+          lag,
+          lagBytes,
+          sessions,
+          ...version,
+        },
         client: { node: number, host: listenHost, port: nodePort(cluster.file.basePort, number) },
         server: { host: socketsIn(runtime).node(number), port: serverSocketPort },
-        counters: word && { pid: node.agentPid, uptimeMs: word.uptimeMs, databases: word.counts },
+        counters: word && { pid: node.agentPid, uptimeMs: word.uptimeMs, databases: word.counts, load: word.load },
       }
     }),
     journal: {
@@ -182,6 +197,11 @@ function poolCountersOf({ endpoints }: ProxyStatus): PoolCounters {
   const pools = endpoints.flatMap(({ pool }) => pool ?? [])
   return {
     retried: sumOf(pools, ({ failovers }) => failovers.masked),
+    failedReplays: sumOf(pools, ({ activity }) => activity?.failedReplays ?? 0),
+    load: pools.flatMap(({ activity }) => activity?.load ?? []),
+    pinnedClients: pools.every(({ activity }) => activity)
+      ? pools.flatMap(({ activity }) => activity?.pinnedClients ?? [])
+      : undefined,
     lost: sumOf(pools, ({ failovers }) => failovers.lost),
     affinities: pools.flatMap(({ balancing }) => balancing.homes),
   }

@@ -4,6 +4,7 @@
  * @module
  */
 import { setImmediate as nextTick } from 'node:timers/promises'
+import { createCpuMeter } from '../http/cpu-meter.ts'
 import { createConsoleServer, type ConsoleServer } from '../../console/server/index.ts'
 import { deferred } from '../../core/deferred.ts'
 import { AllwriteError } from '../../core/errors.ts'
@@ -258,10 +259,11 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
   }
 
   let files: { readonly state: MachineDetails['files']; readonly readMs: number } | undefined
+  const readCpu = createCpuMeter()
   const details = (): MachineDetails => {
     if (files === undefined || performance.now() - files.readMs > filesReuseMs)
       files = { state: readMachineFiles(cluster, options), readMs: performance.now() }
-    return { files: files.state, proxy: parts.proxyStatus(), backups: backups.report() }
+    return { files: files.state, cpu: readCpu(), proxy: parts.proxyStatus(), backups: backups.report() }
   }
 
   const openTls = async (): Promise<TlsSource | undefined> => {

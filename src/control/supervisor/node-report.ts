@@ -3,6 +3,7 @@
  *
  * @module
  */
+import type { CpuInfo } from '../../console/api.ts'
 import type { MachineFiles } from '../../console/server/cluster.ts'
 import { newestSummary } from '../../core/verification.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
@@ -30,6 +31,7 @@ export interface NodeReport {
 /** The state of a machine that the consoles of the other machines show. */
 export interface MachineDetails {
   readonly files: MachineFiles
+  readonly cpu?: CpuInfo | undefined
   readonly proxy: ProxyStatus | undefined
   /** Absent if the machine has no backup schedule. */
   readonly backups?: BackupReport | undefined

@@ -70,6 +70,8 @@ const setUp = () => {
       return nonce
     },
     countRetry: () => undefined,
+    countAbort: () => undefined,
+    commitWaitOf: () => undefined,
     discardNonce: (nonce) => void watched.delete(nonce),
     submit(submission) {
       const outcome = deferred<Outcome>()

@@ -108,7 +108,7 @@ const nodeApiOf = (
   { schema, reservations }: Owner,
   capture: Capture,
   watches: readonly CaptureWatch[],
-  submissions: Pick<Submissions, 'submit' | 'register' | 'countRetry'>,
+  submissions: Pick<Submissions, 'submit' | 'register' | 'countRetry' | 'countAbort' | 'commitWaitOf'>,
 ): NodeApi => {
   return {
     applied: () => nodeApi().applied(),
@@ -135,6 +135,8 @@ const nodeApiOf = (
     discardNonce: (nonce) => capture.discard(nonce),
     submit: (submission) => submissions.submit(submission),
     countRetry: () => submissions.countRetry(),
+    countAbort: (conflict) => submissions.countAbort(conflict),
+    commitWaitOf: (participant) => submissions.commitWaitOf(participant),
     writes(participant) {
       for (const watch of watches) watch.began(participant)
     },
@@ -248,6 +250,8 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
   const nodeApi = nodeApiOf(context, owner, capture, watches, {
     register: (participant) => submissions.register(participant),
     countRetry: () => submissions.countRetry(),
+    countAbort: (conflict) => submissions.countAbort(conflict),
+    commitWaitOf: (participant) => submissions.commitWaitOf(participant),
     submit(submission) {
       const outcome = submissions.submit(submission)
       if ((submission.conditions ?? []).length > 0) {

@@ -84,11 +84,12 @@ export const toConflict = (
   }
 }
 
-const settleAborted = (own: readonly Pending[], results: readonly CertificationResult[]): void => {
+const recordResults = (own: readonly Pending[], results: readonly CertificationResult[]): void => {
   for (const [i, pending] of own.entries()) {
     const result = results[i]
     assert(result !== undefined, 'every record has a certification result')
     if (result.kind === 'abort') pending.outcome.resolve({ kind: 'aborted', conflict: toConflict(pending, result) })
+    else pending.certified = true
   }
 }
 
@@ -108,7 +109,7 @@ export const runCertificationLoop = async (options: CertificationLoopOptions): P
     }
     const isOwn = entry.node === options.node && entry.incarnation === options.incarnation
     const own = isOwn ? options.groups.take(entry.number) : undefined
-    if (own !== undefined && committed.length < results.length) settleAborted(own, results)
+    if (own !== undefined && committed.length < results.length) recordResults(own, results)
     return { position: at, entry, committed, own, byteLength }
   }
 

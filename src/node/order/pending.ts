@@ -25,4 +25,6 @@ export interface Pending {
    */
   readonly alone: boolean
   appended: boolean
+  /** Set when the record has passed certification. Only monitoring reads it. */
+  certified?: boolean
 }

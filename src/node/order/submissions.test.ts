@@ -295,3 +295,37 @@ test('only registered sessions are aborted, and unregistering an old session doe
   forgetNext()
   equal(submissions.abort(9, bruteForce), undefined)
 })
+
+test('a submission reports whether it waits for its capture, the journal or the commit order', async () => {
+  const { submissions, participant, capturedNow, built, ready, submitted } = setUp()
+  equal(submissions.commitWaitOf(participant), 'Capture')
+  capturedNow()
+  built.resolve({ ...inline, empty: false })
+  await settleTasks()
+  equal(submissions.commitWaitOf(participant), 'Journal')
+  ok(ready[0])
+  ready[0].certified = true
+  equal(submissions.commitWaitOf(participant), 'CommitOrder')
+  ready[0].outcome.resolve({ kind: 'committed', position: position(60), local: true })
+  await submitted
+  equal(submissions.commitWaitOf(participant), undefined)
+})
+
+test('an aborted submission counts as one conflict if it loses, and as none if its record commits', async () => {
+  for (const [outcome, count] of [
+    [{ kind: 'aborted', conflict: { ...bruteForce, reason: 'certification' } }, 1],
+    [{ kind: 'committed', position: position(60), local: false }, 0],
+  ] as const) {
+    const { submissions, capturedNow, built, ready, submitted } = setUp()
+    capturedNow()
+    built.resolve({ ...inline, empty: false })
+    await settleTasks()
+    ok(ready[0])
+    ready[0].appended = true
+    await submissions.abort(9, bruteForce)
+    await submissions.abort(9, bruteForce)
+    ready[0].outcome.resolve(outcome)
+    await submitted
+    equal(submissions.counts.recent.length, count)
+  }
+})

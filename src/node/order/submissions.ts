@@ -7,6 +7,7 @@
  *
  * @module
  */
+import type { AgentWait } from '../../core/activity/load.ts'
 import type { Certifier } from '../../core/certifier.ts'
 import { deferred, type Deferred } from '../../core/deferred.ts'
 import { AllwriteError } from '../../core/errors.ts'
@@ -22,7 +23,7 @@ import { toConflict } from './certification-loop.ts'
 import { OutcomeCounters, type Counts } from './outcome-counters.ts'
 import { SerializableTurns, type SerializableTurnsOptions, type Turn } from './serializable-turns.ts'
 import type { Pending } from './pending.ts'
-import type { Conflict, Outcome, Participant, Submission } from '../contract.ts'
+import type { Conflict, NodeApi, Outcome, Participant, Submission } from '../contract.ts'
 
 /** The properties of a transaction that its session supplies. */
 type TransactionKind = Omit<RecordKind, 'schemaChange'>
@@ -85,9 +86,8 @@ export interface SubmissionsOptions extends SerializableTurnsOptions {
   readonly isAcrossRegions?: (winner: Conflict['winner']) => boolean
 }
 
-export interface Submissions {
+export interface Submissions extends Pick<NodeApi, 'countRetry' | 'countAbort' | 'commitWaitOf'> {
   readonly counts: Counts
-  countRetry(): void
   submit(submission: Submission): Promise<Outcome>
   register(participant: Participant): () => void
   /**
@@ -333,11 +333,27 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     return pending.outcome.promise
   }
 
+  /** Counts a submission that has lost. The node's own transactions have no client that could get the error. */
+  const countLost = ({ user }: Submission, conflict: Conflict): void => {
+    counters.countConflict(conflict)
+    if (user === undefined) counters.countRetry()
+  }
+
+  const commitWaitOf = (participant: Participant): AgentWait | undefined => {
+    const state = underway.get(participant)
+    if (state === undefined) return undefined
+    if (state.pending !== undefined) return state.pending.certified ? 'CommitOrder' : 'Journal'
+    if (state.interrupt !== undefined) return 'Reservation'
+    return state.speculative === undefined ? 'Capture' : 'SpeculativeApply'
+  }
+
   return {
     get counts() {
       return counters.counts
     },
     countRetry: () => counters.countRetry(),
+    countAbort: (conflict) => counters.countConflict(conflict),
+    commitWaitOf,
     async submit(submission) {
       const submittedMs = performance.now()
       const state: Underway = { lost: undefined, pending: undefined, speculative: undefined, refused: deferred() }
@@ -352,9 +368,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
         if (outcome.kind !== 'committed') state.speculative?.withdraw()
         if (outcome.kind === 'committed')
           counters.countCommit(submission.batch?.statements ?? 1, performance.now() - submittedMs)
-        // Brute-force aborts are counted in `abort`.
-        else if (outcome.kind === 'aborted' && outcome.conflict.reason !== 'brute_force')
-          counters.countConflict(outcome.conflict)
+        else if (outcome.kind === 'aborted') countLost(submission, outcome.conflict)
         return outcome.kind === 'aborted' ? { ...outcome, conflict: located(outcome.conflict) } : outcome
       } catch (thrown) {
         state.speculative?.withdraw()
@@ -363,7 +377,9 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
         // A schema change becomes visible on this server before its position counts as applied. A retry that starts
         // after that position can pass certification.
         await options.schemaSettled()
-        return { kind: 'aborted', conflict: state.lost ?? schemaConflict }
+        const conflict = state.lost ?? schemaConflict
+        countLost(submission, conflict)
+        return { kind: 'aborted', conflict }
       } finally {
         state.turn?.end(committed)
         // An aborted attempt may finish after the next attempt has started.
@@ -382,7 +398,6 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       const participant = participants.get(backendPid)
       if (participant === undefined) return undefined
       if ((participant.work?.beganMs ?? 0) > askedMs) return Promise.resolve()
-      counters.countConflict(conflict)
       const state = underway.get(participant)
       if (state !== undefined) {
         state.lost ??= conflict

@@ -87,6 +87,8 @@ export interface ServerOptions {
 }
 
 export interface LocalServer {
+  /** PostgreSQL's version, such as `18.4`. */
+  readonly version: string
   readonly postgres: PostgresServer
   readonly socketPath: string
   /** The limit on client sessions. */
@@ -271,7 +273,16 @@ export const startServer = async (options: ServerOptions): Promise<LocalServer> 
     }
   }
   const settingsVersion = (): number => (reloading > 0 ? Number.NaN : version)
-  return { postgres, socketPath, sessionsMax, settingsVersion, connect, connectSpare, reload }
+  return {
+    version: binaries.version,
+    postgres,
+    socketPath,
+    sessionsMax,
+    settingsVersion,
+    connect,
+    connectSpare,
+    reload,
+  }
 }
 
 /**

@@ -12,6 +12,8 @@
  *
  * @module
  */
+import { CurrentRequest } from './protocol/current-request.ts'
+import type { AgentWait } from '../../core/activity/load.ts'
 import { AllwriteError, assert } from '../../core/errors.ts'
 import type { Position } from '../../core/ids.ts'
 import { isCancel } from '../../wire/pgwire/errors.ts'
@@ -110,6 +112,9 @@ export class Core implements Participant, SessionHandle {
   unsafeEncoding = false
   /** Interrupts the wait before a retry; set while one is waited for. */
   onCancel: (() => void) | undefined
+  /** Names that wait, for monitoring. */
+  waitsFor: AgentWait | undefined
+  readonly request: CurrentRequest = new CurrentRequest(this)
   /** True if the session was asked to end. Pending waits give up. */
   ended = false
   /** The reason for ending the session, if the client should receive it. */

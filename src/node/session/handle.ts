@@ -6,6 +6,7 @@
  *
  * @module
  */
+import type { AgentWait } from '../../core/activity/load.ts'
 import type { ClientInput } from '../../login/client-input.ts'
 import type { Conflict, TableReservation } from '../contract.ts'
 import type { Channel, RoundTripResult } from './backend/channel.ts'
@@ -27,6 +28,7 @@ export interface SessionHandle {
   readonly channel: Pick<Channel, 'undefer'>
   schemaChange: boolean
   onCancel: (() => void) | undefined
+  waitsFor: AgentWait | undefined
   call(name: string, args: readonly string[]): Promise<RoundTripResult>
   show(name: string): Promise<RoundTripResult>
   runHidden(sql: string): Promise<RoundTripResult>

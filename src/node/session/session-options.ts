@@ -25,6 +25,8 @@ export interface Handover {
   readonly database: string
   /** The client is another node: see {@link SessionBatching}. */
   readonly forwarded?: boolean
+  /** True if one of the cluster's own processes has opened the connection. */
+  readonly vouched?: boolean
   /** The parameters that the backend reported at login, by name. */
   readonly parameters: ReadonlyMap<string, string>
   /** The value of `default_transaction_read_only` that the client requested at login. */

@@ -50,6 +50,7 @@ import { BackendLost, Channel } from './backend/channel.ts'
 import { runFunctionCall } from './protocol/function-call.ts'
 import { Consistency } from './transaction/consistency.ts'
 import { ClientGone } from './protocol/copy.ts'
+import { activityOf } from './activity.ts'
 import { Core } from './core.ts'
 import { ConnectionRow } from './transaction/connection-row.ts'
 import { TransactionCommitter, OutcomeUnknown } from './transaction/commit.ts'
@@ -177,6 +178,7 @@ export function runSession(
   core.settings.mayBeReplica = start.replicaRole ?? false
   core.setEncoding(start.parameters.get('client_encoding') ?? 'UTF8')
   core.standardStrings = start.parameters.get('standard_conforming_strings') !== 'off'
+  if (options.client) options.client.activity = () => activityOf(core, start, batching?.batchQueues)
   const forget = options.nodeApi.register(core)
   client.on('close', () => {
     // Stop a running procedure, which would otherwise keep committing.
@@ -220,6 +222,7 @@ export function runSession(
 
   const requestEnded = (): void => {
     core.endRequest()
+    core.request.end()
     options.nodeApi.wrote(core)
     if (hasOldDefaults) reportOldDefaults()
   }
@@ -251,6 +254,7 @@ export function runSession(
         if (options.client) options.client.address = readClientAddress(frame.bytes)
         continue
       }
+      core.request.begin(frame)
       if (core.bruteForce.passing) await core.bruteForce.passing
       if (core.aborting) await core.aborted()
       if (consistency.due && !shared.willForward(frame)) await consistency.beforeRequest(frame)

@@ -51,6 +51,7 @@ async function clientOf(pool: Pool, more: { application_name?: string } = {}) {
 }
 
 const visible = (texts: readonly string[]): string[] => texts.filter((text) => !/allwrite\./.test(text))
+const catchUp = 'SELECT 1 FROM (SELECT) AS allwrite_catch_up'
 
 test('many clients share few connections, each for a transaction at a time', async () => {
   await using fakes = await fakeCluster(1)
@@ -211,7 +212,7 @@ test('an idle session fails over to another node with its settings and prepared 
   equal(await one.value('SHOW work_mem'), '7MB')
   equal(await one.named('s', 'SELECT mine'), 'mine')
   const texts = visible(fakes.node(2).texts)
-  deepEqual(texts.slice(0, 2), [`SET "work_mem" TO '7MB'`, 'SELECT 1'], 'the pool waits for the session’s own writes')
+  deepEqual(texts.slice(0, 2), [`SET "work_mem" TO '7MB'`, catchUp], 'the pool waits for the session’s own writes')
 })
 
 test('a statement whose node dies is replayed transparently', async () => {
@@ -220,7 +221,7 @@ test('a statement whose node dies is replayed transparently', async () => {
   await using one = await clientOf(pool)
   fakes.node(1).script = (text) => (text === 'SELECT x' ? 'die' : undefined)
   equal(await one.value('SELECT x'), 'x')
-  deepEqual(visible(fakes.node(2).texts), ['SELECT 1', 'SELECT x'])
+  deepEqual(visible(fakes.node(2).texts), [catchUp, 'SELECT x'])
 })
 
 test('a statement that loses two nodes is not replayed on a third', async () => {
@@ -472,7 +473,7 @@ test('a reader session moves off a node that exceeds the lag bound', async () =>
   deepEqual(visible(fakes.node(1).texts), ['SELECT a'])
   deepEqual(
     visible(fakes.node(2).texts),
-    ['SELECT 1', 'SELECT b'],
+    [catchUp, 'SELECT b'],
     'the session does not run on a node that lacks commits it has seen',
   )
 })
@@ -481,7 +482,7 @@ test('a reader session moves off a node that exceeds the lag bound', async () =>
  * Matches the statements that a node completes only once it has caught up: the probe query and the reset of the
  * consistency level.
  */
-const isWaiting = (text: string): boolean => text === 'SELECT 1' || text === 'RESET allwrite.consistency'
+const isWaiting = (text: string): boolean => text === catchUp || text === 'RESET allwrite.consistency'
 const notCaughtUp = errorResponse({
   severity: 'ERROR',
   sqlState: '40001',

@@ -4,6 +4,7 @@
  * @module
  */
 import { createServer, type Server, type Socket } from 'node:net'
+import { samplePool, type PoolActivity } from './activity.ts'
 import type { AwsConfig } from '../../aws/config.ts'
 import { AllwriteError, InvariantError } from '../../core/errors.ts'
 import type { RoleRecord } from '../../login/authenticate.ts'
@@ -96,6 +97,7 @@ export interface Pool extends AsyncDisposable {
   readonly balancing: BalancingStatus
   /** Returns the number of pinned sessions for each reason. */
   pins(): ReadonlyMap<string, number>
+  activity(): PoolActivity
   /** Settings that are not given keep their values. @throws AllwriteError configuration; nothing is changed then */
   configure(config: PoolConfig): void
   /** Closes the listener and all connections. */
@@ -200,6 +202,7 @@ class PoolListener implements Pool {
         return (connection.outcome ??= this.#controlConnectionOf(database).outcome(id, outcomeMsMax))
       },
       counts: { lost: 0, replayed: 0, differed: 0, committed: 0, masked: 0, unknown: 0 },
+      failedReplays: 0,
       log: options.log,
     }
     this.#administration = new Administration({
@@ -277,6 +280,10 @@ class PoolListener implements Pool {
 
   get balancing(): BalancingStatus {
     return this.#balancing.status
+  }
+
+  activity(): PoolActivity {
+    return samplePool(this.#sessions.keys(), this.#context.failedReplays)
   }
 
   pins(): ReadonlyMap<string, number> {

@@ -1,5 +1,5 @@
 /**
- * Keeps the conflicts of the last hour by table and by node pair, and builds the Conflicts page from them. Pure.
+ * Keeps the conflicts of the last day by table and by node pair, and builds the Conflicts page from them. Pure.
  *
  * @module
  */
@@ -8,40 +8,41 @@ import type { Conflicts, RecentConflict, TableConflicts } from '../../api.ts'
 import type { ClusterSnapshot } from '../cluster.ts'
 import { conflictAdvice } from './conflict-advice.ts'
 import type { Delta } from './deltas.ts'
-import { historySecondsMax } from './metric-history.ts'
+import { entryOf, Intervals } from './intervals.ts'
 
-const intervalMs = 5_000
 const stepsMax = 60
 /** In one interval, conflicts beyond this many combinations of table and reason are counted for the table `other`. */
 const entriesMax = 200
 const shownTablesMax = 50
 const recentMax = 100
+/** The names under which conflicts are counted that are not about one table. */
+const notTables: ReadonlySet<string> = new Set(['', 'schema', 'other'])
 
 interface Interval {
-  readonly start: number
   commits: number
   retried: number
   readonly tables: Map<string, Delta['conflicts'][number]>
   readonly pairs: Map<string, Delta['pairs'][number]>
 }
 
-/** Returns the entry for a key, after creating it if it is missing. */
-function entryOf<Value>(map: Map<string, Value>, key: string, create: () => Value): Value {
-  const value = map.get(key) ?? create()
-  map.set(key, value)
-  return value
-}
-
 const byCount = <Row extends { readonly count: number }>(rows: Iterable<Row>): Row[] =>
   [...rows].sort((one, other) => other.count - one.count)
 
 export class ConflictRecorder {
-  #intervals: Interval[] = []
+  readonly #intervals = new Intervals<Interval>({
+    shortMs: 5_000,
+    longMs: 360_000,
+    create: () => ({ commits: 0, retried: 0, tables: new Map(), pairs: new Map() }),
+  })
   /** Oldest first. */
   #recent: readonly RecentConflict[] = []
 
   add(delta: Delta): void {
-    const interval = this.#intervalAt(delta.time)
+    for (const interval of this.#intervals.at(delta.time)) this.#addTo(interval, delta)
+    this.#recent = [...this.#recent, ...delta.recent].slice(-recentMax)
+  }
+
+  #addTo(interval: Interval, delta: Delta): void {
     interval.commits += delta.commits
     interval.retried += delta.retried
     for (const { database, table: name, reason, count } of byCount(delta.conflicts)) {
@@ -51,32 +52,18 @@ export class ConflictRecorder {
     }
     for (const { loser, winner, count } of delta.pairs)
       entryOf(interval.pairs, `${loser} ${winner}`, () => ({ loser, winner, count: 0 })).count += count
-    this.#recent = [...this.#recent, ...delta.recent].slice(-recentMax)
-  }
-
-  #intervalAt(time: number): Interval {
-    const start = time - (time % intervalMs)
-    const last = this.#intervals.at(-1)
-    if (last?.start === start) return last
-    const interval: Interval = { start, commits: 0, retried: 0, tables: new Map(), pairs: new Map() }
-    const isKept = (one: Interval): boolean => one.start < start && one.start > start - historySecondsMax * 1000
-    this.#intervals = [...this.#intervals.filter(isKept), interval]
-    return interval
   }
 
   /** Returns the `seconds` that end at `now`, including the keys. */
   report(seconds: number, now: number, snapshot: Pick<ClusterSnapshot, 'nodes' | 'machines'>): Conflicts {
-    const stepMs = Math.ceil((seconds * 1000) / stepsMax / intervalMs) * intervalMs
-    const steps = Math.ceil((seconds * 1000) / stepMs)
-    const first = now - (now % stepMs) - (steps - 1) * stepMs
-    const emptySum = () => ({ count: 0, series: Array.from({ length: steps }, () => 0) })
+    const { stepMs, time: starts, steps } = this.#intervals.read({ seconds, to: now, now }, stepsMax)
+    const emptySum = () => ({ count: 0, series: steps.map(() => 0) })
     type Sum = ReturnType<typeof emptySum>
     const all = emptySum()
     const tables = new Map<string, Sum & { database: string; table: string; reasons: Map<string, number> }>()
     const pairs = new Map<string, Sum & { loser: string; winner: string | null }>()
     let [commits, retried] = [0, 0]
-    for (const interval of this.#intervals.filter(({ start }) => start >= first && start <= now)) {
-      const step = Math.floor((interval.start - first) / stepMs)
+    for (const { interval, step } of steps.flatMap((some, at) => some.map((one) => ({ interval: one, step: at })))) {
       const addTo = (sum: Sum, count: number): void => {
         sum.count += count
         sum.series[step] = (sum.series[step] ?? 0) + count
@@ -96,16 +83,16 @@ export class ConflictRecorder {
           count,
         )
     }
-    const recent = this.#recent.filter(({ time }) => time >= first).toReversed()
+    const recent = this.#recent.filter(({ time }) => time >= (starts[0] ?? now)).toReversed()
     const affinities = affinitiesOf(snapshot)
     const shown = byCount(tables.values()).slice(0, shownTablesMax)
     return {
       stepMs,
-      time: all.series.map((_, step) => first + step * stepMs),
+      time: starts,
       series: all.series,
       total: all.count,
       // A pool reports a retry up to a second before or after the node reports its conflict.
-      retried: Math.min(retried, all.count),
+      retried: Math.max(0, Math.min(retried, all.count)),
       commits,
       tables: shown.map(({ reasons, ...sum }): TableConflicts => {
         const row = {
@@ -115,7 +102,7 @@ export class ConflictRecorder {
         }
         return { ...row, advice: conflictAdvice(row, recent, commits) }
       }),
-      tableCount: tables.size,
+      tableCount: [...tables.values()].filter(({ table }) => !notTables.has(table)).length,
       pairs: byCount(pairs.values()),
       recent,
     }

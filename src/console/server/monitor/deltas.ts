@@ -3,6 +3,7 @@
  *
  * @module
  */
+import type { LoadRow } from '../../../core/activity/load.ts'
 import { emptyBuckets } from '../../../core/latency.ts'
 import type { RecentConflict } from '../../api.ts'
 import type { AgentCounters, ClusterSnapshot, DatabaseCounters, PoolCounters } from '../cluster.ts'
@@ -22,6 +23,8 @@ export interface Delta {
   retried: number
   /** Pooled sessions that lost their connection to a node. */
   interrupted: number
+  /** The active sessions. A client that waits in a pool has no node. */
+  readonly load: (LoadRow & { readonly node: string })[]
 }
 
 const nameOf = (node: number): string | null => (node === 0 ? null : `n${node}`)
@@ -51,6 +54,7 @@ export class DeltaTracker {
       recent: [],
       retried: 0,
       interrupted: 0,
+      load: [],
     }
     const agents = new Map<string, AgentCounters>()
     for (const { info, counters } of nodes) {
@@ -58,12 +62,16 @@ export class DeltaTracker {
       const latest = counters ?? known
       if (latest !== undefined) agents.set(info.id, latest)
       if (counters !== undefined) this.#addNode(delta, info.id, counters, known)
+      // The last sample of an agent that has stopped reporting must not count again.
+      if (counters?.load && counters.uptimeMs !== known?.uptimeMs)
+        delta.load.push(...counters.load.map((row) => ({ ...row, node: info.id })))
     }
     const pools = new Map<string, PoolCounters>()
     for (const { info, pools: now } of machines) {
       if (now === undefined) continue
       const before = this.#pools.get(info.id) ?? now
-      delta.retried += increase(now.retried, before.retried)
+      delta.retried += increase(now.retried, before.retried) - increase(now.failedReplays, before.failedReplays)
+      if (info.state !== 'away') delta.load.push(...now.load.map((row) => ({ ...row, node: '' })))
       delta.interrupted += increase(now.lost, before.lost)
       pools.set(info.id, now)
     }

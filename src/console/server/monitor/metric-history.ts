@@ -1,52 +1,90 @@
 /**
- * Keeps one sample of the cluster's metrics for each second of the last hour. Pure.
+ * Keeps the cluster's metrics for each second of the last hour, and for each minute of the last day. Pure.
  *
  * @module
  */
 import { emptyBuckets, quantileMs } from '../../../core/latency.ts'
-import type { MetricHistory, MetricSample } from '../../api.ts'
+import type { MachineInfo, MetricHistory, MetricSample } from '../../api.ts'
 import type { Delta } from './deltas.ts'
+import { Intervals } from './intervals.ts'
 
-export const historySecondsMax = 3_600
 const pointsMax = 360
 
-interface Sample {
+/** The sums of some samples, or their extreme values. */
+interface Sums {
+  /** The time of the latest sample. */
   readonly time: number
+  readonly samples: number
   readonly commitRate: number
   readonly conflictRate: number
   readonly latencyBuckets: readonly number[]
-  readonly lag: number
+  readonly lagMax: number
+  readonly cpuSamples: number
+  readonly cpuPercent: number
+  readonly diskFreeBytesMin: number
 }
+
+const none: Sums = {
+  time: 0,
+  samples: 0,
+  commitRate: 0,
+  conflictRate: 0,
+  latencyBuckets: emptyBuckets(),
+  lagMax: 0,
+  cpuSamples: 0,
+  cpuPercent: 0,
+  diskFreeBytesMin: Infinity,
+}
+
+const merge = (earlier: Sums, later: Sums): Sums => ({
+  time: later.time,
+  samples: earlier.samples + later.samples,
+  commitRate: earlier.commitRate + later.commitRate,
+  conflictRate: earlier.conflictRate + later.conflictRate,
+  latencyBuckets: earlier.latencyBuckets.map((count, index) => count + (later.latencyBuckets[index] ?? 0)),
+  lagMax: Math.max(earlier.lagMax, later.lagMax),
+  cpuSamples: earlier.cpuSamples + later.cpuSamples,
+  cpuPercent: earlier.cpuPercent + later.cpuPercent,
+  diskFreeBytesMin: Math.min(earlier.diskFreeBytesMin, later.diskFreeBytesMin),
+})
 
 const rounded = (value: number): number => Math.round(value * 100) / 100
 
 export class MetricRecorder {
-  readonly #samples: Sample[] = []
+  readonly #intervals = new Intervals({ shortMs: 1_000, longMs: 60_000, create: () => ({ sums: none }) })
+  #latest: Sums | undefined
 
-  /** @param lag the largest lag of any node */
-  add({ time, commitRates, conflictRate, latencyBuckets }: Delta, lag: number): void {
-    // If the clock was set back, drop the samples that are now in the future, so that the times keep increasing.
-    while ((this.#samples.at(-1)?.time ?? 0) >= time) this.#samples.pop()
-    const commitRate = [...commitRates.values()].reduce((sum, rate) => sum + rate, 0)
-    this.#samples.push({ time, commitRate, conflictRate, latencyBuckets, lag })
-    if (this.#samples.length > historySecondsMax) this.#samples.shift()
+  /** @param lagMax the largest lag of any node */
+  add(
+    { time, commitRates, conflictRate, latencyBuckets }: Delta,
+    lagMax: number,
+    machines: readonly MachineInfo[] = [],
+  ): void {
+    const percents = machines.flatMap(({ cpu }) => cpu?.percent ?? [])
+    this.#latest = {
+      time,
+      samples: 1,
+      commitRate: [...commitRates.values()].reduce((sum, rate) => sum + rate, 0),
+      conflictRate,
+      latencyBuckets,
+      lagMax,
+      cpuSamples: Math.min(percents.length, 1),
+      cpuPercent: Math.max(0, ...percents),
+      diskFreeBytesMin: Math.min(...machines.flatMap(({ disk }) => disk?.freeBytes ?? [])),
+    }
+    for (const interval of this.#intervals.at(time)) interval.sums = merge(interval.sums, this.#latest)
   }
 
   current(time: number): MetricSample {
-    return merge(this.#samples.slice(-1), time)
+    return pointOf(this.#latest ?? { ...none, time })
   }
 
-  /** Returns the `seconds` that end at `time`. */
-  history(seconds: number, time: number): MetricHistory {
-    const stepMs = Math.ceil(seconds / pointsMax) * 1000
-    const recent = this.#samples.filter((sample) => sample.time > time - seconds * 1000)
-    // Steps are aligned to the clock, so that a point does not change between two requests.
-    const steps = new Map<number, Sample[]>()
-    for (const sample of recent) {
-      const step = stepMs === 1000 ? sample.time : Math.floor(sample.time / stepMs)
-      steps.set(step, [...(steps.get(step) ?? []), sample])
-    }
-    const points = [...steps.values()].slice(-pointsMax).map((samples) => merge(samples, time))
+  /** Returns the `seconds` that end at `now`. */
+  history(seconds: number, now: number): MetricHistory {
+    const { stepMs, steps } = this.#intervals.read({ seconds, to: now, now }, pointsMax)
+    const points = steps
+      .filter((step) => step.length > 0)
+      .map((step) => pointOf(step.map(({ sums }) => sums).reduce(merge)))
     const column = <Field extends keyof MetricSample>(field: Field) => points.map((point) => point[field])
     return {
       stepMs,
@@ -56,24 +94,26 @@ export class MetricRecorder {
       latencyP99Ms: column('latencyP99Ms'),
       conflictsPerSecond: column('conflictsPerSecond'),
       lag: column('lag'),
+      cpuPercent: column('cpuPercent'),
+      diskFreeBytes: column('diskFreeBytes'),
     }
   }
 }
 
-/** Averages the rates, takes the largest lag, and computes the quantiles over all commits of the samples. */
-function merge(samples: readonly Sample[], timeIfEmpty: number): MetricSample {
-  const sumOf = (value: (sample: Sample) => number): number => samples.reduce((sum, one) => sum + value(one), 0)
-  const buckets = emptyBuckets().map((_, index) => sumOf(({ latencyBuckets }) => latencyBuckets[index] ?? 0))
+/** Averages the rates, and computes the quantiles over all commits of the samples. */
+function pointOf(sums: Sums): MetricSample {
   const quantile = (share: number): number | null => {
-    const ms = quantileMs(buckets, share)
+    const ms = quantileMs(sums.latencyBuckets, share)
     return ms === null ? null : rounded(ms)
   }
   return {
-    time: samples.at(-1)?.time ?? timeIfEmpty,
-    commitsPerSecond: rounded(sumOf(({ commitRate }) => commitRate) / (samples.length || 1)),
+    time: sums.time,
+    commitsPerSecond: rounded(sums.commitRate / (sums.samples || 1)),
     latencyP50Ms: quantile(0.5),
     latencyP99Ms: quantile(0.99),
-    conflictsPerSecond: rounded(sumOf(({ conflictRate }) => conflictRate) / (samples.length || 1)),
-    lag: Math.max(0, ...samples.map(({ lag }) => lag)),
+    conflictsPerSecond: rounded(sums.conflictRate / (sums.samples || 1)),
+    lag: sums.lagMax,
+    cpuPercent: sums.cpuSamples === 0 ? null : rounded(sums.cpuPercent / sums.cpuSamples),
+    diskFreeBytes: sums.diskFreeBytesMin === Infinity ? null : sums.diskFreeBytesMin,
   }
 }

@@ -6,6 +6,8 @@ import { machineOf, nodeOf, snapshotOf } from '../testing/fixtures.ts'
 import { ConflictRecorder } from './conflict-history.ts'
 import { DeltaTracker } from './deltas.ts'
 import { eventsBetween } from './events.ts'
+import { Intervals } from './intervals.ts'
+import { LoadRecorder } from './load-history.ts'
 import { MetricRecorder } from './metric-history.ts'
 import { warningsOf } from './warnings.ts'
 
@@ -79,6 +81,85 @@ test('the conflicts of 16 nodes and 1,000 tables are summed into a bounded respo
   equal(recorder.report(60, start + 100_000, snapshotAt(10)).total, 0)
 })
 
+test('a history keeps a day, drops what is older, and survives a clock that is set back', () => {
+  const intervals = new Intervals({ shortMs: 5_000, longMs: 60_000, create: () => ({}) })
+  const now = start + 2 * dayMs
+  for (let time = start; time <= now; time += 5_000) intervals.at(time)
+  const kept = (seconds: number): number => intervals.read({ seconds, to: now, now }, 100_000).steps.flat().length
+  deepEqual([kept(3_600), kept(86_400), kept(2 * 86_400)], [720, 1_440, 1_440])
+  intervals.at(now - 600_000)
+  deepEqual([kept(3_600), kept(86_400)], [600, 1_430])
+})
+
+const active = { wait: 'CPU', statement: 'select ?', role: 'app', database: 'db', count: 1 }
+
+test('the load of an earlier period is found by wait event, statement and node, and a gap is not shown as idle', () => {
+  const recorder = new LoadRecorder()
+  const load = [
+    { ...active, node: 'n1' },
+    { ...active, wait: 'Allwrite: Journal', statement: 'COMMIT', node: 'n2', count: 3 },
+  ]
+  for (let second = 0; second < 120; second++) recorder.add({ time: start + second * 1000, load })
+  const now = start + dayMs / 2
+  recorder.add({ time: now, load: [] })
+  const query = { seconds: 300, to: start + 120_000, now, by: 'wait', filter: {} } as const
+  const { average, total, series } = recorder.report(query)
+  deepEqual([average, total], [4, [null, null, 4, 4, 4]])
+  deepEqual(series[0], { name: 'Allwrite: Journal', values: [null, null, 3, 3, 3] })
+  deepEqual(recorder.report({ ...query, filter: { node: 'n2' } }).top.statement, [
+    { name: 'COMMIT', load: 3, waits: [{ name: 'Allwrite: Journal', load: 3 }] },
+  ])
+  equal(recorder.report({ ...query, to: now }).average, 0)
+})
+
+test('a flood of different statements changes neither the total load nor that of a frequent statement', () => {
+  const recorder = new LoadRecorder()
+  for (let second = 0; second < 500; second++) {
+    const flood = Array.from({ length: 20 }, (_, index) => ({ ...active, statement: `${second} ${index}`, node: 'n1' }))
+    recorder.add({ time: start + second * 1000, load: [...flood, { ...active, node: 'n1' }] })
+  }
+  const now = start + 500_000
+  const { average, top } = recorder.report({ seconds: 3_600, to: now, now, by: 'statement', filter: {} })
+  deepEqual([average, top.statement.length, top.statement[1]?.name, top.statement[1]?.load], [21, 25, 'select ?', 1])
+})
+
+test('the last load sample of an agent that has stopped reporting counts once', () => {
+  const tracker = new DeltaTracker(start)
+  const loads = [1_000, 2_000, 2_000].map((uptimeMs, index) => {
+    const nodes = [nodeOf(1, {}, { pid: 1, uptimeMs, databases: [], load: [active] })]
+    return tracker.advance(snapshotOf({ nodes }), start + (index + 1) * 1000).load.length
+  })
+  deepEqual(loads, [1, 1, 0])
+})
+
+test('conflicts add up to the overview’s rate, only tables count as tables, and a failed replay is not transparent', () => {
+  const [tracker, metrics, recorder] = [new DeltaTracker(start), new MetricRecorder(), new ConflictRecorder()]
+  for (let count = 0; count <= 10; count++) {
+    const conflicts = ['public.t', '', 'schema'].map((table) => ({ table, reason: 'certification', count }))
+    const pools = { retried: 3 * count, failedReplays: count, lost: 0, affinities: [], load: [], pinnedClients: [] }
+    const snapshot = { nodes: [reporting(1, count * 1000, { conflicts })], machines: [{ ...machineOf(), pools }] }
+    const delta = tracker.advance(snapshot, start + count * 1000)
+    metrics.add(delta, 0)
+    recorder.add(delta)
+  }
+  equal(
+    metrics.history(60, start + 10_000).conflictsPerSecond.reduce((sum, rate) => sum + rate),
+    30,
+  )
+  for (const seconds of [60, 86_400]) {
+    const { total, tableCount, retried } = recorder.report(seconds, start + 10_000, snapshotOf())
+    deepEqual([total, tableCount, retried], [30, 1, 20])
+  }
+})
+
+test('a cluster on one machine gets no warning about votes', () => {
+  const snapshot = snapshotOf({ journal: { ...snapshotOf().journal, kind: 'file' } })
+  deepEqual(
+    warningsOf(snapshot, start).map(({ id }) => id),
+    ['no-backup'],
+  )
+})
+
 test('state changes, failovers, rebuilds and backups become events', () => {
   const before = snapshotOf({
     nodes: [nodeOf(1, { isWriter: true }), nodeOf(2), nodeOf(3, { state: 'stopping' }), nodeOf(4), nodeOf(5)],
@@ -131,7 +212,6 @@ test('each warning has a command, critical ones come first, and a healthy cluste
     [
       ['A disk on m1 is filling', 'du -h --max-depth 1 /d'],
       ['n2 is stopped', 'allwrite start n2 DIR'],
-      ['The cluster has one vote', 'allwrite token DIR'],
       ['There is no backup', 'allwrite backup --to /mnt/backups DIR'],
       ['The server certificate on m1 expires in 1 day', 'openssl x509 -noout -enddate -in /c'],
     ],

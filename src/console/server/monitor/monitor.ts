@@ -5,11 +5,12 @@
  * @module
  */
 import { describeSummary } from '../../../core/verification.ts'
-import type { Conflicts, MetricHistory, Overview } from '../../api.ts'
+import type { Conflicts, Load, MetricHistory, Overview } from '../../api.ts'
 import type { Cluster, ClusterSnapshot } from '../cluster.ts'
 import { ConflictRecorder } from './conflict-history.ts'
 import { DeltaTracker } from './deltas.ts'
 import { EventLog, eventOf, eventsBetween, type NewEvent } from './events.ts'
+import { LoadRecorder, type LoadQuery } from './load-history.ts'
 import { MetricRecorder } from './metric-history.ts'
 import { Operations } from './operations.ts'
 import { warningsOf } from './warnings.ts'
@@ -24,6 +25,7 @@ export class Monitor {
   readonly #deltas = new DeltaTracker(Date.now())
   readonly #metrics = new MetricRecorder()
   readonly #conflicts = new ConflictRecorder()
+  readonly #load = new LoadRecorder()
   #commitRates: ReadonlyMap<string, number> = new Map()
   #snapshot: ClusterSnapshot
 
@@ -53,7 +55,10 @@ export class Monitor {
     const snapshot = this.refresh()
     const delta = this.#deltas.advance(snapshot, Date.now())
     this.#commitRates = delta.commitRates
-    this.#metrics.add(delta, Math.max(0, ...snapshot.nodes.map(({ info }) => (info.state === 'down' ? 0 : info.lag))))
+    const lag = Math.max(0, ...snapshot.nodes.map(({ info }) => (info.state === 'down' ? 0 : info.lag)))
+    const machines = snapshot.machines.map(({ info }) => info)
+    this.#metrics.add(delta, lag, machines)
+    this.#load.add(delta)
     this.#conflicts.add(delta)
     if (delta.interrupted > 0) {
       const sessions = delta.interrupted === 1 ? '1 pooled session' : `${delta.interrupted} pooled sessions`
@@ -94,6 +99,15 @@ export class Monitor {
 
   history(seconds: number): MetricHistory {
     return this.#metrics.history(seconds, Date.now())
+  }
+
+  /** A period that would end in the future ends now. */
+  load(query: Omit<LoadQuery, 'now'>): Load {
+    const now = Date.now()
+    const missingNodes = this.#snapshot.nodes.flatMap(({ info, counters }) =>
+      counters && !counters.load ? info.id : [],
+    )
+    return { ...this.#load.report({ ...query, to: Math.min(query.to, now), now }), missingNodes }
   }
 
   /** The result contains row values. */

@@ -99,16 +99,6 @@ function* availabilityWarnings({
       command: files ? commandIn(files.dir, 'up') : 'allwrite up',
     }
   }
-  if (journal.kind === 'file') {
-    yield {
-      id: 'one-vote',
-      severity: 'warning',
-      title: 'The cluster has one vote',
-      detail:
-        'The journal is on one machine. If that machine fails, commits stop. To tolerate that, join two more machines.',
-      command: token,
-    }
-  }
   if (quorumWarnings.length === 0) return
   const voters = machines.filter(({ info }) => info.etcd?.voter === true).length
   const sentences = quorumWarnings.map((text) =>
@@ -117,7 +107,7 @@ function* availabilityWarnings({
   yield {
     id: voters === 1 ? 'one-vote' : 'quorum',
     severity: voters === 0 ? 'critical' : 'warning',
-    title: ['The cluster has no quorum', 'The cluster has one vote'][voters] ?? 'The quorum is at risk',
+    title: ['The cluster has no quorum', 'Only one machine is a voting member'][voters] ?? 'The quorum is at risk',
     detail: sentences.join(' '),
     command: voters === 1 && machines.length < 3 ? token : status,
   }

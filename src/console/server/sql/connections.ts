@@ -4,6 +4,7 @@
  * @module
  */
 import { LRUCache } from 'lru-cache'
+import { consoleApplicationName } from '../../../core/activity/internal-sql.ts'
 import { AllwriteError } from '../../../core/errors.ts'
 import { NodeSession } from '../../../login/node-session.ts'
 import { proxyKeys } from '../../../login/proxy-token.ts'
@@ -11,8 +12,6 @@ import type { SqlIdentity } from '../access/authenticator.ts'
 import type { Cluster, NodeSnapshot } from '../cluster.ts'
 import { HttpError } from '../http/errors.ts'
 import { noNodeError, servingNodes } from './catalog.ts'
-
-export const applicationName = 'allwrite console'
 
 const idleMs = 10_000
 const idleConnectionsMax = 32
@@ -133,7 +132,11 @@ export class Connections {
     let failure: unknown
     for (const node of nodes) {
       try {
-        return await NodeSession.open(node.client, { ...identity, database, applicationName }, vouchKey())
+        return await NodeSession.open(
+          node.client,
+          { ...identity, database, applicationName: consoleApplicationName },
+          vouchKey(),
+        )
       } catch (thrown) {
         const error = AllwriteError.from(thrown)
         if (error.sqlState === '28P01' && identity.credentials.kind === 'password')

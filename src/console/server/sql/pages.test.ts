@@ -1,6 +1,6 @@
 import { deepEqual, equal, rejects } from 'node:assert/strict'
 import { test } from 'node:test'
-import { redactConstants } from './redact.ts'
+import { redactConstants } from '../../../core/activity/redact.ts'
 import { linkSessions, selectSessions, type Activity } from './sessions.ts'
 import { SharedPoll } from './shared-poll.ts'
 import { selectStatements, sumStatements, type NodeStatement } from './statements.ts'

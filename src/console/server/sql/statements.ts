@@ -3,18 +3,22 @@
  *
  * @module
  */
+import { internalSqlPattern, isStatementOf } from '../../../core/activity/internal-sql.ts'
+import { quantileMs } from '../../../core/latency.ts'
 import type { Access, ApiError, StatementRow, Statements, StatementsRequest } from '../../api.ts'
 import type { SqlIdentity } from '../access/authenticator.ts'
-import type { Cluster } from '../cluster.ts'
+import type { Cluster, NodeSnapshot } from '../cluster.ts'
 import { statusOf } from '../http/errors.ts'
 import type { Catalog } from './catalog.ts'
 import type { Connections } from './connections.ts'
-import { redactConstants } from './redact.ts'
+import { redactConstants } from '../../../core/activity/redact.ts'
 import { SharedPoll } from './shared-poll.ts'
 
 /** Reading the view loads all query texts from a file on every node, so it is polled less often than the sessions. */
 const reuseMs = 5_000
 const searchReuseMs = 10_000
+/** Allwrite's functions change only with an upgrade. */
+const sourcesReuseMs = 600_000
 /** Each node reports this many statements for each sort order. */
 const statementsPerOrder = 250
 
@@ -54,10 +58,14 @@ const statementsSql = (schema: string): string => `
            sum(s.total_exec_time) AS "totalMs", max(s.max_exec_time) AS "maxMs", sum(s.rows) AS rows,
            sum(s.shared_blks_hit) AS "blocksHit", sum(s.shared_blks_read) AS "blocksRead"
       FROM ${schema}.pg_stat_statements s JOIN pg_database d ON d.oid = s.dbid JOIN pg_roles r ON r.oid = s.userid
-     WHERE s.calls > 0 AND r.rolname NOT IN ('allwrite', 'allwrite_proxy') AND s.query !~ '\\mallwrite[._]'
+     WHERE s.calls > 0 AND r.rolname NOT IN ('allwrite', 'allwrite_proxy') AND s.query !~* $1
      GROUP BY 1, 2, 3)
   SELECT coalesce(json_agg(t), '[]') FROM (
     ${['"totalMs"', '"totalMs" / calls', 'calls', 'rows'].map((order) => `(SELECT * FROM sums ORDER BY ${order} DESC LIMIT ${statementsPerOrder})`).join(' UNION ')}) t`
+
+const sourcesSql = `
+  SELECT coalesce(json_agg(prosrc), '[]') FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang
+   WHERE p.pronamespace = 'allwrite'::regnamespace AND l.lanname IN ('sql', 'plpgsql')`
 
 const createHint = 'Run CREATE EXTENSION pg_stat_statements in the database "postgres".'
 const notLoaded: ApiError = {
@@ -75,6 +83,7 @@ export class StatementStatistics {
   readonly #connections: Connections
   readonly #poll = new SharedPoll<Poll>(reuseMs)
   readonly #search = new SharedPoll<Location | undefined>(searchReuseMs)
+  readonly #sources = new SharedPoll<readonly string[]>(sourcesReuseMs)
 
   constructor(cluster: Cluster, catalog: Catalog, connections: Connections) {
     this.#cluster = cluster
@@ -96,16 +105,22 @@ export class StatementStatistics {
     const results = await Promise.allSettled(
       nodes.map(async (node) => {
         const sql = statementsSql(location.schema)
-        return [
-          node.info.id,
-          await this.#connections.poll<readonly NodeStatement[]>(identity, location.database, sql, [], node),
-        ] as const
+        const rows = await this.#connections.poll<readonly NodeStatement[]>(
+          identity,
+          location.database,
+          sql,
+          [internalSqlPattern],
+          node,
+        )
+        return [node.info.id, [...rows, ...commitsOf(node)]] as const
       }),
     )
     const byNode = new Map(results.flatMap((result) => (result.status === 'fulfilled' ? [result.value] : [])))
     if (byNode.size === 0 && results[0]?.status === 'rejected') throw results[0].reason
     const missingNodes = this.#cluster.snapshot().nodes.flatMap(({ info }) => (byNode.has(info.id) ? [] : [info.id]))
-    return { unavailable: null, statements: sumStatements(byNode), missingNodes }
+    const sources = await this.#sources.get(() => this.#connections.poll(identity, identity.database, sourcesSql))
+    const statements = sumStatements(byNode).filter(({ query }) => !isStatementOf(sources, query))
+    return { unavailable: null, statements, missingNodes }
   }
 
   async #lookIn(identity: SqlIdentity, database: string) {
@@ -132,6 +147,14 @@ export class StatementStatistics {
     return undefined
   }
 }
+
+/** Returns a node's commits as its agent has timed them. The server times only their last step. */
+const commitsOf = ({ counters }: NodeSnapshot): NodeStatement[] =>
+  (counters?.databases ?? []).flatMap(({ database, committed: calls, latency }) => {
+    if (latency === undefined || calls === 0) return []
+    const times = { totalMs: latency.sumMs, maxMs: quantileMs(latency.buckets, 1) ?? 0 }
+    return { database, role: '', query: 'COMMIT', hash: '', calls, ...times, rows: 0, blocksHit: 0, blocksRead: 0 }
+  })
 
 export function sumStatements(byNode: ReadonlyMap<string, readonly NodeStatement[]>): readonly StatementRow[] {
   const groups = new Map<string, [first: NodeStatement, parts: (NodeStatement & { readonly node: string })[]]>()

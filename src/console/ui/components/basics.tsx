@@ -125,8 +125,14 @@ export const Meter = ({ share }: { readonly share: number }): VNode => (
   </span>
 )
 
-/** A shell command with a button that copies it. */
-export function Command({ text }: { readonly text: string }): VNode {
+/** A shell command or a URL, with a button that copies it. */
+export function Command({
+  text,
+  kind = 'command',
+}: {
+  readonly text: string
+  readonly kind?: 'command' | 'URL'
+}): VNode {
   const code = useRef<HTMLElement>(null)
   const [isCopied, setCopied] = useState(false)
   useEffect(() => {
@@ -143,12 +149,12 @@ export function Command({ text }: { readonly text: string }): VNode {
     }
   }
   return (
-    <div class="command">
+    <div class="command" data-kind={kind}>
       <code ref={code}>{text}</code>
       <button
         type="button"
         class="button square quiet"
-        aria-label={isCopied ? 'Copied' : 'Copy command'}
+        aria-label={isCopied ? 'Copied' : `Copy ${kind}`}
         onClick={() => void copy()}
       >
         <Icon name={isCopied ? 'check' : 'copy'} />

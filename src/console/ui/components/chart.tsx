@@ -14,6 +14,8 @@ export interface Series {
   readonly label: string
   /** One value for each time. Null leaves a gap. */
   readonly values: readonly (number | null)[]
+  /** For bars, the number of a `--series-` colour. Default: by the order of the series. */
+  readonly color?: number
 }
 
 /** A moment that is marked by a vertical line, such as a node failure. */
@@ -26,7 +28,7 @@ interface Props {
   readonly title: string
   /** Unix times in ms, ascending. */
   readonly times: readonly number[]
-  /** At most five. */
+  /** At most five lines, or seven bars. */
   readonly series: readonly Series[]
   readonly fromMs: number
   readonly toMs: number
@@ -34,10 +36,16 @@ interface Props {
   readonly markers?: readonly Marker[]
   /** Draws counts as stacked bars. The legend then summarizes a series by its sum instead of its latest value. */
   readonly isBars?: boolean
+  /** Replaces the legend's summary of each series. */
+  readonly summaries?: readonly number[]
+  /** Lets the user select a period by dragging. */
+  readonly onSelect?: (fromMs: number, toMs: number) => void
 }
 
 const dashes = [[], [5, 3], [1.5, 3], [9, 3], [7, 3, 1.5, 3]]
-const tickStepsMs = [5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600].map((seconds) => seconds * 1000)
+const tickStepsMs = [5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 14_400, 21_600, 43_200].map(
+  (seconds) => seconds * 1000,
+)
 const valueSteps = Array.from({ length: 12 }, (_, index) =>
   [1, 2, 5].map((digit) => Number(`${digit}e${index - 2}`)),
 ).flat()
@@ -90,12 +98,18 @@ function lineOf(index: number): uPlot.Series {
   }
 }
 
-const barOf = (index: number): uPlot.Series => ({
-  fill: resolveColor(`series-${index + 1}`),
+const barOf = (color: number): uPlot.Series => ({
+  fill: resolveColor(`series-${color}`),
   width: 0,
   points: { show: false },
-  paths: uPlot.paths.bars!({ size: [0.75, 24], align: 1 }),
+  paths: uPlot.paths.bars!({ size: [0.8, 96], align: 1 }),
 })
+
+function reportSelection(plot: uPlot, { onSelect }: Props): void {
+  const { left, width } = plot.select
+  if (width > 0) onSelect?.(plot.posToVal(left, 'x'), plot.posToVal(left + width, 'x'))
+  plot.setSelect({ left: 0, top: 0, width: 0, height: 0 }, false)
+}
 
 function optionsOf(host: HTMLElement, current: () => Props, onCursor: (index: number | null) => void): uPlot.Options {
   const axis = { stroke: resolveColor('text-faint'), font, ticks: { show: false } }
@@ -107,7 +121,11 @@ function optionsOf(host: HTMLElement, current: () => Props, onCursor: (index: nu
     ms: 1,
     padding: [14, 12, 0, 0],
     legend: { show: false },
-    cursor: { y: false, drag: { x: false, y: false }, points: isBars ? { show: false } : { size: 6 } },
+    cursor: {
+      y: false,
+      drag: { x: current().onSelect !== undefined, y: false, setScale: false, dist: 6 },
+      points: isBars ? { show: false } : { size: 6 },
+    },
     scales: {
       x: { range: () => [current().fromMs, current().toMs] },
       y: { range: (_plot, _min, max) => [0, max > 0 ? max * 1.1 : 1] },
@@ -135,12 +153,13 @@ function optionsOf(host: HTMLElement, current: () => Props, onCursor: (index: nu
       {},
       ...(isBars
         ? current()
-            .series.map((_, index) => barOf(index))
+            .series.map(({ color }, index) => barOf(color ?? index + 1))
             .toReversed()
         : current().series.map((_, index) => lineOf(index))),
     ],
     hooks: {
       setCursor: [(plot) => onCursor(plot.cursor.idx ?? null)],
+      setSelect: [(plot) => reportSelection(plot, current())],
       draw: [(plot) => drawMarkers(plot, current().markers ?? [], markerColor)],
     },
   }
@@ -180,7 +199,7 @@ export function Chart(props: Props): VNode {
       observer.disconnect()
       created.destroy()
     }
-  }, [theme.value, series.length])
+  }, [theme.value, series.length, series.map(({ color }) => color).join()])
   useEffect(() => plot.current?.setData(dataOf(current.current)), [times, series, props.fromMs, props.toMs])
 
   const legendValue = (values: Series['values']): number | null =>
@@ -194,12 +213,12 @@ export function Chart(props: Props): VNode {
           {cursorMs !== undefined && <span class="faint"> at {formatClock(cursorMs)}</span>}
         </h3>
         <dl class="legend">
-          {series.map(({ label, values }, number) => {
-            const value = legendValue(values)
+          {series.map(({ label, values, color }, number) => {
+            const value = (cursor === null ? props.summaries?.[number] : undefined) ?? legendValue(values)
             return (
               <div key={number}>
                 <dt class={series.length === 1 && !isBars ? 'visually-hidden' : undefined} title={label}>
-                  <svg viewBox="0 0 16 4" class={`swatch series-${number + 1}`} aria-hidden="true">
+                  <svg viewBox="0 0 16 4" class={`swatch series-${color ?? number + 1}`} aria-hidden="true">
                     {isBars ? (
                       <path d="M6 2h10" stroke-width="10" />
                     ) : (

@@ -67,4 +67,6 @@ export const periods = [
   [300, '5 min'],
   [900, '15 min'],
   [3600, '1 hour'],
+  [21_600, '6 hours'],
+  [86_400, '1 day'],
 ] as const

@@ -6,7 +6,7 @@
 import type { VNode } from 'preact'
 import { useMemo, useState } from 'preact/hooks'
 import type { Conflicts, NodePairConflicts, Overview, RecentConflict, TableConflicts } from '../../api.ts'
-import { Badge, Card, Empty, Meter, PageHeader, Stat } from '../components/basics.tsx'
+import { Badge, Card, Empty, Meter, Notice, PageHeader, Stat } from '../components/basics.tsx'
 import { Chart, type Series } from '../components/chart.tsx'
 import { Loaded } from '../components/feedback.tsx'
 import { periods, Segmented } from '../components/inputs.tsx'
@@ -20,13 +20,19 @@ const seriesMax = 4
 /** A shorter history is drawn at the right of a chart with this many bars. */
 const stepsMin = 20
 
-const tableName = ({ table }: { readonly table: string }): string => (table === '' ? 'No single table' : table)
+const notTables = new Map(Object.entries({ '': 'Unknown table', schema: 'Schema changes', other: 'Other tables' }))
+const tableName = ({ table }: { readonly table: string }): string => notTables.get(table) ?? table
 const pairName = ({ loser, winner }: Pick<NodePairConflicts, 'loser' | 'winner'>): string =>
   `${loser} lost to ${winner ?? 'another node'}`
 const reasonNames: Readonly<Record<string, string>> = {
   certification: 'Certification',
   brute_force: 'Brute-force abort',
   too_old: 'Too old to certify',
+}
+const reasonMeanings = {
+  certification: 'At COMMIT, the transaction was found to overlap with an earlier commit from another node.',
+  brute_force: 'The transaction held a lock that a commit from another node needed, so its node rolled it back.',
+  too_old: 'The transaction stayed open for so long that it could no longer be checked for conflicts.',
 }
 const reasonName = (reason: string): string => reasonNames[reason] ?? reason
 
@@ -148,6 +154,13 @@ function Details({ conflicts }: { readonly conflicts: Conflicts }): VNode {
           pageSize={10}
         />
       </Card>
+      <Notice tone="neutral" title="Reasons">
+        {Object.entries(reasonMeanings).map(([reason, meaning]) => (
+          <p key={reason}>
+            <b>{reasonName(reason)}:</b> {meaning}
+          </p>
+        ))}
+      </Notice>
       <div class="columns wide-first">
         <Card title="Recent keys" note={isAdmin() ? 'A sample, newest first' : 'Only superusers see key values'}>
           <Table
@@ -191,7 +204,11 @@ export function ConflictsPage({ cluster }: { readonly cluster: Overview }): VNod
           return (
             <>
               <dl class="card stats">
-                <Stat label="Conflicts" value={formatCount(total)} note={`In ${plural(tableCount, 'table')}`} />
+                <Stat
+                  label="Conflicts"
+                  value={formatCount(total)}
+                  note={tableCount === 0 ? 'In this period' : `In ${plural(tableCount, 'table')}`}
+                />
                 <Stat label="Retried transparently" value={formatCount(retried)} note={share(retried)} />
                 <Stat
                   label="Conflict rate"

@@ -16,6 +16,7 @@ import { isReporting, NodeStateBadge } from '../components/node-state.tsx'
 import { Table, type Column } from '../components/table.tsx'
 import { isAdmin } from '../data/client.ts'
 import { capitalize, formatBytes, formatCount, formatDuration, formatRate, formatTime, unknown } from '../format.ts'
+import { ConnectionStrings, Machines } from './machines.tsx'
 
 type Action = Exclude<NodeActionRequest['action'], 'kill'>
 type Request = { readonly action: Exclude<Action, 'add'>; readonly node: string } | { readonly action: 'add' }
@@ -216,6 +217,8 @@ export function NodesPage({ cluster }: Props): VNode {
       <div class="card">
         <Table label="Nodes" columns={columnsOf(cluster, ask)} rows={cluster.nodes} keyOf={({ id }) => id} />
       </div>
+      <Machines cluster={cluster} />
+      <ConnectionStrings cluster={cluster} />
       <Card title="Operations" note="Started from this machine’s console">
         {cluster.operations.length === 0 ? (
           <Empty icon="restart" title="No operations yet">

@@ -16,6 +16,7 @@ import { Pager, Table, type Column } from '../components/table.tsx'
 import { command, isAdmin } from '../data/client.ts'
 import { useQuery } from '../data/hooks.ts'
 import { capitalize, formatCount, formatDuration, formatTime, plural, unknown } from '../format.ts'
+import { explainWait } from './load/waits.ts'
 
 const pageSize = 50
 
@@ -36,14 +37,18 @@ interface Selection {
 const describeBlocker = ({ pid, node }: SessionRow['blockedBy'][number]): string =>
   node === null ? String(pid) : `${pid} on ${node}`
 
-function State({ row: { state, wait } }: { readonly row: SessionRow }): VNode {
+function State({ row: { state, wait, isUnused } }: { readonly row: SessionRow }): VNode {
   const isInTransaction = state?.startsWith('idle in') === true
   return (
     <>
       <Badge tone={state === 'active' ? 'good' : isInTransaction ? 'warn' : 'neutral'}>
-        {capitalize(state ?? 'unknown')}
+        {isUnused ? 'Idle in pool' : capitalize(state ?? 'unknown')}
       </Badge>
-      {wait !== null && state === 'active' && <small class="clip">{wait}</small>}
+      {wait !== null && state === 'active' && (
+        <small class="clip" title={explainWait(wait)}>
+          {wait}
+        </small>
+      )}
     </>
   )
 }
@@ -73,28 +78,29 @@ function columnsOf(nowMs: number, select: (selection: Selection) => void): Colum
   const actions: Column<SessionRow> = {
     title: 'Actions',
     kind: 'actions',
-    cell: (row) => (
-      <div class="toolbar">
-        {row.state === 'active' && (
+    cell: (row) =>
+      !row.isUnused && (
+        <div class="toolbar">
+          {row.state === 'active' && (
+            <button
+              type="button"
+              class="button small"
+              aria-label={`Cancel the query of session ${row.pid}`}
+              onClick={() => select({ row, signal: 'cancel' })}
+            >
+              Cancel
+            </button>
+          )}
           <button
             type="button"
-            class="button small"
-            aria-label={`Cancel the query of session ${row.pid}`}
-            onClick={() => select({ row, signal: 'cancel' })}
+            class="button small risky"
+            aria-label={`Terminate session ${row.pid}`}
+            onClick={() => select({ row, signal: 'terminate' })}
           >
-            Cancel
+            Terminate
           </button>
-        )}
-        <button
-          type="button"
-          class="button small risky"
-          aria-label={`Terminate session ${row.pid}`}
-          onClick={() => select({ row, signal: 'terminate' })}
-        >
-          Terminate
-        </button>
-      </div>
-    ),
+        </div>
+      ),
   }
   return [
     {
@@ -122,14 +128,21 @@ function columnsOf(nowMs: number, select: (selection: Selection) => void): Colum
     {
       title: 'Query',
       kind: 'main',
-      cell: (row) => (
-        <>
-          <button type="button" class={row.state === 'idle' ? 'query faint' : 'query'} onClick={() => select({ row })}>
-            <code>{row.query === '' ? 'No query yet' : row.query}</code>
-          </button>
-          <Blocking row={row} />
-        </>
-      ),
+      cell: (row) =>
+        row.isUnused ? (
+          <span class="faint">No client is using this connection</span>
+        ) : (
+          <>
+            <button
+              type="button"
+              class={row.state === 'idle' ? 'query faint' : 'query'}
+              onClick={() => select({ row })}
+            >
+              <code>{row.query === '' ? 'No query yet' : row.query}</code>
+            </button>
+            <Blocking row={row} />
+          </>
+        ),
     },
     ...(isAdmin() ? [actions] : []),
   ]
@@ -203,7 +216,7 @@ function SessionDialog({ row, signal, onClose }: Selection & { readonly onClose:
 const Counts = ({ counts }: Pick<Sessions, 'counts'>): VNode => (
   <dl class="card stats">
     <Stat label="Sessions" value={formatCount(counts.all)} note="On all nodes" />
-    <Stat label="Active" value={formatCount(counts.active)} note="Running a query" />
+    <Stat label="Active" value={formatCount(counts.active)} note="Running a query or committing" />
     <Stat label="Idle in transaction" value={formatCount(counts.idleInTransaction)} note="May be holding locks" />
     <Stat
       label="Blocked"

@@ -1,11 +1,11 @@
 /**
- * The statements page: `pg_stat_statements`, summed over all nodes.
+ * The statements page: `pg_stat_statements` summed over all nodes, or without it the sampled statements.
  *
  * @module
  */
 import type { VNode } from 'preact'
 import { useState } from 'preact/hooks'
-import type { StatementRow, StatementsRequest } from '../../api.ts'
+import type { ApiError, StatementRow, StatementsRequest } from '../../api.ts'
 import { Empty, Meter, Notice, PageHeader } from '../components/basics.tsx'
 import { Dialog } from '../components/dialog.tsx'
 import { Loaded } from '../components/feedback.tsx'
@@ -13,6 +13,7 @@ import { Search, Segmented } from '../components/inputs.tsx'
 import { Pager, Table, type Column } from '../components/table.tsx'
 import { useQuery } from '../data/hooks.ts'
 import { capitalize, formatCount, formatDuration, formatPercent, unknown } from '../format.ts'
+import { TopLoad } from './load/top.tsx'
 
 const pageSize = 25
 const pollMs = 5_000
@@ -36,7 +37,9 @@ const columnsOf = (allMs: number, select: (row: StatementRow) => void): Column<S
           <code>{row.query}</code>
         </button>
         <small>
-          {row.role}@{row.database}
+          {row.role === ''
+            ? `All write transactions in ${row.database}, including autocommit and the wait for the journal`
+            : `${row.role}@${row.database}`}
         </small>
       </>
     ),
@@ -78,6 +81,43 @@ const StatementDialog = ({ row, onClose }: { readonly row: StatementRow; readonl
   </Dialog>
 )
 
+/** Ranks the statements by their load, which needs no extension. */
+function SampledStatements({ reason }: { readonly reason: ApiError }): VNode {
+  const polled = useQuery('load', { seconds: 3600 }, pollMs)
+  const [selected, select] = useState<string | undefined>(undefined)
+  return (
+    <>
+      <Loaded from={polled}>
+        {(load) =>
+          load.average > 0 ? (
+            <TopLoad
+              load={load}
+              dimension="statement"
+              note="By average active sessions in the last hour"
+              pageSize={pageSize}
+              onSelect={select}
+            />
+          ) : (
+            <div class="card">
+              <Empty icon="statements" title="No statement was sampled in the last hour" />
+            </div>
+          )
+        }
+      </Loaded>
+      <Notice tone="neutral" title="Call counts and exact times need pg_stat_statements">
+        <p>
+          {capitalize(reason.message)}. {reason.hint}
+        </p>
+      </Notice>
+      {selected !== undefined && (
+        <Dialog title="Statement" isWide onClose={() => select(undefined)}>
+          <pre class="code-block">{selected}</pre>
+        </Dialog>
+      )}
+    </>
+  )
+}
+
 export function StatementsPage(): VNode {
   const [filter, setFilter] = useState({ sort: 'totalMs' as Sort, search: '' })
   const [page, setPage] = useState(0)
@@ -89,16 +129,11 @@ export function StatementsPage(): VNode {
   }
   return (
     <>
-      <PageHeader title="Statements" summary="The statistics of pg_stat_statements, summed over all nodes." />
+      <PageHeader title="Statements" summary="The statements that take the most time, on all nodes." />
       <Loaded from={polled}>
         {({ unavailable, statements, total, totalMs, missingNodes }) =>
           unavailable !== null ? (
-            <div class="card">
-              <Empty icon="statements" title={capitalize(unavailable.message)}>
-                {unavailable.detail !== undefined && <p>{unavailable.detail}</p>}
-                {unavailable.hint !== undefined && <p>{unavailable.hint}</p>}
-              </Empty>
-            </div>
+            <SampledStatements reason={unavailable} />
           ) : (
             <>
               {missingNodes.length > 0 && (

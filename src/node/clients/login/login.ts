@@ -119,6 +119,8 @@ export interface SessionStart {
   readonly pooled: string | undefined
   /** The client is another node of the cluster. */
   readonly forwarded: boolean
+  /** True if one of the cluster's own processes has opened the connection. */
+  readonly vouched?: boolean
   /** The SCRAM keys obtained during the login. They let the agent log in as the same role on other nodes. */
   readonly keys: ScramKeys
   /** True if the client connected through a reader endpoint. */
@@ -274,6 +276,7 @@ const startSession = async (
       replicaRole: settings.some(([name]) => name === 'session_replication_role'),
       pooled,
       forwarded,
+      vouched,
       keys,
       reader,
       replication,

@@ -4,7 +4,7 @@
  * Contract
  * 1. Every snapshot in a result was taken after the client's request.
  * 2. If another node does not respond in time, the result names it and has only its last known rows (last-known.ts).
- * 3. Nothing is written, and nothing runs between requests.
+ * 3. Nothing is written, and this module runs nothing between requests.
  * 4. Unless the request names all regions, a region that this node does not wait for (core/topology.ts) has only its last known rows.
  *
  * @module
@@ -62,7 +62,7 @@ interface SnapshotRequest {
 type NamedSnapshot = Snapshot & { readonly names: ObjectNames }
 
 /** Returns a query function that connects on first use, and again after a failure. Losing the connection does not stop the node. */
-const connectOnDemand = ({ server, closing }: NodeServices): Query => {
+export const connectOnDemand = ({ server, closing }: NodeServices): Query => {
   let connection: Promise<{ readonly client: pg.Client; readonly query: Query }> | undefined
   const disconnect = (): void => {
     connection?.then(({ client }) => client.end()).catch(() => undefined)
@@ -81,9 +81,8 @@ const connectOnDemand = ({ server, closing }: NodeServices): Query => {
   }
 }
 
-export const createClusterActivity = (services: NodeServices): ClusterActivity => {
+export const createClusterActivity = (services: NodeServices, query: Query): ClusterActivity => {
   const { node, peers, pidOffset, clients } = services
-  const query = connectOnDemand(services)
   const readers = new Set<number>()
   const databases = new Set<Database>()
   const localRuns = createSharedRuns<Snapshot>()

@@ -1,7 +1,8 @@
-/** Extends pg_stat_activity, pg_locks, pg_blocking_pids() and the signalling functions to the sessions of all nodes (cluster-activity.ts). */
+/** Extends pg_stat_activity, pg_locks, pg_blocking_pids() and the signalling functions to the sessions of all nodes (cluster-activity.ts), and samples the load. */
 import { proxyRole } from '../../../login/proxy-token.ts'
 import { pidsPerMachine, sqlFile, upcallSqlState, type Feature } from '../../feature-api.ts'
-import { createClusterActivity } from './cluster-activity.ts'
+import { connectOnDemand, createClusterActivity } from './cluster-activity.ts'
+import { startLoadSampler } from './load-sampler.ts'
 import { executeRequest } from './requests.ts'
 import { createActivityUpcalls, createResponseDir, responseDirName } from './upcall.ts'
 
@@ -16,9 +17,12 @@ export const activity: Feature = {
     sqlFile('features/activity/global-database.sql'),
   ].join(''),
   start(node) {
-    const cluster = createClusterActivity(node)
+    const serverQuery = connectOnDemand(node)
+    const cluster = createClusterActivity(node, serverQuery)
+    const latestLoad = startLoadSampler(node, serverQuery)
     const dir = createResponseDir(node.server.socketPath)
     return {
+      monitor: () => ({ status: () => ({ load: latestLoad() }) }),
       async serve({ query, onClose, onLost }) {
         const database = { oid: String((await query(oidSql))[0]?.['oid']), query }
         onClose(cluster.addDatabase(database))

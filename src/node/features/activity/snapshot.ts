@@ -3,8 +3,10 @@
  *
  * @module
  */
+import { mayBeInternalSql } from '../../../core/activity/internal-sql.ts'
+import { ownWaitType } from '../../../core/activity/load.ts'
 import { proxyRole } from '../../../login/proxy-token.ts'
-import { agentRole, type LockReport, type NodeServices, type Query } from '../../feature-api.ts'
+import { agentRole, type LockReport, type NodeServices, type Query, type SessionActivity } from '../../feature-api.ts'
 
 /** A row of pg_stat_activity. Only the columns that the agent interprets are listed. */
 export interface Process {
@@ -65,10 +67,27 @@ const snapshotSql = `SELECT json_build_object(
       FROM pg_lock_status()
      WHERE $2 <> 'sessions' AND ($2 = 'locks' OR locktype = 'advisory') AND pid IS DISTINCT FROM allwrite.raw_pg_backend_pid()) l))::text AS snapshot`
 
-/** The statements with which the agent ends an implicit transaction. */
-const agentStatement = /^(?:COMMIT|ROLLBACK)$/
-/** Corresponds to the default of track_activity_query_size. */
-const queryLengthMax = 1_023
+/** Returns the server's text of a session's query, unless that may be one of Allwrite's own statements. */
+export const clientQuery = (query: string, { statement }: SessionActivity): string =>
+  mayBeInternalSql(query) ? statement : query
+
+/** Returns the columns in which a session, as its client sees it, differs from its backend. */
+const clientColumns = ({ state, query }: Process, activity: SessionActivity): object => {
+  const { wait, statement, isBackendBusy, isInTransaction } = activity
+  // The session has turned track_activities off.
+  if (state === 'disabled') return {}
+  if (state !== 'active' && wait !== undefined) {
+    const start = new Date(wait.requestStart).toISOString()
+    const event = { wait_event_type: ownWaitType, wait_event: wait.event }
+    return { state: 'active', query: statement, query_start: start, state_change: start, ...event }
+  }
+  if (state === 'fastpath function call') return { state: 'active', query: statement }
+  const shown = { query: clientQuery(String(query), activity) }
+  if (state !== 'idle in transaction' || shown.query === query) return shown
+  // The server saw the backend between two of the agent's statements, and the commit has proceeded since.
+  if (isBackendBusy) return { ...shown, state: 'active', wait_event_type: null, wait_event: null }
+  return isInTransaction ? shown : { ...shown, state: 'idle', xact_start: null }
+}
 
 export interface SnapshotSources extends Pick<NodeServices, 'node' | 'pidOffset' | 'clients' | 'lockReporters'> {
   readonly query: Query
@@ -83,12 +102,12 @@ export const readSnapshot = async (sources: SnapshotSources, detail: Detail): Pr
   const read = JSON.parse(row?.['snapshot'] ?? '') as Pick<Snapshot, 'nextXid' | 'processes' | 'locks'>
   const processes = read.processes.map((process): Process => {
     const pid = process.pid - pidOffset
-    const { address, implicitStatement } = clients.get(pid) ?? {}
-    const showsAgent = implicitStatement !== undefined && agentStatement.test(String(process['query']))
+    const client = clients.get(pid)
+    const [address, activity] = [client?.address, client?.activity?.()]
     return {
       ...process,
       ...(address && { client_addr: address.host, client_port: address.port }),
-      ...(showsAgent && { query: Buffer.from(implicitStatement.slice(0, queryLengthMax)).toString() }),
+      ...(activity && { ...clientColumns(process, activity), client_kind: activity.client }),
       ...((earlierReaders.has(pid) || readers.has(pid)) && { wait_event_type: null, wait_event: null }),
     }
   })

@@ -61,7 +61,8 @@ export function sequenceHooks(session: SessionHandle, ranges: SessionSequences):
       const statements = plans.map(({ statement }) => statement)
       const retryable = session.state === 'idle' && statements.every((statement) => statement?.kind !== 'begin')
       for (;;) {
-        if (await waitOrCancel(session, ranges.bring(statements, searchPath(), retryable))) return 'cancelled'
+        if (await waitOrCancel(session, 'Sequence', ranges.bring(statements, searchPath(), retryable)))
+          return 'cancelled'
         if (!hasOldBounds(session)) return undefined
         session.work.boundsMs = performance.now()
         const answer = await session.call('see_bounds', [])

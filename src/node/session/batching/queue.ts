@@ -62,6 +62,15 @@ export class BatchQueues {
     return !this.#hasRemoteReservation() && this.#tables.allow(targets)
   }
 
+  /** Finds a session's statement. Once its batch is running, `leader` is the session whose backend runs it. */
+  find(core: Core): { readonly leader?: Core } | undefined {
+    for (const queue of this.#batchQueues.values()) {
+      const found = queue.find(core)
+      if (found) return found
+    }
+    return undefined
+  }
+
   /**
    * Queues a statement. Resolves when it has committed and its response is ready, or when it must run alone. @param
    * settings the settings of its session
@@ -113,6 +122,12 @@ class Queue {
       this.#waiting.push({ member, cancelled: false, resolve, reject })
       if (!this.#busy) this.#next()
     })
+  }
+
+  find(core: Core): ReturnType<BatchQueues['find']> {
+    const isWanted = ({ member }: Waiting): boolean => member.core === core
+    for (const { members, leader } of this.#groups) if (members.some(isWanted)) return { leader: leader.member.core }
+    return this.#waiting.some(isWanted) ? {} : undefined
   }
 
   /** Cancels a statement. If its batch is running, the batch is interrupted and the other statements run alone. */

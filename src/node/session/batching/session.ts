@@ -148,9 +148,8 @@ export class SessionBatching {
   }
 
   async #join(member: BatchedStatement): Promise<boolean> {
-    const { client } = this.#core.options
-    if (client) client.implicitStatement = member.statement.text
     const core = this.#core
+    core.request.recordStatement(member.statement)
     if (core.settings.current === undefined) await core.settings.refresh()
     const settings = core.settings.current
     if (settings === undefined || this.#batching === undefined) return false
@@ -169,7 +168,9 @@ export class SessionBatching {
     const forwarding = this.#batching?.visits
     const affinityNode = forwarding?.affinityNodeOf(member)
     if (forwarding === undefined || affinityNode === undefined) return undefined
+    this.#core.waitsFor = 'Forward'
     const { shared, position } = (await forwarding.run(member, affinityNode, settings)) ?? {}
+    this.#core.waitsFor = undefined
     if (position !== undefined) this.#consistency.atLeast(position)
     else if (this.#consistency.due) await this.#consistency.beforeRequest(undefined)
     return shared

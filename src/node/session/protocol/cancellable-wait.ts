@@ -5,6 +5,7 @@
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
+import type { AgentWait } from '../../../core/activity/load.ts'
 import { sumDurationTerms } from '../../../core/duration.ts'
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import { errorFrame } from './errors.ts'
@@ -21,8 +22,11 @@ export const whenCancelled = (session: SessionHandle): Promise<'cancelled'> =>
  * transaction has failed, and the caller must send nothing. The awaited operation continues in the background.
  * @throws as Core.exchange
  */
-export async function waitOrCancel(session: SessionHandle, waited: Promise<void>): Promise<boolean> {
-  const outcome = await Promise.race([waited, whenCancelled(session)]).finally(() => (session.onCancel = undefined))
+export async function waitOrCancel(session: SessionHandle, event: AgentWait, waited: Promise<void>): Promise<boolean> {
+  session.waitsFor = event
+  const outcome = await Promise.race([waited, whenCancelled(session)]).finally(
+    () => (session.onCancel = session.waitsFor = undefined),
+  )
   return outcome === 'cancelled' && fail(session, errorFrame(cancelledError()))
 }
 
@@ -65,6 +69,7 @@ export async function waitAsForLock(session: SessionHandle, waited: Promise<void
   const over = new AbortController()
   const after = <T>(ms: number, value: T): Promise<T> => delay(Math.max(0, ms), value, { signal: over.signal })
   const ends = [waited.then(() => undefined), whenCancelled(session).then(() => cancelledError())]
+  session.waitsFor = 'Reservation'
   try {
     let idleMsMax = Infinity
     if ((await Promise.race([...ends, after(briefMs, 'long')])) === 'long') {
@@ -91,7 +96,7 @@ export async function waitAsForLock(session: SessionHandle, waited: Promise<void
     session.onCancel = undefined
     return error !== undefined && (await fail(session, errorFrame(error)))
   } finally {
-    session.onCancel = undefined
+    session.onCancel = session.waitsFor = undefined
     over.abort()
   }
 }

@@ -233,6 +233,7 @@ export class FastPath implements RoundTripListener {
       core.recordEarlyPosition()
       for (const plan of plans) recordEffects(core, plan)
     }
+    core.request.recordStatement(plans[0]?.statement)
     core.reportReadOnlySetting()
     this.#running = true
     channel.startRoundTrip(options, this)

@@ -283,6 +283,10 @@ export class FakeNodeApi implements NodeApi {
 
   countRetry(): void {}
 
+  countAbort(): void {}
+
+  commitWaitOf(): undefined {}
+
   discardNonce(nonce: string): void {
     if (!this.nonces.delete(nonce)) throw new Error(`no such nonce: ${nonce}`)
   }
@@ -389,6 +393,8 @@ export async function connectThroughSession(
         walPassed: () => options.nodeApi.walPassed(),
         captureNonce: () => options.nodeApi.captureNonce(),
         countRetry: () => undefined,
+        countAbort: () => undefined,
+        commitWaitOf: () => undefined,
         discardNonce: (nonce) => options.nodeApi.discardNonce(nonce),
         submit: (submission) => options.nodeApi.submit(submission),
         writes: (one) => options.nodeApi.writes(one),

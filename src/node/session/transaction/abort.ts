@@ -53,7 +53,7 @@ const crowding = (): number => Math.max(1, (loadavg()[0] ?? 0) / availableParall
 
 /** The session whose transactions are aborted. Implemented in core.ts. */
 export interface Abortable {
-  readonly options: Pick<SessionOptions, 'log' | 'cancelBackend' | 'passCancel' | 'terminateBackend'>
+  readonly options: Pick<SessionOptions, 'nodeApi' | 'log' | 'cancelBackend' | 'passCancel' | 'terminateBackend'>
   readonly backendPid: number
   readonly channel: Channel
   /** Resolves when the backend connection has closed. */
@@ -161,6 +161,7 @@ export class BruteForceAbort {
   }
 
   #begin(conflict: Conflict): Promise<void> {
+    this.#core.options.nodeApi.countAbort(conflict)
     let resolve: () => void = () => undefined
     const done = new Promise<void>((settle) => {
       resolve = settle

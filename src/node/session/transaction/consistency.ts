@@ -135,13 +135,14 @@ export class Consistency {
     }
     const timer = setTimeout(() => stop(behindError(msMax)), msMax)
     core.onCancel = () => stop(cancelledError())
+    core.waitsFor = 'CatchUp'
     try {
       await wait(giveUp.signal)
     } catch (thrown) {
       if (!giveUp.signal.aborted) throw thrown
     } finally {
       clearTimeout(timer)
-      core.onCancel = undefined
+      core.onCancel = core.waitsFor = undefined
     }
     core.assertAlive()
   }

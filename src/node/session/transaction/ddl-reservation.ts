@@ -47,7 +47,7 @@ export class DdlReservation {
       if (acquiring === undefined) continue
       if (await waitAsForLock(session, acquiring)) return true
       // One server would not wait here, so the session's timeouts do not apply.
-      if (await waitOrCancel(session, session.reservation.waitForMigrations())) return true
+      if (await waitOrCancel(session, 'Reservation', session.reservation.waitForMigrations())) return true
     }
     return false
   }

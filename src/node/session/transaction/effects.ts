@@ -20,8 +20,6 @@ const cursorCommands: ReadonlySet<string> = new Set(['FETCH', 'MOVE', 'CLOSE CUR
 
 export function recordEffects(core: Core, plan: Plan): void {
   const { changes, statement } = plan
-  const { client } = core.options
-  if (client) client.implicitStatement = core.state === 'implicit' ? statement?.text : undefined
   if (isJournaled(plan)) core.work.journaled = true
   if (plan.kind === 'savepoint') core.work.savepoints = savepointsAfter(core.work.savepoints, plan.statement)
   // A failed statement may have paused the transaction's streaming, which `unseen_writes()` resumes.

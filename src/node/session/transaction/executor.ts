@@ -91,6 +91,7 @@ export abstract class Execution {
 
   /** Executes a plan. A defined result ends the request. */
   protected execute(plan: Plan): Steps {
+    this.core.request.recordStatement(plan.statement)
     const { state } = this.core
     switch (plan.kind) {
       case 'run':
@@ -312,7 +313,8 @@ async function waitAndSend(
   send: Send,
 ): Promise<RoundTripResult | undefined> {
   const { opensImplicit, holds, wrapped = plans } = sending
-  if (catchesUp(core, plans) && (await waitOrCancel(core, catchUpBriefly(core.options.nodeApi)))) return undefined
+  if (catchesUp(core, plans) && (await waitOrCancel(core, 'CatchUp', catchUpBriefly(core.options.nodeApi))))
+    return undefined
   if (isDelayed(core, plans)) {
     for (const hook of core.hooks.beforeStatements) {
       const failed = await hook(plans)

@@ -168,6 +168,7 @@ async function mayRunAgain(
   const { nodeApi, random = Math.random } = core.options
   const cancel = new AbortController()
   core.onCancel = () => cancel.abort()
+  core.waitsFor = result.kind === 'behind' ? 'CatchUp' : 'ConflictRetry'
   try {
     if (result.kind === 'behind') {
       const again = await catchUpAfterError(core, cancel.signal)
@@ -182,7 +183,7 @@ async function mayRunAgain(
   } catch (thrown) {
     if (!cancel.signal.aborted) throw thrown
   } finally {
-    core.onCancel = undefined
+    core.onCancel = core.waitsFor = undefined
   }
   return wanted(core, cancel.signal)
 }

@@ -379,6 +379,7 @@ async function restored(session: PooledSession, unit: RecordedRequest, was: Buff
 export function failMismatchedReplay(session: PooledSession): Promise<void> {
   if (!session.conflicts.any) return lose(session, differsError())
   session.steering.recordReportedConflict()
+  session.context.failedReplays++
   return lose(session, session.conflicts.mismatchError())
 }
 

@@ -88,7 +88,7 @@ export function originalIntegers(was: Buffer, now: Buffer): Map<string, string> 
  */
 const tableQuery = (
   table: number,
-): string => `SELECT pg_catalog.format('%I.%I', n.nspname, c.relname), (SELECT pg_catalog.json_object_agg(a.attnum, pg_catalog.quote_ident(a.attname))
+): string => `SELECT pg_catalog.format('%I.%I', n.nspname, c.relname) AS allwrite_table, (SELECT pg_catalog.json_object_agg(a.attnum, pg_catalog.quote_ident(a.attname))
     FROM pg_catalog.pg_attribute AS a WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = '' AND a.attidentity <> 'a')
   FROM pg_catalog.pg_class AS c JOIN pg_catalog.pg_namespace AS n ON n.oid = c.relnamespace
  WHERE c.oid = ${table} AND c.relkind = 'r' AND NOT c.relhasrules

@@ -29,7 +29,7 @@ const setsRouting =
   /\bset\s+(?:local\s+|session\s+)?"?allwrite"?\."?routing"?\s*(?:=|\bto\b)\s*(?:'((?:[^']|'')*)'|(\w+))/i
 
 /** Asks for the defaults of a pool key's sessions that affect their routing. */
-export const routingDefaultsQuery = `SELECT pg_catalog.current_setting('${routingName}', true), pg_catalog.current_setting('${isolationName}')`
+export const routingDefaultsQuery = `SELECT pg_catalog.current_setting('${routingName}', true) AS allwrite_routing, pg_catalog.current_setting('${isolationName}')`
 
 /** Implemented in session/session.ts. */
 interface RoutedSession {

@@ -33,6 +33,8 @@ export interface SessionContext {
    */
   readonly outcome: (connection: ServerConnection) => Promise<number | undefined>
   readonly counts: FailoverCounts
+  /** How many of the replays in `counts.masked` returned different results. */
+  failedReplays: number
   readonly log: PoolLog
 }
 

@@ -114,6 +114,7 @@ async function change(
  */
 const catchUp = (level: string | undefined): readonly string[] => [
   "SET allwrite.consistency TO 'cluster'",
-  'SELECT 1',
+  // The alias keeps it apart from clients' queries in pg_stat_statements.
+  'SELECT 1 FROM (SELECT) AS allwrite_catch_up',
   level === undefined ? 'RESET allwrite.consistency' : `SET allwrite.consistency TO ${quoteString(level)}`,
 ]

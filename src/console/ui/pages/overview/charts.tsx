@@ -1,5 +1,5 @@
 /**
- * The overview's charts of throughput, latency, conflicts and lag. Node failures are marked on each of them.
+ * The overview's charts of throughput, latency, conflicts, lag, CPU and disk space. Node failures are marked on each of them.
  *
  * @module
  */
@@ -19,7 +19,7 @@ interface Props {
 }
 
 export function Charts({ history, events, nowMs }: Props): VNode {
-  // The overview changes more often than the history, and redrawing four charts is its most expensive part.
+  // The overview changes more often than the history, and redrawing the charts is its most expensive part.
   return useMemo(() => {
     const toMs = history.time.at(-1) ?? nowMs
     const shared = {
@@ -54,6 +54,18 @@ export function Charts({ history, events, nowMs }: Props): VNode {
           title="Largest lag, in journal entries"
           format={formatRate}
           series={[{ label: 'Lag', values: history.lag }]}
+        />
+        <Chart
+          {...shared}
+          title="CPU of the busiest machine"
+          format={(percent) => `${formatRate(percent)}%`}
+          series={[{ label: 'CPU', values: history.cpuPercent }]}
+        />
+        <Chart
+          {...shared}
+          title="Least free disk space, in GiB"
+          format={formatRate}
+          series={[{ label: 'Free', values: history.diskFreeBytes.map((bytes) => bytes && bytes / 2 ** 30) }]}
         />
       </div>
     )

@@ -18,7 +18,7 @@ import { Events } from './events.tsx'
 import { ClusterFigures, DemoPanel } from './figures.tsx'
 import { Topology } from './topology.tsx'
 
-function healthOf({ state, paused, nodes, machines, journal }: Overview): readonly [Tone, string] {
+function healthOf({ state, paused, nodes, machines, journal, warnings }: Overview): readonly [Tone, string] {
   if (isDisconnected.value) return ['neutral', 'State unknown']
   if (state !== 'up') return ['warn', state === 'starting' ? 'Starting' : 'Stopping']
   const serving = nodes.filter((node) => node.state === 'serving').length
@@ -26,8 +26,9 @@ function healthOf({ state, paused, nodes, machines, journal }: Overview): readon
   if (journal.problem !== null) return ['bad', 'The journal has a problem']
   if (paused) return ['warn', 'Paused']
   if (serving < nodes.length) return ['warn', `Degraded: ${serving} of ${nodes.length} nodes serving`]
-  return machines.some((machine) => machine.state === 'away')
-    ? ['warn', 'Degraded: a machine is unreachable']
+  if (machines.some((machine) => machine.state === 'away')) return ['warn', 'Degraded: a machine is unreachable']
+  return warnings.some(({ id }) => id === 'one-vote' || id === 'quorum')
+    ? ['warn', 'Serving, but the quorum is at risk']
     : ['good', 'Healthy']
 }
 
