@@ -1,20 +1,26 @@
 #!/usr/bin/env node
 /**
- * Measures how much write throughput an open web console costs.
+ * Measures how much write throughput an open web console costs, and how much CPU time load sampling costs.
  *
  *   npm run build && node bench/console.mjs --rounds 10 --seconds 10
+ *   npm run build && node bench/console.mjs --sampling
  *
  * pgbench's simple-update script runs through the cluster endpoint, in turn with a closed console and with each page open.
  * A viewer follows the event stream and polls its page every two seconds, as the browser application does. No browser
  * runs, because it would usually be on another machine. Each figure is the median over the rounds.
+ *
+ * With --sampling, the clients alternate between being idle and sleeping, each in a different statement. Neither uses the
+ * CPU, but only sleeping sessions make the agents query their servers and send samples. The difference in the CPU time
+ * of all the cluster's processes is therefore the cost of sampling, without the noise of a workload.
  */
-import { writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
 import { ConsoleClient } from '../dist/test/full/console-client.js'
 import { withClient } from '../dist/testing/client.js'
 import { startCluster } from '../dist/testing/cluster.js'
+import { processesOf } from '../dist/testing/processes.js'
 import { run } from '../dist/testing/tools.js'
 import { median } from './median.mjs'
 
@@ -25,7 +31,8 @@ const { values: options } = parseArgs({
     clients: { type: 'string', default: '8' },
     nodes: { type: 'string', default: '3' },
     viewers: { type: 'string', default: '1' },
-    pages: { type: 'string', default: 'history,conflicts,sessions,statements' },
+    pages: { type: 'string', default: 'history,load,conflicts,sessions,statements' },
+    sampling: { type: 'boolean', default: false },
   },
 })
 const pollMs = 2_000
@@ -62,8 +69,52 @@ const measure = async (cluster, client, page) => {
   return rate
 }
 
-const cluster = await startCluster({ nodes: Number(options.nodes), fsync: true })
-try {
+/** Returns the user and system time of the cluster's processes and their exited children, in ms. See proc_pid_stat(5). */
+const cpuMs = (cluster) =>
+  processesOf(cluster.dir, [cluster.pid])
+    .flatMap(({ pid }) => {
+      try {
+        return readFileSync(`/proc/${pid}/stat`, 'utf8').split(') ').at(-1).split(' ').slice(11, 15)
+      } catch {
+        return []
+      }
+    })
+    .reduce((sum, ticks) => sum + 10 * Number(ticks), 0)
+
+/** Returns the CPU time that the cluster uses in one second, in ms. */
+const cpuRate = async (cluster) => {
+  // Let the samples of the previous phase pass.
+  await delay(2_000)
+  const [before, start] = [cpuMs(cluster), performance.now()]
+  await delay(1000 * Number(options.seconds))
+  return (1000 * (cpuMs(cluster) - before)) / (performance.now() - start)
+}
+
+const measureSampling = async (cluster) => {
+  const viewer = await ConsoleClient.byLink(cluster)
+  const clients = []
+  for (let index = 0; index < Number(options.clients); index++)
+    clients.push(await cluster.connect(1 + (index % Number(options.nodes))))
+  const rounds = []
+  for (let round = 0; round < Number(options.rounds); round++) {
+    const idle = await cpuRate(cluster)
+    const sleeps = clients.map((client, index) =>
+      client.query(`select pg_sleep(${Number(options.seconds) + 3}) as client_${index}`),
+    )
+    const [sampled] = await Promise.all([cpuRate(cluster), ...sleeps])
+    rounds.push({ idle, cost: sampled - idle })
+  }
+  await Promise.all(clients.map((client) => client.end()))
+  if ((await viewer.get('load')).average === 0) throw new Error('no session was sampled')
+  const costs = rounds.map(({ cost }) => cost)
+  const range = `${Math.min(...costs).toFixed(1)} to ${Math.max(...costs).toFixed(1)}`
+  console.log(`idle      ${median(rounds.map(({ idle }) => idle)).toFixed(1)} ms of CPU time per second`)
+  console.log(
+    `sampling  ${median(costs).toFixed(1)} ms more (${range}): ${(median(costs) / 10).toFixed(2)} % of one core`,
+  )
+}
+
+const measurePages = async (cluster) => {
   const pages = ['closed', ...options.pages.split(',')]
   if (pages.includes('statements')) {
     writeFileSync(join(cluster.dir, 'postgresql.conf'), "shared_preload_libraries = 'pg_stat_statements'\n")
@@ -90,6 +141,11 @@ try {
       `${page.padEnd(11)} ${median(rounds.map((rates) => rates[page])).toFixed(0)} tps  ${page === 'closed' ? '' : cost}`,
     )
   }
+}
+
+const cluster = await startCluster({ nodes: Number(options.nodes), fsync: true })
+try {
+  await (options.sampling ? measureSampling(cluster) : measurePages(cluster))
 } finally {
   await cluster[Symbol.asyncDispose]()
 }
