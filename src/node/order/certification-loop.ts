@@ -109,7 +109,7 @@ export const runCertificationLoop = async (options: CertificationLoopOptions): P
     }
     const isOwn = entry.node === options.node && entry.incarnation === options.incarnation
     const own = isOwn ? options.groups.take(entry.number) : undefined
-    if (own !== undefined && committed.length < results.length) recordResults(own, results)
+    if (own !== undefined) recordResults(own, results)
     return { position: at, entry, committed, own, byteLength }
   }
 
