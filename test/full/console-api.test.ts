@@ -154,7 +154,8 @@ void describe('the console of one machine', { skip: needsCluster }, () => {
       ])
     } finally {
       process.kill(journal, 'SIGCONT')
-      await done.finally(() => Promise.all(clients.map((client) => client.end())))
+      await done
+      await Promise.all(clients.map((client) => client.end()))
     }
     assert.doesNotMatch(JSON.stringify(await monitor.get('load')), /sécret|allwrite\./)
     for (const query of ['by=table', 'seconds=86401', 'to=yesterday'])
@@ -188,7 +189,11 @@ void describe('the console of one machine', { skip: needsCluster }, () => {
       await withClient(cluster.url.replace(/postgres$/, 'pgbouncer'), async (pool) => {
         await pool.query('PAUSE')
         const waiting = client.query('select 1')
-        await loadOf(admin, 'Allwrite: Pool', { role: 'postgres', database }).finally(() => pool.query('RESUME'))
+        try {
+          await loadOf(admin, 'Allwrite: Pool', { role: 'postgres', database })
+        } finally {
+          await pool.query('RESUME')
+        }
         await waiting
       })
     })

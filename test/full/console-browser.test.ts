@@ -290,7 +290,7 @@ describe('the web console in a browser', { skip: needsCluster || needsBrowser },
       await page.getByRole('listitem', { name: button, exact: true }).getByText('Done', { exact: true }).waitFor()
     }
     await act('Send writes to n2')
-    assert.match(await cluster.command(['write-node']), /postgres\s+n2/)
+    assert.match(await cluster.command(['write-node']), /n2 is the write node of "postgres"/)
     await act('Drain n2')
     await rowWith(page, 'Nodes', 'n2').getByText('Drained').waitFor()
     await act('Undrain n2')

@@ -14,11 +14,12 @@ import type { StatementNames } from './names.ts'
 /** Corresponds to the default of track_activity_query_size. */
 const lengthMax = 1_023
 
+const poolSql =
+  /^(?:DISCARD SEQUENCES$|SELECT (?:allwrite\.open_connection\(|1 FROM \(SELECT\) AS allwrite_|pg_catalog\..{0,60} AS allwrite_))/
 const setSequenceValues = `SET ${sequenceValuesName} `
 
-/** Returns true for the statements that a pool sends after those of its client. */
-const isFromPool = (sql: string): boolean =>
-  isPoolQuery(sql) || sql === 'DISCARD SEQUENCES' || sql.startsWith(setSequenceValues)
+/** Returns true for the statements that a pool sends before and after those of its client. */
+const isFromPool = (sql: string): boolean => isPoolQuery(sql) || poolSql.test(sql) || sql.startsWith(setSequenceValues)
 
 interface Session {
   readonly pooled: string | undefined
