@@ -83,7 +83,13 @@ export {
 export type { KeyChanges } from './order/key-changes.ts'
 export type { Order } from './order/order.ts'
 export type { Counts } from './order/outcome-counters.ts'
-export { createRowTracker, type ConditionalWrite, type TableIdentity } from './order/row-tracker.ts'
+export {
+  createRowTracker,
+  rowValuesOf,
+  type RowValues,
+  type ConditionalWrite,
+  type TableIdentity,
+} from './order/row-tracker.ts'
 export type { SpeculativeApplyRequest } from './order/submissions.ts'
 
 export { postgresError } from './server/postgres-error.ts'

@@ -209,6 +209,38 @@ test('an undo of several transactions does not discard one between them', { skip
   assert.deepEqual(await rowsOf('counter'), ['(1,12)', '(2,0)'])
 })
 
+test('a later change is a conflict even if the row has the same values again', { skip }, async () => {
+  await client.query(`create table ticket (id int primary key, status text, n int check (n >= 0));
+    insert into ticket select g, 'open', 0 from generate_series(1, 4) g`)
+  const first = await commit(`update ticket set status = 'void' where id < 4`)
+  await client.query(`update ticket set status = 'paid' where id in (1, 4); delete from ticket where id = 2`)
+  await client.query(`update ticket set status = 'void', n = 1 where id < 4; insert into ticket values (2, 'void', 2)`)
+  const second = await commit(`update ticket set status = 'void' where id = 4`)
+  await client.query('alter table ticket drop constraint ticket_n_check, disable trigger user')
+  assert.equal((await conflictsOf('undo_preview($1)', first)).length, 2)
+  assert.match((await skipping(`${first} ${second}`)).join(), /^(?:the row was written again at position \d+,?){2}$/)
+  assert.deepEqual(await rowsOf('ticket'), ['(1,void,1)', '(2,void,2)', '(3,open,1)', '(4,paid,0)'])
+})
+
+test('a repeated undo changes nothing, even in a table without a key', { skip }, async () => {
+  await client.query('create table tally (n int); insert into tally values (1), (1), (2)')
+  for (const mistake of ['delete from tally where n = 1', 'insert into tally values (2)']) {
+    const id = await commit(mistake)
+    await undo(id)
+    assert.equal(await outcomeOf(undo(id)), '55000')
+    await skipping(id)
+    assert.deepEqual(await rowsOf('tally'), ['(1)', '(1)', '(2)'])
+  }
+})
+
+test('the list of transactions shows no password', { skip }, async () => {
+  await client.query(`create role clerk password 'secret'`)
+  assert.match(
+    String(await column(`select ddl from allwrite.find_transactions(max_count => 1)`)),
+    /clerk password \?$/i,
+  )
+})
+
 test('an undo violates no constraint, and does not cascade to later rows', { skip }, async () => {
   await client.query(`
     create table person (id int primary key, email text unique, seat int unique deferrable, low int, high int, check (low <= high));

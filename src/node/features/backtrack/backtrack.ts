@@ -19,6 +19,7 @@ import { candidateKeys, readRowHistory, type KeyColumn, type KeyTexts } from './
 import { changedTables, previewBacktrack, computeCompensatingChanges, type Scanner, type TableId } from './scans.ts'
 import { stageCompensatingChanges, stageKeys } from './staging.ts'
 import { resolveBacktrackTarget, findBacktrackRange, type BacktrackRange, type Target } from './timeline.ts'
+import { watchLaterChanges } from './undo/later-changes.ts'
 import { rejectLaterDdl } from './undo/later-ddl.ts'
 import { readReversal, stageWrites, type TransactionId } from './undo/reversal.ts'
 import { listTransactions, type TransactionFilter } from './undo/transactions.ts'
@@ -137,16 +138,16 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
     await options.catchUp()
     const { request, filter, transactions = [], after, hasOidColumn } = upcall
     const only = upcall.tables ?? undefined
-    if (after !== undefined) {
-      const to = options.applied()
-      await rejectLaterDdl(options, { after, to, tables: only, hasOidColumn })
-      return { after: to }
-    }
     const known = await readRange()
     if (filter !== undefined) return { rows: await listTransactions(options, known, filter, only) }
-    const { writes, ...plan } = await readReversal(options, known, transactions, only)
-    await copyIn(client, 'COPY allwrite.row_change FROM STDIN', stageWrites(request, writes))
-    return plan
+    const reversal = await readReversal(options, known, transactions, only)
+    if (after === undefined) {
+      await copyIn(client, 'COPY allwrite.row_change FROM STDIN', stageWrites(request, reversal.writes))
+      return { after: reversal.after, tables: reversal.tables }
+    }
+    const [to, later] = [options.applied(), watchLaterChanges(reversal)]
+    await rejectLaterDdl(options, { after, to, tables: only, hasOidColumn }, later.observe)
+    return { after: to, conflicts: later.conflicts() }
   }
 
   const answerOf = async (client: pg.Client, upcall: Question): Promise<object> => {

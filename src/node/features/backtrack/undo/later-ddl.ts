@@ -11,6 +11,7 @@ import {
   parseJournaled,
   readCommittedChanges,
   unwrap,
+  type ChangeVisitor,
   type Transaction,
 } from '../../../feature-api.ts'
 import { calledBy, keepsTables } from '../crossable-ddl.ts'
@@ -19,7 +20,8 @@ import { concernsTables, cut, wantedOf, type Range, type Scanner, type TableId }
 /** The forms of ALTER TABLE that keep the rows and columns. An undo checks its rows against the constraints that exist then. */
 const harmlessAlterations: ReadonlySet<unknown> = new Set(
   `AddConstraint ValidateConstraint ColumnDefault SetNotNull DropNotNull SetStatistics SetRelOptions ResetRelOptions ChangeOwner
-   AttachPartition EnableRowSecurity DisableRowSecurity EnableTrig DisableTrig`
+   AttachPartition EnableRowSecurity DisableRowSecurity EnableTrig DisableTrig EnableTrigUser DisableTrigUser EnableTrigAll DisableTrigAll
+   DropConstraint`
     .split(/\s+/)
     .map((name) => `AT_${name}`),
 )
@@ -67,8 +69,15 @@ const crossed = (what: string, { position }: Transaction): AllwriteError =>
     hint,
   })
 
-/** @throws AllwriteError unsupported if the range has such a change, or if one of the tables no longer exists */
-export async function rejectLaterDdl(scanner: Scanner, { after, to, tables = [], hasOidColumn }: Range): Promise<void> {
+/**
+ * @param change receives the tables' row changes, so that the range is read only once
+ * @throws AllwriteError unsupported if the range has such a change, or if one of the tables no longer exists
+ */
+export async function rejectLaterDdl(
+  scanner: Scanner,
+  { after, to, tables = [], hasOidColumn }: Range,
+  change: ChangeVisitor['change'],
+): Promise<void> {
   for (const [schema, name] of tables) {
     if (scanner.schema.tableHash(`${schema}.${name}`) !== undefined) continue
     throw new AllwriteError(
@@ -80,7 +89,7 @@ export async function rejectLaterDdl(scanner: Scanner, { after, to, tables = [],
   const concerns = concernsTables(scanner, tables)
   await readCommittedChanges(scanner, after, to, {
     wants: wantedOf(tables),
-    change: () => undefined,
+    change,
     truncate(transaction, { schema, name }) {
       throw crossed(`TRUNCATE of table "${schema}.${name}"`, transaction)
     },

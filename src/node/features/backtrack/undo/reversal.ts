@@ -30,6 +30,9 @@ export interface Reversal {
   readonly after: Position
   readonly tables: readonly TableId[]
   readonly writes: Iterable<ConditionalWrite>
+  /** By table name. */
+  readonly identities: ReadonlyMap<string, TableIdentity>
+  readonly isSelected: (transaction: Transaction) => boolean
 }
 
 /** These limits keep an undo within about 500 MB of the agent's memory. */
@@ -72,7 +75,7 @@ function checkIds(ids: readonly TransactionId[], found: ReadonlySet<number>): vo
     if (id.index === null ? found.size === 0 : !found.has(id.index))
       throw invalid(
         `transaction ${idText(id)} does not exist, or changed nothing in this database`,
-        'List the transactions with "allwrite transactions" or allwrite.find_transactions().',
+        'List the transactions with "allwrite transactions" or allwrite.find_transactions(). The commands use the database postgres, unless you pass --database.',
       )
     if (id.index === null && found.size > 1) {
       const choices = [...found].map((index) => idText({ ...id, index }))
@@ -103,17 +106,22 @@ export async function readReversal(
   if (first <= range.earliest) throw beyond(`transaction ${first}`, range)
   const isWanted = wantedOf(only)
   const tables: TableId[] = []
+  const identities = new Map<string, TableIdentity>()
+  const idOf = ({ position, index }: Transaction): TransactionId | undefined =>
+    byPosition.get(position)?.find((id) => (id.index ?? index) === index)
   const tracker = createRowTracker((relation) => {
     tables.push([relation.schema, relation.name])
-    return identityOf(scanner, relation)
+    const identity = identityOf(scanner, relation)
+    identities.set(tableName(relation.schema, relation.name), identity)
+    return identity
   })
   for (const [position, named] of byPosition) {
     const at = await resolveBacktrackTarget(scanner, { position }, range)
     const found = new Set<number>()
     let refusal: AllwriteError | undefined
-    const selected = ({ index }: Transaction): TransactionId | undefined => {
-      found.add(index)
-      return named.find((id) => (id.index ?? index) === index)
+    const selected = (transaction: Transaction): TransactionId | undefined => {
+      found.add(transaction.index)
+      return idOf(transaction)
     }
     const refuse = (transaction: Transaction, what: string): void => {
       const id = selected(transaction)
@@ -132,7 +140,13 @@ export async function readReversal(
     checkIds(named, found)
     if (refusal !== undefined) throw refusal
   }
-  return { after: toPosition(first - 1), tables, writes: tracker.writes('reverse') }
+  return {
+    after: toPosition(first - 1),
+    tables,
+    writes: tracker.writes('reverse'),
+    identities,
+    isSelected: (transaction) => idOf(transaction) !== undefined,
+  }
 }
 
 const copyField = (text: string | undefined): string =>

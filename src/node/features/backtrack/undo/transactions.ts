@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { redactConstants } from '../../../../core/activity/redact.ts'
 import { position as toPosition, type Position } from '../../../../core/ids.ts'
 import { agentRole, readCommittedChanges, tableName, type Transaction } from '../../../feature-api.ts'
 import { concernsTables, cut, wantedOf, type Scanner, type TableId } from '../scans.ts'
@@ -36,7 +37,7 @@ interface Summary {
   readonly kinds: Set<Kind>
   readonly tables: Map<string, TableCounts>
   rows: number
-  /** The beginning of the client's first DDL statement. */
+  /** The beginning of the client's first DDL statement, without its constants, which can be passwords. */
   ddl: string | undefined
   matches: boolean
   /** True if its position has other transactions too. */
@@ -136,7 +137,7 @@ export async function listTransactions(
     },
     statement(transaction, statement, record) {
       const summary = note(transaction, 'ddl', concerns(record))
-      if (statement.role !== agentRole) summary.ddl ??= cut(statement.text)
+      if (statement.role !== agentRole) summary.ddl ??= cut(redactConstants(statement.text))
     },
     largeObject: (transaction) => void note(transaction, 'large object', tables === undefined),
   })

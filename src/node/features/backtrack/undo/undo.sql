@@ -29,19 +29,34 @@ BEGIN
         FROM jsonb_array_elements(r.tables) t) s;
 END $$;
 
--- Stages the writes that reverse a list of transactions, and checks the DDL since then. Returns the request, the tables, and the last position that was checked.
+-- Checks the DDL and the row changes after the plan's position. Returns the plan with a new position, and with the conflicts so far (later-changes.ts).
+CREATE OR REPLACE FUNCTION allwrite.check_undo(plan jsonb, options jsonb) RETURNS jsonb
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT plan || jsonb_build_object('after', answer->'after', 'conflicts', coalesce(plan->'conflicts', '{}') || (answer->'conflicts'))
+    FROM allwrite.ask_past(options || jsonb_build_object('do', 'check', 'tables', plan->'tables', 'after', plan->'after', 'transactions', plan->'transactions')) answer
+$$;
+
+-- Returns the state of each write of a plan.
+CREATE OR REPLACE FUNCTION allwrite.match_undo(plan jsonb) RETURNS allwrite.row_match[]
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT allwrite.add_conflicts((plan->>'request')::uuid, allwrite.match_rows((plan->>'request')::uuid), ARRAY(
+    SELECT (n::integer, NULL, format('the row was written again at position %s', c.key), NULL)::allwrite.row_match
+      FROM jsonb_each(plan->'conflicts') c, jsonb_array_elements(c.value) n))
+$$;
+
+-- Stages the writes that reverse a list of transactions. Returns the request and the tables, as a checked plan.
 CREATE OR REPLACE FUNCTION allwrite.plan_undo(transactions text, only_table regclass) RETURNS jsonb
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE words text[] := array_remove(regexp_split_to_array(coalesce(transactions, ''), '[\s,]+'), ''); word text; plan jsonb;
+DECLARE words text[] := array_remove(regexp_split_to_array(coalesce(transactions, ''), '[\s,]+'), ''); word text; ids jsonb;
 BEGIN
   IF cardinality(words) = 0 THEN RAISE EXCEPTION 'no transaction was specified' USING ERRCODE = '22023'; END IF;
   FOREACH word IN ARRAY words LOOP
     CONTINUE WHEN word ~ '^[0-9]{1,15}(:[0-9]{1,6})?$';
     RAISE EXCEPTION 'invalid transaction "%"', word USING ERRCODE = '22023', HINT = 'Use an ID from the list of transactions, such as 4711 or 4711:2.';
   END LOOP;
-  plan := allwrite.ask_past(jsonb_build_object('do', 'reverse', 'tables', allwrite.past_tables(only_table), 'transactions',
-    (SELECT jsonb_agg(jsonb_build_object('position', split_part(w, ':', 1)::bigint, 'index', nullif(split_part(w, ':', 2), '')::integer)) FROM unnest(words) w)));
-  RETURN plan || jsonb_build_object('after', allwrite.ask_past(jsonb_build_object('do', 'check', 'tables', plan->'tables', 'after', plan->'after'))->'after');
+  ids := jsonb_build_object('transactions',
+    (SELECT jsonb_agg(jsonb_build_object('position', split_part(w, ':', 1)::bigint, 'index', nullif(split_part(w, ':', 2), '')::integer)) FROM unnest(words) w));
+  RETURN allwrite.check_undo(ids || allwrite.ask_past(ids || jsonb_build_object('do', 'reverse', 'tables', allwrite.past_tables(only_table))), '{}');
 END $$;
 
 -- Sums up the changes for each table. "rows" has the first max_rows of them, beginning with the conflicts.
@@ -61,9 +76,9 @@ $$;
 CREATE OR REPLACE FUNCTION allwrite.undo_preview(transactions text, only_table regclass DEFAULT NULL, max_rows integer DEFAULT 100)
 RETURNS TABLE (table_name text, inserted bigint, updated bigint, deleted bigint, conflicts bigint, "rows" jsonb)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_custom_plan AS $$
-DECLARE mine uuid := allwrite.plan_undo(transactions, only_table)->>'request';
+DECLARE plan jsonb := allwrite.plan_undo(transactions, only_table);
 BEGIN
-  RETURN QUERY SELECT * FROM allwrite.report_undo(mine, allwrite.match_rows(mine), max_rows);
+  RETURN QUERY SELECT * FROM allwrite.report_undo((plan->>'request')::uuid, allwrite.match_undo(plan), max_rows);
 END $$;
 
 -- Reverses transactions and keeps all other work. A skipped row can make others violate a constraint, so the writes are repeated until none does.
@@ -77,13 +92,13 @@ DECLARE
   matches allwrite.row_match[]; failed allwrite.row_match[];
 BEGIN
   PERFORM allwrite.lock_for_past(plan->'tables');
-  PERFORM allwrite.ask_past(jsonb_build_object('do', 'check', 'tables', plan->'tables', 'after', plan->'after', 'fresh', fresh));
-  matches := allwrite.match_rows(mine);
+  plan := allwrite.check_undo(plan, jsonb_build_object('fresh', fresh));
+  matches := allwrite.match_undo(plan);
   FOR attempt IN 1 .. attempts_max LOOP
     IF skip_conflicts IS NOT TRUE AND EXISTS (SELECT FROM unnest(matches) m WHERE m.conflict IS NOT NULL) THEN
       RAISE EXCEPTION 'cannot undo, because rows conflict with other transactions' USING ERRCODE = '55000',
         DETAIL = array_to_string(ARRAY(SELECT allwrite.describe_conflicts(mine, ARRAY(SELECT m FROM unnest(matches) m WHERE m.conflict IS NOT NULL ORDER BY m.number LIMIT 10))), E'\n'),
-        HINT = 'Nothing was changed. Undo the later transactions too, or skip these rows with --skip-conflicts (in SQL, skip_conflicts => true).';
+        HINT = 'Nothing was changed. Select the later transactions too, or skip these rows with --skip-conflicts (in SQL, skip_conflicts => true).';
     END IF;
     BEGIN
       failed := allwrite.write_rows(mine, matches, violations_max);
@@ -101,4 +116,4 @@ BEGIN
   RAISE EXCEPTION 'cannot undo, because too many rows violate constraints' USING ERRCODE = '54000', HINT = 'Nothing was changed. Undo the later transactions too.';
 END $$;
 
-REVOKE ALL ON FUNCTION allwrite.find_transactions, allwrite.plan_undo, allwrite.report_undo, allwrite.undo_preview, allwrite.undo FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.find_transactions, allwrite.check_undo, allwrite.match_undo, allwrite.plan_undo, allwrite.report_undo, allwrite.undo_preview, allwrite.undo FROM PUBLIC;
