@@ -42,7 +42,8 @@ export const fixtures = {
       'log_once(i bigint) RETURNS void',
       `INSERT INTO h.audit SELECT 'once', i::text EXCEPT SELECT * FROM h.audit WHERE event = 'once'`,
     ),
-    plpgsql('logged_once(i bigint) RETURNS bigint IMMUTABLE', 'PERFORM h.log_once(i % 8); RETURN i'),
+    // A node on which the index has become invalid stops calling it (docs/sql.md), so the first rows must produce every value.
+    plpgsql('logged_once(i bigint) RETURNS bigint IMMUTABLE', 'PERFORM h.log_once(i % 4); RETURN i'),
   ],
   audit_row: [
     plpgsql(
