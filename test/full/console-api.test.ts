@@ -427,6 +427,7 @@ void describe('the console of one machine', { skip: needsCluster }, () => {
         'begin',
         'select from own for update',
         'commit',
+        'select id from own allwrite_migration',
         'delete from own',
       ])
         await client.query(statement)
@@ -439,6 +440,7 @@ void describe('the console of one machine', { skip: needsCluster }, () => {
       },
       { everyMs: 500 },
     )
+    assert.ok(statements.some(({ query }) => query.includes('allwrite_migration')))
     const others = statements.filter(({ query }) => !/^[a-z].* (?:own|pg_stat_statements_reset)\b/.test(query))
     assert.deepEqual(
       others.map(({ query }) => query),

@@ -310,13 +310,15 @@ test('a role gets its password back when it leaves rds_iam, also after a rename'
   assert.equal(await outcomeOf(logIn(cluster.url, 'rob', 'before')), '28P01')
 })
 
-test('membership counts if it is inherited, and does not lock out a role’s creator', { skip }, async () => {
+test('membership counts if it is inherited, and does not lock out a role’s creator or postgres', { skip }, async () => {
   await admin.query(`create role maker login createrole password 'secret';
     grant rds_iam to maker with admin true, inherit false, set false`)
   const maker = await connect(cluster.url, 'maker', 'secret')
   await maker.query('create role team in role rds_iam; create role worker login in role team')
   await maker.end()
+  await admin.query('grant team to postgres')
   for (const url of nodeAndPool()) {
+    await withClient(url, (client) => client.query('select'))
     await logIn(url, 'maker', 'secret')
     await logIn(url, 'worker', await tokenOf('worker'))
   }

@@ -66,7 +66,8 @@ resource "aws_rds_cluster" "shop" {
   backup_retention_period             = 7
   backtrack_window                    = 3600
   preferred_backup_window             = "02:00-03:00"
-  preferred_maintenance_window        = "sun:04:00-sun:05:00"
+  preferred_maintenance_window        = "Sun:04:00-Sun:05:00"
+  db_instance_parameter_group_name    = "shop"
   enabled_cloudwatch_logs_exports     = ["postgresql"]
   iam_database_authentication_enabled = true
   copy_tags_to_snapshot               = true

@@ -12,7 +12,7 @@ export const consoleApplicationName = 'allwrite console'
  * Matches SQL that names one of Allwrite's objects, and the transaction and session commands, which Allwrite sends in
  * the same words as clients do. It is case-insensitive, and valid in both JavaScript and PostgreSQL.
  */
-export const internalSqlPattern = String.raw`(^|\W)allwrite"?[._]|^(BEGIN|START|COMMIT|END|ROLLBACK|ABORT|SET|RESET|SHOW|DISCARD)(\s[^;]*)?$`
+export const internalSqlPattern = String.raw`(^|\W)allwrite"?\.|\sAS allwrite_|allwrite_(at_commit|import_)|^\$1$|^(BEGIN|START|COMMIT|END|ROLLBACK|ABORT|SET|RESET|SHOW|DISCARD)(\s[^;]*)?$`
 
 const internalSql = new RegExp(internalSqlPattern, 'i')
 
@@ -26,8 +26,10 @@ const distinctiveLength = 40
  * top-level if the agent calls the function without SQL.
  */
 export function isStatementOf(sources: readonly string[], sql: string): boolean {
-  // PostgreSQL has replaced constants with parameters, PERFORM with SELECT, and INTO clauses with spaces.
-  const fragments = sql.split(/^SELECT |\$\d+|\s{2,}/).sort((one, other) => other.length - one.length)
+  // PostgreSQL has replaced constants and their lists with parameters, PERFORM with SELECT, and INTO clauses with spaces.
+  const fragments = sql
+    .split(/^SELECT |\$\d+(?: \/\*, \.{3} \*\/)?|\s{2,}/)
+    .sort((one, other) => other.length - one.length)
   return (
     fragments.join('').length >= distinctiveLength &&
     sources.some((source) => fragments.every((fragment) => source.includes(fragment)))

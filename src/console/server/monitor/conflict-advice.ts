@@ -20,7 +20,7 @@ export function conflictAdvice(
   if (table === 'schema')
     return 'These transactions overlapped with DDL on another node. Retry them, or run migrations when there are fewer writes.'
   if (table === '') return 'The node could not determine the table of these conflicts.'
-  if (count < notableCount || count < commits * notableShare)
+  if (affinityNode === null && (count < notableCount || count < commits * notableShare))
     return 'Conflicts on this table are rare. No change is needed if the application retries serialization failures (40001).'
   const keys = recent.flatMap((one) => (one.database === database && one.table === table ? (one.key ?? []) : []))
   const isHotRow = keys.length >= 5 && new Set(keys).size <= keys.length / 4

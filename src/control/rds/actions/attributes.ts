@@ -35,6 +35,9 @@ export function storeAttributes(resource: Resource, parameters: Parameters, type
       typeof type === 'string' ? parameters[type](name) : parameters.integer(name, 0, type.max)
     if (value !== undefined) resource.attributes[name] = value
   }
+  // RDS returns the window in lower case, and Terraform compares it in that form.
+  const window = resource.attributes['PreferredMaintenanceWindow']
+  if (typeof window === 'string') resource.attributes['PreferredMaintenanceWindow'] = window.toLowerCase()
   for (const tag of parameters.structures('Tags') ?? []) {
     const [Key, Value] = [tag.required('Key'), tag.text('Value') ?? '']
     if (Key.length > 128 || Value.length > 256)

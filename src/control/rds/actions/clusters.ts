@@ -235,6 +235,7 @@ export const clusterActions: Actions = {
       'EnableIAMDatabaseAuthentication',
       'ManageMasterUserPassword',
       'CloudwatchLogsExportConfiguration',
+      'DBInstanceParameterGroupName',
       ...Object.keys(attributeTypes),
     ],
     resources: onCluster,

@@ -8,11 +8,12 @@ END $$;
 
 -- True for a direct member of rds_iam, and for a role that inherits from one. A grant with only ADMIN does not count:
 -- PostgreSQL gives such a grant to the creator of a role, who must not lose its password by that.
+-- The role postgres does not inherit the membership, because the cluster's commands need its password.
 CREATE OR REPLACE FUNCTION allwrite.logs_in_by_token(name text) RETURNS boolean
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
   WITH RECURSIVE inherited (role) AS (
     SELECT r.oid FROM pg_authid r WHERE r.rolname = $1
-    UNION SELECT m.roleid FROM pg_auth_members m JOIN inherited i ON m.member = i.role WHERE m.inherit_option)
+    UNION SELECT m.roleid FROM pg_auth_members m JOIN inherited i ON m.member = i.role WHERE m.inherit_option AND $1 <> 'postgres')
   SELECT EXISTS (
     SELECT FROM pg_auth_members m JOIN inherited i ON m.member = i.role JOIN pg_authid g ON g.oid = m.roleid
      WHERE g.rolname = '@iamRole@' AND (m.inherit_option OR m.set_option OR NOT m.admin_option))
