@@ -234,10 +234,10 @@ test('a repeated undo changes nothing, even in a table without a key', { skip },
 })
 
 test('the list of transactions shows no password', { skip }, async () => {
-  await client.query(`create role clerk password 'secret'`)
+  await client.query(`create role teller password 'secret'`)
   assert.match(
     String(await column(`select ddl from allwrite.find_transactions(max_count => 1)`)),
-    /clerk password \?$/i,
+    /teller password \?$/i,
   )
 })
 

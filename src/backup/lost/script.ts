@@ -11,7 +11,8 @@ import { createRowTracker, type ConditionalWrite, type TableIdentity } from '../
 import type { Relation } from '../../wire/pgoutput/messages.ts'
 import { discardsData } from './discards-data.ts'
 import { describeEpoch, describeHead, headOf, type CreateFormat, type Head } from './formats.ts'
-import type { JournaledRow, Lease, LostChange } from './read.ts'
+import type { JournaledRow, LostChange } from './read.ts'
+import { UsedSequenceValues } from './sequences.ts'
 
 /** A transaction is written in parts of about this size, so that the server needs little memory for a large one. */
 const partRowsMax = 5_000
@@ -95,6 +96,7 @@ function scriptTransaction(
   { position }: Head,
   database: number,
   emit: (lines: readonly string[]) => void,
+  onWrite: (write: ConditionalWrite) => void,
 ): TransactionScript {
   const label = `position ${position}`
   const skippedKeys = skippedKeysOf(database)
@@ -120,6 +122,7 @@ function scriptTransaction(
   const flushRows = (isComplete: boolean): void => {
     if (!isUnchecked) return
     const writes = [...tracker.writes('repeat')]
+    for (const write of writes) onWrite(write)
     const changes = literal(`[\n  ${writes.map(jsonOf).join(',\n  ')}\n]`)
     const part = `lost_rows_${parts.length + 1}`
     parts.push(part)
@@ -195,12 +198,11 @@ export const sqlFormat: CreateFormat = (write, catalog) => {
     if (connected !== id) emit(connectSql(id, catalog.get(id)?.name ?? null))
     connected = id
   }
-  /** The furthest leased value, by database and sequence. */
-  const leased = new Map<number, Map<string, bigint>>()
-  const lease = (database: number, { sequence, increment, last }: Lease): void => {
-    const sequences = leased.get(database) ?? new Map<string, bigint>()
-    const isFurthest = (last - (sequences.get(sequence) ?? last)) * increment >= 0n
-    if (isFurthest) leased.set(database, sequences.set(sequence, last))
+  const used = new Map<number, UsedSequenceValues>()
+  const usedIn = (database: number): UsedSequenceValues => {
+    const values = used.get(database) ?? new UsedSequenceValues()
+    used.set(database, values)
+    return values
   }
 
   write(preamble)
@@ -213,24 +215,23 @@ export const sqlFormat: CreateFormat = (write, catalog) => {
           const head = headOf(epoch, transaction, database, catalog)
           write(`\n-- ${describeHead(head)}\n`)
           // A pool may have replayed a transaction that was never acknowledged, so such a transaction is commented out.
-          if (head.neverAcknowledged) current = scriptTransaction(head, database, emitAsComment)
+          if (head.neverAcknowledged) current = scriptTransaction(head, database, emitAsComment, () => undefined)
           else {
             connect(database)
-            current = scriptTransaction(head, database, emit)
+            current = scriptTransaction(head, database, emit, (row) => usedIn(database).addRow(row))
           }
         },
         change: (change, row) => current.change(change, row),
         end: () => current.end(),
-        lease,
+        lease: (database, lease) => usedIn(database).addLease(lease),
       }
     },
     endEpoch: () => undefined,
     end() {
-      for (const [database, sequences] of leased) {
+      for (const [database, values] of used) {
         write('\n-- Advance the sequences past the values that the lost transactions used.\n')
         connect(database)
-        for (const [sequence, last] of sequences)
-          emit([`SELECT allwrite.advance_sequence(${literal(sequence)}, ${last}) \\gset`])
+        for (const call of values.calls()) emit([`SELECT ${call} \\gset`])
       }
       write(epilogue)
     },

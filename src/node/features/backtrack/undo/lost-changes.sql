@@ -5,7 +5,7 @@
  * The script therefore keeps the skipped keys, as {table: [{column: value}]}, in a psql variable, which survives rollbacks and reconnections.
  */
 
-DROP FUNCTION IF EXISTS allwrite.repeat_changes(text, jsonb, boolean), allwrite.advance_sequences(text, text, jsonb);
+DROP FUNCTION IF EXISTS allwrite.repeat_changes(text, jsonb, boolean);
 
 -- Lists the key columns of each unique index on plain columns.
 CREATE OR REPLACE FUNCTION allwrite.unique_keys(target regclass) RETURNS SETOF text[]
@@ -74,7 +74,7 @@ BEGIN
 END $$;
 
 /*
- * Moves a sequence past the last value that the old primary region leased.
+ * Moves a sequence past the values that the old primary region leased or used.
  *
  * A node may have leased these values again since the failover, even if the sequence is already beyond them. So the sequence always restarts, after
  * both these values and all leases.
@@ -99,4 +99,25 @@ BEGIN
   END IF;
 END $$;
 
-REVOKE ALL ON FUNCTION allwrite.unique_keys, allwrite.keys_of_changes, allwrite.add_skipped_keys, allwrite.repeat_changes, allwrite.advance_sequence FROM PUBLIC;
+-- Advances the sequences of a table's columns. ranges: [lowest, highest] by column name.
+CREATE OR REPLACE FUNCTION allwrite.advance_sequences(schema_name text, table_name text, ranges jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE target regclass := to_regclass(format('%I.%I', schema_name, table_name)); used record;
+BEGIN
+  FOR used IN
+    SELECT s.seqrelid::regclass AS sequence, s.seqincrement AS step,
+           greatest(min((ranges->a.attname->>0)::numeric), s.seqmin) AS low, least(max((ranges->a.attname->>1)::numeric), s.seqmax) AS high
+      FROM pg_attribute a CROSS JOIN LATERAL (
+        SELECT d.objid FROM pg_depend d WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = a.attrelid AND d.refobjsubid = a.attnum AND d.classid = 'pg_class'::regclass
+        UNION SELECT d.refobjid FROM pg_attrdef f JOIN pg_depend d ON d.classid = 'pg_attrdef'::regclass AND d.objid = f.oid AND d.refclassid = 'pg_class'::regclass
+               WHERE f.adrelid = a.attrelid AND f.adnum = a.attnum) d
+      JOIN pg_sequence s ON s.seqrelid = d.objid
+     WHERE a.attrelid = ANY (target::oid || ARRAY(SELECT p.relid::oid FROM pg_partition_ancestors(target) p)) AND ranges ? a.attname
+     GROUP BY s.seqrelid, s.seqincrement, s.seqmin, s.seqmax ORDER BY 1
+  LOOP
+    CONTINUE WHEN used.low > used.high;
+    PERFORM allwrite.advance_sequence(used.sequence::text, CASE WHEN used.step > 0 THEN used.high ELSE used.low END);
+  END LOOP;
+END $$;
+
+REVOKE ALL ON FUNCTION allwrite.unique_keys, allwrite.keys_of_changes, allwrite.add_skipped_keys, allwrite.repeat_changes, allwrite.advance_sequence, allwrite.advance_sequences FROM PUBLIC;
