@@ -202,4 +202,17 @@ test('machines with a peer list keep an existing cluster, and reject a wrong sec
   await untilVoters(renamed)
   await first.untilReady()
   assert.equal((await query(first, 'select from orders')).rowCount, 1)
+
+  // A needless recovery of one machine does not remove the others.
+  await third.untilReady()
+  await third.stop()
+  await third.type('allwrite recover --for-good')
+  assert.equal(await third.start(upRenamed), 1)
+  assert.match(third.output(), /hold different clusters/)
+  void third.start(upRenamed.replace(/--peers \S+/, '--peers db3.shop.test'))
+  await third.untilReady()
+  await first.stop()
+  void first.start(upRenamed)
+  await first.untilReady()
+  await query(first, 'insert into orders values (2)')
 })

@@ -5,7 +5,7 @@
  * @module
  */
 import { randomUUID } from 'node:crypto'
-import { existsSync, mkdirSync, readFileSync } from 'node:fs'
+import { existsSync, mkdirSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { addAbortSignal } from 'node:stream'
@@ -167,6 +167,8 @@ export const joinCluster = async (requested: JoinOptions, onProgress: ProgressCa
   if (admission === undefined)
     throw new AllwriteError('unavailable', 'the cluster closed the connection before the join completed')
   await settle(dir, admission, { host, basePort })
+  // IDs tell clusters apart, so a later join from this directory needs a new one.
+  rmSync(idPath)
   onProgress(`joined the cluster as machine m${admission.machine}`)
   return true
 }

@@ -3,9 +3,11 @@
  * copy of the journal. Other machines can then join it.
  *
  * The machine gets a new CA. If a lost machine does come back, it is rejected and can write only to its own cluster.
+ * It also gets a new ID. Otherwise such a machine would take this cluster for its own, and give up its data (revocation.ts).
  *
  * @module
  */
+import { randomUUID } from 'node:crypto'
 import { existsSync, mkdirSync, renameSync } from 'node:fs'
 import { join } from 'node:path'
 import { reconcileSurvivors, type Survivor } from '../../backup/index.ts'
@@ -72,7 +74,11 @@ export const recoverSingleMachine = (directory: string, onProgress: ProgressCall
     await issueMachineCertificate(dir, self.machine, self.host, await makeAuthority('allwrite'))
     const left = members.map((node) => ({ node, machine: self.machine }))
     deleteRegionState(dir)
-    writeRegistry(dir, { ...withoutRegions(withoutRotation(registry)), machines: [self], members: left })
+    writeRegistry(dir, {
+      ...withoutRegions(withoutRotation(registry)),
+      machines: [{ ...self, id: randomUUID() }],
+      members: left,
+    })
     if (existsSync(join(dir, 'etcd'))) renameSync(join(dir, 'etcd'), join(removed, `etcd-${stamp}`))
     cluster.change({ journal: undefined, nextNode: Math.max(registry.nextNode, cluster.file.nextNode) })
     await fsyncDirectory(dir)
