@@ -60,6 +60,9 @@ test(
       'update account set balance = 9 where id = -1',
       `create sequence "Invoice"; create table invoice (code text primary key default 'INV-' || nextval('"Invoice"'))`,
       'insert into invoice default values',
+      `update account set email = 'paid' where id = 3`,
+      'alter table computed rename to archived',
+      'insert into child values (1)',
     ])
     await newPrimary.command(['region', 'failover', 'eu', '--allow-data-loss'])
     await until('the new primary serves', () => rowsOf(eu, 'select'))
@@ -72,7 +75,7 @@ test(
     bed.heal()
     await until(
       'the old primary has set its journal aside',
-      async () => /^14 lost/m.test(await oldPrimary.command(['region', 'lost'])),
+      async () => /^17 lost/m.test(await oldPrimary.command(['region', 'lost'])),
       { msMax: 240_000, everyMs: 2_000 },
     )
 
@@ -94,7 +97,10 @@ test(
       /TRUNCATE/,
       /another row has the same primary key/,
       /key \(-1\) refers to a row .* that a skipped transaction created/,
-      /a skipped transaction created the row/,
+      /"-1".* a skipped transaction wrote the row/,
+      /"3".* a skipped transaction wrote the row/,
+      /its DDL could discard/,
+      /follows skipped DDL/,
     ]
     assert.equal(warnings.length, expected.length, stderr)
     for (const [at, pattern] of expected.entries()) assert.match(warnings[at]!, pattern)

@@ -222,6 +222,30 @@ test('a later change is a conflict even if the row has the same values again', {
   assert.deepEqual(await rowsOf('ticket'), ['(1,void,1)', '(2,void,2)', '(3,open,1)', '(4,paid,0)'])
 })
 
+test(
+  'conflicts are found for each column, between the selected transactions and after a delete',
+  { skip },
+  async () => {
+    await client.query(`create table line (id int primary key, price int, n int, note text, total int generated always as (price * n) stored);
+    insert into line select g, 10, 1 from generate_series(1, 3) g`)
+    const first = await commit('update line set price = 99; delete from line where id = 3')
+    await client.query(
+      `update line set n = 2, note = 'kept' where id = 1; update line set price = 5 where id = 2; insert into line values (3)`,
+    )
+    await client.query('update line set price = 99 where id = 2; delete from line where id = 3')
+    const second = await commit(`update line set note = 'wrong'`)
+    assert.equal((await skipping(`${first} ${second}`)).length, 2)
+    assert.deepEqual(await rowsOf('line'), ['(1,10,2,kept,20)', '(2,99,1,wrong,99)'])
+  },
+)
+
+test('two mistakes in one column are undone together, even if the later one has been undone', { skip }, async () => {
+  await client.query('create table rate (id int primary key, n int); insert into rate values (1, 1)')
+  const [first, second] = [await commit('update rate set n = n + 10'), await commit('update rate set n = n * 2')]
+  await undo(first, second, await commit(`select from allwrite.undo('${second}')`))
+  assert.deepEqual(await rowsOf('rate'), ['(1,1)'])
+})
+
 test('a repeated undo changes nothing, even in a table without a key', { skip }, async () => {
   await client.query('create table tally (n int); insert into tally values (1), (1), (2)')
   for (const mistake of ['delete from tally where n = 1', 'insert into tally values (2)']) {

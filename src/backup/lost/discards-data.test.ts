@@ -13,6 +13,10 @@ test('DDL that can discard newer data is recognized, however it is spelled', asy
     'drop database d',
     'alter sequence s restart with 5',
     'alter table t alter id restart',
+    'alter table t rename to old',
+    'alter table t detach partition p',
+    'create or replace view v as select',
+    'alter role r nologin',
     'not SQL',
   ]
   const keeping = [

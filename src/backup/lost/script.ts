@@ -108,6 +108,9 @@ function scriptTransaction(
   let isUnchecked = false
   let truncated: string[] = []
   let inTransaction = false
+  /** This psql variable exists once DDL of the database has been skipped. Any later transaction may depend on that. */
+  const skippedDdl = `lost_ddl_${database}`
+  let hasDdl = false
 
   const step = (lines: readonly string[]): void => emit(['\\if :lost_ok', ...lines, '\\endif'])
   const requirePermission = (what: string): void =>
@@ -156,7 +159,13 @@ function scriptTransaction(
     isUnchecked = true
   }
 
-  emit(['\\set lost_ok on'])
+  emit([
+    '\\set lost_ok on',
+    `\\if :{?${skippedDdl}}`,
+    `\\warn 'WARNING:  ${label} is skipped: it follows skipped DDL'`,
+    '\\set lost_ok off',
+    '\\endif',
+  ])
   return {
     change(change, row) {
       if (!inTransaction && (change.kind !== 'statement' || change.transactional)) {
@@ -171,6 +180,7 @@ function scriptTransaction(
       if (change.kind === 'truncate')
         truncated.push(`ONLY ${quoteIdentifier(change.schema)}.${quoteIdentifier(change.table)}`)
       if (change.kind !== 'statement') return
+      hasDdl = true
       if (discardsData(change.text)) requirePermission('DDL')
       // psql needs standard_conforming_strings to find the end of a statement, even of one that it skips.
       emit(settingsSql(change.settings))
@@ -184,7 +194,8 @@ function scriptTransaction(
       const noteKeys = parts.map(
         (part) => `SELECT allwrite.add_skipped_keys(:'${skippedKeys}', :'${part}') AS ${skippedKeys} \\gset`,
       )
-      step([...commit, '\\else', ...rollback, ...noteKeys, '\\set lost_skipped on'])
+      const noteDdl = hasDdl ? [`\\set ${skippedDdl} on`] : []
+      step([...commit, '\\else', ...rollback, ...noteKeys, ...noteDdl, '\\set lost_skipped on'])
     },
   }
 }

@@ -145,7 +145,7 @@ export const createBacktracks = (options: BacktracksOptions): { readonly enter: 
       await copyIn(client, 'COPY allwrite.row_change FROM STDIN', stageWrites(request, reversal.writes))
       return { after: reversal.after, tables: reversal.tables }
     }
-    const [to, later] = [options.applied(), watchLaterChanges(reversal)]
+    const [to, later] = [options.applied(), watchLaterChanges(reversal, after > reversal.after)]
     await rejectLaterDdl(options, { after, to, tables: only, hasOidColumn }, later.observe)
     return { after: to, conflicts: later.conflicts() }
   }

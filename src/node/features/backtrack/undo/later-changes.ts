@@ -18,12 +18,18 @@ export interface LaterChanges {
 interface WatchedRow {
   readonly numbers: number[]
   readonly expected: RowValues
+  /** The columns that the selected transactions have changed so far. Earlier changes by others are no conflict. */
+  written: readonly string[] | 'all'
   /** The positions of later changes. Each conflicts with one write. */
   readonly positions: number[]
 }
 
-export function watchLaterChanges({ writes, identities, isSelected }: Reversal): LaterChanges {
-  /** The rows that the undo updates or deletes, and those that it inserts into tables without a key. */
+/** @param isPastSelection true if all observed changes follow the selected transactions */
+export function watchLaterChanges(
+  { writes, identities, isSelected }: Reversal,
+  isPastSelection: boolean,
+): LaterChanges {
+  /** The rows that the undo updates or deletes, and those that it inserts. */
   const [present, absent] = [new Map<string, WatchedRow>(), new Map<string, WatchedRow>()]
   const nameOf = (table: string, { columns }: TableIdentity, values: RowValues): string =>
     JSON.stringify([table, ...columns.map((name) => values[name] ?? null)])
@@ -33,9 +39,14 @@ export function watchLaterChanges({ writes, identities, isSelected }: Reversal):
     number += 1
     const table = tableName(write.schema, write.table)
     const [identity, isInsert] = [identities.get(table), write.action === 'insert']
-    if (identity === undefined || (isInsert && identity.isUnique)) continue
+    if (identity === undefined) continue
     const [rows, name] = [isInsert ? absent : present, nameOf(table, identity, isInsert ? write.wanted : write.key)]
-    const row = rows.get(name) ?? { numbers: [], expected: write.expected, positions: [] }
+    const row: WatchedRow = rows.get(name) ?? {
+      numbers: [],
+      expected: write.expected,
+      written: isPastSelection ? 'all' : [],
+      positions: [],
+    }
     row.numbers.push(number)
     rows.set(name, row)
   }
@@ -53,15 +64,25 @@ export function watchLaterChanges({ writes, identities, isSelected }: Reversal):
       before && nameOf(table, identity, before),
       after && nameOf(table, identity, { ...before, ...after }),
     ]
+    const changedOf = ({ expected }: WatchedRow): readonly string[] =>
+      Object.keys(expected).filter(
+        (name) => !identity.generated.has(name) && after?.[name] !== undefined && after[name] !== before?.[name],
+      )
     if (isSelected(transaction)) {
-      // The changes so far were not later than this one.
-      for (const row of [present.get(to ?? ''), absent.get(from ?? '')]) row?.positions.splice(0)
+      for (const row of [present.get(to ?? ''), absent.get(from ?? '')]) {
+        if (row === undefined || row.written === 'all') continue
+        row.written = from === to ? [...new Set([...row.written, ...changedOf(row)])] : 'all'
+      }
       return
     }
     const row = from === undefined ? absent.get(to ?? '') : present.get(from)
     if (row === undefined || row.positions.length === row.numbers.length) return
-    const isChanged = (name: string): boolean => after?.[name] !== undefined && after[name] !== before?.[name]
-    if (from !== to || Object.keys(row.expected).some(isChanged)) row.positions.push(transaction.position)
+    const { written } = row
+    const isConflict =
+      from === to
+        ? changedOf(row).some((name) => written === 'all' || written.includes(name))
+        : written === 'all' || written.length > 0
+    if (isConflict) row.positions.push(transaction.position)
   }
 
   return {

@@ -26,11 +26,13 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
    WHERE k.key ?& i.names AND CASE WHEN created THEN c.c->'new' ?| i.names ELSE c.c->>'action' <> 'insert' END
 $$;
 
--- Adds the keys that one part of a skipped transaction would have created.
+-- Adds the keys that one part of a skipped transaction would have created. The keys of the rows that it would have changed are listed
+-- under "changed TABLE", because other rows may still refer to those.
 CREATE OR REPLACE FUNCTION allwrite.add_skipped_keys(skipped jsonb, changes jsonb) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT skipped || coalesce(jsonb_object_agg(t.root, coalesce(skipped->t.root, '[]') || t.keys), '{}')
-    FROM (SELECT k.root, jsonb_agg(k.key) AS keys FROM allwrite.keys_of_changes(changes, true) k GROUP BY k.root) t
+    FROM (SELECT k.root, jsonb_agg(k.key) AS keys FROM allwrite.keys_of_changes(changes, true) k GROUP BY k.root
+          UNION ALL SELECT 'changed ' || k.root, jsonb_agg(k.key) FROM allwrite.keys_of_changes(changes, false) k GROUP BY k.root) t
 $$;
 
 /*
@@ -56,9 +58,9 @@ BEGIN
   SELECT mine, first + e.number, e.number, e.c->>'schema', e.c->>'table', e.c->>'action', coalesce(e.c->'key', '{}'), coalesce(e.c->'old', '{}'), coalesce(e.c->'new', '{}'), e.c->>'conflict'
     FROM jsonb_array_elements(changes) WITH ORDINALITY e (c, number);
   IF skipped <> '{}' THEN
-    UPDATE allwrite.row_change c SET conflict = 'a skipped transaction created the row' WHERE c.request = mine AND c.number = ANY (ARRAY(
+    UPDATE allwrite.row_change c SET conflict = 'a skipped transaction wrote the row' WHERE c.request = mine AND c.number = ANY (ARRAY(
       SELECT first + k.number::integer FROM allwrite.keys_of_changes(changes, false) k
-       WHERE (k.root, k.key) IN (SELECT t.key, jsonb_array_elements(t.value) FROM jsonb_each(skipped) t)));
+       WHERE (k.root, k.key) IN (SELECT regexp_replace(t.key, '^changed ', ''), jsonb_array_elements(t.value) FROM jsonb_each(skipped) t)));
   END IF;
   matches := allwrite.match_rows(mine);
   IF NOT EXISTS (SELECT FROM unnest(matches) m WHERE m.conflict IS NOT NULL) THEN

@@ -25,13 +25,17 @@ export interface TransactionId {
   readonly index: number | null
 }
 
+interface ReversedTable extends TableIdentity {
+  readonly generated: ReadonlySet<string>
+}
+
 export interface Reversal {
   /** The position before the first of the transactions. */
   readonly after: Position
   readonly tables: readonly TableId[]
   readonly writes: Iterable<ConditionalWrite>
   /** By table name. */
-  readonly identities: ReadonlyMap<string, TableIdentity>
+  readonly identities: ReadonlyMap<string, ReversedTable>
   readonly isSelected: (transaction: Transaction) => boolean
 }
 
@@ -57,7 +61,7 @@ const tooLarge = (): AllwriteError =>
     hint: 'Undo fewer transactions or one table at a time, or use a backtrack.',
   })
 
-function identityOf({ schema }: Scanner, relation: Relation): TableIdentity {
+function identityOf({ schema }: Scanner, relation: Relation): ReversedTable {
   const key = schema.defersKey(relation) ? undefined : schema.keyNamesOf(relation)
   const generated = schema.generatedOf(relation)
   const root = schema.rootOf(relation)
@@ -65,6 +69,7 @@ function identityOf({ schema }: Scanner, relation: Relation): TableIdentity {
     // A bulk load does not contain the generated columns.
     columns: key === undefined ? relation.columns.flatMap(({ name }) => (generated.has(name) ? [] : name)) : [...key],
     isUnique: key !== undefined,
+    generated,
     root: root && tableName(root.schema, root.name),
   }
 }
@@ -106,7 +111,7 @@ export async function readReversal(
   if (first <= range.earliest) throw beyond(`transaction ${first}`, range)
   const isWanted = wantedOf(only)
   const tables: TableId[] = []
-  const identities = new Map<string, TableIdentity>()
+  const identities = new Map<string, ReversedTable>()
   const idOf = ({ position, index }: Transaction): TransactionId | undefined =>
     byPosition.get(position)?.find((id) => (id.index ?? index) === index)
   const tracker = createRowTracker((relation) => {
