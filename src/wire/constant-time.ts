@@ -1,3 +1,4 @@
+/** Constant-time comparison. */
 import { createHash, timingSafeEqual } from 'node:crypto'
 
 const digest = (value: string | Uint8Array): Buffer => createHash('sha256').update(value).digest()

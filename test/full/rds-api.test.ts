@@ -119,9 +119,6 @@ test('the descriptions report the real version, age, backups and encryption', { 
   )
   const clones = await rds.describeDBClusters({ Filters: [{ Name: 'clone-group-id', Values: ['other'] }] })
   assert.deepEqual(clones.DBClusters, [])
-  // Release 0.3.0 stored any period, and had no schedule.
-  await rds.modifyDBCluster({ ...shop, BackupRetentionPeriod: 7 })
-  assert.equal((await describeCluster()).BackupRetentionPeriod, 7)
 })
 
 test('an invalid request gets the error code of RDS, and changes nothing', { skip }, async () => {
@@ -157,6 +154,11 @@ test('an invalid request gets the error code of RDS, and changes nothing', { ski
   })
   await assert.rejects(rds.describeDBParameterGroups({}), { Code: 'InvalidAction', message: /allwrite config set/ })
   assert(!existsSync(join(cluster.dir, 'rds.json')))
+})
+
+test('without a backup schedule, any retention period is stored, as in release 0.3.0', { skip }, async () => {
+  await rds.modifyDBCluster({ ...shop, BackupRetentionPeriod: 7 })
+  assert.equal((await describeCluster()).BackupRetentionPeriod, 7)
 })
 
 test('a request needs a valid signature and a policy that allows it', { skip }, async () => {

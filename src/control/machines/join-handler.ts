@@ -32,7 +32,7 @@ export interface JoinHandlerOptions {
   readonly declaration: () => Declaration
   readonly isLive: (machine: number) => boolean
   /** Returns the reason why this machine cannot admit another one yet, if there is one. */
-  readonly obstacle: () => string | undefined
+  readonly obstacle: (isDeclared: boolean) => string | undefined
 }
 
 /**
@@ -82,7 +82,7 @@ export const createJoinHandler = (options: JoinHandlerOptions): JoinHandler => {
     }
     const asked = { id, host, port: Number(port), ...named, ...flags, nodes: Number(nodes), etcd: ports }
     if (isDeclared) requireDeclared(asked)
-    const obstacle = options.obstacle()
+    const obstacle = options.obstacle(isDeclared)
     if (obstacle !== undefined) throw new AllwriteError('unavailable', obstacle, { hint: 'Try again later.' })
     if (!cluster.file.fsync) {
       throw new AllwriteError('configuration', 'cannot add a machine to a cluster that runs with "--fsync off"', {

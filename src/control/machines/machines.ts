@@ -280,9 +280,12 @@ export const openMachines = (options: MachinesOptions): Machines => {
 
   const peerList = openPeerList(options.peers, machinePorts(cluster.file.basePort).port)
   const isLive = (machine: number): boolean => machine === cluster.file.machine || others.get(machine)?.isLive === true
-  const obstacle = (): string | undefined =>
+  const obstacle = (isDeclared: boolean): string | undefined => {
     // A join may move the journal to etcd, which would interrupt its start.
-    cluster.file.journal === undefined && !options.isUp() ? 'the cluster is starting or stopping' : reportedQuorum
+    if (cluster.file.journal === undefined && !options.isUp()) return 'the cluster is starting or stopping'
+    // Slow polls also look like a missing quorum, and only a machine with a peer list tries again.
+    return isDeclared ? reportedQuorum : undefined
+  }
   const admit = createJoinHandler({
     cluster,
     registry,

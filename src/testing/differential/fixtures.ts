@@ -74,7 +74,7 @@ export const fixtures = {
   audit_command: [
     plpgsql(
       'audit_command() RETURNS event_trigger',
-      `INSERT INTO h.audit SELECT tg_event, tg_tag WHERE tg_tag NOT IN ('ALTER SEQUENCE', 'REINDEX') AND current_query() !~ 'CONCURRENTLY|UNIQUE INDEX +ON t [(]n, id[)]'`,
+      `IF tg_tag = 'REINDEX' THEN RETURN; END IF; INSERT INTO h.audit SELECT tg_event, tg_tag WHERE tg_tag <> 'ALTER SEQUENCE' AND current_query() !~ 'CONCURRENTLY|UNIQUE INDEX +ON t [(]n, id[)]'`,
     ),
   ],
 } satisfies Record<string, readonly string[]>

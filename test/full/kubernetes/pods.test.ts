@@ -182,7 +182,16 @@ step('the first pod loses its volume, and replaces its former self', async () =>
   await type('kubectl -n shop delete pod shop-0')
   await untilReplaced([old])
   await until('the new pod is ready', () => pod(0).isReady, patiently)
-  assert.equal((await status()).machines.at(-1).vote, true, 'it is ready only with its vote')
+  // The status omits the votes after a poll of etcd that has timed out.
+  const { vote } = await until(
+    'the votes are known',
+    async () => {
+      const newest = (await status()).machines.at(-1)
+      return newest.vote !== undefined && newest
+    },
+    patiently,
+  )
+  assert.equal(vote, true, 'it is ready only with its vote')
   assert.deepEqual(await untilSettled(3), ['m2', 'm3', 'm4'])
   await assertNothingLost()
 })

@@ -95,7 +95,7 @@ test('a transaction runs on the affinity node of the table that it is predicted 
       .node(home)
       .texts.slice(seen)
       .filter((text) => text.startsWith('SELECT') || text.startsWith('UPDATE')),
-    ['SELECT 1', `UPDATE ${hot.table} SET n = 3`],
+    ['SELECT 1 FROM (SELECT) AS allwrite_catch_up', `UPDATE ${hot.table} SET n = 3`],
     'the pool waits for the session’s own writes',
   )
   await cold.query('UPDATE cold SET n = 4')
