@@ -18,13 +18,13 @@ import { ClosedError } from './byte-reader.ts'
 import { unsealVerifier } from './iam/sealed-verifier.ts'
 import { iamRole, type TokenLogin } from './iam/token-login.ts'
 import type { Channel } from './login-channel.ts'
-import type { Throttle } from './throttle.ts'
+import type { SharedThrottle, Throttle } from './throttle.ts'
 
 export interface Admission {
   readonly lookupRole: LookupRole
   /** Returns the current pg_hba.conf rules. */
   readonly rules: () => readonly HbaRule[]
-  readonly throttle: Throttle
+  readonly throttle: SharedThrottle
   /** Returns the current time in ms, for the throttle. */
   readonly now: () => number
   /** The secret from which salts for nonexistent roles are derived. It is the same on all nodes of a cluster. */
@@ -61,7 +61,7 @@ export const identifyClient = async (
     return { keys, role }
   }
   const rule = admittingRule({ ...channel, address }, startup, role, admission.rules())
-  await waitForThrottle(throttle.enter(address, user, now()), user, channel.reader.gone)
+  await waitForThrottle(await throttle.enter(address, user, now()), user, channel.reader.gone)
   const wrongCertificate = hasWrongCertificate(rule, channel, user)
   const isMember = (await tokens?.appliesTo(user, role)) ?? role?.memberOf.includes(iamRole) === true
   const exchange = async (): Promise<ScramKeys> => {
@@ -115,7 +115,13 @@ export const identifyByPassword = async (
   peer: Peer,
   login: Login & { readonly password: string },
   role: (RoleRecord & { readonly logsInByToken?: boolean }) | undefined,
-  { rules, throttle, now, mockSecret, sealKey }: Omit<Admission, 'lookupRole'>,
+  {
+    rules,
+    throttle,
+    now,
+    mockSecret,
+    sealKey,
+  }: Omit<Admission, 'lookupRole' | 'throttle'> & { readonly throttle: Throttle },
   gone: AbortSignal,
 ): Promise<ScramKeys> => {
   const { user, password } = login

@@ -34,6 +34,11 @@ export interface Throttle {
   readonly size: number
 }
 
+/** A throttle that may belong to another thread. All threads of a process must use the same one. */
+export interface SharedThrottle extends Pick<Throttle, 'failed' | 'succeeded'> {
+  enter(address: string, role: string, nowMs: number): number | undefined | Promise<number | undefined>
+}
+
 interface Record {
   failures: number
   lastMs: number

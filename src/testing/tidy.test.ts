@@ -31,6 +31,7 @@ const scripts = sourcesOf('.sql')
 /** What each tier may import besides itself (docs/design/README.md, Folders). */
 const tiers: Readonly<Record<string, readonly string[]>> = {
   core: [],
+  threads: ['core'],
   wire: ['core'],
   aws: ['core', 'wire'],
   trust: ['core'],
@@ -39,12 +40,13 @@ const tiers: Readonly<Record<string, readonly string[]>> = {
   postgres: ['core', 'wire'],
   etcd: ['core', 'wire', 'journal', 'postgres'],
   login: ['core', 'wire', 'aws'],
-  node: ['core', 'wire', 'aws', 'journal', 'postgres', 'login'],
+  node: ['core', 'threads', 'wire', 'aws', 'journal', 'postgres', 'login'],
   backup: ['core', 'wire', 'journal', 'postgres', 'node'],
-  proxy: ['core', 'wire', 'aws', 'login'],
+  proxy: ['core', 'threads', 'wire', 'aws', 'login'],
   console: ['core', 'wire', 'login'],
   control: [
     'core',
+    'threads',
     'wire',
     'aws',
     'trust',
@@ -60,6 +62,7 @@ const tiers: Readonly<Record<string, readonly string[]>> = {
   testing: ['core', 'wire', 'trust', 'journal', 'postgres', 'etcd', 'backup'],
   main: [
     'core',
+    'threads',
     'wire',
     'aws',
     'trust',

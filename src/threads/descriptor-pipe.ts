@@ -1,0 +1,114 @@
+/**
+ * Passes TCP sockets between two threads over a Unix socket (SCM_RIGHTS).
+ *
+ * Node.js offers this only between processes, so this file uses the same internal classes as `node:child_process`. No
+ * other file depends on them. Threads cannot simply share a descriptor: each would close it, and the second close could
+ * hit another client's connection or a file.
+ *
+ * @module
+ */
+import { once } from 'node:events'
+import { mkdtemp, open, rm } from 'node:fs/promises'
+import { createServer, Socket, type SocketConstructorOpts } from 'node:net'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { assert } from '../core/errors.ts'
+
+interface Handle {
+  readonly fd: number
+  readStop(): number
+}
+
+interface PipeHandle {
+  /** The socket that arrived with the latest read. */
+  pendingHandle?: Handle | undefined
+  open(fd: number): number
+  writeUtf8String(request: WriteRequest, text: string, attached: Handle): number
+}
+
+interface WriteRequest {
+  oncomplete?: (status: number) => void
+}
+
+interface Internals {
+  binding(name: 'pipe_wrap'): { Pipe: new (type: number) => PipeHandle; constants: { IPC: number } }
+  binding(name: 'stream_wrap'): { WriteWrap: new () => WriteRequest }
+}
+
+const internals = process as unknown as Internals
+const handleOf = (socket: Socket): Handle | null => Reflect.get(socket, '_handle') as Handle | null
+const wrap = (handle: Handle | PipeHandle, options: object): Socket =>
+  new Socket({ handle, pauseOnCreate: true, ...options } as SocketConstructorOpts)
+
+/** The accepted sockets whose descriptors belong to pipes. They must never be closed or collected. */
+const descriptorOwners: Socket[] = []
+
+export class DescriptorPipe {
+  readonly #handle: PipeHandle
+  readonly #socket: Socket
+  readonly #WriteRequest = internals.binding('stream_wrap').WriteWrap
+  /** Receives each socket, paused and in the order of sending. Undefined stands for one that exceeded the limit on open files. */
+  onSocket: (socket: Socket | undefined) => void = () => undefined
+
+  private constructor(fd?: number) {
+    const { Pipe, constants } = internals.binding('pipe_wrap')
+    const handle = (this.#handle = new Pipe(constants.IPC))
+    if (fd !== undefined) assert(handle.open(fd) === 0, 'an accepted Unix socket opens as a pipe')
+    const callback = (): boolean => {
+      const received = handle.pendingHandle
+      handle.pendingHandle = undefined
+      this.onSocket(received && wrap(received, {}))
+      return true
+    }
+    // Each socket travels with one byte.
+    this.#socket = wrap(handle, { allowHalfOpen: true, onread: { buffer: Buffer.alloc(1), callback } })
+  }
+
+  /** Opens the main thread's end. @param start makes the worker connect to the path, and rejects if the worker fails */
+  static async accept(start: (path: string) => Promise<never>): Promise<DescriptorPipe> {
+    const dir = await mkdtemp(join(tmpdir(), 'allwrite-thread-'))
+    const opened = await open(dir)
+    // The directory's own path may be too long for a socket.
+    const path = `/proc/self/fd/${opened.fd}/socket`
+    const server = createServer({ pauseOnConnect: true })
+    try {
+      await once(server.listen(path), 'listening')
+      const [accepted] = (await Promise.race([once(server, 'connection'), start(path)])) as [Socket]
+      descriptorOwners.push(accepted.unref())
+      const pipe = new DescriptorPipe(handleOf(accepted)?.fd)
+      pipe.#socket.unref().resume()
+      return pipe
+    } finally {
+      server.close()
+      await opened.close()
+      await rm(dir, { recursive: true, force: true })
+    }
+  }
+
+  /** Opens the worker's end. */
+  static async connect(path: string): Promise<DescriptorPipe> {
+    const pipe = new DescriptorPipe()
+    await once(pipe.#socket.connect(path), 'connect')
+    pipe.#socket.resume()
+    return pipe
+  }
+
+  /**
+   * Sends a socket, which nothing else may use or destroy from now on. It emits `close` here, but its connection stays open.
+   * @returns whether the socket was sent
+   */
+  send(socket: Socket): Promise<boolean> {
+    const handle = handleOf(socket)
+    if (handle === null) return Promise.resolve(false)
+    handle.readStop()
+    return new Promise((resolve) => {
+      const request = new this.#WriteRequest()
+      request.oncomplete = (status) => {
+        socket.destroy()
+        resolve(status === 0)
+      }
+      const status = this.#handle.writeUtf8String(request, '.', handle)
+      if (status !== 0) request.oncomplete(status)
+    })
+  }
+}

@@ -1,0 +1,43 @@
+/**
+ * Integers in shared memory. Every access is atomic and sequentially consistent, so a thread that observes any later
+ * action of the writer, even through a socket, also sees the write.
+ *
+ * @module
+ */
+
+export class SharedNumbers<Name extends string> {
+  /** Pass it to another thread, which constructs its own view with the same names. */
+  readonly memory: SharedArrayBuffer
+  readonly #cells: BigInt64Array
+  readonly #indexes: Readonly<Record<Name, number>>
+
+  /** Without `memory`, all numbers start at 0. They must be safe integers. */
+  constructor(names: readonly Name[], memory = new SharedArrayBuffer(names.length * BigInt64Array.BYTES_PER_ELEMENT)) {
+    this.memory = memory
+    this.#cells = new BigInt64Array(memory)
+    this.#indexes = Object.fromEntries(names.map((name, index) => [name, index])) as Record<Name, number>
+  }
+
+  get(name: Name): number {
+    return Number(Atomics.load(this.#cells, this.#indexes[name]))
+  }
+
+  set(name: Name, value: number): void {
+    Atomics.store(this.#cells, this.#indexes[name], BigInt(value))
+  }
+
+  /** Returns the new value. */
+  add(name: Name, amount: number): number {
+    return Number(Atomics.add(this.#cells, this.#indexes[name], BigInt(amount))) + amount
+  }
+
+  /** Stores `value` if it is greater than the current one, and returns whether it was. */
+  raise(name: Name, value: number): boolean {
+    const [index, wanted] = [this.#indexes[name], BigInt(value)]
+    for (;;) {
+      const current = Atomics.load(this.#cells, index)
+      if (current >= wanted) return false
+      if (Atomics.compareExchange(this.#cells, index, current, wanted) === current) return true
+    }
+  }
+}
