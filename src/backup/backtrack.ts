@@ -34,7 +34,7 @@ const goBackIn = async (database: Database, server: RunningNode['server'], to: P
       pid,
       end: nothing,
       touched: nothing,
-      admitExternalCall: () => undefined,
+      admitExternalCall: () => Promise.resolve(undefined),
       handleCommitStep: () => Promise.resolve(false),
     })
     client.on('notice', ({ code = '', message = '', where }) => {

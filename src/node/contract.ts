@@ -1,6 +1,7 @@
 /**
  * The interface between a client session and its node. The session owns one backend and handles one client's protocol.
- * The node owns the commit order. Neither depends on the other's internals.
+ * The node owns the commit order. Neither depends on the other's internals, and they may run in different threads
+ * (clients/protocol.ts).
  *
  * The session ends a write transaction as follows:
  * 1. It samples `late = node.applied()`, then runs the capture call on the backend with a fresh nonce. If the call
@@ -81,8 +82,9 @@ export interface Participant {
    * backend (abort.ts). Resolves when the locks are released, or immediately if nothing is running. Idempotent. A
    * statement outside a transaction block gets a grace period. A submitted transaction stays submitted: `commit()` then
    * returns false and the node applies its record.
+   * @param askedMs a transaction that began later must not be aborted. The caller has checked that against `work`.
    */
-  abort(conflict: Conflict): Promise<void>
+  abort(conflict: Conflict, askedMs?: number): Promise<void>
   /** Ends a client's session and sends it this error. */
   endFor?(error: AllwriteError): void
   /** Resolves when the client has been sent the response to the current request, or the session's final error. */
@@ -95,21 +97,21 @@ export interface Submission {
   readonly early: Position
   readonly late: Position
   /** The result of `allwrite.locks_held()`, if the transaction may have locked rows that it did not write. */
-  readonly locks?: string
+  readonly locks?: string | undefined
   /**
    * Returns true if no relevant DDL was applied on this node between the classification and execution of the
    * statements.
    */
   readonly isSchemaStable?: () => boolean | Promise<boolean>
   /** Set if the session would lose state when DDL aborts the transaction to get a table that it has only read. */
-  readonly keepsState?: true
+  readonly keepsState?: true | undefined
   /** Calls `allwrite.has_current_reads()` in the transaction. Absent if its backend cannot run that before the outcome. */
-  readonly probeReads?: () => Promise<boolean>
+  readonly probeReads?: (() => Promise<boolean>) | undefined
   readonly participant: Participant
   /** The login role. Absent for the node's own transactions. */
   readonly user?: string
   readonly batch?: Batch | undefined
-  readonly conditions?: readonly Condition[]
+  readonly conditions?: readonly Condition[] | undefined
 }
 
 /** The autocommit statements that share one transaction (session/batching). */
@@ -165,14 +167,12 @@ export interface TableReservation {
   release(): void
 }
 
-/** What the node knows about a session's client. The session and the monitoring functions (features/activity) share it. */
-export interface SessionClient {
+/** A session's client, as the monitoring functions (features/activity) show it. */
+export interface ClientDescription {
   /** On a pool's connection, the address of the client that is using it or has used it last. */
-  address: ClientAddress | undefined
-  /** Set when a user terminates the session. A pool must then end its client's session, instead of continuing it on another connection. */
-  terminated: boolean
-  /** Returns what the session is doing. Absent for a replication connection. */
-  activity?: () => SessionActivity
+  readonly address: ClientAddress | undefined
+  /** Undefined for a replication connection. */
+  readonly activity: SessionActivity | undefined
 }
 
 /** A session's state as its client sees it. The server sees the agent's statements too, and none of the agent's waits. */
@@ -189,8 +189,8 @@ export interface SessionActivity {
   readonly wait: { readonly event: AgentWait; readonly requestStart: number } | undefined
 }
 
-/** The node as sessions see it. */
-export interface NodeApi {
+/** The node's progress through the journal, which is the same for all databases. Positions may advance between two calls. */
+export interface NodeProgress {
   /** Returns the contiguous position that this node has applied. */
   applied(): Position
   /**
@@ -203,10 +203,6 @@ export interface NodeApi {
    * Returns the newest position whose changes may be visible on this node, even if it does not count as applied yet.
    */
   visible(): Position
-  /**
-   * Returns a counter that changes with the schema of the session's database. It is odd while a change is in progress.
-   */
-  schemaEpoch(): number
   /** Resolves when `applied() >= position`. */
   whenApplied(position: Position, signal?: AbortSignal): Promise<void>
   /** Resolves to true when `applied() >= position`, or to false if that takes more than a moment. */
@@ -222,6 +218,14 @@ export interface NodeApi {
   readonly isSecondary: boolean
   /** True if this node is in a secondary region that has been unable to reach the journal for several seconds. */
   readonly isCutOff: boolean
+  /** True if the node is caught up and consistent. While false, new sessions are rejected with 57P03. */
+  readonly serving: boolean
+}
+
+/** The node as the transactions of one database see it. */
+export interface NodeApi extends NodeProgress {
+  /** Returns a counter that changes with the schema of the database. It is odd while a change is in progress. */
+  schemaEpoch(): number
   /** Returns an LSN that precedes all WAL of any transaction that begins after this call. */
   walPassed(): bigint
   /** Returns a random nonce for one capture call, or `given`. The capture stream starts watching for it. */
@@ -235,13 +239,6 @@ export interface NodeApi {
   countAbort(conflict: Conflict): void
   /** Returns what the participant's submitted transaction is waiting for. */
   commitWaitOf(participant: Participant): AgentWait | undefined
-  /** Reports that a statement that may write is starting. */
-  writes(participant: Participant): void
-  /**
-   * Reports that the participant has stopped writing: its client has its response or has disconnected, or its
-   * transaction is about to be submitted.
-   */
-  wrote(participant: Participant): void
   /**
    * Returns an empty reservation. The caller releases it.
    * @param mayStall true if it must not end when the backend is idle or waits for a lock
@@ -252,8 +249,17 @@ export interface NodeApi {
    * unregisters it.
    */
   register(participant: Participant): () => void
-  /** True if the node is caught up and consistent. While false, new sessions are rejected with 57P03. */
-  readonly serving: boolean
+}
+
+/** The node as a client's session sees it. */
+export interface SessionNodeApi extends NodeApi {
+  /** Reports that a statement that may write is starting. */
+  writes(participant: Participant): void
+  /**
+   * Reports that the participant has stopped writing: its client has its response or has disconnected, or its
+   * transaction is about to be submitted.
+   */
+  wrote(participant: Participant): void
 }
 
 /**

@@ -14,8 +14,11 @@ export type {
   ServingHooks,
   ServingHost,
   SessionHost,
+  ThreadHooks,
+  ThreadHost,
   UpcallSource,
 } from './feature.ts'
+export { serviceKey } from './feature.ts'
 
 export { copyIn } from './util/copy-in.ts'
 export { databasesMax, subscriptionsMax } from './util/limits.ts'
@@ -26,7 +29,7 @@ export { callLater, createPoller, type PollerOptions } from './util/timers.ts'
 
 export type { NodeLog } from './status.ts'
 
-export type { Condition, Conflict, NodeApi, SessionActivity } from './contract.ts'
+export type { ClientDescription, Condition, Conflict, NodeApi, SessionActivity } from './contract.ts'
 
 export { parse, replaceBytes, some, tokens, type ParsedStatement, type Token } from './parser/parser.ts'
 export { booleanWord, constant, isTree, list, names, optionOn, text, tree, unwrap, type Tree } from './parser/tree.ts'
@@ -104,7 +107,13 @@ export type { BatchedStatement } from './session/batching/member.ts'
 export type { WriteForwarding } from './session/batching/session.ts'
 export type { SessionHandle } from './session/handle.ts'
 export type { BulkLoad, SessionHooks } from './session/hooks.ts'
-export { executeJournaled, respond, runJournaled, type JournaledCommand } from './session/journaled-command.ts'
+export {
+  awaitResult,
+  executeJournaled,
+  respond,
+  runJournaled,
+  type JournaledCommand,
+} from './session/journaled-command.ts'
 export { waitOrCancel, whenCancelled, withStatementTimeout } from './session/protocol/cancellable-wait.ts'
 export { changeField, conflictError, errorFrame, noQuorumError, withoutContext } from './session/protocol/errors.ts'
 export { wantsNotices } from './session/protocol/response-rewriting.ts'

@@ -7,12 +7,18 @@
  *     Feature          SQL and statement rules; the same on every node
  *     DatabaseHooks    one database on this node, from the moment the agent opens it; takes part in the apply
  *     ServingHooks     that database, once it has had a client
+ *     ThreadHooks      that database in one session thread
  *     SessionHooks     one client session (session/hooks.ts)
+ *
+ * The last two may run in another thread than the others. They reach the rest of their feature only through its service
+ * ({@link ServiceKey}), and must not call it for an ordinary statement.
  *
  * @module
  */
 import type pg from 'pg'
 import type { AwsConfig } from '../aws/config.ts'
+import type { Remote } from '../threads/link.ts'
+import type { AllwriteError } from '../core/errors.ts'
 import type { EventQueueCounts } from '../core/event-queue.ts'
 import type { DatabaseId, Incarnation, NodeId, Position } from '../core/ids.ts'
 import type { Topology } from '../core/topology.ts'
@@ -36,8 +42,9 @@ import type { Order } from './order/order.ts'
 import type { Submissions, SubmissionsOptions } from './order/submissions.ts'
 import type { Inspector } from './server/inspector.ts'
 import type { LocalServer } from './server/server.ts'
-import type { NodeApi, Participant, SessionClient } from './contract.ts'
-import type { BuildResult, Session, SessionUpcalls } from './session/session-options.ts'
+import type { ClientDescription, NodeApi, NodeProgress, Participant, TableReservation } from './contract.ts'
+import type { SharedStatus } from './session/shared-status.ts'
+import type { BuildResult, SessionUpcalls } from './session/session-options.ts'
 import type { SessionHandle } from './session/handle.ts'
 import type { SessionHooks } from './session/hooks.ts'
 import type { WriteForwarding } from './session/batching/session.ts'
@@ -58,6 +65,32 @@ export interface Feature extends FeatureSql {
   readonly open?: (host: DatabaseHost) => DatabaseHooks
   /** For a feature that needs no `open`. See {@link DatabaseHooks.serve}. */
   readonly serve?: DatabaseHooks['serve']
+  /** Runs in a session thread, before that thread's first session in a database. */
+  readonly inThread?: (host: ThreadHost) => ThreadHooks
+}
+
+/** Names the object that a feature serves to its own code in the session threads. */
+export interface ServiceKey<Service> {
+  readonly name: string
+  readonly provide: (methods: Service) => NonNullable<ServingHooks['service']>
+}
+
+export const serviceKey = <Service extends object>(name: string): ServiceKey<Service> => ({
+  name,
+  provide: (methods) => ({ name, methods }),
+})
+
+/** A session or a replication connection whose client is connected. */
+export interface SessionClient {
+  readonly status: Pick<SharedStatus, 'isTerminated'>
+  readonly describe: () => Promise<ClientDescription>
+}
+
+/** A session that has a backend, as the main thread sees it. */
+export interface LocalSession {
+  readonly status: Readonly<SharedStatus>
+  /** Reserves tables until its transaction ends. */
+  readonly reserve: TableReservation['acquire']
 }
 
 /** The services that all databases of a node share. */
@@ -126,6 +159,8 @@ export interface DatabaseHost extends NodeServices {
   readonly schema: SchemaCache
   readonly applier: SqlApplier
   readonly helpers: HelperConnections
+  /** The sessions of this database, by the backend's PID. */
+  readonly localSessions: ReadonlyMap<number, LocalSession>
   /** Takes over the helper connection that holds locks for another node's transaction. The caller must release it. */
   readonly takeOverLocks: (origin: NodeId, xid: string) => Helper | undefined
   /** Returns the catalog version, which increases with each change. */
@@ -177,10 +212,6 @@ export interface DatabaseHooks {
 }
 
 export interface CaptureWatch {
-  /** A session has started a statement that may write. */
-  began(session: Participant): void
-  /** The session's client has its response or has disconnected. */
-  ended(session: Participant): void
   /** Many more rows of a running transaction were decoded. */
   grown: NonNullable<CaptureOptions['onGrown']>
   close(): void
@@ -219,9 +250,9 @@ export interface ServingHost extends NodeServices {
 export interface ServingHooks {
   /** Returns the handlers for one backend's upcalls. */
   readonly upcalls?: (backend: UpcallSource) => readonly SessionUpcalls[]
-  readonly session?: (session: SessionHandle, host: SessionHost) => SessionHooks
-  /** Runs autocommit statements on other nodes, and counts them. */
-  readonly forwarding?: WriteForwarding & {
+  readonly service?: { readonly name: string; readonly methods: object }
+  /** Counts the autocommit statements that ran on other nodes. */
+  readonly forwarding?: {
     readonly count: number
     readonly affinities: readonly { readonly table: string; readonly node: number }[]
   }
@@ -233,15 +264,39 @@ export interface UpcallSource {
   readonly pid: number
   /** Ends the session. */
   readonly end: () => void
-  /** Reports a change to session state that matters to a pool. */
+  /** Reports a change to session state that matters to a pool. Only `handleNotice` may call it. */
   readonly touched: () => void
-  readonly admitExternalCall: Session['admitExternalCall']
+  /** Records a call to an external service, or resolves to the error that forbids it (session/transaction/external-calls.ts). */
+  readonly admitExternalCall: (call: string, repeatable: boolean) => Promise<AllwriteError | undefined>
 }
 
 /** The node's services that span databases and sessions. */
 export interface SessionHost {
   /** Returns this node's result for the database command with this id. Call it before the command is journaled. */
-  readonly databaseResult: (id: string) => Promise<BuildResult>
+  readonly databaseResult: (id: string, signal: AbortSignal) => Promise<BuildResult>
   /** Makes pools close their idle connections to a database, until the returned function is called. */
   readonly clearPools: (database: string) => () => void
+}
+
+export interface ThreadHost
+  extends SessionHost, Pick<ServingHost, 'node' | 'name' | 'secrets' | 'query' | 'controlQuery' | 'onClose'> {
+  readonly nodeApi: NodeProgress
+  readonly walPassed: NodeApi['walPassed']
+  /** Returns the version of the catalog in this thread, which increases with each change. */
+  readonly catalogState: () => number
+  readonly remote: <Service>(key: ServiceKey<Service>) => Remote<Service>
+}
+
+export interface ThreadHooks {
+  readonly session?: (session: SessionHandle) => SessionHooks
+  /** Runs autocommit statements on other nodes. */
+  readonly forwarding?: WriteForwarding
+  readonly writeWatch?: WriteWatch
+}
+
+export interface WriteWatch {
+  /** A session has started a statement that may write. */
+  began(session: Participant): void
+  /** The session's client has its response or has disconnected. */
+  ended(session: Participant): void
 }

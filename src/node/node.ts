@@ -68,8 +68,8 @@ import { createNumberAllocator } from './coordination/helper-connections.ts'
 import { installTemplateLoginTriggers } from './database/templates.ts'
 import { callLater } from './util/timers.ts'
 import { features } from './features.ts'
-import type { SessionClient } from './contract.ts'
-import type { NodeServices } from './feature.ts'
+import { openNodeNumbers, type NodeNumbers } from './util/shared-state.ts'
+import type { NodeServices, SessionClient } from './feature.ts'
 import { createPeerRequests, type PeerRequests } from './coordination/peer-requests.ts'
 import { watchRemoteWrites } from './coordination/remote-writes.ts'
 import { pidOffsetOf } from './util/process-ids.ts'
@@ -149,6 +149,9 @@ export interface RunningNode {
   readonly pinChanges: KeyChanges
   readonly writeNodeChanges: KeyChanges
   readonly clusterVersion: () => number
+  readonly numbers: NodeNumbers
+  /** Returns true if records must include their authors and old values, for an undo or for a report of lost transactions. */
+  readonly keepsHistory: () => boolean
   readonly slots: SlotWatch
   readonly peers: PeerRequests
   readonly pidOffset: number
@@ -231,8 +234,10 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   }
   await adoptCopy({ node, features, server: serverOptions, subscription, onProgress: options.onProgress })
   const pidOffset = pidOffsetOf(options.machine)
+  const numbers = openNodeNumbers()
   const server = await startServer({
     ...serverOptions,
+    onSettingsVersion: (version) => numbers.set('settingsVersion', version),
     settings: {
       ...Object.fromEntries(features.flatMap(({ settings = {} }) => Object.entries(settings))),
       ...options.server.settings,
@@ -280,11 +285,12 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   })
   const onBusy = (busy: boolean): void => (busy ? blockers.begin() : blockers.end())
 
+  const keepsHistory = (): boolean => options.keepsPast === true || topology().hasRegions
   /** The journal's first position, as of the last poll. */
   let { first } = tail
   /** Backtrack needs the results of all retained entries, and so does the report of a failover's lost transactions. */
   const keepResultsFrom = (): Position | undefined => {
-    if (options.keepsPast !== true && !topology().hasRegions) return undefined
+    if (!keepsHistory()) return undefined
     const poll = async (): Promise<void> => void ({ first } = await journal.tail(closing.signal))
     poll().catch(() => undefined)
     return first
@@ -302,6 +308,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
 
   const order = createOrder({
     keepResultsFrom,
+    numbers,
     clusterVersion: options.clusterVersion,
     node,
     incarnation,
@@ -366,6 +373,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
       nodes: options.nodes,
       publisherDir,
       spoolDir,
+      keepsHistory,
       nodeApi: () => nodeApi,
       inconsistent,
       onProgress: (text) => options.onProgress(text, true),
@@ -432,6 +440,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   log.info({ position: fence }, 'caught up')
 
   const nodeApi: SharedNodeApi = createSharedNodeApi({
+    numbers,
     order,
     journal,
     isServing,
@@ -457,6 +466,8 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     pinChanges,
     writeNodeChanges,
     clusterVersion: services.clusterVersion,
+    numbers,
+    keepsHistory,
     slots,
     peers,
     pidOffset,

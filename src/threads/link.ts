@@ -63,6 +63,11 @@ type Message = Request | Response
 /** Describes a function or signal among a call's arguments. The name is that of a temporary service. */
 type ReferenceDescription = readonly [name: string, kind: 'function' | 'signal' | 'aborted']
 
+export type Link = Pick<ThreadLink, 'serve' | 'remote' | 'flush'>
+
+export const closedError = (name: ServiceName, method: string): AllwriteError =>
+  new AllwriteError('unavailable', `could not call ${method}: ${name} has closed`)
+
 export class ThreadLink {
   readonly #end: LinkEnd
   readonly #services = new Map<ServiceName, object>()
@@ -161,7 +166,7 @@ export class ThreadLink {
 
   #invoke([, , encoded, name, method]: Request, cleanups: (() => void)[]): unknown {
     const service = this.#services.get(name) as Record<string, (...args: unknown[]) => unknown> | undefined
-    if (service === undefined) throw new AllwriteError('unavailable', `could not call ${method}: ${name} has closed`)
+    if (service === undefined) throw closedError(name, method)
     assert(typeof service[method] === 'function', 'a service has the method that is called')
     const args = decode(encoded, (description) => this.#standIn(description as ReferenceDescription, cleanups))
     return service[method](...(args as unknown[]))

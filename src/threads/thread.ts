@@ -12,20 +12,23 @@ import { Worker, workerData } from 'node:worker_threads'
 import { deferred } from '../core/deferred.ts'
 import { AllwriteError } from '../core/errors.ts'
 import { DescriptorPipe } from './descriptor-pipe.ts'
-import { createLinkEnds, ThreadLink, type LinkEnd } from './link.ts'
+import { createLinkEnds, ThreadLink, type Link, type LinkEnd } from './link.ts'
 import { SocketTransfer } from './socket-transfer.ts'
 import { decode, encode } from './values.ts'
 
 /** The other thread, as one side sees it. */
 export interface Thread {
-  readonly link: ThreadLink
-  readonly sockets: SocketTransfer
+  readonly link: Link
+  readonly sockets: Pick<SocketTransfer, 'send' | 'receive'>
 }
 
 export interface WorkerThread extends Thread {
   /** Ends the thread and closes its connections. Pending calls never settle. */
   stop(): Promise<void>
 }
+
+/** A worker gets the stack of the main thread, so that both can handle the same depth of nesting. */
+const resourceLimits = { stackSizeMb: 1.15 }
 
 interface StartData {
   readonly end: LinkEnd
@@ -54,7 +57,11 @@ export const startWorker = async (
   try {
     const pipe = await DescriptorPipe.accept((pipePath) => {
       const data: StartData = { end: ends.worker, pipePath, options: encode(options) }
-      worker = new Worker(module, { workerData: data, transferList: [ends.worker.port, ends.worker.syncPort] })
+      worker = new Worker(module, {
+        workerData: data,
+        resourceLimits,
+        transferList: [ends.worker.port, ends.worker.syncPort],
+      })
       worker.on('error', (error) => onFailure(error))
       worker.on('exit', (code) => onFailure(new AllwriteError('internal', `a worker thread exited with code ${code}`)))
       return failed.promise

@@ -15,7 +15,8 @@ import { processActivity } from '../../postgres/index.ts'
 import { createPositionWait } from './position-wait.ts'
 import { createPauseWatch } from './pause-watch.ts'
 import { createServerWatch, unresponsiveMs, type Probe, type ServerWatch } from '../server/watch.ts'
-import type { NodeApi } from '../contract.ts'
+import type { NodeProgress } from '../contract.ts'
+import type { NodeNumbers } from '../util/shared-state.ts'
 
 /** The timeout for catching up after a pause, in ms. After it, the end of the journal is read again. */
 const catchUpMsMax = 5_000
@@ -24,6 +25,7 @@ const hurryEveryMs = 500
 
 export interface SharedNodeApiOptions {
   readonly order: Order
+  readonly numbers: NodeNumbers
   readonly journal: Journal
   readonly isServing: () => boolean
   readonly topology: () => Topology
@@ -34,19 +36,7 @@ export interface SharedNodeApiOptions {
   readonly log: NodeLog
 }
 
-export interface SharedNodeApi extends Pick<
-  NodeApi,
-  | 'applied'
-  | 'committing'
-  | 'visible'
-  | 'whenApplied'
-  | 'waitBrieflyFor'
-  | 'catchUp'
-  | 'paused'
-  | 'serving'
-  | 'isSecondary'
-  | 'isCutOff'
-> {
+export interface SharedNodeApi extends Readonly<NodeProgress> {
   readonly serverWatch: ServerWatch
   /** Drops all client sessions, because the server has been unresponsive for long or its data is wrong. */
   dropSessions(): void
@@ -56,7 +46,11 @@ export interface SharedNodeApi extends Pick<
 }
 
 export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeApi => {
-  const { order, closing, log } = options
+  const { order, numbers, closing, log } = options
+  const reportBlockedReads: NodeLog['warn'] = (fields, message) => {
+    numbers.add('healthVersion', 1)
+    log.warn(fields, message)
+  }
   const readTail = createTailReader(options.journal)
   // Wait for the server first, so that commits made while it was unresponsive are included.
   const catchUp = async (signal: AbortSignal): Promise<void> => {
@@ -79,20 +73,20 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     now: () => performance.now(),
     catchUp: catchUpInTime,
     onPause: (ms) =>
-      log.warn({ ms: Math.round(ms) }, 'process was paused; reads are blocked until the node has caught up'),
+      reportBlockedReads({ ms: Math.round(ms) }, 'process was paused; reads are blocked until the node has caught up'),
   })
   let giveUpSessions = (): void => undefined
   const serverWatch = createServerWatch({
     probes: options.probes,
     now: () => performance.now(),
     activity: processActivity,
-    onUnresponsive: (part) => log.warn({ part }, 'PostgreSQL is not responding; reads are blocked'),
+    onUnresponsive: (part) => reportBlockedReads({ part }, 'PostgreSQL is not responding; reads are blocked'),
     onHung: (part) => {
       log.error({ part }, 'PostgreSQL is still not responding; closing all sessions on this node')
       giveUpSessions()
     },
     onAnswer: (part, ms) => {
-      log.warn(
+      reportBlockedReads(
         { part, ms: Math.round(ms) },
         'PostgreSQL is responding again; reads are blocked until the node has caught up',
       )
@@ -102,7 +96,7 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
   return {
     applied: () => order.applied,
     committing: () => order.committing,
-    visible: () => position(Math.max(order.applied, order.committing, order.applying.at(-1)?.position ?? 0)),
+    visible: () => position(numbers.get('visible')),
     whenApplied: (position, signal) => order.whenApplied(position, signal),
     waitBrieflyFor: createPositionWait(order, undefined, hurry),
     catchUp,

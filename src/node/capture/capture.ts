@@ -65,6 +65,8 @@ export interface CaptureOptions {
   readonly onUnreadable: (xid: number, error: Error) => Promise<void>
   readonly onTripwire: (what: string, xid: number) => void
   readonly onCommit: (transaction: StreamedTransaction) => void
+  /** Receives {@link Capture.passed} after each read. */
+  readonly onPassed?: (lsn: bigint) => void
   /** See the decoder's `onGrown` event. */
   readonly onGrown: (transaction: StreamedTransaction) => void
 }
@@ -225,6 +227,7 @@ export const startCapture = async (options: CaptureOptions): Promise<Capture> =>
   receiveChunks(socket, (chunk) => {
     try {
       cut(chunk)
+      options.onPassed?.(lastLsn)
     } catch (error) {
       lost(error as Error)
     }

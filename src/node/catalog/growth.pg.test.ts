@@ -10,10 +10,8 @@ import type { DatabaseId } from '../../core/ids.ts'
 import { createSchemaCache } from '../schema/schema-cache.ts'
 import { startTestServer } from '../server/testing/server.ts'
 import { createBatchableTables } from '../session/batching/tables.ts'
-import { createStatementClassifier, emptyCatalogFacts } from '../statement/index.ts'
 import { allChanged } from './schema-changes.ts'
 import type { Query } from '../util/query.ts'
-import { statementRules } from '../features.ts'
 
 interface Step {
   readonly 'Actual Loops': number
@@ -48,12 +46,7 @@ test('after a schema change, the cost of a full reload is linear in the number o
   await client.query('SET session_replication_role = replica; CREATE TABLE t0 (id serial PRIMARY KEY)')
   const query: Query = async (text, values = [], name) =>
     (await control.query<Record<string, string>>({ text, values: [...values], ...(name && { name }) })).rows
-  const classifier = createStatementClassifier({
-    rules: statementRules,
-    catalogFacts: emptyCatalogFacts,
-    cacheBytesMax: 1024,
-  })
-  const schema = await createSchemaCache(query, classifier, 0 as DatabaseId)
+  const schema = await createSchemaCache(query, 0 as DatabaseId)
   const count = await countingRows(control)
   let tables = 1
   const costsAt = async (wanted: number) => {

@@ -1,41 +1,35 @@
 /**
- * The node's client sessions. Connects the listener, login and session code to the node's services.
+ * The node's clients, as the main thread manages them. It opens the port, starts the session threads (thread/), and serves
+ * them the node (protocol.ts).
  *
  * @module
  */
-import { clusterVersions } from '../../core/cluster-version.ts'
 import type { Socket } from 'node:net'
+import { setTimeout as delay } from 'node:timers/promises'
 import type { AwsConfig } from '../../aws/config.ts'
-import type { EventQueueCounts } from '../../core/event-queue.ts'
-import type { NodeId } from '../../core/ids.ts'
-import { xid as toXid } from '../../core/ids.ts'
 import { assert } from '../../core/errors.ts'
-import { acceptedSecrets, type ClusterSecrets } from '../../core/secrets.ts'
-import { clientAddressOf } from '../../wire/pgwire/client-address.ts'
-import { soleHook } from '../util/hooks.ts'
-import type { SessionClient } from '../contract.ts'
+import type { EventQueueCounts } from '../../core/event-queue.ts'
+import { xid as toXid, type NodeId } from '../../core/ids.ts'
+import type { ClusterSecrets } from '../../core/secrets.ts'
+import { createThrottle } from '../../login/throttle.ts'
+import type { TlsFiles } from '../../login/tls.ts'
+import { createDirectThread } from '../../threads/direct.ts'
+import type { Remote } from '../../threads/link.ts'
+import { startWorker, type Thread } from '../../threads/thread.ts'
 import { createSingleWriter, type SingleWriter } from '../api/single-writer.ts'
 import { createWriteNodeRegistry, type WriteNodeRegistry } from '../api/write-nodes.ts'
 import { createInternalTransactions } from '../coordination/internal-transaction.ts'
 import type { RunningNode } from '../node.ts'
-import type { NodeLog } from '../status.ts'
-import { agentRole, queryOf } from '../server/server.ts'
-import { roleOf, roleRecordSql, type RoleRecord } from '../../login/authenticate.ts'
-import { createCancelRegistry, passCancel } from './login/cancel.ts'
-import { openHbaSource } from '../../login/hba-source.ts'
-import { TokenLogin } from '../../login/iam/token-login.ts'
-import { listen, type Listener } from './login/listener.ts'
-import type { SessionStart } from './login/login.ts'
-import { restrictForReader, readerRestriction } from '../session/transaction/reader-restriction.ts'
-import { runSession, type Session } from '../session/session.ts'
-import { createTickets } from './login/tickets.ts'
-import { createThrottle } from '../../login/throttle.ts'
-import { openTlsSource, type TlsFiles } from '../../login/tls.ts'
-import { deriveVouchKey, proxyKeys } from '../../login/proxy-token.ts'
-import { runReplication, type Replication, type ReplicationOptions } from '../replication/relay.ts'
-import { userSlotsMax } from '../util/limits.ts'
 import type { Counts } from '../order/outcome-counters.ts'
-import type { SessionHost } from '../feature.ts'
+import { queryOf } from '../server/server.ts'
+import type { NodeLog } from '../status.ts'
+import { soleHook } from '../util/hooks.ts'
+import type { Query } from '../util/query.ts'
+import { Connections } from './connections.ts'
+import { threadOfPid } from './login/cancel.ts'
+import { openPort } from './login/listener.ts'
+import { names, type NodeService, type ThreadControl, type ThreadOptions } from './protocol.ts'
+import { startSessionThread } from './thread/thread.ts'
 
 export interface SessionsOptions {
   readonly node: NodeId
@@ -45,6 +39,8 @@ export interface SessionsOptions {
   readonly port: number
   readonly database: string
   readonly sessionsMax: number
+  /** The number of session threads. If it is 1, the main thread also runs the sessions. */
+  readonly threads: number
   /** The secret with which the node was started. */
   readonly agentSecret: string
   readonly secrets: () => ClusterSecrets
@@ -54,7 +50,6 @@ export interface SessionsOptions {
   /** Returns the current contents of aws.json, or undefined if the cluster has none. */
   readonly awsConfig: () => AwsConfig | undefined
   readonly log: NodeLog
-  readonly now: () => number
   /** Handles a cancel request for a session on another node. */
   readonly cancelElsewhere: (pid: number, secret: Buffer) => Promise<void>
   /** Handles a connection that uses HTTP. */
@@ -103,19 +98,11 @@ export interface Sessions {
  * still admitted.
  */
 const drainMsMin = 250
-/** The interval between requests to pools to disconnect from a database, in ms. */
-const clearEveryMs = 50
 /** How long sessions may take to end at shutdown, in ms. After that, the server's fast shutdown ends them. */
 const closeMsMax = 2_000
 
-export const openSessions = async (options: SessionsOptions): Promise<Sessions> => {
-  const { running, log } = options
-  const roles = queryOf(await running.server.connect('login'))
-  const lookupRole = async (name: string): Promise<RoleRecord | undefined> => {
-    const [row] = await roles(roleRecordSql('$1'), [name])
-    return roleOf(row?.['record'])
-  }
-
+const openRouting = async (options: SessionsOptions, roles: Query) => {
+  const { running } = options
   // Open the first database now, so that sequence ranges voided by a crash are replaced before the first client
   // arrives.
   const first = await running.databases.enter(options.database)
@@ -137,220 +124,140 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     changes: running.writeNodeChanges,
     clusterVersion: running.clusterVersion,
   })
+  return { pinned, writeNodes }
+}
 
-  const sessions = new Map<Session, { readonly client: Socket; readonly database: string }>()
-  const replications = new Set<Replication>()
-  /** Lists a session's client until it disconnects. */
-  const list = ({ client, backendPid: pid }: SessionStart): SessionClient => {
-    const listed = { address: clientAddressOf(client), terminated: false }
-    if (client.destroyed) return listed
-    running.clients.set(pid, listed)
-    client.once('close', () => running.clients.get(pid) === listed && running.clients.delete(pid))
-    return listed
+/** Returns the calls of the NodeService that only pass on to another part of the node. */
+const delegationsOf = ({ running, secrets, awsConfig }: SessionsOptions, connections: Connections) => {
+  const { nodeApi, databases, inspector, slots } = running
+  return {
+    whenApplied: nodeApi.whenApplied,
+    waitBrieflyFor: nodeApi.waitBrieflyFor,
+    catchUp: nodeApi.catchUp,
+    health: () => ({
+      paused: nodeApi.paused,
+      isSecondary: nodeApi.isSecondary,
+      isCutOff: nodeApi.isCutOff,
+      clusterVersion: running.clusterVersion(),
+      keepsHistory: running.keepsHistory(),
+    }),
+    isServing: () => nodeApi.serving,
+    secrets,
+    awsConfig,
+    enterDatabase: async (name) => (await databases.enter(name)) !== undefined,
+    isReadOnly: (user, database) => databases.defaults.isReadOnly(user, database),
+    databaseResult: databases.result,
+    enterPinned: (binding) => connections.enterPinned(binding),
+    leavePinned: (stay) => connections.leavePinned(stay),
+    clearPools: (database, until) => connections.clearPools(database, until),
+    cancelBackend: (pid) => inspector.cancel(pid),
+    terminateBackend: (pid) => inspector.terminate(pid),
+    committed: (xid) => inspector.committed(toXid(BigInt(xid))),
+    pluginOf: (slot) => slots.pluginOf(slot),
+    admitSlot: () => slots.admit(),
+  } satisfies Partial<NodeService>
+}
+
+const startThreads = (options: SessionsOptions, setUp: (thread: Thread) => void): Promise<readonly Thread[]> => {
+  const { node, host, port, database, sessionsMax, agentSecret, tls, hbaFile, threads: count } = options
+  const { server, pidOffset, numbers } = options.running
+  const common = { node, host, port, database, sessionsMax, agentSecret, tls, hbaFile, count, pidOffset }
+  const start = async (index: number): Promise<Thread> => {
+    const own: ThreadOptions = { ...common, index, socketPath: server.socketPath, memory: numbers.memory }
+    if (count > 1) return startWorker(new URL('thread/worker.js', import.meta.url), own, setUp)
+    const { worker, main } = createDirectThread()
+    setUp(worker)
+    await startSessionThread(main, own)
+    return worker
   }
-  const replicate = (start: SessionStart, classify: ReplicationOptions['classify']): void => {
-    const { slots } = running
-    const replication = runReplication(start, {
-      classify,
-      pluginOf: (slot) => slots.pluginOf(slot),
-      admitSlot: () => slots.admit(),
-    })
-    replications.add(replication)
-    void replication.closed.then(() => replications.delete(replication))
-    start.stay?.onOver(() => replication.end())
-    if (draining) replication.end()
-  }
-  const endReplications = (): void => {
-    for (const replication of replications) replication.end()
-  }
-  /**
-   * Asks pools repeatedly to disconnect from a database, because connections that return to a pool in the meantime also
-   * block the command.
-   */
-  const clearPools = (wanted: string): (() => void) => {
-    const ask = (): void => {
-      for (const [session, { database }] of sessions) if (database === wanted) session.blocksDatabaseCommand()
-    }
-    ask()
-    const timer = setInterval(ask, clearEveryMs)
-    return () => clearInterval(timer)
-  }
-  running.databases.defaults.onChange(() => {
-    for (const session of sessions.keys()) session.reportOldDefaults()
+  return Promise.all(Array.from({ length: count }, (_, index) => start(index)))
+}
+
+const countsOf = ({ databases }: RunningNode): Sessions['counts'] =>
+  databases.all.flatMap(({ name, openSessions: opened }) => {
+    if (opened === undefined) return []
+    const hooks = opened.services?.hooks ?? []
+    const { count = 0, affinities = [] } = soleHook(hooks, 'forwarding') ?? {}
+    const events = soleHook(hooks, 'eventQueue')?.()
+    return [{ database: name, visits: count, affinities, ...(events && { events }), ...opened.submissions.counts }]
   })
-  const host: SessionHost = { clearPools, databaseResult: (id) => running.databases.result(id) }
-  let draining = false
+
+export const openSessions = async (options: SessionsOptions): Promise<Sessions> => {
+  const { running } = options
+  const queryRoles = queryOf(await running.server.connect('login'))
+  const queryTickets = queryOf(await running.server.connect('tickets'))
+  const { pinned, writeNodes } = await openRouting(options, queryRoles)
+  const connections = new Connections(running, pinned)
+  running.databases.defaults.onChange(() => connections.command('reportOldDefaults'))
+  // Submitted transactions complete through the journal. All others are rolled back when the server resumes.
+  running.nodeApi.onDropSessions(() => connections.command('drop'))
   /** True once the endpoints have had time to learn of the drain. */
   let refusing = false
   let refuseLater: NodeJS.Timeout | undefined
-  let pooled = 0
-  /** Called when the last session ends. */
-  let onEmpty: () => void = () => undefined
-  const onSession = (start: SessionStart): void => {
-    const entered = running.databases.entered(start.database)
-    if (entered === undefined) {
-      // The database was closed after the login. This backend is terminated along with the others.
-      for (const socket of [start.client, start.backend]) socket.on('error', () => undefined).destroy()
-      return
-    }
-    const { database, sessions: services } = entered
-    const restriction = start.reader ? readerRestriction : start.stay?.restriction
-    const classify = database.classifier.classify.bind(database.classifier)
-    const client = list(start)
-    if (start.replication) return replicate(start, classify)
-    const session: Session = runSession(
-      { ...start, consistencyUnknown: true },
-      {
-        nodeApi: services.nodeApi,
-        user: start.user,
-        client,
-        pidOffset: running.pidOffset,
-        keys: start.keys,
-        ...(restriction === undefined ? {} : { restriction }),
-        classify: start.reader ? (text, facts) => restrictForReader(classify(text, facts), text) : classify,
-        catalogState: () => database.classifier.state,
-        hasCodedTypes: () => database.classifier.hasCodedTypes,
-        settingsVersion: running.server.settingsVersion,
-        mayRenameRow: () => running.clusterVersion() >= clusterVersions['0.4.0'],
-        functions: services.functions,
-        journalSecret: options.agentSecret,
-        hasDeferrable: () => database.schema.hasDeferrable,
-        // Avoid the cancel protocol here. A request that waits for a busy postmaster cannot be withdrawn, and nothing
-        // reports when it has completed.
-        cancelBackend: () => running.inspector.cancel(start.backendPid),
-        passCancel: () => passCancel({ path: running.server.socketPath }, start.backendPid, start.backendSecret),
-        terminateBackend: () => running.inspector.terminate(start.backendPid),
-        committed: (xid) => running.inspector.committed(toXid(BigInt(xid))),
-        upcalls: services.upcalls({
-          pid: start.backendPid,
-          end: () => session.end(),
-          touched: () => session.touched(),
-          handleCommitStep: (words) => session.handleCommitStep(words),
-          admitExternalCall: (call, repeatable) => session.admitExternalCall(call, repeatable),
-        }),
-        log,
-      },
-      {
-        hooks: (handle) => services.hooks.flatMap((hooks) => hooks.session?.(handle, host) ?? []),
-        procedures: services.procedures,
-      },
-      { batchQueues: database.batchQueues, visits: services.forwarding },
-    )
-    start.setCancel(() => session.cancel())
-    sessions.set(session, start)
-    if (start.pooled !== undefined) pooled++
-    const releaseRow = start.pooled ? services.connectionRows.keep(start.pooled) : undefined
-    void session.closed.then(() => {
-      sessions.delete(session)
-      if (start.pooled !== undefined) pooled--
-      releaseRow?.()
-      if (sessions.size === 0) onEmpty()
-    })
-    start.stay?.onOver(() => session.end())
-    if (draining) session.leave()
-  }
-  // Submitted transactions complete through the journal. All others are rolled back when the server resumes.
-  running.nodeApi.onDropSessions(() => {
-    for (const session of sessions.keys()) session.drop()
-    endReplications()
-  })
 
-  const keys = proxyKeys(options.secrets)
-  const { mockSecret, sealKey } = keys
-  const tokens = new TokenLogin({
-    keys,
-    database: options.database,
-    config: options.awsConfig,
-    read: async (sql) => (await roles(sql))[0]?.['value'],
-    node: () => ({ node: options.node, host: options.host, port: options.port, preamble: new Uint8Array() }),
-    log: (fields, message) => log.info(fields, message),
+  const throttle = createThrottle()
+  const threads = await startThreads(options, ({ link, sockets }) => {
+    link.serve(names.log, options.log)
+    link.serve(names.throttle, throttle)
+    link.serve<NodeService>(names.node, {
+      ...delegationsOf(options, connections),
+      queryRoles,
+      queryTickets,
+      isDrained: () => refusing,
+      openSession: (request) => connections.open(link, request),
+      cancel(pid, secret) {
+        const owner = controls[threadOfPid(pid, options.node, controls.length) ?? -1]
+        return owner?.call('cancel', pid, secret) ?? options.cancelElsewhere(pid, secret)
+      },
+    })
+    sockets.receive(names.http, (socket) => options.onHttp(socket))
   })
-  const hba = await openHbaSource(options.hbaFile)
-  const listener: Listener = await listen({
-    host: options.host,
-    secondHost: options.secondHost,
-    port: options.port,
-    sessionsMax: options.sessionsMax,
-    replicationsMax: userSlotsMax,
-    nodeApi: running.nodeApi,
-    drained: () => refusing,
-    lookupRole,
-    socketPath: running.server.socketPath,
-    enterDatabase: async (name) => (await running.databases.enter(name)) !== undefined,
-    isReadOnly: (user, database) => running.databases.defaults.isReadOnly(user, database),
-    reservedRoles: new Set([agentRole]),
-    mockSecret,
-    sealKey,
-    vouchKeys: () => acceptedSecrets(options.secrets()).map(deriveVouchKey),
-    tokens,
-    rules: () => hba.rules(),
-    throttle: createThrottle(),
-    now: options.now,
-    cancels: createCancelRegistry(options.node, options.cancelElsewhere),
-    enterPinned: (binding) => pinned.enter(binding),
-    onHttp: options.onHttp,
-    issueTicket: createTickets(queryOf(await running.server.connect('tickets'))),
-    ...(options.tls === undefined
-      ? {}
-      : {
-          tls: await openTlsSource(options.tls, (error) => log.warn({ err: error }, 'could not reload TLS files')),
-        }),
-    onRefused: ({ error, user, clientAddress }) =>
-      log.info({ user, clientAddress, sqlState: error.sqlState }, `client refused: ${error.message}`),
-    onSession,
-  })
+  const controls: readonly Remote<ThreadControl>[] = threads.map(({ link }) => link.remote(names.node))
+  const port = await openPort(
+    options,
+    threads.map((thread) => (socket) => thread.sockets.send(names.clients, socket)),
+  )
 
   return {
     get count() {
-      return sessions.size
+      return connections.sessions.length
     },
     get pooled() {
-      return pooled
+      return connections.sessions.filter(({ pooled }) => pooled !== undefined).length
     },
     pinned,
     writeNodes,
     get counts() {
-      return running.databases.all.flatMap(({ name, openSessions: opened }) => {
-        if (opened === undefined) return []
-        const { count = 0, affinities = [] } = opened.services?.forwarding ?? {}
-        const events = soleHook(opened.services?.hooks ?? [], 'eventQueue')?.()
-        return [{ database: name, visits: count, affinities, ...(events && { events }), ...opened.submissions.counts }]
-      })
+      return countsOf(running)
     },
     get draining() {
-      return draining
+      return connections.isDraining
     },
     setDraining(wanted) {
       clearTimeout(refuseLater)
-      draining = wanted
+      connections.isDraining = wanted
       refusing = false
       if (!wanted) return
-      for (const session of sessions.keys()) session.leave()
-      endReplications()
+      connections.command('leave')
       refuseLater = setTimeout(() => (refusing = true), drainMsMin)
     },
     abandonWaiting() {
-      for (const session of sessions.keys()) session.abandon()
+      running.numbers.add('healthVersion', 1)
+      connections.command('abandon')
     },
-    reload: () => hba.reload(),
+    reload: async () => void (await Promise.all(controls.map((control) => control.call('reload')))),
     async drain(withinMs) {
-      draining = true
-      for (const session of sessions.keys()) session.leave()
-      endReplications()
-      await new Promise((resolve) => setTimeout(resolve, Math.min(drainMsMin, withinMs)))
-      if (sessions.size === 0) return
-      await new Promise<void>((resolve) => {
-        onEmpty = resolve
-        setTimeout(resolve, withinMs - drainMsMin).unref()
-      })
+      connections.isDraining = true
+      connections.command('leave')
+      await delay(Math.min(drainMsMin, withinMs))
+      await connections.whenEmpty(withinMs - drainMsMin)
     },
     async close() {
       clearTimeout(refuseLater)
-      await listener.close()
-      for (const session of sessions.keys()) session.end()
-      endReplications()
-      const all = Promise.all([...sessions.keys(), ...replications].map(({ closed }) => closed))
-      await Promise.race([all, new Promise((resolve) => setTimeout(resolve, closeMsMax).unref())])
+      port.close()
+      await Promise.all(controls.map((control) => control.call('stopLogins')))
+      connections.command('end')
+      await connections.whenEmpty(closeMsMax)
     },
   }
 }

@@ -62,8 +62,6 @@ const setUp = () => {
     whenApplied: () => Promise.resolve(),
     waitBrieflyFor: () => Promise.resolve(true),
     walPassed: () => 0n,
-    writes: () => undefined,
-    wrote: () => undefined,
     captureNonce() {
       const nonce = String((nonces += 1))
       watched.add(nonce)

@@ -21,7 +21,7 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import pg from 'pg'
-import { deferred, type Deferred } from '../../core/deferred.ts'
+import type { Deferred } from '../../core/deferred.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { databaseId, type Position } from '../../core/ids.ts'
 import { isDataError } from '../apply/sql-applier/waivers.ts'
@@ -30,6 +30,7 @@ import type { Inspector } from '../server/inspector.ts'
 import { sqlOriginName } from '../recovery/progress.ts'
 import type { LocalServer } from '../server/server.ts'
 import { postgresError } from '../server/postgres-error.ts'
+import { awaitResult } from '../session/journaled-command.ts'
 import type { BuildResult } from '../session/session-options.ts'
 import type { NodeLog } from '../status.ts'
 
@@ -64,7 +65,7 @@ export interface DatabaseCommands {
    */
   executePending(database: Database): Promise<void>
   /** Resolves with the result of the command with this ID. Call it before the command is journaled. */
-  result(id: string): Promise<BuildResult>
+  result(id: string, signal: AbortSignal): Promise<BuildResult>
 }
 
 interface Row {
@@ -254,10 +255,6 @@ export const createDatabaseCommands = (options: DatabaseCommandsOptions): Databa
         asked.delete(row.id)
       }
     },
-    result(id) {
-      const waiting = deferred<BuildResult>()
-      asked.set(id, waiting)
-      return waiting.promise
-    },
+    result: (id, signal) => awaitResult(asked, id, signal),
   }
 }

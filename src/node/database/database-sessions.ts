@@ -32,6 +32,7 @@ import { createProcedureServices, type ProcedureServices } from '../session/proc
 import type { Session, SessionUpcalls } from '../session/session-options.ts'
 import { soleHook } from '../util/hooks.ts'
 import type { Query } from '../util/query.ts'
+import type { DatabaseNumbers } from '../util/shared-state.ts'
 import { callLater } from '../util/timers.ts'
 import { createCommitUpcalls } from '../coordination/commit-upcalls.ts'
 import { combineUpcallHandlers } from '../coordination/upcall.ts'
@@ -55,6 +56,7 @@ export interface SessionsContext extends NodeServices {
    * Set if a backtrack window is configured. The node keeps all certification results from at least this position on.
    */
   readonly pastSince: Position | undefined
+  readonly keepsHistory: () => boolean
   readonly inconsistent: (what: string, fields: object) => void
   readonly onFatal: (error: Error) => void
 }
@@ -79,7 +81,11 @@ export interface SessionServices {
   /** Returns the handler for one backend's upcalls. */
   readonly upcalls: (backend: UpcallSource & Pick<Session, 'handleCommitStep'>) => SessionUpcalls
   readonly procedures: ProcedureServices
-  readonly forwarding: ServingHooks['forwarding']
+  readonly submissions: Submissions
+  /** Runs on a shared connection with a lock timeout. */
+  readonly query: Query
+  /** Aborts when the database closes. */
+  readonly closed: AbortSignal
   readonly connectionRows: ConnectionRows
   readonly internal: InternalTransactions
 }
@@ -92,6 +98,7 @@ interface Owner {
   readonly query: Query
   readonly hooks: readonly DatabaseHooks[]
   readonly reservations: Reservations
+  readonly numbers: DatabaseNumbers
   /** Called when a connection to the database is lost. */
   readonly onLost: (error?: Error) => void
 }
@@ -107,7 +114,6 @@ const nodeApiOf = (
   { nodeApi }: SessionsContext,
   { schema, reservations }: Owner,
   capture: Capture,
-  watches: readonly CaptureWatch[],
   submissions: Pick<Submissions, 'submit' | 'register' | 'countRetry' | 'countAbort' | 'commitWaitOf'>,
 ): NodeApi => {
   return {
@@ -137,20 +143,10 @@ const nodeApiOf = (
     countRetry: () => submissions.countRetry(),
     countAbort: (conflict) => submissions.countAbort(conflict),
     commitWaitOf: (participant) => submissions.commitWaitOf(participant),
-    writes(participant) {
-      for (const watch of watches) watch.began(participant)
-    },
-    wrote(participant) {
-      for (const watch of watches) watch.ended(participant)
-    },
     register: (participant) => submissions.register(participant),
     createReservation: reservations.create,
   }
 }
-
-/** Returns true if records must include their authors and old values, for an undo or for a report of lost transactions. */
-export const keepsHistory = ({ pastSince, topology }: SessionsContext): boolean =>
-  pastSince !== undefined || topology().hasRegions
 
 const openSubmissions = (
   context: SessionsContext,
@@ -167,7 +163,7 @@ const openSubmissions = (
     capture,
     build: (transaction, dependencies, kind, { user = '', batch }) =>
       buildWriteset(transaction, {
-        ...(keepsHistory(context) && {
+        ...(context.keepsHistory() && {
           past: { author: { ms: wallClock(), user }, boundaries: batch?.boundaries, narrowed },
         }),
         dependencies,
@@ -230,6 +226,7 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
       await delay(answerMs)
     },
     onTripwire: (what, xid) => inconsistent(what, { xid }),
+    onPassed: (lsn) => owner.numbers.set('walPassed', Number(lsn)),
     onGrown(transaction) {
       for (const watch of watches) watch.grown(transaction)
     },
@@ -247,7 +244,7 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
   const submissions = openSubmissions(context, owner, capture, connectQuery)
   /** The pending outcomes of transactions that have conditions besides their rows. */
   const conditional = new Set<Promise<unknown>>()
-  const nodeApi = nodeApiOf(context, owner, capture, watches, {
+  const nodeApi = nodeApiOf(context, owner, capture, {
     register: (participant) => submissions.register(participant),
     countRetry: () => submissions.countRetry(),
     countAbort: (conflict) => submissions.countAbort(conflict),
@@ -366,7 +363,9 @@ export const openDatabaseSessions = async (context: SessionsContext, owner: Owne
           createCommitUpcalls((words) => source.handleCommitStep(words), openAnswers, onLost),
           ...hooks.flatMap(({ upcalls }) => upcalls?.(source) ?? []),
         ]),
-      forwarding: soleHook(hooks, 'forwarding'),
+      submissions,
+      query,
+      closed: ending.signal,
       connectionRows: createConnectionRows({
         node: context.node,
         query,

@@ -30,26 +30,21 @@ import {
   mergeSchemaChanges,
   type SchemaChanges,
 } from '../catalog/schema-changes.ts'
-import { keepsHistory, openDatabaseSessions, type DatabaseSessions, type SessionsContext } from './database-sessions.ts'
+import { openDatabaseSessions, type DatabaseSessions, type SessionsContext } from './database-sessions.ts'
 import type { ApplyTarget } from '../order/executor.ts'
 import { enableFormats, prepareDatabase } from './prepare.ts'
 import { sqlOriginName } from '../recovery/progress.ts'
 import { createSchemaCache, type SchemaCache } from '../schema/schema-cache.ts'
 import { queryOf } from '../server/server.ts'
-import { BatchQueues } from '../session/batching/queue.ts'
-import { createBatchableTables } from '../session/batching/tables.ts'
-import { createStatementClassifier, emptyCatalogFacts, type StatementClassifier } from '../statement/index.ts'
+import { openDatabaseNumbers, type DatabaseNumbers } from '../util/shared-state.ts'
 import type { Query } from '../util/query.ts'
 import { createHelperConnections, type NumberAllocator } from '../coordination/helper-connections.ts'
-import type { DatabaseHooks, DatabaseHost, Feature } from '../feature.ts'
+import type { DatabaseHooks, DatabaseHost, Feature, LocalSession } from '../feature.ts'
 import { openReservations } from '../reservations/reservations.ts'
-import { statementRules } from '../features.ts'
 import { firstResult, groupHooks, type HookLists } from '../util/hooks.ts'
 
 /** The interval between queries for the apply worker's pid, in ms. */
 const findWorkerMs = 50
-/** The size limit of the statement classification cache, in bytes. */
-const classifierBytesMax = 16 * 1024 * 1024
 
 /** The node services that all databases share. */
 export interface DatabaseContext extends SessionsContext {
@@ -78,9 +73,9 @@ export interface DatabaseIdentity {
 export interface Database extends DatabaseIdentity {
   readonly target: ApplyTarget
   readonly schema: SchemaCache
-  readonly classifier: StatementClassifier
-  /** The batch queues for its clients' autocommit statements. */
-  readonly batchQueues: BatchQueues
+  readonly numbers: DatabaseNumbers
+  /** See {@link DatabaseHost.localSessions}. The code that accepts clients maintains it. */
+  readonly localSessions: Map<number, LocalSession>
   readonly applier: SqlApplier
   /** Starts the commands that DDL has journaled. @param resumed true if they may have begun before a restart */
   startCommands(resumed: boolean): Promise<void>
@@ -145,12 +140,9 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     hasRegions: context.topology().hasRegions,
     subscription: { publisherDir: context.publisherDir, publisherPort: port, publisherUser: user },
   })
-  const classifier = createStatementClassifier({
-    rules: statementRules,
-    catalogFacts: emptyCatalogFacts,
-    cacheBytesMax: classifierBytesMax,
-  })
-  const schema = await createSchemaCache(query, classifier, id)
+  const numbers = openDatabaseNumbers()
+  const localSessions = new Map<number, LocalSession>()
+  const schema = await createSchemaCache(query, id, (epoch) => numbers.set('schemaEpoch', epoch))
   let workerPid: number | undefined
   /** The backend that is currently applying through SQL. */
   let applierPid: number | undefined
@@ -223,7 +215,8 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     applier,
     helpers,
     takeOverLocks: (from, xid) => helpers.of(firstResult(hookLists.yieldLocks, from, xid) ?? 0),
-    catalogState: () => classifier.state,
+    localSessions,
+    catalogState: () => schema.reloads,
     onCatalogChanged(table) {
       const reported: SchemaChanges =
         table === undefined ? allChanged : { relations: new Set([table]), surroundings: false, commands: true }
@@ -235,7 +228,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     openNodeApi: async () => (await (await getSessions()).serve()).nodeApi,
     onClose: (close) => void closers.push(close),
   }
-  const reservations = openReservations(host, (pid) => firstResult(hookLists.holdsRemoteLocks, pid) === true)
+  const reservations = openReservations(host, numbers, (pid) => firstResult(hookLists.holdsRemoteLocks, pid) === true)
   const hooks = [
     ...features.flatMap(({ open, serve }): DatabaseHooks | [] => open?.(host) ?? (serve ? { serve } : [])),
     reservations.hooks,
@@ -362,6 +355,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
       name,
       schema,
       query,
+      numbers,
       hooks,
       reservations,
       onLost,
@@ -392,12 +386,8 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     ...identity,
     target,
     schema,
-    classifier,
-    batchQueues: new BatchQueues(
-      createBatchableTables(query, () => classifier.state),
-      reservations.hasRemote,
-      () => keepsHistory(context),
-    ),
+    numbers,
+    localSessions,
     applier,
     async startCommands(resumed) {
       for (const hook of hookLists.startCommands) await hook(resumed)

@@ -186,7 +186,7 @@ export const openDatabases = async (
       const sessions = database?.openSessions?.services
       return database === undefined || sessions === undefined ? undefined : { database, sessions }
     },
-    result: (id) => commands.result(id),
+    result: (id, signal) => commands.result(id, signal),
     async end() {
       await Promise.all([...open.values()].map((database) => database.end()))
     },

@@ -86,6 +86,8 @@ export interface ExecutorOptions {
   readonly heartbeatBatch: (position: Position) => ApplyBatch
   /** Called when apply work starts and stops. In between, the node checks for transactions that block it. */
   readonly onBusy: (busy: boolean) => void
+  /** Called before the server is sent a position's local COMMITs, or its remote rows. */
+  readonly onSending?: (position: Position, isLocal: boolean) => void
 }
 
 export interface Executor {
@@ -229,6 +231,7 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
     await drain()
     const pendings = certified.committed.map((i) => own[i] as Pending)
     committing = certified.position
+    options.onSending?.(committing, true)
     const changing = pendings.filter(({ record }) => record.schemaChange)
     if (changing.length > 0) {
       const pids = changing.map(({ participant }) => participant.backendPid)
@@ -308,7 +311,10 @@ export const createExecutor = (options: ExecutorOptions): Executor => {
       count += 1
       bytes += last.byteLength
       const own = changesOf(recordsOf(last))
-      if (own.length > 0) applying.push(last)
+      if (own.length > 0) {
+        applying.push(last)
+        options.onSending?.(last.position, false)
+      }
       for (const record of own) records.push(record)
       tracker.issue(last.position, own.length === 0 && records.length === 0)
     }

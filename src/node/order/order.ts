@@ -24,6 +24,7 @@ import type { Journal } from '../../journal/contract.ts'
 import type { ReadChunks } from '../apply/batch.ts'
 import { heartbeatBatch } from '../apply/heartbeat.ts'
 import type { Lineage } from '../recovery/lineage.ts'
+import type { NodeNumbers } from '../util/shared-state.ts'
 import type { Participant } from '../contract.ts'
 import { createChunkTracker, readChunksOf, type ChunkTracker } from './chunk-tracker.ts'
 import { createExecutor, type Executor, type ExecutorOptions } from './executor.ts'
@@ -60,6 +61,8 @@ export interface OrderOptions
    */
   readonly keepResultsFrom?: () => Position | undefined
   readonly clusterVersion: () => number
+  /** Receives the positions for the session threads. */
+  readonly numbers?: NodeNumbers
   readonly onFatal: (error: Error) => void
   readonly signal: AbortSignal
 }
@@ -115,8 +118,14 @@ export interface Order
 }
 
 export const createOrder = (options: OrderOptions): Order => {
-  const { node, incarnation, journal, start, signal, onFatal } = options
-  const tracker = createOrderTracker(start, () => undefined)
+  const { node, incarnation, journal, start, signal, onFatal, numbers } = options
+  const publishApplied = (applied: Position): void => {
+    numbers?.raise('visible', applied)
+    numbers?.set('applied', applied)
+  }
+  publishApplied(start)
+  numbers?.set('committing', start)
+  const tracker = createOrderTracker(start, publishApplied)
   const certificationLog = openCertificationLog(
     options.certificationLogPath,
     () =>
@@ -168,6 +177,10 @@ export const createOrder = (options: OrderOptions): Order => {
     isOwnNode: ({ entry }) => here.isOurs(entry),
     heartbeatBatch: (position) => heartbeatBatch(node, position),
     onBusy: options.onBusy,
+    onSending(position, isLocal) {
+      numbers?.raise('visible', position)
+      if (isLocal) numbers?.set('committing', position)
+    },
     diagnosticApply: options.diagnosticApply,
   })
 

@@ -408,7 +408,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
           pending.outcome.resolve({ kind: 'aborted', conflict })
         }
       }
-      return participant.abort(located(conflict))
+      return participant.abort(located(conflict), askedMs)
     },
     isHeldBack: (backendPid) => heldBack.has(backendPid),
     holdBack,

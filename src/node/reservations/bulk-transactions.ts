@@ -7,10 +7,11 @@
 import type { StreamedTransaction } from '../capture/decoder.ts'
 import type { Writeset } from '../capture/writeset.ts'
 import type { QualifiedName } from '../catalog/relations.ts'
+import type { LocalSession } from '../feature.ts'
 import { locksWholeTable } from '../order/table-keys.ts'
 import type { SchemaCache } from '../schema/schema-cache.ts'
 import { bulkRowsMin } from './prediction.ts'
-import { qualifiedText, type LocalSession } from './session.ts'
+import { qualifiedText } from './session.ts'
 
 /** Returns the tables of which the transaction has written at least {@link bulkRowsMin} rows, by the given counts. */
 const largeTables = ({ announced }: StreamedTransaction, counts: readonly number[]): QualifiedName[] =>
@@ -29,8 +30,7 @@ export const reserveWhileRunning = async (
   checked.set(transaction, tables.length)
   const local = await findSession()
   // The transaction holds row locks already, so every further write of another transaction may abort it.
-  if (local?.session.state === 'explicit' || (local?.session.state === 'submitted' && local.isCommittingBlock))
-    await local.session.reservation.acquire(tables.map(qualifiedText), { drain: false })
+  if (local?.status.isInBlock) await local.reserve(tables.map(qualifiedText), { drain: false })
 }
 
 /**
@@ -38,16 +38,16 @@ export const reserveWhileRunning = async (
  * record need not wait for a reservation.
  */
 export const reserveAtCommit = (
-  { session, isCommittingBlock }: LocalSession,
+  { status, reserve }: LocalSession,
   { keys, loads = [] }: Writeset,
   transaction: StreamedTransaction,
   schema: Pick<SchemaCache, 'familyOf'>,
 ): Promise<void> | undefined => {
   // The node cannot retry a COPY, so a bulk load gets a reservation in autocommit mode too.
-  if (loads.length === 0 && !(isCommittingBlock && transaction.rows >= bulkRowsMin)) return undefined
+  if (loads.length === 0 && !(status.isInBlock && transaction.rows >= bulkRowsMin)) return undefined
   const tables = [...largeTables(transaction, transaction.writtenRows), ...loads].filter((table) => {
     const family = schema.familyOf(table)
     return family !== undefined && locksWholeTable(keys, family.hash)
   })
-  return session.reservation.acquire(tables.map(qualifiedText), { drain: false })
+  return reserve(tables.map(qualifiedText), { drain: false })
 }

@@ -18,8 +18,13 @@ export const bulkRowsMin = 1_000
 const smallForMs = 1_000
 const cachedMax = 10_000
 
+/** What a prediction needs to know about a table. */
+export interface IndexedTable extends QualifiedName {
+  readonly indexes: readonly Pick<Relation['indexes'][number], 'columns'>[]
+}
+
 export interface PredictionOptions {
-  readonly tablesNamed: (name: string) => readonly Relation[]
+  readonly tablesNamed: (name: string) => readonly IndexedTable[]
   /** Runs on a connection of the agent. */
   readonly query: Query
   readonly now: () => number
@@ -69,23 +74,23 @@ export const createPredictor = ({ tablesNamed, query: ask, now }: PredictionOpti
   }
 
   /** An unqualified name stands for the tables of that name in the given schemas, or in all. */
-  const resolve = ({ schema, name }: ObjectName, path?: readonly string[]): readonly Relation[] => {
+  const resolve = ({ schema, name }: ObjectName, path?: readonly string[]): readonly IndexedTable[] => {
     const tables = tablesNamed(name).filter((table) => table.schema === (schema ?? table.schema))
     const first = path?.find((one) => tables.some((table) => table.schema === one))
     return first === undefined ? tables : tables.filter((table) => table.schema === first)
   }
 
-  const findsByKey = ({ equal }: Pick<ChangedTable, 'equal'>, { indexes }: Relation): boolean =>
+  const findsByKey = ({ equal }: Pick<ChangedTable, 'equal'>, { indexes }: IndexedTable): boolean =>
     indexes.some(({ columns }) => columns?.every((column) => equal.includes(column)) === true)
 
   /** Returns the tables of which the statement may change many rows, as far as is known without a query. */
-  const scanned = (target: ChangedTable, path?: readonly string[]): readonly Relation[] =>
+  const scanned = (target: ChangedTable, path?: readonly string[]): readonly IndexedTable[] =>
     resolve(target, path).filter((table) => !findsByKey(target, table))
 
   const isLookup = (copy: CopiedTables): boolean =>
     copy.from.some((name) => resolve(name).some((table) => findsByKey(copy, table)))
 
-  const sizeOf = async (table: Relation): Promise<Size> => {
+  const sizeOf = async (table: IndexedTable): Promise<Size> => {
     const [row] = await query(sizeSql, [table.schema, table.name])
     const size = { rows: Number(row?.['rows'] ?? Infinity), analyzed: row?.['analyzed'] === 'true' }
     if (size.rows < bulkRowsMin) markSmall(table)

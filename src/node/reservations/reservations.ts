@@ -23,13 +23,14 @@ import type { CertifiedEntry } from '../order/certification-loop.ts'
 import type { SubmissionsOptions } from '../order/submissions.ts'
 import type { SessionUpcalls } from '../session/session-options.ts'
 import type { LockReporter } from '../util/lock-reports.ts'
+import type { DatabaseNumbers } from '../util/shared-state.ts'
 import { callLater } from '../util/timers.ts'
 import { reserveAtCommit, reserveWhileRunning } from './bulk-transactions.ts'
 import { decodeMessage, encodeMessage, type Message } from './messages.ts'
-import { bulkRowsMin, createPredictor } from './prediction.ts'
+import { bulkRowsMin } from './prediction.ts'
 import { createRequests } from './requests.ts'
 import { ReservedTables } from './reserved-tables.ts'
-import { reservationHooks, type LocalSession } from './session.ts'
+import { reservationsService } from './session.ts'
 import { BackendReservation, type ReservationServices } from './table-reservation.ts'
 
 const writersSql = `SELECT l.pid::text, (extract(epoch FROM clock_timestamp() - a.xact_start) * 1000)::text AS age,
@@ -44,16 +45,17 @@ export interface Reservations {
   readonly create: NodeApi['createReservation']
   /** Delays a local record while its tables are reserved. */
   readonly delayAppend: NonNullable<SubmissionsOptions['delayAppend']>
-  /** Returns whether another node has reserved tables. */
-  readonly hasRemote: () => boolean
   /** Connects the reservations to the capture stream and to the sessions. */
   readonly hooks: DatabaseHooks
 }
 
 /** @param holdsRemoteLocks returns whether a local backend has requested table locks on other nodes */
-export const openReservations = (host: DatabaseHost, holdsRemoteLocks: (pid: number) => boolean): Reservations => {
-  const { database, order, schema, inspector, log, node, incarnation } = host
-  const sessions = new Map<number, LocalSession>()
+export const openReservations = (
+  host: DatabaseHost,
+  numbers: DatabaseNumbers,
+  holdsRemoteLocks: (pid: number) => boolean,
+): Reservations => {
+  const { database, order, schema, inspector, log, node, incarnation, localSessions: sessions } = host
   const owners = new Map<number, number>()
   const acquiring: ReservationServices['acquiring'] = new Map()
   let closed = false
@@ -71,7 +73,7 @@ export const openReservations = (host: DatabaseHost, holdsRemoteLocks: (pid: num
     others: () => host.topology().others.filter(host.topology().isNear),
     send,
   })
-  const reserved = new ReservedTables({
+  const reserved: ReservedTables = new ReservedTables({
     ...common,
     familyOf: (table) => schema.familyOf(table),
     async writersOf(tables) {
@@ -84,12 +86,16 @@ export const openReservations = (host: DatabaseHost, holdsRemoteLocks: (pid: num
         waitsForLock: row['waits'] === 'true' || [...acquiring.values()].includes(Number(row['pid'])),
       }))
     },
-    isCommitting: (pid) => sessions.get(pid)?.session.state === 'submitted',
-    isIdle: () => [...sessions.values()].every(({ session }) => session.state === 'idle'),
+    isCommitting: (pid) => sessions.get(pid)?.status.state === 'submitted',
+    isIdle: () => [...sessions.values()].every(({ status }) => status.state === 'idle'),
     ownerOf: (number) => owners.get(number),
     isHeldBack: (pid) => host.submissions()?.isHeldBack(pid) === true,
     whenAppended: () => host.submissions()?.whenAdmittedEnd() ?? Promise.resolve(),
     respond: (of, say) => send({ say, of }),
+    onChange() {
+      numbers.set('hasReservation', Number(!reserved.isEmpty))
+      numbers.set('hasRemoteReservation', Number(reserved.hasRemote))
+    },
   })
   const services: ReservationServices = {
     ...common,
@@ -99,7 +105,7 @@ export const openReservations = (host: DatabaseHost, holdsRemoteLocks: (pid: num
     acquiring,
     findTable: schema.findTable,
     isAlone: () => host.topology().others.length === 0,
-    idleSince: (pid) => sessions.get(pid)?.session.idleSince,
+    idleSince: (pid) => sessions.get(pid)?.status.idleSince,
     blockersOf: (pid) => inspector.transitiveBlockersOf(pid),
     remoteWritesSettled: (tables) =>
       host.remoteWritesSettled(tables.flatMap((one) => schema.familyOf(one)?.hash ?? [])),
@@ -136,15 +142,11 @@ export const openReservations = (host: DatabaseHost, holdsRemoteLocks: (pid: num
     handleNotice: () => false,
     idle: () => undefined,
     conditions: [],
-    closed() {
-      sessions.delete(pid)
-      reserved.finished(pid)
-    },
+    closed: () => reserved.finished(pid),
   })
 
   return {
     create: (pid, mayStall) => new BackendReservation(services, pid, mayStall),
-    hasRemote: () => reserved.hasRemote,
     delayAppend(pid, writeset, transaction) {
       const local = sessions.get(pid)
       const done = local && transaction && reserveAtCommit(local, writeset, transaction, schema)
@@ -154,31 +156,37 @@ export const openReservations = (host: DatabaseHost, holdsRemoteLocks: (pid: num
     },
     hooks: {
       watchCapture: () => ({
-        began: () => undefined,
-        ended: () => undefined,
         grown(transaction) {
           const findSession = async () => sessions.get((await inspector.backendOf(transaction.xid)) ?? 0)
           if (transaction.rows >= bulkRowsMin) reserveWhileRunning(transaction, findSession).catch(onError)
         },
         close: () => undefined,
       }),
-      serve({ query, submissions }) {
-        const predictor = createPredictor({ tablesNamed: (name) => schema.tablesNamed(name), query, now })
-        return {
-          upcalls: ({ pid }) => [lifetimeOf(pid)],
-          session(session) {
-            const local: LocalSession = { session, isCommittingBlock: false }
-            sessions.set(session.backendPid, local)
-            return reservationHooks(local, {
-              reserved,
-              predictor,
-              tablesNamed: (name) => schema.tablesNamed(name),
-              holdBack: submissions.holdBack,
-              holdsRemoteLocks,
-            })
+      serve: ({ submissions }) => ({
+        upcalls: ({ pid }) => [lifetimeOf(pid)],
+        service: reservationsService.provide({
+          tablesNamed: (name) =>
+            schema
+              .tablesNamed(name)
+              .map((table) => ({
+                schema: table.schema,
+                name,
+                indexes: table.indexes.map(({ columns }) => ({ columns })),
+              })),
+          mayWait: (pid, sql, isIdle) => reserved.mayName(sql) && !(isIdle && holdsRemoteLocks(pid)),
+          start(waiter, tables) {
+            if (reserved.delayingStatement(waiter, tables).length > 0) return false
+            reserved.started(waiter.pid, tables)
+            return true
           },
-        }
-      },
+          wait(waiter, tables, signal) {
+            const limit = new Promise<void>((resolve) => signal.addEventListener('abort', () => resolve()))
+            const delaying = reserved.delayingStatement(waiter, tables)
+            return submissions.holdBack(waiter.pid, () => reserved.waitFor(waiter.pid, delaying, limit))
+          },
+          finished: (pid) => reserved.finished(pid),
+        }),
+      }),
     },
   }
 }

@@ -62,6 +62,8 @@ export interface ReservedTablesOptions {
   readonly whenAppended: () => Promise<unknown>
   readonly whenApplied: (position: Position) => Promise<void>
   readonly respond: (of: RequestId, say: 'have' | 'wait') => void
+  /** Called when a reservation has begun or ended. */
+  readonly onChange?: () => void
   /** Returns monotonic time in ms. */
   readonly now: () => number
   readonly after: (ms: number, run: () => void) => () => void
@@ -138,6 +140,7 @@ export class ReservedTables {
         stopExpiring: () => undefined,
       }
       this.#all.set(keyOf(id), reservation)
+      this.#options.onChange?.()
       this.#close(reservation).catch(this.#options.onError)
     } else if (reservation.state !== 'acknowledged') respond(id, 'wait')
     reservation.stopExpiring()
@@ -278,7 +281,9 @@ export class ReservedTables {
 
   #end(id: RequestId): void {
     this.#all.get(keyOf(id))?.stopExpiring()
-    if (this.#all.delete(keyOf(id))) this.#wake()
+    if (!this.#all.delete(keyOf(id))) return
+    this.#options.onChange?.()
+    this.#wake()
   }
 
   #wake(): void {

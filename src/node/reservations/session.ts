@@ -4,9 +4,11 @@
  *
  * @module
  */
+import { LRUCache } from 'lru-cache'
+import type { Remote } from '../../threads/link.ts'
 import type { QualifiedName } from '../catalog/relations.ts'
 import type { ObjectName } from '../catalog/renames.ts'
-import type { Submissions } from '../order/submissions.ts'
+import { serviceKey, type ThreadHooks, type ThreadHost } from '../feature.ts'
 import type { RoundTripResult } from '../session/backend/channel.ts'
 import type { SessionHandle } from '../session/handle.ts'
 import type { SessionHooks } from '../session/hooks.ts'
@@ -14,44 +16,71 @@ import { waitAsForLock } from '../session/protocol/cancellable-wait.ts'
 import { withoutContext } from '../session/protocol/errors.ts'
 import type { TransactionEffects } from '../session/transaction/state.ts'
 import type { ClassifiedStatement, WriteStatement } from '../statement/contract.ts'
-import { schemasIn, type Predictor } from './prediction.ts'
-import type { ReservedTables } from './reserved-tables.ts'
+import type { DatabaseNumbers } from '../util/shared-state.ts'
+import { createPredictor, schemasIn, type IndexedTable, type Predictor } from './prediction.ts'
+import type { Waiter } from './reserved-tables.ts'
 import { writtenTables } from './statement.ts'
 
-export interface SessionServices {
-  readonly reserved: ReservedTables
-  readonly predictor: Predictor
-  readonly tablesNamed: (name: string) => readonly QualifiedName[]
-  readonly holdBack: Submissions['holdBack']
-  readonly holdsRemoteLocks: (pid: number) => boolean
+/** The main thread's reservations, as the session threads call them. */
+export interface ReservationsService {
+  tablesNamed(name: string): readonly IndexedTable[]
+  /** Returns false if the statement certainly need not wait. */
+  mayWait(pid: number, sql: string, isIdle: boolean): boolean
+  /** Returns false if a statement on these tables must wait. Otherwise it counts as running until `finished`. */
+  start(waiter: Waiter, tables: readonly ObjectName[]): boolean
+  /** Resolves when `start` is worth another try, or when the signal aborts. */
+  wait(waiter: Waiter, tables: readonly ObjectName[], signal: AbortSignal): Promise<void>
+  finished(pid: number): void
 }
 
-export interface LocalSession {
-  readonly session: SessionHandle
-  /** True while the session commits an explicit transaction. */
-  isCommittingBlock: boolean
+export const reservationsService = serviceKey<ReservationsService>('reservations')
+
+/** The limit on the number of cached names and tables. */
+const cachedTablesMax = 50_000
+
+interface SessionServices {
+  readonly main: Remote<ReservationsService>
+  readonly numbers: DatabaseNumbers
+  readonly predictor: Predictor
+  readonly tablesNamed: ReservationsService['tablesNamed']
+}
+
+export const openSessionReservations = (host: ThreadHost, numbers: DatabaseNumbers): ThreadHooks => {
+  const main = host.remote(reservationsService)
+  const tables = new LRUCache<string, readonly IndexedTable[]>({
+    maxSize: cachedTablesMax,
+    sizeCalculation: ({ length }) => length + 1,
+    memoMethod: (name) => main.callSync('tablesNamed', name),
+  })
+  let state = host.catalogState()
+  const tablesNamed: SessionServices['tablesNamed'] = (name) => {
+    if (state !== host.catalogState()) tables.clear()
+    state = host.catalogState()
+    return tables.memo(name)
+  }
+  const predictor = createPredictor({ tablesNamed, query: host.query, now: () => performance.now() })
+  return { session: (session) => reservationHooks(session, { main, numbers, predictor, tablesNamed }) }
 }
 
 export const qualifiedText = ({ schema, name }: QualifiedName): string => `${schema}.${name}`
 
 type Stop = RoundTripResult | 'cancelled' | undefined
 
-export const reservationHooks = (
-  local: LocalSession,
-  { reserved, predictor, tablesNamed, holdBack, holdsRemoteLocks }: SessionServices,
+const reservationHooks = (
+  session: SessionHandle,
+  { main, numbers, predictor, tablesNamed }: SessionServices,
 ): SessionHooks => {
-  const { session } = local
   const pid = session.backendPid
   /** The transaction that ran SET TRANSACTION … SERIALIZABLE. */
   let declared: TransactionEffects | undefined
   /** Whether the current autocommit request has lost a conflict. */
   let retrying = false
+  let hasStarted = false
 
   const mayWait = (statement: ClassifiedStatement | undefined): statement is ClassifiedStatement =>
-    !reserved.isEmpty &&
+    numbers.get('hasReservation') === 1 &&
     (statement?.kind === 'write' || statement?.kind === 'copy_in') &&
-    reserved.mayName(statement.text) &&
-    !(session.state === 'idle' && holdsRemoteLocks(pid))
+    main.callSync('mayWait', pid, statement.text, session.state === 'idle')
 
   /** The node retries an autocommit statement, so it needs a reservation only if it copies a table and has lost a conflict. */
   const mayBeBulk = (statement: ClassifiedStatement | undefined): statement is WriteStatement => {
@@ -86,12 +115,12 @@ export const reservationHooks = (
     const waiter = { pid, beganMs: session.state === 'idle' ? performance.now() : session.work.beganMs }
     const tables = await qualify(writtenTables(statement))
     if ('status' in tables) return failWith(tables)
-    for (;;) {
-      const reservations = reserved.delayingStatement(waiter, tables)
-      if (reservations.length === 0) break
-      if (await holdBack(pid, () => waitAsForLock(session, reserved.waitFor(pid, reservations)))) return 'cancelled'
+    while (!main.callSync('start', waiter, tables)) {
+      const over = new AbortController()
+      const waiting = waitAsForLock(session, main.call('wait', waiter, tables, over.signal))
+      if (await waiting.finally(() => over.abort())) return 'cancelled'
     }
-    reserved.started(pid, tables)
+    hasStarted = true
     return undefined
   }
 
@@ -119,18 +148,14 @@ export const reservationHooks = (
         if (statement?.kind === 'setting' && /serializable/i.test(statement.text)) declared = session.work
       return undefined
     },
-    beforeCommit() {
-      local.isCommittingBlock = session.state === 'explicit'
-      return undefined
-    },
     beforeRetry() {
       retrying = true
       return Promise.resolve()
     },
     onRequestEnd() {
       retrying = false
-      reserved.finished(pid)
-      local.isCommittingBlock = false
+      if (hasStarted) main.notify('finished', pid)
+      hasStarted = false
     },
   }
 }

@@ -49,7 +49,7 @@ import {
   type Relation,
 } from '../catalog/relations.ts'
 import { createTableQueryCache, type RelationFilter } from '../catalog/table-query-cache.ts'
-import { createContextReader, loadBuiltins, type StatementClassifier } from '../statement/index.ts'
+import { createContextReader, loadBuiltins, type CatalogFacts } from '../statement/index.ts'
 import type { Query } from '../util/query.ts'
 
 /** A larger writeset is not searched for the conflicting key. The error's DETAIL then names only the table. */
@@ -67,6 +67,13 @@ export interface SchemaCache {
   changing(): void
   /** Reloads the parts that the schema change affected. */
   reload(changes: SchemaChanges): Promise<void>
+  /** The number of completed reloads. */
+  readonly reloads: number
+  /** Makes each reload wait for `notify`, which sees the new catalog, until the returned function is called. */
+  watch(notify: () => Promise<void>): () => void
+  readonly facts: CatalogFacts
+  /** Runs a query with constant values, and keeps its result until the next reload. */
+  readonly queryOnce: Query
   readonly keys: KeyExtractor
   readonly hasDeferrable: boolean
   readonly writingChecks: WritingChecks
@@ -146,8 +153,8 @@ const mayHaveSettings = ({ changes }: WrittenTables): boolean => {
 /** Creates and loads the cache. @param database the database that `query` runs in */
 export const createSchemaCache = async (
   query: Query,
-  classifier: StatementClassifier,
   database: DatabaseId,
+  onEpoch: (epoch: number) => void = () => undefined,
 ): Promise<SchemaCache> => {
   /**
    * The catalog queries cost more to plan than to run, so plan them once. The plans must also suit catalogs that grow
@@ -186,10 +193,10 @@ export const createSchemaCache = async (
         rows.flatMap((row) => relations.find(row['schema'] ?? '', row['name'] ?? '') ?? []),
         database,
       )
-    classifier.setContext(catalogFacts)
     return {
       relations,
-      alike: catalogFacts.alike,
+      facts: catalogFacts,
+      results: new Map<string, ReturnType<Query>>(),
       keys: createKeyExtractor(relations, database),
       manyScans: createRepeatedScanDetector(relations, database),
       rootChanges: createRootChangeDetector(relations, database),
@@ -203,7 +210,9 @@ export const createSchemaCache = async (
   let state = await load(allChanged)
   const writingChecks = createWritingChecks(() => state.relations, database)
   let epoch = 0
+  const setEpoch = (next: number): void => onEpoch((epoch = next))
   let reloads = 0
+  const watchers = new Set<() => Promise<void>>()
   const loadMarker = new Set([hashText(packedHash(loadMarkerHash(database)))])
   /** Built on first use, because a migration reloads the catalog many times in a row. */
   let byName: ReadonlyMap<string, readonly Relation[]> | undefined
@@ -229,16 +238,32 @@ export const createSchemaCache = async (
     get version() {
       return epoch % 2 === 0 ? reloads : undefined
     },
-    changing() {
-      epoch |= 1
+    get reloads() {
+      return reloads
     },
+    changing: () => setEpoch(epoch | 1),
     async reload(changes) {
-      epoch |= 1
+      setEpoch(epoch | 1)
       const before = state
       state = await load(changes)
       byName = undefined
       reloads += 1
-      epoch += state.alike && state.deferrable === before.deferrable ? -1 : 1
+      await Promise.all([...watchers].map((notify) => notify()))
+      setEpoch(epoch + (state.facts.alike && state.deferrable === before.deferrable ? -1 : 1))
+    },
+    watch(notify) {
+      watchers.add(notify)
+      return () => void watchers.delete(notify)
+    },
+    get facts() {
+      return state.facts
+    },
+    queryOnce(sql, values) {
+      const { results } = state
+      const result = results.get(sql) ?? query(sql, values)
+      results.set(sql, result)
+      result.catch(() => results.delete(sql))
+      return result
     },
     writingChecks,
     get keys() {

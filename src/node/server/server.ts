@@ -79,6 +79,8 @@ export interface ServerOptions {
   readonly userSettings: string
   /** The number of nodes on this machine. */
   readonly nodesHere: number
+  /** Receives -1 before a reload changes the settings of running sessions, and a new positive number after it. */
+  readonly onSettingsVersion?: (version: number) => void
   /** Settings in addition to those of every node's server. */
   readonly settings?: Readonly<Record<string, string>>
   readonly onExit: () => void
@@ -93,8 +95,6 @@ export interface LocalServer {
   readonly socketPath: string
   /** The limit on client sessions. */
   readonly sessionsMax: number
-  /** Increases whenever a reload changes the settings of running sessions. NaN, which equals no earlier value, during such a reload. */
-  readonly settingsVersion: () => number
   /**
    * Opens a connection as the agent's role, to the first database if none is named. Losing it is fatal for the agent,
    * unless `onLost` handles that. `settings` become the session's defaults for RESET.
@@ -265,20 +265,19 @@ export const startServer = async (options: ServerOptions): Promise<LocalServer> 
       return
     }
     reloading++
+    options.onSettingsVersion?.(-1)
     try {
       await reloadFiles()
     } finally {
       version++
-      reloading--
+      if (--reloading === 0) options.onSettingsVersion?.(version)
     }
   }
-  const settingsVersion = (): number => (reloading > 0 ? Number.NaN : version)
   return {
     version: binaries.version,
     postgres,
     socketPath,
     sessionsMax,
-    settingsVersion,
     connect,
     connectSpare,
     reload,

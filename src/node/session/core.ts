@@ -36,7 +36,7 @@ import {
   type Channel,
   type RoundTripOptions,
 } from './backend/channel.ts'
-import type { Condition, Conflict, Participant, TableReservation } from '../contract.ts'
+import type { Conflict, Participant, TableReservation } from '../contract.ts'
 import { encodeAgentStatement, failTransaction } from './backend/agent-statements.ts'
 import type { ClientInput } from '../../login/client-input.ts'
 import type { BufferedOutput } from './protocol/output-buffer.ts'
@@ -45,6 +45,7 @@ import { SettingsCache } from './backend/settings-cache.ts'
 import { StatementNames } from './protocol/names.ts'
 import { AgentPreparedStatements } from './backend/prepared.ts'
 import type { Session, SessionOptions } from './session-options.ts'
+import { SharedStatus } from './shared-status.ts'
 import { RequestPlacement } from './transaction/placement.ts'
 import { ProvenCode } from './transaction/proven-code.ts'
 import { SchemaVersionCheck } from './transaction/schema-version-check.ts'
@@ -91,7 +92,8 @@ export class Core implements Participant, SessionHandle {
   readonly row: ConnectionRow | undefined
   readonly readOnlySetting: RequestedReadOnly
   readonly names = new StatementNames()
-  state: TransactionState = 'idle'
+  #state: TransactionState = 'idle'
+  readonly #status: SharedStatus
   work: TransactionEffects = initialEffects('BEGIN READ WRITE')
   /** A conflict that has not been reported to the client yet. Its transaction has already failed. */
   pendingConflict: Conflict | undefined
@@ -136,8 +138,6 @@ export class Core implements Participant, SessionHandle {
   /** The tables that the open transaction has reserved. */
   readonly reservation: TableReservation
   readonly ddlReservation: DdlReservation = new DdlReservation(this)
-  /** When the client received its last response. Undefined while it waits for one. */
-  idleSince: number | undefined
   /** Set while a procedure that ends its own transactions is running. */
   procedure: ProcedureEnd | undefined
   /** Set while a COMMIT may pause (transaction/paused-commit.ts). */
@@ -160,7 +160,18 @@ export class Core implements Participant, SessionHandle {
     return this.row?.key
   }
 
+  get state(): TransactionState {
+    return this.#state
+  }
+
+  set state(next: TransactionState) {
+    if (next === this.#state) return
+    this.#state = this.#status.state = next
+    this.#status.openSince = this.openSince
+  }
+
   constructor(options: SessionOptions, start: CoreStart) {
+    this.#status = options.status ?? new SharedStatus()
     this.options = options
     this.backendPid = start.backendPid
     this.row = start.row
@@ -169,7 +180,7 @@ export class Core implements Participant, SessionHandle {
     this.out = start.out
     this.bruteForce = new BruteForceAbort(this)
     this.ending = start.openEnding(this)
-    this.reservation = options.nodeApi.createReservation(start.backendPid)
+    this.reservation = options.reservation ?? options.nodeApi.createReservation(start.backendPid)
     this.settings = new SettingsCache(
       () => options.catalogState() + (options.settingsVersion?.() ?? 0),
       () => this.raw(this.callMessage('known_settings', []), hiddenRoundTrip),
@@ -337,7 +348,7 @@ export class Core implements Participant, SessionHandle {
 
   /** Called before the client's next message is classified. */
   beginRequest(): void {
-    this.idleSince = undefined
+    this.#status.idleSince = undefined
     this.schemaCheck.begin(this.work)
     // The request may be a ROLLBACK, which does not undo all session state.
     if (this.state !== 'idle') this.provenCode.recheck()
@@ -351,7 +362,7 @@ export class Core implements Participant, SessionHandle {
     this.isReplay = false
     this.placement.requestEnded()
     if (this.state === 'idle') this.reservation.release()
-    else this.idleSince = performance.now()
+    else this.#status.idleSince = performance.now()
     for (const hook of this.hooks.onRequestEnd) hook(this.state !== 'idle')
     this.onAnswered?.()
   }
@@ -368,6 +379,7 @@ export class Core implements Participant, SessionHandle {
       work.since = nodeApi.walPassed()
       // locking-statements.ts has normally waited for `held` to be applied. If not, dropping it can only cause a false conflict.
     } else if (work.held !== undefined && work.held > nodeApi.applied()) work.held = undefined
+    this.#status.openSince = this.openSince
   }
 
   get openSince(): Position | undefined {
@@ -553,10 +565,9 @@ export class Core implements Participant, SessionHandle {
     return (this.procedure ?? this.ending).commit()
   }
 
-  /** Returns the conditions that the session's records depend on besides their rows. */
-  conditions(): readonly Condition[] {
-    const { restriction, upcalls } = this.options
-    return restriction === undefined ? upcalls.conditions : [restriction, ...upcalls.conditions]
+  /** True if the session's records depend on more than their rows. */
+  get hasConditions(): boolean {
+    return this.options.binding !== undefined || this.options.upcalls.hasConditions
   }
 
   end(chain = false, last?: readonly Buffer[]): Promise<EndResult> {

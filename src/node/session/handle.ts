@@ -21,7 +21,6 @@ export interface SessionHandle {
   readonly state: TransactionState
   readonly work: TransactionEffects
   readonly reservation: TableReservation
-  readonly idleSince: number | undefined
   readonly settings: Pick<SettingsCache, 'reported' | 'mayBeReplica'>
   readonly input: Pick<ClientInput, 'left'>
   readonly out: Pick<BufferedOutput, 'push' | 'flush'>

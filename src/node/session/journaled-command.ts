@@ -7,6 +7,7 @@
  * @module
  */
 import { randomUUID } from 'node:crypto'
+import { deferred, type Deferred } from '../../core/deferred.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { noticeResponse } from '../../wire/pgwire/errors.ts'
 import { commandComplete } from '../../wire/pgwire/messages.ts'
@@ -22,8 +23,8 @@ export interface JournaledCommand {
   readonly request: ConcurrentRequest | DatabaseRequest
   /** The SQL function that journals the request. */
   readonly journal: string
-  /** Returns this node's result for the command with this id. It is called before the command is journaled. */
-  readonly result: (id: string) => Promise<BuildResult>
+  /** Returns this node's result for the command with this id. It is called before the command is journaled, and `signal` aborts when the result is no longer needed. */
+  readonly result: (id: string, signal: AbortSignal) => Promise<BuildResult>
   /** True if it is one step of the client's command. After a failover, a pool then repeats that command. */
   readonly isIntermediate?: boolean
   /** Called when the attempt to journal the command has ended. */
@@ -46,16 +47,35 @@ export async function executeJournaled(
   session: SessionHandle,
   command: JournaledCommand,
 ): Promise<BuildResult | AllwriteError> {
-  const journaled = await journal(session, command)
-    .catch((thrown: unknown) => {
-      session.onCancel = undefined
-      throw thrown
-    })
-    .finally(command.onJournaled)
-  if (journaled instanceof AllwriteError) return journaled
-  return typeof journaled === 'string'
-    ? skipped(journaled)
-    : awaitUnlessCancelled(session, journaled.result, journaled.cancel)
+  const over = new AbortController()
+  try {
+    const journaled = await journal(session, command, over.signal)
+      .catch((thrown: unknown) => {
+        session.onCancel = undefined
+        throw thrown
+      })
+      .finally(command.onJournaled)
+    if (journaled instanceof AllwriteError) return journaled
+    if (typeof journaled === 'string') return skipped(journaled)
+    return await awaitUnlessCancelled(session, journaled.result, journaled.cancel)
+  } finally {
+    over.abort()
+  }
+}
+
+/** Implements {@link JournaledCommand.result} for an executor that resolves the entries of `asked`. */
+export function awaitResult(
+  asked: Map<string, Deferred<BuildResult>>,
+  id: string,
+  signal: AbortSignal,
+): Promise<BuildResult> {
+  const waiting = deferred<BuildResult>()
+  asked.set(id, waiting)
+  signal.addEventListener('abort', () => {
+    asked.delete(id)
+    waiting.resolve({ notices: [] })
+  })
+  return waiting.promise
 }
 
 /** Sends the response for a command's result, or returns its error. */
@@ -86,10 +106,14 @@ interface Journaled {
 /**
  * Journals the request. A string result means that nothing remains to be done, and is the notice to send ('' for none).
  */
-async function journal(session: SessionHandle, command: JournaledCommand): Promise<AllwriteError | string | Journaled> {
+async function journal(
+  session: SessionHandle,
+  command: JournaledCommand,
+  signal: AbortSignal,
+): Promise<AllwriteError | string | Journaled> {
   const { request } = command
   const id = randomUUID()
-  const result = command.result(id)
+  const result = command.result(id, signal)
   for (let tries = 1; ; tries++) {
     if (session.state === 'idle') await session.openImplicit()
     else session.recordEarlyPosition()

@@ -8,7 +8,9 @@ import type { Socket } from 'node:net'
 import type { AllwriteError } from '../../core/errors.ts'
 import type { ErrorFields } from '../../wire/pgwire/errors.ts'
 import type { ScramKeys } from '../../wire/pgwire/scram.ts'
-import type { Condition, NodeApi, Restriction, SessionClient } from '../contract.ts'
+import type { Binding } from '../../core/preamble.ts'
+import type { ClientDescription, Condition, SessionNodeApi, TableReservation } from '../contract.ts'
+import type { SharedStatus } from './shared-status.ts'
 import type { ClassifiedQuery, SessionFacts } from '../statement/contract.ts'
 import type { FunctionOids } from './backend/functions.ts'
 
@@ -54,15 +56,20 @@ export interface BuildResult {
 export interface SessionUpcalls {
   /** Receives each notice from the backend. Returns false if the notice is for the client. */
   handleNotice(notice: ErrorFields): boolean
-  /** Called when the backend is idle. Its upcall has been answered or cancelled. */
+  /** Called when the backend is idle after an upcall, which has been answered or cancelled. With conditions, called whenever it is idle. */
   idle(): void
   closed(): void
-  /** The transaction has ended or failed. Also called when there was none. */
+  /** Called when a transaction has ended or failed after an upcall. */
   transactionEnded?(): void
   /** Set if the open transaction read, wrote and locked no row that it depends on before this position was applied. */
   readonly readsFrom?: Position | undefined
   /** The conditions that upcall responses impose on the session's transactions. */
   readonly conditions: readonly Condition[]
+}
+
+/** The upcall handlers as their session sees them. The node itself adds their conditions to each submission. */
+export interface UpcallRelay extends Omit<SessionUpcalls, 'conditions'> {
+  readonly hasConditions: boolean
 }
 
 /** The logger that a session needs. A pino logger satisfies it. */
@@ -72,23 +79,26 @@ export interface SessionLog {
 }
 
 export interface SessionOptions {
-  readonly nodeApi: NodeApi
+  readonly nodeApi: SessionNodeApi
   /** The role that has logged in. */
   readonly user?: string
-  readonly client?: SessionClient
+  /** Receives the state that the main thread reads. */
+  readonly status?: SharedStatus
+  /** The reservation of the session's transactions. By default, the session creates one. */
+  readonly reservation?: TableReservation
   /** The number that makes the server's process IDs unique in the cluster (util/process-ids.ts). @default 0 */
   readonly pidOffset?: number
   /** The SCRAM keys from the login. They authenticate forwarding connections to other nodes as the same role. */
   readonly keys?: ScramKeys
-  /** The restriction imposed by the endpoint through which the session connected. */
-  readonly restriction?: Restriction
+  /** Set if the endpoint through which the session connected restricts its commits. The node enforces that. */
+  readonly binding?: Binding['kind'] | undefined
   /** Classifies a SQL string. Pure and cached, and called once per statement. */
   readonly classify: (text: string, facts: SessionFacts) => ClassifiedQuery
   /** Returns the catalog version that `classify` uses. It increases with each change. */
   readonly catalogState: () => number
   /** Returns true if the input of some type's values may run user code. */
   readonly hasCodedTypes: () => boolean
-  /** Changes when a reload changes the server's defaults (`LocalServer.settingsVersion`). */
+  /** Changes when a reload changes the server's defaults. During the reload it is NaN, which equals no earlier value. */
   readonly settingsVersion?: () => number
   /** Returns true if all nodes can find a connection's row under a later key (transaction/connection-row.ts). */
   readonly mayRenameRow?: () => boolean
@@ -117,7 +127,7 @@ export interface SessionOptions {
    * in progress. May reject while the server is unreachable, and the session then calls it again.
    */
   readonly committed: (xid: string) => Promise<boolean>
-  readonly upcalls: SessionUpcalls
+  readonly upcalls: UpcallRelay
   readonly log: SessionLog
   /** 0 ≤ x < 1; default Math.random. */
   readonly random?: () => number
@@ -127,6 +137,7 @@ export interface SessionOptions {
 export interface Session {
   /** Resolves when both connections are closed and the participant is forgotten. Never rejects. */
   readonly closed: Promise<void>
+  describe(): ClientDescription
   /** Handles the client's CancelRequest. Resolves when the server has accepted it. */
   cancel(): Promise<void>
   /** Disconnects the client, and rolls back its transaction unless it is submitted. */

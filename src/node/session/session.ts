@@ -36,7 +36,7 @@ import { position } from '../../core/ids.ts'
 import { poolRules, typeByte } from '../../wire/pgwire/frames.ts'
 import { readMinPosition } from '../../wire/pgwire/messages.ts'
 import { readPlacement } from '../../wire/pgwire/placement.ts'
-import { readClientAddress } from '../../wire/pgwire/client-address.ts'
+import { clientAddressOf, readClientAddress } from '../../wire/pgwire/client-address.ts'
 import { parameterStatus, terminatedName } from '../../wire/pgwire/login-messages.ts'
 import {
   noQuorumError,
@@ -147,7 +147,7 @@ export function runSession(
   const core: Core = new Core(options, {
     backendPid: start.backendPid,
     requestedReadOnly: start.requestedReadOnly,
-    reader: options.restriction?.kind === 'reader',
+    reader: options.binding === 'reader',
     row: start.pooled === undefined ? undefined : new ConnectionRow(start.pooled, mayRenameRow),
     input,
     out,
@@ -178,7 +178,7 @@ export function runSession(
   core.settings.mayBeReplica = start.replicaRole ?? false
   core.setEncoding(start.parameters.get('client_encoding') ?? 'UTF8')
   core.standardStrings = start.parameters.get('standard_conforming_strings') !== 'off'
-  if (options.client) options.client.activity = () => activityOf(core, start, batching?.batchQueues)
+  let address = clientAddressOf(client)
   const forget = options.nodeApi.register(core)
   client.on('close', () => {
     // Stop a running procedure, which would otherwise keep committing.
@@ -251,7 +251,7 @@ export function runSession(
         continue
       }
       if (frame.type === type.clientAddress) {
-        if (options.client) options.client.address = readClientAddress(frame.bytes)
+        address = readClientAddress(frame.bytes)
         continue
       }
       core.request.begin(frame)
@@ -295,7 +295,7 @@ export function runSession(
       logEnd(undefined, 'loss of the backend connection in the middle of a row; no error can be sent to the client')
     if (core.channel.midFrame) out.drop()
     out.release()
-    if (last && !cut && start.pooled !== undefined && options.client?.terminated)
+    if (last && !cut && start.pooled !== undefined && options.status?.isTerminated)
       out.push(parameterStatus(terminatedName, 'on'))
     if (last && !cut) out.push(last)
     out.flush()
@@ -312,6 +312,7 @@ export function runSession(
   const closed = run()
   return {
     closed,
+    describe: () => ({ address, activity: activityOf(core, start, batching?.batchQueues) }),
     cancel: () => core.cancel(),
     drop: () => {
       client.destroy()

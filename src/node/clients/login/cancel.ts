@@ -47,22 +47,24 @@ export interface CancelRegistry {
 }
 
 /**
- * Creates a node's registry of cancel keys.
- * @param elsewhere handles requests whose key names another node. An encrypted request can reach any node, because the
+ * Creates a session thread's registry of cancel keys.
+ * @param elsewhere handles requests whose key names another node or thread. An encrypted request can reach any node, because the
  * router could not read it.
  */
 export const createCancelRegistry = (
   node: NodeId,
   elsewhere: (pid: number, secret: Buffer) => Promise<void> = () => Promise.resolve(),
+  thread: { readonly index: number; readonly count: number } = { index: 0, count: 1 },
 ): CancelRegistry => {
   const sessions = new Map<number, { readonly secret: Buffer; cancel: () => Promise<void> }>()
+  const isOwn = (pid: number): boolean => threadOfPid(pid, node, thread.count) === thread.index
   let serial = 0
   const freePid = (): number => {
-    assert(sessions.size < serialMax, 'there must be fewer sessions than process IDs')
+    assert(sessions.size < Math.floor(serialMax / thread.count), 'there must be fewer sessions than process IDs')
     for (;;) {
       serial = serial === serialMax ? 1 : serial + 1
       const pid = (nodeBitsOf(node) << serialBits) | serial
-      if (!sessions.has(pid)) return pid
+      if (isOwn(pid) && !sessions.has(pid)) return pid
     }
   }
   return {
@@ -83,7 +85,7 @@ export const createCancelRegistry = (
       }
     },
     cancel: async (pid, secret) => {
-      if (nodeBitsOfPid(pid) !== nodeBitsOf(node)) return elsewhere(pid, secret)
+      if (!isOwn(pid)) return elsewhere(pid, secret)
       const entry = sessions.get(pid)
       if (entry?.secret.length === secret.length && timingSafeEqual(entry.secret, secret)) await entry.cancel()
     },
@@ -96,6 +98,10 @@ export const createCancelRegistry = (
 /** Returns the low 11 bits of the node number in a client's process id. A proxy routes a CancelRequest by them. */
 export const nodeBitsOfPid = (pid: number): number => (pid >>> serialBits) & nodeMask
 export const nodeBitsOf = (node: NodeId): number => node & nodeMask
+
+/** Returns the session thread that has issued a process id, or undefined if another node has. */
+export const threadOfPid = (pid: number, node: NodeId, threads: number): number | undefined =>
+  nodeBitsOfPid(pid) === nodeBitsOf(node) ? (pid & serialMax) % threads : undefined
 
 /**
  * Forwards a client's cancel request to the local server or to another node. Resolves when the server has accepted the

@@ -42,7 +42,6 @@ import { catchUpBriefly } from '../../session/transaction/retry.ts'
 import { closeChannel, openChannel, readOpening } from '../../../login/login-channel.ts'
 import type { Channel } from '../../../login/login-channel.ts'
 import type { NodeApi } from '../../contract.ts'
-import type { EpochBinding } from '../../api/single-writer.ts'
 import { poolParameter, parseStartupSettings } from '../../session/backend/startup-settings.ts'
 import { ticketSetting } from './tickets.ts'
 import type { IssueTicket } from './tickets.ts'
@@ -55,6 +54,12 @@ export interface RejectedLogin {
   readonly error: AllwriteError
   readonly user: string | undefined
   readonly clientAddress: string
+}
+
+/** A session's binding to an epoch of the single-writer endpoint, which the main thread keeps (api/single-writer.ts). */
+export interface EpochBinding {
+  readonly id: number
+  leave(): void
 }
 
 export interface LoginContext extends Admission {

@@ -104,12 +104,12 @@ export const createClusterActivity = (services: NodeServices, query: Query): Clu
   }
 
   const signalHere = async (request: SignalRequest): Promise<SignalResult> => {
-    const client = clients.get(request.pid - pidOffset)
-    if (request.signal !== 'terminate' || client?.terminated !== false) return sendSignal(request)
+    const status = clients.get(request.pid - pidOffset)?.status
+    if (request.signal !== 'terminate' || status?.isTerminated !== false) return sendSignal(request)
     // The session may end before the server has responded, so it is marked first.
-    client.terminated = true
+    status.isTerminated = true
     const result = await sendSignal(request)
-    client.terminated = result.sent === true
+    status.isTerminated = result.sent === true
     return result
   }
 

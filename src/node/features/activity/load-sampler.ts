@@ -7,7 +7,7 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import { compactRows, normalizeStatement, ownWaitType, type LoadRow } from '../../../core/activity/load.ts'
 import type { NodeServices, Query, SessionActivity } from '../../feature-api.ts'
-import { clientQuery } from './snapshot.ts'
+import { clientQuery, describeClients } from './snapshot.ts'
 
 const sampleEveryMs = 1_000
 /** If the server takes longer to respond, the sample has no wait events for its backends. */
@@ -46,12 +46,9 @@ export function startLoadSampler({ clients, closing }: NodeServices, query: Quer
   }
 
   const sample = async (): Promise<void> => {
-    const active = [...clients].flatMap(([pid, client]) => {
-      const activity = client.activity?.()
-      return activity && activity.client !== 'internal' && (activity.wait || activity.isBackendBusy)
-        ? { pid, activity }
-        : []
-    })
+    const active = [...(await describeClients(clients))].flatMap(([pid, { activity }]) =>
+      activity && activity.client !== 'internal' && (activity.wait || activity.isBackendBusy) ? { pid, activity } : [],
+    )
     const backends = active.some(({ activity }) => !activity.wait) ? await readBackends() : undefined
     latest = compactRows(active.map(({ pid, activity }) => rowOf(pid, activity, backends)))
   }

@@ -6,7 +6,14 @@
 import { mayBeInternalSql } from '../../../core/activity/internal-sql.ts'
 import { ownWaitType } from '../../../core/activity/load.ts'
 import { proxyRole } from '../../../login/proxy-token.ts'
-import { agentRole, type LockReport, type NodeServices, type Query, type SessionActivity } from '../../feature-api.ts'
+import {
+  agentRole,
+  type ClientDescription,
+  type LockReport,
+  type NodeServices,
+  type Query,
+  type SessionActivity,
+} from '../../feature-api.ts'
 
 /** A row of pg_stat_activity. Only the columns that the agent interprets are listed. */
 export interface Process {
@@ -95,15 +102,21 @@ export interface SnapshotSources extends Pick<NodeServices, 'node' | 'pidOffset'
   readonly readers: ReadonlySet<number>
 }
 
+/** Asks the session threads what their clients are doing. */
+export const describeClients = async (
+  clients: NodeServices['clients'],
+): Promise<ReadonlyMap<number, ClientDescription>> =>
+  new Map(await Promise.all([...clients].map(async ([pid, client]) => [pid, await client.describe()] as const)))
+
 export const readSnapshot = async (sources: SnapshotSources, detail: Detail): Promise<Snapshot> => {
   const { node, pidOffset, clients, readers } = sources
   const earlierReaders = new Set(readers)
   const [row] = await sources.query(snapshotSql, [pidOffset, detail])
   const read = JSON.parse(row?.['snapshot'] ?? '') as Pick<Snapshot, 'nextXid' | 'processes' | 'locks'>
+  const described = await describeClients(clients)
   const processes = read.processes.map((process): Process => {
     const pid = process.pid - pidOffset
-    const client = clients.get(pid)
-    const [address, activity] = [client?.address, client?.activity?.()]
+    const { address, activity } = described.get(pid) ?? {}
     return {
       ...process,
       ...(address && { client_addr: address.host, client_port: address.port }),

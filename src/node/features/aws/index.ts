@@ -44,7 +44,6 @@ function openDatabase(services: AwsServices, host: DatabaseHost): DatabaseHooks 
       const dispatcher = new EventDispatcher(serving, (event) => sendEvent(services, event, serving.signal))
       events = dispatcher
       return {
-        session: () => ({ editError: hideStagingTable }),
         upcalls: (backend) => [createAwsUpcalls(services, serving, dispatcher, backend)],
         eventQueue: () => (services.config() === undefined ? undefined : dispatcher.counts),
       }
@@ -64,6 +63,7 @@ export const aws: Feature = {
     ...extension('aws_s3', 'import from and export to S3', 'aws_commons'),
     ...extension('aws_lambda', 'invoke Lambda and HTTP functions', 'aws_commons'),
   },
+  inThread: () => ({ session: () => ({ editError: hideStagingTable }) }),
   start(node) {
     const services = createAwsServices(node)
     return { open: (host) => openDatabase(services, host) }

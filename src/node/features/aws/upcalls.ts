@@ -49,10 +49,10 @@ export function createAwsUpcalls(
 
   const execute = async (request: Request, id: string, base64: string, signal: AbortSignal): Promise<object> => {
     if (request.action === 'export_abort') return s3.abortExport(request)
-    // This runs in the same tick as the notice, while the backend is certain to be waiting.
     const call = externalCallOf(request)
-    const rejection = backend.admitExternalCall(call ?? 'S3 or Lambda', call === undefined || request.repeatable)
+    const rejection = await backend.admitExternalCall(call ?? 'S3 or Lambda', call === undefined || request.repeatable)
     if (rejection) throw rejection
+    signal.throwIfAborted()
     switch (request.action) {
       case 'import':
         return s3.import(request, () => exchange.create(`${id}.data`, ''), signal)

@@ -96,5 +96,5 @@ const monitor = ({ query, inspector, log, closing }: NodeServices): NodeMonitor 
 export const bulkLoads: Feature = {
   sql: sqlFile('features/bulk-loads/schema.sql', { loadBytesMin }),
   monitor,
-  serve: () => ({ session: sessionHooks }),
+  inThread: () => ({ session: sessionHooks }),
 }

@@ -16,11 +16,12 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import pg from 'pg'
-import { deferred, type Deferred } from '../../../core/deferred.ts'
+import type { Deferred } from '../../../core/deferred.ts'
 import type { WritesetRecord } from '../../../core/writeset.ts'
 import { createStartBuild, type Author, type Build, type StartBuild } from './build.ts'
 import { createIndexRepairer, findIndex, isDroppedError, quoteQualifiedName, type IndexName } from './repair.ts'
 import {
+  awaitResult,
   isDataError,
   isResourceError,
   postgresError,
@@ -41,7 +42,7 @@ export interface IndexBuilds {
    */
   begin(resumed?: boolean): Promise<void>
   /** Returns the result of the command with this id. Call it before the command is journaled. */
-  result(id: string): Promise<BuildResult>
+  result(id: string, signal: AbortSignal): Promise<BuildResult>
   /** Waits for all builds if these records depend on an index being valid, as it was on their origin node. */
   ready(records: readonly WritesetRecord[]): Promise<void>
   /** Resolves to true if the index exists, and is not valid yet but can become so. */
@@ -229,11 +230,7 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
         options.onBusy(false)
       }
     },
-    result(id) {
-      const waiting = deferred<BuildResult>()
-      asked.set(id, waiting)
-      return waiting.promise
-    },
+    result: (id, signal) => awaitResult(asked, id, signal),
     isBuilding: (name) => mending.isPending(name),
     ready: (records) => mending.ready(records),
     scheduleRepair: () => mending.schedule(),

@@ -5,6 +5,7 @@ import {
   losslessSetClauses,
   refuse,
   runJournaled,
+  serviceKey,
   sqlFile,
   withStatementTimeout,
   type ClassifiedStatement,
@@ -61,6 +62,7 @@ export const indexHooks = (session: SessionHandle, services: UniqueIndexServices
   },
 })
 
+const service = serviceKey<UniqueIndexServices>('concurrent indexes')
 const peerRequestType = 'index-builds'
 
 /** Asks whether a node has yet to begin or to finish the build of an index. */
@@ -83,7 +85,7 @@ function open(host: DatabaseHost, databases: Map<DatabaseId, IndexBuilds>): Data
     builds.close()
   })
   const services: UniqueIndexServices = {
-    result: (id) => builds.result(id),
+    result: (id, signal) => builds.result(id, signal),
     isSupported: () => host.clusterVersion() >= clusterVersions['0.4.0'],
     async isBuilding(name, position) {
       const question: BuildQuestion = { ...name, database, position }
@@ -99,7 +101,7 @@ function open(host: DatabaseHost, databases: Map<DatabaseId, IndexBuilds>): Data
     afterSqlApply: () => builds.scheduleRepair(),
     startCommands: (resumed) => builds.begin(resumed),
     applyingPid: () => builds.beginningPid,
-    serve: () => ({ session: (session) => indexHooks(session, services) }),
+    serve: () => ({ service: service.provide(services) }),
   }
 }
 
@@ -119,6 +121,15 @@ export const concurrentIndexes: Feature = {
           ? classifyDrop(piece)
           : undefined
     },
+  },
+  inThread(host) {
+    const main = host.remote(service)
+    const services: UniqueIndexServices = {
+      result: (id, signal) => main.call('result', id, signal),
+      isSupported: () => main.callSync('isSupported'),
+      isBuilding: (name, position) => main.call('isBuilding', name, position),
+    }
+    return { session: (session) => indexHooks(session, services) }
   },
   start({ peers, order }) {
     const databases = new Map<DatabaseId, IndexBuilds>()

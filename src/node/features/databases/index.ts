@@ -50,5 +50,5 @@ export const databases: Feature = {
       }
     },
   },
-  serve: () => ({ session: databaseHooks }),
+  inThread: (host) => ({ session: (session) => databaseHooks(session, host) }),
 }

@@ -65,5 +65,5 @@ export const exportedSnapshots: Feature = {
     moveBuiltinSql('pg_export_snapshot', '') +
     sqlFile('features/exported-snapshots/schema.sql', { snapshotsPerNode: String(snapshotsPerNode) }),
   statements: { classify },
-  serve: ({ node }) => ({ session: (session) => importHooks(session, node) }),
+  inThread: ({ node }) => ({ session: (session) => importHooks(session, node) }),
 }

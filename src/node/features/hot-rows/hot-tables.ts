@@ -16,7 +16,7 @@ const lossesMin = 6
 /**
  * How long a table stays hot, in ms. Its statements then run locally again, which shows whether it is still contended.
  */
-const hotMs = 10_000
+export const hotMs = 10_000
 
 /**
  * The sample size for forwarded statements. If the affinity node rejects one in {@link refusedRuns} of them, they do

@@ -16,25 +16,21 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../../core/errors.ts'
-import { chooseAffinityNode } from '../../../core/affinity.ts'
-import type { DatabaseId } from '../../../core/ids.ts'
 import type { NodeAddress } from '../../../login/node-login.ts'
 import { committedResponseMsMax, responseLostError } from '../../../login/outcome.ts'
+import type { Remote } from '../../../threads/link.ts'
+import { SharedNumbers } from '../../../threads/shared-numbers.ts'
 import { backendRules, FrameScanner } from '../../../wire/pgwire/frames.ts'
 import {
   errorFrame,
   noQuorumError,
   type BatchedStatement,
-  type Counts,
-  type InternalTransactions,
   type NodeApi,
-  type Order,
   type SessionHandle,
   type Settings,
   type WriteForwarding,
 } from '../../feature-api.ts'
-import { decodeMessage, encodeMessage } from './messages.ts'
-import { HotTables } from './hot-tables.ts'
+import { affinityNumbers, type Affinity } from './affinity.ts'
 import { relayResponseTo, ForwardingConnection, type ForwardingResult } from './forwarding-connection.ts'
 import { ForwardingPool } from './forwarding-pool.ts'
 
@@ -47,88 +43,46 @@ const awayMsMin = 500
 const awayMsMax = 10_000
 /** The idle timeout of forwarding connections, in ms. */
 const idleMs = 30_000
-/** How long the list of other nodes is cached, in ms. */
-const othersMs = 1_000
 /** The interval at which a waiting statement checks whether its region is cut off, in ms. */
 const cutOffPollMs = 250
 
 export interface WriteForwarderOptions {
-  readonly node: number
   readonly database: string
-  /** Returns the current addresses of the other nodes in the primary region. */
-  readonly addresses: () => readonly NodeAddress[]
+  readonly affinity: Remote<Affinity>
   readonly vouchKey: () => Buffer
-  readonly nodeApi: Pick<NodeApi, 'applied' | 'whenApplied' | 'catchUp' | 'isSecondary' | 'isCutOff'>
-  readonly id: DatabaseId
-  readonly order: Pick<Order, 'appendAdvisory' | 'watch'>
-  readonly counts: () => Counts
-  readonly internal: () => Promise<InternalTransactions>
+  readonly nodeApi: Pick<NodeApi, 'applied' | 'whenApplied' | 'isSecondary' | 'isCutOff'>
   readonly now: () => number
 }
 
 export class WriteForwarder implements WriteForwarding {
   readonly #options: WriteForwarderOptions
-  readonly #hot = new HotTables()
+  readonly #shared: SharedNumbers<'hotUntilMs'>
   readonly #pools = new Map<string, ForwardingPool>()
   /**
    * Backoff state by node or by connection pool. The target is avoided until `untilMs`, and the next backoff is twice
    * as long.
    */
   readonly #away = new Map<string, { readonly untilMs: number; readonly forMs: number }>()
-  readonly #stopWatching: () => void
-  #others: readonly NodeAddress[] = []
-  #askedMs = -Infinity
-  #internal: Promise<InternalTransactions> | undefined
   /** The IDs of closed connections whose rows still have to be deleted. */
   #over: string[] = []
   #tidying: NodeJS.Timeout | undefined
-  readonly #ending = new AbortController()
   /** The mean duration of a forwarded statement in ms, as a moving average over about eight statements. */
   #meanMs = timeoutMsMax
-  /** The number of statements that ran on another node. */
-  count = 0
 
   constructor(options: WriteForwarderOptions) {
     this.#options = options
-    this.#stopWatching = options.order.watch(({ entry }) => {
-      const message = entry.kind === 'note' ? decodeMessage(entry) : undefined
-      if (message?.database === options.id) this.#hot.markHot(message.hot, options.now())
-    })
+    this.#shared = new SharedNumbers(affinityNumbers, options.affinity.callSync('memory'))
   }
 
-  affinityNodeOf({ core, statement }: BatchedStatement): NodeAddress | undefined {
+  affinityNodeOf(member: BatchedStatement): NodeAddress | undefined {
+    const { core } = member
     // The pool routes its clients to the affinity node itself, and counts their transactions under its own IDs.
     if (core.pooled !== undefined || core.options.keys === undefined) return undefined
-    const { id, order, counts, now } = this.#options
-    const nowMs = now()
-    const hot = this.#hot.poll(counts, nowMs)
-    // Ignore a failure: if the journal is full, this message is unimportant.
-    if (hot.length > 0) order.appendAdvisory(encodeMessage({ database: id, hot })).catch(() => undefined)
-    const table = statement.sharedTargets?.find(({ name }) => this.#hot.isHot(name, nowMs))?.name
-    if (table === undefined) {
-      for (const { name } of statement.sharedTargets ?? []) this.#hot.recordLocalRun(name)
-      return undefined
-    }
-    const affinityNode = this.#affinityNodeOf(table, nowMs)
-    if (affinityNode === undefined || this.#isAway(String(affinityNode)) || this.#options.nodeApi.isCutOff)
-      return undefined
-    return this.#others.find((other) => other.node === affinityNode)
-  }
-
-  /** The hot tables, each with its affinity node. */
-  get affinities(): readonly { readonly table: string; readonly node: number }[] {
-    const nowMs = this.#options.now()
-    return this.#hot.list(nowMs).map((table) => ({ table, node: this.#affinityNodeOf(table, nowMs) ?? 0 }))
-  }
-
-  #affinityNodeOf(table: string, nowMs: number): number | undefined {
-    const { node, database, addresses, nodeApi } = this.#options
-    if (nowMs - this.#askedMs > othersMs) {
-      this.#others = addresses()
-      this.#askedMs = nowMs
-    }
-    const others = this.#others.map((other) => other.node)
-    return chooseAffinityNode(`${database}\0${table}`, nodeApi.isSecondary ? others : [node, ...others])
+    const { affinity, nodeApi, now } = this.#options
+    // Without a hot table, the statement is only counted.
+    if (now() >= this.#shared.get('hotUntilMs')) return void affinity.notify('place', tablesOf(member))
+    const address = affinity.callSync('place', tablesOf(member))
+    return address === undefined || this.#isAway(String(address.node)) || nodeApi.isCutOff ? undefined : address
   }
 
   async run(
@@ -154,9 +108,7 @@ export class WriteForwarder implements WriteForwarding {
     if (result === 'answered' || result === 'refused') {
       this.#meanMs += (this.#options.now() - sentMs - this.#meanMs) / 8
       this.#away.delete(String(affinityNode.node))
-      if (result === 'answered') this.count += 1
-      for (const { name } of member.statement.sharedTargets ?? [])
-        this.#hot.recordForwarded(name, result === 'answered', this.#options.now())
+      this.#options.affinity.notify('recordForwarded', tablesOf(member), result === 'answered')
       const { position } = connection
       pool.release(connection)
       if (result === 'refused') return undefined
@@ -189,8 +141,6 @@ export class WriteForwarder implements WriteForwarding {
   }
 
   close(): void {
-    this.#stopWatching()
-    this.#ending.abort()
     clearTimeout(this.#tidying)
     for (const pool of this.#pools.values()) pool.drain()
   }
@@ -222,27 +172,20 @@ export class WriteForwarder implements WriteForwarding {
   ): Promise<boolean> {
     let result: ForwardingResult | undefined
     void running.then((visited) => (result = visited))
-    const internal = await this.#transactions()
-    // Catch up first, because the connection's row must exist here before it can be closed.
-    await this.#options.nodeApi.catchUp(this.#ending.signal)
-    const [row] = await internal.run('SELECT counted FROM allwrite.close_connections($1)', [[connection.id]])
-    const committed = Number(row?.['counted'] ?? 0)
+    const counted = await this.#options.affinity.call('closeConnection', connection.id)
+    const committed = counted ?? 0
     // A node that was merely slow responds soon. A node that hangs announced the response before it committed.
     if (committed > before) await Promise.race([running, delay(committedResponseMsMax, undefined, { ref: false })])
     connection.close()
     if (result === 'answered') return true
-    if (row !== undefined && committed === before) return false
+    if (counted === before) return false
     const answer = connection.announced(committed)
     member.begin()
     // The row has expired (database/connection-rows.ts): running the statement again could commit it twice.
-    if (row === undefined) member.fail(errorFrame(unknownOutcomeError()))
+    if (counted === undefined) member.fail(errorFrame(unknownOutcomeError()))
     else if (answer === undefined) member.fail(errorFrame(responseLostError()))
     else new FrameScanner(backendRules, relayResponseTo(member)).push(answer)
     return true
-  }
-
-  #transactions(): Promise<InternalTransactions> {
-    return (this.#internal ??= this.#options.internal())
   }
 
   async #open(
@@ -282,10 +225,11 @@ export class WriteForwarder implements WriteForwarding {
     if (this.#pools.size > 0) this.#tidying = setTimeout(() => void this.#tidy(), idleMs).unref()
     if (over.length === 0) return
     // Ignore a failure: leftover rows only waste a few bytes.
-    const internal = await this.#transactions().catch(() => undefined)
-    await internal?.run('SELECT allwrite.forget_connections($1)', [over]).catch(() => undefined)
+    await this.#options.affinity.call('forgetConnections', over).catch(() => undefined)
   }
 }
+
+const tablesOf = ({ statement }: BatchedStatement): string[] => statement.sharedTargets?.map(({ name }) => name) ?? []
 
 const failAsUnknown = (member: BatchedStatement): { readonly shared: 'answered'; readonly position: undefined } => {
   member.begin()

@@ -57,5 +57,5 @@ export const largeObjects: Feature = {
     sqlFile('features/large-objects/capture.sql'),
     sqlFile('features/large-objects/functions.sql', { ...constants, fixedOidBase }),
   ].join(''),
-  serve: () => ({ session: () => ({ editError, planOfCall }) }),
+  inThread: () => ({ session: () => ({ editError, planOfCall }) }),
 }

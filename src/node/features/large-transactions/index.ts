@@ -8,15 +8,17 @@ import type { WrittenTables } from '../../../core/writeset.ts'
 import { processActivity, sendSignal } from '../../../postgres/index.ts'
 import { createWriteThrottle, openWalMarkers, type WriteThrottle } from './write-throttle.ts'
 import { createLargeTransactions } from './large-transactions.ts'
-import { createLongWriters } from './long-writers.ts'
+import { createLongWriters, pollEveryMs } from './long-writers.ts'
 import {
   callLater,
+  serviceKey,
   type Capture,
-  type CaptureWatch,
   type DatabaseHooks,
   type DatabaseHost,
   type Feature,
   type Query,
+  type ThreadHooks,
+  type ThreadHost,
   type Writeset,
 } from '../../feature-api.ts'
 
@@ -34,6 +36,8 @@ const isWorthIt = ({ schema, clusterVersion }: DatabaseHost, writeset: Writeset)
   if (writeset.truncates === true || writeset.loads?.some(({ generated }) => generated) === true) return false
   return (writeset.together === true && sizeOf(writeset) > workerBytesMax) || schema.requiresSqlApply(writeset)
 }
+
+const service = serviceKey<Pick<WriteThrottle, 'prepare' | 'check'>>('write throttle')
 
 const open = (host: DatabaseHost): DatabaseHooks => {
   const { database, helpers, inspector, log, order } = host
@@ -66,17 +70,41 @@ const open = (host: DatabaseHost): DatabaseHooks => {
     transactions.close()
   })
   const { applier } = transactions
+  let throttle: WriteThrottle | undefined
   return {
     claims: (record) => applier.has(record),
     commitPrepared: applier.commit,
     applyingPid: () => applier.committingPid,
     releaseLocks: (pid) => applier.preempt(pid),
     requestSpeculativeApply: (writeset, xid) => transactions.send(writeset, xid),
-    watchCapture: (capture, connect) => openThrottle(host, capture, () => connect('brake')),
+    watchCapture: (capture, connect) => (throttle = openThrottle(host, capture, () => connect('brake'))),
+    serve: () => ({ service: service.provide({ prepare: () => throttle?.prepare(), check: () => throttle?.check() }) }),
   }
 }
 
-export const largeTransactions: Feature = { open }
+const inThread = ({ remote, walPassed, onClose }: ThreadHost): ThreadHooks => {
+  const throttle = remote(service)
+  const writers = createLongWriters({
+    passed: walPassed,
+    isRunning,
+    look: () => throttle.notify('check'),
+    after: callLater,
+  })
+  onClose(() => writers.close())
+  let isPrepared = false
+  return {
+    writeWatch: {
+      began(session) {
+        if (!isPrepared) throttle.notify('prepare')
+        isPrepared = true
+        writers.began(session)
+      },
+      ended: (session) => writers.ended(session),
+    },
+  }
+}
+
+export const largeTransactions: Feature = { open, inThread }
 
 const isRunning = (pid: number): boolean => processActivity(pid)?.runnable === true
 
@@ -85,14 +113,17 @@ const isRunning = (pid: number): boolean => processActivity(pid)?.runnable === t
  * @param connect opens a dedicated connection to the capture's database; called on the first write
  */
 const openThrottle = (
-  { inspector, log, now }: DatabaseHost,
+  { inspector, localSessions, log, now }: DatabaseHost,
   capture: Capture,
   connect: () => Promise<Query>,
-): CaptureWatch => {
-  const throttle: WriteThrottle = createWriteThrottle({
+): WriteThrottle =>
+  createWriteThrottle({
     open: async () => openWalMarkers(capture, await connect()),
     backendOf: (xid) => inspector.backendOf(xid),
-    suspects: () => writers.backends(),
+    suspects: () =>
+      [...localSessions].flatMap(([pid, { status }]) =>
+        (status.writingSince ?? Infinity) <= now() - pollEveryMs ? pid : [],
+      ),
     signal: sendSignal,
     isRunning,
     pause(ms) {
@@ -101,22 +132,3 @@ const openThrottle = (
     now,
     onError: (error) => log.info({ err: error }, 'could not throttle a large transaction'),
   })
-  const writers = createLongWriters({
-    passed: () => capture.passed,
-    isRunning,
-    look: () => throttle.check(),
-    after: callLater,
-  })
-  return {
-    began(session) {
-      throttle.prepare()
-      writers.began(session)
-    },
-    ended: (session) => writers.ended(session),
-    grown: (transaction) => throttle.grown(transaction),
-    close() {
-      writers.close()
-      throttle.close()
-    },
-  }
-}

@@ -9,7 +9,7 @@
 /**
  * The polling interval in ms. Other commits wait about ten times as long as the session wrote before it was detected.
  */
-const pollEveryMs = 3
+export const pollEveryMs = 3
 /**
  * The number of initial polls that check a session. A check queries the kernel and may flush the WAL. Most statements
  * write from the start, so after these polls only one in {@link pollsPerLateCheck} checks the session.
@@ -35,8 +35,6 @@ export interface LongWriters {
   began(session: Session): void
   /** Records that the client has received its response or has disconnected. */
   ended(session: Session): void
-  /** Returns the PIDs of the sessions that were already writing at the last poll. */
-  backends(): readonly number[]
   close(): void
 }
 
@@ -46,9 +44,6 @@ export const createLongWriters = ({ passed, isRunning, look: poll, after }: Long
   let polls = 0
   let before = 0n
   let stopClock: (() => void) | undefined
-
-  const backends = (): readonly number[] =>
-    [...sessions].flatMap(([{ backendPid }, began]) => (began < polls ? backendPid : []))
 
   const isDue = (age: number): boolean => age > 0 && (age <= initialPolls || age % pollsPerLateCheck === 0)
 
@@ -73,7 +68,6 @@ export const createLongWriters = ({ passed, isRunning, look: poll, after }: Long
       if (stopClock === undefined) schedulePoll()
     },
     ended: (session) => void sessions.delete(session),
-    backends,
     close: () => stopClock?.(),
   }
 }

@@ -13,6 +13,7 @@ import type { DatabaseId } from '../../../core/ids.ts'
 import {
   callLater,
   isDataError,
+  serviceKey,
   sqlFile,
   type Feature,
   type NodeServices,
@@ -20,7 +21,7 @@ import {
   type ServingHost,
 } from '../../feature-api.ts'
 import { maintenanceCodec } from './jobs.ts'
-import { createOutbox } from './outbox.ts'
+import { createOutbox, type Outbox } from './outbox.ts'
 import { createMaintenanceQueue } from './queue.ts'
 import { maintenanceHooks, statisticsUpcall, statisticsUpcalls } from './session.ts'
 import { createWorker, type OpenDatabase } from './worker.ts'
@@ -58,6 +59,8 @@ const startReceiver = ({ node, order, log, closing }: NodeServices) => {
 
 const receivers = new WeakMap<NodeServices['order'], ReturnType<typeof startReceiver>>()
 
+const service = serviceKey<Pick<Outbox, 'add'> & { onError(error: unknown): void }>('maintenance')
+
 const serve = (host: ServingHost): ServingHooks => {
   const { database, query, order, log, signal } = host
   const onError = (error: unknown): void => {
@@ -71,11 +74,20 @@ const serve = (host: ServingHost): ServingHooks => {
   })
   host.onClose(() => outbox.close())
   const reporting = { outbox, query, openAnswers: host.openAnswers, onLost: host.onLost, onError }
-  return { upcalls: () => [statisticsUpcalls(reporting)], session: (session) => maintenanceHooks(session, reporting) }
+  return {
+    upcalls: () => [statisticsUpcalls(reporting)],
+    service: service.provide({ add: (oid, action) => outbox.add(oid, action), onError }),
+  }
 }
 
 export const maintenance: Feature = {
   sql: sqlFile('features/maintenance/schema.sql', { statisticsUpcall }),
+  inThread({ remote, query }) {
+    const main = remote(service)
+    const outbox: Pick<Outbox, 'add'> = { add: (oid, action) => main.notify('add', oid, action) }
+    const onError = (error: unknown): void => main.notify('onError', error)
+    return { session: (session) => maintenanceHooks(session, { outbox, query, onError }) }
+  },
   open(host) {
     const receiver = receivers.get(host.order) ?? startReceiver(host)
     receivers.set(host.order, receiver)

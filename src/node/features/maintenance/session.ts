@@ -23,7 +23,7 @@ import { isVacuumOrAnalyze, readMaintenanceStatement, type MaintenanceStatement 
 export const statisticsUpcall = 'statistics'
 
 export interface ReportingOptions {
-  readonly outbox: Outbox
+  readonly outbox: Pick<Outbox, 'add'>
   readonly query: Query
   readonly openAnswers: () => Promise<Query>
   readonly onLost: (error: unknown) => void
@@ -40,7 +40,7 @@ const analyzeWith = (setting: string | null | undefined): Action =>
 
 export const maintenanceHooks = (
   session: SessionHandle,
-  { outbox, query, onError }: ReportingOptions,
+  { outbox, query, onError }: Pick<ReportingOptions, 'outbox' | 'query' | 'onError'>,
 ): SessionHooks => {
   let running: { readonly statement: MaintenanceStatement; readonly before: Counters }[] = []
 

@@ -29,5 +29,5 @@ export const replicaRoleHooks = (session: SessionHandle): SessionHooks => ({
 
 export const replicaRole: Feature = {
   sql: sqlFile('features/replica-role/schema.sql'),
-  serve: () => ({ session: replicaRoleHooks }),
+  inThread: () => ({ session: replicaRoleHooks }),
 }

@@ -40,7 +40,7 @@ const watchCapture = (host: DatabaseHost, capture: Capture): CaptureWatch => {
   const timer = setInterval(() => {
     check().catch((error: unknown) => host.log.info({ err: error }, 'could not check for locks on row types'))
   }, checkEveryMs)
-  return { began: () => undefined, ended: () => undefined, grown: () => undefined, close: () => clearInterval(timer) }
+  return { grown: () => undefined, close: () => clearInterval(timer) }
 }
 
 export const rowTypes: Feature = {

@@ -21,8 +21,6 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import type { Position } from '../../../core/ids.ts'
 import { namesIn, type KeyChanges } from '../../feature-api.ts'
-import type { SessionSequences } from './session.ts'
-import { findAllocatingNames } from './allocation-scan.ts'
 import { reportEveryMs, type Claims } from './claims.ts'
 import { Channel, openMailbox, type MailboxOptions } from './mailbox.ts'
 
@@ -53,9 +51,15 @@ const handoversMs = 1_000
 /** After a handover, a statement that had already started may still use the node's own share. It is checked after these delays, in ms. */
 const lateUseChecksMs = [200, 1_800]
 /** The maximum number of cached names. */
-const namesMax = 10_000
+export const namesMax = 10_000
 
-export interface ActiveRanges extends Pick<SessionSequences, 'wants' | 'bring'> {
+export interface ActiveRanges {
+  /**
+   * Prepares the sequences that the names lead to. Never rejects.
+   * @param retryable whether the agent can retry the statements if a range runs out
+   * @returns the time until which the names need no further call, unless a sequence changes or a range is lost
+   */
+  bring(names: readonly string[], searchPath: string, retryable: boolean): Promise<number | undefined>
   /**
    * Takes over the active range, with the maximum timeout, for a caller that fails without it.
    * @param name the sequence's name in allwrite.range
@@ -67,7 +71,7 @@ export interface ActiveRanges extends Pick<SessionSequences, 'wants' | 'bring'> 
 }
 
 export interface ActiveRangesOptions extends MailboxOptions {
-  /** Reports changes to {@link sequenceTable}, each of which invalidates the cached names. */
+  /** Reports changes to {@link sequenceTable}. */
   readonly sequences: Pick<KeyChanges, 'at'>
   readonly applied: () => Position
   readonly isSecondary: () => boolean
@@ -76,6 +80,8 @@ export interface ActiveRangesOptions extends MailboxOptions {
   /** Replaces the range of a sequence that has few values left, if that range is exhausted. */
   readonly replenish: (name: string) => Promise<void>
   readonly onHandover: (name: string) => void
+  /** Called when a sequence has stopped having its active range here. */
+  readonly onRangeLost: () => void
   readonly claims: Claims
   /** Starts the services of a node that has one of these active ranges, but has had no client. Resolves to false if there is none. */
   readonly wakeOwner: (names: readonly string[]) => Promise<boolean>
@@ -121,9 +127,6 @@ const readUnprepared =
 
 export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges => {
   const { query, sequences, claims } = options
-  /** Names, each with a search_path, that lead to no sequence that needs preparation, until the given time or until a sequence changes. */
-  const clear = new Map<string, number>()
-  let clearAt = sequences.at
   /** Sequences whose active range has been requested but has not arrived. */
   const coming = new Map<string, Promise<void>>()
   /** The requested sequences without which a caller fails. */
@@ -134,27 +137,15 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
   const handovers = new Map<string, number[]>()
   /** The sequences whose active range this node has handed over, and not requested since. */
   const handedOver = new Set<string>()
-  /** The number of times that a sequence has stopped having its active range here. */
-  let rangesLost = 0
   let closed = false
 
   const onError = (error: unknown): void => {
     if (!closed) options.onError(error)
   }
 
-  const isClear = (name: string, path: string): boolean => {
-    if (clearAt !== sequences.at || clear.size > namesMax) {
-      clear.clear()
-      clearAt = sequences.at
-    }
-    const untilMs = clear.get(`${path}\0${name}`) ?? -Infinity
-    return untilMs === Infinity || options.now() < untilMs
-  }
-
   const becameShared = (name: string): void => {
     claims.shared(name)
-    rangesLost += 1
-    clear.clear()
+    options.onRangeLost()
   }
 
   /** Treats the sequence as shared if this node has used its own share since it handed over the active range. */
@@ -246,10 +237,8 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     return asking
   }
 
-  const bringNames = async (names: readonly string[], path: string, retryable: boolean): Promise<void> => {
-    const { at } = sequences
-    const before = rangesLost
-    const isNew = options.applied() >= at
+  const bringNames: ActiveRanges['bring'] = async (names, path, retryable) => {
+    const isNew = options.applied() >= sequences.at
     const rows = await query(readUnprepared, [names, retryable, namesIn(path)], 'unprepared_sequences')
     await Promise.all(
       rows.map(async ({ name, elsewhere, scarce, exhausted }) => {
@@ -259,10 +248,8 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       }),
     )
     // The range of a scarce sequence is checked before every statement.
-    if (rows.some(({ scarce }) => scarce === 'true')) return
-    if (!isNew || at !== sequences.at || before !== rangesLost) return
-    const untilMs = rows.some(({ elsewhere }) => elsewhere !== 'true') ? options.now() + reportEveryMs : Infinity
-    for (const name of names) if (!isClear(name, path)) clear.set(`${path}\0${name}`, untilMs)
+    if (!isNew || rows.some(({ scarce }) => scarce === 'true')) return undefined
+    return rows.some(({ elsewhere }) => elsewhere !== 'true') ? options.now() + reportEveryMs : Infinity
   }
 
   // --- responding ---
@@ -285,10 +272,9 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       if (runs === 'elsewhere') return undefined
       if (runs === 'everywhere') return { runs }
       if (runs !== 'here') continue
-      rangesLost += 1
+      options.onRangeLost()
       options.onHandover(name)
       watchForLateUse(name).catch(onError)
-      clear.clear()
       if (epoch == null || stands == null || called == null || last == null) return { runs }
       return { runs, range: [epoch, stands, called, last], ...(leads === 'true' ? { leads: true } : {}) }
     }
@@ -325,13 +311,11 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       return comes(name).finally(() => needed.delete(name))
     },
     settled: () => asking,
-    wants: (statement, path) => findAllocatingNames(statement).some((name) => !isClear(name, path)),
-    async bring(statements, path, retryable) {
-      const names = statements.flatMap(findAllocatingNames).filter((name) => !isClear(name, path))
-      if (names.length === 0 || closed) return
+    async bring(names, path, retryable) {
+      if (names.length === 0 || closed) return undefined
       const enough = new AbortController()
-      const brought = bringNames([...new Set(names)], path, retryable).catch(onError)
-      await Promise.race([brought, delay(waitMsMax, undefined, { signal: enough.signal })]).finally(() =>
+      const brought = bringNames(names, path, retryable).catch((error: unknown) => void onError(error))
+      return Promise.race([brought, delay(waitMsMax, undefined, { signal: enough.signal })]).finally(() =>
         enough.abort(),
       )
     },

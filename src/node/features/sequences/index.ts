@@ -6,7 +6,8 @@
  */
 import { AllwriteError, assert } from '../../../core/errors.ts'
 import type { DatabaseId, Position } from '../../../core/ids.ts'
-import { allocationPattern, findAllocatingNames } from './allocation-scan.ts'
+import { SharedNumbers } from '../../../threads/shared-numbers.ts'
+import { allocationPattern } from './allocation-scan.ts'
 import { RangeSwitches } from './range-switches.ts'
 import { createSequenceLeaser, exhaustedSequence, pollIntervalMs } from './leases.ts'
 import { createActiveRanges, sequenceTable } from './active-range.ts'
@@ -25,7 +26,8 @@ import {
   type ServingHooks,
   type ServingHost,
 } from '../../feature-api.ts'
-import { sequenceHooks, type SessionSequences } from './session.ts'
+import { sequenceHooks } from './session.ts'
+import { openSessionRanges, rangeNumbers, rangesService, type RangesService } from './session-ranges.ts'
 
 /** @param onClaims receives the claims, which know the sequences in use */
 const serve = async (options: ServingHost, onClaims: (claims: Claims) => void): Promise<ServingHooks> => {
@@ -33,7 +35,11 @@ const serve = async (options: ServingHost, onClaims: (claims: Claims) => void): 
   const warn = (error: unknown, message: string): void => {
     if (!signal.aborted) options.log.warn({ err: error, database: options.name }, message)
   }
-  const jumps = new RangeSwitches(query)
+  const shared = new SharedNumbers(rangeNumbers)
+  const invalidate = (): void => void shared.add('generation', 1)
+  const sequenceChanges = options.watchTable(sequenceTable)
+  sequenceChanges.onChange(invalidate)
+  const jumps = new RangeSwitches(query, shared)
   const leaser = createSequenceLeaser({
     leaseTransaction: (sql) => internal.run(sql),
     query,
@@ -64,7 +70,8 @@ const serve = async (options: ServingHost, onClaims: (claims: Claims) => void): 
     ...mail,
     claims,
     wakeOwner: (names) => wakeOwner(options, names),
-    sequences: options.watchTable(sequenceTable),
+    sequences: sequenceChanges,
+    onRangeLost: invalidate,
     applied: () => nodeApi.applied(),
     isSecondary: () => nodeApi.isSecondary,
     replenish: (name) => leaser.replenish(name),
@@ -91,14 +98,13 @@ const serve = async (options: ServingHost, onClaims: (claims: Claims) => void): 
   options.onClose(() => clearInterval(timer))
   const open = async () => ({ answers: await options.openAnswers() })
 
-  const ranges: SessionSequences = {
-    wants: (statement, path) =>
-      (jumps.inProgress && findAllocatingNames(statement).length > 0) || activeRanges.wants(statement, path),
-    async bring(statements, path, retryable) {
-      await activeRanges.bring(statements, path, retryable)
+  const ranges: RangesService = {
+    memory: () => shared.memory,
+    async bring(names, path, retryable) {
+      const untilMs = await activeRanges.bring(names, path, retryable)
       await jumps.waitUntilDone()
+      return untilMs
     },
-    switchedMs: () => jumps.lastMs,
     async exhausted({ message }) {
       const sequence = exhaustedSequence(message)
       if (sequence === undefined) throw new AllwriteError('postgres', message, { sqlState: '2200H' })
@@ -112,7 +118,7 @@ const serve = async (options: ServingHost, onClaims: (claims: Claims) => void): 
       createSetvalHandler({ open, query, activeRanges, onLost }),
       createHeadroomHandler(pid, { open, leaser, jumps, onLost, onError }),
     ],
-    session: (core) => sequenceHooks(core, ranges),
+    service: rangesService.provide(ranges),
   }
 }
 
@@ -165,6 +171,10 @@ export const sequences: Feature = {
     sqlFile('features/sequences/headroom.sql', { aboutRoom: headroomUpcall }),
     sqlFile('features/sequences/views.sql'),
   ].join('\n'),
+  inThread(host) {
+    const ranges = openSessionRanges(host)
+    return { session: (session) => sequenceHooks(session, ranges) }
+  },
   start(node) {
     const answers = answerPeers(node)
     return { open: (host) => openDatabase(host, answers) }

@@ -10,6 +10,7 @@
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
+import type { SharedNumbers } from '../../../threads/shared-numbers.ts'
 import type { Query } from '../../feature-api.ts'
 
 /** New statements are held back for this many polls of the running ones, at intervals of `lookMs`. */
@@ -31,24 +32,19 @@ const drawingSql = `SELECT l.pid::text FROM allwrite.range g
   WHERE g.name = $1 AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
     AND a.state = 'active' AND (a.wait_event_type IS DISTINCT FROM 'Lock' OR a.wait_event = 'extend')`
 
+/** Receives the numbers that session-ranges.ts describes. */
+type Published = Pick<SharedNumbers<'switches' | 'switchedUs'>, 'add' | 'set'>
+
 export class RangeSwitches {
   /** Backends that are waiting for a range. They refresh the bounds when they get their response. */
   readonly asking = new Set<number>()
   readonly #query: Query
   readonly #inFlight = new Set<Promise<unknown>>()
-  #lastMs = -Infinity
+  readonly #shared: Published | undefined
 
-  constructor(query: Query) {
+  constructor(query: Query, shared?: Published) {
     this.#query = query
-  }
-
-  /** The value of performance.now() after the last range switch. */
-  get lastMs(): number {
-    return this.#lastMs
-  }
-
-  get inProgress(): boolean {
-    return this.#inFlight.size > 0
+    this.#shared = shared
   }
 
   async waitUntilDone(): Promise<void> {
@@ -72,14 +68,18 @@ export class RangeSwitches {
   }
 
   #keepingOff<T>(work: () => Promise<T>): Promise<T> {
-    const running = work().finally(() => this.#inFlight.delete(running))
+    this.#shared?.add('switches', 1)
+    const running = work().finally(() => {
+      this.#inFlight.delete(running)
+      this.#shared?.add('switches', -1)
+    })
     this.#inFlight.add(running)
     return running
   }
 
   async #switchRange<T>(switchRange: () => Promise<T>): Promise<T> {
     const result = await switchRange()
-    this.#lastMs = performance.now()
+    this.#shared?.set('switchedUs', Math.ceil(performance.now() * 1000))
     return result
   }
 

@@ -99,7 +99,7 @@ export const sharedObjectHooks = (session: SessionHandle, sharedFacts: () => Pro
 
 export const sharedObjects: Feature = {
   sql: sqlFile('features/shared-objects/schema.sql', { sharedCatalogs }),
-  serve: ({ controlQuery }) => ({
+  inThread: ({ controlQuery }) => ({
     session: (session) => sharedObjectHooks(session, () => readCommittedFacts(controlQuery)),
   }),
 }

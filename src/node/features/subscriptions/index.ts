@@ -1,8 +1,11 @@
 /** Inbound logical replication (subscriptions.ts). */
-import { sqlFile, subscriptionsMax, type Feature } from '../../feature-api.ts'
+import { serviceKey, sqlFile, subscriptionsMax, type Feature } from '../../feature-api.ts'
 import { subscriptionHooks } from './change.ts'
+import type { Publishers } from './contract.ts'
 import { classifySubscription } from './statement.ts'
 import { createSubscriptions } from './subscriptions.ts'
+
+const service = serviceKey<Publishers>('subscriptions')
 
 export const subscriptions: Feature = {
   sql: sqlFile('features/subscriptions/schema.sql', { subscriptionsMax }),
@@ -19,7 +22,15 @@ export const subscriptions: Feature = {
     host.onClose(() => running.close())
     return {
       poll: () => running.poll(),
-      serve: () => ({ session: (core) => subscriptionHooks(core, running.publishers) }),
+      serve: () => ({ service: service.provide(running.publishers) }),
     }
+  },
+  inThread(host) {
+    const main = host.remote(service)
+    const publishers: Publishers = {
+      prepare: (request, facts) => main.call('prepare', request, facts),
+      dropSlot: (facts) => main.call('dropSlot', facts),
+    }
+    return { session: (session) => subscriptionHooks(session, publishers) }
   },
 }

@@ -1,6 +1,7 @@
 /** Takes the table locks of DDL on all nodes (table-locks.ts). */
 import { callLater, createUpcallResponder, queryOf, sqlFile, type Feature, type Query } from '../../feature-api.ts'
 import { tableLockUpcall } from './upcall.ts'
+import { inThread, serveSessions } from './session.ts'
 import { createTableLocks } from './table-locks.ts'
 
 const stillLocksSql = `SELECT FROM pg_lock_status() l
@@ -53,25 +54,8 @@ export const tableLocks: Feature = {
       releaseLocks: (pid) => locks.remoteLocks.preempt(pid),
       yieldLocks: (origin, xid) => locks.remoteLocks.yield(origin, xid)?.pid,
       holdsRemoteLocks: (pid) => locks.holds(pid),
-      serve: () => ({
-        upcalls: ({ pid }) => [
-          {
-            handleNotice: (notice) => locks.handleNotice(pid, notice),
-            idle: () => locks.idle(pid),
-            closed: () => locks.requestEnded(pid, false),
-            conditions: [],
-          },
-        ],
-        session: (session) => ({
-          // Without a savepoint, an error has released the transaction's locks.
-          onRequestEnd: (open) =>
-            locks.requestEnded(
-              session.backendPid,
-              open && (session.state !== 'failed' || session.work.savepoints.length > 0),
-            ),
-          beforeRetry: (signal) => locks.settled(session.backendPid, signal),
-        }),
-      }),
+      serve: () => serveSessions(locks),
     }
   },
+  inThread,
 }

@@ -64,5 +64,5 @@ export const uniqueViolationHooks = (session: SessionHandle, keyTaken: KeyWriter
 
 export const uniqueViolations: Feature = {
   sql: sqlFile('features/unique-violations/schema.sql'),
-  serve: ({ query }) => ({ session: (session) => uniqueViolationHooks(session, createKeyWriterLookup(query)) }),
+  inThread: ({ query }) => ({ session: (session) => uniqueViolationHooks(session, createKeyWriterLookup(query)) }),
 }

@@ -138,7 +138,7 @@ export class SessionBatching {
       return false
     if (firstResult(core.hooks.delays, statement)) return false
     const targets = this.#targets(statement)
-    if (targets === undefined || !batchQueues.allow(targets) || core.conditions().length > 0) return false
+    if (targets === undefined || !batchQueues.allow(targets) || core.hasConditions) return false
     return core.settings.current !== undefined || core.settings.due || this.#forwarded
   }
 

@@ -258,7 +258,6 @@ class Procedure implements ProcedureEnd {
   /** Starts tracking the procedure's first or next transaction. */
   #begin(early: Position): void {
     const core = this.#core
-    core.follow('openedImplicit')
     core.work = {
       ...initialEffects('BEGIN READ WRITE'),
       early,
@@ -267,6 +266,7 @@ class Procedure implements ProcedureEnd {
       mayLock: true,
       sessionState: true,
     }
+    core.follow('openedImplicit')
   }
 
   #prepareCapture(number: number): void {

@@ -567,16 +567,10 @@ export async function submit(
   captured: Omit<Submission, 'participant' | 'user' | 'conditions'>,
 ): Promise<Outcome> {
   const { nodeApi, log } = core.options
-  const conditions = core.conditions()
   // From here on the session only waits, like most sessions on a busy node.
   nodeApi.wrote(core)
   try {
-    return await nodeApi.submit({
-      ...captured,
-      participant: core,
-      ...(core.options.user === undefined ? {} : { user: core.options.user }),
-      ...(conditions.length === 0 ? {} : { conditions }),
-    })
+    return await nodeApi.submit({ ...captured, participant: core })
   } catch (thrown) {
     log.error({ pid: core.backendPid, error: String(thrown) }, 'a submission has no outcome')
     throw new OutcomeUnknown(thrown)

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { AllwriteError } from '../../../core/errors.ts'
+import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import { externalCallReport } from '../../../wire/pgwire/external-calls.ts'
 import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
 import type { BufferedOutput } from '../protocol/output-buffer.ts'
@@ -15,6 +15,7 @@ interface Caller {
   readonly state: TransactionState
   readonly work: TransactionEffects
   readonly out: BufferedOutput
+  readonly channel: { readonly midFrame: boolean }
   readonly pooled: string | undefined
   readonly aborting: boolean
   readonly isReplay: boolean
@@ -25,11 +26,12 @@ const rejection = (call: string, detail: string): AllwriteError =>
 
 /**
  * Records that the running statement is about to make a call. Returns an error if it must not make the call.
- * The caller must be handling an upcall, so that the client's output is at a message boundary.
  * @param call names the target in error messages
  * @param repeatable true if the user allows the call to be repeated
  */
 export function admitExternalCall(core: Caller, call: string, repeatable: boolean): AllwriteError | undefined {
+  // A backend that is sending a row has stopped waiting for the call.
+  if (core.channel.midFrame) return cancelledError()
   // After a serialization failure in a batch, each of its statements runs alone on its client's node.
   if (core.work.batched && core.state === 'implicit')
     return rejection(call, 'The transaction contains statements of other clients.')

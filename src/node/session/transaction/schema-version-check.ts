@@ -39,14 +39,15 @@ export class SchemaVersionCheck {
     const nodeApi = this.#nodeApi
     if ((nodeApi.schemaEpoch() & 1) === 0) return
     const late = AbortSignal.timeout(settledMsMax)
-    while ((nodeApi.schemaEpoch() & 1) === 1 && !late.aborted)
-      await nodeApi.whenApplied(position(nodeApi.applied() + 1), late).catch(() => undefined)
+    // Read the position first: if the reload ends in between, no later position may ever come.
+    for (let applied = nodeApi.applied(); this.reloading && !late.aborted; applied = nodeApi.applied())
+      await nodeApi.whenApplied(position(applied + 1), late).catch(() => undefined)
   }
 
   /** Called before a request is classified. */
   begin(work: TransactionEffects): void {
-    this.#check(work)
     this.#epoch = this.#nodeApi.schemaEpoch()
+    this.#check(work, this.#epoch)
   }
 
   /** Called when a request has ended. */
@@ -61,18 +62,20 @@ export class SchemaVersionCheck {
    * does not depend on any transaction.
    */
   isStable(work: TransactionEffects): boolean | Promise<boolean> {
-    return (this.#nodeApi.schemaEpoch() & 1) === 0 ? this.#of(work) : this.settled().then(() => this.#of(work))
+    const now = this.#nodeApi.schemaEpoch()
+    return (now & 1) === 0
+      ? this.#of(work, now)
+      : this.settled().then(() => this.#of(work, this.#nodeApi.schemaEpoch()))
   }
 
-  #of(work: TransactionEffects): boolean {
-    this.#check(work)
+  #of(work: TransactionEffects, now: number): boolean {
+    this.#check(work, now)
     if (work.schemaChanged || work.pendingSchemaEpoch !== undefined) return false
     // A request that began during a reload is stable if the epoch has returned to its previous value.
-    return this.#nodeApi.schemaEpoch() === (this.#epoch & ~1)
+    return now === (this.#epoch & ~1)
   }
 
-  #check(work: TransactionEffects): void {
-    const now = this.#nodeApi.schemaEpoch()
+  #check(work: TransactionEffects, now: number): void {
     if (work.pendingSchemaEpoch === undefined || (now & 1) === 1) return
     work.schemaChanged ||= now !== work.pendingSchemaEpoch
     work.pendingSchemaEpoch = undefined

@@ -1,0 +1,124 @@
+/**
+ * The main thread's list of the sessions and replication connections of all session threads.
+ *
+ * @module
+ */
+import { once } from 'node:events'
+import type { Binding } from '../../core/preamble.ts'
+import type { Link, Remote } from '../../threads/link.ts'
+import type { EpochBinding, SingleWriter } from '../api/single-writer.ts'
+import type { Database } from '../database/database.ts'
+import type { EnteredDatabase } from '../database/databases.ts'
+import type { SessionClient } from '../feature.ts'
+import type { RunningNode } from '../node.ts'
+import { SharedStatus } from '../session/shared-status.ts'
+import { readerRestriction } from '../session/transaction/reader-restriction.ts'
+import { serveDatabase, type ServedDatabase } from './database-service.ts'
+import type { OpenedSession, SessionCommand, SessionControl, SessionRequest } from './protocol.ts'
+import { createSessionService, type ConnectionService } from './session-service.ts'
+
+/** The interval between requests to pools to disconnect from a database, in ms. */
+const clearEveryMs = 50
+
+export class Connections {
+  /** While true, every new connection is asked to leave. */
+  isDraining = false
+  readonly #running: RunningNode
+  readonly #pinned: SingleWriter
+  readonly #open = new Map<Remote<SessionControl>, SessionRequest>()
+  readonly #stays = new Map<number, EpochBinding>()
+  readonly #databases = new WeakMap<Database, Map<Link, ServedDatabase>>()
+  #onEmpty: (() => void)[] = []
+  #lastId = 0
+
+  constructor(running: RunningNode, pinned: SingleWriter) {
+    this.#running = running
+    this.#pinned = pinned
+  }
+
+  get sessions(): readonly SessionRequest[] {
+    return [...this.#open.values()].filter(({ replication }) => !replication)
+  }
+
+  /** Sends a command to all connections, or to those of one database. */
+  command(command: SessionCommand, database?: string): void {
+    for (const [control, request] of this.#open)
+      if (database === undefined || request.database === database) control.notify('command', command)
+  }
+
+  /** Resolves when no connection is left, or after `withinMs`. */
+  whenEmpty(withinMs: number): Promise<void> {
+    return new Promise((resolve) => {
+      if (this.#open.size === 0) return resolve()
+      this.#onEmpty.push(resolve)
+      setTimeout(resolve, Math.max(0, withinMs)).unref()
+    })
+  }
+
+  /** Asks repeatedly, because connections that return to a pool in the meantime also block the command. */
+  async clearPools(database: string, until: AbortSignal): Promise<void> {
+    const ask = (): void => this.command('blocksDatabaseCommand', database)
+    ask()
+    const timer = setInterval(ask, clearEveryMs)
+    if (!until.aborted) await once(until, 'abort')
+    clearInterval(timer)
+  }
+
+  async enterPinned(binding: Binding & { readonly kind: 'pinned' }): Promise<number> {
+    const id = ++this.#lastId
+    this.#stays.set(id, await this.#pinned.enter(binding))
+    return id
+  }
+
+  leavePinned(id: number): void {
+    this.#stays.get(id)?.leave()
+    this.#stays.delete(id)
+  }
+
+  open(link: Link, request: SessionRequest): OpenedSession | undefined {
+    const { databases, clients } = this.#running
+    const { backendPid: pid, pooled, replication } = request
+    const entered = databases.entered(request.database)
+    const stay = request.stay === undefined ? undefined : this.#stays.get(request.stay)
+    // A client that has disconnected has lost its binding. Its remaining requests must not run without it.
+    if (entered === undefined || (request.stay !== undefined && stay === undefined)) return undefined
+    const { nodeApi, connectionRows } = entered.sessions
+    const id = ++this.#lastId
+    const database = this.#serveDatabase(link, entered)
+    const control = link.remote<SessionControl>(id)
+    const status = new SharedStatus()
+    const restriction = request.reader ? readerRestriction : stay?.restriction
+    const session = replication
+      ? undefined
+      : createSessionService({ ...entered, request, control, status, restriction })
+    const client: SessionClient = {
+      status,
+      describe: () => control.call('describe', session && nodeApi.commitWaitOf(session.participant)),
+    }
+    clients.set(pid, client)
+    const connection: ConnectionService = {
+      started: () => {
+        stay?.onOver(() => control.notify('command', 'end'))
+        if (this.isDraining) control.notify('command', 'leave')
+      },
+      clientClosed: () => void (clients.get(pid) === client && clients.delete(pid)),
+      close: () => {
+        connection.clientClosed()
+        for (const release of releases) release()
+        this.#open.delete(control)
+        if (this.#open.size === 0) for (const resolve of this.#onEmpty.splice(0)) resolve()
+      },
+    }
+    const releases = [link.serve(id, { ...session, ...connection }), database.retain()]
+    if (pooled && !replication) releases.push(connectionRows.keep(pooled))
+    this.#open.set(control, request)
+    return { session: id, database: database.id, memory: status.memory }
+  }
+
+  #serveDatabase(link: Link, entered: EnteredDatabase): ServedDatabase {
+    const byThread = this.#databases.get(entered.database) ?? new Map<Link, ServedDatabase>()
+    const served = byThread.get(link) ?? serveDatabase(link, ++this.#lastId, entered)
+    this.#databases.set(entered.database, byThread.set(link, served))
+    return served
+  }
+}

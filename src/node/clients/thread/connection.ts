@@ -1,0 +1,141 @@
+/**
+ * Starts the session or the replication relay of a client that has logged in, and connects it to the main thread.
+ *
+ * @module
+ */
+import { clusterVersions } from '../../../core/cluster-version.ts'
+import { cancelledError } from '../../../core/errors.ts'
+import type { Remote } from '../../../threads/link.ts'
+import { clientAddressOf } from '../../../wire/pgwire/client-address.ts'
+import { runReplication } from '../../replication/relay.ts'
+import type { ProcedureServices } from '../../session/procedures/services.ts'
+import { runSession, type Session, type SessionOptions } from '../../session/session.ts'
+import { SharedStatus } from '../../session/shared-status.ts'
+import { restrictForReader } from '../../session/transaction/reader-restriction.ts'
+import { passCancel } from '../login/cancel.ts'
+import type { SessionStart } from '../login/login.ts'
+import type { ClientControl, SessionControl, SessionService } from '../protocol.ts'
+import { openThreadDatabase, type ThreadContext, type ThreadDatabase } from './database.ts'
+import { RemoteReservation } from './reservation.ts'
+import { RemoteNodeApi } from './session-api.ts'
+import { RemoteUpcalls } from './upcalls.ts'
+
+interface Opened {
+  readonly start: SessionStart
+  readonly database: ThreadDatabase
+  readonly service: Remote<SessionService>
+  readonly status: SharedStatus
+}
+
+interface Running<Control> {
+  readonly closed: Promise<void>
+  readonly control: Control
+}
+
+/** Takes over both sockets synchronously. */
+export const runConnection = (context: ThreadContext, start: SessionStart): void => {
+  const { link, node, databases } = context
+  const { client, database: name, user, backendPid, pooled, reader, replication } = start
+  const request = { database: name, user, backendPid, pooled, reader, replication, stay: start.stay?.id }
+  const ids = node.callSync('openSession', request)
+  if (ids === undefined) {
+    for (const socket of [client, start.backend]) socket.on('error', () => undefined).destroy()
+    return
+  }
+  const service = link.remote<SessionService>(ids.session)
+  const database = databases.get(ids.database) ?? openThreadDatabase(context, ids.database, name)
+  const opened = { start, database, service, status: new SharedStatus(ids.memory) }
+  const { closed, control } = replication ? startReplication(context, opened) : startSession(context, opened)
+  const stopServing = link.serve(ids.session, control)
+  service.notify('started')
+  client.once('close', () => service.notify('clientClosed'))
+  void closed.then(() => service.call('close')).then(stopServing)
+}
+
+const startReplication = ({ node }: ThreadContext, { start, database }: Opened): Running<ClientControl> => {
+  const address = clientAddressOf(start.client)
+  const replication = runReplication(start, {
+    classify: (text, facts) => database.classifier.classify(text, facts),
+    pluginOf: (slot) => node.call('pluginOf', slot),
+    admitSlot: () => node.call('admitSlot'),
+  })
+  const control: ClientControl = {
+    command: (command) => void (['drop', 'leave', 'end'].includes(command) && replication.end()),
+    describe: async () => ({ address, activity: undefined }),
+  }
+  return { closed: replication.closed, control }
+}
+
+const proceduresOf = ({ database, service }: Opened): ProcedureServices => ({
+  createInstrumentedCopy: (oid, source) => database.service.call('createInstrumentedCopy', oid, source),
+  register: async (_pid, pool) => ({
+    token: await service.call('registerProcedure', pool),
+    end: () => service.call('endProcedure'),
+    close: () => service.call('closeProcedure'),
+  }),
+})
+
+const optionsOf = (
+  { options, node, view, log }: ThreadContext,
+  { start, database, status }: Opened,
+): Omit<SessionOptions, 'nodeApi' | 'upcalls'> => {
+  const { classifier } = database
+  const { backendPid: pid } = start
+  const classify: SessionOptions['classify'] = (text, facts) => classifier.classify(text, facts)
+  return {
+    status,
+    user: start.user,
+    pidOffset: options.pidOffset,
+    keys: start.keys,
+    binding: start.reader ? 'reader' : start.stay && 'pinned',
+    classify: start.reader ? (text, facts) => restrictForReader(classify(text, facts), text) : classify,
+    catalogState: () => classifier.state,
+    hasCodedTypes: () => classifier.hasCodedTypes,
+    settingsVersion: view.settingsVersion,
+    mayRenameRow: () => view.health.clusterVersion >= clusterVersions['0.4.0'],
+    functions: database.functions,
+    journalSecret: options.agentSecret,
+    hasDeferrable: database.hasDeferrable,
+    // Avoid the cancel protocol here. A request that waits for a busy postmaster cannot be withdrawn, and nothing
+    // reports when it has completed.
+    cancelBackend: () => node.call('cancelBackend', pid),
+    passCancel: () => passCancel({ path: options.socketPath }, pid, start.backendSecret),
+    terminateBackend: () => node.call('terminateBackend', pid),
+    committed: (xid) => node.call('committed', xid),
+    log,
+  }
+}
+
+const startSession = (context: ThreadContext, opened: Opened): Running<SessionControl> => {
+  const { start, database, service, status } = opened
+  const nodeApi = new RemoteNodeApi(context.view, database, service, status)
+  const reservation = new RemoteReservation(service, 0)
+  const upcalls = new RemoteUpcalls(service, () => session.touched())
+  const session: Session = runSession(
+    { ...start, consistencyUnknown: true },
+    { ...optionsOf(context, opened), nodeApi, reservation, upcalls },
+    {
+      hooks: (handle) => database.hooks.flatMap((hooks) => hooks.session?.(handle) ?? []),
+      procedures: proceduresOf(opened),
+    },
+    database.batching,
+  )
+  start.setCancel(() => session.cancel())
+  const control: SessionControl = {
+    ...nodeApi.participantControl(),
+    command: (command) => session[command](),
+    describe(commitWait) {
+      nodeApi.commitWait = commitWait
+      // All sessions are asked together, and a batched statement reports the wait of its leader.
+      return Promise.resolve().then(() => session.describe())
+    },
+    handleCommitStep: (upcall, words) => upcall === upcalls.current && session.handleCommitStep(words),
+    admitExternalCall: (upcall, call, repeatable) =>
+      upcall === upcalls.current ? session.admitExternalCall(call, repeatable) : cancelledError(),
+    reserved() {
+      reservation.isUsed = true
+      if (status.state === 'idle' || status.state === 'failed') reservation.release()
+    },
+  }
+  return { closed: session.closed, control }
+}

@@ -1,0 +1,99 @@
+/**
+ * A session thread. It logs in the clients that the main thread has accepted, and runs their sessions. The files in this
+ * directory reach the rest of the agent only through ../protocol.ts and shared numbers.
+ *
+ * @module
+ */
+import { acceptedSecrets, type ClusterSecrets } from '../../../core/secrets.ts'
+import { roleOf, roleRecordSql } from '../../../login/authenticate.ts'
+import { openHbaSource } from '../../../login/hba-source.ts'
+import { TokenLogin } from '../../../login/iam/token-login.ts'
+import { deriveVouchKey, proxyKeys } from '../../../login/proxy-token.ts'
+import type { SharedThrottle } from '../../../login/throttle.ts'
+import { openTlsSource } from '../../../login/tls.ts'
+import type { Remote } from '../../../threads/link.ts'
+import type { Thread } from '../../../threads/thread.ts'
+import { agentRole } from '../../catalog/agent-role.ts'
+import { loadParser } from '../../statement/index.ts'
+import type { NodeLog } from '../../status.ts'
+import { userSlotsMax } from '../../util/limits.ts'
+import { openNodeNumbers } from '../../util/shared-state.ts'
+import { createCancelRegistry } from '../login/cancel.ts'
+import { createLogins } from '../login/logins.ts'
+import { createTickets } from '../login/tickets.ts'
+import { names, type NodeService, type ThreadControl, type ThreadOptions } from '../protocol.ts'
+import { runConnection } from './connection.ts'
+import type { ThreadContext } from './database.ts'
+import { NodeView } from './node-view.ts'
+
+const logOf = (log: Remote<NodeLog>): NodeLog => ({
+  info: (fields, message) => log.notify('info', fields, message),
+  warn: (fields, message) => log.notify('warn', fields, message),
+  error: (fields, message) => log.notify('error', fields, message),
+})
+
+const throttleOf = (throttle: Remote<SharedThrottle>): SharedThrottle => ({
+  enter: (...attempt) => throttle.call('enter', ...attempt),
+  failed: (...attempt) => throttle.notify('failed', ...attempt),
+  succeeded: (...attempt) => throttle.notify('succeeded', ...attempt),
+})
+
+/** @throws AllwriteError configuration if pg_hba.conf or the TLS files are unusable */
+export const startSessionThread = async ({ link, sockets }: Thread, options: ThreadOptions): Promise<void> => {
+  await loadParser()
+  const node = link.remote<NodeService>(names.node)
+  const log = logOf(link.remote(names.log))
+  const numbers = openNodeNumbers(options.memory)
+  const view = new NodeView(node, numbers)
+  const secrets = (): ClusterSecrets => node.callSync('secrets')
+  const context: ThreadContext = { options, link, node, view, secrets, log, databases: new Map() }
+  const keys = proxyKeys(secrets)
+  const hba = await openHbaSource(options.hbaFile)
+  const cancels = createCancelRegistry(options.node, (pid, secret) => node.call('cancel', pid, secret), options)
+  const logins = createLogins({
+    slots: numbers,
+    threads: options.count,
+    sessionsMax: options.sessionsMax,
+    replicationsMax: userSlotsMax,
+    nodeApi: view,
+    drained: () => node.callSync('isDrained'),
+    lookupRole: async (name) => roleOf((await node.call('queryRoles', roleRecordSql('$1'), [name]))[0]?.['record']),
+    socketPath: options.socketPath,
+    enterDatabase: (name) => node.call('enterDatabase', name),
+    isReadOnly: (user, database) => node.callSync('isReadOnly', user, database),
+    reservedRoles: new Set([agentRole]),
+    mockSecret: keys.mockSecret,
+    sealKey: keys.sealKey,
+    vouchKeys: () => acceptedSecrets(secrets()).map(deriveVouchKey),
+    tokens: new TokenLogin({
+      keys,
+      database: options.database,
+      config: () => node.callSync('awsConfig'),
+      read: async (sql) => (await node.call('queryRoles', sql))[0]?.['value'],
+      node: () => ({ node: options.node, host: options.host, port: options.port, preamble: new Uint8Array() }),
+      log: (fields, message) => log.info(fields, message),
+    }),
+    rules: () => hba.rules(),
+    throttle: throttleOf(link.remote(names.throttle)),
+    now: () => performance.now(),
+    cancels,
+    async enterPinned(binding) {
+      const id = await node.call('enterPinned', binding)
+      return { id, leave: () => node.notify('leavePinned', id) }
+    },
+    onHttp: (socket) => void sockets.send(names.http, socket),
+    issueTicket: createTickets((sql, values) => node.call('queryTickets', sql, values)),
+    ...(options.tls && {
+      tls: await openTlsSource(options.tls, (error) => log.warn({ err: error }, 'could not reload TLS files')),
+    }),
+    onRefused: ({ error, user, clientAddress }) =>
+      log.info({ user, clientAddress, sqlState: error.sqlState }, `client refused: ${error.message}`),
+    onSession: (start) => runConnection(context, start),
+  })
+  sockets.receive(names.clients, logins.serve)
+  link.serve<ThreadControl>(names.node, {
+    cancel: (pid, secret) => cancels.cancel(pid, secret),
+    reload: () => hba.reload(),
+    stopLogins: logins.close,
+  })
+}

@@ -1,0 +1,58 @@
+/**
+ * A session thread's view of the node's sequence ranges. It remembers the names that need no preparation, so that an ordinary
+ * INSERT makes no call to the main thread.
+ *
+ * @module
+ */
+import { SharedNumbers } from '../../../threads/shared-numbers.ts'
+import { serviceKey, type ThreadHost } from '../../feature-api.ts'
+import { namesMax, type ActiveRanges } from './active-range.ts'
+import { findAllocatingNames } from './allocation-scan.ts'
+import type { SessionSequences } from './session.ts'
+
+export const rangeNumbers = [
+  // Increases when a sequence changes, or stops having its active range here.
+  'generation',
+  // The number of range switches in progress, and the performance.now() time after the last one, in µs.
+  'switches',
+  'switchedUs',
+] as const
+
+export interface RangesService extends Pick<SessionSequences, 'exhausted'> {
+  memory(): SharedArrayBuffer
+  /** Also waits for the range switches in progress. */
+  readonly bring: ActiveRanges['bring']
+}
+
+export const rangesService = serviceKey<RangesService>('sequences')
+
+export const openSessionRanges = (host: ThreadHost): SessionSequences => {
+  const main = host.remote(rangesService)
+  const shared = new SharedNumbers(rangeNumbers, main.callSync('memory'))
+  /** Names, each with a search_path, that need no preparation until the given time, or until the generation changes. */
+  const clear = new Map<string, number>()
+  let clearIn = 0
+
+  const isClear = (name: string, path: string): boolean => {
+    const generation = shared.get('generation')
+    if (clearIn !== generation || clear.size > namesMax) clear.clear()
+    clearIn = generation
+    const untilMs = clear.get(`${path}\0${name}`) ?? -Infinity
+    return untilMs === Infinity || performance.now() < untilMs
+  }
+
+  return {
+    wants: (statement, path) =>
+      findAllocatingNames(statement).some((name) => shared.get('switches') > 0 || !isClear(name, path)),
+    async bring(statements, path, retryable) {
+      const generation = shared.get('generation')
+      const names = [...new Set(statements.flatMap(findAllocatingNames))].filter((name) => !isClear(name, path))
+      if (names.length === 0 && shared.get('switches') === 0) return
+      const untilMs = await main.call('bring', names, path, retryable)
+      if (untilMs !== undefined && generation === clearIn)
+        for (const name of names) clear.set(`${path}\0${name}`, untilMs)
+    },
+    switchedMs: () => shared.get('switchedUs') / 1000,
+    exhausted: (error) => main.call('exhausted', error),
+  }
+}

@@ -1,0 +1,30 @@
+/**
+ * The numbers that the main thread publishes to the session threads. They change too often for messages, or must never be
+ * out of date (docs/design/threads.md).
+ *
+ * @module
+ */
+import { SharedNumbers } from '../../threads/shared-numbers.ts'
+
+const nodeNames = [
+  // The positions of NodeApi. `committing` and `visible` are raised before the server can show their changes.
+  'applied',
+  'committing',
+  'visible',
+  // Increases when the node's data may have become stale.
+  'healthVersion',
+  // See `ServerOptions.onSettingsVersion`.
+  'settingsVersion',
+  // The slots in use. The session threads count them.
+  'sessions',
+  'replications',
+] as const
+
+const databaseNames = ['schemaEpoch', 'walPassed', 'hasReservation', 'hasRemoteReservation'] as const
+
+export type NodeNumbers = SharedNumbers<(typeof nodeNames)[number]>
+export type DatabaseNumbers = SharedNumbers<(typeof databaseNames)[number]>
+
+export const openNodeNumbers = (memory?: SharedArrayBuffer): NodeNumbers => new SharedNumbers(nodeNames, memory)
+export const openDatabaseNumbers = (memory?: SharedArrayBuffer): DatabaseNumbers =>
+  new SharedNumbers(databaseNames, memory)
