@@ -143,9 +143,10 @@ const allCatalogs = Object.entries(catalogQueries)
 
 /** Returns the sorted catalog lines for each kind of object. */
 export const catalogs = async (client: pg.Client): Promise<Readonly<Record<string, readonly string[]>>> => {
-  const { rows } = await client.query<{ kind: string; line: string }>(allCatalogs)
+  const { rows } = await client.query<{ kind: string; line: string | null }>(allCatalogs)
   const found = Object.fromEntries(Object.keys(catalogQueries).map((kind): [string, string[]] => [kind, []]))
-  for (const { kind, line } of rows) found[kind]?.push(line)
+  // An object that is dropped during the query has no definition. A node drops the old copy of an index that it has rebuilt.
+  for (const { kind, line } of rows) found[kind]?.push(line ?? 'dropped during the query')
   for (const lines of Object.values(found)) lines.sort()
   return found
 }
