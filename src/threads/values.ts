@@ -21,7 +21,7 @@ type Fields = Record<string, unknown>
 
 const mapMembers = (value: object, convert: (member: unknown) => unknown): unknown => {
   if (Array.isArray(value)) return value.map(convert)
-  if (Object.getPrototypeOf(value) === Object.prototype) {
+  if ((Object.getPrototypeOf(value) ?? Object.prototype) === Object.prototype) {
     const copy: Fields = { ...value }
     for (const key in copy) copy[key] = convert(copy[key])
     return copy

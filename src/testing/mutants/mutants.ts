@@ -300,6 +300,30 @@ export const mutants: readonly Mutant[] = [
     },
   },
   {
+    name: 'a session thread rolls back a transaction whose submission is on its way',
+    file: 'node/clients/thread/session-api.js',
+    original: 'submissions !== this.#submissions',
+    replacement: 'false',
+    caughtBy: {
+      kind: 'test',
+      file: 'node/clients/remote-participant.test.js',
+      test: 'an abort that crosses a submission withdraws it before the transaction is rolled back',
+      says: /Expected values to be strictly (?:deep-)?equal/,
+    },
+  },
+  {
+    name: 'the main thread trusts a schema check of an earlier epoch',
+    file: 'node/clients/remote-participant.js',
+    original: 'stableIn === nodeApi.schemaEpoch()',
+    replacement: 'stableIn !== undefined',
+    caughtBy: {
+      kind: 'test',
+      file: 'node/clients/remote-participant.test.js',
+      test: 'a schema change that overtakes a submission makes the session check the schema again',
+      says: /Expected values to be strictly (?:deep-)?equal/,
+    },
+  },
+  {
     name: 'a released reservation keeps the writers waiting',
     file: 'node/reservations/table-reservation.js',
     original: 'request.release();',

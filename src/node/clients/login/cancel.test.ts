@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { nodeId } from '../../../core/ids.ts'
-import { createCancelRegistry, nodeBitsOfPid, passCancel } from './cancel.ts'
+import { createCancelRegistry, nodeBitsOfPid, passCancel, threadOfPid } from './cancel.ts'
 
 const nothing = (): Promise<void> => Promise.resolve()
 
@@ -65,4 +65,14 @@ test('a cancel request with another node’s key is forwarded to that node', asy
 
 test('a cancel request for an unreachable server resolves without an error', async () => {
   await passCancel({ path: '/nonexistent/.s.PGSQL.1' }, 1, Buffer.alloc(4))
+})
+
+test('a cancel request reaches its session through any thread of the node', async () => {
+  const registries: ReturnType<typeof createCancelRegistry>[] = []
+  const route = (pid: number, secret: Buffer) => registries[threadOfPid(pid, nodeId(1), 3)!]!.cancel(pid, secret)
+  for (const index of [0, 1, 2]) registries.push(createCancelRegistry(nodeId(1), route, { index, count: 3 }))
+  const cancelled: number[] = []
+  const keys = registries.map((registry, index) => registry.open(0, async () => void cancelled.push(index)))
+  for (const registry of registries) for (const { pid, secret } of keys) await registry.cancel(pid, secret)
+  assert.deepEqual(cancelled, [0, 1, 2, 0, 1, 2, 0, 1, 2])
 })

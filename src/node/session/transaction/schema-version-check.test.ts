@@ -43,3 +43,17 @@ test('a request that begins during a reload can commit only if the change does n
   }
   assert.deepEqual([commitsAt(4), commitsAt(6)], [true, false])
 })
+
+test('a reload that ends in another thread during the check makes no session wait for a later position', async () => {
+  for (let reads = 1; reads <= 4; reads++) {
+    let left = reads
+    const awaited: number[] = []
+    const nodeApi = {
+      schemaEpoch: () => (left-- > 0 ? 5 : 6),
+      applied: () => (left-- > 0 ? 10 : 11),
+      whenApplied: async (position: number) => void awaited.push(position),
+    }
+    await new SchemaVersionCheck(nodeApi as unknown as NodeApi).settled()
+    assert.ok(!awaited.includes(12), `the reload ended after ${reads} reads`)
+  }
+})
