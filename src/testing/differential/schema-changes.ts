@@ -67,13 +67,14 @@ export const schemaChanges: Readonly<Record<string, Action>> = {
   'concurrent-index': {
     forms: ['autocommit'],
     fits: ({ isPartitioned }) => !isPartitioned,
-    // If the keys are not unique, only PostgreSQL leaves an invalid index (docs/sql.md).
+    // If the keys are not unique, only PostgreSQL leaves an invalid index (docs/sql.md). Both sides then run the same
+    // commands to remove it, because event triggers record them.
     make: ({ random, slot }) =>
       random.chance(0.5)
         ? ['CREATE INDEX CONCURRENTLY ON t (n, id)']
         : [
             `CREATE UNIQUE INDEX CONCURRENTLY unique${slot} ON t (n, id)`,
-            `DO $$ BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass('unique${slot}') AND NOT indisvalid) THEN DROP INDEX unique${slot}; END IF; END $$`,
+            `DO $$ BEGIN IF NOT EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass('unique${slot}') AND indisvalid) THEN CREATE INDEX IF NOT EXISTS unique${slot} ON t (id); DROP INDEX unique${slot}; END IF; END $$`,
           ],
   },
   // The index's expression fails for a deleted row, which an old snapshot can still see.
