@@ -13,7 +13,7 @@ import { fileURLToPath } from 'node:url'
 import { parseArgs } from 'node:util'
 import { fakeCluster, fakePool, loginAtFakes } from '../dist/proxy/pool/testing/fake-node.js'
 import { fixedRoutes } from '../dist/proxy/pool/testing/fixed-routes.js'
-import { openPool } from '../dist/proxy/pool/index.js'
+import { openPool } from '../dist/proxy/testing/standalone.js'
 import { query } from '../dist/wire/pgwire/messages.js'
 
 const { values } = parseArgs({

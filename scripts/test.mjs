@@ -22,7 +22,7 @@
  *     suites           test/drivers/, test/migrations/, test/suites/, test/isolation/, test/applications/
  *     chaos            test/chaos/. For longer runs, see docs/testing.md
  *
- * `--record` writes the durations of this run to test/durations.json, from which the shards are planned.
+ * `--record` writes the durations of this run to scripts/test/durations.json, from which the shards are planned.
  *
  * Missing tools are installed if possible. In `full`, in a shard and with CI=true, a file that fails is run once more,
  * alone. With CI=true, a skip that is not in test/allowed-skips.json is a failure, because skips in CI go unnoticed.
@@ -60,6 +60,8 @@ async function main(args) {
   if (files.length === 0) return fail(`no test matches ${args.join(' ')}`)
   if (shard) print(shard.note)
   process.env.ALLWRITE_TEST_QUICK = group === 'quick' ? '1' : '0'
+  // In the quick suite, only `system/threads` starts a cluster with several threads.
+  process.env.ALLWRITE_THREADS ??= group === 'quick' ? '1' : '2'
   const missingTools = await provideEverything(files)
   // The full suite draws a seed, and keeps it when it resumes. All other groups use a fixed seed.
   const progress =

@@ -14,6 +14,7 @@
  * @module
  */
 import { isIPv4 } from 'node:net'
+import type { Remote } from '../threads/link.ts'
 
 /**
  * The number of failures before throttling starts. It allows for typos, and for a pool whose connections all start with
@@ -38,6 +39,12 @@ export interface Throttle {
 export interface SharedThrottle extends Pick<Throttle, 'failed' | 'succeeded'> {
   enter(address: string, role: string, nowMs: number): number | undefined | Promise<number | undefined>
 }
+
+export const remoteThrottle = (throttle: Remote<Throttle>): SharedThrottle => ({
+  enter: (...attempt) => throttle.call('enter', ...attempt),
+  failed: (...attempt) => throttle.notify('failed', ...attempt),
+  succeeded: (...attempt) => throttle.notify('succeeded', ...attempt),
+})
 
 interface Record {
   failures: number

@@ -286,7 +286,7 @@ const run = async (): Promise<void> => {
     hbaFile: join(clusterDir, 'pg_hba.conf'),
     awsConfig: () => awsConfig.current(),
     log,
-    threads: Number(process.env['ALLWRITE_THREADS'] ?? 1),
+    threads: config.threads,
     onFatal: fail,
     cancelElsewhere,
     // Report this immediately, because proxies may be waiting for it before they make another node the writer.

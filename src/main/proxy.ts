@@ -24,11 +24,11 @@ const { sendMessage: send, sendFinalMessage: sendFinal } = await openChannel({
   dir: dirname(path),
   onMessage: ({ type }) => {
     if (type !== 'configure') return
-    void running
-      ?.configure(readProxyConfig(path).runtime)
-      .then(() => running && send({ type: 'proxy', status: running.status() }))
+    void running?.configure(readProxyConfig(path).runtime).then(report)
   },
 })
+
+const report = async (): Promise<void> => running && send({ type: 'proxy', status: await running.status() })
 
 const run = async (): Promise<void> => {
   if (path === '') throw new AllwriteError('configuration', 'usage: proxy CONFIG.json')
@@ -48,7 +48,7 @@ const run = async (): Promise<void> => {
     )
   })
   send({ type: 'ready', postgresPid: null })
-  setInterval(() => send({ type: 'proxy', status: proxy.status() }), statusEveryMs)
+  setInterval(() => void report(), statusEveryMs)
 }
 
 process.stderr.on('error', () => undefined)

@@ -4,18 +4,16 @@
  *
  * @module
  */
-import { connect, createServer, type Server, type Socket } from 'node:net'
+import { connect, type Socket } from 'node:net'
 import { pipeline } from 'node:stream'
 import { deferred } from '../core/deferred.ts'
-import { AllwriteError } from '../core/errors.ts'
 import type { EndpointRoutes, Target } from './contract.ts'
 import { readFirstPacket, type FirstPacket } from './first-packet.ts'
 import { tooManyClientsResponse } from './rejections.ts'
 
 export interface EndpointOptions {
-  readonly host: string
-  /** 0 selects a free port. */
-  readonly port: number
+  /** The number of threads among which the clients are distributed evenly. @default 1 */
+  readonly threads?: number
   /**
    * Called for each client. If true, the nodes support TLS and answer encryption requests. Otherwise the endpoint
    * declines them.
@@ -24,13 +22,14 @@ export interface EndpointOptions {
   readonly routes: EndpointRoutes
 }
 
-export interface Endpoint extends AsyncDisposable {
-  readonly port: number
+export interface Endpoint {
+  /** Takes over a paused socket. */
+  accept(socket: Socket): void
   /** The number of connected clients, including those waiting for a node. */
-  readonly clients: number
+  readonly size: number
   /** The number of clients waiting for a pinned writer or for the end of a pause. */
   readonly waiting: number
-  /** Stops listening and closes all connections. */
+  /** Closes all connections. */
   close(): Promise<void>
 }
 
@@ -55,9 +54,8 @@ const pickAgainMs = 250
 /** How long a rejected client has to close its connection, in ms. */
 const refusedWithinMsMax = 5_000
 
-/** @throws AllwriteError configuration if it cannot listen on the address */
-export async function startEndpoint(options: EndpointOptions): Promise<Endpoint> {
-  const { routes } = options
+export function createEndpoint(options: EndpointOptions): Endpoint {
+  const { routes, threads = 1 } = options
   const clients = new Set<Socket>()
   /** The node-side socket of each connection. */
   const upstreams = new Map<Socket, Target>()
@@ -157,20 +155,18 @@ export async function startEndpoint(options: EndpointOptions): Promise<Endpoint>
     else await openSession(client, opening.bytes)
   }
 
-  const server = createServer(
-    { allowHalfOpen: true, noDelay: true, keepAlive: true, pauseOnConnect: false },
-    (client) => {
-      // Until pipeline handles errors, an error only means that the client has disconnected.
-      client.on('error', () => client.destroy())
-      if (clients.size >= clientsMax) return refuse(client, tooManyClientsResponse)
-      clients.add(client)
-      client.once('close', () => clients.delete(client))
-      serve(client).catch((thrown: unknown) => {
-        client.destroy()
-        throw thrown
-      })
-    },
-  )
+  const accept = (client: Socket): void => {
+    client.allowHalfOpen = true
+    // Until pipeline handles errors, an error only means that the client has disconnected.
+    client.on('error', () => client.destroy())
+    if (clients.size * threads >= clientsMax) return refuse(client, tooManyClientsResponse)
+    clients.add(client)
+    client.once('close', () => clients.delete(client))
+    serve(client).catch((thrown: unknown) => {
+      client.destroy()
+      throw thrown
+    })
+  }
   const forget = routes.listen((event) => {
     if (event.type === 'down') closeWhere(({ node }) => node === event.node)
     // A healthy former writer closes these sessions itself, but a hung one would keep them open indefinitely.
@@ -181,26 +177,21 @@ export async function startEndpoint(options: EndpointOptions): Promise<Endpoint>
   const closeWhere = (isOver: (target: Target) => boolean) => {
     for (const [upstream, target] of upstreams) if (isOver(target)) upstream.destroy()
   }
-  await listen(server, options)
-  const address = server.address()
 
   const close = async () => {
-    const closed = new Promise<void>((resolve) => server.close(() => resolve()))
     for (const client of clients) client.destroy()
     for (const upstream of upstreams.keys()) upstream.destroy()
     forget()
-    await closed
   }
   return {
-    port: typeof address === 'object' && address ? address.port : options.port,
-    get clients() {
+    accept,
+    get size() {
       return clients.size
     },
     get waiting() {
       return waiters.size
     },
     close,
-    [Symbol.asyncDispose]: close,
   }
 }
 
@@ -213,19 +204,4 @@ function refuse(client: Socket, error: Buffer): void {
   client.once('close', () => clearTimeout(timer))
   client.end(error)
   client.resume()
-}
-
-function listen(server: Server, { host, port }: EndpointOptions): Promise<void> {
-  return new Promise((resolve, reject) => {
-    server.once('error', (error) => {
-      reject(
-        new AllwriteError('configuration', `could not listen on ${host}:${port}`, {
-          detail: error.message,
-          hint: 'Choose other ports with --base-port.',
-          cause: error,
-        }),
-      )
-    })
-    server.listen({ host, port, backlog: 1024 }, () => resolve())
-  })
 }

@@ -26,14 +26,9 @@ export { requestWriteNodeMove, requestWriterTakeover, watchCluster } from './clu
 export { parseEndpoint, type EndpointSpec } from './endpoint-spec.ts'
 export { nodeOfProcessId } from './first-packet.ts'
 export { validatePoolSettings, settingFromText, type PoolSettings } from './pool/index.ts'
-export {
-  startProxy,
-  type Pooling,
-  type PoolStatus,
-  type Proxy,
-  type ProxyOptions,
-  type ProxyStatus,
-} from './process.ts'
+export { startProxy, type Proxy, type ProxyOptions } from './process.ts'
+export type { PoolStatus, ProxyStatus } from './status.ts'
+export type { Pooling } from './threads/protocol.ts'
 export { lagMaxDefault } from './routes.ts'
 export type { RuntimeConfig } from './runtime-endpoints.ts'
 export { newerPin } from './view.ts'

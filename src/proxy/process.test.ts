@@ -97,7 +97,7 @@ const proxyOf = (api: string) =>
   })
 
 async function open(proxy: Awaited<ReturnType<typeof proxyOf>>) {
-  const socket = connect(proxy.status().endpoints[0]?.port ?? 0, '127.0.0.1')
+  const socket = connect((await proxy.status()).endpoints[0]?.port ?? 0, '127.0.0.1')
   socket.on('error', () => undefined)
   socket.write(startup)
   const [chunk]: Buffer[] = await once(socket, 'data')
@@ -121,7 +121,7 @@ test('proxies that start together or lose their writer together agree on one wri
   notEqual(cluster.pin.node, lost)
   // Each proxy asked at most once per epoch, and the second was told the winner.
   ok(cluster.asked.length <= 4)
-  deepEqual([one.status().pin, two.status().pin], [cluster.pin, cluster.pin])
+  deepEqual([(await one.status()).pin, (await two.status()).pin], [cluster.pin, cluster.pin])
   for (const { socket } of next) socket.destroy()
 })
 

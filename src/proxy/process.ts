@@ -4,43 +4,21 @@
  *
  * @module
  */
-import { dirname, join } from 'node:path'
-import type { PoolActivity } from './pool/activity.ts'
-import { createAwsConfigSource } from '../aws/config.ts'
 import { deferred } from '../core/deferred.ts'
-import { AllwriteError } from '../core/errors.ts'
+import { AllwriteError, assert } from '../core/errors.ts'
+import { createThrottle } from '../login/throttle.ts'
+import { startThreads } from '../threads/group.ts'
 import { requestWriteNodeMove, requestWriterTakeover, watchCluster } from './cluster-client.ts'
-import type { EndpointKind } from './contract.ts'
-import { startEndpoint } from './endpoint.ts'
 import type { EndpointSpec } from './endpoint-spec.ts'
 import { createPinnedWriter } from './pinned-writer.ts'
-import { createRoutes } from './routes.ts'
-import { createRuntimeEndpoints, isPool, type OpenEndpoint, type RuntimeConfig } from './runtime-endpoints.ts'
-import { openHbaSource } from '../login/hba-source.ts'
-import { createThrottle } from '../login/throttle.ts'
-import { openTlsSource, type TlsFiles } from '../login/tls.ts'
-import type { ProxyKeys } from '../login/proxy-token.ts'
-import {
-  openPool,
-  CommitProgress,
-  type FailoverCounts,
-  type Pool,
-  type PoolOptions,
-  type PoolSettings,
-} from './pool/index.ts'
-import { createWriteNodeChoice } from './write-nodes.ts'
-import { emptyView, type ClusterView } from './view.ts'
-
-/** The options of pooling endpoints, which are all endpoints except those of kind `any`. */
-export interface Pooling {
-  readonly keys: ProxyKeys
-  /** The cluster's first database. */
-  readonly database: string
-  /** Read at the start, and again by {@link Proxy.reload}. So is the file aws.json in the same directory. */
-  readonly hbaFile: string
-  readonly tls?: TlsFiles
-  readonly settings?: Partial<PoolSettings>
-}
+import { CommitProgress } from './pool/index.ts'
+import { createRuntimeEndpoints, type OpenEndpoint, type RuntimeConfig } from './runtime-endpoints.ts'
+import type { ProxyStatus } from './status.ts'
+import { names, type Pooling, type ProxyService, type ThreadControl, type ThreadOptions } from './threads/protocol.ts'
+import { openSharedEndpoint } from './threads/shared-endpoint.ts'
+import { startProxyThread } from './threads/thread.ts'
+import { emptyView } from './view.ts'
+import { createWriteNodeChoice, rankWriteNodes } from './write-nodes.ts'
 
 export interface ProxyOptions {
   /** The listen address of pooling endpoints. */
@@ -58,41 +36,13 @@ export interface ProxyOptions {
   readonly lagMax?: number
   /** The maximum age of a reader endpoint's data, in ms. */
   readonly staleMsMax?: number
+  /** The number of threads that serve clients. If it is 1, the main thread does. @default 1 */
+  readonly threads?: number
   readonly log: (message: string) => void
 }
 
-export interface ProxyStatus {
-  /** The endpoints as this proxy sees them. If it has lost contact with the cluster, this is based on its last view. */
-  readonly endpoints: readonly {
-    readonly name: string
-    readonly kind: EndpointKind
-    readonly port: number
-    readonly clients: number
-    readonly waiting: number
-    /** The number of open connections to each node. */
-    readonly connections: readonly (readonly [node: number, count: number])[]
-    /** Undefined for a pass-through endpoint. */
-    readonly pool?: PoolStatus
-  }[]
-  /** The number of writer moves since the proxy started. */
-  readonly pinnedMoves: number
-  readonly pin: { readonly epoch: number; readonly node: number }
-}
-
-export interface PoolStatus {
-  /** Absent if the proxy belongs to an earlier release. */
-  readonly activity?: PoolActivity
-  readonly failovers: FailoverCounts
-  readonly pins: readonly (readonly [reason: string, sessions: number])[]
-  readonly balancing: {
-    readonly atHome: number
-    readonly saved: number
-    readonly homes: readonly { readonly database: string; readonly table: string; readonly node: number }[]
-  }
-}
-
 export interface Proxy extends AsyncDisposable {
-  status(): ProxyStatus
+  status(): Promise<ProxyStatus>
   /** Reloads pg_hba.conf and aws.json. @throws AllwriteError configuration; the previous rules stay in effect */
   reload(): Promise<void>
   /** Opens, changes and closes endpoints. Failures are logged. */
@@ -106,6 +56,17 @@ const passingHost = '127.0.0.1'
 /** How long to wait for the cluster's API at start-up, in ms. */
 const firstViewWithinMsMax = 30_000
 
+const program = { start: startProxyThread, module: new URL('threads/worker.js', import.meta.url) }
+
+function threadOptionsOf({ pooling, lagMax, staleMsMax }: ProxyOptions): ThreadOptions {
+  const fixedKeys = ({ password, sealKey, mockSecret }: Pooling['keys']) => ({ password, sealKey, mockSecret })
+  return {
+    pooling: pooling && { ...pooling, keys: fixedKeys(pooling.keys) },
+    bounds: { ...(lagMax !== undefined && { lagMax }), ...(staleMsMax !== undefined && { staleMsMax }) },
+    progress: new CommitProgress().memory,
+  }
+}
+
 /**
  * Starts a proxy. It begins to listen once the cluster's state is known.
  * @throws AllwriteError configuration if it cannot listen on an address; unavailable if the API does not respond
@@ -115,9 +76,25 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
   let connected = true
   const open = new Set<OpenEndpoint>()
   const now = () => performance.now()
-  const known = (): ClusterView => ({ ...view, pin: writer.pin })
-  const update = () => {
-    for (const { routes } of open) routes.update(known())
+  const { pooling } = options
+  const service: ProxyService = {
+    log: options.log,
+    vouchKey() {
+      assert(pooling !== undefined, 'only a pool needs the key')
+      return pooling.keys.vouchKey()
+    },
+    wantWriter: () => writer.wanted(),
+    writeNodes: (database) => rankWriteNodes(writeNodes, database),
+    reload: async () => void (await Promise.all(controls.map((control) => control.call('reload')))),
+  }
+  const throttle = createThrottle()
+  const threads = await startThreads(program, options.threads ?? 1, threadOptionsOf(options), ({ link }) => {
+    link.serve(names.proxy, service)
+    link.serve(names.throttle, throttle)
+  })
+  const controls = threads.map(({ link }) => link.remote<ThreadControl>(names.proxy))
+  const update = (): void => {
+    for (const control of controls) control.notify('update', { ...view, pin: writer.pin })
   }
   const writer = createPinnedWriter({
     take: (node, epoch) => requestWriterTakeover(node, epoch, options.token?.()),
@@ -127,6 +104,7 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
   })
   const writeNodes = createWriteNodeChoice({
     take: (node, move) => requestWriteNodeMove(node, move, options.token?.()),
+    onChange: update,
     now,
     log: options.log,
   })
@@ -150,35 +128,22 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
       connected = false
     },
   })
-  let pools: Pools | undefined
   const start = async (spec: EndpointSpec): Promise<void> => {
-    const routes = createRoutes({
-      kind: spec.kind,
-      now,
-      writeNodes,
-      ...(spec.members === undefined ? {} : { members: new Set(spec.members) }),
-      ...(spec.excluded === undefined ? {} : { excluded: new Set(spec.excluded) }),
-      ...(options.lagMax === undefined ? {} : { lagMax: options.lagMax }),
-      ...(options.staleMsMax === undefined ? {} : { staleMsMax: options.staleMsMax }),
-      ...(spec.kind === 'pinned' ? { onWanted: () => writer.wanted() } : {}),
-    })
-    routes.update(known())
-    const settings = { ...options.pooling?.settings, ...spec.settings }
-    const endpoint =
-      pools && spec.kind !== 'any'
-        ? await openPool({ ...pools.options, ...spec, settings, host: options.host, routes })
-        : await startEndpoint({ host: passingHost, port: spec.port, tls: () => view.tls, routes })
-    open.add({ spec, routes, endpoint })
-    routes.update(known())
+    const isPooled = pooling !== undefined && spec.kind !== 'any'
+    const host = isPooled ? options.host : passingHost
+    open.add({ spec, endpoint: await openSharedEndpoint(threads, { spec, host, isPooled }) })
   }
   const runtime = createRuntimeEndpoints({ fixed: options.endpoints, open, start, log: options.log })
   // The RDS API creates only pooled endpoints, and a pass-through endpoint could not enforce their requirements.
-  const configure = async (config: RuntimeConfig | undefined) => pools && runtime.configure(config)
+  const configure = async (config: RuntimeConfig | undefined) => pooling && runtime.configure(config)
   const close = async () => {
     unwatch()
     writer.close()
     await runtime.close()
-    await Promise.all([...open].map(({ endpoint }) => endpoint.close()))
+    const closing = [...open].map(({ endpoint }) => endpoint.close())
+    open.clear()
+    await Promise.all(closing)
+    await Promise.all(threads.map((thread) => thread.stop()))
   }
   const timer = setTimeout(() => {
     first.reject(
@@ -190,7 +155,6 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
   }, firstViewWithinMsMax)
   try {
     await first.promise
-    pools = options.pooling && (await poolsOf(options.pooling, options.log))
     for (const spec of options.endpoints) await start({ settings: options.runtime?.settings ?? {}, ...spec })
     await configure(options.runtime)
   } catch (thrown) {
@@ -200,61 +164,14 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
     clearTimeout(timer)
   }
   return {
-    status: () => ({
-      endpoints: [...open].map(({ spec, routes, endpoint }) => ({
-        name: spec.name,
-        kind: spec.kind,
-        port: endpoint.port,
-        waiting: endpoint.waiting,
-        connections: [...routes.connections()],
-        ...(isPool(endpoint) ? { clients: endpoint.size, pool: poolStatus(endpoint) } : { clients: endpoint.clients }),
-      })),
+    status: async () => ({
+      endpoints: await Promise.all([...open].map(({ endpoint }) => endpoint.status())),
       pinnedMoves: writer.moves,
       pin: writer.pin,
     }),
-    reload: async () => pools?.options.reload(),
+    reload: () => service.reload(),
     configure,
     close,
     [Symbol.asyncDispose]: close,
-  }
-}
-
-function poolStatus(pool: Pool): PoolStatus {
-  const { atHome, saved, tables } = pool.balancing
-  const homes = tables.flatMap(({ database, table, node }) => (node === undefined ? [] : [{ database, table, node }]))
-  return {
-    failovers: { ...pool.failovers },
-    pins: [...pool.pins()],
-    activity: pool.activity(),
-    balancing: { atHome, saved, homes },
-  }
-}
-
-interface Pools {
-  /** The options that all pools of this process share. */
-  readonly options: Omit<PoolOptions, 'host' | 'port' | 'routes'>
-}
-
-/** @throws AllwriteError configuration if pg_hba.conf or the TLS files are unusable */
-async function poolsOf({ keys, database, hbaFile, tls }: Pooling, log: ProxyOptions['log']): Promise<Pools> {
-  const hba = await openHbaSource(hbaFile)
-  const aws = createAwsConfigSource(join(dirname(hbaFile), 'aws.json'))
-  // An invalid aws.json must not prevent a restart. No AWS identity can log in until it is corrected.
-  await aws.reload().catch((thrown: unknown) => log(`aws.json was not loaded: ${AllwriteError.from(thrown).message}`))
-  const report = (fields: object, message: string): void => log(`${message} ${JSON.stringify(fields)}`)
-  return {
-    options: {
-      keys,
-      database,
-      rules: () => hba.rules(),
-      awsConfig: () => aws.current(),
-      reload: async () => void (await Promise.all([hba.reload(), aws.reload()])),
-      throttle: createThrottle(),
-      progress: new CommitProgress(),
-      ...(tls && {
-        tls: await openTlsSource(tls, ({ message }) => log(`TLS files could not be reloaded: ${message}`)),
-      }),
-      log: { info: report, warn: report },
-    },
   }
 }

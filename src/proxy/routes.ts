@@ -40,6 +40,8 @@ export interface RoutesOptions {
   readonly now: () => number
   /** If absent, the endpoint has no write nodes. */
   readonly writeNodes?: Pick<WriteNodeChoice, 'of'>
+  /** The result of {@link createLoads}, if the routes of several threads balance their sessions together. */
+  readonly loads?: Int32Array
   /** Called when a pinned endpoint needs a writer and has none. */
   readonly onWanted?: () => void
 }
@@ -49,7 +51,7 @@ export interface Routes extends EndpointRoutes {
   update(view: ClusterView): void
   /** Replaces the endpoint's nodes. Transactions in progress on other nodes continue. */
   setMembers(nodes: { readonly members?: readonly number[]; readonly excluded?: readonly number[] }): void
-  /** Open connections by node. */
+  /** This thread's open connections by node. */
   connections(): ReadonlyMap<number, number>
 }
 
@@ -76,8 +78,12 @@ const farCost = { sessions: 16, factor: 2 } as const
 
 const noBytes = new Uint8Array(0)
 
+/** Returns a session count for every possible node number. No node has number 0, so that element is the node picked last. */
+export const createLoads = (): Int32Array =>
+  new Int32Array(new SharedArrayBuffer(2 ** 16 * Int32Array.BYTES_PER_ELEMENT))
+
 export function createRoutes(options: RoutesOptions): Routes {
-  const { kind, now, staleMsMax, lagMax = lagMaxDefault } = options
+  const { kind, now, staleMsMax, lagMax = lagMaxDefault, loads = createLoads() } = options
   let { members, excluded } = options
   let view = emptyView
   let topology = topologyOfView(view)
@@ -86,7 +92,6 @@ export function createRoutes(options: RoutesOptions): Routes {
   const counts = new Map<number, number>()
   const badUntil = new Map<number, number>()
   const listeners = new Set<(event: RouteEvent) => void>()
-  let lastPicked = 0
   let emptySinceMs: number | undefined
 
   const emit = (event: RouteEvent): void => {
@@ -124,7 +129,7 @@ export function createRoutes(options: RoutesOptions): Routes {
     epoch: kind === 'pinned' ? view.pin.epoch : undefined,
   })
 
-  const openedAt = ({ id }: NodeView): number => counts.get(id) ?? 0
+  const openedAt = ({ id }: NodeView): number => Atomics.load(loads, id)
   // The local count is current, but other proxies' sessions are known only from the last report. Pooled connections are
   // excluded because they outlive their clients: counting them would send clients away from nodes that have free
   // connections.
@@ -143,7 +148,7 @@ export function createRoutes(options: RoutesOptions): Routes {
     kind === 'cluster' && node.lag > lagMax ? 1 : 0,
     costOf(node),
     // Round robin: nodes after the last one picked come first.
-    node.id > lastPicked ? 0 : 1,
+    node.id > Atomics.load(loads, 0) ? 0 : 1,
     node.id,
   ]
 
@@ -188,7 +193,7 @@ export function createRoutes(options: RoutesOptions): Routes {
         options.onWanted?.()
         return undefined
       }
-      lastPicked = best.id
+      Atomics.store(loads, 0, best.id)
       return targetOf(best, preambleOf())
     },
     at(number) {
@@ -254,10 +259,12 @@ export function createRoutes(options: RoutesOptions): Routes {
     },
     opened({ node }) {
       counts.set(node, (counts.get(node) ?? 0) + 1)
+      Atomics.add(loads, node, 1)
       let open = true
       return () => {
         if (!open) return
         open = false
+        Atomics.sub(loads, node, 1)
         const count = counts.get(node) ?? 0
         assert(count > 0, 'a connection is counted as open before it is closed')
         if (count === 1) counts.delete(node)

@@ -5,9 +5,8 @@
  */
 import { AllwriteError } from '../core/errors.ts'
 import type { EndpointSpec } from './endpoint-spec.ts'
-import type { Endpoint } from './endpoint.ts'
-import type { Pool, PoolSettings } from './pool/index.ts'
-import type { Routes } from './routes.ts'
+import type { PoolSettings } from './pool/index.ts'
+import type { SharedEndpoint } from './threads/shared-endpoint.ts'
 
 export interface RuntimeConfig {
   /** Overrides the pool settings of every endpoint that has none of its own. */
@@ -17,8 +16,7 @@ export interface RuntimeConfig {
 
 export interface OpenEndpoint {
   spec: EndpointSpec
-  readonly routes: Routes
-  readonly endpoint: Endpoint | Pool
+  readonly endpoint: SharedEndpoint
 }
 
 export interface RuntimeEndpointsOptions {
@@ -40,8 +38,6 @@ export interface RuntimeEndpoints {
 
 const retryMs = 5_000
 
-export const isPool = (endpoint: Endpoint | Pool): endpoint is Pool => 'failovers' in endpoint
-
 export function createRuntimeEndpoints({ fixed, open, start, log }: RuntimeEndpointsOptions): RuntimeEndpoints {
   let wanted: readonly EndpointSpec[] = []
   let applying = Promise.resolve()
@@ -61,7 +57,7 @@ export function createRuntimeEndpoints({ fixed, open, start, log }: RuntimeEndpo
       const current = [...open].find((one) => one.spec.name === spec.name && one.spec.port === spec.port)
       try {
         if (current === undefined) await start(spec)
-        else change(current, spec)
+        else await change(current, spec)
       } catch (thrown) {
         log(`could not configure ${spec.name}: ${AllwriteError.from(thrown).message}`)
         clearTimeout(retry)
@@ -83,10 +79,9 @@ export function createRuntimeEndpoints({ fixed, open, start, log }: RuntimeEndpo
   }
 }
 
-function change(current: OpenEndpoint, spec: EndpointSpec): void {
+async function change(current: OpenEndpoint, spec: EndpointSpec): Promise<void> {
   // Applying an unchanged definition would undo a SET in the admin database.
   if (JSON.stringify(current.spec) === JSON.stringify(spec)) return
-  if (isPool(current.endpoint)) current.endpoint.configure(spec)
-  current.routes.setMembers(spec)
+  await current.endpoint.change(spec)
   current.spec = spec
 }

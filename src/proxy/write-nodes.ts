@@ -22,6 +22,8 @@ import { emptyView, regionInUse, type ClusterView, type NodeView } from './view.
 export interface WriteNodeChoiceOptions {
   /** Asks a node to become a write node. @returns the resulting assignments */
   readonly take: (node: NodeView, move: WriteNodeMove) => Promise<WriteNodes>
+  /** Called when a node has answered, which may change the results of `of`. */
+  readonly onChange?: () => void
   readonly now: () => number
   readonly log: (message: string) => void
 }
@@ -52,7 +54,15 @@ function leastAssigned(nodes: readonly NodeView[], assignments: readonly Assignm
   )[0]
 }
 
-export function createWriteNodeChoice({ take, now, log }: WriteNodeChoiceOptions): WriteNodeChoice {
+/** Returns the database's write node, followed by its replacements in the order of preference. */
+export function rankWriteNodes(choice: WriteNodeChoice, database: string): number[] {
+  const ranking: number[] = []
+  const next = (): NodeView | undefined => choice.of(database, ({ id }) => !ranking.includes(id))
+  for (let node = next(); node !== undefined; node = next()) ranking.push(node.id)
+  return ranking
+}
+
+export function createWriteNodeChoice({ take, onChange, now, log }: WriteNodeChoiceOptions): WriteNodeChoice {
   let view = emptyView
   let region = ''
   let known = noWriteNodes
@@ -90,6 +100,7 @@ export function createWriteNodeChoice({ take, now, log }: WriteNodeChoiceOptions
     take(node, { database, region, from }).then(
       (answer) => {
         learn(answer)
+        onChange?.()
         log(`the write node of database "${database}" is n${writeNodeOf(known, database, region)}`)
       },
       (thrown: unknown) => {

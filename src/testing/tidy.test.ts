@@ -39,7 +39,7 @@ const tiers: Readonly<Record<string, readonly string[]>> = {
   journal: ['core', 'wire'],
   postgres: ['core', 'wire'],
   etcd: ['core', 'wire', 'journal', 'postgres'],
-  login: ['core', 'wire', 'aws'],
+  login: ['core', 'threads', 'wire', 'aws'],
   node: ['core', 'threads', 'wire', 'aws', 'journal', 'postgres', 'login'],
   backup: ['core', 'wire', 'journal', 'postgres', 'node'],
   proxy: ['core', 'threads', 'wire', 'aws', 'login'],

@@ -40,12 +40,12 @@ const threadOf = (own: Side, other: Side): Thread => ({
       own.handlers.set(destination, handler)
       return () => void own.handlers.delete(destination)
     },
-    send: (destination, socket, tag = 0) =>
+    send: (destination, socket, tag?: number) =>
       new Promise((resolve) => {
         socket.once('close', () => resolve())
         const handler = other.handlers.get(destination)
         if (handler === undefined) socket.destroy()
-        else handler(socket, tag)
+        else handler(socket, tag ?? 0)
       }),
   },
 })

@@ -83,6 +83,7 @@ export class ThreadLink {
   }
 
   /** Lets the other thread call the object's methods, until the returned function is called. */
+  // oxlint-disable-next-line typescript/no-unnecessary-type-parameters -- the caller names the interface that it serves
   serve<Service extends object>(name: ServiceName, service: Service): () => void {
     assert(!this.#services.has(name), 'a service has a unique name')
     this.#services.set(name, service)

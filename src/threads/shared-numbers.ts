@@ -11,8 +11,12 @@ export class SharedNumbers<Name extends string> {
   readonly #cells: BigInt64Array
   readonly #indexes: Readonly<Record<Name, number>>
 
+  static bytesFor(names: readonly string[]): number {
+    return names.length * BigInt64Array.BYTES_PER_ELEMENT
+  }
+
   /** Without `memory`, all numbers start at 0. They must be safe integers. */
-  constructor(names: readonly Name[], memory = new SharedArrayBuffer(names.length * BigInt64Array.BYTES_PER_ELEMENT)) {
+  constructor(names: readonly Name[], memory = new SharedArrayBuffer(SharedNumbers.bytesFor(names))) {
     this.memory = memory
     this.#cells = new BigInt64Array(memory)
     this.#indexes = Object.fromEntries(names.map((name, index) => [name, index])) as Record<Name, number>
@@ -31,13 +35,17 @@ export class SharedNumbers<Name extends string> {
     return Number(Atomics.add(this.#cells, this.#indexes[name], BigInt(amount))) + amount
   }
 
+  /** Stores `value` if the number is still `expected`, and returns whether it was. */
+  replace(name: Name, expected: number, value: number): boolean {
+    return (
+      Number(Atomics.compareExchange(this.#cells, this.#indexes[name], BigInt(expected), BigInt(value))) === expected
+    )
+  }
+
   /** Stores `value` if it is greater than the current one, and returns whether it was. */
   raise(name: Name, value: number): boolean {
-    const [index, wanted] = [this.#indexes[name], BigInt(value)]
-    for (;;) {
-      const current = Atomics.load(this.#cells, index)
-      if (current >= wanted) return false
-      if (Atomics.compareExchange(this.#cells, index, current, wanted) === current) return true
-    }
+    for (let known = this.get(name); known < value; known = this.get(name))
+      if (this.replace(name, known, value)) return true
+    return false
   }
 }

@@ -39,7 +39,8 @@ before(async () => {
   dir = mkdtempSync(join(tmpdir(), 'writes-'))
   process.env['WRITES_DIR'] = dir
   process.env['NODE_OPTIONS'] = `--import=${new URL('write-recorder.js', import.meta.url).href}`
-  cluster = await startCluster({ nodes: 2 })
+  // The recorder sees only the main thread.
+  cluster = await startCluster({ nodes: 2, args: ['--threads', '1'] })
   // The proxy chooses the pinned writer by lag, so it can be either node.
   const pooled = await connectTo(cluster.pinnedUrl)
   const [{ node }] = (await pooled.query('select node from allwrite.pinned')).rows

@@ -5,7 +5,7 @@
  */
 import { InvalidArgumentError, Option } from 'commander'
 import { AllwriteError } from '../../core/errors.ts'
-import { defaults } from '../config/options.ts'
+import { defaults, parseThreads } from '../config/options.ts'
 
 /** `--data`, which all commands have. */
 export const dataOption = (): Option =>
@@ -34,6 +34,14 @@ export function checkedOption(
     }
   })
 }
+
+export const threadsOption = (): Option =>
+  checkedOption(
+    '--threads <n>',
+    'threads that serve clients in each agent and proxy (default: a third of the cores, at most 8)',
+    'ALLWRITE_THREADS',
+    parseThreads,
+  )
 
 /** Prints one progress line of a long-running command to stderr. */
 export const printProgress = (text: string): void => void process.stderr.write(`· ${text}\n`)

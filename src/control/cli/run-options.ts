@@ -30,7 +30,7 @@ import { readSecretFile } from '../config/option-files.ts'
 import { parseHost } from '../machines/address.ts'
 import { parseRetention, readBackupSchedule } from '../backups/options.ts'
 import { withConfigFile } from './config-file.ts'
-import { addressOption, checkedOption, dataOption } from './option.ts'
+import { addressOption, checkedOption, dataOption, threadsOption } from './option.ts'
 import {
   endpointOption,
   endpointsOf,
@@ -211,6 +211,7 @@ export const withRunOptions = (command: Command): Command =>
         'ALLWRITE_BACKUP_KEY_FILE',
       ),
     )
+    .addOption(threadsOption())
     .addOption(endpointOption())
     .addOption(readerLagOption())
     .addOption(readerStaleOption())
@@ -271,6 +272,7 @@ export function readRunOptions(fields: Readonly<Record<string, unknown>>): UpOpt
     slotWalBytes: number('slotWal') ?? parseSize(defaults.slotWal),
     verifyEveryMs:
       fields['verifyEvery'] === false ? undefined : (number('verifyEvery') ?? parseDuration(defaults.verifyEvery)),
+    threads: number('threads'),
     tlsCert: path('tlsCert'),
     tlsKey: path('tlsKey'),
     logLevel: text('logLevel') ?? defaults.logLevel,

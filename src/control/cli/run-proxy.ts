@@ -14,6 +14,7 @@ import { deriveHttpToken } from '../http/http-access.ts'
 import { sendJson, isReadRequest, send, targetOf } from '../http/http.ts'
 import { metricsType, proxyMetrics } from '../http/metrics.ts'
 import { listenHost, requireTlsPair } from '../config/options.ts'
+import { threadsFor } from '../config/threads.ts'
 import { poolingOf } from '../config/proxy-config.ts'
 import { endpointsOf, poolOf } from './endpoint-options.ts'
 import { notRunningError } from './errors.ts'
@@ -33,13 +34,14 @@ export async function runProxy(fields: Readonly<Record<string, unknown>>): Promi
       hint: 'Specify at least one of --port, --reader-port, --pinned-port and --endpoint.',
     })
   }
-  const { readerLag, readerStale, httpPort } = fields
+  const { readerLag, readerStale, httpPort, threads } = fields
   const stop = signalled()
   await using proxy = await startProxy({
     host: listenHost,
     api: typeof fields['api'] === 'string' ? fields['api'].replace(/\/$/, '') : await apiOf(String(fields['data'])),
     token: () => findHttpToken(resolve(String(fields['data']))),
     endpoints,
+    threads: typeof threads === 'number' ? threads : threadsFor(0),
     ...pooling(fields),
     ...(typeof readerLag === 'number' ? { lagMax: readerLag } : {}),
     ...(typeof readerStale === 'number' ? { staleMsMax: readerStale } : {}),
@@ -49,7 +51,8 @@ export async function runProxy(fields: Readonly<Record<string, unknown>>): Promi
     proxy.reload().catch((thrown: unknown) => process.stderr.write(`! ${AllwriteError.from(thrown).message}\n`))
   })
   await using http = typeof httpPort === 'number' ? await serveHttp(proxy, httpPort) : undefined
-  for (const { name, port } of proxy.status().endpoints) process.stderr.write(`· ${name} at ${listenHost}:${port}\n`)
+  for (const { name, port } of (await proxy.status()).endpoints)
+    process.stderr.write(`· ${name} at ${listenHost}:${port}\n`)
   if (http) process.stderr.write(`· metrics at http://${listenHost}:${Number(httpPort)}/metrics\n`)
   process.stdout.write(`${JSON.stringify({ event: 'ready' })}\n`)
   await stop
@@ -109,8 +112,9 @@ async function serveHttp(proxy: Proxy, port: number): Promise<AsyncDisposable> {
   const server = createServer((request, response) => {
     const { path } = targetOf(request)
     if (!isReadRequest(request)) sendJson(response, 405, { message: 'method not allowed' })
-    else if (path === '/metrics') send(response, 200, metricsType, proxyMetrics(proxy.status()))
-    else if (path === '/health' || path === '/') sendJson(response, 200, proxy.status())
+    else if (path === '/metrics')
+      void proxy.status().then((status) => send(response, 200, metricsType, proxyMetrics(status)))
+    else if (path === '/health' || path === '/') void proxy.status().then((status) => sendJson(response, 200, status))
     else sendJson(response, 404, { message: 'not found' })
   })
   await new Promise<void>((resolveListen, reject) => {

@@ -31,6 +31,8 @@ export const agentConfigSchema = v.object({
   nodes: wholeNumber,
   /** The number of members on this machine, which share its memory. */
   nodesHere: wholeNumber,
+  /** The number of session threads. */
+  threads: v.nullish(wholeNumber, 1),
   /** The number of this machine. It is 1 in a single-machine cluster. */
   machine: v.nullish(wholeNumber, 1),
   /** The supervisor rewrites the file when the version rises. */

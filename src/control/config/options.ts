@@ -10,6 +10,7 @@ import type { DemoFigures } from '../../console/api.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import type { EndpointSpec } from '../../proxy/index.ts'
 import { validatePoolSettings, settingFromText, type PoolSettings } from '../../proxy/pool/settings.ts'
+import { threadsMax } from '../../threads/count.ts'
 import type { RdsDeclaration } from '../rds/declaration.ts'
 
 /**
@@ -56,6 +57,8 @@ export interface UpOptions {
   readonly slotWalBytes: number
   /** The interval between scheduled verifications, in ms. If undefined, this machine's nodes start none. */
   readonly verifyEveryMs?: number | undefined
+  /** The number of threads that serve clients in each agent and in the proxy. If undefined, it follows the machine. */
+  readonly threads?: number | undefined
   readonly tlsCert: string | null
   readonly tlsKey: string | null
   readonly logLevel: string
@@ -149,6 +152,12 @@ export function parseNodes(text: string): number {
   const value = Number(text)
   if (/^\d+$/.test(text) && value >= 1 && value <= nodesMax) return value
   return refuse(`number of nodes: "${text}"`, `1 to ${nodesMax}`)
+}
+
+export function parseThreads(text: string): number {
+  const value = Number(text)
+  if (/^\d+$/.test(text) && value >= 1 && value <= threadsMax) return value
+  return refuse(`number of threads: "${text}"`, `1 to ${threadsMax}`)
 }
 
 /** Parses a base port. It must leave enough ports for the largest possible new cluster. */

@@ -12,19 +12,24 @@ import { pathsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import { deriveHttpToken } from '../http/http-access.ts'
 import { readJson } from '../json.ts'
 import { database, endpointPorts, hostAt, type UpOptions } from './options.ts'
+import { threadsFor } from './threads.ts'
 
 export type ProxyConfig = Omit<ProxyOptions, 'log'>
 
 /** Builds the configuration with the standard endpoints and the user's custom ones. */
 export function proxyConfig(
   cluster: Pick<ClusterDir, 'dir' | 'file' | 'secrets'>,
-  options: Pick<UpOptions, 'endpoints' | 'listen' | 'readerLag' | 'readerStaleMs' | 'pool' | 'tlsCert' | 'tlsKey'>,
+  options: Pick<
+    UpOptions,
+    'endpoints' | 'listen' | 'threads' | 'readerLag' | 'readerStaleMs' | 'pool' | 'tlsCert' | 'tlsKey'
+  >,
   runtime?: RuntimeConfig,
 ): ProxyConfig {
   const ports = endpointPorts(cluster.file.basePort)
   const pooling = poolingOf({ dir: cluster.dir, secrets: () => cluster.secrets }, options)
   return {
     host: options.listen,
+    threads: options.threads ?? threadsFor(cluster.file.members.length),
     api: `http://${hostAt(options.listen)}:${ports.http}`,
     token: () => deriveHttpToken(cluster.secrets.agentSecret),
     endpoints: [
@@ -95,6 +100,7 @@ const endpointsSchema = listOf(
 const configSchema = v.object({
   host: v.string(),
   api: v.string(),
+  threads: v.exactOptional(wholeNumber),
   token: v.exactOptional(v.string()),
   endpoints: endpointsSchema,
   lagMax: v.exactOptional(v.number()),

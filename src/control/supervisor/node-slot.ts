@@ -14,6 +14,7 @@ import type { Reporter } from '../events.ts'
 import { hungMsMax, silentMsMax, type AgentStatus, type ChildMessage } from '../ipc/messages.ts'
 import { readJsonAs } from '../json.ts'
 import { appUser, database, listenHost, nodePort, type UpOptions } from '../config/options.ts'
+import { threadsFor } from '../config/threads.ts'
 import { wouldServe, type NodeReport } from './node-report.ts'
 import type { OperatorState } from '../data-dir/operator-state.ts'
 import { socketsIn } from '../data-dir/socket-dir.ts'
@@ -337,6 +338,7 @@ function agentConfig(
     node: nodeId(id),
     nodes: Math.max(id, ...members, ...far),
     nodesHere: members.length,
+    threads: options.threads ?? threadsFor(members.length),
     machine: cluster.file.machine ?? 1,
     clusterVersion: clusterVersion(),
     region: regions.own,

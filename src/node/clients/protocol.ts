@@ -44,9 +44,6 @@ export const names = { node: 'node', log: 'log', throttle: 'throttle', clients: 
 export const featureServiceName = (database: number, feature: string): string => `${feature} ${database}`
 
 export interface ThreadOptions {
-  /** The thread's number, from 0, and the number of threads. */
-  readonly index: number
-  readonly count: number
   readonly node: NodeId
   readonly host: string
   readonly port: number

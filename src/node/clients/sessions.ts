@@ -13,9 +13,8 @@ import { xid as toXid, type NodeId } from '../../core/ids.ts'
 import type { ClusterSecrets } from '../../core/secrets.ts'
 import { createThrottle } from '../../login/throttle.ts'
 import type { TlsFiles } from '../../login/tls.ts'
-import { createDirectThread } from '../../threads/direct.ts'
+import { startThreads } from '../../threads/group.ts'
 import type { Remote } from '../../threads/link.ts'
-import { startWorker, type Thread } from '../../threads/thread.ts'
 import { createSingleWriter, type SingleWriter } from '../api/single-writer.ts'
 import { createWriteNodeRegistry, type WriteNodeRegistry } from '../api/write-nodes.ts'
 import { createInternalTransactions } from '../coordination/internal-transaction.ts'
@@ -158,19 +157,13 @@ const delegationsOf = ({ running, secrets, awsConfig }: SessionsOptions, connect
   } satisfies Partial<NodeService>
 }
 
-const startThreads = (options: SessionsOptions, setUp: (thread: Thread) => void): Promise<readonly Thread[]> => {
-  const { node, host, port, database, sessionsMax, agentSecret, tls, hbaFile, threads: count } = options
+const program = { start: startSessionThread, module: new URL('thread/worker.js', import.meta.url) }
+
+const threadOptionsOf = (options: SessionsOptions): ThreadOptions => {
+  const { node, host, port, database, sessionsMax, agentSecret, tls, hbaFile } = options
   const { server, pidOffset, numbers } = options.running
-  const common = { node, host, port, database, sessionsMax, agentSecret, tls, hbaFile, count, pidOffset }
-  const start = async (index: number): Promise<Thread> => {
-    const own: ThreadOptions = { ...common, index, socketPath: server.socketPath, memory: numbers.memory }
-    if (count > 1) return startWorker(new URL('thread/worker.js', import.meta.url), own, setUp)
-    const { worker, main } = createDirectThread()
-    setUp(worker)
-    await startSessionThread(main, own)
-    return worker
-  }
-  return Promise.all(Array.from({ length: count }, (_, index) => start(index)))
+  const [socketPath, memory] = [server.socketPath, numbers.memory]
+  return { node, host, port, database, sessionsMax, agentSecret, tls, hbaFile, pidOffset, socketPath, memory }
 }
 
 const countsOf = ({ databases }: RunningNode): Sessions['counts'] =>
@@ -196,7 +189,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
   let refuseLater: NodeJS.Timeout | undefined
 
   const throttle = createThrottle()
-  const threads = await startThreads(options, ({ link, sockets }) => {
+  const threads = await startThreads(program, options.threads, threadOptionsOf(options), ({ link, sockets }) => {
     link.serve(names.log, options.log)
     link.serve(names.throttle, throttle)
     link.serve<NodeService>(names.node, {
@@ -213,10 +206,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     sockets.receive(names.http, (socket) => options.onHttp(socket))
   })
   const controls: readonly Remote<ThreadControl>[] = threads.map(({ link }) => link.remote(names.node))
-  const port = await openPort(
-    options,
-    threads.map((thread) => (socket) => thread.sockets.send(names.clients, socket)),
-  )
+  const port = await openPort(options, threads)
 
   return {
     get count() {

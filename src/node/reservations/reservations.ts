@@ -166,13 +166,11 @@ export const openReservations = (
         upcalls: ({ pid }) => [lifetimeOf(pid)],
         service: reservationsService.provide({
           tablesNamed: (name) =>
-            schema
-              .tablesNamed(name)
-              .map((table) => ({
-                schema: table.schema,
-                name,
-                indexes: table.indexes.map(({ columns }) => ({ columns })),
-              })),
+            schema.tablesNamed(name).map((table) => ({
+              schema: table.schema,
+              name,
+              indexes: table.indexes.map(({ columns }) => ({ columns })),
+            })),
           mayWait: (pid, sql, isIdle) => reserved.mayName(sql) && !(isIdle && holdsRemoteLocks(pid)),
           start(waiter, tables) {
             if (reserved.delayingStatement(waiter, tables).length > 0) return false

@@ -50,10 +50,10 @@ export async function executeCommand(
 ): Promise<readonly Buffer[]> {
   const command = parseCommand(text)
   if (command === undefined) throw invalidCommand(text)
-  if (command.kind === 'show') return show(command.what, text, controls.snapshot())
+  if (command.kind === 'show') return show(command.what, text, await controls.snapshot())
   if (command.kind === 'set') {
     if (sessionSettings.has(command.name.toLowerCase())) return [notice('SET ignored'), commandComplete('SET')]
-    controls.set(command.name, command.value)
+    await controls.set(command.name, command.value)
     return [commandComplete(`SET ${command.name}=${command.value}`)]
   }
   const { action, argument } = command
@@ -124,31 +124,31 @@ async function act(
   const database = argument === '' ? undefined : argument
   switch (action) {
     case 'pause': {
-      mayNotBePaused(controls)
+      await mayNotBePaused(controls)
       await controls.pause(notAdmin('pause', database), signal)
       // A cancel request undoes the pause. A disconnect leaves it in effect, as in PgBouncer.
       if (isCancelled(signal)) {
-        controls.resume(database)
+        await controls.resume(database)
         throw cancelledError()
       }
       return []
     }
     case 'resume': {
-      if (!controls.resume(database)) throw notPaused(database)
+      if (!(await controls.resume(database))) throw notPaused(database)
       return []
     }
     case 'kill': {
-      mayNotBePaused(controls)
-      controls.kill(notAdmin('kill', database))
+      await mayNotBePaused(controls)
+      await controls.kill(notAdmin('kill', database))
       return []
     }
     case 'kill_client': {
       if (!/^(?:0x[0-9a-f]+|\d+)$/i.test(argument)) throw consoleError('invalid client pointer supplied')
-      if (!controls.killClient(Number(argument))) throw consoleError('client not found')
+      if (!(await controls.killClient(Number(argument)))) throw consoleError('client not found')
       return []
     }
     case 'reconnect': {
-      controls.reconnect(notAdmin('reconnect', database))
+      await controls.reconnect(notAdmin('reconnect', database))
       return []
     }
     case 'wait_close': {
@@ -160,7 +160,7 @@ async function act(
     case 'disable':
     case 'enable': {
       if (database === undefined) throw consoleError('a database is required')
-      controls[action](notAdmin(action, database) ?? database)
+      await controls[action](notAdmin(action, database) ?? database)
       return []
     }
     case 'reload': {
@@ -184,8 +184,8 @@ async function act(
 export const cancelReason = 'cancel request'
 const isCancelled = ({ aborted, reason }: AbortSignal): boolean => aborted && reason === cancelReason
 
-function mayNotBePaused(controls: Controls): void {
-  if (controls.snapshot().paused) throw consoleError('already suspended/paused')
+async function mayNotBePaused(controls: Controls): Promise<void> {
+  if ((await controls.snapshot()).paused) throw consoleError('already suspended/paused')
 }
 
 function notAdmin(action: Action, database: string | undefined): string | undefined {

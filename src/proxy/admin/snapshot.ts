@@ -145,24 +145,24 @@ export interface Snapshot {
 
 /** The operations that the console can run on a pool. An undefined `database` means all databases. */
 export interface Controls {
-  snapshot(): Snapshot
+  snapshot(): Snapshot | Promise<Snapshot>
   /** Makes new transactions wait. Resolves when open transactions have ended and all server connections are closed. */
   pause(database: string | undefined, signal: AbortSignal): Promise<void>
   /** Ends a pause. Returns false if the database was not paused. */
-  resume(database: string | undefined): boolean
+  resume(database: string | undefined): boolean | Promise<boolean>
   /** Immediately closes all clients and server connections of the database, and leaves it paused. */
-  kill(database: string | undefined): void
+  kill(database: string | undefined): void | Promise<void>
   /** Immediately disconnects a client. Returns false if no client has that ID. */
-  killClient(id: number): boolean
+  killClient(id: number): boolean | Promise<boolean>
   /** Marks server connections to be replaced when they are released. */
-  reconnect(database: string | undefined): void
+  reconnect(database: string | undefined): void | Promise<void>
   /** Resolves when all connections that `reconnect` marked are closed. */
   reconnected(database: string | undefined, signal: AbortSignal): Promise<void>
   /** Rejects new clients of the database. */
-  disable(database: string): void
-  enable(database: string): void
+  disable(database: string): void | Promise<void>
+  enable(database: string): void | Promise<void>
   /** Reloads pg_hba.conf. @throws AllwriteError configuration; the previous rules stay in effect */
   reload(): Promise<void>
   /** @throws AllwriteError configuration */
-  set(name: string, value: string): void
+  set(name: string, value: string): void | Promise<void>
 }

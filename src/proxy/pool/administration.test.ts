@@ -4,7 +4,7 @@ import { Client } from 'pg'
 import { AllwriteError } from '../../core/errors.ts'
 import { fakeCluster, fakePool, password } from './testing/fake-node.ts'
 import { cancel, until } from './testing/helpers.ts'
-import { openPool, type Pool, type PoolOptions } from './pool.ts'
+import { openPool, type Pool, type PoolOptions } from '../testing/standalone.ts'
 
 type Cell = string | number | null
 /** The columns that the tests read, from all tables. */

@@ -1,11 +1,12 @@
 /**
- * Implements the admin console's view of a pool and its control operations.
+ * Implements the admin console's view of one thread's pool, and its control operations (joint-controls.ts).
  *
  * @module
  */
 import type { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
 import { AllwriteError } from '../../core/errors.ts'
+import type { ThreadPlace } from '../../threads/group.ts'
 import {
   adminName,
   type ClientEntry,
@@ -38,16 +39,16 @@ export interface AdministrationOptions {
   readonly traffics: TrafficRegistry
   readonly balancing: ConflictBalancing
   readonly settings: RunningSettings
-  readonly reload: () => Promise<void>
+  readonly siblings: ThreadPlace
   readonly host: string
-  readonly port: () => number
+  readonly port: number
   readonly clientsMax: number
   /** All accepted sockets, whether or not they have logged in. */
   readonly sockets: ReadonlySet<Socket>
   readonly consoles: ReadonlySet<Console>
 }
 
-export class Administration implements Controls {
+export class Administration implements Omit<Controls, 'reload'> {
   readonly #options: AdministrationOptions
   readonly #disabled = new Set<string>()
   readonly #ids = new WeakMap<object, number>()
@@ -75,7 +76,7 @@ export class Administration implements Controls {
     for (const session of sessions.keys()) if (session.server) users.set(session.server, session)
     return {
       now: clock.now,
-      port: port(),
+      port,
       paused: routes.paused || held.has(undefined),
       pausedDatabases: new Set([...held].filter((database) => database !== undefined)),
       disabledDatabases: new Set(this.#disabled),
@@ -135,10 +136,6 @@ export class Administration implements Controls {
 
   enable(database: string): void {
     this.#disabled.delete(database)
-  }
-
-  reload(): Promise<void> {
-    return this.#options.reload()
   }
 
   set(name: string, value: string): void {
@@ -232,17 +229,18 @@ export class Administration implements Controls {
     return [
       ...own,
       fixed('listen_addr', host, ''),
-      fixed('listen_port', String(port()), ''),
+      fixed('listen_port', String(port), ''),
       // PgBouncer exporters read these settings.
       fixed('max_client_conn', String(clientsMax), String(clientsMaxDefault)),
       fixed('pool_mode', 'transaction', 'transaction'),
     ]
   }
 
-  /** Returns the object's ID, which is assigned on first use. */
+  /** Returns the object's ID, which is assigned on first use and is unique across the threads. */
   #idOf(owner: object): number {
     let id = this.#ids.get(owner)
-    if (id === undefined) this.#ids.set(owner, (id = ++this.#lastId))
+    const { index, count } = this.#options.siblings
+    if (id === undefined) this.#ids.set(owner, (id = ++this.#lastId * count + index))
     return id
   }
 }

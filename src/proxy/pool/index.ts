@@ -7,7 +7,7 @@
  *
  * @module
  */
-export { openPool, type ClientInfo, type Pool, type PoolOptions } from './pool.ts'
+export { createPool, type ClientInfo, type Pool, type PoolOptions } from './pool.ts'
 export { CommitProgress } from './connections/commit-progress.ts'
 export type { FailoverCounts } from './session/context.ts'
 export { validatePoolSettings, settingFromText, type PoolSettings } from './settings.ts'

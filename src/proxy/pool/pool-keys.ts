@@ -5,14 +5,17 @@
  */
 import { AllwriteError } from '../../core/errors.ts'
 import { proxyTokenParameter } from '../../login/proxy-token.ts'
+import { SharedNumbers } from '../../threads/shared-numbers.ts'
 import type { StartupMessage } from '../../wire/pgwire/startup.ts'
 import type { Connections, PoolKey } from './connections/connections.ts'
 import { DeclinedQueries } from './routing/read-prediction.ts'
+import { alone, type Siblings } from './siblings.ts'
 import type { TrafficRegistry } from './traffic.ts'
 
 export interface PoolKeysOptions {
   readonly connections: Pick<Connections, 'kinds' | 'opening' | 'closeFree'>
   readonly traffics: Pick<TrafficRegistry, 'of'>
+  readonly siblings?: Siblings
   /** Returns the pool keys of the connected clients. */
   readonly inUse: () => Iterable<PoolKey>
 }
@@ -40,6 +43,40 @@ type Parameters = PoolKey['parameters']
 
 const withoutName = (parameters: Parameters): Parameters => parameters.filter(([name]) => name !== 'application_name')
 
+const learnedNames = ['codeChangesSessions', 'readsBlocksOnWriteNode', 'together'] as const
+
+/** Returns what the pool has learned about a pool key's clients, in whichever thread. */
+const learnedState = (
+  siblings: Siblings,
+  key: string,
+  isSideBySide: boolean,
+): Pick<PoolKey, (typeof learnedNames)[number]> => {
+  const shared = new SharedNumbers(learnedNames, siblings.memory(key, SharedNumbers.bytesFor(learnedNames), true))
+  const together = {
+    get node() {
+      return shared.get('together')
+    },
+    set node(node) {
+      shared.set('together', node)
+    },
+  }
+  return {
+    together: isSideBySide ? together : undefined,
+    get codeChangesSessions() {
+      return shared.get('codeChangesSessions') === 1
+    },
+    set codeChangesSessions(value) {
+      shared.raise('codeChangesSessions', Number(value))
+    },
+    get readsBlocksOnWriteNode() {
+      return shared.get('readsBlocksOnWriteNode') === 1
+    },
+    set readsBlocksOnWriteNode(value) {
+      shared.raise('readsBlocksOnWriteNode', Number(value))
+    },
+  }
+}
+
 export class PoolKeys {
   readonly #options: PoolKeysOptions
   /** `unnamed` identifies the pool key that has the same parameters, but no `application_name`. */
@@ -66,15 +103,14 @@ export class PoolKeys {
     let entry = this.#keys.get(isShared ? unnamed : named)
     if (entry === undefined) {
       if (this.#keys.size >= keysMax) this.#forgetUnused()
-      const kind: PoolKey = {
+      const learned = learnedState(this.#options.siblings ?? alone(), isShared ? unnamed : named, sideBySide.has(name))
+      const kind: PoolKey = Object.assign(learned, {
         user,
         database,
         parameters: isShared ? withoutName(all) : all,
-        codeChangesSessions: false,
-        together: sideBySide.has(name) ? { currentNode: undefined } : undefined,
         declined: new DeclinedQueries(),
         traffic: this.#options.traffics.of(user, database, nowMs),
-      }
+      })
       this.#keys.set(isShared ? unnamed : named, (entry = { kind, unnamed, usedAtMs: nowMs }))
     }
     entry.usedAtMs = nowMs

@@ -5,7 +5,7 @@ import { errorResponse } from '../../wire/pgwire/errors.ts'
 import { commandComplete } from '../../wire/pgwire/messages.ts'
 import type { EndpointRoutes } from '../contract.ts'
 import { fakeCluster, fakePool, password } from './testing/fake-node.ts'
-import { openPool, type Pool, type PoolOptions } from './pool.ts'
+import { openPool, type Pool, type PoolOptions } from '../testing/standalone.ts'
 import { recordedBytesMax } from './replay/recording.ts'
 import { cancel, until } from './testing/helpers.ts'
 

@@ -1,9 +1,9 @@
 /**
- * The pool's listener. It authenticates clients and creates a session for each.
+ * One thread's pool of an endpoint. It authenticates clients and creates a session for each.
  *
  * @module
  */
-import { createServer, type Server, type Socket } from 'node:net'
+import type { Socket } from 'node:net'
 import { samplePool, type PoolActivity } from './activity.ts'
 import type { AwsConfig } from '../../aws/config.ts'
 import { AllwriteError, InvariantError } from '../../core/errors.ts'
@@ -12,8 +12,8 @@ import { ClosedError } from '../../login/byte-reader.ts'
 import { closeChannel, openChannel, readOpening, type Channel } from '../../login/login-channel.ts'
 import { TokenLogin } from '../../login/iam/token-login.ts'
 import { identifyClient, type Admission } from '../../login/identify.ts'
-import { createPreAuthLimit } from '../../login/pre-auth-limit.ts'
-import type { Throttle } from '../../login/throttle.ts'
+import { createPreAuthLimit, type PreAuthLimit } from '../../login/pre-auth-limit.ts'
+import type { SharedThrottle } from '../../login/throttle.ts'
 import type { TlsSource } from '../../login/tls.ts'
 import { signProxyToken, proxyTokenParameter, type ProxyKeys } from '../../login/proxy-token.ts'
 import type { HbaRule } from '../../wire/hba/rules.ts'
@@ -47,11 +47,15 @@ import { PooledSession } from './session/session.ts'
 import { validatePoolSettings, type PoolConfig, type RunningSettings } from './settings.ts'
 import { ControlConnection } from './connections/control-connection.ts'
 import { TrafficRegistry } from './traffic.ts'
+import { SharedNumbers } from '../../threads/shared-numbers.ts'
+import { connectToNamedDatabases } from './connections/database-presence.ts'
+import { jointControls } from './joint-controls.ts'
+import { alone, type Member, type Siblings } from './siblings.ts'
 import { errorFrame, idleError } from './errors.ts'
 
 export interface PoolOptions extends PoolConfig {
+  /** The endpoint's address, which the admin console shows. */
   readonly host: string
-  /** 0 selects a free port. */
   readonly port: number
   readonly routes: EndpointRoutes
   readonly keys: ProxyKeys
@@ -64,9 +68,10 @@ export interface PoolOptions extends PoolConfig {
   /** Reloads the rules. @throws AllwriteError configuration; the previous rules stay in effect */
   readonly reload: () => Promise<void>
   /** Shared by all endpoints of this process. */
-  readonly throttle: Throttle
+  readonly throttle: SharedThrottle
   readonly progress: CommitProgress
   readonly tls?: TlsSource
+  readonly siblings?: Siblings | undefined
   readonly clientsMax?: number
   /** The interval of periodic maintenance, in ms. @default {@link sweepMs} */
   readonly sweepMs?: number
@@ -85,8 +90,10 @@ export interface ClientInfo {
   readonly pins: readonly string[]
 }
 
-export interface Pool extends AsyncDisposable {
-  readonly port: number
+export interface Pool {
+  /** Takes over a paused socket. */
+  accept(socket: Socket): void
+  readonly member: Member
   clients(): readonly ClientInfo[]
   nodes(): readonly NodeCounts[]
   /** The number of clients that are logged in. */
@@ -100,13 +107,12 @@ export interface Pool extends AsyncDisposable {
   activity(): PoolActivity
   /** Settings that are not given keep their values. @throws AllwriteError configuration; nothing is changed then */
   configure(config: PoolConfig): void
-  /** Closes the listener and all connections. */
+  /** Closes all connections. */
   close(): Promise<void>
 }
 
 /** PostgreSQL's authentication_timeout, ms. */
 const loginMsMax = 60_000
-const backlog = 1024
 /** The maximum number of connections that have not logged in yet. */
 const preAuthMax = 1_000
 /** The timeout for resolving the outcome of a lost connection's transactions, in ms. */
@@ -114,22 +120,18 @@ const outcomeMsMax = 10_000
 /** The interval between checks for idle clients and conflicts, in ms. */
 const sweepMs = 1_000
 
-/** @throws AllwriteError configuration if a setting is invalid or the pool cannot listen on the address */
-export async function openPool(options: PoolOptions): Promise<Pool> {
-  const pool = new PoolListener(options)
-  await pool.listen()
-  return pool
-}
+/** @throws AllwriteError configuration if a setting is invalid */
+export const createPool = (options: PoolOptions): Pool => new ThreadPool(options)
 
-class PoolListener implements Pool {
+class ThreadPool implements Pool {
   readonly #options: PoolOptions
   readonly #settings: RunningSettings
   #config: PoolConfig
-  readonly #server: Server
+  readonly #siblings: Siblings
+  /** Counts the clients of all threads. */
+  readonly #shared: SharedNumbers<'clients'>
   /** Control connections by database. A connection's commits are counted in its own database. */
   readonly #stewards = new Map<string, ControlConnection>()
-  /** The control connection for queries that are not specific to one database. */
-  readonly #control: ControlConnection
   readonly #connections: Connections
   readonly #context: SessionContext
   readonly #balancing: ConflictBalancing
@@ -141,7 +143,7 @@ class PoolListener implements Pool {
   readonly #keys = new Map<string, ScramKeys>()
   readonly #sessions = new Map<PooledSession, string>()
   readonly #sockets = new Set<Socket>()
-  readonly #preAuthLimit = createPreAuthLimit(preAuthMax)
+  readonly #preAuthLimit: PreAuthLimit
   readonly #admission: Admission
   /** Whether commits are counted per connection. A reader's transactions never write, so they need no count. */
   readonly #counts: boolean
@@ -151,14 +153,34 @@ class PoolListener implements Pool {
   readonly #balance: Rebalancer
   readonly #sweep: NodeJS.Timeout
 
+  readonly member: Member = {
+    administer: (operation, args): unknown =>
+      Reflect.apply(this.#administration[operation], this.#administration, args),
+    cancel: (pid, secret) => this.#cancels.cancel(pid, secret),
+    learnKeys: (user, keys) => void this.#learn(user, keys),
+    retireKeys: () => this.#kinds.retireAll(),
+    hasClients: (database) => this.#clientKinds().some((kind) => kind.database === database),
+    connectToNamed: (text, target, own) =>
+      connectToNamedDatabases(text, target, own, this.#clientKinds(), this.#connections),
+    makeRoom: (node) => this.#connections.makeRoom(node),
+    hasOnlyPinned: (node) => this.#connections.hasOnlyPinned(node),
+    learnAffinity: (news) => this.#balancing.affinities.learn(news),
+    lookupRole: (name) => this.#controlConnectionOf(this.#options.database).lookupRole(name),
+    lookup: (sql) => this.#controlConnectionOf(this.#options.database).lookup(sql),
+    outcome: (database, id) => this.#controlConnectionOf(database).outcome(id, outcomeMsMax),
+    forgetConnection: (database, id) => this.#controlConnectionOf(database).forget(id),
+  }
+
   constructor(options: PoolOptions) {
+    const siblings = (this.#siblings = options.siblings ?? alone(this.member))
+    this.#shared = new SharedNumbers(['clients'], siblings.memory('pool', SharedNumbers.bytesFor(['clients'])))
+    this.#preAuthLimit = createPreAuthLimit(Math.ceil(preAuthMax / siblings.count))
     this.#options = options
     this.#config = options
     this.#settings = validatePoolSettings(options.settings ?? {})
     this.#counts = this.#settings.replay && options.routes.kind !== 'reader'
-    this.#control = this.#controlConnectionOf(options.database)
     this.#admission = {
-      lookupRole: (name) => this.#control.lookupRole(name),
+      lookupRole: async (name) => (await siblings.call('first', 'lookupRole', name))[0],
       rules: options.rules,
       throttle: options.throttle,
       now: () => performance.now(),
@@ -168,7 +190,7 @@ class PoolListener implements Pool {
         keys: options.keys,
         database: options.database,
         config: () => options.awsConfig?.(),
-        read: (sql) => this.#control.lookup(sql),
+        read: async (sql) => (await siblings.call('first', 'lookup', sql))[0],
         node: () => options.routes.any(new Set()),
         log: (fields, message) => options.log.info(fields, message),
       }),
@@ -176,30 +198,32 @@ class PoolListener implements Pool {
     this.#connections = new Connections({
       routes: options.routes,
       settings: this.#settings,
+      siblings,
       open: (target, kind) => this.#connect(target, kind),
     })
     this.#kinds = new PoolKeys({
       connections: this.#connections,
       traffics: this.#traffics,
-      inUse: () => this.#context.clientKinds(),
+      siblings,
+      inUse: () => this.#clientKinds(),
     })
     this.#balance = new Rebalancer({
       routes: options.routes,
       connections: this.#connections,
       sessions: () => this.#sessions.keys(),
     })
-    this.#balancing = new ConflictBalancing({ routes: options.routes, settings: this.#settings })
+    this.#balancing = new ConflictBalancing({ routes: options.routes, settings: this.#settings, siblings })
     this.#context = {
       routes: options.routes,
       progress: options.progress,
       connections: this.#connections,
-      clientKinds: () => Array.from(this.#sessions.keys(), ({ kind }) => kind),
+      siblings,
       settings: this.#settings,
       balancing: this.#balancing,
       outcome: (connection) => {
         const { id, database } = connection
         if (id === undefined) return Promise.resolve(0)
-        return (connection.outcome ??= this.#controlConnectionOf(database).outcome(id, outcomeMsMax))
+        return (connection.outcome ??= siblings.call('first', 'outcome', database, id).then(([count]) => count))
       },
       counts: { lost: 0, replayed: 0, differed: 0, committed: 0, masked: 0, unknown: 0 },
       failedReplays: 0,
@@ -212,38 +236,20 @@ class PoolListener implements Pool {
       traffics: this.#traffics,
       balancing: this.#balancing,
       settings: this.#settings,
-      port: () => this.port,
+      siblings,
       clientsMax: options.clientsMax ?? clientsMaxDefault,
       sockets: this.#sockets,
       consoles: this.#consoles,
-    })
-    this.#server = createServer({ noDelay: true, keepAlive: true }, (socket) => {
-      this.#serve(socket).catch((thrown: unknown) => {
-        socket.destroy()
-        throw thrown
-      })
     })
     this.#sweep = setInterval(() => this.#lookAround(), options.sweepMs ?? sweepMs)
     this.#sweep.unref()
   }
 
-  async listen(): Promise<void> {
-    const { host, port } = this.#options
-    await new Promise<void>((resolve, reject) => {
-      this.#server.once('error', (cause) =>
-        reject(
-          new AllwriteError('configuration', `could not listen on ${host}:${port}`, { detail: cause.message, cause }),
-        ),
-      )
-      this.#server.listen({ host, port, backlog }, resolve)
+  accept(socket: Socket): void {
+    this.#serve(socket).catch((thrown: unknown) => {
+      socket.destroy()
+      throw thrown
     })
-    // If accept() fails for lack of file descriptors, only the arriving client is affected. The pool keeps running.
-    this.#server.removeAllListeners('error').on('error', () => undefined)
-  }
-
-  get port(): number {
-    const address = this.#server.address()
-    return typeof address === 'object' && address ? address.port : this.#options.port
   }
 
   configure(config: PoolConfig): void {
@@ -296,17 +302,16 @@ class PoolListener implements Pool {
   async close(): Promise<void> {
     clearInterval(this.#sweep)
     this.#balance.close()
-    const closed = new Promise<void>((resolve) => this.#server.close(() => resolve()))
     const sessions = [...this.#sessions.keys()]
     for (const socket of this.#sockets) socket.destroy()
     await Promise.all(sessions.map((session) => session.closed))
     this.#connections.close()
     for (const control of this.#stewards.values()) control.close()
-    await closed
   }
 
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.close()
+  /** Returns the pool key of every client, one entry per client. */
+  #clientKinds(): PoolKey[] {
+    return Array.from(this.#sessions.keys(), ({ kind }) => kind)
   }
 
   #lookAround(): void {
@@ -336,7 +341,7 @@ class PoolListener implements Pool {
     const timer = setTimeout(() => accepted.destroy(), loginMsMax)
     try {
       const opening = await readOpening(channel, this.#options.tls)
-      if (opening.kind === 'cancel') await this.#cancels.cancel(opening.pid, opening.secret)
+      if (opening.kind === 'cancel') await this.#siblings.call('all', 'cancel', opening.pid, opening.secret)
       if (opening.kind === 'startup' && !channel.binding) await this.#login(accepted, channel, opening)
       else closeChannel(channel)
     } catch (thrown) {
@@ -352,7 +357,7 @@ class PoolListener implements Pool {
 
   async #login(accepted: Socket, channel: Channel, startup: StartupMessage): Promise<void> {
     if (startup.negotiate) channel.socket.write(negotiateProtocolVersion(startup.minor, startup.unknownOptions))
-    if (this.#sessions.size >= (this.#options.clientsMax ?? clientsMaxDefault))
+    if (this.#shared.get('clients') >= (this.#options.clientsMax ?? clientsMaxDefault))
       throw new AllwriteError('unavailable', 'sorry, too many clients already', { sqlState: '53300' })
     requireOpen(this.#options.routes)
     if (this.#config.requiresTls === true && !channel.secure)
@@ -367,7 +372,7 @@ class PoolListener implements Pool {
       return
     }
     this.#administration.checkDatabaseEnabled(startup.database)
-    this.#learn(startup.user, keys)
+    if (this.#learn(startup.user, keys)) this.#siblings.notify('others', 'learnKeys', startup.user, keys)
     const { kind, applicationName } = this.#kinds.of(startup, performance.now())
     const parameters = new Map(this.#parameters.get(kind) ?? (await this.#firstOf(kind, channel)))
     if (applicationName !== undefined) parameters.set('application_name', applicationName)
@@ -385,7 +390,7 @@ class PoolListener implements Pool {
     const console = new Console({
       socket: channel.socket,
       leftover: channel.reader.release(),
-      controls: this.#administration,
+      controls: jointControls(this.#siblings, this.#options.reload),
       user: startup.user,
       applicationName: startup.settings.findLast(([name]) => name === 'application_name')?.[1] ?? '',
     })
@@ -421,7 +426,9 @@ class PoolListener implements Pool {
       abandon: abandonConnection,
     })
     this.#sessions.set(session, `${socket.remoteAddress ?? '?'}:${socket.remotePort ?? 0}`)
+    this.#shared.add('clients', 1)
     void session.closed.then(() => {
+      this.#shared.add('clients', -1)
       this.#sessions.delete(session)
       this.#cancels.close(key)
     })
@@ -437,7 +444,7 @@ class PoolListener implements Pool {
   /** Closes idle per-database stewards, because databases can be dropped. */
   #closeControlConnections(): void {
     for (const [database, control] of this.#stewards) {
-      if (control === this.#control || !control.idle) continue
+      if (database === this.#options.database || !control.idle) continue
       control.close()
       this.#stewards.delete(database)
     }
@@ -445,14 +452,15 @@ class PoolListener implements Pool {
 
   /**
    * Stores a role's keys. Different keys may mean that the role was dropped and recreated, so the old role's
-   * connections are not reused.
+   * connections are not reused. Returns true if the keys are new.
    */
-  #learn(user: string, keys: ScramKeys): void {
+  #learn(user: string, keys: ScramKeys): boolean {
     const known = this.#keys.get(user)
     this.#keys.set(user, keys)
-    if (known === undefined || known.clientKey.equals(keys.clientKey)) return
+    if (known === undefined || known.clientKey.equals(keys.clientKey)) return known === undefined
     this.#kinds.forget((kind) => kind.user === user)
-    for (const kind of this.#context.clientKinds()) if (kind.user === user) this.#connections.closeFree(kind)
+    for (const kind of this.#clientKinds()) if (kind.user === user) this.#connections.closeFree(kind)
+    return true
   }
 
   async #connect(target: Target, kind: PoolKey): Promise<ServerConnection> {
@@ -477,11 +485,14 @@ class PoolListener implements Pool {
       database: kind.database,
       sight: this.#options.progress.trackConnection(login.parameters, target.node),
       onClosed: () => this.#connections.closed(connection),
-      onBlockingDatabaseCommand: () => this.#leave(database),
-      onOldDefaults: () => this.#kinds.retireAll(),
+      onBlockingDatabaseCommand: () => void this.#leave(database),
+      onOldDefaults: () => {
+        this.#kinds.retireAll()
+        this.#siblings.notify('others', 'retireKeys')
+      },
     })
     connection.onceClosed(() => {
-      if (id !== undefined) this.#controlConnectionOf(kind.database).forget(id)
+      if (id !== undefined) this.#siblings.notify('first', 'forgetConnection', database, id)
     })
     try {
       for (const sql of this.#firstStatements(connection)) {
@@ -509,9 +520,9 @@ class PoolListener implements Pool {
    * Closes the free connections to a database unless it has clients. An idle client counts even though it has no server
    * connection.
    */
-  #leave(database: string): void {
-    for (const { kind } of this.#sessions.keys()) if (kind.database === database) return
-    this.#connections.closeFreeOf(database)
+  async #leave(database: string): Promise<void> {
+    const haveClients = await this.#siblings.call('all', 'hasClients', database).catch(() => [])
+    if (!haveClients.some(Boolean)) this.#connections.closeFreeOf(database)
   }
 
   #firstStatements({ id, reported }: ServerConnection): string[] {

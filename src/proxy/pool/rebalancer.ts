@@ -45,6 +45,8 @@ export class Rebalancer {
       if (left === 0 || this.#closed) break
       if (session.currentNode?.node !== relief.from || session.pinned || session.steering.isRouted) continue
       if (!(await connections.prepare(relief.to, session.kind))) break
+      // Other threads move their sessions too.
+      if (routes.relief()?.from !== relief.from) break
       session.moveTo(relief.to)
       left--
     }

@@ -10,7 +10,8 @@ import type { Cluster } from '#testing/cluster.ts'
 import { fieldsOf } from '#testing/errors.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 
-const clientsMax = 8
+/** Each thread batches its own sessions, and the shards use two. */
+const clientsMax = 16
 
 let cluster: Cluster
 let clients: pg.Client[] = []

@@ -7,7 +7,7 @@ import { Option, type Command } from 'commander'
 import { fieldsOf } from '../../json.ts'
 import { parsePort } from '../../config/options.ts'
 import { endpointOption, noPoolOption, poolOption, readerLagOption, readerStaleOption } from '../endpoint-options.ts'
-import { checkedOption, dataOption, examples } from '../option.ts'
+import { checkedOption, dataOption, examples, threadsOption } from '../option.ts'
 
 export function addProxy(program: Command): void {
   const port = (flags: string, what: string, env: string) => checkedOption(flags, what, env, parsePort)
@@ -32,6 +32,7 @@ export function addProxy(program: Command): void {
         'ALLWRITE_PROXY_HTTP_PORT',
       ),
     )
+    .addOption(threadsOption())
     .addOption(endpointOption())
     .addOption(readerLagOption())
     .addOption(readerStaleOption())

@@ -12,6 +12,7 @@ import { randomBytes, timingSafeEqual } from 'node:crypto'
 import { connect, type NetConnectOpts } from 'node:net'
 import { assert } from '../../../core/errors.ts'
 import type { NodeId } from '../../../core/ids.ts'
+import type { ThreadPlace } from '../../../threads/group.ts'
 import { cancelRequest } from '../../../wire/pgwire/login-messages.ts'
 
 /** Serial numbers of a node's sessions: the low bits of a process id. */
@@ -54,7 +55,7 @@ export interface CancelRegistry {
 export const createCancelRegistry = (
   node: NodeId,
   elsewhere: (pid: number, secret: Buffer) => Promise<void> = () => Promise.resolve(),
-  thread: { readonly index: number; readonly count: number } = { index: 0, count: 1 },
+  thread: ThreadPlace = { index: 0, count: 1 },
 ): CancelRegistry => {
   const sessions = new Map<number, { readonly secret: Buffer; cancel: () => Promise<void> }>()
   const isOwn = (pid: number): boolean => threadOfPid(pid, node, thread.count) === thread.index

@@ -4,8 +4,11 @@
  * @module
  */
 import { once } from 'node:events'
-import { createServer, type AddressInfo, type Server, type Socket } from 'node:net'
+import { createServer, type AddressInfo, type Server } from 'node:net'
 import { AllwriteError } from '../../../core/errors.ts'
+import { distributeSockets } from '../../../threads/group.ts'
+import type { Thread } from '../../../threads/thread.ts'
+import { names } from '../protocol.ts'
 import { waitingMaxOf } from './logins.ts'
 
 /** The idle time before TCP keep-alive starts. A client that has vanished may hold locks that others wait for. */
@@ -36,21 +39,11 @@ export interface Port {
 
 /**
  * Opens the port.
- * @param threads each takes over a paused socket, and resolves when it has closed
  * @throws AllwriteError configuration if the port cannot be opened
  */
-export const openPort = async (
-  options: PortOptions,
-  threads: readonly ((socket: Socket) => Promise<unknown>)[],
-): Promise<Port> => {
+export const openPort = async (options: PortOptions, threads: readonly Thread[]): Promise<Port> => {
   const socketsMax = socketsPerSlot * (options.sessionsMax + waitingMaxOf(options.sessionsMax))
-  const loads = threads.map((serve) => ({ serve, sockets: 0 }))
-  const accept = (socket: Socket): void => {
-    const least = loads.reduce((best, other) => (other.sockets < best.sockets ? other : best))
-    if (least.sockets * loads.length >= socketsMax) return void socket.destroy()
-    least.sockets += 1
-    void least.serve(socket).then(() => (least.sockets -= 1))
-  }
+  const accept = distributeSockets(threads, names.clients, socketsMax)
   const servers: Server[] = []
   const close = (): void => {
     for (const server of servers) if (server.listening) server.close()

@@ -9,8 +9,9 @@ import { roleOf, roleRecordSql } from '../../../login/authenticate.ts'
 import { openHbaSource } from '../../../login/hba-source.ts'
 import { TokenLogin } from '../../../login/iam/token-login.ts'
 import { deriveVouchKey, proxyKeys } from '../../../login/proxy-token.ts'
-import type { SharedThrottle } from '../../../login/throttle.ts'
+import { remoteThrottle } from '../../../login/throttle.ts'
 import { openTlsSource } from '../../../login/tls.ts'
+import type { ThreadPlace } from '../../../threads/group.ts'
 import type { Remote } from '../../../threads/link.ts'
 import type { Thread } from '../../../threads/thread.ts'
 import { agentRole } from '../../catalog/agent-role.ts'
@@ -32,14 +33,11 @@ const logOf = (log: Remote<NodeLog>): NodeLog => ({
   error: (fields, message) => log.notify('error', fields, message),
 })
 
-const throttleOf = (throttle: Remote<SharedThrottle>): SharedThrottle => ({
-  enter: (...attempt) => throttle.call('enter', ...attempt),
-  failed: (...attempt) => throttle.notify('failed', ...attempt),
-  succeeded: (...attempt) => throttle.notify('succeeded', ...attempt),
-})
-
 /** @throws AllwriteError configuration if pg_hba.conf or the TLS files are unusable */
-export const startSessionThread = async ({ link, sockets }: Thread, options: ThreadOptions): Promise<void> => {
+export const startSessionThread = async (
+  { link, sockets }: Thread,
+  options: ThreadOptions & ThreadPlace,
+): Promise<void> => {
   await loadParser()
   const node = link.remote<NodeService>(names.node)
   const log = logOf(link.remote(names.log))
@@ -74,7 +72,7 @@ export const startSessionThread = async ({ link, sockets }: Thread, options: Thr
       log: (fields, message) => log.info(fields, message),
     }),
     rules: () => hba.rules(),
-    throttle: throttleOf(link.remote(names.throttle)),
+    throttle: remoteThrottle(link.remote(names.throttle)),
     now: () => performance.now(),
     cancels,
     async enterPinned(binding) {

@@ -80,7 +80,10 @@ export class WriteForwarder implements WriteForwarding {
     if (core.pooled !== undefined || core.options.keys === undefined) return undefined
     const { affinity, nodeApi, now } = this.#options
     // Without a hot table, the statement is only counted.
-    if (now() >= this.#shared.get('hotUntilMs')) return void affinity.notify('place', tablesOf(member))
+    if (now() >= this.#shared.get('hotUntilMs')) {
+      affinity.notify('place', tablesOf(member))
+      return undefined
+    }
     const address = affinity.callSync('place', tablesOf(member))
     return address === undefined || this.#isAway(String(address.node)) || nodeApi.isCutOff ? undefined : address
   }

@@ -314,7 +314,9 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
     async bring(names, path, retryable) {
       if (names.length === 0 || closed) return undefined
       const enough = new AbortController()
-      const brought = bringNames(names, path, retryable).catch((error: unknown) => void onError(error))
+      const brought = bringNames(names, path, retryable).catch((error: unknown): undefined => {
+        onError(error)
+      })
       return Promise.race([brought, delay(waitMsMax, undefined, { signal: enough.signal })]).finally(() =>
         enough.abort(),
       )

@@ -4,12 +4,13 @@ import { Client } from 'pg'
 import type { TableConflicts } from '../../view.ts'
 import { fakeCluster, fakePool, password } from '../testing/fake-node.ts'
 import { until } from '../testing/helpers.ts'
-import { openPool } from '../pool.ts'
+import { openPool } from '../../testing/standalone.ts'
 import { query } from '../../../wire/pgwire/messages.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { ConflictBalancing, AffinityRouter } from './conflict-balancing.ts'
 import type { PoolKey } from '../connections/connections.ts'
 import { freshState } from '../session/state.ts'
+import { alone } from '../siblings.ts'
 import { validatePoolSettings } from '../settings.ts'
 
 const tables = ['t0', 't1', 't2', 't3', 't4', 't5'] as const
@@ -165,6 +166,7 @@ test('a transaction is redirected to an affinity node only once, even if it did 
   const balancing = new ConflictBalancing({
     routes: { kind: 'cluster', takers: () => [1, 2], conflicts: () => [] },
     settings: validatePoolSettings({}),
+    siblings: alone(),
   })
   balancing.poll()
   const steering = new AffinityRouter(balancing, { database: 'shop' } as PoolKey)

@@ -16,6 +16,7 @@ import { frontend } from '../session/forward.ts'
 import { WritePredictor } from './write-predictor.ts'
 import type { SessionState, Statement } from '../session/state.ts'
 import type { PoolSettings } from '../settings.ts'
+import type { Siblings } from '../siblings.ts'
 import { TableAffinity } from './table-affinity.ts'
 import { beginsTransaction, locksFirst, shapeOf, writtenTables } from './written-tables.ts'
 
@@ -30,16 +31,21 @@ export interface BalancingStatus {
 interface Options {
   readonly routes: Pick<EndpointRoutes, 'kind' | 'takers' | 'conflicts'>
   readonly settings: Pick<PoolSettings, 'conflictBalancing' | 'conflictBalancingExcess'>
+  readonly siblings: Siblings
 }
 
 /** The balancing state of one pool. */
 export class ConflictBalancing {
-  readonly affinities = new TableAffinity()
+  readonly affinities: TableAffinity
   readonly #options: Options
   readonly #guesses = new WeakMap<PoolKey, WritePredictor>()
 
   constructor(options: Options) {
     this.#options = options
+    const { siblings } = options
+    this.affinities = new TableAffinity(
+      siblings.count > 1 ? (news) => siblings.notify('others', 'learnAffinity', news) : undefined,
+    )
   }
 
   /**

@@ -95,7 +95,22 @@ interface Load {
   hold: number
 }
 
+/** Transactions that wrote the same tables on the same node. */
+interface Writes {
+  readonly database: string
+  readonly tables: readonly string[]
+  readonly node: number
+  count: number
+}
+
+/** What one thread of a proxy tells the others, so that all choose the same nodes. */
+export type AffinityNews =
+  { readonly database: string; readonly held: readonly string[] } | { readonly writes: readonly Writes[] }
+
 export class TableAffinity {
+  readonly #share: ((news: AffinityNews) => void) | undefined
+  /** This thread's writes since the last poll. */
+  readonly #unshared = new Map<string, Writes>()
   readonly #entries = new Map<string, Entry>()
   readonly #databases = new Set<string>()
   /** Sets of tables in one database that a transaction wrote together, newest last. */
@@ -108,6 +123,16 @@ export class TableAffinity {
   #savedBefore = 0
   #atHome = 0
 
+  /** @param share passes news to {@link learn} in the other threads */
+  constructor(share?: (news: AffinityNews) => void) {
+    this.#share = share
+  }
+
+  learn(news: AffinityNews): void {
+    if ('held' in news) this.#hold(news.database, news.held)
+    else for (const writes of news.writes) this.#count(writes)
+  }
+
   /**
    * Processes one poll. Call it once per second.
    * @param conflicts cumulative counts, which decrease only when a node restarts
@@ -116,6 +141,8 @@ export class TableAffinity {
    * @param regionNodes the same for all zones of this region
    */
   poll(conflicts: readonly TableConflicts[], nodes: readonly number[], excess: number, regionNodes = nodes): void {
+    if (this.#unshared.size > 0) this.#share?.({ writes: [...this.#unshared.values()] })
+    this.#unshared.clear()
     for (const [key, delta] of this.#news(conflicts)) this.#lost(key, delta)
     for (const [key, entry] of this.#entries) if (!lives(entry)) this.#letGo(key, entry)
     this.#databases.clear()
@@ -128,6 +155,13 @@ export class TableAffinity {
 
   /** Gives the tables an affinity node immediately, so that their writers wait for each other. */
   assignImmediately(database: string, tables: Iterable<string>): void {
+    const held = [...tables]
+    if (held.some((table) => this.#entries.get(keyOf(database, table))?.held !== true))
+      this.#share?.({ database, held })
+    this.#hold(database, held)
+  }
+
+  #hold(database: string, tables: readonly string[]): void {
     let isNew = false
     for (const table of tables) {
       const entry = this.#entryOf(keyOf(database, table))
@@ -192,20 +226,31 @@ export class TableAffinity {
   ended(database: string, tables: ReadonlySet<string>, node: number): void {
     const load = this.#loads.get(node)
     if (load) load.count++
+    if (tables.size === 0) return
+    const writes = { database, tables: [...tables], node, count: 1 }
+    this.#count(writes)
+    if (this.#share === undefined) return
+    const key = JSON.stringify(writes)
+    const earlier = this.#unshared.get(key)
+    if (earlier !== undefined) earlier.count++
+    else if (this.#unshared.size < tablesMax) this.#unshared.set(key, writes)
+  }
+
+  #count({ database, tables, node, count }: Writes): void {
     const followed: string[] = []
     let isOnAffinityNode = false
     for (const table of tables) {
       const entry = this.#entries.get(keyOf(database, table))
       if (entry === undefined) continue
       followed.push(table)
-      entry.transactions++
-      entry.recent.transactions++
+      entry.transactions += count
+      entry.recent.transactions += count
       if (entry.held) entry.quiet = -1
       if (entry.node !== node) continue
-      entry.atHome++
+      entry.atHome += count
       isOnAffinityNode = true
     }
-    if (isOnAffinityNode) this.#atHome++
+    if (isOnAffinityNode) this.#atHome += count
     if (followed.length < 2) return
     const sorted = followed.sort()
     const key = JSON.stringify([database, ...sorted])

@@ -1,17 +1,38 @@
 /**
- * Tracks the latest commit that any endpoint of this process has acknowledged to a client. A node must have applied
+ * Tracks the latest commit that any endpoint or thread of this process has acknowledged to a client. A node must have applied
  * that commit before it runs the next statement of any client (ADR 28).
  *
  * @module
  */
+import { SharedNumbers } from '../../../threads/shared-numbers.ts'
 import { positionName } from '../../../wire/pgwire/login-messages.ts'
 import { minPositionMessage } from '../../../wire/pgwire/messages.ts'
 
 export class CommitProgress {
+  readonly #shared: SharedNumbers<'position' | 'node'>
+
+  constructor(memory?: SharedArrayBuffer) {
+    this.#shared = new SharedNumbers(['position', 'node'], memory)
+  }
+
+  get memory(): SharedArrayBuffer {
+    return this.#shared.memory
+  }
+
   /** The journal position of the latest acknowledged commit, or 0 if there is none yet. */
-  position = 0
-  /** The node that acknowledged it. */
-  node = 0
+  get position(): number {
+    return this.#shared.get('position')
+  }
+
+  /** The node that acknowledged it, or a commit at nearly the same time. It is only a hint for routing. */
+  get node(): number {
+    return this.#shared.get('node')
+  }
+
+  /** Call it before the client can see the acknowledgement. */
+  acknowledge(position: number, node: number): void {
+    if (this.#shared.raise('position', position)) this.#shared.set('node', node)
+  }
 
   /**
    * Removes the agent's initial position from a new connection's parameters and returns a `VisiblePosition` for it. Returns
@@ -39,9 +60,7 @@ export class VisiblePosition {
   /** Records a position that the agent reports after a commit, or when it could not wait for the requested position. */
   update(position: number): void {
     this.#position = position
-    if (position <= this.#progress.position) return
-    this.#progress.position = position
-    this.#progress.node = this.#node
+    this.#progress.acknowledge(position, this.#node)
   }
 
   /** Returns true if the agent must be asked for the position before the next statement. */

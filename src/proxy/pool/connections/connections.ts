@@ -22,6 +22,8 @@ import { NodeConnections, OpenFailure, waitWithTimeout } from './node-connection
 import type { Borrower, ServerConnection } from './server-connection.ts'
 import { connectionsMax, idleConnectionsMax, type PoolSettings } from '../settings.ts'
 import type { DeclinedQueries } from '../routing/read-prediction.ts'
+import { alone, type Siblings } from '../siblings.ts'
+import { Quota } from './quota.ts'
 import type { Traffic } from '../traffic.ts'
 
 /** A pool key and the state shared under it. All clients with the same key use the same object. */
@@ -33,15 +35,15 @@ export interface PoolKey {
   /** Opaque code has changed the session of one of its clients before (ADR 28). */
   codeChangesSessions: boolean
   /**
-   * For programs that use several connections for one job (pg_restore -j), the node that was used last. On one node,
+   * For programs that use several connections for one job (pg_restore -j), the node that was used last, or 0. On one node,
    * each connection immediately sees the others' changes.
    */
-  together: { currentNode: CurrentNode | undefined } | undefined
+  readonly together: { node: number } | undefined
   /** The defaults of the settings that affect routing. Undefined unless its clients can be routed to write nodes. */
   defaults?: { readonly routing: string; readonly isolation: string }
   readonly declined: DeclinedQueries
   /** Set once a READ ONLY transaction has had to move after its start. From then on, they all run on the write node. */
-  readsBlocksOnWriteNode?: true
+  readsBlocksOnWriteNode?: boolean
   /** Counters shared by all pool keys with this role and database. */
   readonly traffic: Traffic
 }
@@ -70,6 +72,7 @@ export interface BorrowRequest {
 export interface ConnectionsOptions {
   readonly routes: EndpointRoutes
   readonly settings: PoolSettings
+  readonly siblings?: Siblings
   /**
    * Opens a connection. @throws AllwriteError `unavailable` if another node may succeed; any other error goes to the
    * client
@@ -94,6 +97,7 @@ const openMsMax = 5_000
 
 export class Connections {
   readonly #options: ConnectionsOptions
+  readonly #siblings: Siblings
   readonly #nodes = new Map<number, NodeConnections<ServerConnection, PoolKey>>()
   /** Wakes the clients that are waiting for any node. */
   #homeless = new Set<() => void>()
@@ -108,6 +112,7 @@ export class Connections {
 
   constructor(options: ConnectionsOptions) {
     this.#options = options
+    this.#siblings = options.siblings ?? alone()
     this.#stopListening = options.routes.listen((event) => {
       if (event.type === 'available') this.#wakeHomeless()
       else if (event.type === 'down') this.#leave(event.node, () => true)
@@ -142,6 +147,12 @@ export class Connections {
     let { currentNode } = request
     let tried = new Set<number>()
     for (;;) {
+      const assigned = request.assigned?.()
+      if (assigned !== undefined) {
+        currentNode = this.currentNodeFor({ node: assigned })
+        // If pinned sessions have all connections of the node, no transaction's end would free one.
+        if (this.hasOnlyPinned(assigned) && (await this.#haveOthersOnlyPinned(assigned))) tried.add(assigned)
+      }
       signal.throwIfAborted()
       const left = giveUp - performance.now()
       if (routes.paused || this.#holds(request.kind)) {
@@ -149,8 +160,6 @@ export class Connections {
         await this.#waitForNodes(left, signal)
         continue
       }
-      currentNode = this.#assigned(request) ?? currentNode
-      if (currentNode && this.#isTakenUp(currentNode.node, request)) tried.add(currentNode.node)
       const stays =
         currentNode && this.#stands(currentNode) && !tried.has(currentNode.node)
           ? routes.at(currentNode.node)
@@ -178,15 +187,17 @@ export class Connections {
     }
   }
 
-  #assigned({ assigned }: BorrowRequest): CurrentNode | undefined {
-    const node = assigned?.()
-    return node === undefined ? undefined : this.currentNodeFor({ node })
+  #haveOthersOnlyPinned(node: number): Promise<boolean> {
+    return this.#siblings.call('others', 'hasOnlyPinned', node).then(
+      (results) => results.every(Boolean),
+      () => false,
+    )
   }
 
-  /** Returns true if pinned sessions have all connections of an assigned node. No transaction's end would free one. */
-  #isTakenUp(number: number, { assigned }: BorrowRequest): boolean {
+  /** Returns true if the pool can open no more connections to the node, and pinned sessions have all those of this thread. */
+  hasOnlyPinned(number: number): boolean {
     const node = this.#node(number)
-    if (assigned?.() !== number || node.canGrow || node.opening.length > 0) return false
+    if (node.canGrow || node.opening.length > 0) return false
     return [...node.kinds.keys()].every(({ borrower }) => borrower?.pinned === true)
   }
 
@@ -230,6 +241,11 @@ export class Connections {
     // One that was still being opened when the pool closed would keep the process alive.
     if (this.#closed || !connection.clean || this.#stale.has(connection) || this.#holds(kind)) connection.destroy()
     else node.putBack(connection)
+  }
+
+  /** See {@link NodeConnections.makeRoom}. */
+  makeRoom(node: number): void {
+    this.#nodes.get(node)?.makeRoom()
   }
 
   /** Closes the free connections of a pool key that has no clients. */
@@ -329,6 +345,7 @@ export class Connections {
       const { settings, open } = this.#options
       node = new NodeConnections<ServerConnection, PoolKey>({
         open,
+        quota: new Quota(this.#closed ? alone() : this.#siblings, number),
         opened: (connection) => this.release(connection),
         changed: () => this.#changed(),
         max: () => connectionsMax(settings),

@@ -9,11 +9,14 @@
  * 3. Connections are opened one at a time, or two if the first is slow. When a node fails, many clients arrive on the
  *    others at once. A busy connection is released within one transaction's time. A new one is a PostgreSQL process
  *    with cold caches, and processes that start together slow down each other and the running transactions.
+ * 4. The limits apply to all threads together (quota.ts). The order and the pace apply to each thread.
  *
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import type { Target } from '../../contract.ts'
+import { alone } from '../siblings.ts'
+import { patienceMs, Quota } from './quota.ts'
 import type { Borrower } from './server-connection.ts'
 
 /** The parts of a connection that this module needs. */
@@ -38,6 +41,7 @@ export class OpenFailure {
 interface Waiter<Connection, PoolKey> {
   readonly target: Target
   readonly kind: PoolKey
+  readonly sinceMs: number
   readonly give: (given: WaitResult<Connection>) => void
 }
 
@@ -52,6 +56,8 @@ export interface NodeConnectionsOptions<Connection, PoolKey> {
   readonly max: () => number
   /** The maximum number of free connections. */
   readonly freeMax: () => number
+  /** By default, no other thread shares the limits. */
+  readonly quota?: Quota
   /** @default {@link slowMsDefault} */
   readonly slowMs?: number
 }
@@ -60,6 +66,8 @@ export interface NodeConnectionsOptions<Connection, PoolKey> {
 const openingMax = 2
 /** A connection attempt counts as slow after this many ms, so that a hung login does not block the others. */
 const slowMsDefault = 500
+/** The interval at which a thread that waits for a slot checks whether another thread has freed one, in ms. */
+const slotPollMs = 10
 
 export class NodeConnections<Connection extends Lendable, PoolKey> {
   readonly #options: NodeConnectionsOptions<Connection, PoolKey>
@@ -74,9 +82,12 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   readonly #idle = new Set<Connection>()
   #waiters: Waiter<Connection, PoolKey>[] = []
   #generation = 0
+  readonly #quota: Quota
+  #isPollingForSlot = false
 
   constructor(options: NodeConnectionsOptions<Connection, PoolKey>) {
     this.#options = options
+    this.#quota = options.quota ?? new Quota(alone(), 0)
   }
 
   /** Increases when sessions are moved off the node, which invalidates their `CurrentNode`. */
@@ -94,11 +105,11 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   }
 
   get counts(): { readonly open: number; readonly free: number; readonly waiting: number } {
-    return { open: this.#open, free: this.#idle.size, waiting: this.#waiters.length }
+    return { open: this.#kinds.size + this.#opening.length, free: this.#idle.size, waiting: this.#waiters.length }
   }
 
-  get #open(): number {
-    return this.#kinds.size + this.#opening.length
+  get #isFull(): boolean {
+    return this.#quota.open >= this.#options.max()
   }
 
   /** Returns true if a connection with this pool key is open. */
@@ -113,13 +124,13 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     if (free === undefined) return undefined
     const at = last === undefined ? -1 : free.indexOf(last)
     const [connection] = at >= 0 ? free.splice(at, 1) : free.splice(-1)
-    if (connection !== undefined) this.#idle.delete(connection)
+    if (connection !== undefined && this.#idle.delete(connection)) this.#quota.countFree(-1)
     return connection
   }
 
   /** True if another connection can be opened. */
   get canGrow(): boolean {
-    return this.#open < this.#options.max() || this.#idle.size > 0
+    return !this.#isFull || this.#quota.free > 0
   }
 
   /**
@@ -128,14 +139,14 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
    */
   async prepare(target: Target, kind: PoolKey): Promise<boolean> {
     if ((this.#free.get(kind)?.length ?? 0) > 0) return true
-    if (this.#open >= this.#options.max()) return this.serves(kind)
-    return this.#mayOpen && (await this.#openFor({ target, kind }))
+    if (this.#isFull) return this.serves(kind)
+    return this.#mayOpen && this.#quota.reserve(this.#options.max()) && (await this.#openFor({ target, kind }))
   }
 
   /** Waits for a connection. Resolves with undefined if none is available within `ms`. */
   waitFor(target: Target, kind: PoolKey, ms: number, signal: AbortSignal): Promise<WaitResult<Connection>> {
     return waitWithTimeout<WaitResult<Connection>>(ms, signal, (give) => {
-      const waiter = { target, kind, give }
+      const waiter = { target, kind, give, sinceMs: performance.now() }
       this.#waiters.push(waiter)
       this.#grow()
       return () => {
@@ -152,13 +163,14 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
       connection.destroy()
       return
     }
+    if (this.#owesSlot) return this.#drop(connection)
     // Hand it over directly, so that a new arrival cannot overtake a waiter.
     const waiter = this.#waiters.find((one) => one.kind === kind)
     if (waiter) {
       waiter.give(connection)
       return
     }
-    const isBlockingWaiters = this.#waiters.length > 0 && this.#open >= this.#options.max()
+    const isBlockingWaiters = this.#waiters.length > 0 && this.#isFull
     if (isBlockingWaiters) {
       connection.destroy()
       return
@@ -167,10 +179,29 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     if (free) free.push(connection)
     else this.#free.set(kind, [connection])
     this.#idle.add(connection)
+    this.#quota.countFree(1)
+    if (this.#closeSurplus(Math.ceil)) this.#quota.askForRoom()
+  }
+
+  /** Closes the free connections that keep another thread from having one. */
+  makeRoom(): void {
+    const [oldest] = this.#idle
+    if (oldest !== undefined && this.#owesSlot) this.#drop(oldest)
+    this.#closeSurplus(Math.floor)
+  }
+
+  get #owesSlot(): boolean {
+    return this.#quota.isNeededElsewhere(this.#waiters[0]?.sinceMs) && this.#isFull
+  }
+
+  /** Closes free connections beyond the limit, but keeps this thread's share of it. Returns true if too many remain. */
+  #closeSurplus(round: (share: number) => number): boolean {
+    const freeMax = this.#options.freeMax()
     for (const oldest of this.#idle) {
-      if (this.#idle.size <= this.#options.freeMax()) break
+      if (this.#idle.size <= round(freeMax / this.#quota.threads) || this.#quota.free <= freeMax) break
       this.#drop(oldest)
     }
+    return this.#quota.free > freeMax
   }
 
   closeFree(concerns: (kind: PoolKey) => boolean): void {
@@ -181,6 +212,7 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   /** Must be called when a connection has closed. */
   forget(connection: Connection): void {
     if (!this.#remove(connection)) return
+    this.#quota.release()
     this.#grow()
     this.#options.changed()
   }
@@ -210,9 +242,24 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   #grow(): void {
     while (this.#mayOpen) {
       const waiter = this.#unserved()
-      if (waiter === undefined || !this.#ensureCapacity()) return
+      if (waiter === undefined) break
+      if (!this.#takeSlot(waiter.sinceMs)) return this.#waitForSlot(waiter.sinceMs)
       void this.#openFor(waiter)
     }
+    this.#quota.setWaiting(undefined)
+  }
+
+  #waitForSlot(sinceMs: number): void {
+    const quota = this.#quota
+    if (quota.threads === 1) return
+    quota.setWaiting(sinceMs)
+    if (this.#isPollingForSlot) return
+    this.#isPollingForSlot = true
+    setTimeout(() => {
+      this.#isPollingForSlot = false
+      this.#grow()
+      if (quota.free > 0 && performance.now() - sinceMs >= patienceMs) quota.askForRoom()
+    }, slotPollMs)
   }
 
   get #mayOpen(): boolean {
@@ -231,14 +278,17 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   }
 
   /** Returns true if another connection may be opened. At the limit, closes a free connection with another pool key. */
-  #ensureCapacity(): boolean {
-    if (this.#open < this.#options.max()) return true
+  #takeSlot(sinceMs: number): boolean {
+    if (this.#quota.isNeededElsewhere(sinceMs)) return false
+    if (this.#quota.reserve(this.#options.max())) return true
     const [oldest] = this.#idle
-    if (oldest !== undefined) this.#drop(oldest)
-    return oldest !== undefined
+    if (oldest === undefined) return false
+    // Take over its slot, so that no other thread gets it in between.
+    this.#drop(oldest, true)
+    return true
   }
 
-  /** Opens a connection. Returns false if that failed or the connection is no longer needed. */
+  /** Opens a connection in a slot that has been taken. Returns false if that failed or the connection is no longer needed. */
   async #openFor({ target, kind }: Pick<Waiter<Connection, PoolKey>, 'target' | 'kind'>): Promise<boolean> {
     const generation = this.#generation
     this.#opening.push(kind)
@@ -266,6 +316,7 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
       this.#kinds.set(connection, kind)
       this.#options.opened(connection)
     } else this.#fail(kind, failure ?? new OpenFailure(lostAtOnce()))
+    if (!isOpen) this.#quota.release()
     this.#grow()
     this.#options.changed()
     return isOpen
@@ -278,8 +329,9 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   }
 
   /** Closes a free connection. It counts as closed immediately, so that its slot can be reused in the same tick. */
-  #drop(connection: Connection): void {
+  #drop(connection: Connection, keepsSlot = false): void {
     this.#remove(connection)
+    if (!keepsSlot) this.#quota.release()
     connection.destroy()
     this.#options.changed()
   }
@@ -294,6 +346,7 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     if (free && at >= 0) {
       free.splice(at, 1)
       this.#idle.delete(connection)
+      this.#quota.countFree(-1)
     }
     if (free?.length === 0) this.#free.delete(kind)
     return true

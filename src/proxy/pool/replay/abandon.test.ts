@@ -4,7 +4,7 @@ import { Client } from 'pg'
 import { encodeAnnouncement } from '../../../login/outcome.ts'
 import { commandComplete, dataRow } from '../../../wire/pgwire/messages.ts'
 import type { EndpointRoutes, RouteEvent } from '../../contract.ts'
-import { openPool } from '../pool.ts'
+import { openPool } from '../../testing/standalone.ts'
 import { fakeCluster, fakePool, password, type FakeSession, type Script } from '../testing/fake-node.ts'
 
 /** Connects a client to node 1. When that node receives `text`, the pool gets `event`, and `script` runs. */

@@ -4,7 +4,7 @@ import { Client } from 'pg'
 import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
 import { fakeCluster, fakePool, password, type Script } from '../testing/fake-node.ts'
-import { openPool, type PoolOptions } from '../pool.ts'
+import { openPool, type PoolOptions } from '../../testing/standalone.ts'
 import { validatePoolSettings } from '../settings.ts'
 
 /** Starts one scripted node, a pool in front of it, and a client. */

@@ -7,7 +7,7 @@ import { Client } from 'pg'
 import { createRandom, testSeeds } from '../../../core/testing/random.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
 import { fakeCluster, fakePool, password, type FakeNode } from '../testing/fake-node.ts'
-import { openPool } from '../pool.ts'
+import { openPool } from '../../testing/standalone.ts'
 
 const clientCount = 6
 const roundCount = 15

@@ -3,7 +3,7 @@ import { test } from 'node:test'
 import { Client } from 'pg'
 import { commandComplete, dataRow, rowDescription } from '../../../wire/pgwire/messages.ts'
 import { fakeCluster, fakePool, password } from '../testing/fake-node.ts'
-import { openPool } from '../pool.ts'
+import { openPool } from '../../testing/standalone.ts'
 
 /** Builds the description of an `id` column. The scripted nodes add a table OID. */
 const description = (): Buffer => {

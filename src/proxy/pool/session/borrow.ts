@@ -152,7 +152,8 @@ const requestOf = (session: PooledSession, first: ClientFrame | undefined): Borr
   if (node !== undefined)
     return { kind, currentNode: context.connections.currentNodeFor({ node }), assigned, last, chosen: countsNothing }
   const instead = first && session.router.isBalanced ? steered(session, first) : undefined
-  const joined = kind.together?.currentNode
+  const shared = kind.together && context.routes.at(kind.together.node)
+  const joined = shared && context.connections.currentNodeFor(shared)
   return {
     kind,
     currentNode: joined ?? instead ?? currentNode,
@@ -195,7 +196,7 @@ function adopt(session: PooledSession, server: ServerConnection): void {
   session.node = server.target.node
   if (assignedNode(session) === undefined || (session.router.isBalanced && session.conflicts.exporter !== undefined)) {
     session.moveTo(server.target)
-    if (session.kind.together) session.kind.together.currentNode = session.currentNode
+    if (session.kind.together) session.kind.together.node = server.target.node
   }
   session.countedBefore = server.counted
   server.setPaused(session.output.blocked)

@@ -10,6 +10,7 @@ import type { ConflictBalancing } from '../affinity/conflict-balancing.ts'
 import { NoNodeError, type Connections, type PoolKey } from '../connections/connections.ts'
 import type { CommitProgress } from '../connections/commit-progress.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
+import type { Siblings } from '../siblings.ts'
 import type { PoolSettings } from '../settings.ts'
 import { errorFrame } from '../errors.ts'
 
@@ -23,8 +24,7 @@ export interface SessionContext {
   readonly routes: Pick<EndpointRoutes, 'kind' | 'opened' | 'at' | 'failed' | 'hasWriteNodes' | 'writeNode' | 'keyNode'>
   readonly progress: CommitProgress
   readonly connections: Connections
-  /** Returns the pool key of every client, one entry per client. */
-  readonly clientKinds: () => Iterable<PoolKey>
+  readonly siblings: Siblings
   readonly settings: PoolSettings
   readonly balancing: ConflictBalancing
   /**

@@ -6,7 +6,7 @@
  */
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { changesStatements, frontend } from './forward.ts'
-import { isDatabaseDdl, connectToNamedDatabases } from '../connections/database-presence.ts'
+import { isDatabaseDdl } from '../connections/database-presence.ts'
 import type { PooledSession } from './session.ts'
 import { mayAffectSession, mentionsDeallocate, maySetCustom } from './state.ts'
 
@@ -22,6 +22,7 @@ export function recordFrameEffects(session: PooledSession, { type, bytes }: Clie
   if (maySetCustom(text)) session.texts.add(text)
   const target = session.server?.target
   if (target === undefined || !isDatabaseDdl(text)) return undefined
-  const { connections, clientKinds } = session.context
-  return connectToNamedDatabases(text, target, session.kind.database, clientKinds(), connections)
+  return session.context.siblings
+    .call('all', 'connectToNamed', text, target, session.kind.database)
+    .then(() => undefined)
 }

@@ -3,6 +3,8 @@
  *
  * @module
  */
+import { createDirectThread } from '../../../../threads/direct.ts'
+import { names } from '../../protocol.ts'
 import { openNodeNumbers } from '../../../util/shared-state.ts'
 import { openPort, type PortOptions } from '../listener.ts'
 import { createLogins, type LoginsOptions } from '../logins.ts'
@@ -12,9 +14,9 @@ export type ListenerOptions = PortOptions & Omit<LoginsOptions, 'slots' | 'threa
 export const listen = async (options: ListenerOptions) => {
   const slots = openNodeNumbers()
   const logins = createLogins({ ...options, slots, threads: 1 })
-  const port = await openPort(options, [
-    (socket) => new Promise((closed) => logins.serve(socket.once('close', closed))),
-  ])
+  const { main, worker } = createDirectThread()
+  main.sockets.receive(names.clients, logins.serve)
+  const port = await openPort(options, [worker])
   const close = (): Promise<void> => {
     port.close()
     return logins.close()

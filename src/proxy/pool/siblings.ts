@@ -1,0 +1,62 @@
+/**
+ * Each thread of a proxy has its own pool for an endpoint, with its own clients and server connections. Through this
+ * interface, those pools act as one (docs/design/threads.md). No ordinary transaction calls another thread.
+ *
+ * @module
+ */
+import type { RoleRecord } from '../../login/authenticate.ts'
+import type { ThreadPlace } from '../../threads/group.ts'
+import type { ScramKeys } from '../../wire/pgwire/scram.ts'
+import type { Controls } from '../admin/index.ts'
+import type { Target } from '../contract.ts'
+import type { AffinityNews } from './affinity/table-affinity.ts'
+
+/** What a pool does at the request of any thread. */
+export interface Member {
+  administer(operation: Exclude<keyof Controls, 'reload'>, args: readonly unknown[]): unknown
+  cancel(pid: number, secret: Buffer): Promise<void>
+  learnKeys(user: string, keys: ScramKeys): void
+  retireKeys(): void
+  hasClients(database: string): boolean
+  /** See connections/database-presence.ts. */
+  connectToNamed(text: string, target: Target, own: string): Promise<void>
+  /** Closes the free connections to a node that keep another thread from having one. */
+  makeRoom(node: number): void
+  hasOnlyPinned(node: number): boolean
+  learnAffinity(news: AffinityNews): void
+  // Only the first thread has control connections.
+  lookupRole(name: string): Promise<RoleRecord | undefined>
+  lookup(sql: string): Promise<string | null | undefined>
+  outcome(database: string, connection: string): Promise<number | undefined>
+  forgetConnection(database: string, connection: string): void
+}
+
+export type Audience = 'all' | 'others' | 'first'
+
+type Results<Name extends keyof Member> = Awaited<ReturnType<Member[Name]>>[]
+
+export interface Siblings extends ThreadPlace {
+  /** All threads receive the calls in the same order. Rejects if the endpoint is closing. */
+  call<Name extends keyof Member>(to: Audience, method: Name, ...args: Parameters<Member[Name]>): Promise<Results<Name>>
+  notify<Name extends keyof Member>(to: Audience, method: Name, ...args: Parameters<Member[Name]>): void
+  /**
+   * Returns zeroed memory, which all threads get for the same name.
+   * @param isHint true if there may be any number of such names. The least recently requested ones are then forgotten.
+   */
+  memory(name: string, bytes: number, isHint?: boolean): SharedArrayBuffer
+}
+
+/** Returns the siblings of a pool that has none. */
+export const alone = (member?: Member): Siblings => {
+  const invoke = (to: Audience, method: keyof Member, args: unknown[]): Promise<never>[] =>
+    to === 'others' || member === undefined
+      ? []
+      : [Promise.resolve(Reflect.apply(member[method], member, args) as never)]
+  return {
+    index: 0,
+    count: 1,
+    call: async (to, method, ...args) => Promise.all(invoke(to, method, args)),
+    notify: (to, method, ...args) => void invoke(to, method, args),
+    memory: (_name, bytes) => new SharedArrayBuffer(bytes),
+  }
+}

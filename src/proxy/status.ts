@@ -1,0 +1,72 @@
+/**
+ * The status that a proxy reports, and how it is combined from its threads.
+ *
+ * @module
+ */
+import { compactRows } from '../core/activity/load.ts'
+import type { EndpointKind } from './contract.ts'
+import type { PoolActivity } from './pool/activity.ts'
+import type { FailoverCounts } from './pool/index.ts'
+
+export interface ProxyStatus {
+  /** The endpoints as this proxy sees them. If it has lost contact with the cluster, this is based on its last view. */
+  readonly endpoints: readonly EndpointStatus[]
+  /** The number of writer moves since the proxy started. */
+  readonly pinnedMoves: number
+  readonly pin: { readonly epoch: number; readonly node: number }
+}
+
+export interface EndpointStatus {
+  readonly name: string
+  readonly kind: EndpointKind
+  readonly port: number
+  readonly clients: number
+  readonly waiting: number
+  /** The number of open connections to each node. */
+  readonly connections: readonly (readonly [node: number, count: number])[]
+  /** Undefined for a pass-through endpoint. */
+  readonly pool?: PoolStatus
+}
+
+export interface PoolStatus {
+  /** Absent if the proxy belongs to an earlier release. */
+  readonly activity?: PoolActivity
+  readonly failovers: FailoverCounts
+  readonly pins: readonly (readonly [reason: string, sessions: number])[]
+  readonly balancing: {
+    readonly atHome: number
+    readonly saved: number
+    readonly homes: readonly { readonly database: string; readonly table: string; readonly node: number }[]
+  }
+}
+
+const sumByKey = <Key>(...counts: readonly (readonly (readonly [Key, number])[])[]): [Key, number][] => {
+  const sums = new Map<Key, number>()
+  for (const [key, count] of counts.flat()) sums.set(key, (sums.get(key) ?? 0) + count)
+  return [...sums]
+}
+
+const mergeActivity = (one: PoolActivity, other: PoolActivity): PoolActivity => ({
+  load: compactRows([...one.load, ...other.load]),
+  pinnedClients: [...one.pinnedClients, ...other.pinnedClients],
+  failedReplays: one.failedReplays + other.failedReplays,
+})
+
+const mergePools = (one: PoolStatus, other: PoolStatus): PoolStatus => ({
+  ...(one.activity && other.activity && { activity: mergeActivity(one.activity, other.activity) }),
+  failovers: {
+    ...one.failovers,
+    ...Object.fromEntries(sumByKey<string>(Object.entries(one.failovers), Object.entries(other.failovers))),
+  },
+  pins: sumByKey(one.pins, other.pins),
+  // Each thread counts the contended transactions of all threads.
+  balancing: one.balancing,
+})
+
+export const mergeStatus = (one: EndpointStatus, other: EndpointStatus): EndpointStatus => ({
+  ...one,
+  clients: one.clients + other.clients,
+  waiting: one.waiting + other.waiting,
+  connections: sumByKey(one.connections, other.connections),
+  ...(one.pool && other.pool && { pool: mergePools(one.pool, other.pool) }),
+})
