@@ -13,20 +13,16 @@
  * statements only from version 1.21 (Debian 12 has 1.18). With an older version, `-M prepared` uses session mode with
  * one connection per client, and only for up to `--connections` clients.
  */
-import { spawn } from 'node:child_process'
-import { once } from 'node:events'
-import { chmodSync, mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
+import { chmodSync, mkdtempSync, readFileSync, readdirSync, rmSync } from 'node:fs'
 import { cpus, loadavg, tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { parseArgs } from 'node:util'
-import pg from 'pg'
 import { percentile } from '../dist/testing/chaos/report.js'
 import { startCluster } from '../dist/testing/cluster.js'
-import { freePorts } from '../dist/testing/ports.js'
 import { startProxy } from '../dist/testing/proxy.js'
 import { libpqEnv, missing, run } from '../dist/testing/tools.js'
-import { until } from '../dist/testing/wait.js'
 import { median } from './median.mjs'
+import { startPgBouncer } from './start-pgbouncer.mjs'
 
 const { values: options } = parseArgs({
   options: {
@@ -51,67 +47,6 @@ for (const tool of ['pgbouncer', 'pgbench']) {
 }
 const folder = mkdtempSync(join(tmpdir(), 'bench-pgbouncer-'))
 chmodSync(folder, 0o755)
-
-/** @typedef {{ url: string, pid: number, stop: () => Promise<void> }} Started */
-
-/**
- * @param {string} server the URL of the server that PgBouncer connects to
- * @param {'transaction' | 'session'} mode
- * @returns {Promise<Started>}
- */
-const startPgBouncer = async (server, mode, prepares) => {
-  const url = new URL(server)
-  const port = await freePorts(1)
-  const files = join(folder, mode)
-  const users = `${files}.users`
-  const password = decodeURIComponent(url.password)
-  writeFileSync(users, `"${url.username}" "${password.replaceAll('"', '""')}"\n`, { mode: 0o644 })
-  const settings = {
-    listen_addr: '127.0.0.1',
-    listen_port: port,
-    unix_socket_dir: '',
-    auth_type: 'scram-sha-256',
-    auth_file: users,
-    admin_users: url.username,
-    pool_mode: mode,
-    default_pool_size: connections,
-    max_client_conn: 2_000,
-    ignore_startup_parameters: 'extra_float_digits',
-    ...(prepares ? { max_prepared_statements: 1_000 } : {}),
-  }
-  writeFileSync(
-    `${files}.ini`,
-    [
-      '[databases]',
-      `* = host=${url.hostname} port=${url.port}`,
-      '[pgbouncer]',
-      ...Object.entries(settings).map(([name, value]) => `${name} = ${value}`),
-      '',
-    ].join('\n'),
-  )
-  // PgBouncer refuses to run as root.
-  const asNobody = process.getuid?.() === 0 ? ['-u', 'nobody'] : []
-  const child = spawn('pgbouncer', [...asNobody, '-q', `${files}.ini`], { stdio: ['ignore', 'ignore', 'inherit'] })
-  const ended = once(child, 'exit')
-  const own = new URL(server)
-  own.port = String(port)
-  await until('pgbouncer serves', async () => {
-    const client = new pg.Client({ connectionString: own.href })
-    client.on('error', () => undefined)
-    return client.connect().then(
-      () => client.end().then(() => true),
-      () => false,
-    )
-  })
-  return {
-    url: own.href,
-    pid: child.pid,
-    stop: async () => {
-      child.kill('SIGTERM')
-      await ended
-    },
-  }
-}
 
 const version = (await run('pgbouncer', ['--version'])).stdout.split('\n')[0] ?? ''
 const [, major, minor] = /(\d+)\.(\d+)/.exec(version) ?? []
@@ -175,8 +110,13 @@ try {
     () => pool[Symbol.asyncDispose](),
     () => relay[Symbol.asyncDispose](),
   )
-  const transaction = await startPgBouncer(node, 'transaction', preparesInTransactions)
-  const session = await startPgBouncer(node, 'session', false)
+  const transaction = await startPgBouncer(node, {
+    folder,
+    connections,
+    mode: 'transaction',
+    prepares: preparesInTransactions,
+  })
+  const session = await startPgBouncer(node, { folder, connections, mode: 'session' })
   stops.push(transaction.stop, session.stop)
   /** Each function returns the endpoint to measure for a case, or undefined if the system does not support the case. */
   const systems = {

@@ -1,8 +1,8 @@
 #!/usr/bin/env node
 /**
- * Compares one plain PostgreSQL, an Allwrite cluster and a MariaDB Galera cluster on this machine in one run. All use
- * relaxed local durability and the same sysbench workloads. Prints a Markdown table. With --write, also puts it into
- * docs/performance.md. With --chart, draws it into an SVG file.
+ * Compares one plain PostgreSQL, an Allwrite cluster, a MariaDB Galera cluster and a primary with synchronous standbys
+ * on this machine in one run. All use relaxed local durability and the same sysbench workloads. Prints a Markdown
+ * table. With --write, also puts it into docs/performance.md. With --chart, draws it into an SVG file.
  *
  *   npm run build && node bench/run.mjs --time 20 --write
  *
@@ -26,7 +26,9 @@ const { values: options } = parseArgs({
     scripts: { type: 'string', default: 'oltp_update_index,oltp_write_only,oltp_read_write,oltp_point_select' },
     systems: {
       type: 'string',
-      default: process.env.ALLWRITE_BASELINE ? 'plain,baseline,allwrite,galera' : 'plain,allwrite,galera',
+      default: process.env.ALLWRITE_BASELINE
+        ? 'plain,baseline,allwrite,galera,standbys'
+        : 'plain,allwrite,galera,standbys',
     },
     nodes: { type: 'string', default: '4' },
     ports: { type: 'string', default: 'cluster' },
@@ -39,10 +41,10 @@ const { values: options } = parseArgs({
 })
 if (options.help) {
   console.log(`node bench/run.mjs [--time 10] [--rounds 3] [--warmup 45] [--clients 8,32] [--scripts oltp_update_index,…]
-  [--systems plain,baseline,allwrite,galera] [--nodes 4] [--ports cluster|nodes] [--tables 4] [--table-size 25000]
+  [--systems plain,baseline,allwrite,galera,standbys] [--nodes 4] [--ports cluster|nodes] [--tables 4] [--table-size 25000]
   [--write] [--chart docs/throughput.svg]
 ALLWRITE_BASELINE names the bin/allwrite of another checkout, which is measured as "baseline".
-Galera needs the Debian packages mariadb-server, galera-4, rsync and lsof.`)
+Galera needs the Debian packages mariadb-server, galera-4, rsync and lsof. The standbys need pgbouncer.`)
   process.exit(0)
 }
 

@@ -10,7 +10,9 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { allwriteBin, startCluster } from '../dist/testing/cluster.js'
 import { startPlainServer } from '../dist/testing/plain-server.js'
 import { withDescendants, processesOf } from '../dist/testing/processes.js'
+import { missing } from '../dist/testing/tools.js'
 import { galeraMissing, startGalera } from './galera.mjs'
+import { startStandbys } from './standbys.mjs'
 import { measure, prepare, targetOf } from './sysbench.mjs'
 
 const warmupClients = 8
@@ -78,6 +80,7 @@ export const systems = {
     start: allwrite(baselineBin),
     missing: () => (existsSync(baselineBin ?? '') ? false : 'ALLWRITE_BASELINE does not name a bin/allwrite'),
   },
+  standbys: { title: 'Standbys', start: startStandbys, missing: () => missing('pgbouncer') },
   galera: { title: 'Galera', start: startGalera, missing: galeraMissing },
 }
 

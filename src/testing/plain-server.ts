@@ -49,7 +49,9 @@ export const startPlainServer = async (
         shared_buffers: '128MB',
         ...settings,
       },
-      hba: ['127.0.0.1/32', ...(network === undefined ? [] : [network])].map((from) => `host all all ${from} trust`),
+      hba: ['127.0.0.1/32', ...(network === undefined ? [] : [network])].map(
+        (from) => `host all,replication all ${from} trust`,
+      ),
       logFile: join(dir, 'log'),
     })
     try {
