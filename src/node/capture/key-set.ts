@@ -32,6 +32,8 @@ interface TableState {
   escalated: boolean
 }
 
+/** V8 allocates a typed array of up to 64 bytes on its heap, which is much faster. */
+const initialKeys = 4
 const modeMask = 0x03
 /** A flag beside the tag, in memory only, that marks a key that represents a single row. */
 const oneRow = 0x100
@@ -48,13 +50,13 @@ export class KeySet {
   readonly #tables = new Map<TableKey, TableState>()
   readonly #states: TableState[] = []
   /** Four words per key: hash high, hash low, tag (with `oneRow`), table number. */
-  #keys = new Uint32Array(16 * 4)
+  #keys = new Uint32Array(initialKeys * 4)
   #count = 0
   /**
    * An open-addressing hash table of key number + 1, with 0 for a free slot. Its size is at least twice the number of
    * keys.
    */
-  #places = new Int32Array(64)
+  #places = new Int32Array(initialKeys * 4)
 
   /**
    * Adds the key of a row or of a coarse index, and the table's intention lock. The tag consists of the mode and flags.

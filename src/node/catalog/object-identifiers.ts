@@ -9,12 +9,13 @@ import type { Relation, Value } from '../../wire/pgoutput/messages.ts'
 /** The OIDs of regproc, regprocedure, regoper, regoperator, regclass, regtype, regconfig, regdictionary, regnamespace, regrole and regcollation. */
 export const identifierTypes: readonly number[] = [24, 2202, 2203, 2204, 2205, 2206, 3734, 3769, 4089, 4096, 4191]
 const arrayTypes: readonly number[] = [1008, 2207, 2208, 2209, 2210, 2211, 3735, 3770, 4090, 4097, 4192]
+const allTypes: ReadonlySet<number> = new Set([...identifierTypes, ...arrayTypes])
+
+const isIdentifier = ({ typeOid }: Relation['columns'][number]): boolean => allTypes.has(typeOid)
 
 /** Returns the positions of the columns that have such a type or an array of one. */
 export const identifierColumns = ({ columns }: Relation): readonly number[] =>
-  columns.flatMap(({ typeOid }, columnIndex) =>
-    identifierTypes.includes(typeOid) || arrayTypes.includes(typeOid) ? columnIndex : [],
-  )
+  columns.some(isIdentifier) ? columns.flatMap((column, columnIndex) => (isIdentifier(column) ? columnIndex : [])) : []
 
 /** A WAL sender has no temporary schema, so it qualifies the name of every temporary object. */
 const temporarySchema = /(?:^|[{(,"])pg_(?:toast_)?temp_\d+\b/

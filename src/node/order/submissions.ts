@@ -308,7 +308,6 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     if (renewed.kind === 'abort') renewed = options.renew(finalRecord(record))
     if (renewed.kind === 'abort') return { kind: 'aborted', conflict: toConflict({ describeKey }, renewed) }
     const pending: Pending = {
-      ...(options.database === undefined ? {} : { database: options.database }),
       participant: submission.participant,
       record: renewed.record,
       finalRecord,
@@ -318,6 +317,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       // block no other transaction. A speculatively applied transaction must also commit on its own.
       alone: record.schemaChange || captured.reads !== undefined || speculative,
       appended: false,
+      ...(options.database === undefined ? {} : { database: options.database }),
     }
     state.pending = pending
     // A group's records must all have held their locks at the same time, so a transaction that has lost its locks must

@@ -570,7 +570,7 @@ export async function submit(
   // From here on the session only waits, like most sessions on a busy node.
   nodeApi.wrote(core)
   try {
-    return await nodeApi.submit({ ...captured, participant: core })
+    return await nodeApi.submit({ participant: core, ...captured })
   } catch (thrown) {
     log.error({ pid: core.backendPid, error: String(thrown) }, 'a submission has no outcome')
     throw new OutcomeUnknown(thrown)
