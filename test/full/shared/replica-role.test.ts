@@ -111,6 +111,21 @@ test(
   },
 )
 
+test('the agent’s handling of a setting does not take the transaction’s snapshot', async () => {
+  const [reader, writer] = [await cluster.connect(1), await cluster.connect(1)]
+  await reader.query('set session_replication_role = replica')
+  await reader.query('create table late (n int)')
+  for (const [n, setting] of ['session_replication_role = replica', 'allwrite.consistency = cluster'].entries()) {
+    await reader.query('begin')
+    await reader.query(`set local ${setting}`)
+    await reader.query('set transaction isolation level repeatable read')
+    await writer.query('insert into late values (1)')
+    assert.equal((await reader.query('table late')).rowCount, n + 1)
+    await reader.query('commit')
+  }
+  await Promise.all([reader.end(), writer.end()])
+})
+
 test('the replica role requires the privilege to set the parameter', async () => {
   await client.query(
     `create role seeder login password 'word'; grant insert, select on child, fired to seeder; grant usage on child_id_seq to seeder`,

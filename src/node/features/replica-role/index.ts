@@ -10,22 +10,27 @@ import { sqlFile, type Feature, type Plan, type SessionHandle, type SessionHooks
 const needsTriggers = ({ kind, changes, statement }: Plan): boolean =>
   kind !== 'copy' && (changes?.schema === true || statement?.tag === 'TRUNCATE TABLE' || statement?.tag === 'NOTIFY')
 
-/**
- * Selects the replication role for these statements. The call is sent before them, in the same tick. Returns undefined
- * if no call is needed.
- */
-function selectReplicationRole(session: SessionHandle, plans: readonly Plan[]): Promise<unknown> | undefined {
-  if (!session.settings.mayBeReplica || plans.length === 0) return undefined
-  if (session.state !== 'implicit' && session.state !== 'explicit') return undefined
-  return session.call('as_replica', [plans.some(needsTriggers) ? 'f' : 't'])
+export function replicaRoleHooks(session: SessionHandle): SessionHooks {
+  /** Whether the open transaction may have been switched to `local`. */
+  let isSwitched = false
+  return {
+    // Selects the replication role for these statements. The call is sent before them, in the same tick.
+    withStatements(plans) {
+      if (!session.settings.mayBeReplica || plans.length === 0) return undefined
+      if (session.state !== 'implicit' && session.state !== 'explicit') return undefined
+      const firesTriggers = plans.some(needsTriggers)
+      isSwitched ||= firesTriggers
+      // A call takes the transaction's snapshot, so it must not precede an initial SET TRANSACTION or LOCK TABLE.
+      return isSwitched ? session.call('as_replica', [firesTriggers ? 'f' : 't']) : undefined
+    },
+    // Switch from `replica` to `local`, because the capture depends on triggers.
+    beforeCommit: () =>
+      session.settings.mayBeReplica ? session.call('as_replica', ['f']).then(() => undefined) : undefined,
+    onRequestEnd() {
+      if (session.state === 'idle') isSwitched = false
+    },
+  }
 }
-
-export const replicaRoleHooks = (session: SessionHandle): SessionHooks => ({
-  withStatements: (plans) => selectReplicationRole(session, plans),
-  // Switch from `replica` to `local`, because the capture depends on triggers.
-  beforeCommit: () =>
-    session.settings.mayBeReplica ? session.call('as_replica', ['f']).then(() => undefined) : undefined,
-})
 
 export const replicaRole: Feature = {
   sql: sqlFile('features/replica-role/schema.sql'),

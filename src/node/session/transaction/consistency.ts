@@ -149,8 +149,10 @@ export class Consistency {
 
   async #ask(): Promise<void> {
     const core = this.#core
-    const ask = core.callMessage('current_setting', [consistencyName, 't'])
-    const answer = await core.raw(ask, hiddenRoundTrip)
+    // A function call would take the transaction's snapshot before the node has caught up.
+    const answer = await (core.state === 'explicit'
+      ? show(core, consistencyName)
+      : core.raw(core.callMessage('current_setting', [consistencyName, 't']), hiddenRoundTrip))
     // The client gets the conflict, not the error of the cancel that aborted its transaction.
     if (core.aborting && core.state !== 'idle') return
     if (answer.error) {
@@ -167,16 +169,19 @@ export class Consistency {
   }
 }
 
+const show = (core: Core, name: string): ReturnType<typeof showSetting> =>
+  showSetting(
+    { encoding: core.encoding, names: core.names, exchange: (bytes, options) => core.raw(bytes, options) },
+    name,
+  )
+
 /** Returns true if the request only ends its transaction, or runs under a snapshot that the transaction has already taken. */
 async function readsNothingNew(core: Core, first: ClientFrame): Promise<boolean> {
   const kind = core.state === 'explicit' ? onlyStatementOf(core, first)?.kind : undefined
   if (kind === undefined) return false
   if (kind === 'commit' || kind === 'rollback') return true
   if (core.work.early === undefined) return false
-  const answer = await showSetting(
-    { encoding: core.encoding, names: core.names, exchange: (bytes, options) => core.raw(bytes, options) },
-    'transaction_isolation',
-  )
+  const answer = await show(core, 'transaction_isolation')
   if (core.aborting) return false
   if (answer.error) {
     // The client's cancel hit this query, but was meant for the client's statement.
