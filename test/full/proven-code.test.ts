@@ -22,7 +22,8 @@ process.env['NODE_OPTIONS'] = `--import=${new URL('../system/write-recorder.js',
 /** A proxy with one connection, which all of its clients share. */
 let narrow: ProxyProcess | undefined
 after(() => narrow?.[Symbol.asyncDispose]())
-const bench = useCluster({ nodes: 2 })
+// The recorder sees only the main thread.
+const bench = useCluster({ nodes: 2, args: ['--threads', '1'] })
 after(() => rmSync(dir, { recursive: true, force: true }))
 
 const schema = `

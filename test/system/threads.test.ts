@@ -103,6 +103,29 @@ test('the admin database lists the clients of all threads, and PAUSE holds them 
   await Promise.all(queries)
 })
 
+test('during PAUSE, a client can log in to any thread if one like it has logged in before', { skip }, async (t) => {
+  const url = `${cluster.url}?application_name=known`
+  await connect(t, url, 1)
+  const [admin] = await connect(t, adminUrl(cluster.url), 1)
+  await admin.query('PAUSE')
+  const clients = await connect(t, url, 2 * threads)
+  await admin.query('RESUME')
+  for (const client of clients) assert.equal(await valueOf(client, 'SHOW application_name'), 'known')
+})
+
+test('the free connections of other threads do not use up a role’s CONNECTION LIMIT', { skip }, async (t) => {
+  const [holder] = await connect(t, cluster.url, 1)
+  await holder.query(`CREATE ROLE limited LOGIN PASSWORD 'word' CONNECTION LIMIT 1; GRANT ALL ON counter TO limited`)
+  const url = Object.assign(new URL(cluster.url), { username: 'limited', password: 'word' }).href
+  await holder.query('BEGIN; SELECT FROM counter FOR UPDATE')
+  for (let round = 0; round < 2 * threads; round++) {
+    const [client] = await connect(t, url, 1)
+    // Only the write node has the locks.
+    assert.equal((await client.query('SELECT FROM counter FOR UPDATE SKIP LOCKED')).rowCount, 0)
+  }
+  await holder.query('ROLLBACK')
+})
+
 test('a pool with fewer connections than threads keeps its limit, and serves every client', { skip }, async (t) => {
   await using proxy = await startProxy(cluster, 'pinned', [...args, '--pool', 'nodeConnectionsMax=1'])
   const clients = await connect(t, proxy.url, 2 * threads)

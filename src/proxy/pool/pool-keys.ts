@@ -43,6 +43,10 @@ type Parameters = PoolKey['parameters']
 
 const withoutName = (parameters: Parameters): Parameters => parameters.filter(([name]) => name !== 'application_name')
 
+/** Identifies a pool key in all threads. */
+export const textOfKey = ({ user, database, parameters }: Pick<PoolKey, 'user' | 'database' | 'parameters'>): string =>
+  JSON.stringify([user, database, parameters])
+
 const learnedNames = ['codeChangesSessions', 'readsBlocksOnWriteNode', 'together'] as const
 
 /** Returns what the pool has learned about a pool key's clients, in whichever thread. */
@@ -97,8 +101,8 @@ export class PoolKeys {
       .sort(([one], [other]) => (one < other ? -1 : one > other ? 1 : 0))
     if (options !== '') all.push(['options', options])
     const name = all.findLast(([one]) => one === 'application_name')?.[1] ?? ''
-    const named = JSON.stringify([user, database, all])
-    const unnamed = JSON.stringify([user, database, withoutName(all)])
+    const named = textOfKey({ user, database, parameters: all })
+    const unnamed = textOfKey({ user, database, parameters: withoutName(all) })
     const isShared = !this.#keys.has(named) && plainName.test(name) && !sideBySide.has(name) && this.#isFull(unnamed)
     let entry = this.#keys.get(isShared ? unnamed : named)
     if (entry === undefined) {
@@ -115,6 +119,11 @@ export class PoolKeys {
     }
     entry.usedAtMs = nowMs
     return { kind: entry.kind, applicationName: isShared ? name : undefined }
+  }
+
+  /** @param text the result of {@link textOfKey} */
+  find(text: string): PoolKey | undefined {
+    return this.#keys.get(text)?.kind
   }
 
   /** Gives future clients new connections. As in PostgreSQL, connected clients keep their defaults where possible. */

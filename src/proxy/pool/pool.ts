@@ -40,7 +40,8 @@ import { recordInitialSettings } from './session/read-state.ts'
 import { ConnectionLost, ServerConnection } from './connections/server-connection.ts'
 import type { FailoverCounts, PoolLog, SessionContext } from './session/context.ts'
 import { abandonConnection } from './replay/abandon.ts'
-import { PoolKeys, type AssignedKey } from './pool-keys.ts'
+import { withinConnectionLimit } from './connections/connection-limit.ts'
+import { PoolKeys, textOfKey, type AssignedKey } from './pool-keys.ts'
 import { routingDefaultsQuery } from './routing/router.ts'
 import { serveRequests } from './session/requests.ts'
 import { PooledSession } from './session/session.ts'
@@ -163,6 +164,12 @@ class ThreadPool implements Pool {
     connectToNamed: (text, target, own) =>
       connectToNamedDatabases(text, target, own, this.#clientKinds(), this.#connections),
     makeRoom: (node) => this.#connections.makeRoom(node),
+    closeOneOf: (node, holder, name) => this.#connections.closeOne(node, (kind) => kind[holder] === name),
+    loginFacts: (key) => {
+      const kind = this.#kinds.find(key)
+      const parameters = kind && this.#parameters.get(kind)
+      return parameters && { parameters, defaults: kind.defaults }
+    },
     hasOnlyPinned: (node) => this.#connections.hasOnlyPinned(node),
     learnAffinity: (news) => this.#balancing.affinities.learn(news),
     lookupRole: (name) => this.#controlConnectionOf(this.#options.database).lookupRole(name),
@@ -199,7 +206,7 @@ class ThreadPool implements Pool {
       routes: options.routes,
       settings: this.#settings,
       siblings,
-      open: (target, kind) => this.#connect(target, kind),
+      open: (target, kind) => withinConnectionLimit(siblings, target.node, kind, () => this.#connect(target, kind)),
     })
     this.#kinds = new PoolKeys({
       connections: this.#connections,
@@ -401,8 +408,15 @@ class ThreadPool implements Pool {
     })
   }
 
-  /** Borrows a connection for the first client of a pool key, to get the parameters to report at login. */
+  /** Gets the parameters to report at login for the first client of a pool key, from another thread or a connection. */
   async #firstOf(kind: PoolKey, channel: Channel): Promise<ReadonlyMap<string, string>> {
+    const known = (await this.#siblings.call('others', 'loginFacts', textOfKey(kind))).find(Boolean)
+    if (known) {
+      channel.reader.gone.throwIfAborted()
+      if (known.defaults) kind.defaults ??= known.defaults
+      this.#parameters.set(kind, known.parameters)
+      return known.parameters
+    }
     const request = { kind, currentNode: undefined, last: undefined, chosen: () => undefined }
     const connection = await this.#connections.borrow(request, channel.reader.gone)
     // Another client of the pool key may have come first, and changed this connection's settings.

@@ -11,6 +11,13 @@ import type { Controls } from '../admin/index.ts'
 import type { Target } from '../contract.ts'
 import type { AffinityNews } from './affinity/table-affinity.ts'
 
+export type LimitHolder = 'user' | 'database'
+
+export interface LoginFacts {
+  readonly parameters: ReadonlyMap<string, string>
+  readonly defaults: { readonly routing: string; readonly isolation: string } | undefined
+}
+
 /** What a pool does at the request of any thread. */
 export interface Member {
   administer(operation: Exclude<keyof Controls, 'reload'>, args: readonly unknown[]): unknown
@@ -22,6 +29,10 @@ export interface Member {
   connectToNamed(text: string, target: Target, own: string): Promise<void>
   /** Closes the free connections to a node that keep another thread from having one. */
   makeRoom(node: number): void
+  /** Closes a free connection to a node that counts against the CONNECTION LIMIT of a role or database, if there is one. */
+  closeOneOf(node: number, holder: LimitHolder, name: string): boolean
+  /** Returns what a login with this pool key has found out from a server. */
+  loginFacts(key: string): LoginFacts | undefined
   hasOnlyPinned(node: number): boolean
   learnAffinity(news: AffinityNews): void
   // Only the first thread has control connections.

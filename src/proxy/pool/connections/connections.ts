@@ -248,6 +248,11 @@ export class Connections {
     this.#nodes.get(node)?.makeRoom()
   }
 
+  /** See {@link NodeConnections.closeOne}. */
+  closeOne(node: number, concerns: (kind: PoolKey) => boolean): boolean {
+    return this.#nodes.get(node)?.closeOne(concerns) ?? false
+  }
+
   /** Closes the free connections of a pool key that has no clients. */
   closeFree(kind: PoolKey): void {
     for (const node of this.#nodes.values()) node.closeFree((one) => one === kind)

@@ -209,6 +209,13 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
       if (this.#idle.has(connection) && concerns(kind)) this.#drop(connection)
   }
 
+  /** Closes the matching connection that has been free longest. Returns false if there is none. */
+  closeOne(concerns: (kind: PoolKey) => boolean): boolean {
+    const oldest = [...this.#idle].find((connection) => concerns(this.#kinds.get(connection) as PoolKey))
+    if (oldest !== undefined) this.#drop(oldest)
+    return oldest !== undefined
+  }
+
   /** Must be called when a connection has closed. */
   forget(connection: Connection): void {
     if (!this.#remove(connection)) return
