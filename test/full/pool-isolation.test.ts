@@ -13,6 +13,8 @@ let admin: Client
 /** A proxy with a single connection, so a second client is served only if the first one is not pinned. */
 let narrow: ProxyProcess
 
+const threads = 2
+
 const narrowProxy = (...settings: string[]): Promise<ProxyProcess> =>
   startProxy(
     cluster,
@@ -24,7 +26,7 @@ const narrowProxy = (...settings: string[]): Promise<ProxyProcess> =>
 
 before(async () => {
   if (skip !== false) return
-  cluster = await startCluster({ nodes: 1 })
+  cluster = await startCluster({ nodes: 1, args: ['--threads', String(threads)] })
   admin = await cluster.connect(1)
   await admin.query(`CREATE ROLE app LOGIN PASSWORD 'app'; CREATE ROLE other; GRANT other TO app;
     GRANT ALL ON SCHEMA public TO app; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO app;
@@ -70,7 +72,7 @@ const tenant = setting('app.tenant')
 
 test('clients with many application names share connections, and each keeps its own name', { skip }, async () => {
   const clients = []
-  for (let i = 0; i < 12; i++) clients.push(await connect(`${cluster.url}?application_name=job${i}`))
+  for (let i = 0; i < 12 * threads; i++) clients.push(await connect(`${cluster.url}?application_name=job${i}`))
   const backends = new Set<unknown>()
   for (const reset of ['SELECT', 'RESET ALL', 'DISCARD ALL', 'SET ROLE other'])
     for (const [i, { value }] of clients.entries()) {
@@ -78,7 +80,7 @@ test('clients with many application names share connections, and each keeps its 
       assert.equal(await value('SHOW application_name'), `job${i}`, reset)
       backends.add(await value('SELECT allwrite.raw_pg_backend_pid()'))
     }
-  assert.equal(backends.size, 5)
+  assert.equal(backends.size, 5 * threads)
   await using unnamed = await connect(cluster.url)
   assert.equal(await unnamed.value('SHOW application_name'), '')
   await Promise.all(clients.map(({ client }) => client.end()))

@@ -126,6 +126,22 @@ test('the free connections of other threads do not use up a role’s CONNECTION 
   await holder.query('ROLLBACK')
 })
 
+test('a role at its CONNECTION LIMIT waits for the write node, and diverts no other client', { skip }, async (t) => {
+  const [admin] = await connect(t, cluster.url, 1)
+  await admin.query(`CREATE ROLE busy LOGIN PASSWORD 'word' CONNECTION LIMIT 1; GRANT ALL ON counter TO busy`)
+  const url = Object.assign(new URL(cluster.url), { username: 'busy', password: 'word' }).href
+  const [[holder], [waiter]] = [await connect(t, url, 1), await connect(t, url, 1)]
+  await holder.query('BEGIN; UPDATE counter SET n = -1')
+  const waiting = valueOf(waiter, 'SELECT n FROM counter FOR UPDATE')
+  for (let round = 0; round < 3; round++) {
+    await delay(100)
+    for (const client of await connect(t, `${cluster.url}?application_name=new${round}`))
+      assert.equal((await client.query('SELECT FROM counter FOR UPDATE SKIP LOCKED')).rowCount, 0)
+  }
+  await holder.query('COMMIT')
+  assert.equal(await waiting, -1)
+})
+
 test('a pool with fewer connections than threads keeps its limit, and serves every client', { skip }, async (t) => {
   await using proxy = await startProxy(cluster, 'pinned', [...args, '--pool', 'nodeConnectionsMax=1'])
   const clients = await connect(t, proxy.url, 2 * threads)

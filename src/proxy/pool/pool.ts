@@ -164,7 +164,8 @@ class ThreadPool implements Pool {
     connectToNamed: (text, target, own) =>
       connectToNamedDatabases(text, target, own, this.#clientKinds(), this.#connections),
     makeRoom: (node) => this.#connections.makeRoom(node),
-    closeOneOf: (node, holder, name) => this.#connections.closeOne(node, (kind) => kind[holder] === name),
+    closeOneOf: (node, holder, login) =>
+      this.#connections.closeOne(node, (kind) => holder === 'node' || kind[holder] === login[holder]),
     loginFacts: (key) => {
       const kind = this.#kinds.find(key)
       const parameters = kind && this.#parameters.get(kind)

@@ -11,7 +11,12 @@ import type { Controls } from '../admin/index.ts'
 import type { Target } from '../contract.ts'
 import type { AffinityNews } from './affinity/table-affinity.ts'
 
-export type LimitHolder = 'user' | 'database'
+export interface LoginNames {
+  readonly user: string
+  readonly database: string
+}
+
+export type LimitHolder = keyof LoginNames | 'node'
 
 export interface LoginFacts {
   readonly parameters: ReadonlyMap<string, string>
@@ -29,8 +34,8 @@ export interface Member {
   connectToNamed(text: string, target: Target, own: string): Promise<void>
   /** Closes the free connections to a node that keep another thread from having one. */
   makeRoom(node: number): void
-  /** Closes a free connection to a node that counts against the CONNECTION LIMIT of a role or database, if there is one. */
-  closeOneOf(node: number, holder: LimitHolder, name: string): boolean
+  /** Closes a free connection to a node that counts against the same limit as a login, if there is one. */
+  closeOneOf(node: number, holder: LimitHolder, login: LoginNames): boolean
   /** Returns what a login with this pool key has found out from a server. */
   loginFacts(key: string): LoginFacts | undefined
   hasOnlyPinned(node: number): boolean

@@ -18,6 +18,7 @@
 import { AllwriteError } from '../../../core/errors.ts'
 import type { EndpointRoutes, Target } from '../../contract.ts'
 import { noMembersResponse } from '../../rejections.ts'
+import { limitHolderOf } from './connection-limit.ts'
 import { NodeConnections, OpenFailure, waitWithTimeout } from './node-connections.ts'
 import type { Borrower, ServerConnection } from './server-connection.ts'
 import { connectionsMax, idleConnectionsMax, type PoolSettings } from '../settings.ts'
@@ -182,8 +183,12 @@ export class Connections {
       if (given === undefined) continue
       if (!(given instanceof OpenFailure)) return given
       if (!isUnavailable(given.thrown)) throw given.thrown
-      routes.failed(target)
-      tried.add(target.node)
+      // The limit of one role or database is no fault of the node, and no reason to write elsewhere.
+      const isNodeAtFault = (limitHolderOf(given.thrown) ?? 'node') === 'node'
+      if (isNodeAtFault) routes.failed(target)
+      else if (left <= 0) throw timedOut()
+      if (isNodeAtFault || target.node !== assigned) tried.add(target.node)
+      else await this.#waitForNodes(retryMs, signal)
     }
   }
 
