@@ -141,7 +141,7 @@ test('a client that disconnects during a batch affects no other client', async (
 
 test('each statement is parsed and formatted with its own session’s settings', async () => {
   await ask('create table moment (id int primary key, at text)')
-  await ask('insert into moment select g from generate_series(1, 8) g')
+  await ask('insert into moment select g from generate_series(1, $1::int) g', [clientsMax])
   const zones = ['UTC', 'Asia/Tokyo']
   for (const [i, client] of clients.entries()) await client.query(`set timezone = '${zones[i % 2]}'`)
   for (let round = 0; round < 10; round++) {

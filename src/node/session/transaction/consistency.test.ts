@@ -7,7 +7,7 @@ import { FakeNodeApi } from '../testing/fixtures.ts'
 function cancelNext(fake: FakeSession): void {
   let cancelled = false
   fake.backend.script = (request, backend) => {
-    if (request !== 'call' || cancelled) return undefined
+    if (!['call', 'SHOW allwrite.consistency'].includes(request) || cancelled) return undefined
     cancelled = true
     return backend.failed('57014')
   }
