@@ -142,6 +142,18 @@ test('a role at its CONNECTION LIMIT waits for the write node, and diverts no ot
   assert.equal(await waiting, -1)
 })
 
+test('busy clients share a CONNECTION LIMIT that is lower than the number of threads', { skip }, async (t) => {
+  const [admin] = await connect(t, cluster.url, 1)
+  await admin.query(`CREATE ROLE crowded LOGIN PASSWORD 'word' CONNECTION LIMIT 1`)
+  const url = Object.assign(new URL(cluster.url), { username: 'crowded', password: 'word' }).href
+  const clients = await connect(t, url, 2 * threads)
+  const served = new Set<Client>()
+  const work = async (client: Client) => {
+    for (; served.size < clients.length; served.add(client)) await client.query('BEGIN; SELECT pg_sleep(0.05); COMMIT')
+  }
+  await assert.doesNotReject(Promise.all(clients.map(work)))
+})
+
 test('a pool with fewer connections than threads keeps its limit, and serves every client', { skip }, async (t) => {
   await using proxy = await startProxy(cluster, 'pinned', [...args, '--pool', 'nodeConnectionsMax=1'])
   const clients = await connect(t, proxy.url, 2 * threads)

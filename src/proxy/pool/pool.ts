@@ -166,6 +166,7 @@ class ThreadPool implements Pool {
     makeRoom: (node) => this.#connections.makeRoom(node),
     closeOneOf: (node, holder, login) =>
       this.#connections.closeOne(node, (kind) => holder === 'node' || kind[holder] === login[holder]),
+    renewOneOf: (node, holder, name) => this.#connections.renewOne(node, (kind) => kind[holder] === name),
     loginFacts: (key) => {
       const kind = this.#kinds.find(key)
       const parameters = kind && this.#parameters.get(kind)

@@ -36,6 +36,8 @@ export interface Member {
   makeRoom(node: number): void
   /** Closes a free connection to a node that counts against the same limit as a login, if there is one. */
   closeOneOf(node: number, holder: LimitHolder, login: LoginNames): boolean
+  /** Closes a busy connection of a role or database when its transaction ends. */
+  renewOneOf(node: number, holder: keyof LoginNames, name: string): void
   /** Returns what a login with this pool key has found out from a server. */
   loginFacts(key: string): LoginFacts | undefined
   hasOnlyPinned(node: number): boolean

@@ -23,7 +23,7 @@ import { NodeConnections, OpenFailure, waitWithTimeout } from './node-connection
 import type { Borrower, ServerConnection } from './server-connection.ts'
 import { connectionsMax, idleConnectionsMax, type PoolSettings } from '../settings.ts'
 import type { DeclinedQueries } from '../routing/read-prediction.ts'
-import { alone, type Siblings } from '../siblings.ts'
+import { alone, type LoginNames, type Siblings } from '../siblings.ts'
 import { Quota } from './quota.ts'
 import type { Traffic } from '../traffic.ts'
 
@@ -90,6 +90,8 @@ export interface NodeCounts {
 
 /** The delay before retrying nodes that refused a connection, in ms. */
 const retryMs = 50
+/** How often a pool key that gets no connection asks the others to close one, in ms. Each time costs a new backend. */
+const turnMs = 250
 /** How often a request that waits for a node checks whether the endpoint still has members, in ms. */
 const refusalCheckMs = 1_000
 
@@ -108,6 +110,7 @@ export class Connections {
   readonly #stale = new Set<ServerConnection>()
   /** Called when a connection has closed or failed to open. */
   readonly #watchers = new Set<() => void>()
+  readonly #nextTurnMs = new WeakMap<PoolKey, number>()
   #stopListening: () => void
   #closed = false
 
@@ -184,11 +187,28 @@ export class Connections {
       if (!(given instanceof OpenFailure)) return given
       if (!isUnavailable(given.thrown)) throw given.thrown
       // The limit of one role or database is no fault of the node, and no reason to write elsewhere.
-      const isNodeAtFault = (limitHolderOf(given.thrown) ?? 'node') === 'node'
-      if (isNodeAtFault) routes.failed(target)
+      const holder = limitHolderOf(given.thrown) ?? 'node'
+      if (holder === 'node') routes.failed(target)
       else if (left <= 0) throw timedOut()
-      if (isNodeAtFault || target.node !== assigned) tried.add(target.node)
+      else if (!node.serves(request.kind)) this.#askForTurn(target.node, holder, request.kind)
+      if (holder === 'node' || target.node !== assigned) tried.add(target.node)
       else await this.#waitForNodes(retryMs, signal)
+    }
+  }
+
+  /** Asks for a share of a limit that busy connections of other threads or pool keys have used up. */
+  #askForTurn(node: number, holder: keyof LoginNames, kind: PoolKey): void {
+    if (performance.now() < (this.#nextTurnMs.get(kind) ?? 0)) return
+    this.#nextTurnMs.set(kind, performance.now() + turnMs)
+    this.#siblings.notify('all', 'renewOneOf', node, holder, kind[holder])
+  }
+
+  /** Closes one matching connection when its transaction ends. */
+  renewOne(node: number, concerns: (kind: PoolKey) => boolean): void {
+    for (const [connection, kind] of this.#node(node).kinds) {
+      if (connection.borrower?.pinned !== false || this.#stale.has(connection) || !concerns(kind)) continue
+      this.#stale.add(connection)
+      return
     }
   }
 
