@@ -170,6 +170,20 @@ test('a pool with fewer connections than threads keeps its limit, and serves eve
   assert.ok(spans.every(({ began }, index) => began >= (spans[index - 1]?.ended ?? 0)))
 })
 
+test('a session that commits a change of its state during a drain moves with that state', { skip }, async (t) => {
+  const clients = await connect(t, cluster.url)
+  for (const client of clients) await client.query(`BEGIN; DO $$BEGIN SET work_mem = '7MB'; END$$`)
+  const dataDir = await valueOf(clients[0], 'SHOW data_directory')
+  const number = cluster.nodes.findIndex((node) => node.dataDir === dataDir) + 1
+  const idle = await connectTo(cluster.urlOf(number))
+  const draining = cluster.command(['drain', `n${number}`])
+  await new Promise((resolve) => idle.once('end', resolve))
+  for (const client of clients) await client.query('COMMIT')
+  await draining
+  for (const client of clients) assert.equal(await valueOf(client, 'SHOW work_mem'), '7MB')
+  await cluster.command(['undrain', `n${number}`])
+})
+
 test('when an agent is killed, every transaction of every thread commits exactly once', { skip }, async (t) => {
   const clients = await connect(t, cluster.url, 2 * threads)
   const increment = 'UPDATE counter SET n = n + 1 WHERE id = 2 RETURNING n'

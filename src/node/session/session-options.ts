@@ -147,7 +147,7 @@ export interface Session {
    * outcome.
    */
   abandon(): void
-  /** Ends the session with 57P01 as soon as it is in no transaction. */
+  /** Ends the session with 57P01 as soon as it is in no transaction. A pool first gets a moment to close it. */
   leave(): void
   /**
    * If this is an idle pooled connection, tells the pool that it blocks a command. The pool closes it unless it has

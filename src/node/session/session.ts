@@ -91,6 +91,9 @@ const type = {
   placement: typeByte('o'),
 } as const
 
+/** How long a draining node waits for a pool to close a connection that is in no transaction, in ms. */
+const poolGraceMs = 1_000
+
 /**
  * Starts a session, and takes over the two logged-in connections synchronously.
  * @param batching batches the session's autocommit statements with those of other clients; without it they run alone
@@ -104,6 +107,9 @@ export function runSession(
   const { client, backend } = start
   let fatal: Buffer | undefined
   let leaving = false
+  /** A pool reads the session's state after a transaction, and then closes the connection itself. */
+  let poolGraces = start.pooled !== undefined && start.forwarded !== true ? 2 : 0
+  let poolTimer: NodeJS.Timeout | undefined
   let hasOldDefaults = false
   let backendClosed: () => void = () => undefined
   const backendEnd = new Promise<void>((resolve) => {
@@ -230,7 +236,15 @@ export function runSession(
   async function serve(): Promise<void> {
     for (;;) {
       if (core.channel.lost || core.stateLost || (core.ended && core.state !== 'submitted')) return
-      if (leaving && core.state === 'idle') return
+      if (leaving && core.state === 'idle') {
+        if (poolGraces === 0) return
+        poolTimer ??= setTimeout(() => {
+          // The pool may have begun one more transaction before it learned of the drain.
+          poolGraces = core.state === 'idle' ? 0 : poolGraces - 1
+          poolTimer = undefined
+          input.wake()
+        }, poolGraceMs).unref()
+      }
       const frame = input.take()
       if (!frame) {
         if (input.exhausted) return
