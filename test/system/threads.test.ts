@@ -113,18 +113,26 @@ test('during PAUSE, a client can log in to any thread if one like it has logged 
   for (const client of clients) assert.equal(await valueOf(client, 'SHOW application_name'), 'known')
 })
 
-test('the free connections of other threads do not use up a role’s CONNECTION LIMIT', { skip }, async (t) => {
-  const [holder] = await connect(t, cluster.url, 1)
-  await holder.query(`CREATE ROLE limited LOGIN PASSWORD 'word' CONNECTION LIMIT 1; GRANT ALL ON counter TO limited`)
-  const url = Object.assign(new URL(cluster.url), { username: 'limited', password: 'word' }).href
-  await holder.query('BEGIN; SELECT FROM counter FOR UPDATE')
-  for (let round = 0; round < 2 * threads; round++) {
-    const [client] = await connect(t, url, 1)
-    // Only the write node has the locks.
-    assert.equal((await client.query('SELECT FROM counter FOR UPDATE SKIP LOCKED')).rowCount, 0)
-  }
-  await holder.query('ROLLBACK')
-})
+test(
+  'the free connections of other threads and endpoints do not use up a role’s CONNECTION LIMIT',
+  { skip },
+  async (t) => {
+    const [holder] = await connect(t, cluster.url, 1)
+    await holder.query(`CREATE ROLE limited LOGIN PASSWORD 'word' CONNECTION LIMIT 1; GRANT ALL ON counter TO limited`)
+    const url = Object.assign(new URL(cluster.url), { username: 'limited', password: 'word' }).href
+    await holder.query('BEGIN; SELECT FROM counter FOR UPDATE')
+    for (let round = 0; round < 2 * threads; round++) {
+      const [client] = await connect(t, url, 1)
+      // Only the write node has the locks.
+      assert.equal((await client.query('SELECT FROM counter FOR UPDATE SKIP LOCKED')).rowCount, 0)
+    }
+    await holder.query('ROLLBACK')
+    // Whichever node is the pinned writer, the other endpoint has a free connection to it.
+    for (const client of await connect(t, url, 2 * threads)) await client.query('SELECT 1')
+    const [pinned] = await connect(t, Object.assign(new URL(url), { port: new URL(cluster.pinnedUrl).port }).href, 1)
+    assert.equal(await valueOf(pinned, 'SELECT current_user'), 'limited')
+  },
+)
 
 test('a role at its CONNECTION LIMIT waits for the write node, and diverts no other client', { skip }, async (t) => {
   const [admin] = await connect(t, cluster.url, 1)

@@ -71,6 +71,8 @@ export interface PoolOptions extends PoolConfig {
   /** Shared by all endpoints of this process. */
   readonly throttle: SharedThrottle
   readonly progress: CommitProgress
+  /** The connections of all pools in this thread, which count against the same limits of a node. */
+  readonly threadConnections?: Set<Connections>
   readonly tls?: TlsSource
   readonly siblings?: Siblings | undefined
   readonly clientsMax?: number
@@ -165,7 +167,9 @@ class ThreadPool implements Pool {
       connectToNamedDatabases(text, target, own, this.#clientKinds(), this.#connections),
     makeRoom: (node) => this.#connections.makeRoom(node),
     closeOneOf: (node, holder, login) =>
-      this.#connections.closeOne(node, (kind) => holder === 'node' || kind[holder] === login[holder]),
+      [...(this.#options.threadConnections ?? [this.#connections])].some((connections) =>
+        connections.closeOne(node, (kind) => holder === 'node' || kind[holder] === login[holder]),
+      ),
     renewOneOf: (node, holder, name) => this.#connections.renewOne(node, (kind) => kind[holder] === name),
     loginFacts: (key) => {
       const kind = this.#kinds.find(key)
@@ -210,6 +214,7 @@ class ThreadPool implements Pool {
       siblings,
       open: (target, kind) => withinConnectionLimit(siblings, target.node, kind, () => this.#connect(target, kind)),
     })
+    options.threadConnections?.add(this.#connections)
     this.#kinds = new PoolKeys({
       connections: this.#connections,
       traffics: this.#traffics,
@@ -315,6 +320,7 @@ class ThreadPool implements Pool {
     for (const socket of this.#sockets) socket.destroy()
     await Promise.all(sessions.map((session) => session.closed))
     this.#connections.close()
+    this.#options.threadConnections?.delete(this.#connections)
     for (const control of this.#stewards.values()) control.close()
   }
 

@@ -56,6 +56,7 @@ async function openPools(link: Link, { pooling, progress }: ThreadOptions): Prom
       reload: () => main.call('reload'),
       throttle: remoteThrottle(link.remote(names.throttle)),
       progress: new CommitProgress(progress),
+      threadConnections: new Set(),
       ...(tls && {
         tls: await openTlsSource(tls, ({ message }) => log(`TLS files could not be reloaded: ${message}`)),
       }),

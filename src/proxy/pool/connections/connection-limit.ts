@@ -1,6 +1,6 @@
 /**
  * Keeps the pool's free connections from using up the connection limit of a role, database or node. A client cannot borrow
- * those of another thread or pool key, so it would wait or leave its write node although it is within the limit.
+ * those of another thread, endpoint or pool key, so it would wait or leave its write node although it is within the limit.
  *
  * @module
  */
