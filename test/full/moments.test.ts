@@ -98,6 +98,8 @@ test(
         await there.end()
         assert.deepEqual(rows, [{ counted: wanted, entries: wanted, wrong: 0 }], `seed ${random.seed}: ${position}`)
         rmSync(target, { recursive: true })
+        // The runner kills a test that is silent for ten minutes.
+        console.log(`# restore ${i + 1} of ${moments}`)
       }
     } finally {
       rmSync(root, { recursive: true, force: true })

@@ -22,7 +22,11 @@ export const assertNoDifference = async (
     seed: testSeed(),
     shrinkAttemptsMax: 20,
     signal: stop.signal,
-    onHistory: ({ failed }) => void (failed > 0 && stop.abort()),
+    onHistory({ histories, failed }) {
+      // The runner kills a test that is silent for ten minutes.
+      process.stdout.write(`# history ${histories} of ${options.histories}\n`)
+      if (failed > 0) stop.abort()
+    },
   })
   for (const line of formatSummary(report).split('\n')) context.diagnostic(line)
   assert(report.failed === 0, report.findings.map(formatFinding).join('\n'))
