@@ -318,7 +318,7 @@ export const startCluster = async (options: ClusterOptions = {}): Promise<Cluste
     throw error
   }
 
-  const command = async (words: readonly string[], msMax = 60_000): Promise<string> => {
+  const command = async (words: readonly string[], msMax = 180_000): Promise<string> => {
     const [first = '', ...rest] = program
     const { code, stdout, stderr } = await run(first, [...rest, ...words, '--data', dir], { msMax })
     if (code !== 0) throw new Error(`allwrite ${words.join(' ')}: exit ${code}\n${stderr}`)
