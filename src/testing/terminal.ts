@@ -36,6 +36,14 @@ const startMsMax = 180_000
 /** Installation can be slow on a machine that is busy with other builds. */
 const msMax = 900_000
 
+/** The function that interrupts each command that is still in the foreground. */
+const interrupts = new Set<() => void>()
+
+/** Interrupts the commands that a failed test has left running. They would keep the test file from ending. */
+export const closeTerminals = (): void => {
+  for (const interrupt of interrupts) interrupt()
+}
+
 export const openTerminal = ({ folder, env, own, enter = [] }: TerminalOptions): Terminal => {
   const wordsOf = (command: string): readonly string[] => {
     let text = command
@@ -59,6 +67,8 @@ export const openTerminal = ({ folder, env, own, enter = [] }: TerminalOptions):
       })
       /** Signals the whole process group, as a terminal does. */
       const interrupt = (): boolean => process.kill(-(child.pid ?? 0), 'SIGINT')
+      interrupts.add(interrupt)
+      child.once('exit', () => interrupts.delete(interrupt))
       let printed = ''
       for (const stream of [child.stdout, child.stderr])
         stream.setEncoding('utf8').on('data', (text: string) => (printed += text))

@@ -22,13 +22,14 @@ import type { Host } from '#testing/test-bed/network-namespaces.ts'
 import { allwriteBin, needsCluster } from '#testing/cluster.ts'
 import { needsEtcd, startEtcd } from '#testing/etcd.ts'
 import { startPlainServer } from '#testing/plain-server.ts'
-import { needsS3, startS3 } from '#testing/s3.ts'
-import { openTerminal } from '#testing/terminal.ts'
+import { installS3, needsS3, startS3 } from '#testing/s3.ts'
+import { closeTerminals, openTerminal } from '#testing/terminal.ts'
 import type { Running, Terminal } from '#testing/terminal.ts'
 import { condaForgeBinDir, libpqEnv } from '#testing/tools.ts'
 import { until } from '#testing/wait.ts'
 
 const skip = needsCluster || needsEtcd || needsTestBed
+if (skip === false && needsS3 === false) await installS3()
 if (skip === false) enterTestBed()
 
 const root = mkdtempSync(join(tmpdir(), 'allwrite-manual-'))
@@ -65,6 +66,7 @@ before(() => {
   // Like the test bed's network, this mount is invisible outside the test.
   execFileSync('mount', ['--bind', join(root, 'hosts'), '/etc/hosts'])
 })
+after(closeTerminals)
 after(() => rmSync(root, { recursive: true, force: true }))
 
 const isUp = /each accepts reads and writes/
