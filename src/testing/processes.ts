@@ -55,13 +55,33 @@ export const processesOf = (dir: string, roots: readonly number[] = []): Process
   return withDescendants([...roots, ...naming], all)
 }
 
-/** Sends a signal. Does nothing if the process has already exited. */
+/** How long {@link signal} waits for threads to stop, in ms. A thread that waits for a frozen disk never does. */
+const stopMsMax = 1_000
+
+const hasRunningWorkers = (pid: number): boolean => {
+  try {
+    return readdirSync(`/proc/${pid}/task`).some(
+      (id) => Number(id) !== pid && /^State:\s+[RSD]/m.test(readFileSync(`/proc/${pid}/task/${id}/status`, 'latin1')),
+    )
+  } catch {
+    return isAlive(pid) // a thread or the process exited during the read
+  }
+}
+
+/**
+ * Sends a signal. Does nothing if the process has already exited. After SIGSTOP, waits for the worker threads, which
+ * keep serving clients until the kernel has scheduled the main thread.
+ */
 export const signal = (pid: number, name: NodeJS.Signals): void => {
   try {
     process.kill(pid, name)
   } catch (error) {
     if (errnoOf(error) !== 'ESRCH') throw error
   }
+  if (name !== 'SIGSTOP') return
+  const deadline = performance.now() + stopMsMax
+  const sleeper = new Int32Array(new SharedArrayBuffer(4))
+  while (hasRunningWorkers(pid) && performance.now() < deadline) Atomics.wait(sleeper, 0, 0, 1)
 }
 
 /** Whether a process still runs (a zombie does not). */
