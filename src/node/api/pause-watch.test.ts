@@ -37,3 +37,25 @@ test('a pause is detected on the first check after it, and ends when the node ha
   watch.close()
   mock.timers.reset()
 })
+
+test('a second pause during the catch-up needs its own catch-up', async (context) => {
+  let now = 0
+  const catchUps = [deferred<void>(), deferred<void>()]
+  let asked = 0
+  const watch = createPauseWatch({
+    now: () => now,
+    catchUp: () => catchUps[asked++]!.promise,
+    onPause: () => undefined,
+  })
+  context.after(() => watch.close())
+  for (let pause = 1; pause <= 2; pause++) {
+    now += pausedMs
+    equal(watch.paused, true)
+  }
+  catchUps[0]?.resolve()
+  await settle()
+  equal(watch.paused, true)
+  catchUps[1]?.resolve()
+  await settle()
+  equal(watch.paused, false)
+})

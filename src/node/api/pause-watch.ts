@@ -41,6 +41,8 @@ export const createPauseWatch = (options: PauseWatchOptions): PauseWatch => {
   const { now } = options
   let lastTick = now()
   let paused = false
+  /** The number of pauses so far. A catch-up covers only those that ended before it began. */
+  let pauses = 0
   let closed = false
 
   const poll = (): void => {
@@ -53,6 +55,7 @@ export const createPauseWatch = (options: PauseWatchOptions): PauseWatch => {
   }
 
   const stale = (): void => {
+    pauses += 1
     if (paused) return
     paused = true
     void catchUp()
@@ -61,8 +64,9 @@ export const createPauseWatch = (options: PauseWatchOptions): PauseWatch => {
   const catchUp = async (): Promise<void> => {
     while (!closed) {
       try {
+        const covered = pauses
         await options.catchUp()
-        break
+        if (covered === pauses) break
       } catch {
         await new Promise((resolve) => setTimeout(resolve, tickMs))
       }
