@@ -14,7 +14,8 @@ let client: Client
 let other: Client
 before(async () => {
   if (skip !== false) return
-  cluster = await startCluster({ nodes: 2, args: ['--backtrack-window', '1h'] })
+  // Only the sessions of one thread can share a batch.
+  cluster = await startCluster({ nodes: 2, args: ['--backtrack-window', '1h', '--threads', '1'] })
   ;[client, other] = await Promise.all([cluster.connect(1), cluster.connect(2)])
 })
 after(async () => {
