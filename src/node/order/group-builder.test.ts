@@ -48,6 +48,13 @@ test('one group is in flight at a time, and the next contains every transaction 
   deepEqual(sizes(), [2, 5])
 })
 
+test('transactions that become ready in separate callbacks of one turn share a group', async () => {
+  const { builder, sizes } = newBuilder()
+  for (let i = 0; i < 3; i++) setImmediate(() => builder.add(makePending(makeRecord())))
+  await settleTasks()
+  deepEqual(sizes(), [3])
+})
+
 test('a group contains at most one record with notifications, alongside any others', async () => {
   const { appends, builder, sizes } = newBuilder()
   for (const notifies of [false, true, false, true, true, false]) {

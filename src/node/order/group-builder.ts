@@ -1,7 +1,7 @@
 /**
  * Batches ready transactions into groups and appends them to the journal. One group append is in flight at a time, and
- * transactions that become ready meanwhile form the next group. An idle node therefore adds no delay, and a busy one
- * builds large groups.
+ * transactions that become ready meanwhile form the next group. A group is formed at the end of a turn of the event loop.
+ * An idle node therefore adds no delay, and a busy one builds large groups.
  *
  * Contract
  * - An incarnation's append numbers have no gaps, because all appends (groups and chunks alike) go through `append`.
@@ -59,6 +59,8 @@ export interface GroupBuilderOptions {
   readonly incarnation: Incarnation
   readonly signal: AbortSignal
   readonly onFatal: (error: Error) => void
+  /** Runs a function at the end of this turn of the event loop. The simulation replaces it. */
+  readonly afterTurn?: ((run: () => void) => void) | undefined
 }
 
 /** Calls `visit` with part of each key's hash and its lock mode, until it returns true. */
@@ -78,11 +80,12 @@ const mayConflict = (earlier: readonly Pending[], later: readonly Pending[]): bo
 }
 
 export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder => {
-  const { journal, node, incarnation, signal } = options
+  const { journal, node, incarnation, signal, afterTurn = setImmediate } = options
   let ready: Pending[] = []
   const appended = new Map<number, readonly Pending[]>()
   let nextNumber = 0
   let inFlight = false
+  let isFlushScheduled = false
   /** The number of appends that the journal has not answered yet. */
   let unanswered = 0
   /** The lowest append number that a full journal rejected. Cleared when no appends are in flight. */
@@ -110,7 +113,7 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
     if (unanswered > 0 || refused === undefined) return
     nextNumber = refused.number
     refused = undefined
-    flush()
+    scheduleFlush()
   }
 
   const append = (build: (id: AppendId) => Entry): { number: number; done: Promise<Position> } => {
@@ -167,11 +170,22 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
     return group
   }
 
+  /**
+   * Waits until this turn's input has been handled, so that the submissions of all session threads can share a group.
+   * Each group costs an append, a certification pass and a round of COMMIT messages.
+   */
+  const scheduleFlush = (): void => {
+    if (isFlushScheduled || inFlight || ready.length === 0) return
+    isFlushScheduled = true
+    afterTurn(flush)
+  }
+
   const flush = (): void => {
-    if (inFlight || refused !== undefined) return
-    if (ready.length === 0) return
+    isFlushScheduled = false
+    if (refused !== undefined || ready.length === 0) return
     // A record can be exempted only from records that this node has already certified (ADR 89).
     if (appended.size > 0 && mayConflict([...appended.values()].flat(), ready)) return
+    assert(!inFlight, 'one group is in flight at a time')
     inFlight = true
     const group = cut()
     for (const pending of group) {
@@ -191,7 +205,7 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
     done.then(
       () => {
         inFlight = false
-        flush()
+        scheduleFlush()
       },
       (error: Error) => {
         // After any other failure, the outcome is unknown and the agent stops.
@@ -199,7 +213,7 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
         appended.delete(number)
         for (const pending of group) pending.outcome.resolve({ kind: 'refused', error })
         inFlight = false
-        flush()
+        scheduleFlush()
       },
     )
   }
@@ -219,9 +233,7 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
     appendAdvisory: (bytes) => append((id) => ({ kind: 'note', ...id, bytes })).done,
     add(pending) {
       ready.push(pending)
-      // Flush in a microtask, so that transactions that become ready in the same read of the capture stream share a
-      // group.
-      if (ready.length === 1) queueMicrotask(flush)
+      scheduleFlush()
     },
     withdraw(pending) {
       if (pending.appended) return false
@@ -231,7 +243,7 @@ export const createGroupBuilder = (options: GroupBuilderOptions): GroupBuilder =
     take(appendNumber) {
       const group = appended.get(appendNumber)
       appended.delete(appendNumber)
-      if (ready.length > 0 && !inFlight) queueMicrotask(flush)
+      scheduleFlush()
       return group
     },
     get waiting() {

@@ -28,7 +28,7 @@ import type { NodeNumbers } from '../util/shared-state.ts'
 import type { Participant } from '../contract.ts'
 import { createChunkTracker, readChunksOf, type ChunkTracker } from './chunk-tracker.ts'
 import { createExecutor, type Executor, type ExecutorOptions } from './executor.ts'
-import { createGroupBuilder, type GroupBuilder } from './group-builder.ts'
+import { createGroupBuilder, type GroupBuilder, type GroupBuilderOptions } from './group-builder.ts'
 import { runCertificationLoop, seedCertifier, type CertifiedEntry } from './certification-loop.ts'
 import { createKeyWatch, type KeyWatch } from './key-changes.ts'
 import { createOrderTracker, type OrderTracker } from './order-tracker.ts'
@@ -43,7 +43,10 @@ import { openCertificationLog, type StoredResults } from '../recovery/certificat
 const schemaSettledMsMax = 500
 
 export interface OrderOptions
-  extends Pick<ExecutorOptions, 'targetOf' | 'onBusy' | 'diagnosticApply'>, Pick<LocalRecordsOptions, 'committed'> {
+  extends
+    Pick<ExecutorOptions, 'targetOf' | 'onBusy' | 'diagnosticApply'>,
+    Pick<LocalRecordsOptions, 'committed'>,
+    Pick<GroupBuilderOptions, 'afterTurn'> {
   readonly node: NodeId
   readonly incarnation: Incarnation
   readonly journal: Journal
@@ -148,6 +151,7 @@ export const createOrder = (options: OrderOptions): Order => {
     incarnation,
     signal,
     onFatal,
+    afterTurn: options.afterTurn,
   })
   const chunks = createChunkTracker()
   const keys = createKeyWatch()

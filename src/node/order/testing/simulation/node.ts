@@ -146,6 +146,7 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
     },
     onBusy: () => undefined,
     onFatal: broken,
+    afterTurn: (run) => after(msPerTurn, run),
     signal: ending.signal,
   })
 
