@@ -5,6 +5,7 @@
  */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
+import { after } from 'node:test'
 import { run } from './tools.ts'
 import { until } from './wait.ts'
 
@@ -39,10 +40,10 @@ const msMax = 900_000
 /** The function that interrupts each command that is still in the foreground. */
 const interrupts = new Set<() => void>()
 
-/** Interrupts the commands that a failed test has left running. They would keep the test file from ending. */
-export const closeTerminals = (): void => {
+// The commands that a failed test has left running would keep the test file from ending.
+after(() => {
   for (const interrupt of interrupts) interrupt()
-}
+})
 
 export const openTerminal = ({ folder, env, own, enter = [] }: TerminalOptions): Terminal => {
   const wordsOf = (command: string): readonly string[] => {

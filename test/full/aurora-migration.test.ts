@@ -8,6 +8,7 @@ import { withClient } from '#testing/client.ts'
 import { needsCluster as skip, startCluster } from '#testing/cluster.ts'
 import { waitForQuiescence } from '#testing/equality.ts'
 import { startPlainServer } from '#testing/plain-server.ts'
+import { signal } from '#testing/processes.ts'
 import { openTerminal } from '#testing/terminal.ts'
 import { condaForgeBinDir } from '#testing/tools.ts'
 import { until } from '#testing/wait.ts'
@@ -125,13 +126,13 @@ test('a database moves from Aurora', { skip }, async (t) => {
   await t.test('the replica lag grows while a node applies nothing', async () => {
     const first = shopAt(cluster.urlOf(1))
     const pid = (await cluster.status())[1]?.agentPid ?? assert.fail()
-    process.kill(pid, 'SIGSTOP')
+    signal(pid, 'SIGSTOP')
     try {
       await rowsOf(first, `update orders set item = 'milk'`)
       const lagging = `select from aurora_replica_status() where server_id = 'shop-2' and replica_lag_in_msec > 300`
       await until('the lag is reported', async () => (await rowsOf(first, lagging)).length === 1, { everyMs: 100 })
     } finally {
-      process.kill(pid, 'SIGCONT')
+      signal(pid, 'SIGCONT')
     }
   })
 })

@@ -10,6 +10,7 @@ import pg from 'pg'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
+import { signal } from '#testing/processes.ts'
 import { commitOutcome, useCluster } from '../system/rules-cluster.ts'
 
 const skip = needsCluster
@@ -174,7 +175,7 @@ test('a reservation ends if its client idles or its node stops', { skip }, async
 
   await run(owner, ['begin', 'update stuck set filled = 1'])
   const agent = (await bench.cluster().status())[0]!.agentPid!
-  process.kill(agent, 'SIGSTOP')
-  await run(other, [edit]).finally(() => process.kill(agent, 'SIGCONT'))
+  signal(agent, 'SIGSTOP')
+  await run(other, [edit]).finally(() => signal(agent, 'SIGCONT'))
   await outcomeOf(owner.query('rollback'))
 })

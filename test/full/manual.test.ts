@@ -23,7 +23,7 @@ import { allwriteBin, needsCluster } from '#testing/cluster.ts'
 import { needsEtcd, startEtcd } from '#testing/etcd.ts'
 import { startPlainServer } from '#testing/plain-server.ts'
 import { installS3, needsS3, startS3 } from '#testing/s3.ts'
-import { closeTerminals, openTerminal } from '#testing/terminal.ts'
+import { openTerminal } from '#testing/terminal.ts'
 import type { Running, Terminal } from '#testing/terminal.ts'
 import { condaForgeBinDir, libpqEnv } from '#testing/tools.ts'
 import { until } from '#testing/wait.ts'
@@ -66,7 +66,6 @@ before(() => {
   // Like the test bed's network, this mount is invisible outside the test.
   execFileSync('mount', ['--bind', join(root, 'hosts'), '/etc/hosts'])
 })
-after(closeTerminals)
 after(() => rmSync(root, { recursive: true, force: true }))
 
 const isUp = /each accepts reads and writes/

@@ -8,6 +8,7 @@ import pg from 'pg'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
+import { signal } from '#testing/processes.ts'
 
 const nodes = [1, 2, 3] as const
 
@@ -108,8 +109,8 @@ test('nodes that repeatedly respond late do not exhaust a sequence', { skip: nee
   for (let turn = 0; turn < 30; turn++) {
     const other = agents[turn % 2]!
     await step(cluster.urlOf(2 - (turn % 2)), async (client) => {
-      process.kill(other, 'SIGSTOP')
-      await client.query('insert into late default values').finally(() => process.kill(other, 'SIGCONT'))
+      signal(other, 'SIGSTOP')
+      await client.query('insert into late default values').finally(() => signal(other, 'SIGCONT'))
     })
     await assertAllEqual(cluster)
   }

@@ -6,6 +6,7 @@ import { test } from 'node:test'
 import type pg from 'pg'
 import { needsCluster } from '#testing/cluster.ts'
 import { fieldsOf } from '#testing/errors.ts'
+import { signal } from '#testing/processes.ts'
 import { useCluster } from '../system/rules-cluster.ts'
 
 const skip = needsCluster
@@ -122,8 +123,8 @@ test('a paused node keeps its values, and they are available again when it resum
   const sql = `select nextval('paused')`
   const values = await spread(sql)
   const agent = (await bench.cluster().status())[2]!.agentPid!
-  process.kill(agent, 'SIGSTOP')
-  const during = await useUp(await bench.on(1), sql).finally(() => process.kill(agent, 'SIGCONT'))
+  signal(agent, 'SIGSTOP')
+  const during = await useUp(await bench.on(1), sql).finally(() => signal(agent, 'SIGCONT'))
   assert.ok(values.length + during.values.length < 300)
   const after = await useUp(await bench.on(3), sql)
   assert.deepEqual(sorted([...values, ...during.values, ...after.values]), series(1, 300))
