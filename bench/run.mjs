@@ -150,6 +150,6 @@ if (options.chart !== undefined) {
         ),
       })),
   }))
-  const title = `Transactions per second: one PostgreSQL server and clusters of ${nodes} nodes, all on ${processors.length} cores`
+  const title = `Transactions per second: one server and clusters of ${nodes} nodes, all on ${processors.length} cores`
   writeFileSync(options.chart, barChart(title, groups))
 }
