@@ -21,8 +21,8 @@ const firstPosition = (dir: string): number =>
       .map(Number),
   )
 
-/** The time allowed for replaying one minute of load, ms. */
-const replayMsMax = 120_000
+/** The time allowed for a replay, ms. On a busy host, each CREATE DATABASE in the journal takes several seconds. */
+const replayMsMax = 300_000
 
 export interface Replay {
   /** The number of journal entries replayed. */
