@@ -107,7 +107,10 @@ test('the drill and the recovery in the manual work as printed', options, async 
   await type(eu, 'allwrite region rpo 20s')
   await type(eu, 'allwrite region rpo off')
   await us.cluster.killEverything()
-  await assert.rejects(type(eu, 'allwrite region failover eu'), /needs --allow-data-loss/)
+  assert.match(
+    await type(eu, 'allwrite region failover eu'),
+    /Nothing was changed. To fail over, add --allow-data-loss/,
+  )
   await type(eu, 'allwrite region failover eu --allow-data-loss')
   await withClient(eu.cluster.pinnedUrl, (client) => client.query("insert into load (id, node) values ('drill', 0)"))
   await us.cluster.restart()
