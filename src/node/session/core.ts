@@ -30,6 +30,7 @@ import type { ConnectionRow } from './transaction/connection-row.ts'
 import { BruteForceAbort } from './transaction/abort.ts'
 import {
   BackendLost,
+  essentialRoundTrip,
   hiddenRoundTrip,
   withoutNotice,
   type RoundTripResult,
@@ -73,7 +74,7 @@ import { groupSessionHooks, type SessionHooks } from './hooks.ts'
 const triesMax = 10
 
 /** The agent may send ROLLBACK when no transaction is open. The client must not see the resulting warning. */
-const rollbackRoundTrip: RoundTripOptions = { ...hiddenRoundTrip, notice: withoutNotice('25P01') }
+const rollbackRoundTrip: RoundTripOptions = { ...essentialRoundTrip, notice: withoutNotice('25P01') }
 
 const readyFrames = {
   idle: readyForQuery(Status.idle),
@@ -259,8 +260,8 @@ export class Core implements Participant, SessionHandle {
     const keep = this.names.unnamedLive
     for (let tries = 0; tries < triesMax; tries++) {
       const [, failed] = await Promise.all([
-        this.raw(encodeAgentStatement(this.work.begin, keep), hiddenRoundTrip),
-        this.raw(encodeAgentStatement(failTransaction, keep), hiddenRoundTrip),
+        this.raw(encodeAgentStatement(this.work.begin, keep), essentialRoundTrip),
+        this.raw(encodeAgentStatement(failTransaction, keep), essentialRoundTrip),
       ])
       // The client's own cancel, or its statement_timeout, may have hit the BEGIN.
       if (failed.status === Status.failed) return
@@ -290,6 +291,12 @@ export class Core implements Participant, SessionHandle {
    */
   runHidden(sql: string, keep = this.names.unnamedLive): Promise<RoundTripResult> {
     return this.exchange(encodeAgentStatement(sql, keep), hiddenRoundTrip)
+  }
+
+  /** Like {@link runHidden}, for a statement that the client's cancels must not hit. @throws as exchange */
+  async runEssential(sql: string, keep = this.names.unnamedLive): Promise<RoundTripResult> {
+    if (this.bruteForce.passing) await this.bruteForce.passing
+    return this.exchange(encodeAgentStatement(sql, keep), essentialRoundTrip)
   }
 
   /** Reads a setting into the answer's `value`. Unlike a function call, this takes no snapshot. @throws as exchange */
@@ -412,7 +419,7 @@ export class Core implements Participant, SessionHandle {
    */
   async reopenImplicitIfCancelled(last: RoundTripResult): Promise<RoundTripResult> {
     if (last.status !== Status.idle) return last
-    const { status } = await this.runHidden(this.work.begin)
+    const { status } = await this.runEssential(this.work.begin)
     return { ...last, status }
   }
 
@@ -516,7 +523,7 @@ export class Core implements Participant, SessionHandle {
    */
   async #restoreSafeguard(sql: string, failure: string): Promise<void> {
     for (let tries = 0; tries < triesMax; tries++) {
-      const { error, status } = await this.runHidden(sql, true)
+      const { error, status } = await this.runEssential(sql, true)
       if (!error) return
       if (!isCancel(error) || status !== Status.idle) break
     }
@@ -636,7 +643,7 @@ export class Core implements Participant, SessionHandle {
   async cancel(): Promise<void> {
     if (this.onCancel) this.onCancel()
     else if (this.state === 'submitted') this.procedure?.afterCommit(() => void this.cancel())
-    else if (this.channel.busy) await this.bruteForce.passCancel()
+    else if (this.channel.isCancellable) await this.bruteForce.passCancel()
   }
 }
 

@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { deferred } from '../../../core/deferred.ts'
 import { position } from '../../../core/ids.ts'
 import { parse, sync } from '../../../wire/pgwire/messages.ts'
-import { fakeSession } from '../testing/fake-backend.ts'
+import { fakeSession, type FakeSession, type Script } from '../testing/fake-backend.ts'
 import { show, FakeNodeApi } from '../testing/fixtures.ts'
 
 const stateOf = (answer: readonly string[]): string | undefined => /^E C(\w+)/.exec(answer[0] ?? '')?.[1]
@@ -45,6 +45,50 @@ test('a cancel that hits the cleanup after failed DDL does not end the session',
   assert.equal(stateOf(await client.query('create table t ()')), '42601')
   assert.deepEqual(await client.query('begin'), ['C "BEGIN\\u0000"', 'Z "T"'])
   assert.equal(tidied, 2)
+})
+
+/**
+ * Starts a session whose client sends a cancel whenever the backend receives one of the `targets`. If the session passes
+ * that cancel on, the request fails.
+ */
+const cancelledSession = async (targets: RegExp, script: Script): Promise<FakeSession> => {
+  let passed = 0
+  const fake = await fakeSession({ nodeApi: new FakeNodeApi(), passCancel: () => Promise.resolve(void passed++) })
+  fake.backend.script = (request, backend) => {
+    const before = passed
+    if (targets.test(request)) void fake.session.cancel()
+    if (passed === before) return script(request, backend)
+    return request.startsWith('parse') ? backend.refused('57014') : backend.failed('57014')
+  }
+  return fake
+}
+
+const failsDdl: Script = (request, backend) => {
+  if (request.startsWith('create')) return backend.failed('42601')
+  return request === 'rollback to s' ? backend.done('ROLLBACK', 'T') : undefined
+}
+
+test('cancels that arrive at every attempt of the cleanup after failed DDL do not end the session', async () => {
+  await using fake = await cancelledSession(/end_quiet/, failsDdl)
+  assert.equal(stateOf(await fake.client.query('create table t ()')), '42601')
+  assert.deepEqual(await fake.client.query('begin'), ['C "BEGIN\\u0000"', 'Z "T"'])
+})
+
+test('a cancel during the cleanup after failed DDL leaves the client’s transaction open', async () => {
+  await using fake = await cancelledSession(/end_quiet/, failsDdl)
+  const { backend, client } = fake
+  await client.query('begin')
+  await client.query('savepoint s')
+  assert.equal(stateOf(await client.query('create table t ()')), '42601')
+  await client.query('rollback to s')
+  assert.equal((await client.query('select 1')).at(-1), 'Z "T"')
+  assert(backend.requests.some((request) => request.includes('end_quiet')))
+})
+
+test('cancels that arrive at every attempt of a ROLLBACK do not end the session', async () => {
+  await using fake = await cancelledSession(/^(update|ROLLBACK)/, () => undefined)
+  assert.equal(stateOf(await fake.client.query('update t set v = 1')), '57014')
+  assert.deepEqual(await fake.client.query('begin'), ['C "BEGIN\\u0000"', 'Z "T"'])
 })
 
 test('if the implicit BEGIN is cancelled, a write reports the cancel and a statement without writes succeeds', async () => {

@@ -14,6 +14,8 @@
  * 5. If a cancel or timeout hits one of the agent's requests, it was meant for the client statement that follows. That
  *    statement finds its transaction failed (25P02) or not started (25006), and the client receives the cancel error
  *    instead.
+ * 6. The client's cancels are not passed on while only essential requests are open. Otherwise, frequent cancels could
+ *    fail every attempt at such a request, and end the session.
  *
  * @module
  */
@@ -39,6 +41,8 @@ export interface RoundTripOptions {
   readonly show: boolean
   /** Also forward its ReadyForQuery, unless the cycle was discarded. */
   readonly ready: boolean
+  /** True for an agent request that must succeed and waits for no lock. */
+  readonly isEssential?: boolean
   /** Store CommandComplete (or the function's result) in the answer instead of forwarding it. */
   readonly keepComplete?: boolean
   /**
@@ -74,6 +78,9 @@ export const withoutNotice =
 
 /** Options for an agent request whose response is hidden from the client. */
 export const hiddenRoundTrip: RoundTripOptions = { show: false, ready: false }
+
+/** Options for a hidden request that the client must not cancel. */
+export const essentialRoundTrip: RoundTripOptions = { ...hiddenRoundTrip, isEssential: true }
 
 /** The result of a cycle. */
 export interface RoundTripResult {
@@ -174,6 +181,11 @@ export class Channel {
 
   get busy(): boolean {
     return this.#roundTrips.length > 0
+  }
+
+  /** True if a request is open that the client may cancel. */
+  get isCancellable(): boolean {
+    return this.#roundTrips.some(({ options }) => !options.isEssential)
   }
 
   /** Closes the connection. The backend rolls back any open transaction when it detects that. */

@@ -143,7 +143,7 @@ class Queue {
       if (running === undefined) continue
       running.cancelled = true
       const { core } = leader.member
-      if (core.state !== 'submitted' && core.channel.busy) void core.bruteForce.passCancel()
+      if (core.state !== 'submitted' && core.channel.isCancellable) void core.bruteForce.passCancel()
     }
   }
 

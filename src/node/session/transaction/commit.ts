@@ -452,7 +452,7 @@ export class TransactionCommitter {
   async #openChained(begin: string, here: boolean): Promise<void> {
     const core = this.#core
     if (!here) {
-      const { status } = await core.runHidden(begin)
+      const { status } = await core.runEssential(begin)
       if (status !== Status.open) throw new AllwriteError('internal', 'could not open the chained transaction')
     }
     core.work = initialEffects(begin)

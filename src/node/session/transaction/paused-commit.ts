@@ -15,7 +15,7 @@ import { AllwriteError, assert } from '../../../core/errors.ts'
 import { formatLsn, type Position } from '../../../core/ids.ts'
 import { sampleLate } from '../../contract.ts'
 import { encodeAgentStatement } from '../backend/agent-statements.ts'
-import { hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
+import { essentialRoundTrip, hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
 import type { Core } from '../core.ts'
 
 /** The capture call's result if the transaction must be captured inside its COMMIT. */
@@ -125,6 +125,7 @@ export class PausedCommit {
  * @throws BackendLost
  */
 export async function closeCursors(core: Core, since: string): Promise<void> {
-  const { error } = await core.raw(core.callMessage('close_cursors', [since]), hiddenRoundTrip)
+  await core.bruteForce.passing
+  const { error } = await core.raw(core.callMessage('close_cursors', [since]), essentialRoundTrip)
   if (error) core.endFor(new AllwriteError('internal', 'could not close the cursors of a failed transaction'))
 }
