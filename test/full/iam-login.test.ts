@@ -5,7 +5,7 @@ import { once } from 'node:events'
 import { chmodSync, mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { createServer, type IncomingMessage } from 'node:http'
 import { request } from 'node:https'
-import { tmpdir } from 'node:os'
+import { availableParallelism, tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, mock, test } from 'node:test'
 import { Signer } from '@aws-sdk/rds-signer'
@@ -256,9 +256,12 @@ test(
     await configure({ 'arn:aws:iam::111122223333:role/app': JSON.parse(connectPolicy('sso*')) })
     for (const url of nodeAndPool())
       await until('the identity logs in', () => logIn(url, 'sso', good).then(() => true), { everyMs: 200 })
-    const confirmed = stsRequests
-    for (const url of nodeAndPool()) await logIn(url, 'sso', good)
-    assert.equal(stsRequests, confirmed, 'a confirmed token is cached')
+    const threads = Number(process.env['ALLWRITE_THREADS'] ?? availableParallelism())
+    for (const url of nodeAndPool()) {
+      const confirmed = stsRequests
+      for (let logins = 0; logins <= threads; logins++) await logIn(url, 'sso', good)
+      assert(stsRequests - confirmed < threads, 'each thread asks STS about a token at most once')
+    }
 
     const rejected = [
       ['sso2', good],
