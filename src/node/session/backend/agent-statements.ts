@@ -4,9 +4,9 @@
  * protocol with a reserved name.
  *
  * The named statement is parsed every time, because DEALLOCATE ALL may have removed it. It is closed before execution,
- * so that an error leaves nothing behind; the portal keeps the plan. The portal is named too, so that the client's
- * unnamed portal is neither destroyed nor created. A failed portal still exists in the failed transaction, so it is
- * closed first.
+ * because the portal keeps the plan. The portal is named too, so that the client's unnamed portal is neither destroyed
+ * nor created. Both are also closed first: a failed portal still exists in the failed transaction, and a cancel during
+ * the Bind leaves the statement behind.
  *
  * @module
  */
@@ -23,6 +23,7 @@ const forms = (sql: string): Forms => ({
   query: query(sql),
   extended: Buffer.concat([
     close('P', name),
+    close('S', name),
     parse(name, sql),
     bindPlain(name, name),
     close('S', name),
