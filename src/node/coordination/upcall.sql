@@ -16,22 +16,26 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET client_min_m
 DECLARE
   secret text := gen_random_uuid()::text;
   yes bigint := hashtextextended(secret, 0);
+  no bigint := yes # 1;
   wait bigint := hashtextextended(secret, 1);
   pause double precision := 0.0001;
+  free boolean;
 BEGIN
   RAISE NOTICE USING MESSAGE = concat_ws(' ', 'ask', yes, wait, question), ERRCODE = '@upcallSqlState@';
+  -- Each lock is acquired and released in one expression, which a cancel cannot interrupt. A lock that stayed with this
+  -- session would block the connection on which the agent responds to all sessions.
   LOOP
-    IF NOT allwrite.raw_pg_try_advisory_lock_shared(yes) THEN RETURN true; END IF;
-    PERFORM pg_advisory_unlock_shared(yes);
-    IF NOT allwrite.raw_pg_try_advisory_lock_shared(yes # 1) THEN RETURN false; END IF;
-    PERFORM pg_advisory_unlock_shared(yes # 1);
-    IF allwrite.raw_pg_try_advisory_lock_shared(wait) THEN
+    free := CASE WHEN allwrite.raw_pg_try_advisory_lock_shared(yes) THEN pg_advisory_unlock_shared(yes) ELSE false END;
+    IF NOT free THEN RETURN true; END IF;
+    free := CASE WHEN allwrite.raw_pg_try_advisory_lock_shared(no) THEN pg_advisory_unlock_shared(no) ELSE false END;
+    IF NOT free THEN RETURN false; END IF;
+    free := CASE WHEN allwrite.raw_pg_try_advisory_lock_shared(wait) THEN pg_advisory_unlock_shared(wait) ELSE false END;
+    IF free THEN
       -- Not answered yet.
-      PERFORM pg_advisory_unlock_shared(wait), pg_sleep(pause);
+      PERFORM pg_sleep(pause);
       pause := least(pause * 1.5, 0.01);
     ELSE
-      PERFORM allwrite.raw_pg_advisory_lock_shared(wait);
-      PERFORM pg_advisory_unlock_shared(wait);
+      free := CASE WHEN allwrite.raw_pg_advisory_lock_shared(wait) IS NOT NULL THEN pg_advisory_unlock_shared(wait) END;
     END IF;
   END LOOP;
 END $$;
