@@ -4,6 +4,7 @@
  * @module
  */
 import { ClientOutput } from '../../../login/client-output.ts'
+import { backendType } from '../../../wire/pgwire/frames.ts'
 
 /**
  * The maximum size of buffered results, in bytes. Beyond it they are sent, and the request is not retried (RULES 13).
@@ -20,6 +21,8 @@ export class BufferedOutput extends ClientOutput {
   #facts: Buffer[] = []
   /** False from `stopBuffering` until the end of the request. */
   mayBuffer = true
+  /** True if the response to the current request contains an error. A client cannot handle a second one. */
+  hasError = false
 
   /** The messages that wait for the next output. */
   #postponed: readonly Buffer[] | undefined
@@ -55,6 +58,7 @@ export class BufferedOutput extends ClientOutput {
   drop(): void {
     this.endRun()
     if (!this.#held) return
+    this.hasError = false
     this.#held = this.#facts
     this.#facts = []
     this.#heldBytes = this.#held.reduce((sum, slice) => sum + slice.length, 0)
@@ -72,6 +76,11 @@ export class BufferedOutput extends ClientOutput {
     this.endRun()
     super.add(message)
     this.flush()
+  }
+
+  override push(message: Buffer): void {
+    this.hasError ||= message[0] === backendType.error
+    super.push(message)
   }
 
   /** Adds a message that stays valid whatever the request's outcome. */

@@ -92,6 +92,7 @@ export const unanswered: Done = { kind: 'done', answered: false }
 export async function runRequest(core: Core, attempt: () => Promise<RequestResult>): Promise<void> {
   core.schemaChange = false
   core.hasLost = false
+  core.out.hasError = false
   const since = performance.now()
   let result: RequestResult
   try {
@@ -122,6 +123,7 @@ async function runAgain(
         (await mayRunAgain(core, result, tries, reservation, since))
       if (again !== true) {
         core.out.release()
+        if (core.out.hasError) return unanswered
         if (again !== false) core.out.push(errorFrame(again))
         else if (result.kind === 'conflict') {
           const call = core.out.mayBuffer ? undefined : core.work.externalCall
