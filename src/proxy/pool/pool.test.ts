@@ -577,3 +577,14 @@ test('an idle client is disconnected, even in a transaction, but a client that w
     { ...expected, untold: false },
   ])
 })
+
+test('if a batch fails at a Close that the pool has added, the client gets the error and can prepare again', async () => {
+  await using fakes = await fakeCluster(1)
+  await using pool = await poolOf(fakes, { nodeConnectionsMax: 1 })
+  await using one = await clientOf(pool)
+  const expected = await one.named('first', 'SELECT 1')
+  fakes.node(1).cancelsNextBatch = true
+  await rejects(one.named('second', 'SELECT 1'), { code: '57014' })
+  equal(await one.named('second', 'SELECT 1'), expected)
+  equal(await one.named('first', 'SELECT 1'), expected)
+})

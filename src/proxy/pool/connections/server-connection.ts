@@ -4,7 +4,7 @@
  *
  * Contract
  * 1. Every message that has a response is registered with its kind, and responses arrive in that order. Responses to
- *    hidden messages never reach the client.
+ *    hidden messages never reach the client, except for an error that makes the server skip the client's messages.
  * 2. `ready` passes each visible ReadyForQuery to the borrower, which is responsible for forwarding it.
  * 3. When the connection ends, the borrower is notified once, and outstanding hidden requests are rejected with {@link
  *    ConnectionLost}.
@@ -62,6 +62,8 @@ export class ConnectionLost extends Error {
 interface Expected {
   readonly kind: ResponseKind
   readonly hidden: InternalResponse | undefined
+  /** True for a hidden message in the borrower's batch. An error in its place is that batch's only error. */
+  readonly showsError?: boolean
   /** Called with true when the response arrives, or with false if the message was skipped after an error. */
   readonly done: ((answered: boolean, description: string | undefined) => void) | undefined
 }
@@ -125,6 +127,8 @@ export class ServerConnection {
   mayBeSeeded = false
   /** The prepared statements by pool-assigned name, oldest first, each with the digest of its description if known. */
   readonly statements = new Map<string, string | undefined>()
+  /** The forgotten statements that still exist, because the server skipped their Close after an error. */
+  readonly #unclosed = new Set<string>()
   /** The object from which the connection's unnamed statement was prepared. */
   unnamed: object | undefined
   readonly sight: VisiblePosition | undefined
@@ -346,7 +350,7 @@ export class ServerConnection {
   prepare(name: string, body: Buffer): Promise<InternalResponse> {
     const hidden = emptyResponse()
     if (name === '') this.unnamed = undefined
-    else if (this.statements.delete(name)) this.#hide('close', close('S', name), hidden)
+    else this.#closeStatement(name, hidden)
     this.#hide('parse', buildParseMessage(name, body), hidden)
     this.#node.add(describe('S', name))
     const answer = this.#promise((done) => this.#expect({ kind: 'describe', hidden, done }), hidden)
@@ -360,15 +364,15 @@ export class ServerConnection {
     this.#hide('bind', bindPlain('', unusedStatementName), emptyResponse())
   }
 
-  /** Closes a pool-named prepared statement. */
+  /** Closes a pool-named prepared statement, as part of the borrower's current or next batch. */
   forget(name: string): void {
-    if (this.statements.delete(name)) this.#hide('close', close('S', name), emptyResponse())
+    this.#closeStatement(name, undefined)
   }
 
   /** Closes all pool-named prepared statements. Call it outside a batch. @throws ConnectionLost */
   async forgetAll(): Promise<void> {
-    for (const name of this.statements.keys()) this.forget(name)
     const hidden = emptyResponse()
+    for (const name of [...this.statements.keys(), ...this.#unclosed]) this.#closeStatement(name, hidden)
     this.#node.add(sync)
     const answer = this.#promise((done) => this.#expect({ kind: 'sync', hidden, done }), hidden)
     this.flush()
@@ -393,6 +397,21 @@ export class ServerConnection {
   onceClosed(call: () => void): void {
     if (this.#node.lost) call()
     else this.#node.socket.once('close', call)
+  }
+
+  /** @param hidden receives an error; if undefined, the borrower does */
+  #closeStatement(name: string, hidden: InternalResponse | undefined): void {
+    const wasUnclosed = this.#unclosed.delete(name)
+    if (!this.statements.delete(name) && !wasUnclosed) return
+    this.#node.add(close('S', name))
+    this.#expect({
+      kind: 'close',
+      hidden: hidden ?? emptyResponse(),
+      showsError: hidden === undefined,
+      done: (answered) => {
+        if (!answered) this.#unclosed.add(name)
+      },
+    })
   }
 
   #hide(kind: ResponseKind, bytes: Buffer, hidden: InternalResponse): void {
@@ -442,7 +461,7 @@ export class ServerConnection {
       default:
     }
     const current = this.#current
-    const hidden = current?.hidden
+    const hidden = kind === type.error && current?.showsError ? undefined : current?.hidden
     this.#partShown = hidden === undefined && current !== undefined
     if (this.#partShown) this.announced = undefined
     if (hidden) this.#keep(hidden, kind, buffer.subarray(start, end), part)
@@ -477,6 +496,7 @@ export class ServerConnection {
   #discarded(tag: string): void {
     if (tag !== 'DISCARD ALL' && tag !== 'DEALLOCATE ALL') return
     this.statements.clear()
+    this.#unclosed.clear()
     this.unnamed = undefined
     if (tag === 'DISCARD ALL') {
       this.applied.clear()

@@ -115,6 +115,8 @@ export class FakeNode {
   script: Script = () => undefined
   /** The script for the pool's control connections. */
   ownScript: Script = () => undefined
+  /** Fails the next batch before its first message, as an agent does if a cancel ends its wait. */
+  cancelsNextBatch = false
   #server = this.#newServer()
   readonly #sockets = new Set<Socket>()
   #serial = 0
@@ -277,6 +279,10 @@ export class FakeSession {
   }
 
   #extended(type: string, frame: Buffer): void {
+    if (this.node.cancelsNextBatch) {
+      this.node.cancelsNextBatch = false
+      return this.#fail('57014', 'canceling statement due to user request')
+    }
     if (type === 'P') {
       const { name, sql } = readParse(frame)
       if (name !== '' && this.statements.has(name))
