@@ -26,6 +26,9 @@ const MiB = 1024 * 1024
 const [buffersMin, buffersMax] = [128, 8192]
 const [maintenanceMin, maintenanceMax] = [64, 1024]
 
+/** A custom setting exists only once it has a value. The agent reads this one with SHOW, which would otherwise fail. */
+const consistencyDefault: Assignment = { name: 'allwrite.consistency', value: 'session' }
+
 /** Returns the machine's memory in bytes, or the container's limit if that is lower. */
 export const machineMemoryBytes = (): number => {
   const limit = process.constrainedMemory()
@@ -65,7 +68,7 @@ export function configure(dataDir: string, settings: readonly Setting[], machine
     '# Written by allwrite at every start and reload. Edit postgresql.conf in the cluster’s data directory instead.',
     "include 'postgresql.conf'",
   ]
-  return writeConfig(join(dataDir, 'allwrite.conf'), header, [...settingsFor(machine), ...own])
+  return writeConfig(join(dataDir, 'allwrite.conf'), header, [...settingsFor(machine), consistencyDefault, ...own])
 }
 
 const lastGoodPath = (dataDir: string): string => join(dataDir, 'allwrite.last-good.conf')

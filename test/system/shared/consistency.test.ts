@@ -108,3 +108,23 @@ test('an invalid value is rejected with PostgreSQL’s error', { skip }, async (
   assert.match(error.hint, /session, cluster, eventual/)
   await client.end()
 })
+
+test(
+  'a session that has never set the level can show it, and can run RESET ALL in a transaction',
+  { skip },
+  async () => {
+    for (const url of [cluster.urlOf(1), cluster.url]) {
+      const client = await connectTo(url)
+      try {
+        await client.query('begin')
+        await client.query('reset all')
+        assert.deepEqual((await client.query('show allwrite.consistency')).rows, [
+          { 'allwrite.consistency': 'session' },
+        ])
+        assert.equal((await client.query('commit')).command, 'COMMIT')
+      } finally {
+        await client.end()
+      }
+    }
+  },
+)
