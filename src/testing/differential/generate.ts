@@ -147,7 +147,7 @@ const addShapes = (draft: Draft, group: string, table: Readonly<Record<string, S
 
 const rowsOf = (draft: Draft, slot: number, client: number | undefined): Rows => {
   const random = draft.random(`rows ${slot}`)
-  const first = 100 + slot * 24
+  const first = 100 + slot * 5 * clientCount
   const some = random.pick([
     `id = ${1 + random.int(12)}`,
     `id % 3 = ${random.int(3)}`,
@@ -162,7 +162,7 @@ const rowsOf = (draft: Draft, slot: number, client: number | undefined): Rows =>
     width,
     some: `id % ${clientCount} = ${client}`,
     fresh: `${first + client}, ${first + count * clientCount - 1}, ${clientCount}`,
-    mixed: `${clientCount + client}, 19, ${clientCount}`,
+    mixed: `${client === 0 ? clientCount : client}, 19, ${clientCount}`,
   }
 }
 

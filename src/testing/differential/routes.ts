@@ -46,8 +46,12 @@ export interface Route extends Generator {
   readonly wasTaken: (evidence: Evidence, step: Step) => boolean
 }
 
-/** The number of clients in a concurrent step. */
-export const clientCount = 4
+/**
+ * The number of clients in a concurrent step. A batch needs three clients on one thread: one whose statement runs, and
+ * two that wait for it. Ten are enough for four threads. A client owns the IDs with one remainder, which a key change
+ * (writes.ts) must preserve, so this number must divide a million.
+ */
+export const clientCount = 10
 
 const times = <T>(count: number, make: (index: number) => readonly T[]): T[] =>
   Array.from({ length: count }, (_, index) => make(index)).flat()
@@ -159,7 +163,7 @@ export const routes: Readonly<Record<string, Route>> = {
       {
         port: random.pick(nodes),
         form: 'concurrent',
-        statements: times(3 * clientCount, (i) => write('concurrent', { client: i % clientCount, among: batchable })),
+        statements: times(1.5 * clientCount, (i) => write('concurrent', { client: i % clientCount, among: batchable })),
       },
     ],
     wasTaken: ({ origins, writingRequests }) => origins.length < writingRequests,
