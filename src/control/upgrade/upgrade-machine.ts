@@ -12,10 +12,10 @@ import { processAlive } from '../../postgres/index.ts'
 import { readLockHolder } from '../data-dir/lock.ts'
 import { requestSupervisor, requestUpgrade } from '../ipc/control-client.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
-import { missingQuorum } from '../machines/quorum.ts'
 import type { ClusterStatus } from '../status.ts'
 import { findRunningProcesses } from '../supervisor/unattended.ts'
 import { replaceOldSupervisor } from './replace-old-supervisor.ts'
+import { requireQuorum } from './require-quorum.ts'
 import { requireCompatibleProcesses } from './running-release.ts'
 import type { Successor } from './successor.ts'
 
@@ -38,9 +38,7 @@ export async function upgradeMachine(
   if (before.state !== 'up' || pid === null)
     throw new AllwriteError('unavailable', 'the cluster is starting or stopping')
   requireCompatibleProcesses(dir, findRunningProcesses(dir))
-  const noQuorum = missingQuorum(before.machines ?? [])
-  if (noQuorum !== undefined)
-    throw new AllwriteError('unavailable', 'cannot restart the journal process without a quorum', { detail: noQuorum })
+  await requireQuorum(() => statusOf(dir, pid), onProgress)
   let logFile: string | undefined
   if (before.release === undefined) logFile = await replaceOldSupervisor(dir, pid, installed, onProgress)
   else {
@@ -53,6 +51,13 @@ export async function upgradeMachine(
   throw new AllwriteError('configuration', 'the supervisor was restarted from another installation', {
     hint: 'Make the service start the installed release, and run "allwrite upgrade" again.',
   })
+}
+
+/** @throws AllwriteError if the supervisor with this PID no longer runs the cluster */
+async function statusOf(dir: string, pid: number): Promise<ClusterStatus> {
+  const status = await requestSupervisor(dir, 'status')
+  if (status?.state === 'up' && status.pid === pid) return status
+  throw new AllwriteError('unavailable', 'the cluster is starting or stopping')
 }
 
 /** Waits for as long as the new supervisor is starting, because that may include installing PostgreSQL or waiting for a quorum. */

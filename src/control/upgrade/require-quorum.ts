@@ -1,0 +1,30 @@
+/**
+ * The check that a machine has a quorum before its upgrade, which restarts the journal process.
+ *
+ * @module
+ */
+import { setTimeout as delay } from 'node:timers/promises'
+import { AllwriteError } from '../../core/errors.ts'
+import type { ProgressCallback } from '../ipc/control-server.ts'
+import { missingQuorum } from '../machines/quorum.ts'
+import type { ClusterStatus } from '../status.ts'
+
+/** One slow poll of etcd looks like a missing quorum until the next poll has ended. Two polls take at most 30 s. */
+const defaultTiming = { waitMsMax: 30_000, everyMs: 500 }
+
+/** @throws AllwriteError if the status shows no quorum for the whole waiting time */
+export async function requireQuorum(
+  readStatus: () => Promise<Pick<ClusterStatus, 'machines'>>,
+  onProgress: ProgressCallback,
+  { waitMsMax, everyMs } = defaultTiming,
+): Promise<void> {
+  const deadline = performance.now() + waitMsMax
+  for (let isFirst = true; ; isFirst = false) {
+    const detail = missingQuorum((await readStatus()).machines ?? [])
+    if (detail === undefined) return
+    if (performance.now() >= deadline)
+      throw new AllwriteError('unavailable', 'cannot restart the journal process without a quorum', { detail })
+    if (isFirst) onProgress('waiting for a quorum')
+    await delay(everyMs)
+  }
+}
