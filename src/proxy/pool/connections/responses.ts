@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { createHash } from 'node:crypto'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { backendCollectedMax, backendRules, backendType, type FrameRules } from '../../../wire/pgwire/frames.ts'
 
@@ -12,14 +13,23 @@ import { backendCollectedMax, backendRules, backendType, type FrameRules } from 
  */
 export type ResponseKind = 'parse' | 'bind' | 'describe' | 'close' | 'execute' | 'sync' | 'query' | 'call'
 
+/** The description of a statement, in a form that is the same on every node. */
+export interface Description {
+  /** A digest of the parameters and columns. */
+  readonly digest: string
+  /** The count and the OIDs of the parameter types, as in a Parse message. A user-defined type is zero. */
+  readonly parameters: Buffer
+  readonly hasUserDefinedType: boolean
+}
+
 /** The result of an internal exchange that the client does not see. */
 export interface InternalResponse {
   error: ErrorFields | undefined
   errorFrame: Buffer | undefined
   /** Columns in text format. */
   readonly rows: (string | null)[][]
-  /** For a Describe, a digest of the parameters and columns. */
-  description: string | undefined
+  /** The response to a Describe. */
+  description: Description | undefined
   /** The status from ReadyForQuery, if the exchange had one. */
   status: number
 }
@@ -96,10 +106,27 @@ export function comparableDescription(frame: Buffer): Buffer {
 }
 
 /** Returns a copy of a ParameterDescription without node-specific OIDs. */
-export function comparableParameters(frame: Buffer): Buffer {
+function comparableParameters(frame: Buffer): Buffer {
   const copy = Buffer.from(frame)
   for (let at = 7; at + 4 <= copy.length; at += 4) if (copy.readUInt32BE(at) >= ownOids) copy.writeUInt32BE(0, at)
   return copy
+}
+
+/** @param result a RowDescription or NoData */
+export function descriptionOf(parameterDescription: Buffer, result: Buffer): Description {
+  const parameters = comparableParameters(parameterDescription).subarray(5)
+  let hasUserDefinedType = !parameters.equals(parameterDescription.subarray(5))
+  const hash = createHash('sha256').update(parameters)
+  if (result[0] === backendType.description) {
+    const columns = comparableDescription(result)
+    forEachColumn(columns, 0, (at) => {
+      // PostgreSQL does not compare the column numbers either.
+      columns.writeUInt16BE(0, at + 4)
+      hasUserDefinedType ||= columns.readUInt32BE(at + 6) === 0
+    })
+    hash.update(columns)
+  }
+  return { digest: hash.digest('base64'), parameters, hasUserDefinedType }
 }
 
 /** A statement name that is never prepared. */

@@ -12,7 +12,6 @@
  * @module
  */
 import type { Socket } from 'node:net'
-import { createHash } from 'node:crypto'
 import { BackendStream } from '../../../wire/pgwire/backend-stream.ts'
 import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
 import { backendType as type, Part } from '../../../wire/pgwire/frames.ts'
@@ -24,6 +23,7 @@ import {
   close,
   describe,
   flush,
+  parse,
   query,
   readParameter,
   readTag,
@@ -35,17 +35,18 @@ import { announcementParameter, parseAnnouncement, type CommitAnnouncement } fro
 import type { Target } from '../../contract.ts'
 import {
   columnsOf,
-  comparableDescription,
-  comparableParameters,
+  descriptionOf,
   responseKindCompletedBy,
   emptyResponse,
   endsWithReady,
   unusedStatementName,
   buildParseMessage,
   responseFrameRules,
+  type Description,
   type ResponseKind,
   type InternalResponse,
 } from './responses.ts'
+import { ExpectedResponses, type Done, type Expected } from './expected-responses.ts'
 import type { VisiblePosition } from './commit-progress.ts'
 
 /** The name of the ParameterStatus report with which an agent signals that a statement may change session state. */
@@ -59,13 +60,13 @@ export class ConnectionLost extends Error {
   }
 }
 
-interface Expected {
-  readonly kind: ResponseKind
-  readonly hidden: InternalResponse | undefined
-  /** True for a hidden message in the borrower's batch. An error in its place is that batch's only error. */
-  readonly showsError?: boolean
-  /** Called with true when the response arrives, or with false if the message was skipped after an error. */
-  readonly done: ((answered: boolean, description: string | undefined) => void) | undefined
+/** A pool-named prepared statement on a connection. */
+export interface StatementCopy {
+  description: Description | undefined
+  /** The only statement that may use it, because the server may have analyzed it under one session's own settings. */
+  owner: object | undefined
+  /** True if it must be prepared again, because an error has left it unknown whether it exists, or with which SQL. */
+  isStale: boolean
 }
 
 const expectedOf = (...kinds: ResponseKind[]): readonly Expected[] =>
@@ -98,6 +99,8 @@ export interface Borrower {
   allocated(report: string): void
   /** Receives the tag of a successful command that drops all prepared statements. */
   discarded(tag: string): void
+  /** Receives the name of a statement that a successful DEALLOCATE has dropped. */
+  deallocated(name: string): void
   /** Called when received data has been processed, the socket has drained, or the connection is lost. */
   wake(): void
 }
@@ -125,10 +128,14 @@ export class ServerConnection {
   hasUnknownSettings = false
   /** The last session may have seeded the random number generator. */
   mayBeSeeded = false
-  /** The prepared statements by pool-assigned name, oldest first, each with the digest of its description if known. */
-  readonly statements = new Map<string, string | undefined>()
-  /** The forgotten statements that still exist, because the server skipped their Close after an error. */
-  readonly #unclosed = new Set<string>()
+  /** The prepared statements by pool-assigned name, oldest first. */
+  readonly statements = new Map<string, StatementCopy>()
+  /** True if the server has run SET or RESET in this transaction, or anything else that may change a setting. */
+  settingsChanged = false
+  /** A portal whose SQL may drop prepared statements. `done` is set if the pool must drop one itself. */
+  deallocating: { readonly portal: string; readonly done: Done | undefined } | undefined
+  /** True if such a portal has been executed, and its outcome may still be outstanding. */
+  hasDeallocated = false
   /** The object from which the connection's unnamed statement was prepared. */
   unnamed: object | undefined
   readonly sight: VisiblePosition | undefined
@@ -171,15 +178,20 @@ export class ServerConnection {
   readonly #onClosed: () => void
   readonly #onBlockingDatabaseCommand: () => void
   readonly #onOldDefaults: (() => void) | undefined
-  #expected: Expected[] = []
-  #head = 0
-  /** True after an error, while messages are skipped until the next Sync. */
-  #skipping = false
+  readonly #expected = new ExpectedResponses()
+  /** True if the borrower has sent a part of a batch, but not its Sync. */
+  #isInBatch = false
+  /** True if the running Query has failed. */
+  #queryFailed = false
+  /** True if the first command tag of the outstanding Query is not for the borrower. */
+  #hidesTag = false
   #parameters: Buffer | undefined
+  /** For each copy that the running request has used, what to do if the request turns out to change settings. */
+  readonly #ifSettingsChange = new Map<StatementCopy, () => void>()
+  #onSettled: (() => void) | undefined
   /** True if the message that is arriving in parts goes to the borrower. */
   #partShown = false
   #rowParts: Buffer[] = []
-  #readyDue = 0
   #clientBlocked = false
   #fencing = false
 
@@ -218,7 +230,10 @@ export class ServerConnection {
     this.#node = new BackendStream(socket, responseFrameRules, {
       frame: (kind, buffer, start, end, part) => this.#frame(kind, buffer, start, end, part),
       reading: () => (reader = this.borrower),
-      read: () => reader?.wake(),
+      read: () => {
+        if (this.#onSettled && (!this.busy || this.copyIn)) this.#onSettled()
+        reader?.wake()
+      },
       closed: () => this.#close(),
     })
     socket.on('drain', () => this.borrower?.wake())
@@ -236,17 +251,22 @@ export class ServerConnection {
 
   /** The number of ReadyForQuery messages that the borrower is waiting for. */
   get readyDue(): number {
-    return this.#readyDue
+    return this.#expected.readyDue
   }
 
   /** True if a response is outstanding. */
   get busy(): boolean {
-    return this.#head < this.#expected.length
+    return this.#expected.current !== undefined
   }
 
   /** True if no request is in progress and no transaction is open. */
   get clean(): boolean {
     return !this.#node.lost && !this.busy && this.status === Status.idle && this.#node.atRest
+  }
+
+  /** The number of pool-named prepared statements that are known to exist. */
+  get statementCount(): number {
+    return [...this.statements.values()].filter(({ isStale }) => !isStale).length
   }
 
   /** True if the socket's write buffer is full. */
@@ -281,15 +301,44 @@ export class ServerConnection {
   }
 
   /** Queues one of the borrower's messages. `kind` is undefined if the message has no response. */
-  forward(kind: ResponseKind | undefined, bytes: Buffer, done?: Expected['done']): void {
+  forward(kind: ResponseKind | undefined, bytes: Buffer, done?: Done): void {
     if (kind === 'query') this.unnamed = undefined
     this.#node.add(bytes)
-    if (kind !== undefined) this.#expect({ kind, hidden: undefined, done })
+    if (kind === undefined) return
+    if (!this.copyIn) this.#isInBatch = !endsWithReady(kind)
+    this.#expect({ kind, hidden: undefined, done })
+  }
+
+  /** Queues a Query for the borrower that begins with another command. The borrower does not see that command's tag. */
+  forwardAfterCommand(command: string, sql: string, done: Done | undefined): void {
+    this.#hidesTag = true
+    this.forward('query', query(`${command}; ${sql}`), (outcome) => {
+      this.#hidesTag = false
+      done?.(outcome)
+    })
+  }
+
+  /** Resolves when the server has responded to all of the batch so far, or expects CopyData. @throws ConnectionLost */
+  async settled(): Promise<void> {
+    if (this.busy && !this.copyIn) {
+      if (this.#isInBatch) this.#node.add(flush)
+      this.flush()
+      await new Promise<void>((resolve) => (this.#onSettled = resolve))
+      this.#onSettled = undefined
+    }
+    if (this.lost) throw new ConnectionLost()
+  }
+
+  /** Calls `call` if the transaction has changed settings, now or by the end of the running request. */
+  ifSettingsChange(copy: StatementCopy, call: () => void): void {
+    if (this.settingsChanged) call()
+    else if (!this.#ifSettingsChange.has(copy)) this.#ifSettingsChange.set(copy, call)
   }
 
   /** Queues a call and its Sync (wire/pgwire/calls.ts). */
   forwardCall(bytes: Buffer, describes: boolean): void {
     this.#node.add(bytes)
+    this.#isInBatch = false
     for (const expected of describes ? describedCall : plainCall) this.#expect(expected)
   }
 
@@ -350,13 +399,27 @@ export class ServerConnection {
   prepare(name: string, body: Buffer): Promise<InternalResponse> {
     const hidden = emptyResponse()
     if (name === '') this.unnamed = undefined
-    else this.#closeStatement(name, hidden)
+    else {
+      this.#closeStatement(name, hidden)
+      this.remember(name, undefined).isStale = true
+    }
     this.#hide('parse', buildParseMessage(name, body), hidden)
     this.#node.add(describe('S', name))
     const answer = this.#promise((done) => this.#expect({ kind: 'describe', hidden, done }), hidden)
     this.#node.add(flush)
     this.flush()
     return answer
+  }
+
+  /** Describes a statement in the borrower's batch, without the borrower seeing it. */
+  describeInternal(name: string, done: Done | undefined): void {
+    this.#hideInBatch('describe', describe('S', name), done)
+  }
+
+  /** Replaces a statement that no session uses, in the borrower's batch. Without `sql`, only closes it. */
+  replaceInternal(name: string, sql?: string): void {
+    this.#hideInBatch('close', close('S', name))
+    if (sql !== undefined) this.#hideInBatch('parse', parse(name, sql))
   }
 
   /** Makes the borrower's batch fail on the server, and hides the resulting error. */
@@ -372,20 +435,25 @@ export class ServerConnection {
   /** Closes all pool-named prepared statements. Call it outside a batch. @throws ConnectionLost */
   async forgetAll(): Promise<void> {
     const hidden = emptyResponse()
-    for (const name of [...this.statements.keys(), ...this.#unclosed]) this.#closeStatement(name, hidden)
+    for (const name of this.statements.keys()) this.#closeStatement(name, hidden)
     this.#node.add(sync)
     const answer = this.#promise((done) => this.#expect({ kind: 'sync', hidden, done }), hidden)
     this.flush()
     await answer
   }
 
-  /** Records a pool-named prepared statement, and evicts the oldest if there are too many. */
-  remember(name: string, description: string | undefined): void {
+  /** Records a new pool-named prepared statement, and evicts the oldest if there are too many. */
+  remember(name: string, description: Description | undefined): StatementCopy {
+    const copy = { description, owner: undefined, isStale: false }
+    // The server skips the statement's Parse too.
+    if (this.#expected.skipping) return copy
     this.statements.delete(name)
-    this.statements.set(name, description)
-    if (this.statements.size <= statementsMax) return
-    const [oldest] = this.statements.keys()
-    if (oldest !== undefined) this.forget(oldest)
+    this.statements.set(name, copy)
+    for (const oldest of this.statements.keys()) {
+      if (this.statements.size <= statementsMax) break
+      this.forget(oldest)
+    }
+    return copy
   }
 
   /** Closes the connection, which rolls back any open transaction. */
@@ -401,15 +469,15 @@ export class ServerConnection {
 
   /** @param hidden receives an error; if undefined, the borrower does */
   #closeStatement(name: string, hidden: InternalResponse | undefined): void {
-    const wasUnclosed = this.#unclosed.delete(name)
-    if (!this.statements.delete(name) && !wasUnclosed) return
+    if (!this.statements.delete(name)) return
     this.#node.add(close('S', name))
     this.#expect({
       kind: 'close',
       hidden: hidden ?? emptyResponse(),
       showsError: hidden === undefined,
-      done: (answered) => {
-        if (!answered) this.#unclosed.add(name)
+      done: (outcome) => {
+        if (outcome !== 'answered')
+          this.statements.set(name, { description: undefined, owner: undefined, isStale: true })
       },
     })
   }
@@ -417,6 +485,11 @@ export class ServerConnection {
   #hide(kind: ResponseKind, bytes: Buffer, hidden: InternalResponse): void {
     this.#node.add(bytes)
     this.#expect({ kind, hidden, done: undefined })
+  }
+
+  #hideInBatch(kind: ResponseKind, bytes: Buffer, done?: Done): void {
+    this.#node.add(bytes)
+    this.#expect({ kind, hidden: emptyResponse(), showsError: true, done })
   }
 
   #promise(send: (done: () => void) => void, hidden: InternalResponse): Promise<InternalResponse> {
@@ -427,16 +500,8 @@ export class ServerConnection {
   }
 
   #expect(expected: Expected): void {
-    if (expected.kind === 'sync') {
-      // The server ignores Sync while it is receiving CopyData.
-      if (this.copyIn) return
-      this.#skipping = false
-    } else if (this.#skipping) {
-      expected.done?.(false, undefined)
-      return
-    }
-    this.#expected.push(expected)
-    if (!expected.hidden && endsWithReady(expected.kind)) this.#readyDue++
+    // The server ignores Sync while it is receiving CopyData.
+    if (expected.kind !== 'sync' || !this.copyIn) this.#expected.add(expected)
   }
 
   #frame(kind: number, buffer: Buffer, start: number, end: number, part: number): void {
@@ -453,7 +518,7 @@ export class ServerConnection {
         this.borrower?.fact(buffer.subarray(start, end))
         return
       case type.notice:
-        if (!this.#current?.hidden) this.borrower?.fact(buffer.subarray(start, end))
+        if (!this.#isInternal) this.borrower?.fact(buffer.subarray(start, end))
         return
       case type.ready:
         this.#ready(buffer[end - 1] ?? 0, buffer, start, end)
@@ -461,6 +526,10 @@ export class ServerConnection {
       default:
     }
     const current = this.#current
+    if (this.#hidesTag && kind === type.complete && current?.kind === 'query' && !current.hidden) {
+      this.#hidesTag = false
+      return
+    }
     const hidden = kind === type.error && current?.showsError ? undefined : current?.hidden
     this.#partShown = hidden === undefined && current !== undefined
     if (this.#partShown) this.announced = undefined
@@ -472,32 +541,39 @@ export class ServerConnection {
   #advance(current: Expected, kind: number, buffer: Buffer, start: number, end: number): void {
     if (kind === type.error) {
       this.copyIn = false
-      if (current.kind !== 'query' && current.kind !== 'call') this.#skip()
+      if (current.kind === 'query' || current.kind === 'call') this.#queryFailed = true
+      else this.#expected.skipToSync()
       return
     }
     if (kind === type.copyIn) {
       this.copyIn = true
-      if (current.kind === 'execute') this.#dropSync()
+      if (current.kind !== 'execute') return
+      this.#expected.dropSync()
+      this.#isInBatch = true
       return
     }
     if (kind === type.complete) {
       this.copyIn = false
-      if (!current.hidden && buffer[start + 5] === discardInitial) this.#discarded(readTag(buffer, start, end))
+      if (!current.hidden && mayChangeSession(buffer, start, end)) this.#completed(readTag(buffer, start, end))
     }
     if (kind === type.parameters) this.#parameters = buffer.subarray(start, end)
     if (responseKindCompletedBy.get(kind) !== current.kind) return
-    this.#head++
+    this.#expected.shift()
+    const parameters = this.#parameters
+    this.#parameters = undefined
     const isAsked = current.hidden !== undefined || current.done !== undefined
-    const description = current.kind === 'describe' && isAsked ? this.#described(buffer, start, end) : undefined
+    const description = parameters && isAsked ? descriptionOf(parameters, buffer.subarray(start, end)) : undefined
     if (current.hidden) current.hidden.description = description
-    current.done?.(true, description)
+    current.done?.('answered', description)
   }
 
-  #discarded(tag: string): void {
+  #completed(tag: string): void {
+    if (tag === 'SET' || tag === 'RESET') this.settingsChanged = true
     if (tag !== 'DISCARD ALL' && tag !== 'DEALLOCATE ALL') return
-    this.statements.clear()
-    this.#unclosed.clear()
-    this.unnamed = undefined
+    // A statement that is later in the batch survives the command.
+    if (this.#expected.outstanding.some(({ kind }) => kind === 'parse'))
+      for (const copy of this.statements.values()) copy.isStale = true
+    else this.statements.clear()
     if (tag === 'DISCARD ALL') {
       this.applied.clear()
       this.sequenceValues = ''
@@ -505,56 +581,27 @@ export class ServerConnection {
     this.borrower?.discarded(tag)
   }
 
-  /** Returns a digest of the ParameterDescription and RowDescription that is the same on every node. */
-  #described(buffer: Buffer, start: number, end: number): string {
-    const hash = createHash('sha256')
-    if (this.#parameters) hash.update(comparableParameters(this.#parameters))
-    this.#parameters = undefined
-    const columns = buffer.subarray(start, end)
-    return hash.update(columns[0] === type.description ? comparableDescription(columns) : columns).digest('base64')
-  }
-
-  /**
-   * Handles an error in an extended-protocol batch. The server does not respond to the messages before the next Sync.
-   */
-  #skip(): void {
-    this.#skipping = true
-    for (let at = this.#head; at < this.#expected.length; at++) {
-      const next = this.#expected[at]
-      if (next?.kind === 'sync') {
-        this.#skipping = false
-        break
-      }
-      this.#head = at + 1
-      next?.done?.(false, undefined)
-    }
-  }
-
-  /** Stops expecting a response to a Sync that was sent before the COPY started, because the server ignored it. */
-  #dropSync(): void {
-    this.#expected.splice(this.#head + 1)
-    this.#readyDue = 0
-  }
-
   #ready(status: number, buffer: Buffer, start: number, end: number): void {
     const current = this.#current
     this.status = status
     this.copyIn = false
     this.announced = undefined
-    this.#skipping = false
+    this.#expected.skipping = false
     if (!current) return
-    this.#head++
-    if (this.#head === this.#expected.length) {
-      this.#expected = []
-      this.#head = 0
+    this.#expected.shift()
+    if (current.hidden) current.hidden.status = status
+    current.done?.(this.#queryFailed ? 'failed' : 'answered')
+    this.#queryFailed = false
+    if (current.hidden) return
+    if (this.#ifSettingsChange.size > 0) {
+      if (this.settingsChanged) for (const call of this.#ifSettingsChange.values()) call()
+      this.#ifSettingsChange.clear()
     }
-    if (current.hidden) {
-      current.hidden.status = status
-      current.done?.(true, undefined)
-    } else {
-      this.#readyDue--
-      this.borrower?.ready(status, buffer, start, end)
+    if (status === Status.idle) {
+      this.settingsChanged = false
+      this.deallocating = undefined
     }
+    this.borrower?.ready(status, buffer, start, end)
   }
 
   #keep(hidden: InternalResponse, kind: number, frame: Buffer, part: number): void {
@@ -577,39 +624,50 @@ export class ServerConnection {
     const [name, value] = readParameter(frame)
     if (name === sessionChangeParameter) {
       // The report of an external call can overtake the responses to earlier, hidden messages.
-      if (this.#current?.hidden && value !== externalCallReport) return
-      this.mayBeSeeded = true
+      if (this.#isInternal && value !== externalCallReport) return
+      this.mayBeSeeded = this.settingsChanged = true
       this.borrower?.touched(value)
     } else if (name === sequenceValuesName) {
       this.sequencesUsed = true
-      if (!this.#current?.hidden) this.borrower?.allocated(value)
+      if (!this.#isInternal) this.borrower?.allocated(value)
     } else if (name === 'allwrite.transactions') this.counted = Number(value)
     else if (name === visibleName) this.visible = Number(value)
     else if (name === positionName) {
       this.visible = Math.max(this.visible, Number(value))
       this.sight?.update(Number(value))
-    } else if (name === announcementParameter) this.announced = parseAnnouncement(value)
-    else if (name === terminatedName) this.terminated = true
+    } else if (name === announcementParameter) {
+      const announced = parseAnnouncement(value)
+      this.announced = announced && { ...announced, answer: this.#expected.shownPartOf(announced.answer) }
+    } else if (name === terminatedName) this.terminated = true
     else if (name === 'allwrite.in_the_way') this.#onBlockingDatabaseCommand()
     else if (name === 'allwrite.old_defaults') this.#onOldDefaults?.()
     else {
       this.reported.set(name, value)
-      if (!this.#current?.hidden) this.borrower?.fact(frame)
+      if (!this.#isInternal) this.borrower?.fact(frame)
     }
   }
 
   get #current(): Expected | undefined {
-    return this.#expected[this.#head]
+    return this.#expected.current
+  }
+
+  /** True if the server is working for the pool. During the borrower's batch, all reports are the borrower's. */
+  get #isInternal(): boolean {
+    return this.#current?.hidden !== undefined && this.#current.showsError !== true
   }
 
   #close(): void {
-    const open = this.#expected.slice(this.#head)
-    this.#expected = []
-    this.#head = 0
-    for (const { hidden, done } of open) if (hidden) done?.(false, undefined)
+    this.#expected.abandon()
+    this.#onSettled?.()
     this.#onClosed()
     this.borrower?.wake()
   }
 }
 
 const discardInitial = 'D'.charCodeAt(0)
+/** The size of the CommandComplete of RESET. */
+const resetBytes = 11
+
+/** A prefilter for the CommandComplete of SET, RESET, DISCARD and DEALLOCATE. */
+const mayChangeSession = (buffer: Buffer, start: number, end: number): boolean =>
+  end - start <= resetBytes || buffer[start + 5] === discardInitial

@@ -393,8 +393,7 @@ async function sendAgain(session: PooledSession, unit: RecordedRequest, open: bo
   if (session.losses > 0) session.server?.markReplay()
   if (session.server) session.router.place(session.server)
   for (const frame of unit.frames) {
-    if (isCopy(frame.type))
-      await until(session, () => session.server?.copyIn === true || answered() || session.server?.readyDue === 0)
+    if (isCopy(frame.type) && !answered()) await session.server?.settled()
     if (isCopy(frame.type) && session.server?.copyIn !== true) continue
     await session.send(frame)
   }

@@ -7,12 +7,25 @@
 import { calledName, describesPortal } from '../../../wire/pgwire/calls.ts'
 import { errorResponse } from '../../../wire/pgwire/errors.ts'
 import { typeByte } from '../../../wire/pgwire/frames.ts'
-import { close, query, readBind, readQuery, readTarget, describe } from '../../../wire/pgwire/messages.ts'
+import { close, readBind, readExecute, readQuery, readTarget, describe } from '../../../wire/pgwire/messages.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { unusedStatementName, buildParseMessage, type ResponseKind } from '../connections/responses.ts'
 import { rollbackPattern } from './transaction-end.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
-import { namedStatement, namePrefix, type SessionState, type Statement } from './state.ts'
+import { afterDeallocating, commandName, deallocatedName, forwardDeallocate, prepareDeallocate } from './deallocate.ts'
+import type { SessionState } from './state.ts'
+import {
+  bodyOfCopy,
+  deallocationBytesMax,
+  hasFixedResult,
+  isCopyOf,
+  isUnderOtherSettings,
+  namedStatement,
+  namePrefix,
+  recordDescription,
+  unnamedStatement,
+  type Statement,
+} from './statement.ts'
 
 export const frontend = {
   bind: typeByte('B'),
@@ -44,22 +57,24 @@ type Forwarding = Forwarded | Promise<Forwarded>
 /** Forwards one message. @throws ConnectionLost */
 export function forward(frame: ClientFrame, state: SessionState, connection: ServerConnection): Forwarding {
   const { bytes, type } = frame
+  if (connection.hasDeallocated) {
+    connection.hasDeallocated = false
+    // The meaning of a statement's name depends on the outcome of the command.
+    if (type !== frontend.sync) return connection.settled().then(() => forward(frame, state, connection))
+  }
   switch (type) {
-    case frontend.query: {
-      // A Query destroys the unnamed statement, even if it fails.
-      state.unnamed = undefined
-      connection.forward('query', renamedDeallocate(bytes, state, connection) ?? bytes)
-      return 'sent'
-    }
+    case frontend.query:
+      return forwardQuery(bytes, state, connection)
     case frontend.parse:
       return forwardParse(bytes, state, connection)
-    case frontend.bind: {
-      const { portal, statement: name } = readBind(bytes)
-      const statement = statementOf(state, name)
-      return afterPreparing(statement ? provide(statement, connection) : 'sent', () => {
-        const serverName = serverNameOf(statement, name)
-        connection.forward('bind', name === '' ? bytes : renamedBind(bytes, portal, name, serverName))
-      })
+    case frontend.bind:
+      return forwardBind(bytes, state, connection)
+    case frontend.execute: {
+      const { deallocating } = connection
+      connection.hasDeallocated = deallocating?.portal === readExecute(bytes)
+      if (connection.hasDeallocated) connection.deallocating = undefined
+      connection.forward('execute', bytes, connection.hasDeallocated ? deallocating?.done : undefined)
+      return 'sent'
     }
     case frontend.describe:
     case frontend.close: {
@@ -83,7 +98,9 @@ export function forward(frame: ClientFrame, state: SessionState, connection: Ser
 export function forwardCall(bytes: Buffer, state: SessionState, connection: ServerConnection): boolean {
   const name = calledName(bytes, 0)
   const statement = statementOf(state, name)
-  if (statement === undefined || !isPrepared(statement, connection)) return false
+  if (statement === undefined || statement.deallocation !== undefined) return false
+  if (connection.deallocating || connection.hasDeallocated || !isPrepared(statement, state, connection)) return false
+  recordUse(statement, state, connection)
   const renamed = name === '' ? bytes : renamedBind(bytes, '', name, statement.serverName)
   connection.forwardCall(renamed, describesPortal(bytes, 0))
   return true
@@ -93,7 +110,6 @@ export function forwardCall(bytes: Buffer, state: SessionState, connection: Serv
 export const lastTypeOf = ({ type, isCall }: ClientFrame): number => (isCall ? frontend.sync : type)
 
 function kindOf(type: number): ResponseKind | undefined {
-  if (type === frontend.execute) return 'execute'
   if (type === frontend.sync) return 'sync'
   if (type === frontend.call) return 'call'
   return undefined
@@ -117,64 +133,136 @@ function afterPreparingNow(ready: Forwarded, send: () => void): Forwarded {
   return ready
 }
 
+function forwardQuery(bytes: Buffer, state: SessionState, connection: ServerConnection): Forwarded {
+  const mayDeallocate = state.statements.size > 0 && bytes.length <= deallocationBytesMax
+  const name = mayDeallocate ? deallocatedName(readQuery(bytes).toString('latin1'), state) : undefined
+  // A Query destroys the unnamed statement, even if it fails.
+  state.unnamed = undefined
+  if (name === undefined) connection.forward('query', bytes)
+  else forwardDeallocate(name, state, connection)
+  return 'sent'
+}
+
 function forwardParse(bytes: Buffer, state: SessionState, connection: ServerConnection): Forwarding {
   const nameEnd = bytes.indexOf(0, 5)
   const name = bytes.toString('latin1', 5, nameEnd)
   const body = bytes.subarray(nameEnd + 1)
   if (name === '') {
-    const statement: Statement = { serverName: '', body, description: undefined }
-    state.unnamed = statement
-    connection.unnamed = statement
-    connection.forward('parse', renamedDeallocateParse(body, state, connection) ?? bytes, (answered) => {
-      if (answered) return
-      if (connection.unnamed === statement) connection.unnamed = undefined
-      if (state.unnamed === statement) state.unnamed = undefined
+    const before = state.unnamed
+    connection.unnamed = state.unnamed = unnamedStatement(body)
+    connection.forward('parse', bytes, (outcome) => {
+      if (outcome === 'answered') return
+      connection.unnamed = undefined
+      state.unnamed = outcome === 'skipped' ? before : undefined
     })
     return 'sent'
   }
   const existing = state.statements.get(name)
   if (existing) {
     // The server must report the duplicate name, so the statement has to exist on this connection.
-    return afterPreparing(provide(existing, connection), () =>
-      connection.forward('parse', buildParseMessage(existing.serverName, body)),
+    return afterPreparing(provide(existing, state, connection, name), () =>
+      connection.forward('parse', buildParseMessage(existing.serverName, body), (outcome) => {
+        // A function has deallocated the statement. Other sessions must not run this SQL under that name.
+        if (outcome !== 'answered') return
+        connection.remember(existing.serverName, undefined).isStale = true
+        state.statements.set(name, namedStatement(state.settings, body))
+      }),
     )
   }
-  const statement = namedStatement(state, body)
+  const statement = namedStatement(state.settings, body)
+  const { serverName } = statement
   state.statements.set(name, statement)
-  // Always prepare again on request, because the existing statement may predate a change to its tables.
-  connection.forget(statement.serverName)
-  connection.remember(statement.serverName, undefined)
-  connection.forward('parse', buildParseMessage(statement.serverName, body), (answered) => {
-    if (answered) return
-    connection.statements.delete(statement.serverName)
-    if (state.statements.get(name) === statement) state.statements.delete(name)
+  // Always prepare again on request, because the existing copy may predate a change to its tables.
+  connection.forget(serverName)
+  const copy = connection.remember(serverName, undefined)
+  connection.ifSettingsChange(copy, () => {
+    statement.isPrivate = true
+    copy.owner = statement
   })
+  connection.forward('parse', buildParseMessage(serverName, body), (outcome) => {
+    if (outcome === 'answered') return
+    copy.isStale = true
+    state.statements.delete(name)
+  })
+  // A client may describe only the first portal, and rely on that description from then on.
+  if (hasFixedResult(statement))
+    connection.describeInternal(serverName, (_, description) => {
+      copy.description = description
+      if (description) recordDescription(statement, description)
+    })
   return 'sent'
 }
 
-/**
- * Ensures that the statement is prepared on the connection. If the client has seen its description, the description
- * here must be the same, as PostgreSQL requires of its own cached plans. Otherwise the client would misread the
- * columns.
- */
-const provide = (statement: Statement, connection: ServerConnection): Forwarding =>
-  isPrepared(statement, connection) ? 'sent' : prepare(statement, connection)
-
-function isPrepared(statement: Statement, { unnamed, statements }: ServerConnection): boolean {
-  const { serverName, description } = statement
-  if (serverName === '') return unnamed === statement
-  return description === undefined ? statements.has(serverName) : statements.get(serverName) === description
+function forwardBind(bytes: Buffer, state: SessionState, connection: ServerConnection): Forwarding {
+  const { portal, statement: name } = readBind(bytes)
+  const statement = statementOf(state, name)
+  if (connection.deallocating?.portal === portal) connection.deallocating = undefined
+  if (statement?.deallocation !== undefined) {
+    const dropped = deallocatedName(statement.deallocation, state)
+    connection.deallocating = {
+      portal,
+      done: dropped === undefined ? undefined : afterDeallocating(dropped, connection),
+    }
+    if (dropped !== undefined) {
+      prepareDeallocate(dropped, state, connection)
+      connection.forward('bind', renamedBind(bytes, portal, name, commandName))
+      return 'sent'
+    }
+  }
+  return afterPreparing(provide(statement, state, connection, name), () => {
+    const serverName = serverNameOf(statement, name)
+    connection.forward('bind', serverName === name ? bytes : renamedBind(bytes, portal, name, serverName))
+  })
 }
 
-async function prepare(statement: Statement, connection: ServerConnection): Promise<Forwarded> {
-  const { serverName, body, description } = statement
-  const answer = await connection.prepare(serverName, body)
-  if (answer.errorFrame) return { errorFrame: answer.errorFrame }
+/**
+ * Ensures that the statement is prepared on the connection. Its description here must be the same, as PostgreSQL
+ * requires of its own cached plans. Otherwise the client would misread the columns.
+ */
+function provide(
+  statement: Statement | undefined,
+  state: SessionState,
+  connection: ServerConnection,
+  name: string,
+): Forwarding {
+  if (statement === undefined) {
+    if (name !== '') return 'sent'
+    // The connection may have another session's unnamed statement.
+    connection.unnamed = undefined
+    connection.replaceInternal('')
+    return 'sent'
+  }
+  if (!isPrepared(statement, state, connection)) return prepare(statement, state, connection)
+  recordUse(statement, state, connection)
+  return 'sent'
+}
+
+function isPrepared(statement: Statement, { settings }: SessionState, connection: ServerConnection): boolean {
+  const { serverName } = statement
+  if (serverName === '') return connection.unnamed === statement
+  return isCopyOf(statement, connection.statements.get(serverName), settings, connection.settingsChanged)
+}
+
+/** Any use can make the server analyze a copy again. Under other settings, the copy is then no longer fit for sharing. */
+function recordUse(statement: Statement, { settings }: SessionState, connection: ServerConnection): void {
+  const copy = statement.dependsOnSettings ? connection.statements.get(statement.serverName) : undefined
+  if (copy === undefined) return
+  if (isUnderOtherSettings(statement, settings)) copy.owner = statement
+  else connection.ifSettingsChange(copy, () => (copy.owner = statement))
+}
+
+async function prepare(statement: Statement, state: SessionState, connection: ServerConnection): Promise<Forwarded> {
+  const { serverName } = statement
+  const { errorFrame, description } = await connection.prepare(serverName, bodyOfCopy(statement))
+  if (errorFrame) return { errorFrame }
   // The server has skipped the messages, because of an earlier error in the batch.
-  if (answer.description === undefined) return 'sent'
+  if (description === undefined) return 'sent'
   if (serverName === '') connection.unnamed = statement
-  else connection.remember(serverName, answer.description)
-  return description === undefined || answer.description === description ? 'sent' : fail(connection)
+  else {
+    connection.remember(serverName, description)
+    recordUse(statement, state, connection)
+  }
+  return (statement.description ?? description).digest === description.digest ? 'sent' : fail(connection)
 }
 
 /** Makes the batch fail on the server too, so that none of it can commit. */
@@ -191,23 +279,27 @@ const planChanged = errorResponse({
 
 function forwardDescribe(name: string, state: SessionState, connection: ServerConnection): Forwarding {
   const statement = statementOf(state, name)
-  return afterPreparing(statement ? provide(statement, connection) : 'sent', () => {
-    const sent = name === '' ? describe('S', '') : describe('S', serverNameOf(statement, name))
-    connection.forward('describe', sent, (answered, description) => {
-      if (!answered || !statement) return
-      statement.description = description
-      if (statement.serverName !== '') connection.remember(statement.serverName, description)
+  return afterPreparing(provide(statement, state, connection, name), () => {
+    const serverName = serverNameOf(statement, name)
+    const copy = connection.statements.get(serverName)
+    connection.forward('describe', describe('S', serverName), (_, description) => {
+      if (!description || !statement) return
+      recordDescription(statement, description)
+      if (copy) copy.description = description
     })
   })
 }
 
 /** Closes a statement for the client. The connection keeps a named statement, because other sessions may use it. */
 function forwardClose(name: string, state: SessionState, connection: ServerConnection): Forwarded {
-  if (name === '') {
-    state.unnamed = undefined
-    connection.unnamed = undefined
-  } else state.statements.delete(name)
-  connection.forward('close', close('S', name === '' ? '' : unusedStatementName))
+  const statement = statementOf(state, name)
+  if (name === '') connection.unnamed = state.unnamed = undefined
+  else state.statements.delete(name)
+  connection.forward('close', close('S', name === '' ? '' : unusedStatementName), (outcome) => {
+    if (outcome === 'answered' || statement === undefined) return
+    if (name === '') state.unnamed = statement
+    else state.statements.set(name, statement)
+  })
   return 'sent'
 }
 
@@ -222,42 +314,6 @@ function renamedBind(bytes: Buffer, portal: string, name: string, serverName: st
   whole.writeUInt32BE(bytes.readUInt32BE(1) + growth, 1)
   bytes.copy(whole, nameStart + serverName.length, nameStart + name.length)
   return whole
-}
-
-const deallocate = /^\s*DEALLOCATE\s+(?:PREPARE\s+)?(?:"([^"]+)"|([A-Za-z_][\w$]*))\s*;?\s*$/i
-/** Longer SQL strings are not checked for DEALLOCATE. */
-const deallocateBytesMax = 200
-
-/**
- * If the SQL deallocates a protocol-level prepared statement, as some drivers do, returns the SQL with the statement's
- * server-side name.
- */
-function deallocated(text: Buffer, state: SessionState, connection: ServerConnection): string | undefined {
-  if (text.length > deallocateBytesMax || state.statements.size === 0) return undefined
-  const [, inQuotes, plain] = deallocate.exec(text.toString('latin1')) ?? []
-  const name = inQuotes ?? plain?.toLowerCase()
-  const statement = name === undefined ? undefined : state.statements.get(name)
-  if (name === undefined || statement === undefined) return undefined
-  state.statements.delete(name)
-  const { serverName } = statement
-  // The statement may not exist on this connection. Prepare a dummy so that the client gets the DEALLOCATE command tag.
-  if (!connection.statements.delete(serverName))
-    connection.runInternal(`PREPARE "${serverName}" AS SELECT 1`).catch(() => undefined)
-  return `DEALLOCATE "${serverName}"`
-}
-
-function renamedDeallocate(bytes: Buffer, state: SessionState, connection: ServerConnection): Buffer | undefined {
-  if (state.statements.size === 0) return undefined
-  const text = deallocated(readQuery(bytes), state, connection)
-  return text === undefined ? undefined : query(text, 'latin1')
-}
-
-function renamedDeallocateParse(body: Buffer, state: SessionState, connection: ServerConnection): Buffer | undefined {
-  const end = body.indexOf(0)
-  const text = deallocated(body.subarray(0, end), state, connection)
-  return text === undefined
-    ? undefined
-    : buildParseMessage('', Buffer.concat([Buffer.from(text, 'latin1'), body.subarray(end)]))
 }
 
 /** Returns true for a message of COPY … FROM STDIN. */

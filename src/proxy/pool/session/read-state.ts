@@ -104,5 +104,5 @@ export async function refreshSessionState(
   restoreApplicationName(state)
   server.hasUnknownSettings = state.hasUnknownSettings
   const prepared = rows.find(([rowKind]) => rowKind === 'prepared')?.[1]
-  if (prepared != null && Number(prepared) < server.statements.size) await server.forgetAll()
+  if (prepared != null && Number(prepared) < server.statementCount) await server.forgetAll()
 }

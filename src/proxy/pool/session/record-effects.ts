@@ -8,7 +8,7 @@ import type { ClientFrame } from '../../../login/client-input.ts'
 import { changesStatements, frontend } from './forward.ts'
 import { isDatabaseDdl } from '../connections/database-presence.ts'
 import type { PooledSession } from './session.ts'
-import { mayAffectSession, mentionsDeallocate, maySetCustom } from './state.ts'
+import { mayAffectSession, maySetCustom } from './state.ts'
 
 /** @returns a promise to await before forwarding the message, if any */
 export function recordFrameEffects(session: PooledSession, { type, bytes }: ClientFrame): Promise<void> | undefined {
@@ -18,7 +18,6 @@ export function recordFrameEffects(session: PooledSession, { type, bytes }: Clie
   if (type !== frontend.query && type !== frontend.parse) return undefined
   const text = bytes.toString('latin1', type === frontend.parse ? bytes.indexOf(0, 5) + 1 : 5)
   if (!mayAffectSession(text)) return undefined
-  if (isRecorded && mentionsDeallocate(text)) session.statementsBefore ??= new Map(state.statements)
   if (maySetCustom(text)) session.texts.add(text)
   const target = session.server?.target
   if (target === undefined || !isDatabaseDdl(text)) return undefined

@@ -109,6 +109,9 @@ function handle(session: PooledSession, frame: ClientFrame): Pending {
     return undefined
   }
   if (isCopy(frame.type)) {
+    // A client may send its data without waiting for the COPY to start.
+    if (session.unit && session.server?.busy && !session.server.copyIn)
+      return session.server.settled().then(() => handle(session, frame))
     // Drop messages left over from a failed COPY, as PostgreSQL does.
     if (session.server?.copyIn !== true || session.unit === undefined) return undefined
   } else if (session.unit === undefined) {

@@ -246,6 +246,11 @@ export class PooledSession implements Borrower {
     discardSessionState(this.state, tag)
   }
 
+  deallocated(name: string): void {
+    this.statementsBefore ??= new Map(this.state.statements)
+    this.state.statements.delete(name)
+  }
+
   ready(status: number, buffer: Buffer, start: number, end: number): void {
     const { server } = this
     if (this.conflicts.isEnd(status)) return

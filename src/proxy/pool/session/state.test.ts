@@ -1,14 +1,6 @@
-import { deepEqual, equal, notEqual } from 'node:assert/strict'
+import { deepEqual, equal } from 'node:assert/strict'
 import { test } from 'node:test'
-import {
-  freshState,
-  updateSessionState,
-  namedStatement,
-  settingChanges,
-  settingHints,
-  splitIdentifiers,
-  stateQuery,
-} from './state.ts'
+import { freshState, updateSessionState, settingChanges, settingHints, splitIdentifiers, stateQuery } from './state.ts'
 
 const context = { user: 'app', readOnly: undefined, filters: [] }
 const role = (name: string, sessionUser = 'app'): string[] => ['role', name, sessionUser]
@@ -88,15 +80,6 @@ test('a seed pins the session even after its marker is deallocated', () => {
   updateSessionState(state, [['p', 'setseed()', null], role('none')], context)
   updateSessionState(state, [role('none')], context)
   deepEqual([...state.pins], ['setseed()'])
-})
-
-test('equal statements share a name under equal settings only', () => {
-  const state = freshState()
-  const other = freshState()
-  const body = Buffer.from('select 1\0\0\0')
-  equal(namedStatement(state, body).serverName, namedStatement(other, body).serverName)
-  other.settings.set('search_path', 's')
-  notEqual(namedStatement(state, body).serverName, namedStatement(other, body).serverName)
 })
 
 test('custom setting names are escaped in the state query', () => {

@@ -5,22 +5,9 @@
  * @module
  */
 import { quoteIdentifier, quoteString } from '../../../core/quote.ts'
-import { createHash } from 'node:crypto'
 import { excludeVariableSets } from '../settings.ts'
 import { SequenceValues } from './sequence-values.ts'
-
-/** A prepared statement of the extended protocol. */
-export interface Statement {
-  /**
-   * The name on server connections, which is the same for equal statements under equal settings. Empty for the unnamed
-   * statement.
-   */
-  readonly serverName: string
-  /** The bytes of its Parse message after the name. */
-  readonly body: Buffer
-  /** A digest of its description, if the client has seen it. */
-  description: string | undefined
-}
+import type { Statement } from './statement.ts'
 
 /** A reason why a session is pinned to its connection. */
 export type PinReason =
@@ -78,23 +65,8 @@ export function restoreApplicationName({ settings, applicationName }: SessionSta
     settings.set('application_name', applicationName)
 }
 
-/** The prefix of every pool-assigned statement name. */
-export const namePrefix = 'allwrite_'
-
-/** @param body the bytes of a Parse message after the name */
-export function namedStatement(state: SessionState, body: Buffer): Statement {
-  const hash = createHash('sha256').update(body)
-  // The same SQL can mean a different statement under other settings, such as search_path or the role.
-  for (const [name, value] of [...state.settings].sort(([one], [other]) => (one < other ? -1 : 1)))
-    if (name !== 'application_name') hash.update(`\0${name}\0${value}`)
-  return { serverName: namePrefix + hash.digest('hex').slice(0, 32), body: Buffer.from(body), description: undefined }
-}
-
 /** A single prefilter. If it returns false, the checks below can be skipped. */
-export const mayAffectSession = (text: string): boolean => /deallocate|set_config|^\s*do\b|database/i.test(text)
-
-/** Returns true if the SQL may drop a prepared statement. */
-export const mentionsDeallocate = (text: string): boolean => /deallocate/i.test(text)
+export const mayAffectSession = (text: string): boolean => /set_config|^\s*do\b|database/i.test(text)
 
 /** Returns true if the SQL may contain the name of a custom setting that it sets. */
 export const maySetCustom = (text: string): boolean => /set_config|^\s*do\b/i.test(text)
@@ -180,11 +152,10 @@ function changedBesides(before: ReadonlyMap<string, string>, after: ReadonlyMap<
 }
 
 /**
- * Applies a successful DISCARD ALL, which clears all state, or DEALLOCATE ALL, which clears the prepared statements.
+ * Applies a successful DISCARD ALL, which clears all state, or DEALLOCATE ALL, which clears the named prepared statements.
  */
 export function discardSessionState(state: SessionState, tag: string): void {
   state.statements = new Map()
-  state.unnamed = undefined
   if (tag !== 'DISCARD ALL') return
   state.settings = new Map()
   state.pins = new Set()
