@@ -87,11 +87,7 @@ const reservationHooks = (
     if (statement?.kind !== 'write') return false
     const { state, work } = session
     if (state !== 'explicit') return retrying && statement.rowAccess?.copy !== undefined
-    return predictor.isCandidate(
-      statement,
-      session,
-      declared === work || work.begin.toUpperCase().includes('SERIALIZABLE'),
-    )
+    return predictor.isCandidate(statement, session, declared === work || work.modes.isolation === 'serializable')
   }
 
   /** Qualifies the names that several schemas have, so that one tenant's reservation does not delay the others. */

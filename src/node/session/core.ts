@@ -51,7 +51,8 @@ import { RequestPlacement } from './transaction/placement.ts'
 import { ProvenCode } from './transaction/proven-code.ts'
 import { SchemaVersionCheck } from './transaction/schema-version-check.ts'
 import { guardName } from '../statement/settings/read-only-guard.ts'
-import type { Plan } from '../statement/plan.ts'
+import type { TransactionModes } from '../statement/contract.ts'
+import { beginText } from '../statement/transaction.ts'
 import {
   eventOfStatus,
   initialEffects,
@@ -95,7 +96,7 @@ export class Core implements Participant, SessionHandle {
   readonly names = new StatementNames()
   #state: TransactionState = 'idle'
   readonly #status: SharedStatus
-  work: TransactionEffects = initialEffects('BEGIN READ WRITE')
+  work: TransactionEffects = initialEffects()
   /** A conflict that has not been reported to the client yet. Its transaction has already failed. */
   pendingConflict: Conflict | undefined
   /** An error that prevents the next request from running. It is reported to the client once. */
@@ -260,7 +261,7 @@ export class Core implements Participant, SessionHandle {
     const keep = this.names.unnamedLive
     for (let tries = 0; tries < triesMax; tries++) {
       const [, failed] = await Promise.all([
-        this.raw(encodeAgentStatement(this.work.begin, keep), essentialRoundTrip),
+        this.raw(encodeAgentStatement(beginText(this.work.modes), keep), essentialRoundTrip),
         this.raw(encodeAgentStatement(failTransaction, keep), essentialRoundTrip),
       ])
       // The client's own cancel, or its statement_timeout, may have hit the BEGIN.
@@ -393,9 +394,9 @@ export class Core implements Participant, SessionHandle {
     return this.state === 'idle' ? undefined : this.work.early
   }
 
-  /** Records that the client began a transaction with this statement. */
-  began(text: string): void {
-    this.work = initialEffects(text)
+  /** Records the start of a transaction. @param modes those that AND CHAIN passes on; otherwise the session's default */
+  began(modes: TransactionModes = { readOnly: this.readOnlySetting.value }): void {
+    this.work = initialEffects(modes)
   }
 
   /**
@@ -404,7 +405,7 @@ export class Core implements Participant, SessionHandle {
    */
   sendImplicitBegin(): Promise<RoundTripResult> {
     const begin = this.readOnlySetting.value ? 'BEGIN READ ONLY' : 'BEGIN READ WRITE'
-    this.work = initialEffects(begin)
+    this.began()
     this.recordEarlyPosition()
     this.follow('openedImplicit')
     return this.exchange(encodeAgentStatement(begin, this.names.unnamedLive), hiddenRoundTrip)
@@ -419,7 +420,7 @@ export class Core implements Participant, SessionHandle {
    */
   async reopenImplicitIfCancelled(last: RoundTripResult): Promise<RoundTripResult> {
     if (last.status !== Status.idle) return last
-    const { status } = await this.runEssential(this.work.begin)
+    const { status } = await this.runEssential(beginText(this.work.modes))
     return { ...last, status }
   }
 
@@ -445,12 +446,6 @@ export class Core implements Participant, SessionHandle {
     // Until the conflict is reported, the client must see its transaction as open.
     this.out.push(readyFrames[this.pendingConflict ? 'explicit' : this.state])
     this.out.flush()
-  }
-
-  /** Updates the client's requested read-only setting after a plan has succeeded. */
-  updateReadOnlySetting({ readOnlyEffect }: Plan): void {
-    if (readOnlyEffect?.kind === 'set')
-      this.readOnlySetting.set(readOnlyEffect.value, readOnlyEffect.local, this.state !== 'idle')
   }
 
   /** Records that the next statement may change session state, and reports that to the pool if the client is one. */

@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict'
 import { describe, test } from 'node:test'
 import { createStatementClassifier } from './classifier.ts'
+import { sentText } from './sent-text.ts'
 import { fixtureContext, createTestClassifier } from './testing/fixtures.ts'
 import { statementRules } from '../features.ts'
 
@@ -295,7 +296,7 @@ test('BEGIN gets an explicit access mode and keeps the modes that the client gav
       'BEGIN ISOLATION LEVEL REPEATABLE READ, READ WRITE, DEFERRABLE',
     'start transaction not deferrable read only': 'START TRANSACTION READ ONLY, NOT DEFERRABLE',
   }
-  for (const [text, sent] of Object.entries(cases)) assert.equal(one(text).text, sent)
+  for (const [text, sent] of Object.entries(cases)) assert.equal(sentText(one(text), text, false), sent)
 })
 
 test('a multi-statement Query is split, and each statement is classified separately (RULES 4)', () => {
@@ -309,7 +310,7 @@ test('a multi-statement Query is split, and each statement is classified separat
       ['write', "select set_config('default_transaction_read_only','off',false)", 0],
       ['commit', 'commit', place('commit')],
       ['write', 'select f()', place('select f')],
-      ['begin', 'BEGIN READ WRITE', place('begin')],
+      ['begin', 'begin read write', place('begin')],
     ],
   )
 })

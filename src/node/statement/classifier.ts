@@ -165,8 +165,7 @@ const oneWord = /^[ \t\r\n]*(begin|commit|end|rollback|abort)[ \t\r\n]*;?[ \t\r\
 function wordStatement(text: string): ClassifiedQuery | undefined {
   const word = oneWord.exec(text)?.[1]?.toLowerCase()
   if (word === undefined) return undefined
-  if (word === 'begin')
-    return single({ kind: 'begin', text: 'BEGIN READ WRITE', tag: 'BEGIN', offset: 0, readOnly: false })
+  if (word === 'begin') return single({ kind: 'begin', text, tag: 'BEGIN', offset: 0, modes: {} })
   if (word === 'commit' || word === 'end')
     return single({ kind: 'commit', text, tag: 'COMMIT', offset: 0, chain: false })
   return single({ kind: 'rollback', text, tag: 'ROLLBACK', offset: 0, chain: false })

@@ -124,9 +124,8 @@ export interface InvalidStatement extends Common {
 
 export interface BeginStatement extends Common {
   readonly kind: 'begin'
-  readonly readOnly: boolean
-  readonly isolation?: Isolation
-  readonly deferrable?: boolean
+  /** The modes that the client has specified. */
+  readonly modes: TransactionModes
 }
 
 export interface EndStatement extends Common {

@@ -4,17 +4,19 @@
  * @module
  */
 import { unreachable } from '../../core/errors.ts'
-import type { BeginStatement, ClassifiedStatement } from './contract.ts'
+import type { ClassifiedStatement } from './contract.ts'
 import { guardText } from './settings/read-only-guard.ts'
+import { beginText } from './transaction.ts'
 
 /**
  * @param whole the client's SQL string, which contains only this statement
- * @param readOnly the client's default for transactions that specify no access mode
+ * @param readOnly the access mode to add to a BEGIN that specifies none, which would otherwise inherit the read-only
+ * guard. Undefined if a transaction is open: that BEGIN must leave its mode unchanged.
  */
-export function sentText(statement: ClassifiedStatement, whole: string, readOnly: boolean): string {
+export function sentText(statement: ClassifiedStatement, whole: string, readOnly: boolean | undefined): string {
   switch (statement.kind) {
     case 'begin':
-      return beginText(statement, whole, readOnly)
+      return beginText(readOnly === undefined ? statement.modes : { readOnly, ...statement.modes }, statement.tag)
     case 'guard_setting':
       return guardText(statement)
     case 'write':
@@ -48,13 +50,4 @@ function isWhole(text: string, whole: string): boolean {
   if (text === whole) return true
   const start = whole.indexOf(text)
   return start >= 0 && /^[\s;]*$/.test(whole.slice(0, start)) && /^[\s;]*$/.test(whole.slice(start + text.length))
-}
-
-/**
- * Returns a BEGIN whose explicit access mode follows the client's requested default. `written` is the client's SQL,
- * which may specify READ WRITE.
- */
-export function beginText(statement: BeginStatement, written: string, readOnly: boolean): string {
-  if (!readOnly || statement.readOnly || /read\s+write/i.test(written)) return statement.text
-  return statement.text.replace('READ WRITE', 'READ ONLY')
 }

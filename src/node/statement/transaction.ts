@@ -1,6 +1,5 @@
 /**
- * Classifies transaction statements. BEGIN is rewritten with an explicit access mode, because the backend defaults to
- * read-only (the guard) while the client expects read-write unless it has set otherwise.
+ * Classifies transaction statements. Their modes are read from the parse tree and can be written back as SQL.
  *
  * @module
  */
@@ -33,7 +32,8 @@ export function transactionModes(options: unknown): TransactionModes {
   return modes
 }
 
-function isIsolation(word: string): word is Isolation {
+/** Returns true for the name of an isolation level in lower case. */
+export function isIsolation(word: string): word is Isolation {
   return (
     word === 'read uncommitted' || word === 'read committed' || word === 'repeatable read' || word === 'serializable'
   )
@@ -48,6 +48,9 @@ export function modesText(modes: TransactionModes): string {
   return parts.join(', ')
 }
 
+/** Returns the SQL of a BEGIN or START TRANSACTION with these modes. */
+export const beginText = (modes: TransactionModes, tag = 'BEGIN'): string => `${tag} ${modesText(modes)}`.trimEnd()
+
 /** Classifies a TransactionStmt. `source` is its SQL. */
 export function classifyTransaction(body: Tree, source: string, offset: number): ClassifiedStatement {
   const name = text(body['savepoint_name']) ?? ''
@@ -56,9 +59,7 @@ export function classifyTransaction(body: Tree, source: string, offset: number):
     case 'TRANS_STMT_BEGIN':
     case 'TRANS_STMT_START': {
       const tag = body['kind'] === 'TRANS_STMT_START' ? 'START TRANSACTION' : 'BEGIN'
-      const modes = transactionModes(body['options'])
-      const readOnly = modes.readOnly ?? false
-      return { kind: 'begin', text: `${tag} ${modesText({ ...modes, readOnly })}`, tag, offset, ...modes, readOnly }
+      return { kind: 'begin', text: source, tag, offset, modes: transactionModes(body['options']) }
     }
     case 'TRANS_STMT_COMMIT':
       return { kind: 'commit', text: source, tag: 'COMMIT', offset, chain }

@@ -88,7 +88,7 @@ const optionsOf = (
     pidOffset: options.pidOffset,
     keys: start.keys,
     binding: start.reader ? 'reader' : start.stay && 'pinned',
-    classify: start.reader ? (text, facts) => restrictForReader(classify(text, facts), text) : classify,
+    classify: start.reader ? (text, facts) => restrictForReader(classify(text, facts)) : classify,
     catalogState: () => classifier.state,
     hasCodedTypes: () => classifier.hasCodedTypes,
     settingsVersion: view.settingsVersion,

@@ -33,7 +33,7 @@ const mayBeCrossNodeViolation = ({ work }: SessionHandle, { sqlState, constraint
   work.early !== undefined &&
   work.savepoints.length === 0 &&
   // Rows that a SERIALIZABLE transaction has read count as locked.
-  (work.mayLock || work.begin.includes('SERIALIZABLE'))
+  (work.mayLock || work.modes.isolation === 'serializable')
 
 /**
  * Returns the error frame for the client: a serialization failure if another node took the key, and otherwise the

@@ -19,18 +19,23 @@ interface Forms {
   readonly extended: Buffer
 }
 
+/**
+ * Returns the extended-protocol messages that run `sql`, without a Sync. Each has one completion message as its
+ * response, if the statement returns no rows.
+ */
+export const agentStatementMessages = (sql: string): Buffer[] => [
+  close('P', name),
+  close('S', name),
+  parse(name, sql),
+  bindPlain(name, name),
+  close('S', name),
+  execute(name),
+  close('P', name),
+]
+
 const forms = (sql: string): Forms => ({
   query: query(sql),
-  extended: Buffer.concat([
-    close('P', name),
-    close('S', name),
-    parse(name, sql),
-    bindPlain(name, name),
-    close('S', name),
-    execute(name),
-    close('P', name),
-    sync,
-  ]),
+  extended: Buffer.concat([...agentStatementMessages(sql), sync]),
 })
 
 const common = new Map<string, Forms>(

@@ -171,7 +171,7 @@ export class BatchTransaction {
     const committing = waitForLocalCommits(core.options.nodeApi)
     if (committing) await committing
     core.beginRequest()
-    core.work = initialEffects('BEGIN READ WRITE')
+    core.work = initialEffects()
     core.work.batched = true
     core.recordEarlyPosition()
     core.follow('openedImplicit')

@@ -259,7 +259,7 @@ class Procedure implements ProcedureEnd {
   #begin(early: Position): void {
     const core = this.#core
     core.work = {
-      ...initialEffects('BEGIN READ WRITE'),
+      ...initialEffects(),
       early,
       since: core.options.nodeApi.walPassed(),
       mayHaveUndecodedWrites: true,

@@ -320,7 +320,10 @@ class BatchRequest extends Execution {
   }
 
   protected runNow(plan: Plan): Promise<Step> {
-    this.#segment.execute(this.#bytes, plan)
+    // A BEGIN was prepared to start a transaction with the default access mode of that time, which may not apply now.
+    const sql = plan.kind === 'begin' ? sentText(plan.statement, '', this.defaultReadOnly) : undefined
+    if (sql === undefined || sql === plan.statement?.text) this.#segment.execute(this.#bytes, plan)
+    else this.#segment.executeInstead(sql, plan)
     return this.#send(false)
   }
 

@@ -5,9 +5,11 @@
  * @module
  */
 import { joinBytesMax } from '../../../wire/direct-io.ts'
-import { backendType } from '../../../wire/pgwire/frames.ts'
+import { backendType, typeByte } from '../../../wire/pgwire/frames.ts'
 import { sync } from '../../../wire/pgwire/messages.ts'
+import { agentStatementMessages } from '../backend/agent-statements.ts'
 import type { Core } from '../core.ts'
+import { recordSuccess } from '../transaction/effects.ts'
 import { reportPendingError } from '../transaction/executor.ts'
 import { rewriteResponse } from './response-rewriting.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
@@ -17,8 +19,13 @@ import type { Plan } from '../../statement/plan.ts'
 export type Expected =
   | { readonly kind: 'parse'; readonly name: string; readonly statement: ClassifiedStatement }
   | { readonly kind: 'bind' }
+  /** The response to one of the agent's messages. */
+  | { readonly kind: 'hidden' }
   | { readonly kind: 'close'; readonly statementName: string | undefined }
   | { readonly kind: 'execute'; readonly plan: Plan }
+
+const executeType = typeByte('E')
+const nothing = Buffer.alloc(0)
 
 export class Segment {
   readonly #slices: Buffer[] = []
@@ -53,6 +60,14 @@ export class Segment {
   execute(bytes: Buffer, plan: Plan): void {
     this.runs.push(plan)
     this.push(bytes, { kind: 'execute', plan })
+  }
+
+  /** Runs `sql` in place of the plan's portal. The client receives only the response to the Execute. */
+  executeInstead(sql: string, plan: Plan): void {
+    for (const message of agentStatementMessages(sql)) {
+      if (message[0] === executeType) this.execute(message, plan)
+      else this.push(message, { kind: 'hidden' })
+    }
   }
 
   push(bytes: Buffer, expected?: Expected): void {
@@ -100,7 +115,7 @@ export class Segment {
       if (kind === backendType.row) return instead
       next++
       if (item) this.#completed(core, item, shown)
-      return instead
+      return item?.kind === 'hidden' ? nothing : instead
     }
   }
 
@@ -112,7 +127,7 @@ export class Segment {
       if (!shown) this.unseen.push(item.name)
     } else if (item.kind === 'close') {
       if (item.statementName !== undefined) core.names.forget(item.statementName)
-    } else if (item.kind === 'execute') core.updateReadOnlySetting(item.plan)
+    } else if (item.kind === 'execute') recordSuccess(core, item.plan)
   }
 }
 

@@ -26,7 +26,7 @@ import {
   type Steps,
 } from '../transaction/executor.ts'
 import { waitForLockPosition } from '../transaction/locking-statements.ts'
-import { recordEffects } from '../transaction/effects.ts'
+import { recordEffects, recordSuccess } from '../transaction/effects.ts'
 import { decodeAndClassify } from './decode-sql.ts'
 import { answered, runRequest, unanswered, requestBytesMax, type RequestResult } from '../transaction/retry.ts'
 import {
@@ -40,9 +40,9 @@ import {
 import type { SessionBatching } from '../batching/session.ts'
 import { exchangeSingle } from '../backend/single-statement.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
-import { planOf, type BeginPlan, type EndPlan, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
+import { planOf, type EndPlan, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
 import { isPoolQuery } from '../../statement/read-only-proof.ts'
-import { beginText, sentText } from '../../statement/sent-text.ts'
+import { sentText } from '../../statement/sent-text.ts'
 import type { ProcedureRunner } from '../procedures/runner.ts'
 
 /** Runs one Query, up to its ReadyForQuery. */
@@ -105,7 +105,7 @@ class QueryRequest extends Execution {
       const plan = this.#plans[this.#index]
       assert(plan, 'the index must refer to a plan of this request')
       if (core.guardBroken) await core.restoreGuard()
-      const step = this.execute(plan.kind === 'begin' ? this.#asRequested(plan) : plan)
+      const step = this.execute(plan)
       const stop = step && (await step)
       if (stop) return stop
     }
@@ -115,15 +115,6 @@ class QueryRequest extends Execution {
     }
     if (this.#complete) core.out.push(this.#complete)
     return unanswered
-  }
-
-  /** Adds the client's requested access mode to a BEGIN that does not specify one. */
-  #asRequested(plan: BeginPlan): BeginPlan {
-    const { statement } = plan
-    return {
-      ...plan,
-      statement: { ...statement, text: beginText(statement, this.#whole, this.core.readOnlySetting.value) },
-    }
   }
 
   protected get inImplicit(): boolean {
@@ -182,8 +173,8 @@ class QueryRequest extends Execution {
   #succeeded(plan: Plan, answer: RoundTripResult, last: boolean): Steps {
     const { core } = this
     core.followStatus(answer)
+    recordSuccess(core, plan)
     if (answer.readyShown) return answered
-    core.updateReadOnlySetting(plan)
     const complete = (): undefined => {
       if (last && core.state === 'implicit') this.#complete = answer.complete
       else if (answer.complete) core.out.push(answer.complete)
@@ -201,8 +192,7 @@ class QueryRequest extends Execution {
     const { core, alone } = this
     const { statement } = plan
     assert(statement, 'the plan must have a classified statement')
-    const text =
-      plan.kind === 'begin' ? statement.text : sentText(statement, this.#textOf(statement), core.readOnlySetting.value)
+    const text = sentText(statement, this.#textOf(statement), this.defaultReadOnly)
     const asItCame = alone && text === this.#whole
     const bytes = asItCame ? this.#frame.bytes : query(text, core.encoding)
     const offset = asItCame ? 0 : statement.offset

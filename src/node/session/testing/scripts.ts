@@ -35,6 +35,23 @@ const raw = (until: string, count: number, ...send: Buffer[]): Step[] => [{ send
 /** Returns the extended-protocol messages for one statement, without a Sync. */
 export const run = (sql: string): Buffer[] => [parse('', sql), bindPlain('', ''), describeMessage('P', ''), execute('')]
 
+const modes = "select current_setting('transaction_read_only'), current_setting('transaction_isolation')"
+
+/**
+ * Returns one script for each way of sending the statements: separately or together, in either protocol. An empty string
+ * ends a request. A COMMIT follows each case.
+ */
+function inEveryFraming(name: string, cases: readonly (readonly string[])[]): Record<string, Step[]> {
+  const requests = cases.flatMap((statements) => [...statements.join(';').split(';;'), 'commit'])
+  const statements = requests.flatMap((request) => request.split(';'))
+  return {
+    [`${name}, in separate queries`]: q(...statements),
+    [`${name}, in one query`]: q(...requests),
+    [`${name}, in separate batches`]: statements.flatMap((sql) => x(...run(sql), sync)),
+    [`${name}, in one batch`]: requests.flatMap((request) => x(...request.split(';').flatMap(run), sync)),
+  }
+}
+
 export const scripts: Readonly<Record<string, Step[]>> = {
   'reads and writes': q(
     'select 1',
@@ -366,6 +383,49 @@ export const scripts: Readonly<Record<string, Step[]>> = {
     ...x(...run('show default_transaction_read_only'), ...run('set default_transaction_read_only = on'), sync),
     ...x(...run('show default_transaction_read_only'), sync),
     ...x(...run('insert into t values (108)'), sync),
+  ],
+  ...inEveryFraming('a redundant BEGIN changes only the modes that it specifies', [
+    ['begin read only', 'begin', modes, 'insert into t values (500)'],
+    ['begin read only', 'select 1', 'start transaction', modes],
+    ['begin', 'set transaction read only', 'begin', 'insert into t values (501)'],
+    ['begin read only', 'begin read write', 'insert into t values (502)'],
+    ['begin', 'begin isolation level repeatable read, read only', 'begin', modes],
+    ['begin read only', 'select 1', 'begin read write'],
+    ['begin read only', 'savepoint s', 'begin', modes],
+    ['begin read only', 'commit and chain', 'begin', modes],
+    ['set default_transaction_read_only = on'],
+    ['begin read write', 'begin', 'insert into t values (504)'],
+    ['begin /* read write */', modes],
+    ['begin', modes, 'commit', 'begin read write', modes],
+  ]),
+  ...inEveryFraming('AND CHAIN passes on the modes, also after an error', [
+    ['begin', 'select 1/0', '', 'rollback and chain', modes, 'insert into t values (510)'],
+    ['begin isolation level serializable, read only', 'select 1/0', '', 'commit and chain', modes],
+    ['begin read only', 'commit and chain', 'select 1/0', '', 'rollback and chain', modes],
+    ['begin read only', 'savepoint s', 'select 1/0', '', 'rollback and chain', modes],
+    ['begin read only', 'savepoint s', 'release nope', '', 'rollback and chain', modes],
+    ['begin', 'savepoint s', 'begin read only', 'savepoint u', 'select 1/0', '', 'rollback and chain', modes],
+    ['begin', 'savepoint s', 'set transaction read only', 'select 1/0', '', 'rollback and chain', modes],
+    [
+      'begin',
+      'set transaction_isolation = serializable',
+      'commit and chain',
+      'select 1/0',
+      '',
+      'abort and chain',
+      modes,
+    ],
+  ]),
+  'a prepared BEGIN follows the default access mode at the time of its execution': [
+    ...x(parse('b', 'begin'), sync),
+    ...q('set default_transaction_read_only = on'),
+    ...x(parse('c', 'begin'), bindPlain('', 'b'), execute(''), ...run(modes), ...run('commit'), sync),
+    ...q('set default_transaction_read_only = off'),
+    ...x(bindPlain('', 'c'), execute(''), ...run(modes), ...run('commit'), sync),
+    ...q('begin read only'),
+    ...x(bindPlain('', 'b'), execute(''), ...run('insert into t values (520)'), sync),
+    ...x(bindPlain('', 'b'), execute(''), sync),
+    ...q('rollback'),
   ],
   'extended: flush': [
     ...raw('n', 1, parse('f', 'insert into t values (110)'), describeMessage('S', 'f'), flush),

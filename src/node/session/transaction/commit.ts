@@ -25,14 +25,9 @@ import { waitForLocalCommits, type Batch, type Conflict, type Outcome, type Subm
 import { encodeAgentStatement } from '../backend/agent-statements.ts'
 import { reportCommit, reportSequenceValues } from '../protocol/pool-reports.ts'
 import type { Core } from '../core.ts'
-import {
-  initialEffects,
-  TransactionAborted,
-  type Captured,
-  type EndResult,
-  type Failure,
-  type TransactionEffects,
-} from './state.ts'
+import type { TransactionModes } from '../../statement/contract.ts'
+import { beginText } from '../../statement/transaction.ts'
+import { TransactionAborted, type Captured, type EndResult, type Failure, type TransactionEffects } from './state.ts'
 import { firstResult } from '../../util/hooks.ts'
 
 /** The SQLSTATE of a call that follows a failed one. */
@@ -404,9 +399,9 @@ export class TransactionCommitter {
 
   #callCapture(nonce: string): Promise<RoundTripResult> {
     const core = this.#core
-    const { mayLock, mayHaveUndecodedWrites, sessionState, begin } = core.work
+    const { mayLock, mayHaveUndecodedWrites, sessionState, modes } = core.work
     // A BEGIN that names an isolation level may be SERIALIZABLE, and the capture call must then report the reads.
-    const isPlain = !mayLock && !mayHaveUndecodedWrites && !sessionState && !begin.includes('ISOLATION')
+    const isPlain = !mayLock && !mayHaveUndecodedWrites && !sessionState && modes.isolation === undefined
     if (isPlain && core.settings.current !== undefined) return captureFast(core, nonce, core.settings.current.context)
     if (!mayLock) return core.call('capture', [nonce])
     return captureWithRowLocks(core, nonce)
@@ -431,7 +426,7 @@ export class TransactionCommitter {
   /** Handles the response to the COMMIT of a transaction that was not submitted. */
   async #endedUnwritten(answer: RoundTripResult): Promise<EndResult> {
     const core = this.#core
-    const { begin } = core.work
+    const { modes } = core.work
     if (answer.error || answer.tag !== 'COMMIT') {
       if (core.aborting) throw new TransactionAborted()
       // A COMMIT that is cancelled before it starts leaves its transaction open.
@@ -444,18 +439,18 @@ export class TransactionCommitter {
     core.readOnlySetting.ended(true)
     if (late) await core.aborted()
     core.follow('ended')
-    if (answer.status === Status.open) await this.#openChained(begin, !late)
+    if (answer.status === Status.open) await this.#openChained(modes, !late)
     return undefined
   }
 
   /** Opens the transaction that AND CHAIN requests. @param here true if the server has already opened it */
-  async #openChained(begin: string, here: boolean): Promise<void> {
+  async #openChained(modes: TransactionModes, here: boolean): Promise<void> {
     const core = this.#core
     if (!here) {
-      const { status } = await core.runEssential(begin)
+      const { status } = await core.runEssential(beginText(modes))
       if (status !== Status.open) throw new AllwriteError('internal', 'could not open the chained transaction')
     }
-    core.work = initialEffects(begin)
+    core.began(modes)
     core.follow('T')
   }
 
@@ -527,7 +522,7 @@ export class TransactionCommitter {
       core.readOnlySetting.ended(true)
       core.follow('ended')
       if (!here) core.stateLost = core.bruteForce.killedFor !== undefined || (await this.#lostState(work))
-      if (chain && !core.channel.lost && !core.stateLost) await this.#openChained(work.begin, here)
+      if (chain && !core.channel.lost && !core.stateLost) await this.#openChained(work.modes, here)
       // Query the settings outside a transaction, which an error would abort. The result is not awaited.
       else if (core.settings.due) core.settings.refresh().catch(() => undefined)
       return undefined

@@ -1,5 +1,5 @@
 /**
- * Records a plan's possible effects before it runs. They are needed when the transaction ends, by the pool, and for the
+ * Records a plan's effects, most of them before it runs. They are needed when the transaction ends, by the pool, and for the
  * session's cached state.
  *
  * @module
@@ -15,13 +15,13 @@ import { isJournaled, type Changes, type Plan } from '../../statement/plan.ts'
 import { hasCodedParameters, isStillReadOnly } from '../protocol/bound-statement.ts'
 import { reclassify } from '../protocol/decode-sql.ts'
 import { recordAllocation } from './proven-code.ts'
+import type { TransactionEffects } from './state.ts'
 
 const cursorCommands: ReadonlySet<string> = new Set(['FETCH', 'MOVE', 'CLOSE CURSOR', 'CLOSE CURSOR ALL'])
 
 export function recordEffects(core: Core, plan: Plan): void {
   const { changes, statement } = plan
   if (isJournaled(plan)) core.work.journaled = true
-  if (plan.kind === 'savepoint') core.work.savepoints = savepointsAfter(core.work.savepoints, plan.statement)
   // A failed statement may have paused the transaction's streaming, which `unseen_writes()` resumes.
   if (statement?.kind === 'rollback_to') core.work.mayHaveUndecodedWrites = true
   if (changes?.outlasts !== undefined) core.reportSessionChange(changes.outlasts)
@@ -59,13 +59,26 @@ function mayRunCodeWhenPlanned(core: Core, statement: ClassifiedStatement | unde
   return statement.opaque || reclassify(core, statement).some((now) => now.kind === 'write' && now.opaque)
 }
 
-/**
- * Returns the savepoints that are open after the statement. The latest savepoint of a name counts. An unknown name
- * fails the statement and its transaction.
- */
-function savepointsAfter(open: readonly string[], { kind, name }: SavepointStatement): readonly string[] {
-  if (kind === 'savepoint') return [...open, name]
-  return open.slice(0, open.lastIndexOf(name) + (kind === 'release' ? 0 : 1))
+/** Records the effects that a plan has only if it succeeds: on the read-only setting, the modes and the savepoints. */
+export function recordSuccess(core: Core, plan: Plan): void {
+  const { readOnlyEffect, statement } = plan
+  if (readOnlyEffect?.kind === 'set')
+    core.readOnlySetting.set(readOnlyEffect.value, readOnlyEffect.local, core.state !== 'idle')
+  if (plan.kind === 'savepoint') recordSavepoint(core.work, plan.statement)
+  else if (statement?.kind === 'setting' && statement.scope === 'transaction' && statement.modes)
+    core.work.modes = { ...core.work.modes, ...statement.modes }
+}
+
+/** If several savepoints have the statement's name, the latest one counts. */
+function recordSavepoint(work: TransactionEffects, { kind, name }: SavepointStatement): void {
+  const { savepoints, modes } = work
+  if (kind === 'savepoint') {
+    work.savepoints = [...savepoints, { name, modes }]
+    return
+  }
+  const at = savepoints.findLastIndex((savepoint) => savepoint.name === name)
+  work.modes = savepoints[at]?.modes ?? modes
+  work.savepoints = savepoints.slice(0, kind === 'release' ? at : at + 1)
 }
 
 function recordChanges(core: Core, changes: Changes): void {

@@ -31,6 +31,8 @@ import {
   type ProcedurePlan,
   type RunPlan,
 } from '../../statement/plan.ts'
+import type { TransactionModes } from '../../statement/contract.ts'
+import { modesText } from '../../statement/transaction.ts'
 import type { EndResult } from './state.ts'
 import { firstResult } from '../../util/hooks.ts'
 
@@ -89,6 +91,11 @@ export abstract class Execution {
 
   // --- what plans do ---
 
+  /** The access mode to add to a BEGIN that runs now. Undefined if a transaction is open, which must keep its mode. */
+  protected get defaultReadOnly(): boolean | undefined {
+    return this.core.state === 'idle' && !this.inImplicit ? this.core.readOnlySetting.value : undefined
+  }
+
   /** Executes a plan. A defined result ends the request. */
   protected execute(plan: Plan): Steps {
     this.core.request.recordStatement(plan.statement)
@@ -124,11 +131,10 @@ export abstract class Execution {
     const before = this.inImplicit ? 'implicit' : core.state
     const stop = await this.runNow(plan)
     if (stop) return stop
-    const { text } = plan.statement
-    if (before === 'implicit') {
-      core.follow('adopted')
-      core.work.begin = text
-    } else if (before === 'idle') core.began(text)
+    if (before === 'implicit') core.follow('adopted')
+    else if (before === 'idle') core.began()
+    // PostgreSQL also applies the modes of a redundant BEGIN.
+    core.work.modes = { ...core.work.modes, ...plan.statement.modes }
     return undefined
   }
 
@@ -154,12 +160,15 @@ export abstract class Execution {
   /** Forwards a COMMIT or ROLLBACK that does not involve the node. The server ends any open transaction. */
   protected async leave(plan: EndPlan): Promise<Step> {
     const { core } = this
-    const chained = plan.statement.chain && core.state !== 'idle' ? core.work.begin : undefined
+    const chained = plan.statement.chain && core.state !== 'idle' ? modesAfterRollback(core) : undefined
+    const hasFailed = core.state === 'failed'
     const stop = await core.leave(() => this.runNow(plan))
     if (stop || chained === undefined) return stop
     core.follow('ended')
     core.follow('T')
     core.began(chained)
+    // The error may have reset the backend's access mode to the read-only guard, which the new transaction has inherited.
+    if (hasFailed) await core.runEssential(`SET TRANSACTION ${modesText(chained)}`)
     return undefined
   }
 
@@ -247,6 +256,10 @@ export abstract class Execution {
     return this.skip()
   }
 }
+
+/** Returns the modes that ROLLBACK AND CHAIN passes on: those outside all savepoints, unless an error has reset them. */
+const modesAfterRollback = ({ state, work }: Core): TransactionModes =>
+  work.savepoints[0]?.modes ?? (state === 'failed' ? work.initialModes : work.modes)
 
 /** The PostgreSQL routines that report that a row has moved to another partition. */
 const rowMovers: ReadonlySet<string> = new Set(['heapam_tuple_lock', 'ExecMergeMatched'])

@@ -88,7 +88,13 @@ export class RequestPlacement {
       return this.#changesMode(statements, this.#core.work) || this.#leavesBlock(statements) ? mayWrite : undefined
     const [first, ...rest] = statements
     if (first?.kind !== 'begin') return statements.every((one) => this.#runsAnywhere(one)) ? undefined : mayWrite
-    if (needsWriteNode(first) || this.#leavesBlock(rest) || this.#changesMode(rest)) return mayWrite
+    if (
+      first.modes.readOnly !== true ||
+      needsWriteNode(first.modes) ||
+      this.#leavesBlock(rest) ||
+      this.#changesMode(rest)
+    )
+      return mayWrite
     this.#inReadOnlyBlock = true
     return undefined
   }
@@ -107,7 +113,9 @@ export class RequestPlacement {
 
   #changesMode(statements: readonly (ClassifiedStatement | undefined)[], work?: TransactionEffects): boolean {
     if (this.#core.state === 'failed' || (this.#core.state === 'explicit' && work?.early !== undefined)) return false
-    return statements.some((one) => one?.kind === 'setting' && one.modes !== undefined && needsWriteNode(one.modes))
+    return statements.some(
+      (one) => (one?.kind === 'setting' || one?.kind === 'begin') && needsWriteNode(one.modes ?? {}),
+    )
   }
 
   requestEnded(): void {

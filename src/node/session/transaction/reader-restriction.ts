@@ -21,24 +21,16 @@ export const readerRestriction: Restriction = {
 }
 
 /** Replaces the statements that a reader session may not run with rejections. */
-export const restrictForReader = (query: ClassifiedQuery, text: string): ClassifiedQuery => {
-  if (!query.statements.some((statement) => mayWrite(statement))) return query
-  const statements = query.statements.map((statement, index) => {
-    if (!mayWrite(statement)) return statement
-    const written = Array.from(text)
-      .slice(statement.offset, query.statements[index + 1]?.offset)
-      .join('')
-    return refusedText(statement, written) ?? statement
-  })
-  return { statements }
-}
+export const restrictForReader = (query: ClassifiedQuery): ClassifiedQuery =>
+  query.statements.some(mayWrite)
+    ? { statements: query.statements.map((statement) => (mayWrite(statement) ? rejectionOf(statement) : statement)) }
+    : query
 
 const mayWrite = (statement: ClassifiedStatement): boolean =>
   statement.kind === 'concurrently' ||
-  (statement.kind === 'begin' && !statement.readOnly) ||
-  (statement.kind === 'setting' && statement.modes?.readOnly === false)
+  ((statement.kind === 'begin' || statement.kind === 'setting') && statement.modes?.readOnly === false)
 
-const refusedText = (statement: ClassifiedStatement, written: string): RejectedStatement | undefined => {
+const rejectionOf = (statement: ClassifiedStatement): RejectedStatement => {
   const { text, tag, offset } = statement
   if (statement.kind === 'concurrently') {
     const concurrently = /INDEX/.test(tag) ? ' CONCURRENTLY' : ''
@@ -47,7 +39,6 @@ const refusedText = (statement: ClassifiedStatement, written: string): RejectedS
   }
   // A BEGIN without an access mode is made READ ONLY (statement/sent-text.ts). An explicit READ WRITE must fail, so
   // that the client does not assume it took effect.
-  if (statement.kind === 'begin' && !/\bread\s+write\b/i.test(written)) return undefined
   const message = 'cannot set transaction read-write mode on a reader endpoint'
   return { kind: 'refused', text, tag, offset, message, sqlState: readOnlySqlState, hint }
 }

@@ -11,7 +11,7 @@ import { initialEffects } from './state.ts'
 const steadyAt = (before: number, during: number, behind: number): boolean | Promise<boolean> => {
   let epoch = before
   const schemaCheck = new SchemaVersionCheck({ schemaEpoch: () => epoch } as NodeApi)
-  const work = initialEffects('BEGIN')
+  const work = initialEffects()
   schemaCheck.begin(work)
   epoch = during
   schemaCheck.end(work)
@@ -36,7 +36,7 @@ test('a request that begins during a reload can commit only if the change does n
   const commitsAt = (behind: number): boolean | Promise<boolean> => {
     let epoch = 5
     const schemaCheck = new SchemaVersionCheck({ schemaEpoch: () => epoch } as NodeApi)
-    const work = initialEffects('BEGIN')
+    const work = initialEffects()
     schemaCheck.begin(work)
     epoch = behind
     return schemaCheck.isStable(work)

@@ -9,6 +9,7 @@ import type { Position } from '../../../core/ids.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 import type { Batch, Conflict } from '../../contract.ts'
+import type { TransactionModes } from '../../statement/contract.ts'
 import type { Plan } from '../../statement/plan.ts'
 
 /**
@@ -140,10 +141,18 @@ export interface TransactionEffects {
   isIntermediate: boolean
   /** The target of the transaction's last call to an external service (external-calls.ts). */
   externalCall: string | undefined
-  /** The names of the open savepoints. */
-  savepoints: readonly string[]
-  /** The statement that began the transaction. It also opens the failed transaction after a conflict. */
-  begin: string
+  /** The open savepoints, outermost first. */
+  savepoints: readonly Savepoint[]
+  /** The access mode, and the other modes if the client has specified them. AND CHAIN passes them on. */
+  modes: TransactionModes
+  /** The modes before any BEGIN or SET TRANSACTION changed them. An error outside a savepoint restores them. */
+  readonly initialModes: TransactionModes
+}
+
+export interface Savepoint {
+  readonly name: string
+  /** The modes when the savepoint was created. RELEASE and ROLLBACK TO both restore them. */
+  readonly modes: TransactionModes
 }
 
 /**
@@ -157,7 +166,7 @@ export const seesRows = ({ statement }: Plan): boolean => {
   return !(['set', 'reset', 'show'].includes(action) || (action === 'transaction' && Object.keys(modes).length > 0))
 }
 
-export const initialEffects = (begin: string): TransactionEffects => ({
+export const initialEffects = (modes: TransactionModes = { readOnly: false }): TransactionEffects => ({
   beganMs: performance.now(),
   boundsMs: undefined,
   early: undefined,
@@ -179,7 +188,8 @@ export const initialEffects = (begin: string): TransactionEffects => ({
   isIntermediate: false,
   externalCall: undefined,
   savepoints: [],
-  begin,
+  modes,
+  initialModes: modes,
 })
 
 /** Why a transaction did not commit. */

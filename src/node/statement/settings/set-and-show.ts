@@ -4,11 +4,11 @@
  *
  * @module
  */
-import type { ClassifiedStatement, RejectedStatement, SettingStatement } from '../contract.ts'
+import type { ClassifiedStatement, RejectedStatement, SettingStatement, TransactionModes } from '../contract.ts'
 import { invalidValue } from './allwrite-settings.ts'
 import { refuse } from '../unsupported.ts'
 import { ownRoles } from '../targets.ts'
-import { modesText, transactionModes } from '../transaction.ts'
+import { isIsolation, modesText, transactionModes } from '../transaction.ts'
 import { booleanWord, constant, list, text, tree } from '../../parser/tree.ts'
 import type { Tree } from '../../parser/tree.ts'
 
@@ -138,7 +138,7 @@ export function classifySet(body: Tree, source: string, offset: number): Classif
       ...(readOnly === undefined ? {} : { readOnly }),
     }
   }
-  const flag = name === 'transaction_read_only' && value !== undefined ? booleanWord(value) : undefined
+  const modes = value === undefined ? undefined : modesOfSetting(name, value)
   return setting({
     text: source,
     tag,
@@ -147,8 +147,18 @@ export function classifySet(body: Tree, source: string, offset: number): Classif
     name,
     local,
     ...(value === undefined ? {} : { value }),
-    ...(flag === undefined ? {} : { modes: { readOnly: flag } }),
+    ...(modes === undefined ? {} : { modes }),
   })
+}
+
+/** Returns the transaction mode that a setting stands for, if it does. */
+function modesOfSetting(name: string, value: string): TransactionModes | undefined {
+  const level = value.toLowerCase()
+  if (name === 'transaction_isolation') return isIsolation(level) ? { isolation: level } : undefined
+  const flag = booleanWord(value)
+  if (flag === undefined) return undefined
+  if (name === 'transaction_read_only') return { readOnly: flag }
+  return name === 'transaction_deferrable' ? { deferrable: flag } : undefined
 }
 
 function setting(fields: Omit<SettingStatement, 'kind' | 'scope'>): SettingStatement {
