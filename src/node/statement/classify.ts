@@ -81,6 +81,7 @@ function classifySource(piece: ParsedStatement, deps: ClassifyDeps): ClassifiedS
     const statement = classify?.(piece, tag, (plain, plainTag) => classifyWrite(plain, plainTag, deps))
     if (statement !== undefined) return statement
   }
+  const local: LocalStatement = { kind: 'local', text: source, tag, offset }
   switch (type) {
     case 'NotifyStmt':
       return classifyNotify(piece, deps.catalogState)
@@ -97,19 +98,21 @@ function classifySource(piece: ParsedStatement, deps: ClassifyDeps): ClassifiedS
     case 'CopyStmt':
       return classifyRead(piece, tag, deps)
     case 'AlterSystemStmt':
-      return (
-        systemSettingRefusal(tree(body['setstmt']), source, tag, offset) ?? { kind: 'local', text: source, tag, offset }
-      )
+      return systemSettingRefusal(tree(body['setstmt']), source, tag, offset) ?? { ...local, commits: 'atEnd' }
     case 'VacuumStmt':
-    case 'CheckPointStmt':
+      return body['is_vacuumcmd'] === true ? { ...local, commits: 'internally' } : local
     case 'ReindexStmt':
     case 'ClusterStmt':
+      return body['relation'] === undefined ? { ...local, commits: 'internally' } : local
+    case 'CheckPointStmt':
     case 'ListenStmt':
     case 'UnlistenStmt':
     case 'LoadStmt':
-      return { kind: 'local', text: source, tag, offset }
-    case 'DiscardStmt':
-      return { kind: 'local', text: source, tag, offset, discard: discardTarget(body) }
+      return local
+    case 'DiscardStmt': {
+      const discard = discardTarget(body)
+      return discard === 'all' ? { ...local, discard, commits: 'atEnd' } : { ...local, discard }
+    }
     case 'CreateRoleStmt':
     case 'AlterRoleStmt':
     case 'DropRoleStmt':

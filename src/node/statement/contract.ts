@@ -196,6 +196,11 @@ export interface GuardSettingStatement extends Common {
  */
 export interface LocalStatement extends Common {
   readonly kind: 'local'
+  /**
+   * Set if PostgreSQL rejects the statement in a transaction block, whichever objects it names. `atEnd`: it commits when
+   * it completes. `internally`: it runs several transactions, and the rest of a batch continues the last one.
+   */
+  readonly commits?: 'atEnd' | 'internally'
   readonly discard?: 'all' | 'plans' | 'temp' | 'sequences'
 }
 

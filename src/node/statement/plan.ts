@@ -358,5 +358,9 @@ function planOfGuard(statement: GuardSettingStatement): Plan {
   return { kind: 'refuse', statement, ...once, changes, readOnlyEffect: undefined, error, isSafeToSend: true }
 }
 
+/** Returns how the statement commits, if it cannot run in a transaction block and so does not wait for a batch's Sync. */
+export const ownCommitOf = ({ statement }: Plan): LocalStatement['commits'] =>
+  statement?.kind === 'local' ? statement.commits : undefined
+
 /** Returns true if the agent journals the statement's SQL, because it fires no event trigger. */
 export const isJournaled = (plan: Plan | undefined): boolean => plan?.kind === 'run' && plan.followUp === 'journal'

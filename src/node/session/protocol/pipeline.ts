@@ -57,7 +57,7 @@ import { answered, runRequest, unanswered, type RequestResult } from '../transac
 import { prepareWithPendingError, Segment } from './segment.ts'
 import { rewriteNoticeOf, errorForClient, sendRewriteNotice, wantsNotices } from './response-rewriting.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
-import { isJournaled, planOf, type EndPlan, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
+import { isJournaled, ownCommitOf, planOf, type EndPlan, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
 import { sentText } from '../../statement/sent-text.ts'
 import { TransactionAborted } from '../transaction/state.ts'
 import type { ProcedureRunner } from '../procedures/runner.ts'
@@ -172,7 +172,7 @@ class BatchRequest extends Execution {
         const prepared = this.core.names.statement(statement)
         const declined = this.core.placement.declines([prepared])
         if (declined) return this.refuse(declined)
-        recordPlanningEffects(this.core, prepared)
+        this.#analyzes(prepared)
         this.core.names.bind(portal, statementOfPortal(this.core, prepared))
         const bindsCommit =
           segment.empty &&
@@ -191,7 +191,7 @@ class BatchRequest extends Execution {
           const described = this.core.names.statement(name)
           const declined = this.core.placement.declines([described])
           if (declined) return this.refuse(declined)
-          recordPlanningEffects(this.core, described)
+          this.#analyzes(described)
         }
         segment.usesPortal ||= kind === 'P'
         segment.push(bytes)
@@ -221,6 +221,13 @@ class BatchRequest extends Execution {
     return undefined
   }
 
+  /** Records that the server will analyze or plan the statement, which may take the snapshot and run user code. */
+  #analyzes(statement: ClassifiedStatement | undefined): void {
+    recordPlanningEffects(this.core, statement)
+    const kind = statement?.kind
+    this.#segment.hasOtherStatements ||= kind !== 'begin' && kind !== 'commit' && kind !== 'rollback'
+  }
+
   #parse(bytes: Buffer): Steps {
     const { core } = this
     const { name, sql, types } = readParse(bytes)
@@ -237,7 +244,7 @@ class BatchRequest extends Execution {
     const parsed = (statement: ClassifiedStatement, sent: string): undefined => {
       const kept = withParameterTypes(statement.kind === 'begin' ? { ...statement, text: sent } : statement, types)
       core.names.parsing(name, kept, types)
-      recordPlanningEffects(core, kept)
+      this.#analyzes(kept)
       const message = sent === text ? bytes : parseOf(name, sent, types, core.encoding)
       this.#segment.push(message, { kind: 'parse', name, statement: kept })
     }
@@ -272,11 +279,14 @@ class BatchRequest extends Execution {
     if ((core.settings.mayBeReplica || isJournaled(plan)) && this.#segment.runs.length > 0)
       return this.#send(false).then((stop) => stop ?? this.#executeNow(bytes))
     this.#segment.usesPortal = true
+    // The earlier messages share a transaction with this statement, which adopts or ends it. On its own, the server
+    // would start that transaction under the read-only guard.
+    if (plan.kind === 'begin' || plan.kind === 'end') this.#segment.needsImplicit ||= this.#segment.hasOtherStatements
     this.#bytes = bytes
     if (!plan.repeatable) this.#neverRepeat()
     this.#first = !this.#executed
     // After a statement that ends the implicit transaction, the next one starts a new one.
-    this.#executed = plan.kind !== 'end' && plan.kind !== 'outside'
+    this.#executed = plan.kind !== 'end' && plan.kind !== 'outside' && ownCommitOf(plan) !== 'atEnd'
     return this.execute(plan)
   }
 
@@ -315,6 +325,11 @@ class BatchRequest extends Execution {
     segment.needsImplicit ||= plan.opensImplicit
     segment.execute(this.#bytes, plan)
     if (plan.kind === 'copy') return this.#send(false, new CopyWatch(this.core))
+    if (ownCommitOf(plan)) {
+      // The server must reject it after another statement. Otherwise, send it before a later one needs a transaction.
+      segment.needsImplicit ||= !this.#first
+      return this.#send(false)
+    }
     if (plan.kind !== 'run' || plan.followUp === undefined) return undefined
     return this.#send(false).then((failed) => failed ?? this.followUp(plan))
   }

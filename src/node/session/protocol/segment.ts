@@ -13,7 +13,7 @@ import { recordSuccess } from '../transaction/effects.ts'
 import { reportPendingError } from '../transaction/executor.ts'
 import { rewriteResponse } from './response-rewriting.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
-import type { Plan } from '../../statement/plan.ts'
+import { ownCommitOf, type Plan } from '../../statement/plan.ts'
 
 /** One expected completion, in order. */
 export type Expected =
@@ -35,6 +35,8 @@ export class Segment {
   needsImplicit = false
   /** True if the segment creates or uses a portal. If the batch continues, the transaction must survive the Sync. */
   usesPortal = false
+  /** True if the segment parses, binds or describes a statement other than BEGIN, COMMIT or ROLLBACK. */
+  hasOtherStatements = false
   /** The named statements that the server has parsed. They must be closed before a retry. */
   readonly parsed: string[] = []
   /** The parsed statements whose ParseComplete an abort withheld. The client does not know that they exist. */
@@ -52,9 +54,10 @@ export class Segment {
     return this.#slices.length === 0
   }
 
-  /** True if the segment begins or ends a transaction. */
+  /** True if the segment begins or ends a transaction. Such a statement is always its last. */
   get controls(): boolean {
-    return this.runs.some(({ kind }) => kind === 'begin' || kind === 'end')
+    const last = this.runs.at(-1)
+    return last !== undefined && (last.kind === 'begin' || last.kind === 'end' || ownCommitOf(last) !== undefined)
   }
 
   execute(bytes: Buffer, plan: Plan): void {

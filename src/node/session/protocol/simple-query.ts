@@ -230,12 +230,12 @@ class QueryRequest extends Execution {
       return (
         first.opensImplicit && !ends(first) && first.kind !== 'begin' && !(first.kind === 'run' && first.needsBlock)
       )
-    // The server must reject a savepoint outside a transaction block.
-    if (first.kind === 'savepoint') return false
     let onlyReads = true
     for (let index = this.#index; index < this.#plans.length; index++) {
       const plan = this.#plans[index]
-      if (!plan || plan.kind === 'begin' || plan.kind === 'end') break
+      // A BEGIN adopts the earlier statements' transaction, including its snapshot.
+      if (plan?.kind === 'begin') return index > this.#index
+      if (!plan || plan.kind === 'end') break
       if (plan.opensImplicit) return true
       onlyReads &&= plan.statement?.kind === 'readOnly' || plan.statement?.kind === 'empty'
     }

@@ -109,7 +109,9 @@ export abstract class Execution {
       case 'end':
         return this.#end(plan)
       case 'savepoint':
-        return this.inImplicit ? this.refuse(needsTransactionBlockError(plan.command)) : this.run(plan)
+        return state === 'explicit' || state === 'failed'
+          ? this.run(plan)
+          : this.refuse(needsTransactionBlockError(plan.command))
       case 'procedure':
         // In any other context, its COMMIT fails with PostgreSQL's own error (2D000).
         return state === 'idle' && this.alone && !this.core.readOnlySetting.value
