@@ -337,9 +337,9 @@ export class Core implements Participant, SessionHandle {
       )
       throw new AllwriteError('internal', 'transaction status does not match the classification of the statement')
     }
+    if (next === 'idle') this.readOnlySetting.ended(false)
     if (next === 'idle' && this.state !== 'idle') {
       this.pendingConflict = undefined
-      this.readOnlySetting.ended(false)
       this.names.transactionEnded()
       this.reservation.release()
     }
@@ -351,6 +351,8 @@ export class Core implements Participant, SessionHandle {
 
   /** Updates the transaction state from the ReadyForQuery after a client statement. */
   followStatus(answer: RoundTripResult): void {
+    // The statements ran in the server's own implicit transaction, which has committed.
+    if (this.state === 'idle' && answer.status === Status.idle && !answer.error) this.readOnlySetting.ended(true)
     this.follow(eventOfStatus(answer.status))
   }
 

@@ -358,6 +358,10 @@ function planOfGuard(statement: GuardSettingStatement): Plan {
   return { kind: 'refuse', statement, ...once, changes, readOnlyEffect: undefined, error, isSafeToSend: true }
 }
 
+/** Returns true if the statement may read or change the client's `default_transaction_read_only`. */
+export const involvesReadOnlySetting = ({ readOnlyEffect, statement }: Plan): boolean =>
+  readOnlyEffect !== undefined || statement?.kind === 'rollback_to'
+
 /** Returns how the statement commits, if it cannot run in a transaction block and so does not wait for a batch's Sync. */
 export const ownCommitOf = ({ statement }: Plan): LocalStatement['commits'] =>
   statement?.kind === 'local' ? statement.commits : undefined

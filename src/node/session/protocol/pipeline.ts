@@ -57,7 +57,15 @@ import { answered, runRequest, unanswered, type RequestResult } from '../transac
 import { prepareWithPendingError, Segment } from './segment.ts'
 import { rewriteNoticeOf, errorForClient, sendRewriteNotice, wantsNotices } from './response-rewriting.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
-import { isJournaled, ownCommitOf, planOf, type EndPlan, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
+import {
+  involvesReadOnlySetting,
+  isJournaled,
+  ownCommitOf,
+  planOf,
+  type EndPlan,
+  type Plan,
+  type ProcedurePlan,
+} from '../../statement/plan.ts'
 import { sentText } from '../../statement/sent-text.ts'
 import { TransactionAborted } from '../transaction/state.ts'
 import type { ProcedureRunner } from '../procedures/runner.ts'
@@ -376,7 +384,7 @@ class BatchRequest extends Execution {
         if (last) core.reportReadOnlySetting()
         const options: RoundTripOptions = {
           show: true,
-          ready: last && !segment.runs.some(changesReadOnlySetting),
+          ready: last && !segment.runs.some(involvesReadOnlySetting),
           track: segment.track(core, locking),
           error: (fields, frame) => errorForClient(core, 0, fields, frame),
           // The client's BEGIN runs inside the agent's implicit transaction. Hide the resulting warning.
@@ -531,4 +539,3 @@ function parseOf(name: string, sql: string, types: Buffer, encoding: TextEncodin
 const isRefusable = ({ kind }: ClassifiedStatement): boolean => kind === 'refused' || kind === 'guard_setting'
 
 const hidesBegin = { notice: withoutNotice('25001') }
-const changesReadOnlySetting = ({ readOnlyEffect }: Plan): boolean => readOnlyEffect !== undefined

@@ -40,7 +40,7 @@ import {
 import type { SessionBatching } from '../batching/session.ts'
 import { exchangeSingle } from '../backend/single-statement.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
-import { planOf, type EndPlan, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
+import { involvesReadOnlySetting, planOf, type EndPlan, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
 import { isPoolQuery } from '../../statement/read-only-proof.ts'
 import { sentText } from '../../statement/sent-text.ts'
 import type { ProcedureRunner } from '../procedures/runner.ts'
@@ -172,8 +172,8 @@ class QueryRequest extends Execution {
 
   #succeeded(plan: Plan, answer: RoundTripResult, last: boolean): Steps {
     const { core } = this
-    core.followStatus(answer)
     recordSuccess(core, plan)
+    core.followStatus(answer)
     if (answer.readyShown) return answered
     const complete = (): undefined => {
       if (last && core.state === 'implicit') this.#complete = answer.complete
@@ -281,8 +281,8 @@ class QueryRequest extends Execution {
   }
 }
 
-const answersItself = ({ kind, readOnlyEffect }: Plan): boolean =>
-  (kind === 'run' || kind === 'savepoint' || kind === 'procedure') && readOnlyEffect === undefined
+const answersItself = (plan: Plan): boolean =>
+  (plan.kind === 'run' || plan.kind === 'savepoint' || plan.kind === 'procedure') && !involvesReadOnlySetting(plan)
 
 const isRepeatable = ({ repeatable }: Plan): boolean => repeatable
 

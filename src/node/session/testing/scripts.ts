@@ -450,6 +450,13 @@ export const scripts: Readonly<Record<string, Step[]>> = {
     ['insert into t values (564)', 'commit', 'discard all', 'insert into t values (565)'],
     ['analyze t', 'insert into t values (566)', 'discard plans', 'select 1/0'],
   ]),
+  ...inEveryFraming('a rollback undoes a change of the default access mode', [
+    ['set default_transaction_read_only = on', 'select 1/0', '', modes, 'reset default_transaction_read_only'],
+    ['begin', 'savepoint s', 'set default_transaction_read_only = on', 'rollback to s', 'commit', '', modes],
+    ['begin', 'savepoint s', 'set default_transaction_read_only = on', 'release s', 'commit', '', modes],
+    ['set local default_transaction_read_only = off', '', modes],
+    ['begin', 'savepoint s', 'reset default_transaction_read_only', 'rollback to s', 'commit', '', modes],
+  ]),
   'a prepared BEGIN follows the default access mode at the time of its execution': [
     ...x(parse('b', 'begin'), sync),
     ...q('set default_transaction_read_only = on'),

@@ -15,7 +15,6 @@ import { isJournaled, type Changes, type Plan } from '../../statement/plan.ts'
 import { hasCodedParameters, isStillReadOnly } from '../protocol/bound-statement.ts'
 import { reclassify } from '../protocol/decode-sql.ts'
 import { recordAllocation } from './proven-code.ts'
-import type { TransactionEffects } from './state.ts'
 
 const cursorCommands: ReadonlySet<string> = new Set(['FETCH', 'MOVE', 'CLOSE CURSOR', 'CLOSE CURSOR ALL'])
 
@@ -62,21 +61,21 @@ function mayRunCodeWhenPlanned(core: Core, statement: ClassifiedStatement | unde
 /** Records the effects that a plan has only if it succeeds: on the read-only setting, the modes and the savepoints. */
 export function recordSuccess(core: Core, plan: Plan): void {
   const { readOnlyEffect, statement } = plan
-  if (readOnlyEffect?.kind === 'set')
-    core.readOnlySetting.set(readOnlyEffect.value, readOnlyEffect.local, core.state !== 'idle')
-  if (plan.kind === 'savepoint') recordSavepoint(core.work, plan.statement)
+  if (readOnlyEffect?.kind === 'set') core.readOnlySetting.set(readOnlyEffect.value, readOnlyEffect.local)
+  if (plan.kind === 'savepoint') recordSavepoint(core, plan.statement)
   else if (statement?.kind === 'setting' && statement.scope === 'transaction' && statement.modes)
     core.work.modes = { ...core.work.modes, ...statement.modes }
 }
 
 /** If several savepoints have the statement's name, the latest one counts. */
-function recordSavepoint(work: TransactionEffects, { kind, name }: SavepointStatement): void {
+function recordSavepoint({ work, readOnlySetting }: Core, { kind, name }: SavepointStatement): void {
   const { savepoints, modes } = work
   if (kind === 'savepoint') {
-    work.savepoints = [...savepoints, { name, modes }]
+    work.savepoints = [...savepoints, { name, modes, restoreSetting: readOnlySetting.savepoint() }]
     return
   }
   const at = savepoints.findLastIndex((savepoint) => savepoint.name === name)
+  if (kind === 'rollback_to') savepoints[at]?.restoreSetting()
   work.modes = savepoints[at]?.modes ?? modes
   work.savepoints = savepoints.slice(0, kind === 'release' ? at : at + 1)
 }

@@ -1,6 +1,6 @@
 /**
  * Emulates the client's requested `default_transaction_read_only`. On the backend the setting is always on (RULES 4,
- * 16). The emulation follows PostgreSQL's rules: ROLLBACK undoes SET, and SET LOCAL ends with the transaction.
+ * 16). The emulation follows PostgreSQL's rules: ROLLBACK and ROLLBACK TO undo SET, and SET LOCAL ends with the transaction.
  *
  * @module
  */
@@ -35,16 +35,21 @@ export class RequestedReadOnly {
   }
 
   /** @param value undefined: RESET */
-  set(value: boolean | undefined, local: boolean, inTransaction: boolean): void {
+  set(value: boolean | undefined, local: boolean): void {
     if (this.#fixed) return
     const wanted = value ?? this.#initial
-    if (local) {
-      if (inTransaction) this.#local = wanted
-      return
+    this.#local = local ? wanted : undefined
+    if (!local) this.#pending = wanted
+  }
+
+  /** Returns a function that undoes all later changes in the open transaction. */
+  savepoint(): () => void {
+    const pending = this.#pending
+    const local = this.#local
+    return () => {
+      this.#pending = pending
+      this.#local = local
     }
-    this.#local = undefined
-    if (inTransaction) this.#pending = wanted
-    else this.#session = wanted
   }
 
   ended(committed: boolean): void {

@@ -153,6 +153,8 @@ export interface Savepoint {
   readonly name: string
   /** The modes when the savepoint was created. RELEASE and ROLLBACK TO both restore them. */
   readonly modes: TransactionModes
+  /** Restores the client's `default_transaction_read_only` to its value at the savepoint. */
+  readonly restoreSetting: () => void
 }
 
 /**
