@@ -232,8 +232,7 @@ class BatchRequest extends Execution {
   /** Records that the server will analyze or plan the statement, which may take the snapshot and run user code. */
   #analyzes(statement: ClassifiedStatement | undefined): void {
     recordPlanningEffects(this.core, statement)
-    const kind = statement?.kind
-    this.#segment.hasOtherStatements ||= kind !== 'begin' && kind !== 'commit' && kind !== 'rollback'
+    this.#segment.analyzes(statement)
   }
 
   #parse(bytes: Buffer): Steps {
@@ -287,9 +286,9 @@ class BatchRequest extends Execution {
     if ((core.settings.mayBeReplica || isJournaled(plan)) && this.#segment.runs.length > 0)
       return this.#send(false).then((stop) => stop ?? this.#executeNow(bytes))
     this.#segment.usesPortal = true
-    // The earlier messages share a transaction with this statement, which adopts or ends it. On its own, the server
-    // would start that transaction under the read-only guard.
-    if (plan.kind === 'begin' || plan.kind === 'end') this.#segment.needsImplicit ||= this.#segment.hasOtherStatements
+    // The earlier messages share a transaction with this statement. On its own, the server would start that transaction
+    // under the read-only guard.
+    this.#segment.needsImplicit ||= actsOnTransaction(plan) && this.#segment.hasOtherStatementThan(plan)
     this.#bytes = bytes
     if (!plan.repeatable) this.#neverRepeat()
     this.#first = !this.#executed
@@ -537,5 +536,12 @@ function parseOf(name: string, sql: string, types: Buffer, encoding: TextEncodin
 
 /** Returns true if the statement's plan may be a rejection. */
 const isRefusable = ({ kind }: ClassifiedStatement): boolean => kind === 'refused' || kind === 'guard_setting'
+
+/** Returns true if the statement begins or ends a transaction, or sets or shows its access mode. */
+const actsOnTransaction = ({ kind, statement, readOnlyEffect }: Plan): boolean =>
+  kind === 'begin' ||
+  kind === 'end' ||
+  (statement?.kind === 'setting' && statement.modes?.readOnly !== undefined) ||
+  (readOnlyEffect?.kind === 'show' && !readOnlyEffect.always)
 
 const hidesBegin = { notice: withoutNotice('25001') }

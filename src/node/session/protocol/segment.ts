@@ -35,8 +35,8 @@ export class Segment {
   needsImplicit = false
   /** True if the segment creates or uses a portal. If the batch continues, the transaction must survive the Sync. */
   usesPortal = false
-  /** True if the segment parses, binds or describes a statement other than BEGIN, COMMIT or ROLLBACK. */
-  hasOtherStatements = false
+  /** The statement that the segment parses, binds or describes. `several` also stands for unknown code. */
+  #analyzed: ClassifiedStatement | 'several' | undefined
   /** The named statements that the server has parsed. They must be closed before a retry. */
   readonly parsed: string[] = []
   /** The parsed statements whose ParseComplete an abort withheld. The client does not know that they exist. */
@@ -58,6 +58,16 @@ export class Segment {
   get controls(): boolean {
     const last = this.runs.at(-1)
     return last !== undefined && (last.kind === 'begin' || last.kind === 'end' || ownCommitOf(last) !== undefined)
+  }
+
+  /** Records that the server will analyze or plan the statement, which may take the transaction's snapshot. */
+  analyzes(statement: ClassifiedStatement | undefined): void {
+    this.#analyzed = statement && (this.#analyzed ?? statement) === statement ? statement : 'several'
+  }
+
+  /** Returns true if the segment has messages for a statement other than the plan's. */
+  hasOtherStatementThan({ statement }: Plan): boolean {
+    return this.#analyzed !== undefined && this.#analyzed !== statement
   }
 
   execute(bytes: Buffer, plan: Plan): void {

@@ -424,6 +424,8 @@ export const scripts: Readonly<Record<string, Step[]>> = {
     ['select 1', 'commit and chain'],
     ['begin', 'insert into t values (533)', 'commit', 'select 1', 'begin', 'insert into t values (534)', 'commit'],
     ['begin', 'commit', 'select 1', 'commit'],
+    ['select 1', 'set transaction_read_only = off'],
+    ['select 1', 'set transaction_read_only = on', 'show transaction_read_only'],
     ['set work_mem = 1234', 'rollback', 'show work_mem'],
     ['set default_transaction_read_only = on', 'begin', modes, 'commit'],
     ['select 1', 'begin read write', modes],
