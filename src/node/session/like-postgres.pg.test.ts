@@ -1,7 +1,7 @@
 // test:full only: too slow for every commit.
 import assert from 'node:assert/strict'
 import { after, before, describe, test } from 'node:test'
-import { query, sync } from '../../wire/pgwire/messages.ts'
+import { parse, query, sync } from '../../wire/pgwire/messages.ts'
 import { connectDirectly, FakeNodeApi } from './testing/fixtures.ts'
 import { play, run, scripts } from './testing/scripts.ts'
 import { sessionServer, type SessionServer } from './testing/server.ts'
@@ -69,4 +69,17 @@ test('outside a transaction block, a Query in a batch that may write is rejected
     read.map((line) => line[0]),
     ['1', '2', 'T', 'D', 'C', 'T', 'D', 'C', 'Z', 'Z'],
   )
+})
+
+test('SQL cannot run a prepared COMMIT, which would commit without the node', async () => {
+  const [, name] = await cluster.createDatabasePair('executed')
+  await using through = await cluster.connectSession(name, new FakeNodeApi())
+  const answerTo = async (...send: Buffer[]): Promise<string> =>
+    (await play(through.client, [{ send, until: 'Z', count: 1 }])).flat().join('\n')
+  await answerTo(parse('c', 'commit'), sync)
+  const cases = { 'execute c': /C0A000; H/, "do $$ begin execute 'execute c'; end $$": /C3B001/ }
+  for (const [sql, error] of Object.entries(cases)) {
+    assert.match(await answerTo(query(`begin; insert into t values (400); ${sql}`)), error)
+    assert.match(await answerTo(query('commit; select count(*) from t where id = 400')), /ROLLBACK[^]*^D .*0"$/m)
+  }
 })

@@ -94,8 +94,17 @@ test('a name maps to the statement that the server confirmed, and a failed Parse
   assert.equal(names.portal(''), journaled)
   names.transactionEnded()
   assert.equal(names.portal(''), undefined)
-  names.forgetAll()
+  names.deallocate(undefined, true)
   assert.equal(names.statement('a'), undefined, 'unknown code')
+})
+
+test('a session with too many prepared statements forgets its queries before its COMMIT', () => {
+  const names = new StatementNames()
+  const commit = { kind: 'commit', text: 'commit', tag: 'COMMIT', offset: 0, chain: false } as const
+  names.parsed('c', commit)
+  for (let index = 0; index < 10_000; index++) names.parsed(`s${index}`, harmless)
+  assert.equal(names.statement('c'), commit)
+  assert.equal(names.statement('s0'), undefined)
 })
 
 test('an error’s position is shifted by the offset of its statement', () => {

@@ -59,5 +59,12 @@ export function encodeAgentStatement(sql: string, keepUnnamed: boolean): Buffer 
   return keepUnnamed ? known.extended : known.query
 }
 
+/**
+ * The SQL that is prepared in place of a client's COMMIT, which only the agent may run. If code that the agent has not
+ * classified executes the prepared statement, it fails instead of committing without the node. Like COMMIT, it can be
+ * parsed and bound in a failed transaction.
+ */
+export const commitPlaceholder = 'ROLLBACK TO SAVEPOINT "allwrite: a prepared COMMIT cannot be executed this way"'
+
 /** A statement that fails the open transaction, by naming a savepoint that does not exist. */
 export const failTransaction = 'ROLLBACK TO SAVEPOINT "allwrite: this transaction is rolled back"'

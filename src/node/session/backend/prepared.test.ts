@@ -20,7 +20,7 @@ test('a statement is parsed until a batch that parsed it succeeds, and again aft
   deepEqual([first, second], ['CPB', 'CPB'], 'the first may never have been sent')
   answered.succeeded()
   deepEqual(use()[1], 'B')
-  names.forgetAll()
+  names.deallocate(undefined, true)
   deepEqual(use()[1], 'CPB', 'DISCARD ALL')
   lost.succeeded()
   deepEqual(use()[1], 'CPB', 'what was sent before that says nothing')

@@ -152,6 +152,12 @@ export const queryInBatchError = (): AllwriteError =>
     },
   )
 
+/** Returns the error for an SQL EXECUTE of transaction control that was prepared with a Parse message. */
+export const executesControlError = (tag: string): AllwriteError =>
+  new AllwriteError('unsupported', `EXECUTE of a prepared ${tag} is not supported`, {
+    hint: `Send ${tag} directly, or run the prepared statement with Bind and Execute messages.`,
+  })
+
 /** Returns the error for a statement that requires an explicit transaction. */
 export const needsTransactionBlockError = (tag: string): AllwriteError =>
   new AllwriteError('protocol', `${tag} can only be used in transaction blocks`, { sqlState: '25P01' })

@@ -9,18 +9,45 @@
  */
 import type { ClassifiedStatement } from '../../statement/contract.ts'
 
-/** The maximum number of names of each kind. Beyond it, the oldest name is forgotten and treated as opaque code. */
+/** The maximum number of names of each kind. Beyond it, an old name is forgotten and treated as opaque code. */
 const namesMax = 10_000
+
+/** The server ignores the bytes of a name beyond this length (NAMEDATALEN - 1). */
+const nameBytesMax = 63
 
 /** An empty list of parameter types: a count of zero. */
 const noTypes = Buffer.alloc(2)
 
+const keyOf = (name: string): string => (name.length > nameBytesMax ? name.slice(0, nameBytesMax) : name)
+
+/** A map that compares names as the server does. */
+class NameMap<Value> extends Map<string, Value> {
+  override get(name: string): Value | undefined {
+    return super.get(keyOf(name))
+  }
+
+  override has(name: string): boolean {
+    return super.has(keyOf(name))
+  }
+
+  override set(name: string, value: Value): this {
+    return super.set(keyOf(name), value)
+  }
+
+  override delete(name: string): boolean {
+    return super.delete(keyOf(name))
+  }
+}
+
+/** Returns true if the statement also runs correctly as opaque code. Transaction control, for example, does not. */
+const mayBeOpaque = ({ kind }: ClassifiedStatement): boolean => kind === 'readOnly' || kind === 'write'
+
 export class StatementNames {
-  readonly #statements = new Map<string, ClassifiedStatement>()
-  readonly #overlay = new Map<string, ClassifiedStatement>()
-  readonly #portals = new Map<string, ClassifiedStatement>()
+  readonly #statements = new NameMap<ClassifiedStatement>()
+  readonly #overlay = new NameMap<ClassifiedStatement>()
+  readonly #portals = new NameMap<ClassifiedStatement>()
   /** The parameter types that each statement was last parsed with, encoded as in the Parse message. */
-  readonly #types = new Map<string, Buffer>()
+  readonly #types = new NameMap<Buffer>()
   /** The number of times that all of the backend's prepared statements may have been removed. */
   forgotten = 0
   /** The client has an unnamed prepared statement that it may still use. */
@@ -51,19 +78,30 @@ export class StatementNames {
   parsed(name: string, statement: ClassifiedStatement): void {
     this.#statements.delete(name)
     this.#statements.set(name, statement)
-    trim(this.#statements)
+    trim(this.#statements, mayBeOpaque)
   }
 
-  /** Forgets a statement, after its CloseComplete or after SQL that may have redefined the name. */
+  /** Forgets a statement, after its CloseComplete. */
   forget(name: string): void {
     this.#statements.delete(name)
     this.#overlay.delete(name)
   }
 
-  forgetAll(): void {
-    this.forgotten += 1
-    this.#statements.clear()
-    this.#overlay.clear()
+  /**
+   * Forgets the statements that SQL deallocates or redefines.
+   * @param name undefined for all named statements
+   * @param hasSucceeded false if the SQL is yet to run. If it fails, the statements remain on the server, so only those
+   * that may run as opaque code are forgotten.
+   */
+  deallocate(name: string | undefined, hasSucceeded: boolean): void {
+    if (name === undefined) this.forgotten += 1
+    for (const one of name === undefined ? this.#statements.keys() : [name]) {
+      const statement = this.#statements.get(one)
+      if (statement && one !== '' && (hasSucceeded || mayBeOpaque(statement))) this.#statements.delete(one)
+    }
+    // The overlay has only Parse messages that were sent with or before the SQL. Their ParseComplete records them.
+    if (name === undefined) this.#overlay.clear()
+    else this.#overlay.delete(name)
   }
 
   /** Clears the overlay when its round trip is complete. */
@@ -75,7 +113,7 @@ export class StatementNames {
   bind(portal: string, statement: ClassifiedStatement | undefined): void {
     this.#portals.delete(portal)
     if (statement) this.#portals.set(portal, statement)
-    trim(this.#portals)
+    trim(this.#portals, mayBeOpaque)
   }
 
   statement(name: string): ClassifiedStatement | undefined {
@@ -109,10 +147,14 @@ export class StatementNames {
   }
 }
 
-function trim(map: Map<string, unknown>): void {
+/** If the map is too large, removes its oldest expendable entry, or otherwise its oldest. */
+function trim<Value>(map: Map<string, Value>, isExpendable: (value: Value) => boolean = () => true): void {
   if (map.size <= namesMax) return
-  for (const oldest of map.keys()) {
-    map.delete(oldest)
-    return
+  let [victim = ''] = map.keys()
+  for (const [name, value] of map) {
+    if (!isExpendable(value)) continue
+    victim = name
+    break
   }
+  map.delete(victim)
 }

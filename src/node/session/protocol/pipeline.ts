@@ -19,6 +19,7 @@ import type { ClientFrame } from '../../../login/client-input.ts'
 import { bindsNothing } from '../../../wire/pgwire/calls.ts'
 import {
   bindComplete,
+  close,
   commandComplete,
   noData,
   parse,
@@ -36,6 +37,7 @@ import {
   queryInBatchError,
 } from './errors.ts'
 import { BatchReader, batchBytesMax, batchTypes, collectBatch, statementKindOf, type Batch } from './batch.ts'
+import { commitPlaceholder } from '../backend/agent-statements.ts'
 import { withoutNotice, type RoundTripResult, type RoundTripOptions } from '../backend/channel.ts'
 import type { Conflict } from '../../contract.ts'
 import { CopyWatch } from './copy.ts'
@@ -256,7 +258,10 @@ class BatchRequest extends Execution {
       this.#segment.push(message, { kind: 'parse', name, statement: kept })
     }
     const asWritten = (statement: ClassifiedStatement) =>
-      parsed(statement, sentText(statement, text, core.readOnlySetting.value))
+      parsed(
+        statement,
+        statement.kind === 'commit' ? commitPlaceholder : sentText(statement, text, core.readOnlySetting.value),
+      )
     if (classified.kind !== 'write' || classified.endsTransactions !== true) return asWritten(classified)
     // Only instrumented SQL may run outside the agent's transactions, however the procedures change later.
     const { endsTransactions: _, ...ordinary } = classified
@@ -342,11 +347,22 @@ class BatchRequest extends Execution {
   }
 
   protected runNow(plan: Plan): Promise<Step> {
-    // A BEGIN was prepared to start a transaction with the default access mode of that time, which may not apply now.
-    const sql = plan.kind === 'begin' ? sentText(plan.statement, '', this.defaultReadOnly) : undefined
-    if (sql === undefined || sql === plan.statement?.text) this.#segment.execute(this.#bytes, plan)
+    const sql = this.#replacementOf(plan)
+    // The server warns if a failed transaction ends with a portal that has not run.
+    if (sql !== undefined && this.core.state === 'failed')
+      this.#segment.push(close('P', readExecute(this.#bytes), 'latin1'), { kind: 'hidden' })
+    if (sql === undefined) this.#segment.execute(this.#bytes, plan)
     else this.#segment.executeInstead(sql, plan)
     return this.#send(false)
+  }
+
+  /** Returns the SQL that must run in place of the plan's portal, if any. */
+  #replacementOf({ statement }: Plan): string | undefined {
+    if (statement?.kind === 'commit') return statement.chain ? 'COMMIT AND CHAIN' : 'COMMIT'
+    if (statement?.kind !== 'begin') return undefined
+    // A BEGIN was prepared to start a transaction with the default access mode of that time, which may not apply now.
+    const sql = sentText(statement, statement.text, this.defaultReadOnly)
+    return sql === statement.text ? undefined : sql
   }
 
   protected flush(): Steps {

@@ -35,6 +35,9 @@ const raw = (until: string, count: number, ...send: Buffer[]): Step[] => [{ send
 /** Returns the extended-protocol messages for one statement, without a Sync. */
 export const run = (sql: string): Buffer[] => [parse('', sql), bindPlain('', ''), describeMessage('P', ''), execute('')]
 
+/** The longest name that the server does not truncate. */
+const longName = 'n'.repeat(63)
+
 const modes = "select current_setting('transaction_read_only'), current_setting('transaction_isolation')"
 
 /**
@@ -468,6 +471,18 @@ export const scripts: Readonly<Record<string, Step[]>> = {
     ...q('begin read only'),
     ...x(bindPlain('', 'b'), execute(''), ...run('insert into t values (520)'), sync),
     ...x(bindPlain('', 'b'), execute(''), sync),
+    ...q('rollback'),
+  ],
+  'prepared transaction control survives SQL that fails to deallocate it': [
+    ...x(parse('b', 'begin'), parse('c', 'commit'), parse(`${longName}a`, 'commit'), sync),
+    ...q('begin', 'discard all', 'deallocate all', 'rollback', 'prepare c as select 1'),
+    ...x(...run('select 1/0'), ...run('deallocate all'), sync),
+    ...['c', `${longName}b`].flatMap((commit, index) => [
+      ...x(bindPlain('', 'b'), execute(''), ...run(`insert into t values (${570 + index})`), sync),
+      ...x(bindPlain('', commit), execute(''), sync),
+    ]),
+    ...q('deallocate c', 'prepare c as select 1', 'begin'),
+    ...x(bindPlain('', 'c'), execute(''), sync),
     ...q('rollback'),
   ],
   'extended: flush': [

@@ -58,9 +58,10 @@ function mayRunCodeWhenPlanned(core: Core, statement: ClassifiedStatement | unde
   return statement.opaque || reclassify(core, statement).some((now) => now.kind === 'write' && now.opaque)
 }
 
-/** Records the effects that a plan has only if it succeeds: on the read-only setting, the modes and the savepoints. */
+/** Records the effects that a plan has only if it succeeds: on prepared statements, modes and savepoints. */
 export function recordSuccess(core: Core, plan: Plan): void {
-  const { readOnlyEffect, statement } = plan
+  const { changes, readOnlyEffect, statement } = plan
+  if (changes) forgetStatements(core, changes, true)
   if (readOnlyEffect?.kind === 'set') core.readOnlySetting.set(readOnlyEffect.value, readOnlyEffect.local)
   if (plan.kind === 'savepoint') recordSavepoint(core, plan.statement)
   else if (statement?.kind === 'setting' && statement.scope === 'transaction' && statement.modes)
@@ -91,12 +92,15 @@ function recordChanges(core: Core, changes: Changes): void {
   core.temporaryObjects ||= changes.temporary === true
   core.settings.mayBeReplica ||= changes.replicaRole === true
   core.consistencyTouched ||= changes.consistency === true
-  const { discards, forgets } = changes
-  if (discards === 'all') core.names.forgetAll()
+  const { discards } = changes
   if (discards === 'all' || discards === 'temp') core.temporaryObjects = false
-  // A forgotten name is treated as opaque code, which is safe whether or not the statement succeeds.
-  if (forgets?.name !== undefined) core.names.forget(Buffer.from(forgets.name, core.encoding).toString('latin1'))
-  else if (forgets) core.names.forgetAll()
+  forgetStatements(core, changes, false)
+}
+
+function forgetStatements({ names, encoding }: Core, { discards, forgets }: Changes, hasSucceeded: boolean): void {
+  if (forgets?.name !== undefined)
+    names.deallocate(Buffer.from(forgets.name, encoding).toString('latin1'), hasSucceeded)
+  else if (forgets || discards === 'all') names.deallocate(undefined, hasSucceeded)
 }
 
 function recordCode(core: Core, statement: WriteStatement | ReadOnlyStatement): void {

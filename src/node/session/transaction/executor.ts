@@ -10,7 +10,7 @@
  */
 import { AllwriteError, assert, unreachable } from '../../../core/errors.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
-import { conflictError, errorFrame, needsTransactionBlockError } from '../protocol/errors.ts'
+import { conflictError, errorFrame, executesControlError, needsTransactionBlockError } from '../protocol/errors.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { waitOrCancel } from '../protocol/cancellable-wait.ts'
 import type { RoundTripResult } from '../backend/channel.ts'
@@ -24,6 +24,7 @@ import { isWithheld, withheldError } from '../protocol/response-rewriting.ts'
 import {
   isJournaled,
   isMaintenance,
+  planOf,
   type BeginPlan,
   type EndPlan,
   type NonTransactionalPlan,
@@ -31,7 +32,7 @@ import {
   type ProcedurePlan,
   type RunPlan,
 } from '../../statement/plan.ts'
-import type { TransactionModes } from '../../statement/contract.ts'
+import type { ClassifiedStatement, TransactionModes } from '../../statement/contract.ts'
 import { modesText } from '../../statement/transaction.ts'
 import type { EndResult } from './state.ts'
 import { firstResult } from '../../util/hooks.ts'
@@ -101,7 +102,10 @@ export abstract class Execution {
     this.core.request.recordStatement(plan.statement)
     const { state } = this.core
     switch (plan.kind) {
-      case 'run':
+      case 'run': {
+        const control = state === 'failed' ? undefined : executedControlOf(this.core, plan)
+        return control ? this.refuse(executesControlError(control.tag)) : this.run(plan)
+      }
       case 'copy':
         return this.run(plan)
       case 'begin':
@@ -257,6 +261,14 @@ export abstract class Execution {
     else await core.failClient()
     return this.skip()
   }
+}
+
+/** Returns the prepared transaction control statement that the plan runs with an SQL EXECUTE, if it does. */
+function executedControlOf({ names, encoding }: Core, { statement }: Plan): ClassifiedStatement | undefined {
+  if (statement?.kind !== 'write' || !statement.execute) return undefined
+  const prepared = names.statement(Buffer.from(statement.execute.name, encoding).toString('latin1'))
+  const { kind } = planOf(prepared)
+  return kind === 'begin' || kind === 'end' || kind === 'savepoint' ? prepared : undefined
 }
 
 /** Returns the modes that ROLLBACK AND CHAIN passes on: those outside all savepoints, unless an error has reset them. */
