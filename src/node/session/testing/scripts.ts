@@ -404,6 +404,7 @@ export const scripts: Readonly<Record<string, Step[]>> = {
   ...inEveryFraming('AND CHAIN passes on the modes, also after an error', [
     ['begin', 'select 1/0', '', 'rollback and chain', modes, 'insert into t values (510)'],
     ['begin isolation level serializable, read only', 'select 1/0', '', 'commit and chain', modes],
+    ['begin', 'create table t ()', '', 'rollback and chain', 'set transaction isolation level serializable', modes],
     ['begin read only', 'commit and chain', 'select 1/0', '', 'rollback and chain', modes],
     ['begin read only', 'savepoint s', 'select 1/0', '', 'rollback and chain', modes],
     ['begin read only', 'savepoint s', 'release nope', '', 'rollback and chain', modes],

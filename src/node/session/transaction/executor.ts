@@ -33,7 +33,7 @@ import {
   type RunPlan,
 } from '../../statement/plan.ts'
 import type { ClassifiedStatement, TransactionModes } from '../../statement/contract.ts'
-import { modesText } from '../../statement/transaction.ts'
+import { beginText, modesText } from '../../statement/transaction.ts'
 import type { EndResult } from './state.ts'
 import { firstResult } from '../../util/hooks.ts'
 
@@ -173,8 +173,7 @@ export abstract class Execution {
     core.follow('ended')
     core.follow('T')
     core.began(chained)
-    // The error may have reset the backend's access mode to the read-only guard, which the new transaction has inherited.
-    if (hasFailed) await core.runEssential(`SET TRANSACTION ${modesText(chained)}`)
+    if (hasFailed) await repairChained(core)
     return undefined
   }
 
@@ -269,6 +268,18 @@ function executedControlOf({ names, encoding }: Core, { statement }: Plan): Clas
   const prepared = names.statement(Buffer.from(statement.execute.name, encoding).toString('latin1'))
   const { kind } = planOf(prepared)
   return kind === 'begin' || kind === 'end' || kind === 'savepoint' ? prepared : undefined
+}
+
+/**
+ * Repairs a transaction that is chained to a failed one. It may have inherited the read-only guard as its access mode.
+ * If a safeguard must be restored, that happens outside the transaction, because it would take the snapshot.
+ */
+async function repairChained(core: Core): Promise<void> {
+  const { modes } = core.work
+  if (!core.guardBroken) return core.followStatus(await core.runEssential(`SET TRANSACTION ${modesText(modes)}`))
+  await core.rollback()
+  await core.restoreGuard()
+  core.followStatus(await core.runEssential(beginText(modes)))
 }
 
 /** Returns the modes that ROLLBACK AND CHAIN passes on: those outside all savepoints, unless an error has reset them. */
