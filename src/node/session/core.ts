@@ -406,6 +406,8 @@ export class Core implements Participant, SessionHandle {
    * reopenImplicitIfCancelled}.
    */
   sendImplicitBegin(): Promise<RoundTripResult> {
+    // The BEGIN would not be sent, and an abort that has already rolled back would not reset the state again.
+    if (this.aborting) return Promise.reject(new TransactionAborted())
     const begin = this.readOnlySetting.value ? 'BEGIN READ ONLY' : 'BEGIN READ WRITE'
     this.began()
     this.recordEarlyPosition()

@@ -202,7 +202,7 @@ describe('brute-force abort', () => {
     assert.deepEqual((await through.client.until('Z')).map(show), ['C "VACUUM\\u0000"', 'Z "I"'])
   })
 
-  test('an abort in the middle of a flushed batch is reported before the Sync, and the Sync is answered', async () => {
+  test('an abort in the middle of a flushed batch is reported before the Sync, and the next transaction can write', async () => {
     const nodeApi = new FakeNodeApi()
     await using through = await open(nodeApi)
     for (const begin of [false, true]) {
