@@ -77,5 +77,21 @@ export const procedureLostError = (): AllwriteError =>
     hint: 'Check its progress before calling it again.',
   })
 
+/** The error for an interrupted request that has committed a transaction, and may have had further ones. */
+export const partlyCommittedError = (): AllwriteError =>
+  new AllwriteError('unavailable', 'lost connection to node during a request with several transactions', {
+    sqlState: '08007',
+    detail: 'At least one of its transactions is committed. Later ones may not have run.',
+    hint: 'Reconnect and check which changes are present.',
+  })
+
+/** The error for a request whose replay has committed, although its results differ from those that the client has. */
+export const committedDifferentlyError = (): AllwriteError =>
+  new AllwriteError('unavailable', 'the request was replayed, and its statements returned different results', {
+    sqlState: '08007',
+    detail: 'The transaction is committed.',
+    hint: 'Do not use the results that you have received, and do not run it again.',
+  })
+
 export const idleError = (): AllwriteError =>
   new AllwriteError('unavailable', 'terminating connection due to idle client timeout', { sqlState: '57P05' })

@@ -32,6 +32,7 @@ interface Owner {
   /** The effects that the agent has reported for the transaction. */
   readonly touches: ReadonlySet<string>
   readonly mayHaveCommitted: boolean
+  readonly wouldCommitUnchecked: boolean
   readonly router: { follows(sqlState: string): boolean }
 }
 
@@ -57,6 +58,8 @@ export class ConflictMasker {
   exporter: number | undefined
   /** True if an agent has declined the request, which must move before its replay. */
   isDeclined = false
+  /** The status with which the running request would have ended, if the client had received its last conflict. */
+  statusIfReported: number | undefined
   #frame: Buffer | undefined
   #count = 0
   #hint: string | undefined
@@ -75,7 +78,7 @@ export class ConflictMasker {
       this.#frame = Buffer.from(frame)
       return true
     }
-    if (this.#count >= conflictsMax || session.mayHaveCommitted) return false
+    if (this.#count >= conflictsMax || session.mayHaveCommitted || session.wouldCommitUnchecked) return false
     // A rollback does not return a cursor of an earlier transaction to its previous position.
     if (touches.has('cursor') && state.pins.has('a WITH HOLD cursor')) return false
     const { replay, maskConflicts } = context.settings
@@ -111,15 +114,24 @@ export class ConflictMasker {
 
   /** Returns the error for a replay that produced different results. It keeps the hidden conflict's advice. */
   mismatchError(): AllwriteError {
+    return this.#error('The transaction was replayed, and its statements returned different results.')
+  }
+
+  advisoryLockError(): AllwriteError {
+    return this.#error('The transaction was not replayed, because it may have taken a session-level advisory lock.')
+  }
+
+  #error(detail: string): AllwriteError {
     const hint = 'Retry the transaction.'
     return new AllwriteError('conflict', 'could not serialize access due to concurrent update', {
-      detail: 'The transaction was replayed, and its statements returned different results.',
+      detail,
       hint: this.#hint?.startsWith(hint) === true ? this.#hint : hint,
     })
   }
 
   clear(): void {
     this.ended = undefined
+    this.statusIfReported = undefined
     this.exporter = undefined
     this.isDeclined = false
     this.#frame = undefined

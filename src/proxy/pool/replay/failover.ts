@@ -28,24 +28,28 @@ import {
 } from '../../../wire/pgwire/messages.ts'
 import { sequenceValuesName } from '../../../wire/pgwire/login-messages.ts'
 import { framesOf } from '../connections/responses.ts'
-import { commitPattern, transactionEndPattern } from '../session/transaction-end.ts'
+import { commitPattern } from '../session/transaction-end.ts'
 import { borrowConnection, whileWaiting } from '../session/borrow.ts'
 import { sqlOfFrame } from '../affinity/conflict-balancing.ts'
 import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
-import { frontend, isCopy, isRollback, lastTypeOf } from '../session/forward.ts'
-import { ReplayComparison, type RecordedRequest } from './recording.ts'
+import { endsRequest, frontend, isCopy } from '../session/forward.ts'
+import { ReplayComparison, summaryOf, type RecordedRequest } from './recording.ts'
+import { hasStateOnServer, lose, openFailed } from './lost-transaction.ts'
 import { originalIntegers, restoreRows } from './restore-rows.ts'
 import { restoreSequenceValues, sequenceChanges } from '../session/restore-state.ts'
 import { ConnectionLost, sessionChangeParameter, type ServerConnection } from '../connections/server-connection.ts'
 import { SessionEnd } from '../session/context.ts'
+import { stateQuery, type PinReason } from '../session/state.ts'
 import type { PooledSession } from '../session/session.ts'
 import {
+  committedDifferentlyError,
   errorFrame,
-  restoreStateError,
   isStatementError,
   nodeLostError,
+  partlyCommittedError,
   pinnedLostError,
   procedureLostError,
+  stateLostError,
   unknownOutcomeError,
 } from '../errors.ts'
 
@@ -73,6 +77,12 @@ const externalCallError = (): AllwriteError =>
   new AllwriteError('conflict', 'could not continue the transaction on another node', {
     detail: 'The connection to its node was lost, and a replay would repeat a call to an external service.',
     hint: 'Retry the transaction if the call is safe to repeat.',
+  })
+
+const followsCommitError = (): AllwriteError =>
+  new AllwriteError('conflict', 'could not continue the transaction on another node', {
+    detail: 'The connection to its node was lost, and a replay would repeat the commit of the previous transaction.',
+    hint: 'Retry the transaction.',
   })
 
 const suspectError = (): AllwriteError =>
@@ -108,6 +118,10 @@ export async function recoverSession(session: PooledSession): Promise<void> {
   if (unit === undefined && session.status === Status.idle) return
   if (!session.context.settings.replay)
     throw new SessionEnd(errorFrame(unit === undefined ? nodeLostError() : unknownOutcomeError(), 'FATAL'))
+  if (session.recording.followsCommit && session.mayHaveChangedState) {
+    const error = unit ? unknownOutcomeError() : stateLostError('the transaction that changed it has committed')
+    throw new SessionEnd(errorFrame(error, 'FATAL'))
+  }
   // An abandoned transaction block has nothing to replay. Its client has received the error, or the error is pending.
   if (unit === undefined && session.status === Status.failed && session.recording.lost) return openFailed(session)
   session.losses++
@@ -138,9 +152,13 @@ async function decide(
     }
     const { announced } = server
     const isKnown = announced?.count === count && showRest(session, announced.answer, comparison)
+    // The status of the session is unknown too.
+    if (!isKnown && summaryOf(unit, session.state).mayContinueAfterCommit)
+      throw new SessionEnd(errorFrame(partlyCommittedError(), 'FATAL'))
     reportCommitted(session, unit, isKnown)
     return 'told'
   }
+  if (recording.followsCommit) return followsCommitError()
   if (recording.lost) return recording.hasExternalCall ? externalCallError() : tooLargeError()
   if (session.losses > lossesMax || (unit && unit.losses > lossesOfUnitMax)) return suspectError()
   session.touches.clear()
@@ -256,6 +274,7 @@ export async function replayAfterConflict(session: PooledSession): Promise<void>
     signal.throwIfAborted()
   })
   if (cancel) return lose(session, cancel)
+  if (await mayHaveTakenAdvisoryLock(session, server)) return lose(session, conflicts.advisoryLockError())
   session.comparison = undefined
   session.context.counts.masked++
   const { sequences } = session.state
@@ -264,6 +283,18 @@ export async function replayAfterConflict(session: PooledSession): Promise<void>
     restoreSequenceValues(server, sequences)
   }
   await replayTransaction(session)
+}
+
+/** A session-level advisory lock survives the rollback. After a replay, the client would have to release it twice. */
+async function mayHaveTakenAdvisoryLock(session: PooledSession, server: ServerConnection): Promise<boolean> {
+  const { state, touches, recording } = session
+  if (!touches.has('code')) return false
+  const pin: PinReason = 'a session-level advisory lock'
+  // The server does not show how many times a session has taken a lock.
+  if (state.pins.has(pin))
+    return recording.units.some(({ frames }) => frames.some((frame) => /advisory_lock/i.test(sqlOfFrame(frame, state))))
+  const { rows, error } = await server.runInternal(stateQuery(state.customNames))
+  return error !== undefined || rows.some(([kind, name]) => kind === 'p' && name === pin)
 }
 
 const executes = ({ type, isCall }: ClientFrame): boolean => isCall || type === frontend.execute
@@ -312,6 +343,7 @@ export function moveTransactionStart(session: PooledSession, next: ClientFrame):
 async function moveTransaction(session: PooledSession, server: ServerConnection): Promise<void> {
   if (server.status !== Status.idle) await server.runInternal('ROLLBACK')
   session.server = undefined
+  session.touches.clear()
   session.state.sequences.rewind()
   if (session.pinned && session.parked === undefined) {
     session.parked = { server, pins: session.state.pins }
@@ -328,10 +360,9 @@ async function moveTransaction(session: PooledSession, server: ServerConnection)
  */
 async function replayTransaction(session: PooledSession): Promise<boolean> {
   const { state, recording, unit: current } = session
-  session.statementsKnown ??= new Map(state.statements)
+  session.statementsKnown ??= { statements: new Map(state.statements), unnamed: state.unnamed }
   if (session.statementsBefore) state.statements = new Map(session.statementsBefore)
   state.unnamed = session.unnamedBefore
-  session.touches.clear()
   for (const unit of recording.units) {
     const open = unit === current
     const was = open ? undefined : unit.delivered.answer
@@ -348,7 +379,7 @@ async function replayTransaction(session: PooledSession): Promise<boolean> {
   }
   // The replay has restored all prepared statements. The saved list would miss those that the client prepares from now
   // on.
-  session.statementsKnown = undefined
+  if (session.comparison === undefined) session.statementsKnown = undefined
   return true
 }
 
@@ -376,11 +407,23 @@ async function restored(session: PooledSession, unit: RecordedRequest, was: Buff
 }
 
 /** Fails the transaction because its replay produced different results. */
-export function failMismatchedReplay(session: PooledSession): Promise<void> {
+export async function failMismatchedReplay(session: PooledSession): Promise<void> {
+  if (session.comparison?.open === true && (await hasReplayCommitted(session)))
+    throw new SessionEnd(errorFrame(committedDifferentlyError(), 'FATAL'))
   if (!session.conflicts.any) return lose(session, differsError())
   session.steering.recordReportedConflict()
   session.context.failedReplays++
   return lose(session, session.conflicts.mismatchError())
+}
+
+/** Ends the replay of the running request, whose own COMMIT or Sync the server has received. @throws SessionEnd */
+async function hasReplayCommitted(session: PooledSession): Promise<boolean> {
+  const { server } = session
+  if (server === undefined) return false
+  if (hasStateOnServer(session)) await server.settled().catch(() => undefined)
+  if (!server.lost && !server.busy && endsRequest(session.lastTaken)) return server.counted > session.countedBefore
+  session.dropServer()
+  return (await outcomeOf(session, server)) > session.countedBefore
 }
 
 /**
@@ -406,58 +449,4 @@ async function until(session: PooledSession, condition: () => boolean): Promise<
     if (session.server === undefined || session.server.lost) throw new ConnectionLost()
     await session.sleep()
   }
-}
-
-/**
- * Aborts the transaction and reports the error. If the client is in an explicit transaction, it is left in a failed
- * one, as after any error.
- * @throws ConnectionLost, NoNode, AllwriteError, SessionEnd
- */
-async function lose(session: PooledSession, error: AllwriteError): Promise<void> {
-  const { unit, lastTaken } = session
-  session.context.counts.differed++
-  session.comparison = undefined
-  session.dropServer()
-  // Prepared statements survive their transaction, whatever its outcome.
-  if (session.statementsKnown) session.state.statements = session.statementsKnown
-  const inBlock = session.status !== Status.idle && !(unit && isOnly(transactionEndPattern, unit, session))
-  if (unit?.delivered.bytes === 0) forgetPrepared(unit, session)
-  session.closeTransaction()
-  // The client asked for a rollback, so its request has succeeded.
-  if (unit?.frames.some(isRollback) && unit.delivered.bytes === 0)
-    return session.finishWithResponses([commandComplete('ROLLBACK'), readyForQuery(Status.idle)])
-  const status = inBlock ? Status.failed : Status.idle
-  if (unit) session.respondWithError(error, status, lastTaken)
-  else session.pendingError = error
-  if (!inBlock) return
-  // Set this before any await. The next connection may be lost too, and later statements must not run outside the
-  // transaction block.
-  session.status = status
-  session.recording.lost = true
-  await openFailed(session)
-}
-
-/** Reports a pending error in response to the first request after the transaction was lost. */
-export function reportPendingError(session: PooledSession, error: AllwriteError, frame: ClientFrame): void {
-  const ends = transactionEndPattern.test(sqlOfFrame(frame, session.state))
-  if (ends) session.dropServer()
-  session.respondWithError(error, ends ? Status.idle : session.status, lastTypeOf(frame))
-}
-
-/** Forgets the statements that an unanswered request prepared, because the client will prepare them again. */
-function forgetPrepared({ frames }: RecordedRequest, { state, statementsBefore }: PooledSession): void {
-  for (const { type, bytes } of frames) {
-    if (type !== frontend.parse) continue
-    const name = readParse(bytes).name
-    if (statementsBefore?.has(name) !== true) state.statements.delete(name)
-  }
-}
-
-/** Opens a failed transaction to replace the one that was lost. @throws ConnectionLost, NoNode, AllwriteError */
-async function openFailed(session: PooledSession): Promise<void> {
-  await borrowConnection(session)
-  const { server } = session
-  if (server === undefined) throw new ConnectionLost()
-  const [, failed] = await Promise.all([server.runInternal('BEGIN'), server.runInternal('SELECT 1 / 0')])
-  if (failed.status !== Status.failed) throw restoreStateError('Could not open a transaction.')
 }

@@ -6,6 +6,8 @@
 import { createHash, type Hash } from 'node:crypto'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { maskDescription } from '../connections/responses.ts'
+import type { SessionState } from '../session/state.ts'
+import { RequestSummary } from '../session/transaction-end.ts'
 
 /**
  * The maximum size of the recorded client messages of one transaction, in bytes. A larger transaction is not replayed.
@@ -99,9 +101,29 @@ export interface RecordedRequest {
   readonly delivered: DeliveredResponse
   /** The number of connections lost while this request was running. */
   losses: number
+  /** True if the response so far has a row. */
+  hasRows: boolean
+  /** True if the response so far has the tag of a BEGIN. */
+  hasBegun: boolean
+  /** Replaces `frames` if the request is too large. */
+  summary: RequestSummary | undefined
 }
 
-const newRecordedRequest = (): RecordedRequest => ({ frames: [], delivered: new DeliveredResponse(), losses: 0 })
+export function summaryOf({ frames, summary }: RecordedRequest, state: SessionState): RequestSummary {
+  if (summary) return summary
+  const made = new RequestSummary()
+  for (const frame of frames) made.add(frame, state)
+  return made
+}
+
+const newRecordedRequest = (): RecordedRequest => ({
+  frames: [],
+  delivered: new DeliveredResponse(),
+  losses: 0,
+  hasRows: false,
+  hasBegun: false,
+  summary: undefined,
+})
 
 /** Matches the CommandComplete of a statement that changed at least 1,000 rows. */
 // oxlint-disable-next-line no-control-regex
@@ -119,6 +141,10 @@ export class Recording {
   hasRunStatement = false
   /** True if the transaction cannot be replayed because it has called an external service (ADR 80). */
   hasExternalCall = false
+  /** True if the transaction cannot be replayed because it began in a request that committed another one. */
+  followsCommit = false
+  /** True if a response has the tag of a COMMIT. */
+  hasCommitTag = false
   #bytes = 0
 
   /** True if a short response has reported a statement that changed many rows. */
@@ -136,13 +162,15 @@ export class Recording {
     return unit
   }
 
-  add(unit: RecordedRequest, frame: ClientFrame, bytesMax = recordedBytesMax): void {
+  add(unit: RecordedRequest, frame: ClientFrame, state: SessionState, bytesMax: number): void {
     this.#bytes += frame.bytes.length
     if (this.#bytes <= bytesMax) {
       unit.frames.push(frame)
       return
     }
     this.lost = true
+    unit.summary = summaryOf(unit, state)
+    unit.summary.add(frame, state)
     for (const one of this.units) one.frames.length = 0
   }
 
@@ -151,12 +179,19 @@ export class Recording {
     this.hasExternalCall = true
   }
 
+  recordCommit(): void {
+    this.lost = true
+    this.followsCommit = true
+  }
+
   clear(): void {
     this.units = []
     this.#bytes = 0
     this.lost = false
     this.hasRunStatement = false
     this.hasExternalCall = false
+    this.followsCommit = false
+    this.hasCommitTag = false
   }
 }
 

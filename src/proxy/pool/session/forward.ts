@@ -325,7 +325,7 @@ export const endsRequest = (type: number): boolean =>
   type === frontend.query || type === frontend.call || type === frontend.sync || isCopy(type)
 
 /**
- * Returns true for a Query that is only a ROLLBACK. Any other request receives the pending error of a lost transaction.
+ * Returns true for a Query that is only a ROLLBACK.
  */
 export const isRollback = ({ type, bytes }: ClientFrame): boolean =>
   type === frontend.query && rollbackPattern.test(bytes.toString('latin1', 5, bytes.length - 1))

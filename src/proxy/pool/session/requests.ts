@@ -20,14 +20,11 @@ import { waitForClientClose, type ClientFrame } from '../../../login/client-inpu
 import { Status } from '../../../wire/pgwire/messages.ts'
 import { importBytesMax, recordedBytesMax } from '../replay/recording.ts'
 import { borrowConnection, resumeParkedConnection } from './borrow.ts'
-import {
-  failMismatchedReplay,
-  replayAfterConflict,
-  moveTransactionStart,
-  recoverSession,
-  reportPendingError,
-} from '../replay/failover.ts'
-import { frontend, isCopy, isRollback, lastTypeOf } from './forward.ts'
+import { failMismatchedReplay, replayAfterConflict, moveTransactionStart, recoverSession } from '../replay/failover.ts'
+import { reportPendingError } from '../replay/lost-transaction.ts'
+import { frontend, isCopy, lastTypeOf } from './forward.ts'
+import { rollbackPattern } from './transaction-end.ts'
+import { sqlOfFrame } from '../affinity/conflict-balancing.ts'
 import { recordFrameEffects } from './record-effects.ts'
 import { ConnectionLost } from '../connections/server-connection.ts'
 import { finalMessageFor, logSessionEnd } from './context.ts'
@@ -118,7 +115,7 @@ function handle(session: PooledSession, frame: ClientFrame): Pending {
     if (frame.type === frontend.flush) return undefined
     const { pendingError } = session
     session.pendingError = undefined
-    if (pendingError && !isRollback(frame)) {
+    if (pendingError && !rollbackPattern.test(sqlOfFrame(frame, session.state))) {
       reportPendingError(session, pendingError, frame)
       return undefined
     }
@@ -152,7 +149,7 @@ async function handleLater(session: PooledSession, frame: ClientFrame, borrowing
 function pass(session: PooledSession, frame: ClientFrame): Pending {
   session.lastTaken = lastTypeOf(frame)
   const bytesMax = session.context.settings.replay ? recordedBytesMax : importBytesMax
-  if (session.unit) session.recording.add(session.unit, frame, bytesMax)
+  if (session.unit) session.recording.add(session.unit, frame, session.state, bytesMax)
   const before = recordFrameEffects(session, frame)
   session.steering.sent(frame, session.state)
   return before ? before.then(() => session.send(frame)) : session.send(frame)

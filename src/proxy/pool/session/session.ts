@@ -9,7 +9,8 @@ import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import { clientAddressMessage, clientAddressOf } from '../../../wire/pgwire/client-address.ts'
 import { externalCallReport } from '../../../wire/pgwire/external-calls.ts'
 import { backendType, Part } from '../../../wire/pgwire/frames.ts'
-import { readParameter, Status } from '../../../wire/pgwire/messages.ts'
+import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
+import { readParameter, readTag, Status } from '../../../wire/pgwire/messages.ts'
 import type { Target } from '../../contract.ts'
 import { sendCancelRequest } from '../cancels.ts'
 import { ClientInput, singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
@@ -20,7 +21,7 @@ import { AffinityRouter, sqlOfFrame } from '../affinity/conflict-balancing.ts'
 import { SessionRouter } from '../routing/router.ts'
 import { errorFrame, readyFrame, restoreStateError, stateLostError } from '../errors.ts'
 import { endsRequest, forward, forwardCall, frontend, type Forwarded } from './forward.ts'
-import { Recording, type ReplayComparison, type RecordedRequest } from '../replay/recording.ts'
+import { Recording, summaryOf, type ReplayComparison, type RecordedRequest } from '../replay/recording.ts'
 import { ConnectionLost, type Borrower, type ServerConnection } from '../connections/server-connection.ts'
 import { readSequenceValues, refreshSessionState } from './read-state.ts'
 import { sequenceChanges } from './restore-state.ts'
@@ -41,6 +42,11 @@ export interface ParkedConnection {
  * younger when the node is reported as unresponsive.
  */
 const longTransactionMs = 2_500
+
+/** The sizes of the CommandComplete messages that {@link PooledSession} looks for. */
+const controlTagSizes: ReadonlySet<number> = new Set(
+  ['BEGIN', 'START TRANSACTION', 'COMMIT'].map(({ length }) => length + 6),
+)
 
 export class PooledSession implements Borrower {
   readonly client: Socket
@@ -68,9 +74,11 @@ export class PooledSession implements Borrower {
   statementsBefore: SessionState['statements'] | undefined
   unnamedBefore: SessionState['unnamed']
   /** The prepared statements that the client knows of, saved when a replay starts. */
-  statementsKnown: SessionState['statements'] | undefined
+  statementsKnown: Pick<SessionState, 'statements' | 'unnamed'> | undefined
   /** The pending error of a transaction that was lost between requests. The next request receives it. */
   pendingError: AllwriteError | undefined
+  /** The error of a lost transaction, while a failed one stands in for it. */
+  lostError: AllwriteError | undefined
   /** During a replay, the comparison with the request's original response. */
   comparison: ReplayComparison | undefined
   /** True if the client has received only part of a message. */
@@ -164,9 +172,24 @@ export class PooledSession implements Borrower {
   /** True if the recorded requests may already have committed a transaction, as a procedure or a long SQL string can. */
   get mayHaveCommitted(): boolean {
     if (this.touches.has('procedure') || this.server?.counted !== this.countedBefore) return true
+    // A commit without replicated writes is not counted, but its replay could write.
+    if (this.recording.hasCommitTag) return true
     // If replay is off, commits are not counted.
     const mayEnd = (frame: ClientFrame): boolean => /\b(?:commit|end)\b/i.test(sqlOfFrame(frame, this.state))
     return !this.context.settings.replay && this.recording.units.some(({ frames }) => frames.some(mayEnd))
+  }
+
+  /** True if a replay of the running request could commit before the pool has compared the rows that the client has. */
+  get wouldCommitUnchecked(): boolean {
+    const { unit } = this
+    if (!unit?.hasRows) return false
+    const { mayCommit, mayHaveSeveral } = summaryOf(unit, this.state)
+    return mayHaveSeveral && (mayCommit || (this.status === Status.idle && !unit.hasBegun))
+  }
+
+  /** True if the transaction may have changed the session's state. */
+  get mayHaveChangedState(): boolean {
+    return [...this.touches].some((what) => what !== 'incidental' || this.kind.codeChangesSessions)
   }
 
   /** True if the session is waiting for a client request outside a transaction. */
@@ -209,10 +232,23 @@ export class PooledSession implements Borrower {
       this.steering.failed(buffer.subarray(start, end))
     }
     if (this.conflicts.intercept(this, type, buffer, start, end)) return
-    if (type === backendType.error) this.steering.recordReportedConflict()
+    if (type === backendType.error) {
+      this.steering.recordReportedConflict()
+      // The savepoints were lost with their transaction. The client must see the reason, so that it retries.
+      if (this.lostError && parseErrorFields(buffer.subarray(start + 5, end)).sqlState === '3B001')
+        return this.output.push(errorFrame(this.lostError, 'ERROR'))
+    } else if (this.unit && !this.comparison) this.#recordResult(this.unit, type, buffer, start, end)
     this.kind.traffic.sent += end - start
     this.partOpen = (part & Part.last) === 0
     this.show(type, buffer, start, end)
+  }
+
+  #recordResult(unit: RecordedRequest, type: number, buffer: Buffer, start: number, end: number): void {
+    if (type === backendType.row) unit.hasRows = true
+    if (type !== backendType.complete || !controlTagSizes.has(end - start)) return
+    const tag = readTag(buffer, start, end)
+    if (tag === 'COMMIT') this.recording.hasCommitTag = true
+    else if (tag === 'BEGIN' || tag === 'START TRANSACTION') unit.hasBegun = true
   }
 
   /** Sends all or part of a message to the client. */
@@ -253,7 +289,10 @@ export class PooledSession implements Borrower {
 
   ready(status: number, buffer: Buffer, start: number, end: number): void {
     const { server } = this
-    if (this.conflicts.isEnd(status)) return
+    if (this.conflicts.isEnd(status)) {
+      if (!this.comparison && !this.conflicts.isDeclined) this.conflicts.statusIfReported = status
+      return
+    }
     if (this.comparison) {
       this.emit(buffer, start, end)
       if (this.comparison) this.comparison.ready = status
@@ -269,6 +308,13 @@ export class PooledSession implements Borrower {
       this.emit(buffer, start, end)
       this.unit?.delivered.settle()
       this.unit = undefined
+      this.conflicts.statusIfReported = undefined
+      if (status === Status.open) this.lostError = undefined
+      // The request has committed one transaction and begun another, as COMMIT AND CHAIN does.
+      if (server && (this.recording.hasCommitTag || server.counted !== this.countedBefore)) {
+        this.recording.recordCommit()
+        this.countedBefore = server.counted
+      }
     } else if (this.touches.size > 0 || this.state.sequences.unreported || server === undefined) this.ended = true
     else {
       this.output.append(buffer, start, end)
@@ -364,7 +410,7 @@ export class PooledSession implements Borrower {
     if (comparison) {
       start = comparison.take(buffer, from, end, isDescription)
       if (!comparison.open || !comparison.equal) return
-      this.comparison = undefined
+      this.comparison = this.statementsKnown = undefined
       if (start === end) return
     }
     this.unit?.delivered.add(buffer, start, end, isDescription && start === from)
@@ -447,6 +493,7 @@ export class PooledSession implements Borrower {
     this.recording.clear()
     this.statementsBefore = undefined
     this.statementsKnown = undefined
+    this.lostError = undefined
     this.unit = undefined
     this.comparison = undefined
     this.losses = 0
@@ -458,7 +505,7 @@ export class PooledSession implements Borrower {
   finishWithResponses(answers: readonly Buffer[]): void {
     for (const answer of answers) this.output.push(answer)
     this.status = Status.idle
-    const changed = [...this.touches].some((what) => what !== 'incidental' || this.kind.codeChangesSessions)
+    const changed = this.mayHaveChangedState
     this.closeTransaction()
     if (changed)
       throw new SessionEnd(errorFrame(stateLostError('the transaction that changed it has committed'), 'FATAL'))

@@ -1,0 +1,75 @@
+/** Failover of a session whose request has ended one transaction and begun another. */
+import { deepEqual, equal, rejects } from 'node:assert/strict'
+import { test } from 'node:test'
+import { Client } from 'pg'
+import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
+import { commandComplete } from '../../../wire/pgwire/messages.ts'
+import { fakeCluster, fakePool, password } from '../testing/fake-node.ts'
+import { openPool } from '../../testing/standalone.ts'
+
+/** Starts two nodes, a pool and a client. The client's node dies at the statement `fatal`, once. */
+async function begin(fatal: string, when: 'before it' | 'after its commit' = 'before it') {
+  const fakes = await fakeCluster(2)
+  let hasDied = false
+  for (const number of [1, 2]) {
+    fakes.node(number).script = (text, session) => {
+      const dies = text === fatal && !hasDied
+      hasDied ||= dies
+      if (dies && when === 'before it') return 'die'
+      if (!dies && text !== 'COMMIT AND CHAIN') return undefined
+      const { connections, ledger } = fakes.cluster
+      const id = session.parameters.get('allwrite.connection') ?? ''
+      connections.set(id, (connections.get(id) ?? 0) + 1)
+      ledger.push('first')
+      if (dies) return 'die'
+      return Buffer.concat([
+        parameterStatus('allwrite.transactions', String(connections.get(id))),
+        commandComplete('COMMIT'),
+      ])
+    }
+  }
+  const log = { info: () => undefined, warn: () => undefined }
+  const pool = await openPool({ routes: fakes.routes, ...fakePool(), settings: {}, log })
+  const client = new Client({ host: '127.0.0.1', port: pool.port, user: 'app', password, database: 'postgres' })
+  client.on('error', () => undefined)
+  await client.connect()
+  return {
+    ledger: fakes.cluster.ledger,
+    client,
+    [Symbol.asyncDispose]: async () => {
+      await client.end()
+      await pool.close()
+      await fakes[Symbol.asyncDispose]()
+    },
+  }
+}
+
+for (const fatal of ['INSERT second', 'COMMIT']) {
+  test(`if a node dies at ${fatal} of a chained transaction, that one fails and the earlier one is not repeated`, async () => {
+    await using bench = await begin(fatal)
+    const { client, ledger } = bench
+    await client.query('BEGIN')
+    await client.query('COMMIT AND CHAIN')
+    await rejects(client.query(fatal), { code: '40001' })
+    if (fatal !== 'COMMIT') await rejects(client.query('INSERT third'), { code: '25P02' })
+    await client.query('ROLLBACK')
+    await client.query('INSERT fourth')
+    deepEqual(ledger, ['first', 'fourth'])
+  })
+}
+
+for (const request of ['COMMIT AND CHAIN', 'INSERT a; COMMIT; BEGIN; INSERT b; COMMIT']) {
+  test(`if a node dies after a commit within ${request}, the client is not told that all of it has committed`, async () => {
+    await using bench = await begin(request, 'after its commit')
+    await bench.client.query('BEGIN')
+    await rejects(bench.client.query(request), { code: '08007', severity: 'FATAL', detail: /At least one/ })
+    deepEqual(bench.ledger, ['first'])
+  })
+}
+
+test('if a node dies after the only commit of a request, the client is told so and continues', async () => {
+  await using bench = await begin('INSERT a; COMMIT;', 'after its commit')
+  await bench.client.query('BEGIN')
+  await rejects(bench.client.query('INSERT a; COMMIT;'), { code: '08007', detail: 'The transaction is committed.' })
+  equal((await bench.client.query('INSERT b')).rowCount, 1)
+})
