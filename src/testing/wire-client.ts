@@ -5,9 +5,9 @@
  */
 import { Client } from 'pg'
 import { parseErrorFields } from '../wire/pgwire/errors.ts'
-import { execute, frame, parse } from '../wire/pgwire/messages.ts'
+import { execute, flush, frame, parse } from '../wire/pgwire/messages.ts'
 
-export { close, copyData, copyDone, describe, flush, parse, query, sync } from '../wire/pgwire/messages.ts'
+export { close, copyData, copyDone, describe, parse, query, sync } from '../wire/pgwire/messages.ts'
 
 /** Returns Bind and Execute for a prepared statement. */
 export function call(name: string, ...values: (string | number)[]): Buffer {
@@ -27,6 +27,8 @@ export const run = (sql: string, ...values: (string | number)[]): Buffer =>
 export interface WireClient extends AsyncDisposable {
   /** Sends one request, and resolves to its response up to ReadyForQuery. Notices and parameter reports are omitted. */
   request(...messages: Buffer[]): Promise<string>
+  /** Sends one statement's messages and a Flush, and resolves to the response up to its command tag or error. */
+  flush(...messages: Buffer[]): Promise<string>
 }
 
 function textOf(type: string, body: Buffer): string {
@@ -41,6 +43,7 @@ export async function connectWireClient(connectionString: string): Promise<WireC
   const { stream } = client.connection
   let unread = Buffer.alloc(0)
   let response: string[] = []
+  let lastTypes = ''
   let answer = (_text: string): void => undefined
   stream.removeAllListeners('data')
   stream.on('close', () => answer([...response, 'closed'].join(', ')))
@@ -50,16 +53,19 @@ export async function connectWireClient(connectionString: string): Promise<WireC
       const [type, end] = [unread.toString('latin1', 0, 1), 1 + unread.readUInt32BE(1)]
       if (!'NS'.includes(type)) response.push(textOf(type, unread.subarray(5, end)))
       unread = unread.subarray(end)
-      if (type === 'Z') answer(response.join(', '))
+      if (lastTypes.includes(type)) answer(response.join(', '))
     }
   })
+  const exchange = (messages: readonly Buffer[], until: string): Promise<string> =>
+    new Promise((resolve) => {
+      response = []
+      lastTypes = until
+      answer = resolve
+      stream.write(Buffer.concat(messages))
+    })
   return {
-    request: (...messages) =>
-      new Promise((resolve) => {
-        response = []
-        answer = resolve
-        stream.write(Buffer.concat(messages))
-      }),
+    request: (...messages) => exchange(messages, 'Z'),
+    flush: (...messages) => exchange([...messages, flush], 'CE'),
     [Symbol.asyncDispose]: () => client.end(),
   }
 }

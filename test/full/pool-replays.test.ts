@@ -106,6 +106,30 @@ const scripts: Readonly<Record<string, (clients: Clients) => Promise<unknown>>> 
     await overtaken(run(begin), run(read), run(write), run(update), run('COMMIT'))
     await a('ROLLBACK')
   },
+  'a request whose row counts the client has received is not committed by a replay': async ({ a, overtaken }) => {
+    await overtaken(`${begin}; INSERT INTO log SELECT id FROM k WHERE n = 0; ${update}; COMMIT`)
+    await a('ROLLBACK')
+  },
+  'a request that has failed is not committed by the replay of a later transaction': async ({ a, b }) => {
+    await a('BEGIN; INSERT INTO k VALUES (2, 7); COMMIT')
+    await b('DELETE FROM k WHERE id = 2')
+    await a(`ROLLBACK; ${begin}; ${read}`)
+    await b(update)
+    await a(update)
+    await a('ROLLBACK')
+  },
+  'a savepoint and the isolation level survive a serialization failure': async (clients) => {
+    await doom(clients)
+    for (const sql of [write, 'SAVEPOINT s', update, 'ROLLBACK TO s', update, 'ROLLBACK AND CHAIN'])
+      await clients.a(sql)
+    await clients.a('SHOW transaction_isolation; COMMIT')
+  },
+  'a replay does not release a session-level advisory lock a second time': async ({ a, b }) => {
+    await a('SELECT pg_advisory_lock(7), pg_advisory_lock(7)')
+    await a(`${begin}; SELECT pg_advisory_unlock(7)`)
+    await b(update)
+    for (const sql of [update, 'ROLLBACK', 'SELECT pg_advisory_unlock(7), pg_advisory_unlock(7)']) await a(sql)
+  },
   'a COMMIT that fails ends its transaction in any form, also in a pinned session': async ({ a, b }) => {
     await a(parse('commit', 'COMMIT'))
     const commits = [['COMMIT /* app */'], ['COMMIT AND CHAIN'], [close('S', 'none'), call('commit')]] as [string][]
@@ -138,24 +162,22 @@ for (const [promise, script] of Object.entries(scripts)) {
   })
 }
 
-test('if a serialization failure has removed a savepoint, ROLLBACK TO repeats that failure', { skip }, async () => {
-  await responsesOf(cluster.url, async (clients) => {
-    await doom(clients)
-    await clients.a('SAVEPOINT s')
-    for (const sql of [update, 'ROLLBACK TO s']) assert.equal(await clients.a(sql), 'E 40001, Z "E"')
-    await clients.a('ROLLBACK')
-  })
-})
-
 test(
-  'if a replay commits with another row count than the client has seen, the client learns that',
-  { skip },
+  'a client that waits after a Flush gets the result of a replay, or its failure',
+  { skip, timeout: 120_000 },
   async () => {
-    await responsesOf(cluster.url, async ({ b, overtaken }) => {
-      const response = await overtaken(`${begin}; INSERT INTO log SELECT id FROM k WHERE n = 0; ${update}; COMMIT`)
-      assert.match(response, /INSERT 0 2.*, E 08007, closed$/)
-      assert.match(await b('TABLE log'), /SELECT 1/)
-    })
+    await using client = await connectWireClient(cluster.url)
+    for (const [first, expected] of [
+      ['SELECT 1', '1, 2, C "UPDATE 1\\u0000"'],
+      [read, '1, 2, E 40001'],
+    ] as const) {
+      await withClient(cluster.url, (other) => other.query(schema))
+      await client.request(query(`${begin}; ${first}`))
+      await withClient(cluster.url, (other) => other.query(update))
+      assert.equal(await client.flush(run(update)), expected)
+      await client.request(sync)
+      await client.request(query('ROLLBACK'))
+    }
   },
 )
 

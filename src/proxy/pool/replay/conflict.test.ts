@@ -146,6 +146,20 @@ test('a statement prepared after a replay survives the failure of its transactio
   deepEqual(fakes.cluster.ledger, ['c'])
 })
 
+test('if a replay commits with other results than the client has received, the client learns that', async () => {
+  let attempts = 0
+  const request = 'UPDATE a; COMMIT'
+  await using bench = await begin((text, session) => {
+    if (text !== request) return undefined
+    session.send(commandComplete(`UPDATE ${++attempts}`))
+    if (attempts === 1) return 'conflict'
+    bench.fakes.cluster.connections.set(session.parameters.get('allwrite.connection') ?? '', 1)
+    return Buffer.concat([parameterStatus('allwrite.transactions', '1'), commandComplete('COMMIT')])
+  })
+  bench.client.on('error', () => undefined)
+  await rejects(bench.client.query(request), { code: '08007', detail: 'The transaction is committed.' })
+})
+
 test('entries of maskConflicts are validated', () => {
   deepEqual(validatePoolSettings({ maskConflicts: ['*@*', 'a b@c'] }).maskConflicts, ['*@*', 'a b@c'])
   for (const entry of ['app', '@', 'app@', '@shop'])

@@ -7,7 +7,7 @@
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
-import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
+import { parseErrorFields, type ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 import { backendType } from '../../../wire/pgwire/frames.ts'
 import { exporterOf } from './snapshot-import.ts'
@@ -32,7 +32,7 @@ interface Owner {
   /** The effects that the agent has reported for the transaction. */
   readonly touches: ReadonlySet<string>
   readonly mayHaveCommitted: boolean
-  readonly wouldCommitUnchecked: boolean
+  mustReportConflict(isFromServer: boolean): boolean
   readonly router: { follows(sqlState: string): boolean }
 }
 
@@ -49,6 +49,9 @@ const masksConflicts = (patterns: readonly string[], user: string, database: str
 export const isConflictPattern = (text: string): boolean => patternForm.test(text)
 
 const patternForm = /^(.+)@([^@]+)$/
+
+/** Returns true for a serialization failure that one PostgreSQL would report too. Allwrite's SQL functions use RAISE. */
+const isFromServer = ({ routine }: ErrorFields): boolean => routine !== undefined && routine !== 'exec_stmt_raise'
 
 /** The conflicts of one session's transaction. */
 export class ConflictMasker {
@@ -78,7 +81,7 @@ export class ConflictMasker {
       this.#frame = Buffer.from(frame)
       return true
     }
-    if (this.#count >= conflictsMax || session.mayHaveCommitted || session.wouldCommitUnchecked) return false
+    if (this.#count >= conflictsMax || session.mayHaveCommitted) return false
     // A rollback does not return a cursor of an earlier transaction to its previous position.
     if (touches.has('cursor') && state.pins.has('a WITH HOLD cursor')) return false
     const { replay, maskConflicts } = context.settings
@@ -86,6 +89,7 @@ export class ConflictMasker {
     if (exporter !== undefined && context.routes.at(exporter) !== undefined) this.exporter = exporter
     else if (fields.sqlState !== '40001' || !replay || !masksConflicts(maskConflicts, kind.user, kind.database))
       return false
+    else if (session.mustReportConflict(isFromServer(fields))) return false
     this.#frame = Buffer.from(frame)
     if (fields.sqlState === '40001') this.#hint = fields.hint
     this.#count++
@@ -107,6 +111,11 @@ export class ConflictMasker {
     return { open, ms: Math.random() * pauseMs * this.#count }
   }
 
+  /** True if an error is hidden, and the ReadyForQuery of its request has not arrived yet. */
+  get isHiding(): boolean {
+    return this.#frame !== undefined
+  }
+
   /** True if at least one conflict of this transaction has been hidden. */
   get any(): boolean {
     return this.#count > 0
@@ -118,7 +127,7 @@ export class ConflictMasker {
   }
 
   advisoryLockError(): AllwriteError {
-    return this.#error('The transaction was not replayed, because it may have taken a session-level advisory lock.')
+    return this.#error('The transaction was not replayed, because it may have used a session-level advisory lock.')
   }
 
   #error(detail: string): AllwriteError {

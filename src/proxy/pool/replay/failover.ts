@@ -33,8 +33,8 @@ import { borrowConnection, whileWaiting } from '../session/borrow.ts'
 import { sqlOfFrame } from '../affinity/conflict-balancing.ts'
 import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
 import { endsRequest, frontend, isCopy } from '../session/forward.ts'
-import { ReplayComparison, summaryOf, type RecordedRequest } from './recording.ts'
-import { hasStateOnServer, lose, openFailed } from './lost-transaction.ts'
+import { ReplayComparison, summaryOf, type Obstacle, type RecordedRequest } from './recording.ts'
+import { hasStateOnServer, lose, namesAdvisoryLock, openFailed } from './lost-transaction.ts'
 import { originalIntegers, restoreRows } from './restore-rows.ts'
 import { restoreSequenceValues, sequenceChanges } from '../session/restore-state.ts'
 import { ConnectionLost, sessionChangeParameter, type ServerConnection } from '../connections/server-connection.ts'
@@ -67,22 +67,19 @@ const differsError = (): AllwriteError =>
     hint: 'Retry the transaction.',
   })
 
-const tooLargeError = (): AllwriteError =>
-  new AllwriteError('conflict', 'could not continue the transaction on another node', {
-    detail: 'The connection to its node was lost, and the transaction is too large for the pool to replay.',
-    hint: 'Retry the transaction.',
-  })
+const obstacleDetails: Readonly<Record<Obstacle | 'size', string>> = {
+  size: 'the transaction is too large for the pool to replay',
+  'external call': 'a replay would repeat a call to an external service',
+  commit: 'a replay would repeat the commit of the previous transaction',
+  cancel: 'a replay would repeat a cancelled statement',
+  'failed request': 'a replay could commit a request that has failed',
+}
 
-const externalCallError = (): AllwriteError =>
+const notReplayableError = (obstacle: Obstacle | undefined): AllwriteError =>
   new AllwriteError('conflict', 'could not continue the transaction on another node', {
-    detail: 'The connection to its node was lost, and a replay would repeat a call to an external service.',
-    hint: 'Retry the transaction if the call is safe to repeat.',
-  })
-
-const followsCommitError = (): AllwriteError =>
-  new AllwriteError('conflict', 'could not continue the transaction on another node', {
-    detail: 'The connection to its node was lost, and a replay would repeat the commit of the previous transaction.',
-    hint: 'Retry the transaction.',
+    detail: `The connection to its node was lost, and ${obstacleDetails[obstacle ?? 'size']}.`,
+    hint:
+      obstacle === 'external call' ? 'Retry the transaction if the call is safe to repeat.' : 'Retry the transaction.',
   })
 
 const suspectError = (): AllwriteError =>
@@ -118,12 +115,15 @@ export async function recoverSession(session: PooledSession): Promise<void> {
   if (unit === undefined && session.status === Status.idle) return
   if (!session.context.settings.replay)
     throw new SessionEnd(errorFrame(unit === undefined ? nodeLostError() : unknownOutcomeError(), 'FATAL'))
-  if (session.recording.followsCommit && session.mayHaveChangedState) {
+  if (session.recording.obstacle === 'commit' && session.mayHaveChangedState) {
     const error = unit ? unknownOutcomeError() : stateLostError('the transaction that changed it has committed')
     throw new SessionEnd(errorFrame(error, 'FATAL'))
   }
   // An abandoned transaction block has nothing to replay. Its client has received the error, or the error is pending.
-  if (unit === undefined && session.status === Status.failed && session.recording.lost) return openFailed(session)
+  if (unit === undefined && session.status === Status.failed && session.recording.lost) {
+    session.lostError ??= notReplayableError(session.recording.obstacle)
+    return openFailed(session)
+  }
   session.losses++
   if (unit) unit.losses++
   const found = await cancellable(session, (signal) => decide(session, server, comparison, signal))
@@ -158,8 +158,7 @@ async function decide(
     reportCommitted(session, unit, isKnown)
     return 'told'
   }
-  if (recording.followsCommit) return followsCommitError()
-  if (recording.lost) return recording.hasExternalCall ? externalCallError() : tooLargeError()
+  if (recording.lost) return notReplayableError(recording.obstacle)
   if (session.losses > lossesMax || (unit && unit.losses > lossesOfUnitMax)) return suspectError()
   session.touches.clear()
   session.state.sequences.rewind()
@@ -274,7 +273,7 @@ export async function replayAfterConflict(session: PooledSession): Promise<void>
     signal.throwIfAborted()
   })
   if (cancel) return lose(session, cancel)
-  if (await mayHaveTakenAdvisoryLock(session, server)) return lose(session, conflicts.advisoryLockError())
+  if (await mayHaveUsedAdvisoryLock(session, server)) return lose(session, conflicts.advisoryLockError())
   session.comparison = undefined
   session.context.counts.masked++
   const { sequences } = session.state
@@ -285,14 +284,13 @@ export async function replayAfterConflict(session: PooledSession): Promise<void>
   await replayTransaction(session)
 }
 
-/** A session-level advisory lock survives the rollback. After a replay, the client would have to release it twice. */
-async function mayHaveTakenAdvisoryLock(session: PooledSession, server: ServerConnection): Promise<boolean> {
-  const { state, touches, recording } = session
+/** A session-level advisory lock survives the rollback. After a replay, the client would hold it once more or once less. */
+async function mayHaveUsedAdvisoryLock(session: PooledSession, server: ServerConnection): Promise<boolean> {
+  const { state, touches } = session
   if (!touches.has('code')) return false
   const pin: PinReason = 'a session-level advisory lock'
   // The server does not show how many times a session has taken a lock.
-  if (state.pins.has(pin))
-    return recording.units.some(({ frames }) => frames.some((frame) => /advisory_lock/i.test(sqlOfFrame(frame, state))))
+  if (state.pins.has(pin)) return namesAdvisoryLock(session)
   const { rows, error } = await server.runInternal(stateQuery(state.customNames))
   return error !== undefined || rows.some(([kind, name]) => kind === 'p' && name === pin)
 }

@@ -13,11 +13,16 @@ import { borrowConnection } from '../session/borrow.ts'
 import { SessionEnd } from '../session/context.ts'
 import { endsRequest, frontend, isRollback, lastTypeOf } from '../session/forward.ts'
 import type { PooledSession } from '../session/session.ts'
-import { transactionEndPattern } from '../session/transaction-end.ts'
+import { chainPattern, rollbackOrChainPattern, transactionEndPattern } from '../session/transaction-end.ts'
 import { summaryOf, type RecordedRequest } from './recording.ts'
 
 /** Returns true if the session's connection may have state that a rollback does not remove. */
 export const hasStateOnServer = ({ state, touches }: PooledSession): boolean => state.pins.size > 0 || touches.size > 0
+
+/** Returns true if the transaction's own SQL takes or releases a session-level advisory lock. */
+export const namesAdvisoryLock = ({ recording, state }: PooledSession): boolean =>
+  recording.hadAdvisoryLock ||
+  recording.units.some(({ frames }) => frames.some((frame) => /advisory_(?:un)?lock/i.test(sqlOfFrame(frame, state))))
 
 /**
  * Aborts the transaction and reports the error. If the client is in an explicit transaction, it is left in a failed
@@ -31,6 +36,9 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
   const isAtRest = server?.lost === false && !server.busy && unit !== undefined && endsRequest(lastTaken)
   const asksForRollback = unit?.frames.some(isRollback) === true && unit.delivered.bytes === 0
   const keepsServer = isAtRest && !asksForRollback && !session.partOpen && hasStateOnServer(session)
+  // Such a lock would have survived the rollback.
+  if ((!keepsServer || session.losses > 0) && namesAdvisoryLock(session))
+    throw new SessionEnd(errorFrame(pinnedLostError(['a session-level advisory lock']), 'FATAL'))
   if (!keepsServer) {
     session.dropServer()
     if (state.pins.size > 0) throw new SessionEnd(errorFrame(pinnedLostError(state.pins), 'FATAL'))
@@ -40,6 +48,7 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
   const inBlock = isInBlockAfterError(session)
   if (unit?.delivered.bytes === 0) forgetPrepared(unit, session)
   const touches = keepsServer ? [...session.touches] : []
+  const { hasSavepoint } = session.recording
   session.closeTransaction()
   for (const what of touches) session.touches.add(what)
   // The client asked for a rollback, so its request has succeeded.
@@ -59,6 +68,7 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
   // transaction block.
   session.status = status
   session.recording.lost = true
+  session.recording.hasSavepoint = hasSavepoint
   session.lostError = error
   await rollback
   await openFailed(session)
@@ -78,11 +88,24 @@ function isInBlockAfterError({ conflicts, status, unit, state }: PooledSession):
   return (status !== Status.idle || unit.hasBegun) && !transactionEndPattern.test(summaryOf(unit, state).onlySql ?? '')
 }
 
-/** Reports a pending error in response to the first request after the transaction was lost. */
-export function reportPendingError(session: PooledSession, error: AllwriteError, frame: ClientFrame): void {
-  const ends = transactionEndPattern.test(sqlOfFrame(frame, session.state))
-  if (ends) session.dropServer()
-  session.respondWithError(error, ends ? Status.idle : session.status, lastTypeOf(frame))
+/**
+ * Handles the first message of a request in the stand-in for a lost transaction. Returns true if it has responded with
+ * that transaction's error, which the client has not received yet or must receive again.
+ */
+export function reportLostTransaction(session: PooledSession, frame: ClientFrame): boolean {
+  const { pendingError, lostError, recording } = session
+  session.pendingError = undefined
+  const sql = sqlOfFrame(frame, session.state)
+  const ends = transactionEndPattern.test(sql)
+  // After an error within a savepoint, AND CHAIN passes on the isolation level, which the stand-in does not have.
+  if (lostError && recording.hasSavepoint && ends && chainPattern.test(sql))
+    session.respondWithError(lostError, Status.failed, lastTypeOf(frame))
+  else if (pendingError === undefined || rollbackOrChainPattern.test(sql)) return false
+  else {
+    if (ends) session.dropServer()
+    session.respondWithError(pendingError, ends ? Status.idle : session.status, lastTypeOf(frame))
+  }
+  return true
 }
 
 /** Forgets the statements that an unanswered request prepared, because the client will prepare them again. */

@@ -105,6 +105,8 @@ export interface RecordedRequest {
   hasRows: boolean
   /** True if the response so far has the tag of a BEGIN. */
   hasBegun: boolean
+  /** True if the response so far has the tag of a ROLLBACK. */
+  hasRolledBack: boolean
   /** Replaces `frames` if the request is too large. */
   summary: RequestSummary | undefined
 }
@@ -122,12 +124,19 @@ const newRecordedRequest = (): RecordedRequest => ({
   losses: 0,
   hasRows: false,
   hasBegun: false,
+  hasRolledBack: false,
   summary: undefined,
 })
 
 /** Matches the CommandComplete of a statement that changed at least 1,000 rows. */
 // oxlint-disable-next-line no-control-regex
 const manyRowsTag = /(?:INSERT 0|UPDATE|DELETE|MERGE|COPY) \d{4,}\0/
+
+/**
+ * What a replay would repeat: a call to an external service (ADR 80), the commit of an earlier transaction, a cancelled
+ * statement, or a failed request whose COMMIT would run if it succeeded this time.
+ */
+export type Obstacle = 'external call' | 'commit' | 'cancel' | 'failed request'
 
 /** The requests of one transaction. The running request is the last. */
 export class Recording {
@@ -139,10 +148,12 @@ export class Recording {
   lost = false
   /** True if a request is known that is not a set-up statement, such as BEGIN or SET. */
   hasRunStatement = false
-  /** True if the transaction cannot be replayed because it has called an external service (ADR 80). */
-  hasExternalCall = false
-  /** True if the transaction cannot be replayed because it began in a request that committed another one. */
-  followsCommit = false
+  /** Why the transaction cannot be replayed, if the reason is not its size. */
+  obstacle: Obstacle | undefined
+  /** True if a response has the tag of a SAVEPOINT. */
+  hasSavepoint = false
+  /** True if a request that is no longer kept has named a session-level advisory lock. */
+  hadAdvisoryLock = false
   /** True if a response has the tag of a COMMIT. */
   hasCommitTag = false
   #bytes = 0
@@ -174,14 +185,10 @@ export class Recording {
     for (const one of this.units) one.frames.length = 0
   }
 
-  recordExternalCall(): void {
+  /** Records that the transaction cannot be replayed. */
+  forbid(obstacle: Obstacle): void {
     this.lost = true
-    this.hasExternalCall = true
-  }
-
-  recordCommit(): void {
-    this.lost = true
-    this.followsCommit = true
+    if (this.obstacle !== 'commit') this.obstacle = obstacle
   }
 
   clear(): void {
@@ -189,8 +196,9 @@ export class Recording {
     this.#bytes = 0
     this.lost = false
     this.hasRunStatement = false
-    this.hasExternalCall = false
-    this.followsCommit = false
+    this.obstacle = undefined
+    this.hasSavepoint = false
+    this.hadAdvisoryLock = false
     this.hasCommitTag = false
   }
 }

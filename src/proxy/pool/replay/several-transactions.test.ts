@@ -2,6 +2,7 @@
 import { deepEqual, equal, rejects } from 'node:assert/strict'
 import { test } from 'node:test'
 import { Client } from 'pg'
+import { errorResponse } from '../../../wire/pgwire/errors.ts'
 import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
 import { fakeCluster, fakePool, password } from '../testing/fake-node.ts'
@@ -13,6 +14,9 @@ async function begin(fatal: string, when: 'before it' | 'after its commit' = 'be
   let hasDied = false
   for (const number of [1, 2]) {
     fakes.node(number).script = (text, session) => {
+      if (text === 'ROLLBACK TO s')
+        return errorResponse({ severity: 'ERROR', sqlState: '3B001', message: 'no savepoint' })
+      if (text === 'SLOW') return errorResponse({ severity: 'ERROR', sqlState: '57014', message: 'cancelled' })
       const dies = text === fatal && !hasDied
       hasDied ||= dies
       if (dies && when === 'before it') return 'die'
@@ -72,4 +76,21 @@ test('if a node dies after the only commit of a request, the client is told so a
   await bench.client.query('BEGIN')
   await rejects(bench.client.query('INSERT a; COMMIT;'), { code: '08007', detail: 'The transaction is committed.' })
   equal((await bench.client.query('INSERT b')).rowCount, 1)
+})
+
+test('a transaction with a cancelled statement is not replayed, and its lost savepoint repeats the error', async () => {
+  await using bench = await begin('INSERT a')
+  const { client } = bench
+  await client.query('BEGIN')
+  await client.query('SAVEPOINT s')
+  await rejects(client.query('SLOW'), { code: '57014' })
+  for (const sql of ['INSERT a', 'ROLLBACK TO s', 'ROLLBACK AND CHAIN'])
+    await rejects(client.query(sql), { code: '40001', detail: /cancelled statement/ })
+  await client.query('ROLLBACK')
+})
+
+test('a session ends if its transaction has taken a session-level advisory lock and cannot be replayed', async () => {
+  await using bench = await begin('INSERT a')
+  for (const sql of ['BEGIN', 'COMMIT AND CHAIN', 'SELECT pg_advisory_lock(7)']) await bench.client.query(sql)
+  await rejects(bench.client.query('INSERT a'), { code: '57P01', detail: /advisory lock/ })
 })

@@ -17,14 +17,12 @@
  */
 import { AllwriteError, InvariantError } from '../../../core/errors.ts'
 import { waitForClientClose, type ClientFrame } from '../../../login/client-input.ts'
-import { Status } from '../../../wire/pgwire/messages.ts'
+import { Status, sync } from '../../../wire/pgwire/messages.ts'
 import { importBytesMax, recordedBytesMax } from '../replay/recording.ts'
 import { borrowConnection, resumeParkedConnection } from './borrow.ts'
 import { failMismatchedReplay, replayAfterConflict, moveTransactionStart, recoverSession } from '../replay/failover.ts'
-import { reportPendingError } from '../replay/lost-transaction.ts'
+import { namesAdvisoryLock, reportLostTransaction } from '../replay/lost-transaction.ts'
 import { frontend, isCopy, lastTypeOf } from './forward.ts'
-import { rollbackPattern } from './transaction-end.ts'
-import { sqlOfFrame } from '../affinity/conflict-balancing.ts'
 import { recordFrameEffects } from './record-effects.ts'
 import { ConnectionLost } from '../connections/server-connection.ts'
 import { finalMessageFor, logSessionEnd } from './context.ts'
@@ -88,6 +86,16 @@ function step(session: PooledSession): Pending | 'idle' | 'end' {
   if (server?.lost) return recoverSession(session)
   if (server === undefined && session.parked) return resumeParkedConnection(session, session.parked)
   if (server && (server.blocked || (server.readyDue > 0 && !server.copyIn))) return 'idle'
+  if (server && session.conflicts.isHiding) {
+    // The replay starts at ReadyForQuery. A client sends no Sync while it waits after a Flush, or sends COPY data.
+    const next = session.input.peek(0)
+    if (next === undefined || isCopy(next.type)) {
+      server.forward('sync', sync)
+      return 'idle'
+    }
+  }
+  // The replay of an unfinished batch has returned less than the client has received.
+  else if (session.comparison && server?.busy === false) return failMismatchedReplay(session)
   const frame = session.input.take()
   if (frame === undefined) {
     if (session.input.exhausted) return 'end'
@@ -113,12 +121,7 @@ function handle(session: PooledSession, frame: ClientFrame): Pending {
     if (session.server?.copyIn !== true || session.unit === undefined) return undefined
   } else if (session.unit === undefined) {
     if (frame.type === frontend.flush) return undefined
-    const { pendingError } = session
-    session.pendingError = undefined
-    if (pendingError && !rollbackPattern.test(sqlOfFrame(frame, session.state))) {
-      reportPendingError(session, pendingError, frame)
-      return undefined
-    }
+    if ((session.pendingError ?? session.lostError) && reportLostTransaction(session, frame)) return undefined
     if (session.server === undefined) {
       const borrowing = borrowConnection(session, frame)
       if (borrowing) return handleLater(session, frame, borrowing)
@@ -151,12 +154,17 @@ function pass(session: PooledSession, frame: ClientFrame): Pending {
   const bytesMax = session.context.settings.replay ? recordedBytesMax : importBytesMax
   if (session.unit) session.recording.add(session.unit, frame, session.state, bytesMax)
   const before = recordFrameEffects(session, frame)
+  // An Execute can read from a cursor without the agent reporting it.
+  if (frame.type === frontend.execute && frame.bytes[5] !== 0 && session.state.pins.has('a WITH HOLD cursor'))
+    session.touched('cursor')
   session.steering.sent(frame, session.state)
   return before ? before.then(() => session.send(frame)) : session.send(frame)
 }
 
 /** Starts a request with its first message. */
 function begin(session: PooledSession, frame: ClientFrame): Pending {
+  // A recording that cannot be replayed now drops its earlier requests.
+  if (session.recording.lost) session.recording.hadAdvisoryLock = namesAdvisoryLock(session)
   session.beginRequest()
   if (session.server) session.router.place(session.server)
   return pass(session, frame)

@@ -45,7 +45,7 @@ const longTransactionMs = 2_500
 
 /** The sizes of the CommandComplete messages that {@link PooledSession} looks for. */
 const controlTagSizes: ReadonlySet<number> = new Set(
-  ['BEGIN', 'START TRANSACTION', 'COMMIT'].map(({ length }) => length + 6),
+  ['BEGIN', 'START TRANSACTION', 'COMMIT', 'ROLLBACK', 'SAVEPOINT'].map(({ length }) => length + 6),
 )
 
 export class PooledSession implements Borrower {
@@ -179,12 +179,21 @@ export class PooledSession implements Borrower {
     return !this.context.settings.replay && this.recording.units.some(({ frames }) => frames.some(mayEnd))
   }
 
-  /** True if a replay of the running request could commit before the pool has compared the rows that the client has. */
-  get wouldCommitUnchecked(): boolean {
-    const { unit } = this
-    if (!unit?.hasRows) return false
-    const { mayCommit, mayHaveSeveral } = summaryOf(unit, this.state)
-    return mayHaveSeveral && (mayCommit || (this.status === Status.idle && !unit.hasBegun))
+  /**
+   * Returns true if the client is better off with a conflict's error than with a replay that may fail.
+   * @param isFromServer true if one PostgreSQL would report it too
+   */
+  mustReportConflict(isFromServer: boolean): boolean {
+    const { unit, state, touches } = this
+    if (unit === undefined) return false
+    // The client can still roll back to a savepoint, which a failed replay would remove.
+    if (isFromServer && this.recording.hasSavepoint) return true
+    // A replay that fails in the middle of a batch closes the connection.
+    if (!endsRequest(this.lastTaken) && (state.pins.size > 0 || touches.size > 0)) return true
+    if (!isFromServer && !unit.hasRows) return false
+    // The replay would commit before the pool has compared the results that the client has.
+    const { mayCommit, mayHaveSeveral } = summaryOf(unit, state)
+    return mayHaveSeveral && (mayCommit || unit.hasRolledBack || (this.status === Status.idle && !unit.hasBegun))
   }
 
   /** True if the transaction may have changed the session's state. */
@@ -234,9 +243,10 @@ export class PooledSession implements Borrower {
     if (this.conflicts.intercept(this, type, buffer, start, end)) return
     if (type === backendType.error) {
       this.steering.recordReportedConflict()
+      const { sqlState } = part === Part.whole ? parseErrorFields(buffer.subarray(start + 5, end)) : { sqlState: '' }
+      if (sqlState === '57014') this.recording.forbid('cancel')
       // The savepoints were lost with their transaction. The client must see the reason, so that it retries.
-      if (this.lostError && parseErrorFields(buffer.subarray(start + 5, end)).sqlState === '3B001')
-        return this.output.push(errorFrame(this.lostError, 'ERROR'))
+      if (this.lostError && sqlState === '3B001') return this.output.push(errorFrame(this.lostError, 'ERROR'))
     } else if (this.unit && !this.comparison) this.#recordResult(this.unit, type, buffer, start, end)
     this.kind.traffic.sent += end - start
     this.partOpen = (part & Part.last) === 0
@@ -248,6 +258,8 @@ export class PooledSession implements Borrower {
     if (type !== backendType.complete || !controlTagSizes.has(end - start)) return
     const tag = readTag(buffer, start, end)
     if (tag === 'COMMIT') this.recording.hasCommitTag = true
+    else if (tag === 'SAVEPOINT') this.recording.hasSavepoint = true
+    else if (tag === 'ROLLBACK') unit.hasRolledBack = true
     else if (tag === 'BEGIN' || tag === 'START TRANSACTION') unit.hasBegun = true
   }
 
@@ -268,7 +280,7 @@ export class PooledSession implements Borrower {
   }
 
   touched(what: string): void {
-    if (what === externalCallReport) this.recording.recordExternalCall()
+    if (what === externalCallReport) this.recording.forbid('external call')
     else this.touches.add(what)
     if (what === 'discard sequences') this.state.sequences.forget()
   }
@@ -306,13 +318,15 @@ export class PooledSession implements Borrower {
     if (status !== Status.idle) {
       this.status = status
       this.emit(buffer, start, end)
+      if (status === Status.failed && this.unit && summaryOf(this.unit, this.state).mayCommit)
+        this.recording.forbid('failed request')
       this.unit?.delivered.settle()
       this.unit = undefined
       this.conflicts.statusIfReported = undefined
       if (status === Status.open) this.lostError = undefined
       // The request has committed one transaction and begun another, as COMMIT AND CHAIN does.
       if (server && (this.recording.hasCommitTag || server.counted !== this.countedBefore)) {
-        this.recording.recordCommit()
+        this.recording.forbid('commit')
         this.countedBefore = server.counted
       }
     } else if (this.touches.size > 0 || this.state.sequences.unreported || server === undefined) this.ended = true

@@ -17,8 +17,11 @@ const nothingBut = (words: string, suffix = ''): RegExp =>
 
 export const commitPattern = nothingBut('commit|end')
 export const rollbackPattern = nothingBut('rollback|abort')
+const chain = String.raw`(?:\s+and\s+(?:no\s+)?chain)?`
+export const rollbackOrChainPattern = nothingBut('rollback|abort', chain)
 /** If such a statement fails, no transaction block is open afterwards. */
-export const transactionEndPattern = nothingBut('commit|end|rollback|abort', String.raw`(?:\s+and\s+(?:no\s+)?chain)?`)
+export const transactionEndPattern = nothingBut('commit|end|rollback|abort', chain)
+export const chainPattern = /\band\s+chain\b/i
 
 /** Matches every COMMIT, and some other SQL. A statement begins after a semicolon or a comment. */
 const mayCommit = /(?:^|[;\n\r]|\*\/)[ \t\f\v]*(?:commit|end)\b/i
