@@ -63,6 +63,40 @@ test('the holder of an advisory lock sees all writes of earlier holders, so read
   await assertAllEqual(cluster)
 })
 
+/** Runs a function with this body, and makes its first attempt lose a conflict afterwards. Returns its outcome. */
+const loseOnce = async (client: Client, other: Client, watcher: Client, body: string): Promise<string> => {
+  await client.query(`create or replace function contend() returns void language plpgsql as $$ begin ${body};
+    update stock set n = n + 1 where id = 20; perform pg_advisory_xact_lock(900); end $$`)
+  await watcher.query('select pg_advisory_lock(900)')
+  const outcome = outcomeOf(client.query('select contend()'))
+  await until('the function waits', () =>
+    valueOf(watcher, 'select exists (select from pg_locks where objid = 900 and not granted)'),
+  )
+  await other.query('update stock set n = n + 1 where id = 20')
+  await watcher.query('select pg_advisory_unlock(900)')
+  return outcome
+}
+
+test('a node retries a statement only if it has left the session-level locks as they were', async () => {
+  await withClients([1, 2, 1], async (client, other, watcher) => {
+    for (const [body, outcome, count] of [
+      ['perform pg_advisory_lock(901)', '40001', 3],
+      ['perform pg_try_advisory_lock(901)', '40001', 3],
+      ['perform pg_advisory_unlock(901)', '40001', 1],
+      ['perform pg_advisory_lock_shared(9, 1), pg_advisory_unlock(901)', '40001', 1],
+      ['perform pg_advisory_lock(901), pg_advisory_unlock(901)', 'ok', 2],
+      ['perform pg_advisory_lock_shared(9, -1), pg_advisory_unlock_shared(9, -1)', 'ok', 2],
+      ['perform pg_advisory_xact_lock(901)', 'ok', 2],
+    ] as const) {
+      await client.query('set client_min_messages = error; select pg_advisory_lock(901), pg_advisory_lock(901)')
+      const actual = await loseOnce(client, other, watcher, body)
+      const held = await valueOf(client, 'select sum(pg_advisory_unlock(901)::int)::int from generate_series(1, 9)')
+      assert.deepEqual([body, actual, held], [body, outcome, count])
+      await client.query('select pg_advisory_unlock_all()')
+    }
+  })
+})
+
 test('under a transaction-level advisory lock, earlier inserts are visible and no transaction conflicts', async () => {
   await everywhere(async (client, round) => {
     // The table has no unique key, so only the lock prevents duplicate names.

@@ -124,12 +124,23 @@ const scripts: Readonly<Record<string, (clients: Clients) => Promise<unknown>>> 
       await clients.a(sql)
     await clients.a('SHOW transaction_isolation; COMMIT')
   },
-  'a replay does not release a session-level advisory lock a second time': async ({ a, b }) => {
-    await a('SELECT pg_advisory_lock(7), pg_advisory_lock(7)')
-    await a(`${begin}; SELECT pg_advisory_unlock(7)`)
-    await b(update)
-    for (const sql of [update, 'ROLLBACK', 'SELECT pg_advisory_unlock(7), pg_advisory_unlock(7)']) await a(sql)
-  },
+  ...Object.fromEntries(
+    ['pg_advisory_lock(7)', 'pg_try_advisory_lock(7)', 'pg_advisory_unlock(7)', 'pg_advisory_unlock_all()'].map(
+      (lockCall) => [
+        `a replay does not repeat a function's ${lockCall}`,
+        async ({ a, b }: Clients) => {
+          await b(`CREATE OR REPLACE FUNCTION f() RETURNS void LANGUAGE plpgsql AS 'BEGIN PERFORM ${lockCall}; END'`)
+          for (const held of [0, 2]) {
+            await a(`SELECT pg_advisory_lock(7) FROM generate_series(1, ${held})`)
+            await a(`${begin}; SELECT f()`)
+            await b(update)
+            for (const sql of [update, 'ROLLBACK', 'SELECT pg_advisory_unlock(7) FROM generate_series(1, 5)'])
+              await a(sql)
+          }
+        },
+      ],
+    ),
+  ),
   'a COMMIT that fails ends its transaction in any form, also in a pinned session': async ({ a, b }) => {
     await a(parse('commit', 'COMMIT'))
     const commits = [['COMMIT /* app */'], ['COMMIT AND CHAIN'], [close('S', 'none'), call('commit')]] as [string][]
@@ -180,14 +191,3 @@ test(
     }
   },
 )
-
-test('a replay does not take a session-level advisory lock a second time', { skip }, async () => {
-  await responsesOf(cluster.url, async ({ a, b }) => {
-    await a(begin)
-    await a('SELECT pg_advisory_lock(7)')
-    await b(update)
-    await a(update)
-    await a('ROLLBACK')
-    assert.match(await a('SELECT pg_advisory_unlock(7)::int + pg_advisory_unlock(7)::int'), /u00011"/)
-  })
-})

@@ -210,6 +210,34 @@ test('a session that outgrows a READ ONLY transaction continues on the write nod
   }
 })
 
+test('a READ ONLY transaction that needs the write node leaves no state on another connection', { skip }, async () => {
+  const owner = await open()
+  await owner.query(`create function keep() returns void language plpgsql as $$ begin execute 'prepare kept as select'; end $$;
+    create function claim() returns boolean language sql as 'select pg_try_advisory_lock(77)'`)
+  for (const name of ['keep', 'claim']) {
+    // After one such transaction, those with the same start-up parameters begin on the write node.
+    const url = `${cluster.url}?options=${encodeURIComponent(`-c search_path=public,${name}`)}`
+    const clients = await Promise.all(Array.from({ length: 12 }, () => connectTo(url)))
+    opened.push(...clients)
+    const nodes = []
+    for (const client of clients) nodes.push(await readNodeOf(client))
+    const writeNode = await writeNodeOf(owner)
+    const mover = clients.splice(
+      nodes.findIndex((node) => node !== writeNode),
+      1,
+    )[0]!
+    for (const sql of ['begin read only', `select ${name}()`, 'select last_value from note_id_seq', 'commit'])
+      await mover.query(sql)
+    await mover.query(name === 'keep' ? 'deallocate kept' : 'select pg_advisory_unlock(77)')
+    assert.equal(await value(owner, 'select count(*)::int from pg_locks where objid = 77'), 0)
+    for (const node of [1, 2, 3]) {
+      await moveTo(node)
+      await until('it has moved', async () => (await writeNodeOf(mover)) === node)
+      assert.equal(await value(mover, 'select count(*)::int from pg_prepared_statements where from_sql'), 0)
+    }
+  }
+})
+
 test('a READ ONLY transaction can commit what PostgreSQL allows in it', { skip }, async () => {
   const client = await open()
   await client.query('create temporary table scratch (n int)')

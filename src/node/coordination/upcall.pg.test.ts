@@ -7,6 +7,8 @@ import { connectDirectly, testServer } from '../session/testing/fixtures.ts'
 /** Replaces the built-in. The session cancels itself just after it has acquired the lock for which `countdown` reaches 0. */
 const cancellingLockSql = `
   CREATE SCHEMA allwrite;
+  CREATE FUNCTION allwrite.raw_pg_advisory_unlock_shared(bigint) RETURNS boolean
+  LANGUAGE internal AS 'pg_advisory_unlock_shared_int8';
   CREATE SEQUENCE allwrite.countdown INCREMENT -1 MINVALUE -100 MAXVALUE 100;
   CREATE FUNCTION allwrite.raw_pg_try_advisory_lock_shared(key bigint) RETURNS boolean
   RETURN CASE WHEN NOT pg_try_advisory_lock_shared(key) THEN false

@@ -25,17 +25,17 @@ BEGIN
   -- Each lock is acquired and released in one expression, which a cancel cannot interrupt. A lock that stayed with this
   -- session would block the connection on which the agent responds to all sessions.
   LOOP
-    free := CASE WHEN allwrite.raw_pg_try_advisory_lock_shared(yes) THEN pg_advisory_unlock_shared(yes) ELSE false END;
+    free := CASE WHEN allwrite.raw_pg_try_advisory_lock_shared(yes) THEN allwrite.raw_pg_advisory_unlock_shared(yes) ELSE false END;
     IF NOT free THEN RETURN true; END IF;
-    free := CASE WHEN allwrite.raw_pg_try_advisory_lock_shared(no) THEN pg_advisory_unlock_shared(no) ELSE false END;
+    free := CASE WHEN allwrite.raw_pg_try_advisory_lock_shared(no) THEN allwrite.raw_pg_advisory_unlock_shared(no) ELSE false END;
     IF NOT free THEN RETURN false; END IF;
-    free := CASE WHEN allwrite.raw_pg_try_advisory_lock_shared(wait) THEN pg_advisory_unlock_shared(wait) ELSE false END;
+    free := CASE WHEN allwrite.raw_pg_try_advisory_lock_shared(wait) THEN allwrite.raw_pg_advisory_unlock_shared(wait) ELSE false END;
     IF free THEN
       -- Not answered yet.
       PERFORM pg_sleep(pause);
       pause := least(pause * 1.5, 0.01);
     ELSE
-      free := CASE WHEN allwrite.raw_pg_advisory_lock_shared(wait) IS NOT NULL THEN pg_advisory_unlock_shared(wait) END;
+      free := CASE WHEN allwrite.raw_pg_advisory_lock_shared(wait) IS NOT NULL THEN allwrite.raw_pg_advisory_unlock_shared(wait) END;
     END IF;
   END LOOP;
 END $$;

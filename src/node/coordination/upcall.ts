@@ -61,7 +61,7 @@ export const createUpcallResponder = (
     const sql =
       before === undefined
         ? 'SELECT allwrite.raw_pg_advisory_lock($1::int8)::text'
-        : 'SELECT allwrite.raw_pg_advisory_lock($1::int8)::text, pg_advisory_unlock($2::int8)::text'
+        : 'SELECT allwrite.raw_pg_advisory_lock($1::int8)::text, allwrite.raw_pg_advisory_unlock($2::int8)::text'
     query(sql, before === undefined ? [key] : [key, before]).catch(onLost)
   }
   return {
@@ -75,7 +75,7 @@ export const createUpcallResponder = (
     },
     release() {
       answered = true
-      if (held !== undefined) query('SELECT pg_advisory_unlock($1::int8)::text', [held]).catch(onLost)
+      if (held !== undefined) query('SELECT allwrite.raw_pg_advisory_unlock($1::int8)::text', [held]).catch(onLost)
       held = undefined
     },
   }

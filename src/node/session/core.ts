@@ -18,6 +18,7 @@ import { AllwriteError, assert } from '../../core/errors.ts'
 import type { Position } from '../../core/ids.ts'
 import { isCancel } from '../../wire/pgwire/errors.ts'
 import { parameterStatus } from '../../wire/pgwire/login-messages.ts'
+import { sessionLockReport } from '../../wire/pgwire/session-locks.ts'
 import {
   clientOnlyEncodings,
   functionCall,
@@ -49,6 +50,7 @@ import type { Session, SessionOptions } from './session-options.ts'
 import { SharedStatus } from './shared-status.ts'
 import { RequestPlacement } from './transaction/placement.ts'
 import { ProvenCode } from './transaction/proven-code.ts'
+import { SessionLockChanges } from './transaction/session-locks.ts'
 import { SchemaVersionCheck } from './transaction/schema-version-check.ts'
 import { guardName } from '../statement/settings/read-only-guard.ts'
 import type { TransactionModes } from '../statement/contract.ts'
@@ -134,6 +136,10 @@ export class Core implements Participant, SessionHandle {
   readonly settings: SettingsCache
   readonly schemaCheck: SchemaVersionCheck
   readonly provenCode: ProvenCode = new ProvenCode(this)
+  /** The report overtakes buffered output, because the pool needs it even if this node dies during the commit. */
+  readonly sessionLocks: SessionLockChanges = new SessionLockChanges(() => {
+    if (this.pooled !== undefined) this.out.pass(parameterStatus('allwrite.session', sessionLockReport))
+  })
   readonly placement: RequestPlacement = new RequestPlacement(this)
   /** The agent's own prepared statements on the backend. */
   readonly prepared: AgentPreparedStatements
@@ -371,6 +377,7 @@ export class Core implements Participant, SessionHandle {
     this.out.mayBuffer = true
     this.isReplay = false
     this.placement.requestEnded()
+    this.sessionLocks.requestEnded()
     if (this.state === 'idle') this.reservation.release()
     else this.#status.idleSince = performance.now()
     for (const hook of this.hooks.onRequestEnd) hook(this.state !== 'idle')

@@ -127,7 +127,7 @@ export function runSession(
   })
   const openChannel = (owner: Core): Channel =>
     new Channel(backend, out, {
-      handleAgentNotice: (notice) => options.upcalls.handleNotice(notice),
+      handleAgentNotice: (notice) => owner.sessionLocks.handleNotice(notice) || options.upcalls.handleNotice(notice),
       parameter(name, value, frame) {
         owner.settings.reported.set(name, value)
         return owner.parameter(name, value, frame)

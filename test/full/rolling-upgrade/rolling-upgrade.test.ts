@@ -26,7 +26,9 @@ const startMsMax = 240_000
 /** The objects that a release installs in a database, as `name: definition`. Overloads share their name. */
 const installedSql = `
   select p.oid::regproc::text as name, p.oid::regprocedure || md5(p.prosrc) as definition, false as acts from pg_proc p
-    where p.pronamespace = 'allwrite'::regnamespace or p.prosrc ~ 'allwrite'
+    where (p.pronamespace = 'allwrite'::regnamespace or p.prosrc ~ 'allwrite')
+      -- This overload remains for the functions that unlock, which assertRunsPreviousSql calls.
+      and (p.proname, p.pronargs) <> ('lock_taken', 4)
   union all select evtname, concat_ws(' ', evtevent, evtfoid::regproc, evtenabled), true from pg_event_trigger
   union all select tgname, tgfoid::regproc::text, true from pg_trigger where tgrelid = 'plain'::regclass
     -- This trigger remains, and the workload shows that it does not affect the previous release (ADR 86).
@@ -97,6 +99,13 @@ describe(
       const names = new Set(installedByPrevious.map(({ name }) => name))
       const found = (await installedOn(number)).filter(({ name, acts }) => acts || names.has(name))
       assert.deepEqual(found, installedByPrevious)
+      await withClient(machine(number).urlOf(number), async (client) => {
+        const notices: unknown[] = []
+        client.on('notice', ({ message }) => notices.push(message))
+        await client.query('select pg_advisory_lock(60)')
+        const { rows } = await client.query('select pg_advisory_unlock(60) as released, pg_advisory_unlock_all()')
+        assert.deepEqual([rows[0].released, notices], [true, []])
+      })
     }
 
     before(async () => {

@@ -19,12 +19,15 @@ REVOKE ALL ON FUNCTION allwrite.raw_${name}(${args}) FROM PUBLIC;`
 
 /**
  * Runs first. Moves the built-ins that the agent's own functions call by their raw names, and whose replacements do
- * more for users (features/activity, features/logical-messages, features/pid-registry, features/transaction-ids). All roles may call them.
+ * more for users (features/activity, features/advisory-locks, features/logical-messages, features/pid-registry,
+ * features/transaction-ids). All roles may call them.
  */
 export const rawBuiltinsSql = String.raw`
 CREATE SCHEMA IF NOT EXISTS allwrite AUTHORIZATION allwrite;
 GRANT USAGE ON SCHEMA allwrite TO PUBLIC;
 ${[
+  ...['bigint', 'integer, integer'].flatMap((key) => ['', '_shared'].map((mode) => [`pg_advisory_unlock${mode}`, key])),
+  ['pg_advisory_unlock_all', ''],
   ['pg_backend_pid', ''],
   ['pg_blocking_pids', 'integer'],
   ...['text', 'bytea'].map((content) => ['pg_logical_emit_message', `boolean, text, ${content}, boolean`]),

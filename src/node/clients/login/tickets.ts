@@ -31,7 +31,7 @@ export const createTickets =
     return {
       text,
       voided: async () => {
-        await query('SELECT pg_catalog.pg_advisory_unlock($1::bigint)::text', [key])
+        await query('SELECT allwrite.raw_pg_advisory_unlock($1::bigint)::text', [key])
       },
     }
   }

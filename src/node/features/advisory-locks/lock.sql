@@ -5,10 +5,13 @@ LANGUAGE plpgsql VOLATILE STRICT PARALLEL RESTRICTED SECURITY DEFINER AS $$
 DECLARE
   granted boolean := allwrite.ask_for_lock(@asked@, @shared@, false);
   taken boolean;
+  reported boolean;
 BEGIN
   IF NOT granted THEN RAISE EXCEPTION 'deadlock detected' USING ERRCODE = '40P01',
     DETAIL = 'Sessions on different nodes are waiting for each other''s advisory locks.'; END IF;
   -- PL/pgSQL evaluates an assignment without SPI, unlike PERFORM.
+  IF @sessionLevel@ THEN reported := allwrite.lock_taken(@asked@, @shared@, NULL); END IF;
   taken := allwrite.raw_@name@(@passed@) IS NULL;
+  IF @sessionLevel@ THEN reported := allwrite.lock_taken(@asked@, @shared@, 1); END IF;
   IF granted THEN granted := allwrite.lock_taken() IS NULL; END IF;
 END $$;

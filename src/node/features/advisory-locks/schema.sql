@@ -41,3 +41,22 @@ BEGIN
   RAISE NOTICE USING MESSAGE = 'taken', ERRCODE = '@upcallSqlState@';
 END $$;
 REVOKE ALL ON FUNCTION allwrite.ask_for_lock(integer, bigint, boolean, boolean), allwrite.lock_taken() FROM PUBLIC;
+
+-- Tells the agent that the session's count of a session-level lock is about to change (NULL), or by how much it has
+-- changed (session/transaction/session-locks.ts). The functions that unlock remain after a downgrade to 0.3.0. Its agent
+-- hides this notice from the client because of the function's name and the message's first word.
+CREATE OR REPLACE FUNCTION allwrite.lock_taken(space integer, key bigint, shared boolean, change integer) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET client_min_messages = notice AS $$
+BEGIN
+  IF session_user = 'allwrite' THEN RETURN false; END IF;
+  RAISE NOTICE USING MESSAGE = concat_ws(' ', 'taken', concat_ws(':', space, key, shared), change), ERRCODE = '@upcallSqlState@';
+  RETURN true;
+END $$;
+
+-- The changes are unknown, so there is no second report.
+CREATE OR REPLACE FUNCTION pg_catalog.pg_advisory_unlock_all() RETURNS void
+LANGUAGE plpgsql VOLATILE STRICT PARALLEL RESTRICTED AS $$
+BEGIN
+  PERFORM allwrite.lock_taken(0, 0, false, NULL);
+  PERFORM allwrite.raw_pg_advisory_unlock_all();
+END $$;

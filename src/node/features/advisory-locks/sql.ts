@@ -1,4 +1,4 @@
-/** Generates the sixteen functions that acquire an advisory lock, and their supporting objects (schema.sql). */
+/** Generates the functions that acquire and release advisory locks, and their supporting objects (schema.sql). */
 import { moveBuiltinSql, sqlFile, upcallSqlState } from '../../feature-api.ts'
 
 /**
@@ -15,7 +15,7 @@ const forms = [
   },
 ] as const
 
-const functions = ['', 'xact_'].flatMap((until) =>
+const lockFunctions = ['', 'xact_'].flatMap((until) =>
   ['', '_shared'].flatMap((mode) =>
     forms.flatMap((form) =>
       [
@@ -24,10 +24,26 @@ const functions = ['', 'xact_'].flatMap((until) =>
       ].map(
         ([file, name = '']) =>
           moveBuiltinSql(name, form.args) +
-          sqlFile(`features/advisory-locks/${file}.sql`, { ...form, name, shared: String(mode !== '') }),
+          sqlFile(`features/advisory-locks/${file}.sql`, {
+            ...form,
+            name,
+            shared: String(mode !== ''),
+            sessionLevel: String(until === ''),
+          }),
       ),
     ),
   ),
 )
 
-export const advisoryLocksSql = sqlFile('features/advisory-locks/schema.sql', { upcallSqlState }) + functions.join('')
+const unlockFunctions = ['', '_shared'].flatMap((mode) =>
+  forms.map((form) =>
+    sqlFile('features/advisory-locks/unlock.sql', {
+      ...form,
+      name: `pg_advisory_unlock${mode}`,
+      shared: String(mode !== ''),
+    }),
+  ),
+)
+
+export const advisoryLocksSql =
+  sqlFile('features/advisory-locks/schema.sql', { upcallSqlState }) + [...lockFunctions, ...unlockFunctions].join('')

@@ -5,9 +5,12 @@ LANGUAGE plpgsql VOLATILE STRICT PARALLEL RESTRICTED SECURITY DEFINER AS $$
 DECLARE
   granted boolean := allwrite.ask_for_lock(@asked@, @shared@, true);
   taken boolean;
+  reported boolean;
 BEGIN
   IF NOT granted THEN RETURN false; END IF;
+  IF @sessionLevel@ THEN reported := allwrite.lock_taken(@asked@, @shared@, NULL); END IF;
   taken := allwrite.raw_@name@(@passed@);
+  IF @sessionLevel@ THEN reported := allwrite.lock_taken(@asked@, @shared@, taken::integer); END IF;
   IF granted THEN granted := allwrite.lock_taken() IS NULL; END IF;
   RETURN taken;
 END $$;

@@ -16,15 +16,15 @@ export const errorFrame = (error: AllwriteError, severity: 'ERROR' | 'FATAL' = '
 /**
  * Returns a serialization failure (40001) with the known details: table, key, winning node and position.
  * @param committed the number of transactions that the same command has already committed (procedure.ts)
- * @param externalCall the target of the call that prevented a retry (transaction/external-calls.ts)
+ * @param call the target of the call that prevented a retry
  */
-export function conflictError(conflict: Conflict, committed = 0, externalCall?: string): AllwriteError {
+export function conflictError(conflict: Conflict, committed = 0, call?: string): AllwriteError {
   const transactions = committed === 1 ? 'transaction is' : `${committed} transactions are`
   return new AllwriteError('conflict', 'could not serialize access due to concurrent update on another node', {
     detail:
       conflictDetail(conflict) +
       (committed === 0 ? '' : ` The first ${transactions} committed.`) +
-      (externalCall === undefined ? '' : ` The statement was not retried because it had called ${externalCall}.`),
+      (call === undefined ? '' : ` The statement was not retried because it had called ${call}.`),
     hint: (committed === 0 ? 'Retry the transaction.' : 'Run only the remaining transactions.') + regionHint(conflict),
     about: splitTableName(conflict.table),
   })

@@ -219,7 +219,8 @@ export abstract class Execution {
         return { kind: 'conflict', conflict: collision, retryable: true }
       if (this.#mayBeBehind(error)) return { kind: 'behind' }
       const remedy = firstResult(core.hooks.remedyOf, error)
-      if (remedy && this.repeatable && core.out.holding) return { kind: 'remediable', remedy }
+      if (remedy && this.repeatable && core.out.holding && core.sessionLocks.isUnchanged)
+        return { kind: 'remediable', remedy }
       // The error was forwarded and the agent cannot retry. The remedy helps the client's next attempt.
       if (remedy) await remedy()
       return this.skip()

@@ -120,15 +120,14 @@ async function runAgain(
       const again =
         tries <= (core.schemaChange ? schemaChangeRetriesMax : retriesMax) &&
         core.out.holding &&
+        core.sessionLocks.isUnchanged &&
         (await mayRunAgain(core, result, tries, reservation, since))
       if (again !== true) {
         core.out.release()
         if (core.out.hasError) return unanswered
         if (again !== false) core.out.push(errorFrame(again))
-        else if (result.kind === 'conflict') {
-          const call = core.out.mayBuffer ? undefined : core.work.externalCall
-          core.out.push(errorFrame(conflictError(result.conflict, 0, call)))
-        }
+        else if (result.kind === 'conflict')
+          core.out.push(errorFrame(conflictError(result.conflict, 0, unrepeatableCall(core))))
         return unanswered
       }
       core.channel.undefer()
@@ -141,6 +140,12 @@ async function runAgain(
   } finally {
     reservation.release()
   }
+}
+
+/** Names what the request has called that a rollback does not undo, if anything. */
+function unrepeatableCall({ sessionLocks, out, work }: Core): string | undefined {
+  if (!sessionLocks.isUnchanged) return 'a session-level advisory lock function'
+  return out.mayBuffer ? undefined : work.externalCall
 }
 
 /** Converts an abort that an attempt threw into a conflict result. @throws any other error unchanged */

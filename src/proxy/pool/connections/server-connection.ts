@@ -16,6 +16,7 @@ import { BackendStream } from '../../../wire/pgwire/backend-stream.ts'
 import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
 import { backendType as type, Part } from '../../../wire/pgwire/frames.ts'
 import { acceptsReplayMarkName, externalCallReport, replayMarkMessage } from '../../../wire/pgwire/external-calls.ts'
+import { sessionLockReport } from '../../../wire/pgwire/session-locks.ts'
 import { acceptsClientAddressName } from '../../../wire/pgwire/client-address.ts'
 import { positionName, sequenceValuesName, terminatedName } from '../../../wire/pgwire/login-messages.ts'
 import {
@@ -623,8 +624,8 @@ export class ServerConnection {
   #parameter(frame: Buffer): void {
     const [name, value] = readParameter(frame)
     if (name === sessionChangeParameter) {
-      // The report of an external call can overtake the responses to earlier, hidden messages.
-      if (this.#isInternal && value !== externalCallReport) return
+      // These two reports can overtake the responses to earlier, hidden messages.
+      if (this.#isInternal && value !== externalCallReport && value !== sessionLockReport) return
       this.mayBeSeeded = this.settingsChanged = true
       this.borrower?.touched(value)
     } else if (name === sequenceValuesName) {

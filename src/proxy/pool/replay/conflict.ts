@@ -27,7 +27,7 @@ interface Owner {
     readonly settings: { readonly replay: boolean; readonly maskConflicts: readonly string[] }
     readonly routes: { at(node: number): unknown }
   }
-  readonly recording: { readonly lost: boolean }
+  readonly recording: { readonly lost: boolean; readonly usesSessionLock: boolean }
   readonly state: { readonly pins: ReadonlySet<string> }
   /** The effects that the agent has reported for the transaction. */
   readonly touches: ReadonlySet<string>
@@ -73,7 +73,7 @@ export class ConflictMasker {
    */
   intercept(session: Owner, type: number, buffer: Buffer, start: number, end: number): boolean {
     const { context, kind, recording, touches, state } = session
-    if (type !== backendType.error || recording.lost) return false
+    if (type !== backendType.error || recording.lost || recording.usesSessionLock) return false
     const frame = buffer.subarray(start, end)
     const fields = parseErrorFields(frame.subarray(5))
     if (session.router.follows(fields.sqlState)) {
@@ -123,17 +123,9 @@ export class ConflictMasker {
 
   /** Returns the error for a replay that produced different results. It keeps the hidden conflict's advice. */
   mismatchError(): AllwriteError {
-    return this.#error('The transaction was replayed, and its statements returned different results.')
-  }
-
-  advisoryLockError(): AllwriteError {
-    return this.#error('The transaction was not replayed, because it may have used a session-level advisory lock.')
-  }
-
-  #error(detail: string): AllwriteError {
     const hint = 'Retry the transaction.'
     return new AllwriteError('conflict', 'could not serialize access due to concurrent update', {
-      detail,
+      detail: 'The transaction was replayed, and its statements returned different results.',
       hint: this.#hint?.startsWith(hint) === true ? this.#hint : hint,
     })
   }

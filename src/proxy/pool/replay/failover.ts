@@ -33,13 +33,12 @@ import { borrowConnection, whileWaiting } from '../session/borrow.ts'
 import { sqlOfFrame } from '../affinity/conflict-balancing.ts'
 import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
 import { endsRequest, frontend, isCopy } from '../session/forward.ts'
-import { ReplayComparison, summaryOf, type Obstacle, type RecordedRequest } from './recording.ts'
-import { hasStateOnServer, lose, namesAdvisoryLock, openFailed } from './lost-transaction.ts'
+import { ReplayComparison, summaryOf, type NoReplayReason, type RecordedRequest } from './recording.ts'
+import { lose, openFailed } from './lost-transaction.ts'
 import { originalIntegers, restoreRows } from './restore-rows.ts'
 import { restoreSequenceValues, sequenceChanges } from '../session/restore-state.ts'
 import { ConnectionLost, sessionChangeParameter, type ServerConnection } from '../connections/server-connection.ts'
 import { SessionEnd } from '../session/context.ts'
-import { stateQuery, type PinReason } from '../session/state.ts'
 import type { PooledSession } from '../session/session.ts'
 import {
   committedDifferentlyError,
@@ -67,7 +66,7 @@ const differsError = (): AllwriteError =>
     hint: 'Retry the transaction.',
   })
 
-const obstacleDetails: Readonly<Record<Obstacle | 'size', string>> = {
+const noReplayDetails: Readonly<Record<NoReplayReason | 'size', string>> = {
   size: 'the transaction is too large for the pool to replay',
   'external call': 'a replay would repeat a call to an external service',
   commit: 'a replay would repeat the commit of the previous transaction',
@@ -75,11 +74,11 @@ const obstacleDetails: Readonly<Record<Obstacle | 'size', string>> = {
   'failed request': 'a replay could commit a request that has failed',
 }
 
-const notReplayableError = (obstacle: Obstacle | undefined): AllwriteError =>
+const notReplayableError = (reason: NoReplayReason | undefined): AllwriteError =>
   new AllwriteError('conflict', 'could not continue the transaction on another node', {
-    detail: `The connection to its node was lost, and ${obstacleDetails[obstacle ?? 'size']}.`,
+    detail: `The connection to its node was lost, and ${noReplayDetails[reason ?? 'size']}.`,
     hint:
-      obstacle === 'external call' ? 'Retry the transaction if the call is safe to repeat.' : 'Retry the transaction.',
+      reason === 'external call' ? 'Retry the transaction if the call is safe to repeat.' : 'Retry the transaction.',
   })
 
 const suspectError = (): AllwriteError =>
@@ -115,13 +114,13 @@ export async function recoverSession(session: PooledSession): Promise<void> {
   if (unit === undefined && session.status === Status.idle) return
   if (!session.context.settings.replay)
     throw new SessionEnd(errorFrame(unit === undefined ? nodeLostError() : unknownOutcomeError(), 'FATAL'))
-  if (session.recording.obstacle === 'commit' && session.mayHaveChangedState) {
+  if (session.recording.noReplayReason === 'commit' && session.mayHaveChangedState) {
     const error = unit ? unknownOutcomeError() : stateLostError('the transaction that changed it has committed')
     throw new SessionEnd(errorFrame(error, 'FATAL'))
   }
   // An abandoned transaction block has nothing to replay. Its client has received the error, or the error is pending.
   if (unit === undefined && session.status === Status.failed && session.recording.lost) {
-    session.lostError ??= notReplayableError(session.recording.obstacle)
+    session.lostError ??= notReplayableError(session.recording.noReplayReason)
     return openFailed(session)
   }
   session.losses++
@@ -158,7 +157,7 @@ async function decide(
     reportCommitted(session, unit, isKnown)
     return 'told'
   }
-  if (recording.lost) return notReplayableError(recording.obstacle)
+  if (recording.lost) return notReplayableError(recording.noReplayReason)
   if (session.losses > lossesMax || (unit && unit.losses > lossesOfUnitMax)) return suspectError()
   session.touches.clear()
   session.state.sequences.rewind()
@@ -273,7 +272,6 @@ export async function replayAfterConflict(session: PooledSession): Promise<void>
     signal.throwIfAborted()
   })
   if (cancel) return lose(session, cancel)
-  if (await mayHaveUsedAdvisoryLock(session, server)) return lose(session, conflicts.advisoryLockError())
   session.comparison = undefined
   session.context.counts.masked++
   const { sequences } = session.state
@@ -282,17 +280,6 @@ export async function replayAfterConflict(session: PooledSession): Promise<void>
     restoreSequenceValues(server, sequences)
   }
   await replayTransaction(session)
-}
-
-/** A session-level advisory lock survives the rollback. After a replay, the client would hold it once more or once less. */
-async function mayHaveUsedAdvisoryLock(session: PooledSession, server: ServerConnection): Promise<boolean> {
-  const { state, touches } = session
-  if (!touches.has('code')) return false
-  const pin: PinReason = 'a session-level advisory lock'
-  // The server does not show how many times a session has taken a lock.
-  if (state.pins.has(pin)) return namesAdvisoryLock(session)
-  const { rows, error } = await server.runInternal(stateQuery(state.customNames))
-  return error !== undefined || rows.some(([kind, name]) => kind === 'p' && name === pin)
 }
 
 const executes = ({ type, isCall }: ClientFrame): boolean => isCall || type === frontend.execute
@@ -339,13 +326,19 @@ export function moveTransactionStart(session: PooledSession, next: ClientFrame):
 
 /** Rolls the transaction back, and replays it on the node that the session now borrows from. */
 async function moveTransaction(session: PooledSession, server: ServerConnection): Promise<void> {
-  if (server.status !== Status.idle) await server.runInternal('ROLLBACK')
+  const isInBlock = server.status !== Status.idle
+  if (isInBlock) await server.runInternal('ROLLBACK')
+  // The rollback has undone settings, but not PREPARE, for example. No other client may find such state.
+  const mayHaveLeftState = isInBlock && [...session.touches].some((what) => !what.startsWith('setting '))
   session.server = undefined
   session.touches.clear()
   session.state.sequences.rewind()
   if (session.pinned && session.parked === undefined) {
     session.parked = { server, pins: session.state.pins }
     session.state.pins = new Set()
+  } else if (mayHaveLeftState) {
+    server.borrower = undefined
+    server.destroy()
   } else session.context.connections.release(server)
   const failure = await cancellable(session, () => borrowConnection(session) ?? Promise.resolve())
   if (failure) await lose(session, failure)
@@ -418,7 +411,7 @@ export async function failMismatchedReplay(session: PooledSession): Promise<void
 async function hasReplayCommitted(session: PooledSession): Promise<boolean> {
   const { server } = session
   if (server === undefined) return false
-  if (hasStateOnServer(session)) await server.settled().catch(() => undefined)
+  if (session.hasStateOnServer) await server.settled().catch(() => undefined)
   if (!server.lost && !server.busy && endsRequest(session.lastTaken)) return server.counted > session.countedBefore
   session.dropServer()
   return (await outcomeOf(session, server)) > session.countedBefore

@@ -16,14 +16,6 @@ import type { PooledSession } from '../session/session.ts'
 import { chainPattern, rollbackOrChainPattern, transactionEndPattern } from '../session/transaction-end.ts'
 import { summaryOf, type RecordedRequest } from './recording.ts'
 
-/** Returns true if the session's connection may have state that a rollback does not remove. */
-export const hasStateOnServer = ({ state, touches }: PooledSession): boolean => state.pins.size > 0 || touches.size > 0
-
-/** Returns true if the transaction's own SQL takes or releases a session-level advisory lock. */
-export const namesAdvisoryLock = ({ recording, state }: PooledSession): boolean =>
-  recording.hadAdvisoryLock ||
-  recording.units.some(({ frames }) => frames.some((frame) => /advisory_(?:un)?lock/i.test(sqlOfFrame(frame, state))))
-
 /**
  * Aborts the transaction and reports the error. If the client is in an explicit transaction, it is left in a failed
  * one, as after any error.
@@ -33,12 +25,12 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
   const { unit, lastTaken, state, server } = session
   session.context.counts.differed++
   session.comparison = undefined
-  const isAtRest = server?.lost === false && !server.busy && unit !== undefined && endsRequest(lastTaken)
-  const asksForRollback = unit?.frames.some(isRollback) === true && unit.delivered.bytes === 0
-  const keepsServer = isAtRest && !asksForRollback && !session.partOpen && hasStateOnServer(session)
-  // Such a lock would have survived the rollback.
-  if ((!keepsServer || session.losses > 0) && namesAdvisoryLock(session))
+  // The client would assume that it still holds its locks, as after any error.
+  if (session.recording.usesSessionLock)
     throw new SessionEnd(errorFrame(pinnedLostError(['a session-level advisory lock']), 'FATAL'))
+  const isReady = server?.lost === false && !server.busy && unit !== undefined && endsRequest(lastTaken)
+  const asksForRollback = unit?.frames.some(isRollback) === true && unit.delivered.bytes === 0
+  const keepsServer = isReady && !asksForRollback && !session.partOpen && session.hasStateOnServer
   if (!keepsServer) {
     session.dropServer()
     if (state.pins.size > 0) throw new SessionEnd(errorFrame(pinnedLostError(state.pins), 'FATAL'))
@@ -89,7 +81,7 @@ function isInBlockAfterError({ conflicts, status, unit, state }: PooledSession):
 }
 
 /**
- * Handles the first message of a request in the stand-in for a lost transaction. Returns true if it has responded with
+ * Handles the first message of a request in the replacement of a lost transaction. Returns true if it has responded with
  * that transaction's error, which the client has not received yet or must receive again.
  */
 export function reportLostTransaction(session: PooledSession, frame: ClientFrame): boolean {
@@ -97,7 +89,7 @@ export function reportLostTransaction(session: PooledSession, frame: ClientFrame
   session.pendingError = undefined
   const sql = sqlOfFrame(frame, session.state)
   const ends = transactionEndPattern.test(sql)
-  // After an error within a savepoint, AND CHAIN passes on the isolation level, which the stand-in does not have.
+  // After an error within a savepoint, AND CHAIN passes on the isolation level, which the replacement does not have.
   if (lostError && recording.hasSavepoint && ends && chainPattern.test(sql))
     session.respondWithError(lostError, Status.failed, lastTypeOf(frame))
   else if (pendingError === undefined || rollbackOrChainPattern.test(sql)) return false

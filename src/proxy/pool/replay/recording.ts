@@ -136,7 +136,7 @@ const manyRowsTag = /(?:INSERT 0|UPDATE|DELETE|MERGE|COPY) \d{4,}\0/
  * What a replay would repeat: a call to an external service (ADR 80), the commit of an earlier transaction, a cancelled
  * statement, or a failed request whose COMMIT would run if it succeeded this time.
  */
-export type Obstacle = 'external call' | 'commit' | 'cancel' | 'failed request'
+export type NoReplayReason = 'external call' | 'commit' | 'cancel' | 'failed request'
 
 /** The requests of one transaction. The running request is the last. */
 export class Recording {
@@ -149,11 +149,11 @@ export class Recording {
   /** True if a request is known that is not a set-up statement, such as BEGIN or SET. */
   hasRunStatement = false
   /** Why the transaction cannot be replayed, if the reason is not its size. */
-  obstacle: Obstacle | undefined
+  noReplayReason: NoReplayReason | undefined
   /** True if a response has the tag of a SAVEPOINT. */
   hasSavepoint = false
-  /** True if a request that is no longer kept has named a session-level advisory lock. */
-  hadAdvisoryLock = false
+  /** True if the transaction may have acquired or released a session-level advisory lock, which a rollback does not undo. */
+  usesSessionLock = false
   /** True if a response has the tag of a COMMIT. */
   hasCommitTag = false
   #bytes = 0
@@ -186,9 +186,9 @@ export class Recording {
   }
 
   /** Records that the transaction cannot be replayed. */
-  forbid(obstacle: Obstacle): void {
+  forbid(reason: NoReplayReason): void {
     this.lost = true
-    if (this.obstacle !== 'commit') this.obstacle = obstacle
+    if (this.noReplayReason !== 'commit') this.noReplayReason = reason
   }
 
   clear(): void {
@@ -196,9 +196,9 @@ export class Recording {
     this.#bytes = 0
     this.lost = false
     this.hasRunStatement = false
-    this.obstacle = undefined
+    this.noReplayReason = undefined
     this.hasSavepoint = false
-    this.hadAdvisoryLock = false
+    this.usesSessionLock = false
     this.hasCommitTag = false
   }
 }

@@ -5,6 +5,7 @@ import { Client } from 'pg'
 import { errorResponse } from '../../../wire/pgwire/errors.ts'
 import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
+import { sessionLockReport } from '../../../wire/pgwire/session-locks.ts'
 import { fakeCluster, fakePool, password } from '../testing/fake-node.ts'
 import { openPool } from '../../testing/standalone.ts'
 
@@ -16,6 +17,8 @@ async function begin(fatal: string, when: 'before it' | 'after its commit' = 'be
     fakes.node(number).script = (text, session) => {
       if (text === 'ROLLBACK TO s')
         return errorResponse({ severity: 'ERROR', sqlState: '3B001', message: 'no savepoint' })
+      if (text === 'CALL take_lock()')
+        return Buffer.concat([parameterStatus('allwrite.session', sessionLockReport), commandComplete('CALL')])
       if (text === 'SLOW') return errorResponse({ severity: 'ERROR', sqlState: '57014', message: 'cancelled' })
       const dies = text === fatal && !hasDied
       hasDied ||= dies
@@ -91,6 +94,7 @@ test('a transaction with a cancelled statement is not replayed, and its lost sav
 
 test('a session ends if its transaction has taken a session-level advisory lock and cannot be replayed', async () => {
   await using bench = await begin('INSERT a')
-  for (const sql of ['BEGIN', 'COMMIT AND CHAIN', 'SELECT pg_advisory_lock(7)']) await bench.client.query(sql)
+  for (const sql of ['BEGIN', 'CALL take_lock()', 'SAVEPOINT s']) await bench.client.query(sql)
+  await rejects(bench.client.query('SLOW'), { code: '57014' })
   await rejects(bench.client.query('INSERT a'), { code: '57P01', detail: /advisory lock/ })
 })

@@ -21,7 +21,7 @@ import { Status, sync } from '../../../wire/pgwire/messages.ts'
 import { importBytesMax, recordedBytesMax } from '../replay/recording.ts'
 import { borrowConnection, resumeParkedConnection } from './borrow.ts'
 import { failMismatchedReplay, replayAfterConflict, moveTransactionStart, recoverSession } from '../replay/failover.ts'
-import { namesAdvisoryLock, reportLostTransaction } from '../replay/lost-transaction.ts'
+import { reportLostTransaction } from '../replay/lost-transaction.ts'
 import { frontend, isCopy, lastTypeOf } from './forward.ts'
 import { recordFrameEffects } from './record-effects.ts'
 import { ConnectionLost } from '../connections/server-connection.ts'
@@ -163,8 +163,6 @@ function pass(session: PooledSession, frame: ClientFrame): Pending {
 
 /** Starts a request with its first message. */
 function begin(session: PooledSession, frame: ClientFrame): Pending {
-  // A recording that cannot be replayed now drops its earlier requests.
-  if (session.recording.lost) session.recording.hadAdvisoryLock = namesAdvisoryLock(session)
   session.beginRequest()
   if (session.server) session.router.place(session.server)
   return pass(session, frame)

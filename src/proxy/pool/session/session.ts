@@ -8,6 +8,7 @@ import type { Socket } from 'node:net'
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import { clientAddressMessage, clientAddressOf } from '../../../wire/pgwire/client-address.ts'
 import { externalCallReport } from '../../../wire/pgwire/external-calls.ts'
+import { sessionLockReport } from '../../../wire/pgwire/session-locks.ts'
 import { backendType, Part } from '../../../wire/pgwire/frames.ts'
 import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
 import { readParameter, readTag, Status } from '../../../wire/pgwire/messages.ts'
@@ -77,7 +78,7 @@ export class PooledSession implements Borrower {
   statementsKnown: Pick<SessionState, 'statements' | 'unnamed'> | undefined
   /** The pending error of a transaction that was lost between requests. The next request receives it. */
   pendingError: AllwriteError | undefined
-  /** The error of a lost transaction, while a failed one stands in for it. */
+  /** The error of a lost transaction, while a failed transaction replaces it. */
   lostError: AllwriteError | undefined
   /** During a replay, the comparison with the request's original response. */
   comparison: ReplayComparison | undefined
@@ -157,7 +158,13 @@ export class PooledSession implements Borrower {
     return this.state.pins.size > 0 || this.parked !== undefined
   }
 
+  /** True if the session's connection may have state that a rollback does not remove. */
+  get hasStateOnServer(): boolean {
+    return this.state.pins.size > 0 || this.touches.size > 0
+  }
+
   get movable(): boolean {
+    if (this.recording.usesSessionLock) return false
     // Once the transaction has ended, the session state must still be read from this connection.
     return this.context.settings.replay && !this.pinned && !this.recording.lost && !this.ended
   }
@@ -184,12 +191,12 @@ export class PooledSession implements Borrower {
    * @param isFromServer true if one PostgreSQL would report it too
    */
   mustReportConflict(isFromServer: boolean): boolean {
-    const { unit, state, touches } = this
+    const { unit, state } = this
     if (unit === undefined) return false
     // The client can still roll back to a savepoint, which a failed replay would remove.
     if (isFromServer && this.recording.hasSavepoint) return true
     // A replay that fails in the middle of a batch closes the connection.
-    if (!endsRequest(this.lastTaken) && (state.pins.size > 0 || touches.size > 0)) return true
+    if (!endsRequest(this.lastTaken) && this.hasStateOnServer) return true
     if (!isFromServer && !unit.hasRows) return false
     // The replay would commit before the pool has compared the results that the client has.
     const { mayCommit, mayHaveSeveral } = summaryOf(unit, state)
@@ -282,6 +289,7 @@ export class PooledSession implements Borrower {
   touched(what: string): void {
     if (what === externalCallReport) this.recording.forbid('external call')
     else this.touches.add(what)
+    if (what === sessionLockReport) this.recording.usesSessionLock = true
     if (what === 'discard sequences') this.state.sequences.forget()
   }
 

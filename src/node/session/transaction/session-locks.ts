@@ -1,0 +1,60 @@
+/**
+ * Tracks how one request changes its session's session-level advisory locks (ADR 49). A rollback does not undo such a
+ * change, so a retry would make it twice.
+ *
+ * The lock functions send one notice before they change a lock, and one with the result. A cancel can arrive between the
+ * change and the second notice, so a call without a result counts as a change.
+ *
+ * @module
+ */
+import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
+import { upcallSqlState } from '../../catalog/sql/builtins.ts'
+
+/** Once a request has changed this many locks, it counts as a change even if it restores all of them. */
+export const trackedLocksMax = 1_000
+
+const noticeContext = 'PL/pgSQL function allwrite.lock_taken('
+
+export class SessionLockChanges {
+  readonly #onFirstCall: () => void
+  /** The net change of each lock's count, unless it is zero. */
+  readonly #changes = new Map<string, number>()
+  #callsWithoutResult = 0
+  #hasCalled = false
+
+  /** @param onFirstCall called once for each request that calls a lock function */
+  constructor(onFirstCall: () => void) {
+    this.#onFirstCall = onFirstCall
+  }
+
+  /** True if the session holds the same locks as before the request, and each of them as many times. */
+  get isUnchanged(): boolean {
+    return this.#callsWithoutResult === 0 && this.#changes.size === 0
+  }
+
+  /** Returns false if the notice is not about a session-level lock. */
+  handleNotice({ sqlState, message, where }: ErrorFields): boolean {
+    if (sqlState !== upcallSqlState || where?.startsWith(noticeContext) !== true) return false
+    const [, lock, change] = message.split(' ')
+    if (lock === undefined) return false
+    if (!this.#hasCalled) this.#onFirstCall()
+    this.#hasCalled = true
+    if (change === undefined) this.#callsWithoutResult++
+    else if (this.#changes.size < trackedLocksMax) this.#recordResult(lock, Number(change))
+    return true
+  }
+
+  #recordResult(lock: string, change: number): void {
+    this.#callsWithoutResult--
+    const net = (this.#changes.get(lock) ?? 0) + change
+    if (net === 0) this.#changes.delete(lock)
+    else this.#changes.set(lock, net)
+  }
+
+  requestEnded(): void {
+    if (!this.#hasCalled) return
+    this.#hasCalled = false
+    this.#callsWithoutResult = 0
+    this.#changes.clear()
+  }
+}
