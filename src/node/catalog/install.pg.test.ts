@@ -61,6 +61,21 @@ test('defaults and views that called a built-in before it was moved now call its
   assert.deepEqual(rows, [{ default: 'pg_backend_pid()', old: false }])
 })
 
+test('views and functions keep their security options when they are bound to a replacement', async () => {
+  await client.query(`CREATE VIEW public.guarded WITH (security_invoker, security_barrier) AS SELECT allwrite.raw_pg_backend_pid() AS pid;
+    CREATE FUNCTION public.release(key bigint) RETURNS boolean SECURITY DEFINER RETURN allwrite.raw_pg_advisory_unlock(key)`)
+  await installSchema(client, features, { agentSecret: 'a fourth one' })
+  const { rows } = await client.query(`SELECT c.reloptions, p.prosecdef, pg_get_function_sqlbody(p.oid) AS body
+    FROM pg_class c, pg_proc p WHERE c.relname = 'guarded' AND p.proname = 'release'`)
+  assert.deepEqual(rows, [
+    {
+      reloptions: ['security_invoker=true', 'security_barrier=true'],
+      prosecdef: true,
+      body: 'RETURN pg_advisory_unlock(key)',
+    },
+  ])
+})
+
 test('pg_prepared_statements hides the agent’s statements', async () => {
   const own = await server.connect()
   await own.query('PREPARE "allwrite.1" AS SELECT 1; PREPARE allwritten AS SELECT 2')
