@@ -42,6 +42,7 @@ export { namesIn } from './catalog/mentioned-names.ts'
 export { parseCommand, relationName } from './catalog/renames.ts'
 export { sqlFile } from './catalog/sql-file.ts'
 export { moveBuiltinSql, upcallSqlState } from './catalog/sql/builtins.ts'
+export { hiddenWriteState } from './catalog/hidden-writes.ts'
 export { sharedCatalogNames, sharedCatalogs } from './catalog/sql/ddl/ddl.ts'
 export { losslessSetClauses, losslessSettings } from './catalog/sql/value-settings.ts'
 

@@ -1,9 +1,12 @@
 /** Advisory locks are cluster-wide and behave as they do on a single PostgreSQL server (ADR 49). */
 import assert from 'node:assert/strict'
+import { once } from 'node:events'
 import { after, before, test } from 'node:test'
 import type { Client } from 'pg'
+import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster, startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
+import { waitForAllServing } from '#testing/convergence.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { fieldsOf, outcomeOf } from '#testing/errors.ts'
 import { signal } from '#testing/processes.ts'
@@ -95,6 +98,17 @@ test('a node retries a statement only if it has left the session-level locks as 
       await client.query('select pg_advisory_unlock_all()')
     }
   })
+})
+
+test('a lock that a CHECK constraint acquires is held only by the writing session', async () => {
+  await withClients([1, 2, 3], async (...clients) => {
+    await clients[0]!.query('create table checked (k int check (pg_try_advisory_lock(k)))')
+    for (const client of clients) {
+      await client.query("set lock_timeout = '20s'; select pg_advisory_lock(902); insert into checked values (902)")
+      await client.query('select pg_advisory_unlock_all()')
+    }
+  })
+  await assertAllEqual(cluster)
 })
 
 test('under a transaction-level advisory lock, earlier inserts are visible and no transaction conflicts', async () => {
@@ -226,6 +240,31 @@ test('kill -9 of an agent releases the advisory locks of its sessions', { skip: 
     await until('n4 serves again', async () => (await cluster.status()).every(({ state }) => state === 'serving'))
   })
 })
+
+test(
+  'a failover ends a pooled session only if its open transaction holds a session-level lock',
+  { skip: needsCluster },
+  async () => {
+    await cluster.command(['write-node', 'n4'])
+    const [holder, other] = [await connectTo(cluster.url), await connectTo(cluster.url)]
+    const ended = once(holder, 'error')
+    for (const client of [holder, other])
+      await until('it writes on n4', async () => {
+        await client.query('begin')
+        const node = await valueOf(client, 'select node from allwrite.node')
+        await client.query('rollback')
+        return node === 4
+      })
+    await holder.query('begin; do $$ begin perform pg_advisory_lock(10); end $$')
+    await other.query('begin; do $$ begin perform pg_advisory_lock(11), pg_advisory_unlock(11); end $$')
+    await cluster.command(['kill', 'n4'])
+    assert.equal(fieldsOf((await ended)[0]).code, '57P01')
+    assert.equal((await other.query('commit')).command, 'COMMIT')
+    await other.end()
+    await cluster.command(['start', 'n4'])
+    await waitForAllServing(cluster)
+  },
+)
 
 test(
   'a hung node loses its advisory locks, and the former holder cannot commit after the node resumes',

@@ -130,7 +130,7 @@ const scripts: Readonly<Record<string, (clients: Clients) => Promise<unknown>>> 
         `a replay does not repeat a function's ${lockCall}`,
         async ({ a, b }: Clients) => {
           await b(`CREATE OR REPLACE FUNCTION f() RETURNS void LANGUAGE plpgsql AS 'BEGIN PERFORM ${lockCall}; END'`)
-          for (const held of [0, 2]) {
+          for (const held of lockCall.includes('unlock') ? [1, 2] : [0, 2]) {
             await a(`SELECT pg_advisory_lock(7) FROM generate_series(1, ${held})`)
             await a(`${begin}; SELECT f()`)
             await b(update)

@@ -18,7 +18,6 @@ import { AllwriteError, assert } from '../../core/errors.ts'
 import type { Position } from '../../core/ids.ts'
 import { isCancel } from '../../wire/pgwire/errors.ts'
 import { parameterStatus } from '../../wire/pgwire/login-messages.ts'
-import { sessionLockReport } from '../../wire/pgwire/session-locks.ts'
 import {
   clientOnlyEncodings,
   functionCall,
@@ -137,8 +136,8 @@ export class Core implements Participant, SessionHandle {
   readonly schemaCheck: SchemaVersionCheck
   readonly provenCode: ProvenCode = new ProvenCode(this)
   /** The report overtakes buffered output, because the pool needs it even if this node dies during the commit. */
-  readonly sessionLocks: SessionLockChanges = new SessionLockChanges(() => {
-    if (this.pooled !== undefined) this.out.pass(parameterStatus('allwrite.session', sessionLockReport))
+  readonly sessionLocks: SessionLockChanges = new SessionLockChanges((report) => {
+    if (this.pooled !== undefined) this.out.pass(parameterStatus('allwrite.session', report))
   })
   readonly placement: RequestPlacement = new RequestPlacement(this)
   /** The agent's own prepared statements on the backend. */

@@ -1,8 +1,11 @@
 /**
- * Allwrite's own message that keeps a pool from repeating or losing a session-level advisory lock (ADR 49).
+ * The `allwrite.session` reports that keep a pool from repeating or losing a session-level advisory lock (ADR 49).
  *
  * @module
  */
 
-/** The `allwrite.session` report that an agent sends to a pool when a request acquires or releases such a lock. */
-export const sessionLockReport = 'advisory lock'
+/** The session's locks may now differ from those that it held before the running request. */
+export const locksChangedReport = 'advisory locks changed'
+
+/** The running request has undone its changes, so the session holds the same locks as before it. */
+export const locksRestoredReport = 'advisory locks restored'

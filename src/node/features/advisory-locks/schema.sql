@@ -47,8 +47,18 @@ REVOKE ALL ON FUNCTION allwrite.ask_for_lock(integer, bigint, boolean, boolean),
 -- hides this notice from the client because of the function's name and the message's first word.
 CREATE OR REPLACE FUNCTION allwrite.lock_taken(space integer, key bigint, shared boolean, change integer) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET client_min_messages = notice AS $$
+DECLARE context text;
 BEGIN
-  IF session_user = 'allwrite' THEN RETURN false; END IF;
+  IF session_user = 'allwrite' THEN
+    -- An applier would keep the lock forever. After this error, it skips the user's code (catalog/sql/capture/hidden-writes.sql).
+    GET DIAGNOSTICS context = PG_CONTEXT;
+    IF current_user = 'allwrite' AND (current_setting('allwrite.applying', true) = 'on' OR strpos(context, E'\nprocessing remote data') > 0) THEN
+      IF NOT allwrite.in_extension_script(substr(context, strpos(context, E'\n') + 1)) THEN
+        RAISE EXCEPTION 'user code cannot acquire a session-level advisory lock during replication' USING ERRCODE = '@hiddenWriteState@';
+      END IF;
+    END IF;
+    RETURN false;
+  END IF;
   RAISE NOTICE USING MESSAGE = concat_ws(' ', 'taken', concat_ws(':', space, key, shared), change), ERRCODE = '@upcallSqlState@';
   RETURN true;
 END $$;

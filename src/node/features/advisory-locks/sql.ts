@@ -1,5 +1,5 @@
 /** Generates the functions that acquire and release advisory locks, and their supporting objects (schema.sql). */
-import { moveBuiltinSql, sqlFile, upcallSqlState } from '../../feature-api.ts'
+import { hiddenWriteState, moveBuiltinSql, sqlFile, upcallSqlState } from '../../feature-api.ts'
 
 /**
  * The one-key and two-key signatures from PostgreSQL's manual, with the arguments for the built-in function and for the
@@ -46,4 +46,5 @@ const unlockFunctions = ['', '_shared'].flatMap((mode) =>
 )
 
 export const advisoryLocksSql =
-  sqlFile('features/advisory-locks/schema.sql', { upcallSqlState }) + [...lockFunctions, ...unlockFunctions].join('')
+  sqlFile('features/advisory-locks/schema.sql', { upcallSqlState, hiddenWriteState }) +
+  [...lockFunctions, ...unlockFunctions].join('')

@@ -17,12 +17,14 @@ function call(locks: SessionLockChanges, key: number, change?: number): void {
 }
 
 test('locks are unchanged only if the calls on each of them cancel out', () => {
-  const locks = new SessionLockChanges(() => undefined)
+  const reports: string[] = []
+  const locks = new SessionLockChanges((report) => reports.push(report))
   call(locks, 1, 1)
   call(locks, 2, -1)
   assert(!locks.isUnchanged)
   call(locks, 1, -1)
   call(locks, 2, 1)
+  assert.deepEqual(reports, ['advisory locks changed', 'advisory locks restored'])
   call(locks, 3, 0)
   assert(locks.isUnchanged)
 })

@@ -8,6 +8,7 @@
  * @module
  */
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
+import { locksChangedReport, locksRestoredReport } from '../../../wire/pgwire/session-locks.ts'
 import { upcallSqlState } from '../../catalog/sql/builtins.ts'
 
 /** Once a request has changed this many locks, it counts as a change even if it restores all of them. */
@@ -16,15 +17,14 @@ export const trackedLocksMax = 1_000
 const noticeContext = 'PL/pgSQL function allwrite.lock_taken('
 
 export class SessionLockChanges {
-  readonly #onFirstCall: () => void
+  readonly #report: (report: string) => void
   /** The net change of each lock's count, unless it is zero. */
   readonly #changes = new Map<string, number>()
   #callsWithoutResult = 0
-  #hasCalled = false
 
-  /** @param onFirstCall called once for each request that calls a lock function */
-  constructor(onFirstCall: () => void) {
-    this.#onFirstCall = onFirstCall
+  /** @param report called whenever a notice changes {@link isUnchanged} */
+  constructor(report: (report: string) => void) {
+    this.#report = report
   }
 
   /** True if the session holds the same locks as before the request, and each of them as many times. */
@@ -37,10 +37,10 @@ export class SessionLockChanges {
     if (sqlState !== upcallSqlState || where?.startsWith(noticeContext) !== true) return false
     const [, lock, change] = message.split(' ')
     if (lock === undefined) return false
-    if (!this.#hasCalled) this.#onFirstCall()
-    this.#hasCalled = true
+    const wasUnchanged = this.isUnchanged
     if (change === undefined) this.#callsWithoutResult++
     else if (this.#changes.size < trackedLocksMax) this.#recordResult(lock, Number(change))
+    if (this.isUnchanged !== wasUnchanged) this.#report(wasUnchanged ? locksChangedReport : locksRestoredReport)
     return true
   }
 
@@ -52,8 +52,7 @@ export class SessionLockChanges {
   }
 
   requestEnded(): void {
-    if (!this.#hasCalled) return
-    this.#hasCalled = false
+    if (this.isUnchanged) return
     this.#callsWithoutResult = 0
     this.#changes.clear()
   }

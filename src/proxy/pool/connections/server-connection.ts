@@ -16,7 +16,7 @@ import { BackendStream } from '../../../wire/pgwire/backend-stream.ts'
 import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
 import { backendType as type, Part } from '../../../wire/pgwire/frames.ts'
 import { acceptsReplayMarkName, externalCallReport, replayMarkMessage } from '../../../wire/pgwire/external-calls.ts'
-import { sessionLockReport } from '../../../wire/pgwire/session-locks.ts'
+import { locksChangedReport, locksRestoredReport } from '../../../wire/pgwire/session-locks.ts'
 import { acceptsClientAddressName } from '../../../wire/pgwire/client-address.ts'
 import { positionName, sequenceValuesName, terminatedName } from '../../../wire/pgwire/login-messages.ts'
 import {
@@ -52,6 +52,8 @@ import type { VisiblePosition } from './commit-progress.ts'
 
 /** The name of the ParameterStatus report with which an agent signals that a statement may change session state. */
 export const sessionChangeParameter = 'allwrite.session'
+/** The values of that parameter that can overtake the responses to earlier, hidden messages. */
+const overtakingReports: ReadonlySet<string> = new Set([externalCallReport, locksChangedReport, locksRestoredReport])
 
 /** Thrown when the server connection has been lost. */
 export class ConnectionLost extends Error {
@@ -624,8 +626,7 @@ export class ServerConnection {
   #parameter(frame: Buffer): void {
     const [name, value] = readParameter(frame)
     if (name === sessionChangeParameter) {
-      // These two reports can overtake the responses to earlier, hidden messages.
-      if (this.#isInternal && value !== externalCallReport && value !== sessionLockReport) return
+      if (this.#isInternal && !overtakingReports.has(value)) return
       this.mayBeSeeded = this.settingsChanged = true
       this.borrower?.touched(value)
     } else if (name === sequenceValuesName) {

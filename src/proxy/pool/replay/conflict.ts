@@ -27,7 +27,7 @@ interface Owner {
     readonly settings: { readonly replay: boolean; readonly maskConflicts: readonly string[] }
     readonly routes: { at(node: number): unknown }
   }
-  readonly recording: { readonly lost: boolean; readonly usesSessionLock: boolean }
+  readonly recording: { readonly lost: boolean }
   readonly state: { readonly pins: ReadonlySet<string> }
   /** The effects that the agent has reported for the transaction. */
   readonly touches: ReadonlySet<string>
@@ -73,7 +73,7 @@ export class ConflictMasker {
    */
   intercept(session: Owner, type: number, buffer: Buffer, start: number, end: number): boolean {
     const { context, kind, recording, touches, state } = session
-    if (type !== backendType.error || recording.lost || recording.usesSessionLock) return false
+    if (type !== backendType.error || recording.lost) return false
     const frame = buffer.subarray(start, end)
     const fields = parseErrorFields(frame.subarray(5))
     if (session.router.follows(fields.sqlState)) {

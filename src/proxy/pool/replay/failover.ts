@@ -34,7 +34,7 @@ import { sqlOfFrame } from '../affinity/conflict-balancing.ts'
 import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
 import { endsRequest, frontend, isCopy } from '../session/forward.ts'
 import { ReplayComparison, summaryOf, type NoReplayReason, type RecordedRequest } from './recording.ts'
-import { lose, openFailed } from './lost-transaction.ts'
+import { locksLost, lose, openFailed } from './lost-transaction.ts'
 import { originalIntegers, restoreRows } from './restore-rows.ts'
 import { restoreSequenceValues, sequenceChanges } from '../session/restore-state.ts'
 import { ConnectionLost, sessionChangeParameter, type ServerConnection } from '../connections/server-connection.ts'
@@ -72,6 +72,7 @@ const noReplayDetails: Readonly<Record<NoReplayReason | 'size', string>> = {
   commit: 'a replay would repeat the commit of the previous transaction',
   cancel: 'a replay would repeat a cancelled statement',
   'failed request': 'a replay could commit a request that has failed',
+  'advisory lock': 'a replay would repeat a change to a session-level advisory lock',
 }
 
 const notReplayableError = (reason: NoReplayReason | undefined): AllwriteError =>
@@ -97,7 +98,7 @@ const isOwnReason = (fatal: Buffer | undefined): boolean =>
 
 /** @throws SessionEnd, ConnectionLost (of the next connection), NoNode, AllwriteError */
 export async function recoverSession(session: PooledSession): Promise<void> {
-  const { server, unit } = session
+  const { server, unit, hasChangedLocks } = session
   if (server === undefined) return
   session.server = undefined
   server.borrower = undefined
@@ -120,6 +121,7 @@ export async function recoverSession(session: PooledSession): Promise<void> {
   }
   // An abandoned transaction block has nothing to replay. Its client has received the error, or the error is pending.
   if (unit === undefined && session.status === Status.failed && session.recording.lost) {
+    if (hasChangedLocks) throw locksLost()
     session.lostError ??= notReplayableError(session.recording.noReplayReason)
     return openFailed(session)
   }
@@ -127,6 +129,7 @@ export async function recoverSession(session: PooledSession): Promise<void> {
   if (unit) unit.losses++
   const found = await cancellable(session, (signal) => decide(session, server, comparison, signal))
   if (found instanceof AllwriteError) await lose(session, found)
+  else if (found === 'told' && hasChangedLocks) throw locksLost()
   else if (found === 'open' && (await replayTransaction(session))) counts.replayed++
 }
 

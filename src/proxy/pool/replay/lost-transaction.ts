@@ -16,6 +16,10 @@ import type { PooledSession } from '../session/session.ts'
 import { chainPattern, rollbackOrChainPattern, transactionEndPattern } from '../session/transaction-end.ts'
 import { summaryOf, type RecordedRequest } from './recording.ts'
 
+/** Ends a session whose locks are not as its client knows them. After a mere error, the client would still rely on them. */
+export const locksLost = (): SessionEnd =>
+  new SessionEnd(errorFrame(pinnedLostError(['a session-level advisory lock']), 'FATAL'))
+
 /**
  * Aborts the transaction and reports the error. If the client is in an explicit transaction, it is left in a failed
  * one, as after any error.
@@ -25,9 +29,7 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
   const { unit, lastTaken, state, server } = session
   session.context.counts.differed++
   session.comparison = undefined
-  // The client would assume that it still holds its locks, as after any error.
-  if (session.recording.usesSessionLock)
-    throw new SessionEnd(errorFrame(pinnedLostError(['a session-level advisory lock']), 'FATAL'))
+  if (session.hasChangedLocks) throw locksLost()
   const isReady = server?.lost === false && !server.busy && unit !== undefined && endsRequest(lastTaken)
   const asksForRollback = unit?.frames.some(isRollback) === true && unit.delivered.bytes === 0
   const keepsServer = isReady && !asksForRollback && !session.partOpen && session.hasStateOnServer

@@ -134,9 +134,9 @@ const manyRowsTag = /(?:INSERT 0|UPDATE|DELETE|MERGE|COPY) \d{4,}\0/
 
 /**
  * What a replay would repeat: a call to an external service (ADR 80), the commit of an earlier transaction, a cancelled
- * statement, or a failed request whose COMMIT would run if it succeeded this time.
+ * statement, a failed request whose COMMIT would run if it succeeded this time, or a change to a session-level lock.
  */
-export type NoReplayReason = 'external call' | 'commit' | 'cancel' | 'failed request'
+export type NoReplayReason = 'external call' | 'commit' | 'cancel' | 'failed request' | 'advisory lock'
 
 /** The requests of one transaction. The running request is the last. */
 export class Recording {
@@ -152,8 +152,6 @@ export class Recording {
   noReplayReason: NoReplayReason | undefined
   /** True if a response has the tag of a SAVEPOINT. */
   hasSavepoint = false
-  /** True if the transaction may have acquired or released a session-level advisory lock, which a rollback does not undo. */
-  usesSessionLock = false
   /** True if a response has the tag of a COMMIT. */
   hasCommitTag = false
   #bytes = 0
@@ -198,7 +196,6 @@ export class Recording {
     this.hasRunStatement = false
     this.noReplayReason = undefined
     this.hasSavepoint = false
-    this.usesSessionLock = false
     this.hasCommitTag = false
   }
 }

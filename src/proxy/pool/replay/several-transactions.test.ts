@@ -5,9 +5,14 @@ import { Client } from 'pg'
 import { errorResponse } from '../../../wire/pgwire/errors.ts'
 import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
-import { sessionLockReport } from '../../../wire/pgwire/session-locks.ts'
+import { locksChangedReport, locksRestoredReport } from '../../../wire/pgwire/session-locks.ts'
 import { fakeCluster, fakePool, password } from '../testing/fake-node.ts'
 import { openPool } from '../../testing/standalone.ts'
+
+const lockReports: Record<string, string[]> = {
+  'CALL lock()': [locksChangedReport],
+  'CALL lock_and_unlock()': [locksChangedReport, locksRestoredReport],
+}
 
 /** Starts two nodes, a pool and a client. The client's node dies at the statement `fatal`, once. */
 async function begin(fatal: string, when: 'before it' | 'after its commit' = 'before it') {
@@ -17,8 +22,8 @@ async function begin(fatal: string, when: 'before it' | 'after its commit' = 'be
     fakes.node(number).script = (text, session) => {
       if (text === 'ROLLBACK TO s')
         return errorResponse({ severity: 'ERROR', sqlState: '3B001', message: 'no savepoint' })
-      if (text === 'CALL take_lock()')
-        return Buffer.concat([parameterStatus('allwrite.session', sessionLockReport), commandComplete('CALL')])
+      const reports = lockReports[text]?.map((report) => parameterStatus('allwrite.session', report))
+      if (reports) return Buffer.concat([...reports, commandComplete('CALL')])
       if (text === 'SLOW') return errorResponse({ severity: 'ERROR', sqlState: '57014', message: 'cancelled' })
       const dies = text === fatal && !hasDied
       hasDied ||= dies
@@ -92,9 +97,14 @@ test('a transaction with a cancelled statement is not replayed, and its lost sav
   await client.query('ROLLBACK')
 })
 
-test('a session ends if its transaction has taken a session-level advisory lock and cannot be replayed', async () => {
+test('a session ends if it loses a session-level advisory lock that its transaction has acquired', async () => {
   await using bench = await begin('INSERT a')
-  for (const sql of ['BEGIN', 'CALL take_lock()', 'SAVEPOINT s']) await bench.client.query(sql)
-  await rejects(bench.client.query('SLOW'), { code: '57014' })
+  for (const sql of ['BEGIN', 'CALL lock()', 'CALL lock_and_unlock()']) await bench.client.query(sql)
   await rejects(bench.client.query('INSERT a'), { code: '57P01', detail: /advisory lock/ })
+})
+
+test('a transaction fails over if its statement has released the advisory lock that it acquired', async () => {
+  await using bench = await begin('INSERT a')
+  for (const sql of ['BEGIN', 'CALL lock_and_unlock()', 'INSERT a']) await bench.client.query(sql)
+  equal((await bench.client.query('COMMIT')).command, 'COMMIT')
 })

@@ -8,7 +8,7 @@ import type { Socket } from 'node:net'
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
 import { clientAddressMessage, clientAddressOf } from '../../../wire/pgwire/client-address.ts'
 import { externalCallReport } from '../../../wire/pgwire/external-calls.ts'
-import { sessionLockReport } from '../../../wire/pgwire/session-locks.ts'
+import { locksChangedReport, locksRestoredReport } from '../../../wire/pgwire/session-locks.ts'
 import { backendType, Part } from '../../../wire/pgwire/frames.ts'
 import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
 import { readParameter, readTag, Status } from '../../../wire/pgwire/messages.ts'
@@ -48,6 +48,14 @@ const longTransactionMs = 2_500
 const controlTagSizes: ReadonlySet<number> = new Set(
   ['BEGIN', 'START TRANSACTION', 'COMMIT', 'ROLLBACK', 'SAVEPOINT'].map(({ length }) => length + 6),
 )
+
+/** The messages from which a client learns that a function call has returned or failed. */
+const resultTypes: ReadonlySet<number> = new Set([
+  backendType.row,
+  backendType.complete,
+  backendType.value,
+  backendType.error,
+])
 
 export class PooledSession implements Borrower {
   readonly client: Socket
@@ -163,8 +171,12 @@ export class PooledSession implements Borrower {
     return this.state.pins.size > 0 || this.touches.size > 0
   }
 
+  /** True if the transaction may have changed the session-level advisory locks, which a rollback does not undo. */
+  get hasChangedLocks(): boolean {
+    return this.touches.has(locksChangedReport)
+  }
+
   get movable(): boolean {
-    if (this.recording.usesSessionLock) return false
     // Once the transaction has ended, the session state must still be read from this connection.
     return this.context.settings.replay && !this.pinned && !this.recording.lost && !this.ended
   }
@@ -247,6 +259,8 @@ export class PooledSession implements Borrower {
       this.#sawError = true
       this.steering.failed(buffer.subarray(start, end))
     }
+    // The client now relies on the lock. A replay would acquire it twice, or after another session has held it.
+    if (this.hasChangedLocks && resultTypes.has(type)) this.recording.forbid('advisory lock')
     if (this.conflicts.intercept(this, type, buffer, start, end)) return
     if (type === backendType.error) {
       this.steering.recordReportedConflict()
@@ -288,8 +302,9 @@ export class PooledSession implements Borrower {
 
   touched(what: string): void {
     if (what === externalCallReport) this.recording.forbid('external call')
-    else this.touches.add(what)
-    if (what === sessionLockReport) this.recording.usesSessionLock = true
+    else if (what !== locksRestoredReport) this.touches.add(what)
+    // If an earlier request has changed a lock, the recording is lost, and that change remains.
+    else if (!this.recording.lost) this.touches.delete(locksChangedReport)
     if (what === 'discard sequences') this.state.sequences.forget()
   }
 
