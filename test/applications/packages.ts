@@ -16,7 +16,8 @@ import { run } from '#testing/tools.ts'
 /** The source directory. This file is compiled to dist/test/applications/packages.js. */
 export const sources = fileURLToPath(new URL('../../../test/applications/', import.meta.url))
 
-const installMsMax = 9 * 60_000
+/** Tryton's installation on a cluster takes more than 10 minutes if another test shares two slow cores. */
+const installMsMax = 25 * 60_000
 
 /** @throws Error containing the program's output, if it fails */
 export const call = async (
@@ -25,7 +26,11 @@ export const call = async (
   cwd: string,
   env: Readonly<Record<string, string>> = {},
 ): Promise<string> => {
-  const { code, stdout, stderr } = await run(program, args, { cwd, env, msMax: installMsMax })
+  // The runner kills a test that is silent for ten minutes.
+  const progress = setInterval(() => console.log(`# ${program} is still running`), 60_000)
+  const { code, stdout, stderr } = await run(program, args, { cwd, env, msMax: installMsMax }).finally(() =>
+    clearInterval(progress),
+  )
   if (code !== 0) throw new Error(`${program} ${args.join(' ')}: exit ${code}\n${(stdout + stderr).slice(-4_000)}`)
   return stdout
 }

@@ -21,7 +21,11 @@ test(
     await loser.query('begin isolation level serializable; insert into audit select 1, count(*) from price')
     await writer.query('insert into price values (1)')
     const commit = { name: 'sale', text: 'update till set n = n + 1 where id = 1' }
-    for (let count = 0; count < window + 5_000; count++) await writer.query(commit)
+    for (let count = 0; count < window + 5_000; count++) {
+      await writer.query(commit)
+      // The runner kills a test that is silent for ten minutes.
+      if (count % 10_000 === 0) console.log(`# commit ${count}`)
+    }
 
     await migration.query('alter table module add name text; commit')
     await assert.rejects(loser.query('commit'), { code: '40001', detail: /"public.price" was changed by another node/ })

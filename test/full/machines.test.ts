@@ -93,7 +93,7 @@ const underLoad = async (
   await assertWrittenExactlyOnce(machines, load)
 }
 
-const options = { skip, timeout: 300_000 }
+const options = { skip, timeout: 540_000 }
 
 test(
   'a partitioned machine keeps serving reads and the others keep writing, whichever machine has the etcd leader',
