@@ -2,8 +2,11 @@
  * Reads a client's messages as whole frames, which the session takes one at a time when it is ready. Unconsumed frames
  * are buffered here up to a limit and then stay in the kernel, which applies back-pressure to the client.
  *
- * CopyData is an exception: adjacent frames in one chunk are merged into one item, and a large frame is delivered in
- * parts. A session can also ask for a chunk that is one whole request, to avoid the work per frame.
+ * Adjacent CopyData frames in one chunk are merged into one item. If a CopyData frame spans chunks, each part becomes a
+ * frame of its own, which is equivalent because COPY ignores frame boundaries. A session that forwards the data can
+ * therefore stop after any item and send another message.
+ *
+ * A session can also ask for a chunk that is one whole request, to avoid the work per frame.
  *
  * @module
  */
@@ -11,7 +14,8 @@ import type { Socket } from 'node:net'
 import { AllwriteError } from '../core/errors.ts'
 import { receiveChunks } from '../wire/direct-io.ts'
 import { callEnd, isFinalSync } from '../wire/pgwire/calls.ts'
-import { FrameScanner, frontendRules, Part, typeByte, type FrameRules } from '../wire/pgwire/frames.ts'
+import { FrameScanner, frontendRules, headBytes, Part, typeByte, type FrameRules } from '../wire/pgwire/frames.ts'
+import { copyData } from '../wire/pgwire/messages.ts'
 
 /**
  * The bytes buffered before the socket is paused. This is a few chunks, so that a pipelined session never runs out of
@@ -22,14 +26,12 @@ const inputBytesMax = 256 * 1024
 /** How long a client has to read the final message and close its side, in ms. */
 const lingerMsMax = 2_000
 
-/** One client frame, several adjacent CopyData frames, part of one, or a whole call. */
+/** One client frame, several adjacent CopyData frames, or a whole call. */
 export interface ClientFrame {
   readonly type: number
   /** True if the bytes are a call (wire/pgwire/calls.ts) and its Sync. `type` is then that of its Bind. */
   readonly isCall: boolean
   readonly bytes: Buffer
-  /** False if the frame continues in the next item (CopyData only). */
-  readonly complete: boolean
 }
 
 export interface ClientInputOptions {
@@ -47,7 +49,7 @@ export function singleFramesOf(item: ClientFrame): readonly ClientFrame[] {
   if (!item.isCall) return [item]
   const frames: ClientFrame[] = []
   new FrameScanner(frontendRules, (type, buffer, start, end) =>
-    frames.push({ type, isCall: false, bytes: buffer.subarray(start, end), complete: true }),
+    frames.push({ type, isCall: false, bytes: buffer.subarray(start, end) }),
   ).push(item.bytes)
   return frames
 }
@@ -82,7 +84,7 @@ export class ClientInput {
       this.#leave = resolve
     })
     this.#scanner = new FrameScanner(options.rules ?? frontendRules, (type, buffer, start, end, part) =>
-      this.#add(type, buffer, start, end, part),
+      part === Part.whole ? this.#add(type, buffer, start, end) : this.#addCopyDataPart(buffer, start, end, part),
     )
     receiveChunks(socket, (chunk) => {
       if (!this.#isOffered(chunk)) this.#take(chunk)
@@ -181,7 +183,7 @@ export class ClientInput {
       const end = this.#options.joinsCalls && this.#scanner.atBoundary ? callEnd(chunk, 0) : 0
       if (end > 0 && isFinalSync(chunk, end)) {
         this.#bytes += chunk.length
-        this.#queue.push({ type: bindType, isCall: true, bytes: chunk, complete: true })
+        this.#queue.push({ type: bindType, isCall: true, bytes: chunk })
       } else this.#scanner.push(chunk)
     } catch (thrown) {
       this.#failure = AllwriteError.from(thrown, 'protocol')
@@ -194,21 +196,25 @@ export class ClientInput {
     this.wake()
   }
 
-  #add(type: number, buffer: Buffer, start: number, end: number, part: number): void {
+  #addCopyDataPart(buffer: Buffer, start: number, end: number, part: number): void {
+    const frame = copyData(buffer.subarray(part === Part.first ? start + headBytes : start, end))
+    this.#add(copyDataType, frame, 0, frame.length)
+  }
+
+  #add(type: number, buffer: Buffer, start: number, end: number): void {
     this.#bytes += end - start
     if (type === byeType) this.#leave()
     const last = this.#queue.length - 1
     const before = last >= this.#head ? this.#queue[last] : undefined
-    const complete = (part & Part.last) !== 0
     if (type === copyDataType && before?.type === type && before.bytes.buffer === buffer.buffer) {
       const from = before.bytes.byteOffset - buffer.byteOffset
       // Two chunks can be neighbours in Node's buffer pool. Then `from` is negative.
       if (from >= 0 && from + before.bytes.length === start) {
-        this.#queue[last] = { type, isCall: false, bytes: buffer.subarray(from, end), complete }
+        this.#queue[last] = { type, isCall: false, bytes: buffer.subarray(from, end) }
         return
       }
     }
-    this.#queue.push({ type, isCall: false, bytes: buffer.subarray(start, end), complete })
+    this.#queue.push({ type, isCall: false, bytes: buffer.subarray(start, end) })
   }
 
   /** Ends the input because the session is ending. Frames that have not arrived yet are ignored. */

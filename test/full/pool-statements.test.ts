@@ -186,3 +186,22 @@ for (const [promise, script] of Object.entries(scripts)) {
     assert.deepEqual(await responsesOf(narrow.url, script), await responsesOf(plain.url, script))
   })
 }
+
+test(
+  'if a COPY fails while one of its messages is incomplete, both clients can continue',
+  { skip, timeout: 60_000 },
+  async () => {
+    const message = copyData(Buffer.from(`2\t${'x'.repeat(1000)}\n`))
+    const responsesAt = async (url: string): Promise<string[]> => {
+      await withClient(url, (client) => client.query(schema))
+      await using a = await connectWireClient(url)
+      await using b = await connectWireClient(url)
+      return [
+        await a.request(query('COPY t FROM STDIN'), copyData(Buffer.from('no number\tx\n')), message.subarray(0, 100)),
+        await b.request(query('INSERT INTO t VALUES (1)')),
+        await a.request(message.subarray(100), copyDone, query('TABLE t')),
+      ]
+    }
+    assert.deepEqual(await responsesAt(narrow.url), await responsesAt(plain.url))
+  },
+)

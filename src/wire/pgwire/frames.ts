@@ -87,7 +87,8 @@ export const poolRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEHSXac
  */
 export const backendRules: FrameRules = rulesOf({ DdTt: 0xffff_ffff }, 'DdTt', backendCollectedMax)
 
-const headBytes = 5
+/** The size of a frame's type and length fields. */
+export const headBytes = 5
 
 /** Scans one direction of one connection. */
 export class FrameScanner {

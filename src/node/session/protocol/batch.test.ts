@@ -6,8 +6,8 @@ import type { Core } from '../core.ts'
 
 test('a very large batch is read in order and yields to other sessions', async () => {
   const count = 200_000
-  const message = { type: 'P'.charCodeAt(0), isCall: false, bytes: parse('', 'select 1'), complete: true }
-  const end = { type: 'S'.charCodeAt(0), isCall: false, bytes: sync, complete: true }
+  const message = { type: 'P'.charCodeAt(0), isCall: false, bytes: parse('', 'select 1') }
+  const end = { type: 'S'.charCodeAt(0), isCall: false, bytes: sync }
   // Collected frames are read before any input, so no real core is needed.
   const reader = new BatchReader({} as unknown as Core)
   reader.start({ frames: [...Array.from({ length: count }, () => message), end], complete: true })

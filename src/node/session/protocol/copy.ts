@@ -149,12 +149,8 @@ export class CopyWatch {
 
   async #pump(early: () => ClientFrame | undefined): Promise<void> {
     const core = this.#core
-    // A partly sent frame must be completed, even if the backend no longer wants it.
-    let inside = false
-    for (;;) {
-      if (core.channel.lost) return
-      if (!inside && this.#over) return
-      if (!inside && core.aborting) {
+    while (!core.channel.lost && !this.#over) {
+      if (core.aborting) {
         core.channel.write(copyFail('the transaction was aborted'))
         return
       }
@@ -167,7 +163,6 @@ export class CopyWatch {
       if (frame.type === type.bye) throw new ClientGone()
       // Ignore these as PostgreSQL does: libpq sends Sync before it knows that the statement is a COPY.
       if (frame.type === type.flush || frame.type === type.sync) continue
-      inside = !frame.complete
       if (!core.channel.write(frame.bytes)) await new Promise<void>((resolve) => core.channel.drained(resolve))
       // Any other message ends the COPY: CopyDone, CopyFail, or a message that the server rejects.
       if (frame.type !== type.data) return

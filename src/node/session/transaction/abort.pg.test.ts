@@ -4,6 +4,8 @@ import { after, before, beforeEach, afterEach, describe, test } from 'node:test'
 import { nodeId, position } from '../../../core/ids.ts'
 import {
   bindPlain,
+  copyData,
+  copyDone,
   describe as describeMessage,
   execute,
   flush,
@@ -136,6 +138,36 @@ describe('brute-force abort', () => {
     through.client.socket.resume()
     await through.client.until('Z')
   })
+
+  for (const [state, firstRow, error] of [
+    ['running', '300\ta\n', lost],
+    ['failed', 'no number\ta\n', /^E C22P02/],
+  ] as const) {
+    test(`an abort keeps the session if the client has sent only part of a message of a ${state} COPY`, async () => {
+      await using through = await open(new FakeNodeApi())
+      const { client } = through
+      await client.query('begin')
+      await client.query("update t set v = 'mine' where id = 1")
+      await client.query('savepoint before_copy')
+      client.send(query('copy t from stdin'))
+      await client.until('G')
+      const message = copyData(Buffer.from(`301\t${'x'.repeat(1000)}\n`))
+      client.send(copyData(Buffer.from(firstRow)), message.subarray(0, 100))
+      if (state === 'failed') await seenAs(through.pid, `state = 'idle in transaction (aborted)'`)
+      else
+        await eventually('the first row has been read', () =>
+          valueOf(admin, `select true from pg_stat_progress_copy where pid = ${through.pid} and bytes_processed > 0`),
+        )
+      const aborted = through.participant.abort(conflict)
+      const response = (await client.until('Z')).map(show)
+      await aborted
+      assert.match(response[0] ?? '', error)
+      client.send(message.subarray(100), copyDone)
+      assert.deepEqual(await client.query('rollback'), ['C "ROLLBACK\\u0000"', 'Z "I"'])
+      assert.equal(terminated, 0)
+      assert.equal(await valueOf(admin, 'select count(*) from t where id >= 300'), '0')
+    })
+  }
 
   test('COMMIT does not wait for a client that does not read', async () => {
     const nodeApi = new FakeNodeApi()

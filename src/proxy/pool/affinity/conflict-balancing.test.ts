@@ -174,7 +174,6 @@ test('a transaction is redirected to an affinity node only once, even if it did 
     type: 'Q'.charCodeAt(0),
     isCall: false,
     bytes: query(text),
-    complete: true,
   })
   const locking = frame('SELECT 1 FROM hot FOR UPDATE')
   const state = freshState()
