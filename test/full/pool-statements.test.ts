@@ -175,6 +175,13 @@ const scripts: Readonly<Record<string, Script>> = {
     await a(call('', 3))
     await b(describe('S', ''))
   },
+  'a COPY ignores the Sync after its Execute, and any Sync among its data': async (a, b) => {
+    const row = (text: string): Buffer => copyData(Buffer.from(`${text}\tx\n`))
+    await a(run('COPY t FROM STDIN'), sync, row('1'), sync, row('2'), copyDone, run(insert, 3))
+    await b(run(insert, 4))
+    await a(run('COPY t FROM STDIN'), sync, row('5'), row('no number'), copyDone, run(insert, 6))
+    await b(run(insert, 7))
+  },
   'a client can send COPY data without waiting for the COPY to start': async (a) => {
     await a(run('COPY t FROM STDIN'), copyData(Buffer.from('1\tx\n')), copyDone)
     await a(run('COPY missing FROM STDIN'), copyData(Buffer.from('2\tx\n')), copyDone)
@@ -203,5 +210,36 @@ test(
       ]
     }
     assert.deepEqual(await responsesAt(narrow.url), await responsesAt(plain.url))
+  },
+)
+
+test(
+  'if an extended-protocol COPY fails before it reads data, every later request gets its own response',
+  { skip, timeout: 120_000 },
+  async () => {
+    await withClient(narrow.url, (client) => client.query(schema))
+    await using a = await connectWireClient(narrow.url)
+    await using b = await connectWireClient(narrow.url)
+    const selected = (n: number, status: string): string =>
+      `T, D ${JSON.stringify(`\0\u0001\0\0\0\u0001${n}`)}, C "SELECT 1\\u0000", Z "${status}"`
+    // FREEZE fails after CopyInResponse. PostgreSQL then responds to both Syncs, which no driver expects.
+    const failCopy = (): Promise<string> =>
+      a.request(
+        run('COPY t FROM STDIN (FREEZE)'),
+        sync,
+        copyData(Buffer.from('1\tx\n')),
+        copyDone,
+        run(insert, 2),
+        sync,
+      )
+    for (let round = 0; round < 30; round++) {
+      assert.equal(await failCopy(), '1, 2, G, E 55000, Z "I"')
+      assert.equal(await b.request(query('SELECT 1')), selected(1, 'I'))
+      await a.request(query('BEGIN; SAVEPOINT before_copy'))
+      assert.equal(await failCopy(), '1, 2, G, E 55000, Z "E"')
+      assert.equal(await a.request(query('ROLLBACK TO before_copy')), 'C "ROLLBACK\\u0000", Z "T"')
+      assert.equal(await a.request(query('SELECT count(*) FROM t')), selected(0, 'T'))
+      assert.equal(await a.request(query('COMMIT')), 'C "COMMIT\\u0000", Z "I"')
+    }
   },
 )

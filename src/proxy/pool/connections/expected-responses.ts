@@ -24,6 +24,8 @@ export interface Expected {
   readonly hidden: InternalResponse | undefined
   /** True for a hidden message in the borrower's batch. An error in its place is that batch's only error. */
   readonly showsError?: boolean
+  /** True if an unknown number of ReadyForQuery messages, which are not for the borrower, precede the response. */
+  readonly followsReady?: boolean
   readonly done: Done | undefined
 }
 
@@ -73,10 +75,13 @@ export class ExpectedResponses {
     for (let at = ended.length - 1; at >= 0; at--) ended[at]?.done?.(at === 0 ? 'failed' : 'skipped')
   }
 
-  /** Stops expecting a response to a Sync that was sent before a COPY started, because the server ignored it. */
-  dropSync(): void {
-    this.#queue.splice(this.#head + 1)
+  /**
+   * Stops expecting a response to a Sync that was sent before a COPY started, because the COPY ignores it. Returns false
+   * if there was none.
+   */
+  dropSync(): boolean {
     this.readyDue = 0
+    return this.#queue.splice(this.#head + 1).length > 0
   }
 
   /** Removes all responses, and ends the waits for hidden ones. */

@@ -148,6 +148,8 @@ export class ServerConnection {
   status: number = Status.idle
   /** True while the server expects CopyData. */
   copyIn = false
+  /** True if a Sync followed the Execute of the running COPY. If the COPY fails, the server may respond to that Sync. */
+  isSyncInDoubt = false
   /** True if the connection may hold a session's sequence values, which the next session could read with currval(). */
   sequencesUsed = false
   /** The connection's `allwrite.sequence_values`, or undefined if it is unknown. */
@@ -308,8 +310,8 @@ export class ServerConnection {
     if (kind === 'query') this.unnamed = undefined
     this.#node.add(bytes)
     if (kind === undefined) return
-    if (!this.copyIn) this.#isInBatch = !endsWithReady(kind)
-    this.#expect({ kind, hidden: undefined, done })
+    this.#isInBatch = !endsWithReady(kind)
+    this.#expected.add({ kind, hidden: undefined, done })
   }
 
   /** Queues a Query for the borrower that begins with another command. The borrower does not see that command's tag. */
@@ -342,7 +344,7 @@ export class ServerConnection {
   forwardCall(bytes: Buffer, describes: boolean): void {
     this.#node.add(bytes)
     this.#isInBatch = false
-    for (const expected of describes ? describedCall : plainCall) this.#expect(expected)
+    for (const expected of describes ? describedCall : plainCall) this.#expected.add(expected)
   }
 
   /**
@@ -390,7 +392,7 @@ export class ServerConnection {
     const hidden = emptyResponse()
     this.unnamed = undefined
     this.#node.add(query(sql))
-    return this.#promise((done) => this.#expect({ kind: 'query', hidden, done }), hidden)
+    return this.#promise((done) => this.#expected.add({ kind: 'query', hidden, done }), hidden)
   }
 
   /**
@@ -408,7 +410,7 @@ export class ServerConnection {
     }
     this.#hide('parse', buildParseMessage(name, body), hidden)
     this.#node.add(describe('S', name))
-    const answer = this.#promise((done) => this.#expect({ kind: 'describe', hidden, done }), hidden)
+    const answer = this.#promise((done) => this.#expected.add({ kind: 'describe', hidden, done }), hidden)
     this.#node.add(flush)
     this.flush()
     return answer
@@ -440,7 +442,7 @@ export class ServerConnection {
     const hidden = emptyResponse()
     for (const name of this.statements.keys()) this.#closeStatement(name, hidden)
     this.#node.add(sync)
-    const answer = this.#promise((done) => this.#expect({ kind: 'sync', hidden, done }), hidden)
+    const answer = this.#promise((done) => this.#expected.add({ kind: 'sync', hidden, done }), hidden)
     this.flush()
     await answer
   }
@@ -474,7 +476,7 @@ export class ServerConnection {
   #closeStatement(name: string, hidden: InternalResponse | undefined): void {
     if (!this.statements.delete(name)) return
     this.#node.add(close('S', name))
-    this.#expect({
+    this.#expected.add({
       kind: 'close',
       hidden: hidden ?? emptyResponse(),
       showsError: hidden === undefined,
@@ -487,12 +489,12 @@ export class ServerConnection {
 
   #hide(kind: ResponseKind, bytes: Buffer, hidden: InternalResponse): void {
     this.#node.add(bytes)
-    this.#expect({ kind, hidden, done: undefined })
+    this.#expected.add({ kind, hidden, done: undefined })
   }
 
   #hideInBatch(kind: ResponseKind, bytes: Buffer, done?: Done): void {
     this.#node.add(bytes)
-    this.#expect({ kind, hidden: emptyResponse(), showsError: true, done })
+    this.#expected.add({ kind, hidden: emptyResponse(), showsError: true, done })
   }
 
   #promise(send: (done: () => void) => void, hidden: InternalResponse): Promise<InternalResponse> {
@@ -502,9 +504,18 @@ export class ServerConnection {
     })
   }
 
-  #expect(expected: Expected): void {
-    // The server ignores Sync while it is receiving CopyData.
-    if (expected.kind !== 'sync' || !this.copyIn) this.#expected.add(expected)
+  /**
+   * Handles a failed COPY whose Sync is in doubt. If the COPY has read that Sync, the server skips messages until the
+   * next one. Otherwise it responds to it. A hidden Sync ends the batch in either case, a Close marks the end of the
+   * responses, and a hidden error makes the server skip the rest of the borrower's batch.
+   */
+  #resolveSync(): void {
+    this.isSyncInDoubt = this.#expected.skipping = false
+    this.#node.add([sync, close('S', unusedStatementName)])
+    this.#expected.add({ kind: 'close', hidden: emptyResponse(), followsReady: true, done: undefined })
+    this.forwardFailure()
+    this.#node.add(flush)
+    this.flush()
   }
 
   #frame(kind: number, buffer: Buffer, start: number, end: number, part: number): void {
@@ -546,17 +557,18 @@ export class ServerConnection {
       this.copyIn = false
       if (current.kind === 'query' || current.kind === 'call') this.#queryFailed = true
       else this.#expected.skipToSync()
+      if (this.isSyncInDoubt) this.#resolveSync()
       return
     }
     if (kind === type.copyIn) {
       this.copyIn = true
       if (current.kind !== 'execute') return
-      this.#expected.dropSync()
+      this.isSyncInDoubt = this.#expected.dropSync()
       this.#isInBatch = true
       return
     }
     if (kind === type.complete) {
-      this.copyIn = false
+      this.copyIn = this.isSyncInDoubt = false
       if (!current.hidden && mayChangeSession(buffer, start, end)) this.#completed(readTag(buffer, start, end))
     }
     if (kind === type.parameters) this.#parameters = buffer.subarray(start, end)
@@ -590,7 +602,7 @@ export class ServerConnection {
     this.copyIn = false
     this.announced = undefined
     this.#expected.skipping = false
-    if (!current) return
+    if (!current || current.followsReady) return
     this.#expected.shift()
     if (current.hidden) current.hidden.status = status
     current.done?.(this.#queryFailed ? 'failed' : 'answered')
@@ -655,7 +667,8 @@ export class ServerConnection {
 
   /** True if the server is working for the pool. During the borrower's batch, all reports are the borrower's. */
   get #isInternal(): boolean {
-    return this.#current?.hidden !== undefined && this.#current.showsError !== true
+    const current = this.#current
+    return current?.hidden !== undefined && current.showsError !== true && current.followsReady !== true
   }
 
   #close(): void {

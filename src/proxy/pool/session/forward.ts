@@ -57,6 +57,10 @@ type Forwarding = Forwarded | Promise<Forwarded>
 /** Forwards one message. @throws ConnectionLost */
 export function forward(frame: ClientFrame, state: SessionState, connection: ServerConnection): Forwarding {
   const { bytes, type } = frame
+  if (connection.copyIn) {
+    // A COPY ignores these messages, but the server would respond if the COPY has just failed.
+    if (type === frontend.sync || type === frontend.flush) return 'sent'
+  } else if (connection.isSyncInDoubt) return connection.settled().then(() => forward(frame, state, connection))
   if (connection.hasDeallocated) {
     connection.hasDeallocated = false
     // The meaning of a statement's name depends on the outcome of the command.
@@ -99,7 +103,8 @@ export function forwardCall(bytes: Buffer, state: SessionState, connection: Serv
   const name = calledName(bytes, 0)
   const statement = statementOf(state, name)
   if (statement === undefined || statement.deallocation !== undefined) return false
-  if (connection.deallocating || connection.hasDeallocated || !isPrepared(statement, state, connection)) return false
+  if (connection.deallocating || connection.hasDeallocated || connection.isSyncInDoubt) return false
+  if (!isPrepared(statement, state, connection)) return false
   recordUse(statement, state, connection)
   const renamed = name === '' ? bytes : renamedBind(bytes, '', name, statement.serverName)
   connection.forwardCall(renamed, describesPortal(bytes, 0))
