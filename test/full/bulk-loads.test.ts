@@ -4,12 +4,13 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Readable } from 'node:stream'
-import { pipeline } from 'node:stream/promises'
+import { finished, pipeline } from 'node:stream/promises'
 import { test } from 'node:test'
 import type pg from 'pg'
 import { from as copyFrom } from 'pg-copy-streams'
 import { bulkLoadFiles, countBulkLoads } from '#testing/bulk-loads.ts'
 import { withClient } from '#testing/client.ts'
+import { cancel } from '#testing/cluster-client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs, checksums } from '#testing/equality.ts'
 import { errorOf, outcomeOf } from '#testing/errors.ts'
@@ -166,6 +167,23 @@ test('after a bulk load has failed, the later writes of its session are replicat
   })
   await assertAllEqual(bench.cluster())
   assert.equal(await bench.everywhere(`select string_agg(v, ',') from failing`), 'kept')
+})
+
+test('a cancel ends a COPY that has not yet sent enough data for a bulk load', { skip }, async () => {
+  await bench.setUp('create table cancelled (id int primary key, v text)')
+  for (const url of [bench.cluster().urlOf(1), bench.cluster().url]) {
+    await withClient(url, async (client) => {
+      const stream = client.query(copyFrom('copy cancelled from stdin'))
+      let hasFailed = false
+      const outcome = outcomeOf(finished(stream.on('error', () => (hasFailed = true))))
+      await new Promise((resolve) => stream.write(padded(10), resolve))
+      await cancel(client)
+      // The backend usually handles the cancel only after it has read more data.
+      if (!hasFailed) stream.end(padded(5000, 11))
+      assert.equal(await outcome, '57014')
+    })
+  }
+  assert.equal(await bench.everywhere('select count(*) from cancelled'), '0')
 })
 
 test('a bulk load keeps its place among the schema changes of its transaction', { skip }, async () => {

@@ -60,8 +60,11 @@ export async function runBulkLoad(
   let restarts = false
   const track: RoundTripOptions['track'] = (kind, shown) =>
     restarts && kind === backendType.complete ? nothing : options.track?.(kind, shown)
+  const { passedCount } = core.bruteForce
   const first = await runCopy(core, query, { ...options, track }, async (watch) => {
-    restarts = threshold !== undefined && (await watch.buffer(buffered, threshold))
+    const isLarge = threshold !== undefined && (await watch.buffer(buffered, threshold))
+    // The backend handles a cancel only between two rows, so a COPY that ends without rows would discard it.
+    restarts = isLarge && core.bruteForce.passedCount === passedCount
     if (!restarts) return watch.relay(() => buffered.shift())
     core.channel.write(emptyData.length > 0 ? [copyData(emptyData), copyDone] : copyDone)
   })

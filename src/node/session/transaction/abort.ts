@@ -101,6 +101,8 @@ export class BruteForceAbort {
    * session waits a limited time for it to make that rare.
    */
   #passed: Promise<void> | undefined
+  /** The number of the client's cancels that have been passed on. */
+  passedCount = 0
   /** Interrupts a COPY IN that is waiting for the client. */
   onAbort: (() => void) | undefined
   /** The conflict for which the agent terminated the backend. */
@@ -253,6 +255,7 @@ export class BruteForceAbort {
 
   /** Forwards the client's own cancel request. */
   passCancel(): Promise<void> {
+    this.passedCount++
     const passed = this.#core.options.passCancel()
     const all: Promise<void> = Promise.all([this.#passed, passed]).then(() => {
       if (this.#passed === all) this.#passed = undefined
