@@ -58,8 +58,9 @@ export type Outcome =
   | { readonly kind: 'aborted'; readonly conflict: Conflict }
   /**
    * Rejected before the append, for example as too large or unsupported. The session rolls back and reports the error.
+   * If `isRolledBack`, the reason is that the backend had already lost the transaction.
    */
-  | { readonly kind: 'refused'; readonly error: Error }
+  | { readonly kind: 'refused'; readonly error: Error; readonly isRolledBack?: true }
 
 /** One transaction, from its first statement to its outcome. Implemented by the session. */
 export interface Participant {

@@ -10,8 +10,9 @@ import { cancel, connectTo } from '#testing/cluster-client.ts'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
+import { withDescendants } from '#testing/processes.ts'
 import { runFor, testSeconds } from '#testing/wait.ts'
-import { useCluster } from '../system/rules-cluster.ts'
+import { useCluster, whileStopped } from '../system/rules-cluster.ts'
 
 const skip = needsCluster
 const bench = useCluster({ nodes: 3 })
@@ -137,3 +138,22 @@ test(
     assert.equal(await bench.everywhere(`select string_agg(n::text, ',' order by id) from counter`), counted.join())
   },
 )
+
+test('a procedure that times out while its COMMIT waits for the decoder gets 57014', { skip }, async () => {
+  await makeTables()
+  await bench.setUp('delete from log')
+  const [node] = await bench.cluster().status()
+  const decoder = withDescendants([node!.postgresPid!]).find(({ command }) => command.includes('walsender'))
+  await bench.withClient(1, async (client) => {
+    await client.query('call commits(1)')
+    await client.query('set statement_timeout = 700')
+    const [outcome] = await whileStopped(decoder!.pid, async () => {
+      const running = outcomeOf(client.query('call commits(2)'))
+      await runFor(1_200)
+      return [running]
+    })
+    assert.equal(await outcome, '57014')
+  })
+  await assertAllEqual(bench.cluster())
+  assert.equal(await bench.everywhere(`select string_agg(id::text, ',') from log`), '1')
+})

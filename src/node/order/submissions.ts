@@ -132,10 +132,12 @@ interface Underway {
 }
 
 /**
- * The outcome for a transaction that ended without a reported conflict, because its backend was terminated externally.
+ * The outcome for a transaction that ended without a reported conflict, because its backend was terminated externally,
+ * or its paused COMMIT was cancelled.
  */
 const vanished: Outcome = {
   kind: 'refused',
+  isRolledBack: true,
   error: new AllwriteError('unavailable', 'the transaction was aborted before it could commit', { sqlState: '40001' }),
 }
 

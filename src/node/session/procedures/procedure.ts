@@ -300,7 +300,8 @@ class Procedure implements ProcedureEnd {
     }
     this.#begin(commit ? earlyAfter(commit, outcome) : late)
     if (outcome.kind === 'aborted') this.#stop({ conflict: outcome.conflict })
-    else if (outcome.kind === 'refused') this.#stop({ error: AllwriteError.from(outcome.error) })
+    else if (outcome.kind === 'refused')
+      this.#stop(outcome.isRolledBack ? undefined : { error: AllwriteError.from(outcome.error) })
     const after = this.#afterCommit
     this.#afterCommit = []
     for (const call of after) call()
@@ -348,12 +349,14 @@ class Procedure implements ProcedureEnd {
     this.#afterCommit.push(call)
   }
 
-  #stop(cause: Cause): void {
+  /** @param cause undefined if the client should get the server's own error */
+  #stop(cause: Cause | undefined): void {
     const { bruteForce, channel } = this.#core
     this.#cause ??= cause
     if (this.#isOver) return
     bruteForce.sendCancel()
-    bruteForce.cancelUntilDone(this.#over.promise, 'conflict' in cause ? cause.conflict : undefined, () => channel.busy)
+    const conflict = cause && 'conflict' in cause ? cause.conflict : undefined
+    bruteForce.cancelUntilDone(this.#over.promise, conflict, () => channel.busy)
   }
 
   /** Called when the command has completed or its backend connection is gone. */
