@@ -8,6 +8,7 @@ import { from as copyFrom } from 'pg-copy-streams'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
+import { connectWireClient, copyData, copyDone, query, run, sync } from '#testing/wire-client.ts'
 import { commitOutcome, useCluster, whileStopped } from '../system/rules-cluster.ts'
 
 const skip = needsCluster
@@ -108,5 +109,24 @@ test(
       }
     }
     assert.equal(await bench.everywhere('select count(*) from loaded'), '0')
+  },
+)
+
+test(
+  'the pool does not replay a transaction whose COPY failed before the end of its data',
+  { skip, timeout: 60_000 },
+  async () => {
+    await setUp()
+    await using client = await connectWireClient(bench.cluster().url)
+    await client.request(query('begin; update contested set wins = -1; savepoint s'))
+    const isOnFirstNode = /D "[^"]*1"/.test(await client.request(query('select node from allwrite.node')))
+    const badRow = copyData(Buffer.from('no number\t0\n'))
+    assert.equal(await client.flush(run('copy contested from stdin'), sync, badRow), '1, 2, G, E 22P02')
+    assert.equal(await client.request(copyDone, sync), 'Z "E"')
+    await client.request(query('rollback to s'))
+    await (await bench.on(isOnFirstNode ? 2 : 1)).query('update contested set wins = 7')
+    assert.equal(await client.request(query('commit')), 'E 40001, Z "I"')
+    await assertAllEqual(bench.cluster())
+    assert.equal(await bench.everywhere('select wins from contested'), '7')
   },
 )

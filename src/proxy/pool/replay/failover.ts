@@ -73,6 +73,7 @@ const noReplayDetails: Readonly<Record<NoReplayReason | 'size', string>> = {
   cancel: 'a replay would repeat a cancelled statement',
   'failed request': 'a replay could commit a request that has failed',
   'advisory lock': 'a replay would repeat a change to a session-level advisory lock',
+  'failed copy': 'a replay would lack the data of a COPY that has failed',
 }
 
 const notReplayableError = (reason: NoReplayReason | undefined): AllwriteError =>

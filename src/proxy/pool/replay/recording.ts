@@ -134,9 +134,10 @@ const manyRowsTag = /(?:INSERT 0|UPDATE|DELETE|MERGE|COPY) \d{4,}\0/
 
 /**
  * What a replay would repeat: a call to an external service (ADR 80), the commit of an earlier transaction, a cancelled
- * statement, a failed request whose COMMIT would run if it succeeded this time, or a change to a session-level lock.
+ * statement, a failed request whose COMMIT would run if it succeeded this time, a change to a session-level lock, or a
+ * COPY that failed before the end of its data, the rest of which is not recorded.
  */
-export type NoReplayReason = 'external call' | 'commit' | 'cancel' | 'failed request' | 'advisory lock'
+export type NoReplayReason = 'external call' | 'commit' | 'cancel' | 'failed request' | 'advisory lock' | 'failed copy'
 
 /** The requests of one transaction. The running request is the last. */
 export class Recording {

@@ -266,6 +266,7 @@ export class PooledSession implements Borrower {
       this.steering.recordReportedConflict()
       const { sqlState } = part === Part.whole ? parseErrorFields(buffer.subarray(start + 5, end)) : { sqlState: '' }
       if (sqlState === '57014') this.recording.forbid('cancel')
+      else if (this.server?.copyIn) this.recording.forbid('failed copy')
       // The savepoints were lost with their transaction. The client must see the reason, so that it retries.
       if (this.lostError && sqlState === '3B001') return this.output.push(errorFrame(this.lostError, 'ERROR'))
     } else if (this.unit && !this.comparison) this.#recordResult(this.unit, type, buffer, start, end)
