@@ -146,7 +146,7 @@ describe('a transaction that loses a conflict', () => {
     assert.deepEqual(await through.client.query('select 1'), [failedText, 'Z "E"'])
     through.client.send(...run('select 1'), sync)
     assert.deepEqual((await through.client.until('Z')).map(show), [failedText, 'Z "E"'])
-    assert.match((await through.client.query('rollback to s'))[0] ?? '', /^E C3B001/)
+    assert.deepEqual(await through.client.query('rollback to s'), [lostText, 'Z "E"'])
     assert.deepEqual(await through.client.query('commit'), ['C "ROLLBACK\\u0000"', 'Z "I"'])
     assert.deepEqual(await through.client.query('select v from t where id = 2'), [
       'T v:25',

@@ -7,7 +7,7 @@
 import { commandComplete, dataRowOfText } from '../../../wire/pgwire/messages.ts'
 import { noticeResponse, type ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { backendType } from '../../../wire/pgwire/frames.ts'
-import { shiftPosition, withoutOwnContext } from './errors.ts'
+import { conflictError, errorFrame, shiftPosition, withoutOwnContext } from './errors.ts'
 import type { Core } from '../core.ts'
 import type { SessionHandle } from '../handle.ts'
 import type { Plan } from '../../statement/plan.ts'
@@ -59,7 +59,10 @@ export const withheldError = (core: Core, fields: ErrorFields, frame: Buffer): P
  * Returns a statement's error with its position relative to the client's SQL string, or undefined if the error is
  * withheld.
  */
-export const errorForClient = (core: Core, offset: number, fields: ErrorFields, frame: Buffer): Buffer | undefined =>
-  isWithheld(core, fields)
-    ? undefined
-    : shiftPosition(withoutOwnContext(core.hooks.editError.reduce((edited, edit) => edit(edited), frame)), offset)
+export function errorForClient(core: Core, offset: number, fields: ErrorFields, frame: Buffer): Buffer | undefined {
+  if (isWithheld(core, fields)) return undefined
+  // ROLLBACK TO has found no savepoint. The client must see the reason, so that it retries.
+  const conflict = fields.sqlState === '3B001' ? core.work.abortedBy : undefined
+  if (conflict) return errorFrame(conflictError(conflict))
+  return shiftPosition(withoutOwnContext(core.hooks.editError.reduce((edited, edit) => edit(edited), frame)), offset)
+}

@@ -169,6 +169,22 @@ describe('brute-force abort', () => {
     })
   }
 
+  test('if a failed transaction loses its savepoints to an abort, ROLLBACK TO reports the conflict', async () => {
+    await using through = await open(new FakeNodeApi())
+    const { client } = through
+    for (const rollbackTo of [[query('rollback to s')], [...run('rollback to s'), sync]]) {
+      await client.query("begin; update t set v = 'mine' where id = 1; savepoint s; select 1 / 0")
+      await through.participant.abort(conflict)
+      client.send(...rollbackTo)
+      const [error, status] = (await client.until('Z')).map(show).slice(-2)
+      assert.match(error ?? '', lost)
+      assert.equal(status, 'Z "E"')
+      await client.query('rollback; begin')
+      assert.match((await client.query('rollback to s'))[0] ?? '', /^E C3B001/)
+      await client.query('rollback')
+    }
+  })
+
   test('COMMIT does not wait for a client that does not read', async () => {
     const nodeApi = new FakeNodeApi()
     await using through = await open(nodeApi)

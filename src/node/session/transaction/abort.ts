@@ -27,7 +27,7 @@ import type { DdlReservation } from './ddl-reservation.ts'
 import { BackendLost, type Channel } from '../backend/channel.ts'
 import type { Conflict, TableReservation } from '../../contract.ts'
 import type { SessionOptions } from '../session-options.ts'
-import type { TransactionState } from './state.ts'
+import type { TransactionEffects, TransactionState } from './state.ts'
 
 /**
  * The interval between two cancels of one statement, in ms. It is a few times the duration of a cancel, so that cancels
@@ -65,6 +65,7 @@ export interface Abortable {
   readonly ending: { readonly active: boolean }
   readonly reservation: Pick<TableReservation, 'release'>
   readonly ddlReservation: Pick<DdlReservation, 'recordConflict'>
+  readonly work: Pick<TransactionEffects, 'abortedBy'>
   state: TransactionState
   pendingConflict: Conflict | undefined
   rollback(): Promise<void>
@@ -335,6 +336,7 @@ export class BruteForceAbort {
     await core.openFailed()
     // If the transaction failed before or during the abort, the client has already received an error.
     if (tells && core.state === 'explicit') core.pendingConflict = abort.conflict
+    core.work.abortedBy = abort.conflict
     core.state = 'failed'
   }
 }

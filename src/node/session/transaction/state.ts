@@ -141,6 +141,8 @@ export interface TransactionEffects {
   isIntermediate: boolean
   /** The target of the transaction's last call to an external service (external-calls.ts). */
   externalCall: string | undefined
+  /** The conflict that aborted the transaction, and so removed its savepoints. */
+  abortedBy: Conflict | undefined
   /** The open savepoints, outermost first. */
   savepoints: readonly Savepoint[]
   /** The access mode, and the other modes if the client has specified them. AND CHAIN passes them on. */
@@ -189,6 +191,7 @@ export const initialEffects = (modes: TransactionModes = { readOnly: false }): T
   batched: false,
   isIntermediate: false,
   externalCall: undefined,
+  abortedBy: undefined,
   savepoints: [],
   modes,
   initialModes: modes,
