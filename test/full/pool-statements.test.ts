@@ -243,3 +243,13 @@ test(
     }
   },
 )
+
+test('a Query during a COPY ends the session, as in PostgreSQL', { skip, timeout: 60_000 }, async () => {
+  const responseAt = async (url: string): Promise<string> => {
+    await withClient(url, (client) => client.query(schema))
+    await using client = await connectWireClient(url)
+    await client.request(query('BEGIN'))
+    return await client.request(query('COPY t FROM STDIN'), query('ROLLBACK'))
+  }
+  assert.equal(await responseAt(narrow.url), await responseAt(plain.url))
+})

@@ -95,7 +95,7 @@ const suspectError = (): AllwriteError =>
  * failed.
  */
 const isOwnReason = (fatal: Buffer | undefined): boolean =>
-  fatal !== undefined && !/^(?:57P0[123]|08|53)/.test(parseErrorFields(fatal.subarray(5)).sqlState)
+  fatal !== undefined && !/^(?:57P0[123]|08(?!P01)|53)/.test(parseErrorFields(fatal.subarray(5)).sqlState)
 
 /** @throws SessionEnd, ConnectionLost (of the next connection), NoNode, AllwriteError */
 export async function recoverSession(session: PooledSession): Promise<void> {
