@@ -64,8 +64,7 @@ async function main(args) {
   process.env.ALLWRITE_THREADS ??= group === 'quick' ? '1' : '2'
   const missingTools = await provideEverything(files)
   // The full suite draws a seed, and keeps it when it resumes. All other groups use a fixed seed.
-  const progress =
-    group === 'full' ? openProgress(root, process.env.ALLWRITE_TEST_SEED, () => String(randomInt(2 ** 31))) : undefined
+  const progress = group === 'full' ? openProgress(root, process.env, () => String(randomInt(2 ** 31))) : undefined
   if (progress) process.env.ALLWRITE_TEST_SEED = progress.seed
   const due = files.filter((path) => !progress?.hasPassed(path))
   if (due.length < files.length) print(`${files.length - due.length} files have already passed on this source`)

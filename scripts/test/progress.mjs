@@ -5,16 +5,20 @@ import { readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 
 /**
- * Loads the progress of an earlier run. It is discarded if the commit, an uncommitted change or the requested seed differs.
- * @param seed the seed that the user asked for, if any
+ * Loads the progress of an earlier run. It is discarded if the commit, an uncommitted change, a setting or the requested
+ * seed differs.
+ * @param env the environment of the run
  * @param drawSeed returns the seed for a run that starts from the beginning
  */
-export function openProgress(root, seed, drawSeed) {
+export function openProgress(root, env, drawSeed) {
+  const { ALLWRITE_TEST_SEED: seed, ...variables } = env
   const file = join(root, 'dist', '.test-progress.json')
   const source = sourceOf(root)
+  const settings = settingsOf(variables)
   const saved = read(file)
-  const resumes = source !== undefined && saved?.source === source && (!seed || saved.seed === seed)
-  const state = resumes ? saved : { source, seed: seed || drawSeed(), passed: [] }
+  const resumes =
+    source !== undefined && saved?.source === source && saved.settings === settings && (!seed || saved.seed === seed)
+  const state = resumes ? saved : { source, settings, seed: seed || drawSeed(), passed: [] }
   return {
     seed: state.seed,
     hasPassed: (path) => state.passed.includes(path),
@@ -41,6 +45,13 @@ function sourceOf(root) {
   } catch {
     return undefined
   }
+}
+
+/** Identifies the ALLWRITE_ variables, which can change what a test checks. It is a digest because some hold secrets. */
+function settingsOf(variables) {
+  const names = Object.keys(variables).filter((name) => name.startsWith('ALLWRITE_'))
+  const settings = names.sort().map((name) => [name, variables[name]])
+  return createHash('sha256').update(JSON.stringify(settings)).digest('hex')
 }
 
 function read(file) {
