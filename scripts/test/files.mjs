@@ -10,11 +10,24 @@ export const isOfSource = (path) => !path.startsWith('test/')
 
 export const isShared = (path) => /^test\/(system|full)\/shared\//.test(path)
 
-/** Matches files that assert latencies or need both cores, and must therefore run alone. The others run two at a time. */
-export const isAlone = (path) =>
-  /^test\/(chaos\/mutants\.|system\/(chaos|kill)\.|full\/(clock|concurrently|disk-full|endpoints|hung|join|life|rejoin)\.)/.test(
-    path,
-  )
+/** The files that assert latencies or need both cores, and must therefore run alone. The others run two at a time. */
+const aloneFiles = [
+  'chaos/mutants',
+  'full/clock',
+  'full/concurrently',
+  'full/disk-full',
+  'full/endpoints',
+  'full/hung',
+  'full/join',
+  'full/kubernetes/pods',
+  'full/life',
+  'full/rejoin',
+  'full/rolling-upgrade/rolling-upgrade',
+  'system/chaos',
+  'system/kill',
+].map((name) => `test/${name}.test.js`)
+
+export const isAlone = (path) => aloneFiles.includes(path)
 
 /** The groups that the command line can select. */
 export const groups = {
