@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { chmodSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
@@ -194,6 +194,7 @@ test(
       for (const { pid } of frozen) signal(pid, 'SIGCONT')
     }
     await until('m3 has stopped', () => !isAlive(m(3).pid) && processesOf(m(3).dir).length === 0, patiently)
+    assert(!readdirSync(join(m(3).dir, 'run')).includes('sockets'), 'the supervisor has finished its shutdown')
     await assert.rejects(m(3).restart(), /this machine \(m3\) was removed from the cluster/)
     assert.deepEqual(await voters(1), earlier)
     await commit()

@@ -58,7 +58,7 @@ export interface ManagedEtcd {
    * Returns the address of all members. A learner does not forward requests, so the client then tries the next member.
    */
   address(): string
-  /** Returns the state of a machine's member as of the last poll. */
+  /** Returns the state of a machine's member as of the last poll. It must not throw while a removed machine stops. */
   stateOf(machine: number): Pick<MachineStatus, 'vote' | 'etcd'>
   /** Returns the machine whose member was the leader at the last poll. */
   leader(): number | undefined
@@ -307,7 +307,7 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
 
   return {
     stateOf: (machine) =>
-      !machines().some((entry) => entry.machine === machine)
+      !holdersOf(registry()).some((entry) => entry.machine === machine)
         ? {}
         : {
             ...(voters && { vote: voters.has(machineName(machine)) }),
