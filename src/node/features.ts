@@ -13,6 +13,7 @@ import { bulkLoads } from './features/bulk-loads/index.ts'
 import { concurrentIndexes } from './features/concurrent-indexes/index.ts'
 import { databases } from './features/databases/index.ts'
 import { exportedSnapshots } from './features/exported-snapshots/index.ts'
+import { generatedValues } from './features/generated-values/index.ts'
 import { hotRows } from './features/hot-rows/index.ts'
 import { iam } from './features/iam/index.ts'
 import { largeObjects } from './features/large-objects/index.ts'
@@ -57,6 +58,7 @@ export const features: readonly Feature[] = [
   databases,
   maintenance,
   uniqueViolations,
+  generatedValues,
   hotRows,
   verify,
 ]

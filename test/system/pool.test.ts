@@ -10,6 +10,7 @@ import { after, before, test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
 import { join } from 'node:path'
 import { Client } from 'pg'
+import { withClient } from '#testing/client.ts'
 import { startCluster, needsCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
@@ -341,6 +342,38 @@ slowTest('a transaction fails over with the generated values that its client has
   await waitForAllServing(cluster)
   await assertAllEqual(cluster)
 })
+
+/** Opens a transaction on the cluster endpoint, which hides conflicts, and takes the next invoice number in it. */
+const takeNumber = async (client: Client, table: string): Promise<unknown> => {
+  await client.query('BEGIN ISOLATION LEVEL SERIALIZABLE')
+  return valueOf(
+    client,
+    `INSERT INTO ${table} (number) SELECT coalesce(max(number), 0) + 1 FROM ${table} RETURNING number, id`,
+  )
+}
+
+for (const cause of ['conflict', 'failover'])
+  test(`a replay never restores a value that was computed from data, after a ${cause}`, { skip }, async () => {
+    const table = `invoice_${cause}`
+    await withClient(cluster.url, (first) =>
+      withClient(cluster.url, async (second) => {
+        await first.query(`CREATE TABLE ${table} (id serial PRIMARY KEY, number int NOT NULL)`)
+        const place = String(await valueOf(second, 'SHOW data_directory'))
+        assert.deepEqual([await takeNumber(first, table), await takeNumber(second, table)], [1, 1])
+        await first.query('COMMIT')
+        if (cause === 'failover') {
+          const node = (await cluster.status()).find(({ id }) => place.includes(`/${id}/`))
+          process.kill(node?.agentPid ?? assert.fail('the write node is running'), 'SIGKILL')
+        }
+        await assert.rejects(second.query('COMMIT'), { code: '40001', detail: /different results/ })
+        await takeNumber(second, table)
+        await second.query('COMMIT')
+        assert.deepEqual(await valueOf(first, `SELECT array_agg(number ORDER BY number) FROM ${table}`), [1, 2])
+      }),
+    )
+    await waitForAllServing(cluster)
+    await assertAllEqual(cluster)
+  })
 
 /** Retries until there is no serialization failure, and returns the number of failures. */
 const insist = async (run: () => Promise<unknown>): Promise<number> => {

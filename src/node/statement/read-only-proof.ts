@@ -171,8 +171,13 @@ function relationPasses(body: Tree, walk: Walk, scope: Names): boolean {
   return walk.context.isPlainRelation(schema, name)
 }
 
-/** The pool calls these after a transaction. They change nothing, and only the agent creates functions in its schema. */
-const poolFunctions: ReadonlySet<string> = new Set(['left_in_session', 'find_settings', 'sequence_values'])
+/** The pool calls these for itself. They change nothing, and only the agent creates functions in its schema. */
+const poolFunctions: ReadonlySet<string> = new Set([
+  'left_in_session',
+  'find_settings',
+  'sequence_values',
+  'insert_columns',
+])
 
 /** Returns true for the SQL with which the pool calls one of those functions. It reads only the session's own state. */
 export const isPoolQuery = (sql: string): boolean =>

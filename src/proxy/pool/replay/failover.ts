@@ -361,12 +361,14 @@ async function replayTransaction(session: PooledSession): Promise<boolean> {
   for (const unit of recording.units) {
     const open = unit === current
     const was = open ? undefined : unit.delivered.answer
+    // The request itself may replace the prepared statement that it runs.
+    const sql = was && unit.frames.filter(executes).length <= 1 ? summaryOf(unit, state).onlySql : undefined
     session.comparison = open && unit.delivered.bytes === 0 ? undefined : new ReplayComparison(unit.delivered, open)
     await sendAgain(session, unit, open)
     // The replay hit another conflict, which the next step handles.
     if (session.conflicts.ended !== undefined) return true
     if (open) break
-    if (!session.comparison?.equal && !(await restored(session, unit, was))) {
+    if (!session.comparison?.equal && !(await restored(session, sql, was))) {
       await failMismatchedReplay(session)
       return false
     }
@@ -379,15 +381,16 @@ async function replayTransaction(session: PooledSession): Promise<boolean> {
 }
 
 /**
- * Returns true if the request inserted rows and they now have the values that the client saw. @throws ConnectionLost
+ * Returns true if the request inserted rows and they now have the values that the client saw.
+ * @param sql the request's only SQL string, with one character for each byte
+ * @throws ConnectionLost
  */
-async function restored(session: PooledSession, unit: RecordedRequest, was: Buffer | undefined): Promise<boolean> {
+async function restored(session: PooledSession, sql: string | undefined, was: Buffer | undefined): Promise<boolean> {
   const { server, comparison, state, status } = session
   const now = comparison?.answer
-  const [first] = unit.frames
   session.comparison = undefined
-  if (first === undefined || was === undefined || now === undefined || server === undefined) return false
-  if (status !== Status.open || !(await restoreRows(server, sqlOfFrame(first, state), was, now))) return false
+  if (sql === undefined || was === undefined || now === undefined || server === undefined) return false
+  if (status !== Status.open || !(await restoreRows(server, Buffer.from(sql, 'latin1'), was, now))) return false
   const originals = originalIntegers(was, now)
   if (originals.size === 0 || !state.sequences.unreported) return true
   // currval() and lastval() must return the IDs that the rows have now.

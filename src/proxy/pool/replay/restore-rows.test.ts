@@ -1,4 +1,4 @@
-import { deepEqual, equal, match, rejects } from 'node:assert/strict'
+import { deepEqual, equal, rejects } from 'node:assert/strict'
 import { test } from 'node:test'
 import { Client } from 'pg'
 import { commandComplete, dataRow, rowDescription } from '../../../wire/pgwire/messages.ts'
@@ -15,23 +15,23 @@ const description = (): Buffer => {
 const insert = 'INSERT INTO sale (what) VALUES (1) RETURNING id'
 
 /**
- * Starts one node whose INSERT returns a new ID each time and whose first COMMIT conflicts. @param settable true if the
- * table has no rules or user triggers
+ * Starts one node whose INSERT returns a new ID each time and whose first COMMIT conflicts. @param proof the agent's rows
+ * for the table's columns
  */
-async function begin(settable: boolean, text = insert) {
+async function begin(proof: readonly (readonly string[])[]) {
   const fakes = await fakeCluster(1)
   let count = 40
   let commits = 0
   const asked: string[] = []
   fakes.node(1).script = (sql) => {
-    if (sql === text) return Buffer.concat([description(), dataRow([String(++count)]), commandComplete('INSERT 0 1')])
+    if (sql === insert) return Buffer.concat([description(), dataRow([String(++count)]), commandComplete('INSERT 0 1')])
     if (sql === 'COMMIT') return commits++ === 0 ? 'conflict' : undefined
     const one = rowDescription([{ name: 'x', type: 25, size: -1 }])
-    if (sql.startsWith("SELECT pg_catalog.format('%I.%I'")) {
-      const names = dataRow(['public.sale', '{"1": "id"}'])
-      return Buffer.concat([one, ...(settable ? [names] : []), commandComplete('SELECT 1')])
+    if (sql.startsWith('SELECT * FROM allwrite.insert_columns(')) {
+      asked.push(Buffer.from(sql.split("'")[1] ?? '', 'hex').toString())
+      return Buffer.concat([one, ...proof.map((row) => dataRow(row)), commandComplete('SELECT 1')])
     }
-    if (!sql.startsWith('UPDATE public.sale')) return undefined
+    if (!sql.startsWith('UPDATE ONLY public.sale')) return undefined
     asked.push(sql)
     return Buffer.concat([one, dataRow(['1']), commandComplete('UPDATE 1')])
   }
@@ -55,27 +55,20 @@ async function begin(settable: boolean, text = insert) {
 }
 
 test('a replay restores inserted rows to the values that the client received', async () => {
-  await using bench = await begin(true)
+  await using bench = await begin([['public.sale', '1', 'id', 't']])
   const { client, asked } = bench
   await client.query('BEGIN')
   deepEqual((await client.query(insert)).rows, [{ id: 41 }])
   equal((await client.query('COMMIT')).command, 'COMMIT')
-  deepEqual(asked, [`UPDATE public.sale SET id = '41' WHERE id OPERATOR(pg_catalog.=) '42' RETURNING 1`])
+  deepEqual(asked, [insert, `UPDATE ONLY public.sale SET id = '41' WHERE id OPERATOR(pg_catalog.=) '42' RETURNING 1`])
 })
 
-test('rows of a table with triggers or from an upsert are not restored, and the replay fails with 40001', async () => {
-  const upsert = 'INSERT INTO sale (what) VALUES (1) ON CONFLICT (what) DO UPDATE SET what = 1 RETURNING id'
-  for (const [settable, text] of [
-    [false, insert],
-    [true, upsert],
-  ] as const) {
-    await using bench = await begin(settable, text)
+test('a value that the agent has not proved to be generated is not restored, and the replay fails with 40001', async () => {
+  for (const proof of [[], [['public.sale', '1', 'id', 'f']], [['public.sale', '2', 'other', 't']]]) {
+    await using bench = await begin(proof)
     await bench.client.query('BEGIN')
-    await bench.client.query(text)
-    await rejects(bench.client.query('COMMIT'), (error: Error & { code: string }) => {
-      match(error.code, /^40001$/)
-      return true
-    })
-    deepEqual(bench.asked, [])
+    await bench.client.query(insert)
+    await rejects(bench.client.query('COMMIT'), { code: '40001' })
+    deepEqual(bench.asked, [insert])
   }
 })

@@ -2,11 +2,13 @@
  * Restores inserted rows during a replay. Generated IDs, random values and timestamps differ when an INSERT runs again,
  * so this module updates the rows to the values that the client has already received (ADR 29).
  *
- * It handles only a plain INSERT … RETURNING into a table without user triggers. Any other difference fails the replay.
+ * It restores only values that a column's default or identity has generated, which the agent proves from the parse tree
+ * and the catalog (node/features/generated-values). Any other value may have been computed from data that has changed
+ * since, so a difference in it fails the replay.
  *
  * @module
  */
-import { quoteString } from '../../../core/quote.ts'
+import { quoteLiteral, quoteString } from '../../../core/quote.ts'
 import { backendType } from '../../../wire/pgwire/frames.ts'
 import { comparableDescription, forEachColumn, framesOf, valuesOf } from '../connections/responses.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
@@ -25,43 +27,56 @@ interface Pair {
 }
 
 const type = {
+  bytea: 17,
   int8: 20,
   int2: 21,
   int4: 23,
   text: 25,
-  oid: 26,
+  float8: 701,
+  bpchar: 1042,
   varchar: 1043,
   timestamp: 1114,
   timestamptz: 1184,
+  numeric: 1700,
   uuid: 2950,
 }
 /** The column types whose values are used to identify a row. */
-const telling: ReadonlySet<number> = new Set([type.int8, type.int2, type.int4, type.text, type.varchar, type.uuid])
+const telling: ReadonlySet<number> = new Set(Object.values(type))
 
-/** Matches an INSERT … RETURNING without ON CONFLICT that is the only statement in its SQL string. */
-const plainInsert = /^\s*insert\s+into\b(?!.*\bon\s+conflict\b)(?!.*;\s*\S).*\breturning\b/is
-/** A replay gives a new large object another OID. The original OID would refer to no object, so it is never restored. */
-const createsLargeObject = /\blo_(?:creat|from_bytea|import)/i
+/** A column that an UPDATE can set. */
+interface TableColumn {
+  /** The quoted name. */
+  readonly name: string
+  /** True if the agent has proved that its default or identity generated the INSERT's values. */
+  readonly isGenerated: boolean
+}
 
 /**
- * @param text the statement's SQL
+ * @param sql the only statement of the request, in the client's encoding
  * @param was the response that the client received, without table OIDs
  * @param now the replayed response
  * @returns true if the rows now have their original values. Otherwise the transaction is unusable.
  * @throws ConnectionLost
  */
-export async function restoreRows(server: ServerConnection, text: string, was: Buffer, now: Buffer): Promise<boolean> {
-  const found = plainInsert.test(text) && !createsLargeObject.test(text) ? compare(was, now) : undefined
+export async function restoreRows(server: ServerConnection, sql: Buffer, was: Buffer, now: Buffer): Promise<boolean> {
+  const found = compare(was, now)
   const [first] = found?.columns ?? []
   if (found === undefined || first === undefined) return false
-  const { error, rows } = await server.runInternal(tableQuery(first.table))
-  const [name, names] = rows[0] ?? []
-  if (error || typeof name !== 'string' || typeof names !== 'string') return false
-  const nameOf = JSON.parse(names) as Readonly<Record<string, string>>
+  // An agent of release 0.4.0 lacks this function, so nothing is restored there.
+  const proof = `SELECT * FROM allwrite.insert_columns(${first.table}, '${sql.toString('hex')}')`
+  const { error, rows } = await server.runInternal(proof)
+  const [table] = rows[0] ?? []
+  if (error || typeof table !== 'string') return false
+  const tableColumns = new Map(
+    rows.map(([, number, name, isGenerated]) => [
+      Number(number),
+      { name: name ?? '', isGenerated: isGenerated === 't' },
+    ]),
+  )
   for (const pair of found.pairs) {
-    const sql = restoring(name, nameOf, found.columns, pair)
-    if (sql === undefined) return false
-    const answer = sql === '' ? undefined : await server.runInternal(sql)
+    const update = restoring(table, tableColumns, found.columns, pair)
+    if (update === undefined) return false
+    const answer = update === '' ? undefined : await server.runInternal(update)
     if (answer && (answer.error || answer.rows.length !== 1)) return false
   }
   return true
@@ -83,44 +98,37 @@ export function originalIntegers(was: Buffer, now: Buffer): Map<string, string> 
 }
 
 /**
- * Builds a query for the names of the table and its updatable columns. It returns no row if a rule or user trigger
- * would see the update.
- */
-const tableQuery = (
-  table: number,
-): string => `SELECT pg_catalog.format('%I.%I', n.nspname, c.relname) AS allwrite_table, (SELECT pg_catalog.json_object_agg(a.attnum, pg_catalog.quote_ident(a.attname))
-    FROM pg_catalog.pg_attribute AS a WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = '' AND a.attidentity <> 'a')
-  FROM pg_catalog.pg_class AS c JOIN pg_catalog.pg_namespace AS n ON n.oid = c.relnamespace
- WHERE c.oid = ${table} AND c.relkind = 'r' AND NOT c.relhasrules
-   AND NOT EXISTS (SELECT FROM pg_catalog.pg_trigger AS t WHERE t.tgrelid = c.oid AND NOT t.tgisinternal)`
-
-/**
  * Returns the UPDATE that restores one row, an empty string if none is needed, or undefined if the row cannot be
  * restored.
  */
 function restoring(
   table: string,
-  nameOf: Readonly<Record<string, string>>,
+  tableColumns: ReadonlyMap<number, TableColumn>,
   columns: readonly Column[],
   { was, now }: Pair,
 ): string | undefined {
-  const changes: string[] = []
+  // RETURNING may list a column more than once.
+  const changes = new Set<string>()
   const conditions: string[] = []
+  let isIdentified = false
   for (const [index, column] of columns.entries()) {
     const [before, after] = [was[index] ?? null, now[index] ?? null]
     const differs = before === null || after === null ? before !== after : !before.equals(after)
-    const name = nameOf[column.number]
+    const found = tableColumns.get(column.number)
     if (differs) {
       const value = before === null ? 'NULL' : literalOf(before, column)
-      if (name === undefined || value === undefined || column.type === type.oid) return undefined
-      changes.push(`${name} = ${value}`)
+      if (found?.isGenerated !== true || value === undefined) return undefined
+      changes.add(`${found.name} = ${value}`)
     }
     const value = after !== null && telling.has(column.type) ? literalOf(after, column) : undefined
-    if (name !== undefined && value !== undefined) conditions.push(`${name} OPERATOR(pg_catalog.=) ${value}`)
+    if (found === undefined || value === undefined) continue
+    conditions.push(`${found.name} OPERATOR(pg_catalog.=) ${value}`)
+    // Without a new value, the conditions could match only an older row, if row security hides the inserted one.
+    isIdentified ||= differs
   }
-  if (changes.length === 0) return ''
-  if (conditions.length === 0) return undefined
-  return `UPDATE ${table} SET ${changes.join(', ')} WHERE ${conditions.join(' AND ')} RETURNING 1`
+  if (changes.size === 0) return ''
+  if (!isIdentified) return undefined
+  return `UPDATE ONLY ${table} SET ${[...changes].join(', ')} WHERE ${conditions.join(' AND ')} RETURNING 1`
 }
 
 /** Returns a SQL expression for the value, or undefined if it cannot be converted reliably. */
@@ -128,7 +136,7 @@ function literalOf(value: Buffer, { type: kind, isBinary }: Column): string | un
   if (!isBinary) {
     const text = value.toString('latin1')
     // Other characters would depend on the client's encoding.
-    return /^[\x20-\x7e]*$/.test(text) ? quoteString(text) : undefined
+    return /^[\x20-\x7e]*$/.test(text) ? quoteLiteral(text) : undefined
   }
   if (kind === type.int8 && value.length === 8) return quoteString(String(value.readBigInt64BE()))
   if (kind === type.int4 && value.length === 4) return quoteString(String(value.readInt32BE()))
