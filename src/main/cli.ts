@@ -3,11 +3,29 @@
  *
  * @module
  */
+import { join } from 'node:path'
 import { exitCodes } from '../control/cli/errors.ts'
 import { runCli } from '../control/cli/program.ts'
-import { programs } from './supervisor.ts'
+import { readJson } from '../control/json.ts'
+import type { Programs } from '../control/supervisor/programs.ts'
+import { readBuildId } from '../installation/build-id.ts'
+import { entryPointPath, packageRoot } from '../installation/paths.ts'
 
 const exitWithinMs = 1_000
+
+const programs: Programs = {
+  journal: entryPointPath('journal'),
+  agent: entryPointPath('agent'),
+  proxy: entryPointPath('proxy'),
+  link: entryPointPath('link'),
+  cli: entryPointPath('cli'),
+  backup: entryPointPath('backup'),
+  template: entryPointPath('template'),
+  release: String(readJson(join(packageRoot, 'package.json'))?.['version']),
+  get build() {
+    return readBuildId()
+  },
+}
 
 // The reader may close the pipe early. That must neither print a stack trace nor stop a cluster.
 for (const stream of [process.stdout, process.stderr]) stream.on('error', () => undefined)

@@ -24,8 +24,8 @@ import {
   symlinkSync,
 } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
-import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
+import { packageRoot } from '../installation/paths.ts'
 import { findInaccessibleDirectory, serverIdentity } from './identity.ts'
 import { findInPath, isAccessible } from './path.ts'
 import { privateDir } from './runtime-dir.ts'
@@ -149,7 +149,7 @@ function cacheFolders(): readonly string[] {
     process.env['XDG_CACHE_HOME'],
     isRoot || home === undefined ? undefined : join(home, '.cache'),
     '/var/cache',
-    fileURLToPath(new URL('../../node_modules/.cache', import.meta.url)),
+    join(packageRoot, 'node_modules/.cache'),
   ]
     .flatMap((directory) => (directory?.startsWith('/') === true ? [join(directory, 'allwrite')] : []))
     .filter(

@@ -7,8 +7,9 @@
  */
 import { execFile } from 'node:child_process'
 import { randomBytes } from 'node:crypto'
-import { chmodSync, lstatSync, mkdirSync, readFileSync, readdirSync, renameSync, rmSync } from 'node:fs'
-import { chown, cp, open, readdir, writeFile } from 'node:fs/promises'
+import { chmodSync, chownSync, constants, copyFileSync, lstatSync, mkdirSync } from 'node:fs'
+import { readFileSync, readdirSync, renameSync, rmSync } from 'node:fs'
+import { open, readdir, writeFile } from 'node:fs/promises'
 import { basename, dirname, join } from 'node:path'
 import { promisify } from 'node:util'
 import { AllwriteError } from '../core/errors.ts'
@@ -129,11 +130,8 @@ export async function copyDataDir(template: string, target: string, options: { f
   assertReachable(target, identity)
   const unfinished = unfinishedName(target)
   try {
-    await cp(template, unfinished, { recursive: true, preserveTimestamps: true, verbatimSymlinks: true })
-    await forEachPath(unfinished, async (path, directory) => {
-      if (identity) await chown(path, identity.uid, identity.gid)
-      if (options.fsync) await (directory ? fsyncDirectory(path) : syncFile(path))
-    })
+    copyTree(template, unfinished, identity)
+    if (options.fsync) await syncTree(unfinished)
     chmodSync(unfinished, 0o700)
     rmSync(target, { recursive: true, force: true })
     renameSync(unfinished, target)
@@ -213,17 +211,27 @@ function unfinishedName(target: string): string {
   return `${target}.new-${randomBytes(4).toString('hex')}`
 }
 
-/** Calls `visit` for `folder` and everything below it. A directory is visited after its contents. */
-async function forEachPath(
-  directory: string,
-  visit: (path: string, directory: boolean) => Promise<void>,
-): Promise<void> {
-  for (const item of await readdir(directory, { withFileTypes: true })) {
-    const path = join(directory, item.name)
-    if (item.isDirectory()) await forEachPath(path, visit)
-    else if (item.isFile()) await visit(path, false)
-  }
-  await visit(directory, true)
+/** Copies directories and files with their modes. For a thousand small files, asynchronous calls take several times the CPU time. */
+function copyTree(from: string, to: string, owner: Identity | undefined): void {
+  const stat = lstatSync(from)
+  if (stat.isDirectory()) {
+    mkdirSync(to)
+    chmodSync(to, stat.mode)
+    for (const name of readdirSync(from)) copyTree(join(from, name), join(to, name), owner)
+  } else copyFileSync(from, to, constants.COPYFILE_FICLONE)
+  if (owner) chownSync(to, owner.uid, owner.gid)
+}
+
+/** The number of files that are synced at the same time, so that they share the disk's flushes. */
+const syncsMax = 16
+
+/** Makes a directory and everything below it durable. */
+export async function syncTree(directory: string): Promise<void> {
+  const items = await readdir(directory, { withFileTypes: true })
+  const files = items.filter((item) => item.isFile()).map(({ name }) => join(directory, name))
+  while (files.length > 0) await Promise.all(files.splice(0, syncsMax).map(syncFile))
+  for (const item of items) if (item.isDirectory()) await syncTree(join(directory, item.name))
+  await fsyncDirectory(directory)
 }
 
 /** Makes a file's contents durable. */

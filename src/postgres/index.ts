@@ -31,7 +31,7 @@ export {
   installFailureReason,
   type CondaForgePackage,
 } from './conda-forge.ts'
-export { checkDataDir, copyDataDir, initDatabase, superuser, type InitOptions } from './data-dir.ts'
+export { checkDataDir, copyDataDir, initDatabase, superuser, syncTree, type InitOptions } from './data-dir.ts'
 export {
   terminateProcess,
   findProcess,

@@ -5,6 +5,7 @@
  * @module
  */
 import { deferred } from '../core/deferred.ts'
+import { entryPointPath } from '../installation/paths.ts'
 import { AllwriteError, assert } from '../core/errors.ts'
 import { createThrottle } from '../login/throttle.ts'
 import { startThreads } from '../threads/group.ts'
@@ -56,7 +57,7 @@ const passingHost = '127.0.0.1'
 /** How long to wait for the cluster's API at start-up, in ms. */
 const firstViewWithinMsMax = 30_000
 
-const program = { start: startProxyThread, module: new URL('threads/worker.js', import.meta.url) }
+const program = { start: startProxyThread, module: entryPointPath('proxy-thread') }
 
 function threadOptionsOf({ pooling, lagMax, staleMsMax }: ProxyOptions): ThreadOptions {
   const fixedKeys = ({ password, sealKey, mockSecret }: Pooling['keys']) => ({ password, sealKey, mockSecret })

@@ -13,13 +13,13 @@ import { connect, type Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
-import { fileURLToPath } from 'node:url'
+import { entryPointPath } from '../installation/paths.ts'
 import type { AppendId } from '../core/writeset.ts'
 import { appendId, payloadOf, readAll } from '../journal/testing/compliance.ts'
 import { connectFileJournal } from '../journal/file/client.ts'
 import type { FileJournal } from '../journal/file/client.ts'
 
-const program = fileURLToPath(new URL('../main/journal.js', import.meta.url))
+const program = entryPointPath('journal')
 
 export interface JournalProcess extends AsyncDisposable {
   readonly directory: string

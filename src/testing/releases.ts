@@ -47,7 +47,7 @@ export async function buildRelease(commit: string): Promise<string> {
 
 /** Copies this checkout's build to `folder`, where it counts as another installation. Returns its `bin/allwrite`. */
 export function installCopy(folder: string): string {
-  for (const part of ['bin', 'dist', 'src', 'package.json'])
+  for (const part of ['bin', 'dist/main', 'dist/console/web', 'src/node', 'package.json'])
     cpSync(join(checkout, part), join(folder, part), { recursive: true })
   symlinkSync(join(checkout, 'node_modules'), join(folder, 'node_modules'))
   return join(folder, 'bin/allwrite')

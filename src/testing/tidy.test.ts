@@ -5,13 +5,13 @@
  */
 import { deepEqual } from 'node:assert/strict'
 import { existsSync, readFileSync, readdirSync } from 'node:fs'
+import { isBuiltin } from 'node:module'
 import { dirname, join, relative, resolve } from 'node:path'
 import { test } from 'node:test'
-import { fileURLToPath } from 'node:url'
+import { entryPoints, type EntryPoint } from '../installation/entry-points.ts'
+import { entryPointPath, packageRoot } from '../installation/paths.ts'
 
-/** The checkout: this file is compiled to dist/testing/. */
-const root = fileURLToPath(new URL('../..', import.meta.url))
-const sourceRoot = join(root, 'src')
+const sourceRoot = join(packageRoot, 'src')
 
 interface Source {
   /** Relative to `src/`, with forward slashes. */
@@ -31,19 +31,20 @@ const scripts = sourcesOf('.sql')
 /** What each tier may import besides itself (docs/design/README.md, Folders). */
 const tiers: Readonly<Record<string, readonly string[]>> = {
   core: [],
+  installation: [],
   threads: ['core'],
   wire: ['core'],
   aws: ['core', 'wire'],
   trust: ['core'],
   link: ['core', 'trust'],
   journal: ['core', 'wire'],
-  postgres: ['core', 'wire'],
+  postgres: ['core', 'installation', 'wire'],
   etcd: ['core', 'wire', 'journal', 'postgres'],
   login: ['core', 'threads', 'wire', 'aws'],
-  node: ['core', 'threads', 'wire', 'aws', 'journal', 'postgres', 'login'],
-  backup: ['core', 'wire', 'journal', 'postgres', 'node'],
-  proxy: ['core', 'threads', 'wire', 'aws', 'login'],
-  console: ['core', 'wire', 'login'],
+  node: ['core', 'installation', 'threads', 'wire', 'aws', 'journal', 'postgres', 'login'],
+  backup: ['core', 'installation', 'wire', 'journal', 'postgres', 'node'],
+  proxy: ['core', 'installation', 'threads', 'wire', 'aws', 'login'],
+  console: ['core', 'installation', 'wire', 'login'],
   control: [
     'core',
     'threads',
@@ -59,9 +60,10 @@ const tiers: Readonly<Record<string, readonly string[]>> = {
     'proxy',
     'console',
   ],
-  testing: ['core', 'wire', 'trust', 'journal', 'postgres', 'etcd', 'backup'],
+  testing: ['core', 'installation', 'wire', 'trust', 'journal', 'postgres', 'etcd', 'backup'],
   main: [
     'core',
+    'installation',
     'threads',
     'wire',
     'aws',
@@ -221,6 +223,27 @@ test('only an agent loads the SQL parser, which reserves 128 MiB', () => {
     for (const [, name = ''] of imports) loaded.add(join(dirname(path), name))
   }
   deepEqual([loaded.size > 300, loaded.has('node/parser/parser.ts')], [true, false])
+})
+
+test('a bundle loads no package until it needs one', () => {
+  for (const name of Object.keys(entryPoints) as EntryPoint[]) {
+    const imports = [...readFileSync(entryPointPath(name), 'utf8').matchAll(/^import (?:.* from )?"(.*)";$/gm)]
+    const packages = imports.map(([, from = '']) => from).filter((from) => !isBuiltin(from))
+    deepEqual([name, imports.length > 0, packages], [name, true, []])
+  }
+})
+
+test('product code finds its files only through installation/paths.ts, so the build knows every entry point', () => {
+  const found = sources.filter(
+    (source) =>
+      isProduct(source) &&
+      !source.path.startsWith('console/ui/') &&
+      /\bimport\.meta\b|\b__(?:dir|file)name\b/.test(withoutComments(source.text)),
+  )
+  deepEqual(
+    found.map(({ path }) => path),
+    ['installation/paths.ts'],
+  )
 })
 
 test('product code imports no test helper', () => {

@@ -15,8 +15,17 @@ export interface ThreadPlace {
 
 export interface ThreadProgram<Options> {
   readonly start: (main: Thread, options: Options & ThreadPlace) => Promise<void>
-  /** The module that passes `start` to `runWorker`. */
-  readonly module: URL
+  /** The path of the module that passes `start` to `runWorker`. */
+  readonly module: string
+}
+
+/** Returns the number of threads to start, which is 1 if this Node.js cannot move a connection to another thread. */
+export function usableThreads(wanted: number, warn: (message: string) => void): number {
+  if (wanted === 1 || canPassSockets()) return wanted
+  warn(
+    `using one thread instead of ${wanted}, because Node.js ${process.version} cannot pass connections between threads`,
+  )
+  return 1
 }
 
 /**

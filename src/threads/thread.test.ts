@@ -10,12 +10,13 @@ import { readdirSync } from 'node:fs'
 import { connect, createServer, type AddressInfo, type Socket } from 'node:net'
 import { text } from 'node:stream/consumers'
 import { after, test, type TestContext } from 'node:test'
+import { fileURLToPath } from 'node:url'
 import { AllwriteError } from '../core/errors.ts'
 import { SharedNumbers } from './shared-numbers.ts'
 import type { TestService } from './testing/worker.ts'
 import { startWorker } from './thread.ts'
 
-const module = new URL('testing/worker.js', import.meta.url)
+const module = fileURLToPath(new URL('testing/worker.js', import.meta.url))
 const worker = await startWorker(module, {}, ({ link }) => link.serve('list', []))
 const remote = worker.link.remote<TestService>('test')
 after(() => worker.stop())
@@ -107,14 +108,14 @@ test('a worker that cannot start reports why', async () => {
     { code: 'configuration' },
   )
   await rejects(
-    startWorker(new URL('missing.js', module), {}, () => undefined),
+    startWorker(`${module}.missing.js`, {}, () => undefined),
     /Cannot find module/,
   )
 })
 
 test('the process ends when a worker does', () => {
   const script = `import('${new URL('thread.js', import.meta.url).href}').then(async ({ startWorker }) => {
-    const { link } = await startWorker(new URL('${module.href}'), {}, () => {})
+    const { link } = await startWorker(${JSON.stringify(module)}, {}, () => {})
     link.remote('test').notify('exit')
     setInterval(() => {}, 1000)
   })`

@@ -42,7 +42,7 @@ interface StartData {
  * @param setUp serves the main thread's objects, before the worker can call them
  */
 export const startWorker = async (
-  module: URL,
+  module: string,
   options: unknown,
   setUp: (thread: Thread) => void,
 ): Promise<WorkerThread> => {

@@ -8,10 +8,10 @@
  */
 import { fork } from 'node:child_process'
 import { rmSync } from 'node:fs'
-import { fileURLToPath } from 'node:url'
 import { deferred } from '../../core/deferred.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import type { Position } from '../../core/ids.ts'
+import { entryPointPath } from '../../installation/paths.ts'
 import { whenAborted } from '../../journal/cancel.ts'
 import type { Inconsistency } from '../../node/status.ts'
 import { runtimeDir, stopLeftoverServer } from '../../postgres/index.ts'
@@ -67,7 +67,7 @@ async function runProcess(
 ): Promise<ReplayOutcome> {
   const socketDir = runtimeDir(request.dir)
   // Detached, so that Ctrl-C reaches only this process, which cleans up.
-  const child = fork(fileURLToPath(new URL('process.js', import.meta.url)), {
+  const child = fork(entryPointPath('replay'), {
     detached: true,
     execArgv: [],
     serialization: 'advanced',

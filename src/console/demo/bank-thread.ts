@@ -5,11 +5,10 @@
  * @module
  */
 import { once } from 'node:events'
-import { isMainThread, parentPort, Worker, workerData } from 'node:worker_threads'
+import { Worker } from 'node:worker_threads'
+import { entryPointPath } from '../../installation/paths.ts'
 import type { DemoFigures } from '../api.ts'
 import { Bank } from './bank.ts'
-
-const reportEveryMs = 100
 
 export class BankThread {
   /** The figures that the thread has reported last. */
@@ -18,7 +17,7 @@ export class BankThread {
 
   /** Starts the bank on the cluster endpoint `url`, calls `onStarted` once it runs, and rejects if the thread fails. */
   async run(url: string, onStarted: () => void): Promise<void> {
-    const worker = (this.#worker = new Worker(new URL(import.meta.url), { workerData: url }))
+    const worker = (this.#worker = new Worker(entryPointPath('demo-thread'), { workerData: url }))
     worker.on('message', (figures: DemoFigures) => (this.figures = figures)).once('message', onStarted)
     await once(worker, 'exit')
   }
@@ -27,10 +26,4 @@ export class BankThread {
   stop(): void {
     void this.#worker?.terminate()
   }
-}
-
-if (!isMainThread) {
-  const bank = new Bank(workerData as string)
-  await bank.start()
-  setInterval(() => parentPort?.postMessage(bank.figures(), []), reportEveryMs)
 }

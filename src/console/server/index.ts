@@ -12,7 +12,7 @@
  */
 import * as v from 'valibot'
 import type { IncomingMessage, ServerResponse } from 'node:http'
-import { fileURLToPath } from 'node:url'
+import { consoleDir } from '../../installation/paths.ts'
 import type { SessionInfo } from '../api.ts'
 import { Authenticator } from './access/authenticator.ts'
 import {
@@ -58,7 +58,7 @@ const sampleEveryMs = 1_000
 const nameBytesMax = 63
 
 export function createConsoleServer(options: ConsoleOptions): ConsoleServer {
-  const { cluster, requiresTls, webDir = fileURLToPath(new URL('../web', import.meta.url)) } = options
+  const { cluster, requiresTls, webDir = consoleDir } = options
   const catalog = new Catalog(cluster)
   const connections = new Connections(cluster)
   const stream = new OverviewStream(() => monitor.overview(catalog.databases))

@@ -1,11 +1,10 @@
 /**
- * The installed release, as the supervisor needs it. main/supervisor.ts provides the value.
+ * The installed release, as the supervisor needs it. main/cli.ts provides the value.
  *
  * @module
  */
-import type { PrepareTemplate } from '../data-dir/template.ts'
 
-/** Compiled entry points of the processes. */
+/** The entry points of the processes. */
 export interface Programs {
   readonly journal: string
   readonly agent: string
@@ -15,9 +14,10 @@ export interface Programs {
   readonly cli?: string
   /** The worker that the supervisor runs for the cluster's backups. */
   readonly backup?: string
+  /** The process that installs Allwrite's SQL in the template. */
+  readonly template?: string
   /** The version of the package, such as `0.4.0`. */
   readonly release: string
   /** An identifier that differs for each build of these programs. */
   readonly build: string
-  readonly prepareTemplate?: PrepareTemplate
 }

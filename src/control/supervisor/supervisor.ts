@@ -131,7 +131,7 @@ async function startLocked(
   if (hasTemplate(cluster.file)) {
     if (!existsSync(pathsOf(dir).template))
       report({ event: 'progress', text: `PostgreSQL ${binaries.version}: initializing the database` })
-    await makeTemplate(cluster, binaries, programs.prepareTemplate)
+    await makeTemplate(cluster, binaries, programs.template)
   }
   const runtime = openSocketDir(dir, left !== undefined)
   const sockets = socketsIn(runtime)

@@ -23,7 +23,7 @@ export interface Successor {
   readonly node: string
   /** The compiled entry point of its command line. */
   readonly cli: string
-  /** Its build ID (main/supervisor.ts). */
+  /** Its build ID (installation/build-id.ts). */
   readonly build: string
 }
 

@@ -3,7 +3,7 @@
  *
  * Contract
  * 1. Run {@link installSchema} on the agent's connection (superuser `allwrite`) in the template, before the first
- *    client connects and before it is copied.
+ *    client connects and before it is copied (main/template.ts).
  * 2. Run it again whenever a node starts, before it serves. If the database has different SQL, after an upgrade or a
  *    downgrade, the SQL is replaced.
  * 3. After each server start and before any apply, run `SELECT allwrite.forget_node(), allwrite.settle()` with

@@ -1,6 +1,6 @@
 /**
  * Loads the `.sql` files that the agent installs into databases. They are stored next to their feature and are read
- * from `src`, because the compiler does not copy them.
+ * from `src`, because the build does not copy them.
  *
  * Each file begins with a comment on its purpose, which is stripped. `@name@` is a placeholder for a value shared with
  * TypeScript, like `@extschema@` in an extension script. The values are constants in the code and are not quoted.
@@ -8,9 +8,9 @@
  * @module
  */
 import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { assert } from '../../core/errors.ts'
-
-const root = new URL('../../../src/node/', import.meta.url)
+import { sqlDir } from '../../installation/paths.ts'
 
 /** Replaces the placeholders. @throws if a placeholder has no value, or a value has no placeholder */
 export const fillPlaceholders = (text: string, values: Readonly<Record<string, string | number>>): string => {
@@ -26,4 +26,4 @@ export const fillPlaceholders = (text: string, values: Readonly<Record<string, s
 
 /** @param path relative to `src/node` */
 export const sqlFile = (path: string, values: Readonly<Record<string, string | number>> = {}): string =>
-  fillPlaceholders(readFileSync(new URL(path, root), 'utf8').replace(/^\/\*\*[^]*?\*\//, ''), values)
+  fillPlaceholders(readFileSync(join(sqlDir, path), 'utf8').replace(/^\/\*\*[^]*?\*\//, ''), values)

@@ -8,6 +8,7 @@ import type { Socket } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
 import type { AwsConfig } from '../../aws/config.ts'
 import { assert } from '../../core/errors.ts'
+import { entryPointPath } from '../../installation/paths.ts'
 import type { EventQueueCounts } from '../../core/event-queue.ts'
 import { xid as toXid, type NodeId } from '../../core/ids.ts'
 import type { ClusterSecrets } from '../../core/secrets.ts'
@@ -157,7 +158,7 @@ const delegationsOf = ({ running, secrets, awsConfig }: SessionsOptions, connect
   } satisfies Partial<NodeService>
 }
 
-const program = { start: startSessionThread, module: new URL('thread/worker.js', import.meta.url) }
+const program = { start: startSessionThread, module: entryPointPath('session-thread') }
 
 const threadOptionsOf = (options: SessionsOptions): ThreadOptions => {
   const { node, host, port, database, sessionsMax, agentSecret, tls, hbaFile } = options

@@ -23,7 +23,10 @@ const dueSql = `SELECT datname::text AS name FROM pg_database
  * Installs the login trigger in the templates that need it.
  * @param query runs on the first database, with write access
  */
-export const installTemplateLoginTriggers = async (server: LocalServer, query: Query): Promise<void> => {
+export const installTemplateLoginTriggers = async (
+  server: Pick<LocalServer, 'connectSpare'>,
+  query: Query,
+): Promise<void> => {
   for (const row of await query(dueSql)) {
     const name = row['name'] ?? ''
     await query(`ALTER DATABASE ${name} ALLOW_CONNECTIONS true`)

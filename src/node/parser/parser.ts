@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { loadModule, parsePlPgSQLSync, parseSync, scanSync, SqlError } from 'libpg-query'
+import { assert } from '../../core/errors.ts'
 import { isTree, list, tree, unwrap } from './tree.ts'
 import type { Tree } from './tree.ts'
 
@@ -27,8 +27,21 @@ export type Parsed =
   /** The parser ran out of stack or memory. Nothing is known about the SQL. */
   | { readonly kind: 'too_complex' }
 
-/** Loads the parser. Must resolve before {@link parse} is called. Idempotent. */
-export const loadParser = loadModule
+type Library = typeof import('libpg-query')
+
+let loaded: Library | undefined
+
+/** Loads the parser, which reserves 128 MiB. Must resolve before {@link parse} is called. Idempotent. */
+export async function loadParser(): Promise<void> {
+  const imported = await import('libpg-query')
+  await imported.loadModule()
+  loaded = imported
+}
+
+function library(): Library {
+  assert(loaded !== undefined, 'the parser is loaded before its first use')
+  return loaded
+}
 
 /**
  * Parses a SQL string. If it contains one statement, that statement's source is the whole string, including surrounding
@@ -39,6 +52,7 @@ export function parse(source: string): Parsed {
   if (/\p{Cs}/u.test(source)) return { kind: 'syntax_error' }
   if (source.includes('\0')) return { kind: 'syntax_error' }
   if (source === '') return { kind: 'statements', pieces: [] }
+  const { parseSync, SqlError } = library()
   let raw: unknown
   try {
     raw = parseSync(source)
@@ -59,6 +73,7 @@ export function parse(source: string): Parsed {
  * some valid uses of user-defined types.
  */
 export function parseProcedural(definition: string): Tree | undefined {
+  const { parsePlPgSQLSync } = library()
   try {
     const functions = list(tree(parsePlPgSQLSync(definition))['plpgsql_funcs'])
     return functions.length === 1 ? tree(functions[0]) : undefined
@@ -110,7 +125,8 @@ const unescaped = /[\u0001-\u0008\v\f\u000E-\u001F]/g
 export function tokens(source: string): readonly Token[] {
   const scanned = source.replaceAll(unescaped, ' ')
   const original = scanned === source ? undefined : Buffer.from(source)
-  return scanSync(scanned)
+  return library()
+    .scanSync(scanned)
     .tokens.filter((token) => !token.text.startsWith('--') && !token.text.startsWith('/*'))
     .map(({ start, end, text }) => ({ start, end, text: original?.toString('utf8', start, end) ?? text }))
 }

@@ -1,13 +1,13 @@
 /**
- * Creates mutants by patching a copy of the compiled product in a temporary directory. The shipped code therefore
- * contains no mutants, and no option or environment variable can enable one.
+ * Creates mutants by patching a copy of the compiled modules in a temporary directory, and bundling the product with the
+ * patched module. The shipped code therefore contains no mutants, and no option or environment variable can enable one.
  *
  * @module
  */
 import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { extname, join } from 'node:path'
-import { fileURLToPath } from 'node:url'
+import { packageRoot as root } from '../../installation/paths.ts'
 
 /** A change to one compiled file or SQL file. */
 export interface Patch {
@@ -33,8 +33,7 @@ export interface PatchedBuild extends Disposable {
   withMutant(patch: Patch, work: () => Promise<void>): Promise<void>
 }
 
-/** The root of this checkout. This file is compiled into dist/testing/mutants/. */
-const root = fileURLToPath(new URL('../../..', import.meta.url))
+const bundler = join(root, 'scripts/build/bundle.mjs')
 
 const placeOf = ({ file }: Patch): string => join(file.endsWith('.sql') ? 'src' : 'dist', file)
 
@@ -60,8 +59,13 @@ export const openPatchedBuild = (): PatchedBuild => {
       const path = join(dir, placeOf(patch))
       const whole = readFileSync(path, 'utf8')
       const [before, behind] = whole.split(patch.original)
-      writeFileSync(path, `${before}${patch.replacement}${behind}`)
+      const patched = `${before}${patch.replacement}${behind}`
+      writeFileSync(path, patched)
       try {
+        // The bundles contain no SQL, but they may still contain the previous mutant.
+        const source = join(root, 'src', patch.file.replace(/\.js$/, '.ts'))
+        const { bundleEntryPoints } = await import(bundler)
+        await bundleEntryPoints(root, join(dist, 'main'), new Map([[source, patched]]))
         await work()
       } finally {
         writeFileSync(path, whole)

@@ -5,6 +5,7 @@
  * @module
  */
 import { Worker } from 'node:worker_threads'
+import { entryPointPath } from '../../../installation/paths.ts'
 import { callError } from './errors.ts'
 import type { Operations, WorkerRequest, WorkerResponse } from './worker/main.ts'
 
@@ -27,7 +28,7 @@ export function createWorkerClient(onFailure: (error: unknown) => void): RunInWo
   let lastId = 0
 
   const start = (): Worker => {
-    const started = new Worker(new URL('./worker/main.js', import.meta.url), { resourceLimits })
+    const started = new Worker(entryPointPath('aws-thread'), { resourceLimits })
     started.on('message', (response: WorkerResponse) => pending.get(response.id)?.(response))
     started.on('error', onFailure)
     started.on('exit', () => {
