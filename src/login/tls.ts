@@ -6,7 +6,7 @@
  */
 import { X509Certificate, createHash } from 'node:crypto'
 import { readFile, stat } from 'node:fs/promises'
-import type { Socket } from 'node:net'
+import { Socket } from 'node:net'
 import { TLSSocket, createSecureContext } from 'node:tls'
 import type { SecureContext } from 'node:tls'
 import { AllwriteError, assert } from '../core/errors.ts'
@@ -96,6 +96,7 @@ const loadIdentity = async (files: TlsFiles): Promise<TlsIdentity> => {
     minVersion: 'TLSv1.2',
     ...(ca === undefined ? {} : { ca, sessionIdContext }),
   })
+  if (ca !== undefined) requireVerifyError()
   return { context, endPointHash: endPointHash(new X509Certificate(cert).raw), asksClients: ca !== undefined }
 }
 
@@ -158,21 +159,31 @@ const shownBy = (secured: TLSSocket, identity: TlsIdentity): ClientCertificate |
   const shown = secured.getPeerCertificate()
   // Node returns an empty object if there is no certificate.
   if (Object.keys(shown).length === 0) return { state: 'none' }
-  if (verifyErrorOf(secured) !== null) return undefined
+  const verifyError = verifyErrorOf(secured)
+  assert(verifyError !== undefined, "Node.js reports whether a client's certificate is valid")
+  if ((verifyError() ?? null) !== null) return undefined
   // Multiple common names are returned as an array. The certificate's identity is then ambiguous.
   const commonName: unknown = shown.subject.CN
   return { state: 'verified', commonName: typeof commonName === 'string' ? commonName : undefined }
 }
 
 /**
- * Returns the verification error that tls.Server uses to set `authorized`; manually constructed sockets must query it
- * directly. Fails closed if a Node version removes this internal method.
+ * Returns the internal method with which tls.Server sets `authorized`, or undefined if this Node.js lacks it. Manually
+ * constructed sockets must call it directly. It returns the verification error, if there is one.
  */
-const verifyErrorOf = (secured: TLSSocket): unknown => {
+const verifyErrorOf = (secured: TLSSocket): (() => unknown) | undefined => {
   const handle: unknown = Reflect.get(secured, '_handle')
-  const verifyError: unknown = typeof handle === 'object' && handle !== null && Reflect.get(handle, 'verifyError')
-  assert(typeof verifyError === 'function', "Node.js reports whether a client's certificate is valid")
-  return Reflect.apply(verifyError, handle, []) ?? null
+  const method: unknown = typeof handle === 'object' && handle !== null && Reflect.get(handle, 'verifyError')
+  return typeof method === 'function' ? () => Reflect.apply(method, handle, []) : undefined
+}
+
+/** Refuses a CA for client certificates when it is loaded, instead of failing at each login. */
+const requireVerifyError = (): void => {
+  const probe = new TLSSocket(new Socket(), { isServer: true })
+  const isMissing = verifyErrorOf(probe) === undefined
+  probe.destroy()
+  if (isMissing)
+    throw new Error(`Allwrite cannot verify client certificates on Node.js ${process.version}. Use an earlier version.`)
 }
 
 /**

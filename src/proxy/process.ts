@@ -8,7 +8,7 @@ import { deferred } from '../core/deferred.ts'
 import { entryPointPath } from '../installation/paths.ts'
 import { AllwriteError, assert } from '../core/errors.ts'
 import { createThrottle } from '../login/throttle.ts'
-import { startThreads } from '../threads/group.ts'
+import { startThreads, usableThreads } from '../threads/group.ts'
 import { requestWriteNodeMove, requestWriterTakeover, watchCluster } from './cluster-client.ts'
 import type { EndpointSpec } from './endpoint-spec.ts'
 import { createPinnedWriter } from './pinned-writer.ts'
@@ -89,7 +89,8 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
     reload: async () => void (await Promise.all(controls.map((control) => control.call('reload')))),
   }
   const throttle = createThrottle()
-  const threads = await startThreads(program, options.threads ?? 1, threadOptionsOf(options), ({ link }) => {
+  const count = usableThreads(options.threads ?? 1, options.log)
+  const threads = await startThreads(program, count, threadOptionsOf(options), ({ link }) => {
     link.serve(names.proxy, service)
     link.serve(names.throttle, throttle)
   })

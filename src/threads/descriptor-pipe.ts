@@ -31,7 +31,10 @@ interface WriteRequest {
 }
 
 interface Internals {
-  binding(name: 'pipe_wrap'): { Pipe: new (type: number) => PipeHandle; constants: { IPC: number } }
+  binding(name: 'pipe_wrap'): {
+    Pipe: { new (type: number): PipeHandle; prototype: object }
+    constants: { IPC: number }
+  }
   binding(name: 'stream_wrap'): { WriteWrap: new () => WriteRequest }
 }
 
@@ -39,6 +42,18 @@ const internals = process as unknown as Internals
 const handleOf = (socket: Socket): Handle | null => Reflect.get(socket, '_handle') as Handle | null
 const wrap = (handle: Handle | PipeHandle, options: object): Socket =>
   new Socket({ handle, pauseOnCreate: true, ...options } as SocketConstructorOpts)
+
+/** Returns true if this Node.js has the internal classes and methods that {@link DescriptorPipe} uses. */
+export function canPassSockets(): boolean {
+  try {
+    const { Pipe, constants } = internals.binding('pipe_wrap')
+    const { WriteWrap } = internals.binding('stream_wrap')
+    const methods = ['open', 'readStop', 'writeUtf8String'].every((name) => name in Pipe.prototype)
+    return methods && typeof constants.IPC === 'number' && typeof WriteWrap === 'function' && '_handle' in new Socket()
+  } catch {
+    return false
+  }
+}
 
 /** The accepted sockets whose descriptors belong to pipes. They must never be closed or collected. */
 const descriptorOwners: Socket[] = []

@@ -4,6 +4,7 @@
  * @module
  */
 import type { Socket } from 'node:net'
+import { canPassSockets } from './descriptor-pipe.ts'
 import { createDirectThread } from './direct.ts'
 import { startWorker, type Thread, type WorkerThread } from './thread.ts'
 

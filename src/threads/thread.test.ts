@@ -12,6 +12,7 @@ import { text } from 'node:stream/consumers'
 import { after, test, type TestContext } from 'node:test'
 import { fileURLToPath } from 'node:url'
 import { AllwriteError } from '../core/errors.ts'
+import { usableThreads } from './group.ts'
 import { SharedNumbers } from './shared-numbers.ts'
 import type { TestService } from './testing/worker.ts'
 import { startWorker } from './thread.ts'
@@ -27,6 +28,16 @@ const listen = async (t: TestContext, onSocket: (socket: Socket) => void) => {
   t.after(() => server.close())
   return () => connect((server.address() as AddressInfo).port, '127.0.0.1')
 }
+
+test('if Node.js lacks an internal interface for passing sockets, one thread is used and a warning says so', (t) => {
+  const warnings: string[] = []
+  const warn = (message: string) => void warnings.push(message)
+  equal(usableThreads(4, warn), 4)
+  t.mock.method(process as unknown as { binding(): object }, 'binding', () => ({}))
+  deepEqual([usableThreads(1, warn), warnings], [1, []])
+  equal(usableThreads(4, warn), 1)
+  match(warnings.join(), /^using one thread instead of 4, because Node\.js v\d+/)
+})
 
 test('values arrive unchanged', async () => {
   const value = { bytes: Buffer.from('abc'), map: new Map([['a', new Set([1n])]]), list: [null, undefined] }

@@ -14,7 +14,7 @@ import { xid as toXid, type NodeId } from '../../core/ids.ts'
 import type { ClusterSecrets } from '../../core/secrets.ts'
 import { createThrottle } from '../../login/throttle.ts'
 import type { TlsFiles } from '../../login/tls.ts'
-import { startThreads } from '../../threads/group.ts'
+import { startThreads, usableThreads } from '../../threads/group.ts'
 import type { Remote } from '../../threads/link.ts'
 import { createSingleWriter, type SingleWriter } from '../api/single-writer.ts'
 import { createWriteNodeRegistry, type WriteNodeRegistry } from '../api/write-nodes.ts'
@@ -190,7 +190,8 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
   let refuseLater: NodeJS.Timeout | undefined
 
   const throttle = createThrottle()
-  const threads = await startThreads(program, options.threads, threadOptionsOf(options), ({ link, sockets }) => {
+  const count = usableThreads(options.threads, (message) => options.log.warn({}, message))
+  const threads = await startThreads(program, count, threadOptionsOf(options), ({ link, sockets }) => {
     link.serve(names.log, options.log)
     link.serve(names.throttle, throttle)
     link.serve<NodeService>(names.node, {

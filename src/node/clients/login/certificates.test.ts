@@ -1,10 +1,11 @@
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
-import { connect as connectTls } from 'node:tls'
+import { connect as connectTls, TLSSocket } from 'node:tls'
 import { promisify } from 'node:util'
 import { nodeId, position } from '../../../core/ids.ts'
 import { parseHba } from '../../../wire/hba/rules.ts'
@@ -137,4 +138,18 @@ test('the CA file may be created later, and is reloaded when it changes', async 
   writeFileSync(file, Buffer.concat([readFileSync(at('theirs.crt')), readFileSync(at('ours.crt'))]))
   assert.equal(await comes(listener.port, 'ann'), 'in')
   assert.equal(await comes(listener.port, 'stranger'), 'in')
+})
+
+test('if Node.js cannot report whether a client’s certificate is valid, the CA is refused when it is loaded', async (t) => {
+  const probe = new TLSSocket(new Socket(), { isServer: true })
+  const prototype = Object.getPrototypeOf(Reflect.get(probe, '_handle'))
+  probe.destroy()
+  const { verifyError } = prototype
+  t.after(() => (prototype.verifyError = verifyError))
+  prototype.verifyError = undefined
+  const files = { certFile: at('server.crt'), keyFile: at('server.key') }
+  await openTlsSource(files, assert.fail)
+  await assert.rejects(openTlsSource({ ...files, caFile: at('ours.crt') }, assert.fail), {
+    detail: /cannot verify client certificates on Node\.js v\d+/,
+  })
 })
