@@ -109,6 +109,7 @@ test(
     await db1.up()
     await db1.exec('allwrite', 'psql', '-c', 'create table orders (id int primary key)')
     await db1.exec('node', '-e', `require('${image.folder}/opt/allwrite/node_modules/@aws-sdk/client-s3')`)
+    assert.match(await db1.exec('etcd', '--version'), /^etcd Version: 3\.5\./)
     const [token] = /aw1\.\S+/.exec(await db1.exec('allwrite', 'token', '--address', 'db1')) ?? []
     await Promise.all([db2.up(token), db3.up(token)])
     const status = async (): Promise<{ cluster: string; machines: { vote?: boolean }[] }> =>
