@@ -15,7 +15,9 @@
  *
  *     quick            the quick suite. All other groups, and files that are named without a group, omit nothing
  *     full             everything. Run it before finishing a change to commits, sessions or node start-up
- *     shard N          one shard of the files that the quick suite omits entirely or in part. N wraps around
+ *     shard N          one shard. The last one is `newest-node`; the others divide the files that the quick suite omits
+ *     shard random     a shard that is chosen at random, as in CI
+ *     newest-node      the tests of kills, the pool and threads, on conda-forge's newest Node.js
  *     shards           lists the shards and runs nothing
  *     unit, pg         the two kinds of tests in src/
  *     system           test/system/, test/full/
@@ -24,17 +26,18 @@
  *
  * `--record` writes the durations of this run to scripts/test/durations.json, from which the shards are planned.
  *
- * Missing tools are installed if possible. In `full`, in a shard and with CI=true, a file that fails is run once more,
- * alone. With CI=true, a skip that is not in test/allowed-skips.json is a failure, because skips in CI go unnoticed.
+ * Missing tools are installed if possible. In `full`, in a shard and with CI=true, a file that fails only because of a
+ * timeout or a busy port is run once more, alone. With CI=true, a skip that is not in test/allowed-skips.json is a failure, because skips in CI go unnoticed.
  */
 import { randomInt } from 'node:crypto'
 import { chmodSync, existsSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
-import { delimiter, join } from 'node:path'
+import { delimiter, dirname, join } from 'node:path'
 import { durationLookup, recordDurations } from './test/durations.mjs'
 import { dist, groups, isEntirelyQuick, isOfSource, listTestFiles, root } from './test/files.mjs'
+import { installNewestNode } from './test/newest-node.mjs'
 import { provideTools } from './test/packages.mjs'
-import { estimateSeconds, planShards, queuesOf, wrapShardNumber } from './test/plan.mjs'
+import { estimateSeconds, planShards, queuesOf, selectShard } from './test/plan.mjs'
 import { openProgress } from './test/progress.mjs'
 import { failure, printReport } from './test/report.mjs'
 import { retryFailures } from './test/retry.mjs'
@@ -51,8 +54,8 @@ async function main(args) {
   if (words.length === 0) words.push('quick')
   const group = [...Object.keys(groups), 'shard', 'shards'].includes(words[0]) ? words.shift() : undefined
   if (group === 'shards') return listShards()
-  if (group === 'shard' && !/^[1-9]\d*$/.test(words[0] ?? '')) return fail('usage: shard N, where N is 1 or more')
-  const shard = group === 'shard' ? selectShard(Number(words.shift())) : undefined
+  const shard = group === 'shard' ? selectShard(allShards(), words.shift()) : undefined
+  if (group === 'shard' && !shard) return fail(`usage: shard N, where N is from 1 to ${allShards().length} or "random"`)
   // A file that is named explicitly runs regardless of its directory.
   const files = (shard?.files ?? listTestFiles().filter(groups[group ?? 'full'])).filter(
     (path) => words.length === 0 || words.some((part) => path.includes(part)),
@@ -68,8 +71,12 @@ async function main(args) {
   if (progress) process.env.ALLWRITE_TEST_SEED = progress.seed
   const due = files.filter((path) => !progress?.hasPassed(path))
   if (due.length < files.length) print(`${files.length - due.length} files have already passed on this source`)
+  const runDir = makeRunDir()
+  const node = group === 'newest-node' || shard?.isLast ? useNewestNode(runDir) : process.execPath
   const begun = performance.now()
   const results = await runFiles(due, {
+    runDir,
+    node,
     retries: isCi || group === 'full' || group === 'shard',
     onResult(result) {
       if (result.code !== 0 || unlistedSkips([result]).length > 0) return
@@ -87,15 +94,17 @@ async function main(args) {
 }
 
 function allShards() {
-  const omitted = listTestFiles().filter((path) => !isEntirelyQuick(path))
-  return planShards(omitted, secondsOf)
+  const files = listTestFiles()
+  const omitted = files.filter((path) => !isEntirelyQuick(path))
+  return [...planShards(omitted, secondsOf), files.filter(groups['newest-node'])]
 }
 
-function selectShard(requested) {
-  const shards = allShards()
-  const number = wrapShardNumber(requested, shards.length)
-  const command = `${isCi ? 'CI=true ' : ''}node scripts/test.mjs shard ${number}`
-  return { files: shards[number - 1], note: `shard ${number} of ${shards.length}; to reproduce it: ${command}` }
+/** Puts the newest Node.js first in PATH, where `bin/allwrite` finds it, and returns its path. */
+function useNewestNode(runDir) {
+  const { path, version } = installNewestNode(join(runDir, 'node'))
+  print(`running on Node.js ${version}`)
+  process.env.PATH = [dirname(path), process.env.PATH].join(delimiter)
+  return path
 }
 
 function listShards() {
@@ -128,13 +137,13 @@ function makeRunDir() {
 }
 
 /** Runs the files in the order that `queuesOf` describes, and returns one result for each. */
-async function runFiles(files, { retries, onResult }) {
+async function runFiles(files, { runDir, node, retries, onResult }) {
   const results = []
-  const run = (queue, env) => drain(queue, { root, results, env, onResult })
+  const run = (queue, env) => drain(queue, { root, node, results, env, onResult })
   const { source, shared, own, alone } = queuesOf(files, secondsOf)
-  const runDir = makeRunDir()
-  // XDG_RUNTIME_DIR would override TMPDIR, whose effect a test in src/ checks.
-  const sourceEnv = { TMPDIR: runDir, XDG_RUNTIME_DIR: undefined }
+  // XDG_RUNTIME_DIR would override TMPDIR, whose effect a test in src/ checks. These tests connect to no other host,
+  // and most of them take less time than Node.js needs to load extra certificates.
+  const sourceEnv = { TMPDIR: runDir, XDG_RUNTIME_DIR: undefined, NODE_EXTRA_CA_CERTS: undefined }
   await Promise.all([run(source, sourceEnv), run(source, sourceEnv)])
   // Cluster tests keep their TMPDIR, because they save the history of a failed workload there.
   process.env.XDG_RUNTIME_DIR = runDir
@@ -152,10 +161,10 @@ async function runFiles(files, { retries, onResult }) {
   if (!retries) return results
   return retryFailures(results, async (path) => {
     if (!files.includes(path)) return undefined
-    print(`${path} failed; running it once more, alone`)
+    print(`${path} failed because of a timeout or a busy port; running it once more, alone`)
     // A file from a shared/ directory now starts its own cluster.
     const second = []
-    await drain([path], { root, results: second, env: isOfSource(path) ? sourceEnv : {}, onResult })
+    await drain([path], { root, node, results: second, env: isOfSource(path) ? sourceEnv : {}, onResult })
     return second[0]
   })
 }

@@ -23,11 +23,27 @@ const aloneFiles = [
   'full/life',
   'full/rejoin',
   'full/rolling-upgrade/rolling-upgrade',
+  'full/rolling-upgrade/version-rise',
   'system/chaos',
   'system/kill',
 ].map((name) => `test/${name}.test.js`)
 
 export const isAlone = (path) => aloneFiles.includes(path)
+
+/** The files that also run on the newest Node.js: kills, the pool, threads, every use of a private interface, and the package. */
+const newestNodePrefixes = [
+  'threads/',
+  'wire/direct-io',
+  'login/',
+  'proxy/',
+  'node/clients/',
+  'test/system/kill',
+  'test/system/package',
+  'test/system/pool',
+  'test/system/security',
+  'test/system/threads',
+  'test/full/pool-',
+]
 
 /** The groups that the command line can select. */
 export const groups = {
@@ -38,6 +54,7 @@ export const groups = {
   system: (path) => /^test\/(system|full)\//.test(path),
   suites: (path) => /^test\/(drivers|migrations|suites|isolation|applications)\//.test(path),
   chaos: (path) => path.startsWith('test/chaos/'),
+  'newest-node': (path) => newestNodePrefixes.some((prefix) => path.startsWith(prefix)),
 }
 
 /** Whether the quick suite runs every test of the file. All other files belong to a shard. */

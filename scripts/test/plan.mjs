@@ -1,4 +1,5 @@
-/** Decides the order in which test files run, estimates a run's wall time, and splits files into shards. Pure. */
+/** Decides the order in which test files run, estimates a run's wall time, and splits files into shards. */
+import { randomInt } from 'node:crypto'
 import { groups, isAlone, isOfSource, isShared } from './files.mjs'
 
 /** A shard must finish in 20 minutes. The plan leaves two of them for installing tools and for variance. */
@@ -65,5 +66,13 @@ export function planShards(files, secondsOf, secondsMax = shardSecondsMax) {
   return best
 }
 
-/** Maps any positive integer, such as a commit count, to a shard number from 1 to `count`. */
-export const wrapShardNumber = (number, count) => ((number - 1) % count) + 1
+/**
+ * Returns a shard's files and the command that repeats it, or undefined if there is no such shard.
+ * @param word a number from 1, or `random`. Nothing in the checkout influences a random choice.
+ */
+export function selectShard(shards, word) {
+  const number = word === 'random' ? 1 + randomInt(shards.length) : Number(word)
+  const files = shards[number - 1]
+  const note = `shard ${number} of ${shards.length}; to reproduce it: CI=true node scripts/test.mjs shard ${number}`
+  return files && { files, note, isLast: number === shards.length }
+}

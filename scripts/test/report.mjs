@@ -25,12 +25,17 @@ export function printReport(results, seconds, note) {
   printTotals(output, seconds)
 }
 
-/** Returns the shortened TAP block of each failed test, as an array of lines. */
-function failuresIn(output) {
+/** Returns the TAP block of each failed test, except for those that failed only because a subtest did. */
+export function failureBlocksIn(output) {
   const blocks = output.match(/^ *not ok (?:.*\n)(?: *---\n[^]*?\n *\.\.\.\n)?/gm) ?? []
-  return blocks
-    .filter((block) => !/^.*# (?:TODO|SKIP)|failureType: 'subtestsFailed'/m.test(block))
-    .map((block) => block.split('\n', 40).map((line) => line.slice(0, 300)))
+  return blocks.filter(
+    (block) => !/^.*# (?:TODO|SKIP)/.test(block) && !/^ *failureType: 'subtestsFailed'$/m.test(block),
+  )
+}
+
+/** Returns the same blocks, shortened, as arrays of lines. */
+function failuresIn(output) {
+  return failureBlocksIn(output).map((block) => block.split('\n', 40).map((line) => line.slice(0, 300)))
 }
 
 /** Prints the first failure of each flaky file as a comment, so that no TAP reader counts it. */

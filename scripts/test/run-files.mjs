@@ -68,11 +68,12 @@ function environmentOf(pid) {
 /**
  * Runs files from a queue one at a time until it is empty. Several calls may share one queue.
  * @param env additional environment variables for the files
+ * @param node the Node.js binary that runs the files
  * @param results receives each file's path, exit code, output and duration in seconds
  */
-export async function drain(queue, { root, results, env = {}, onResult, silentMsMax = defaultSilentMsMax }) {
+export async function drain(queue, { results, onResult, ...options }) {
   while (queue.length > 0 && !isStopped) {
-    const result = await runFile(queue.shift(), root, env, silentMsMax)
+    const result = await runFile(queue.shift(), options)
     process.stdout.write(result.output)
     results.push(result)
     // A file that was interrupted may exit with 0.
@@ -80,11 +81,11 @@ export async function drain(queue, { root, results, env = {}, onResult, silentMs
   }
 }
 
-function runFile(path, root, env, silentMsMax) {
+function runFile(path, { root, env = {}, node = process.execPath, silentMsMax = defaultSilentMsMax }) {
   return new Promise((resolve) => {
     const begun = performance.now()
     const id = randomUUID()
-    const child = spawn(process.execPath, [...flags, join(root, 'dist', path)], {
+    const child = spawn(node, [...flags, join(root, 'dist', path)], {
       cwd: root,
       env: { ...process.env, ...env, ALLWRITE_TEST_FILE_ID: id },
       stdio: ['ignore', 'pipe', 'pipe'],
@@ -96,7 +97,7 @@ function runFile(path, root, env, silentMsMax) {
     const listen = () => {
       clearTimeout(silence)
       silence = setTimeout(() => {
-        output += failure(`${path} was silent for ${silentMsMax / 60_000} minutes`)
+        output += failure(`${path} was silent for ${silentMsMax / 60_000} minutes`, "failureType: 'testTimeoutFailure'")
         void killTree(child, id).finally(() => {
           // A process that escaped the scan may keep the pipes open.
           for (const stream of [child.stdout, child.stderr]) stream.destroy()
@@ -114,7 +115,8 @@ function runFile(path, root, env, silentMsMax) {
       clearTimeout(silence)
       running.delete(child)
       // If a file fails while loading, in a hook or through its exit code, node:test counts no failure, so add one.
-      if (code !== 0 && !/^[#ℹ] fail [1-9]/m.test(output)) output += failure(`${path} ended with ${code ?? signal}`)
+      if (code !== 0 && !/^[#ℹ] (?:fail|cancelled) [1-9]/m.test(output))
+        output += failure(`${path} ended with ${code ?? signal}`)
       resolve({ path, code: code ?? 1, output, seconds: (performance.now() - begun) / 1000 })
     })
   })

@@ -227,12 +227,18 @@ const launch = async ({
   try {
     const event = await until('allwrite up is ready', () => ready ?? (ended !== undefined && ('ended' as const)), {
       msMax: readyMsMax,
+      isOnlySlow: () => !lines.some((line) => line.includes('inconsistent')),
     })
     if (event === 'ended') throw new Error(`allwrite up ended: ${ended}`)
     return { pid: child.pid ?? 0, ready: event }
   } catch (error) {
     await killAll(dir, child.pid)
-    throw new Error(`${fieldsOf(error).message}\n${lines.join('\n')}`, { cause: error })
+    const { message, code } = fieldsOf(error)
+    const isPortBusy = lines.some((line) => /port \d+ is in use/.test(line))
+    // The code tells the runner whether it may repeat the file.
+    throw Object.assign(new Error(`${message}\n${lines.join('\n')}`, { cause: error }), {
+      code: isPortBusy ? 'EADDRINUSE' : code,
+    })
   }
 }
 

@@ -15,15 +15,17 @@ const healMsMax = 120_000
 
 /** Resolves when every node is serving. */
 export const waitForAllServing = async (cluster: Pick<Cluster, 'status'>): Promise<void> => {
+  let hasDiverged = false
   await until(
     'all nodes are serving',
     async () => {
       const others = (await cluster.status()).filter(({ state }) => state !== 'serving')
+      hasDiverged ||= others.some(({ state }) => state === 'inconsistent')
       // The timeout error quotes the last failure. The cluster's logs are gone by the time anyone reads it.
       assert(others.length === 0, JSON.stringify(others))
       return true
     },
-    { msMax: healMsMax, everyMs: 100 },
+    { msMax: healMsMax, everyMs: 100, isOnlySlow: () => !hasDiverged },
   )
 }
 

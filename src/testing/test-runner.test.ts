@@ -1,12 +1,15 @@
 /** Tests how scripts/test.mjs plans shards, retries failed files and judges skips. */
 import assert from 'node:assert/strict'
-import { execFileSync } from 'node:child_process'
+import { execFileSync, spawnSync } from 'node:child_process'
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { test } from 'node:test'
+import { packageRoot } from '../installation/paths.ts'
 
 const urlOf = (name: string): string => new URL(`../../scripts/test/${name}.mjs`, import.meta.url).href
 const { durationLookup } = await import(urlOf('durations'))
 const { isEntirelyQuick, listTestFiles } = await import(urlOf('files'))
-const { estimateSeconds, planShards, wrapShardNumber } = await import(urlOf('plan'))
+const { estimateSeconds, planShards, selectShard } = await import(urlOf('plan'))
 const { retryFailures } = await import(urlOf('retry'))
 const { readAllowedSkips, unlistedSkips } = await import(urlOf('skips'))
 
@@ -49,11 +52,13 @@ test('a file without a recorded duration gets a default', () => {
   for (const path of ['core/new.test.js', 'test/full/new.test.js']) assert(durationLookup({})(path) > 0)
 })
 
-test('consecutive commit counts select every shard in turn', () => {
-  assert.deepEqual(
-    [1, 2, 3, 4, 3000, 3001].map((count) => wrapShardNumber(count, 3)),
-    [1, 2, 3, 1, 3, 1],
-  )
+test('CI chooses its shard at random, and prints the command that repeats it', () => {
+  assert.match(readFileSync(join(packageRoot, '.ci/run'), 'utf8'), /^node scripts\/test\.mjs shard random$/m)
+  const drawn = Array.from({ length: 200 }, () => selectShard([['a'], ['b'], ['c']], 'random'))
+  assert.deepEqual(new Set(drawn.map(({ files }) => files[0])), new Set(['a', 'b', 'c']))
+  for (const { files, note } of drawn) assert(note.endsWith(`test.mjs shard ${' abc'.indexOf(files[0])}`), note)
+  for (const word of ['0', '4', '1.5', 'x', undefined])
+    assert.equal(selectShard([['a'], ['b'], ['c']], word), undefined)
 })
 
 test('every file that npm test omits entirely or in part is in one shard of at most 20 minutes', () => {
@@ -66,7 +71,8 @@ test('every file that npm test omits entirely or in part is in one shard of at m
 })
 
 const passed = (path: string) => ({ path, code: 0, output: 'ok 1 - a\n# tests 1\n# pass 1\n# fail 0\n', seconds: 1 })
-const failed = (path: string) => ({ path, code: 1, output: 'not ok 1 - a\n# tests 1\n# fail 1\n', seconds: 1 })
+const timedOut = "not ok 1 - a\n  ---\n  failureType: 'testTimeoutFailure'\n  ...\n# tests 1\n# fail 1\n"
+const failed = (path: string, output = timedOut) => ({ path, code: 1, output, seconds: 1 })
 
 test('a file that passes on its second run is reported as flaky, and the closing counts show no failure', async () => {
   const rerun: string[] = []
@@ -79,6 +85,45 @@ test('a file that passes on its second run is reported as flaky, and the closing
   const report = execFileSync(process.execPath, ['--input-type=module', '-e', code], { encoding: 'utf8' })
   assert.match(report, /^# flaky: b .*\n# +not ok 1 - a$/m)
   assert.match(report, /\n# tests 2\n# suites 0\n# pass 2\n# fail 0\n(# \w+ \d+\n)+$/)
+})
+
+/** Runs a failing test file, and returns whether the runner would repeat it. */
+async function isRetried(body: string): Promise<boolean> {
+  const code = `import assert from 'node:assert'; import { before, describe, test } from 'node:test'
+    import { until } from '${new URL('wait.js', import.meta.url).href}'
+    import { waitForAllServing } from '${new URL('convergence.js', import.meta.url).href}'
+    const slow = () => until('it starts', () => false, { msMax: 0, isOnlySlow: () => true })
+    const lateNode = (state) => waitForAllServing({ status: () => ((performance.now = () => Infinity), [{ state }]) })
+    ${body}`
+  const { NODE_TEST_CONTEXT: _, ...env } = process.env
+  const flags = ['--test-reporter=tap', '--input-type=module', '-e', code]
+  const { status, stdout, stderr } = spawnSync(process.execPath, flags, { encoding: 'utf8', env })
+  assert.equal(status, 1, body)
+  const [result] = await retryFailures([failed('a', stdout + stderr)], passed)
+  return result.code === 0
+}
+
+test('a retry excuses a timeout or a busy port', async () => {
+  for (const body of [
+    `test('a', slow); test('b', () => {})`,
+    `describe('a', () => { before(slow); test('b', () => {}) })`,
+    `test('a', () => lateNode('starting'))`,
+    `test('a', { timeout: 1 }, () => new Promise((resolve) => setTimeout(resolve, 50)))`,
+    `test('a', () => { throw Object.assign(new Error('listen'), { code: 'EADDRINUSE' }) })`,
+  ])
+    assert.equal(await isRetried(body), true, body)
+})
+
+test('a retry never excuses a wrong result, a wait for data or a divergence, even beside a timeout', async () => {
+  for (const body of [
+    `test('a', slow); test('b', () => assert.equal(1, 2))`,
+    `test('a', () => until('the row is on n2', () => false, { msMax: 0 }))`,
+    `test('a', () => lateNode('inconsistent'))`,
+    `test('a', () => assert.fail("logged:\\ncode: 'EADDRINUSE'"))`,
+    `test('a', slow); console.error('not ok - an agent logged an unexpected ERROR')`,
+    `throw new Error('while loading')`,
+  ])
+    assert.equal(await isRetried(body), false, body)
 })
 
 test('a file that fails twice stays failed, and no further file is retried', async () => {

@@ -10,7 +10,15 @@ export interface UntilOptions {
   readonly msMax?: number
   /** The polling interval, ms. */
   readonly everyMs?: number
+  /**
+   * Returns true if a timeout shows only that the machine was slow, so that the runner may repeat the file. Never set it
+   * for a wait for data, because a lost commit and a divergence also end in a timeout.
+   */
+  readonly isOnlySlow?: () => boolean
 }
+
+/** The `code` of a timeout that a retry may excuse (scripts/test/retry.mjs). */
+const slowCode = 'ERR_ONLY_SLOW'
 
 /**
  * Polls `look` until it returns a value other than undefined or false, and returns that value. An error from `look`
@@ -21,7 +29,7 @@ export interface UntilOptions {
 export const until = async <T>(
   what: string,
   look: () => Promise<T | undefined | false> | T | undefined | false,
-  { msMax = 60_000, everyMs = 20 }: UntilOptions = {},
+  { msMax = 60_000, everyMs = 20, isOnlySlow }: UntilOptions = {},
 ): Promise<T> => {
   const deadline = performance.now() + msMax
   let cause: unknown
@@ -36,7 +44,8 @@ export const until = async <T>(
     if (performance.now() > deadline) {
       // The TAP reporter does not print an error's cause.
       const why = cause instanceof Error ? `; last error: ${cause.message}` : ''
-      throw new Error(`not within ${msMax} ms: ${what}${why}`, { cause })
+      const error = new Error(`not within ${msMax} ms: ${what}${why}`, { cause })
+      throw isOnlySlow?.() === true ? Object.assign(error, { code: slowCode }) : error
     }
     await delay(everyMs)
   }
