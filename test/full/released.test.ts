@@ -20,8 +20,9 @@ import { runSuccessfully } from '../system/installed.ts'
 const releases = [
   { release: '1fb513f', hasBackups: false, hasMachines: false, hasIamRole: false },
   { release: '1a45dd7', hasBackups: true, hasMachines: true, hasIamRole: false },
-  // test/full/rolling-upgrade opens the directories of its machines and regions.
+  // test/full/rolling-upgrade opens the directories of several machines of these releases.
   { release: '0bab007e', hasBackups: true, hasMachines: false, hasIamRole: true },
+  { release: 'f73aaa01', hasBackups: true, hasMachines: false, hasIamRole: true },
 ]
 
 const root = mkdtempSync(join(tmpdir(), 'allwrite-released-'))

@@ -1,2 +1,11 @@
-/** The release from which this one supports a rolling upgrade. */
-export const previous = { commit: '0bab007e', release: '0.3.0', version: 3 }
+/** A release from which this one supports a rolling upgrade, and its highest cluster version. */
+export interface Release {
+  readonly commit: string
+  readonly release: string
+  readonly version: number
+}
+
+export const previous: Release = { commit: 'f73aaa01', release: '0.4.0', version: 4 }
+
+/** The only such release that knows no cluster version, and whose supervisor cannot hand over to a successor. */
+export const unversioned: Release = { commit: '0bab007e', release: '0.3.0', version: 3 }

@@ -9,7 +9,7 @@ import { needsEtcd } from '#testing/etcd.ts'
 import { isAlive } from '#testing/processes.ts'
 import { buildRelease, needsRelease } from '#testing/releases.ts'
 import { until } from '#testing/wait.ts'
-import { previous } from './previous-release.ts'
+import { unversioned } from './previous-release.ts'
 
 /** The commit of release 0.2.0. */
 const tooOld = '1a45dd7'
@@ -45,9 +45,9 @@ test('a machine without a quorum is not upgraded', { skip: needsCluster || needs
 
 test(
   'Ctrl-C after the old supervisor was killed does not leave the machine without a supervisor',
-  { skip: needsCluster || needsRelease(previous.commit) },
+  { skip: needsCluster || needsRelease(unversioned.commit) },
   async () => {
-    await using cluster = await startCluster({ nodes: 1, bin: await buildRelease(previous.commit) })
+    await using cluster = await startCluster({ nodes: 1, bin: await buildRelease(unversioned.commit) })
     const upgrade = spawn(allwriteBin, ['upgrade', '--data', cluster.dir], { stdio: 'ignore' })
     const exited = once(upgrade, 'exit')
     // The command then waits 3 s for a service manager before it starts the new supervisor.
