@@ -87,7 +87,8 @@ export interface CertificationConflict {
 }
 
 export type CertificationResult =
-  { readonly kind: 'commit' } | { readonly kind: 'abort'; readonly conflict: CertificationConflict }
+  | { readonly kind: 'commit' }
+  | { readonly kind: 'abort'; readonly conflict: CertificationConflict }
 
 /** A node's newest fence. Every snapshot includes these, because a fence stays in effect beyond the window. */
 export interface Fence {
@@ -122,7 +123,8 @@ export interface CertifierOptions {
 
 /** The result of `renew`: the record to append, or the conflict that has already aborted it. */
 export type RenewalResult =
-  { readonly kind: 'append'; readonly record: WritesetRecord } | Extract<CertificationResult, { kind: 'abort' }>
+  | { readonly kind: 'append'; readonly record: WritesetRecord }
+  | Extract<CertificationResult, { kind: 'abort' }>
 
 /** The keys of a record for which its server has ordered it with the node's other transactions. */
 export interface OrderedKeys {

@@ -28,7 +28,8 @@ export interface VerifyOptions {
 
 /** The body of `POST /verify` on a node. `run` is the number from the response to `start`. */
 export type VerifyCommand =
-  ({ readonly action: 'start' } & VerifyOptions) | { readonly action: 'poll' | 'cancel'; readonly run: number }
+  | ({ readonly action: 'start' } & VerifyOptions)
+  | { readonly action: 'poll' | 'cancel'; readonly run: number }
 
 export interface VerifyResponse {
   readonly run: number

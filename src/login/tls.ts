@@ -28,7 +28,8 @@ export interface TlsFiles {
  * CA (`verified`).
  */
 export type ClientCertificate =
-  { readonly state: 'unchecked' | 'none' } | { readonly state: 'verified'; readonly commonName: string | undefined }
+  | { readonly state: 'unchecked' | 'none' }
+  | { readonly state: 'verified'; readonly commonName: string | undefined }
 
 export interface TlsIdentity {
   readonly context: SecureContext

@@ -26,7 +26,8 @@ export interface TarHeader {
 }
 
 export type TarPart =
-  { readonly kind: 'header'; readonly header: TarHeader } | { readonly kind: 'bytes'; readonly bytes: Buffer }
+  | { readonly kind: 'header'; readonly header: TarHeader }
+  | { readonly kind: 'bytes'; readonly bytes: Buffer }
 
 export interface TarReader {
   /** Returns the parts in the next chunk. The caller must consume all of them before the next call. */

@@ -12,7 +12,8 @@ import { isMap, isScalar, isSeq, LineCounter, parseDocument, type Scalar } from 
 export type ConfigValue = string | readonly string[]
 
 export type ConfigEntry = { readonly line: number } & (
-  { readonly name: string; readonly value: ConfigValue } | { readonly error: string }
+  | { readonly name: string; readonly value: ConfigValue }
+  | { readonly error: string }
 )
 
 /** @param text with `\n` line endings */

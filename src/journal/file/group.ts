@@ -15,7 +15,8 @@ import type { Segment } from './segment.ts'
 
 /** The result of an append. */
 export type AppendOutcome =
-  { readonly ok: true; readonly position: Position } | { readonly ok: false; readonly error: AllwriteError }
+  | { readonly ok: true; readonly position: Position }
+  | { readonly ok: false; readonly error: AllwriteError }
 
 /** A queued append. `done` is called exactly once. */
 export interface Request {

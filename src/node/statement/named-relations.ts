@@ -123,7 +123,8 @@ export interface NamedRelation {
 }
 
 const relationOf = ([oid, schema, name, readable, writable, also, arrayType, functions, sequences]: readonly (
-  string | null
+  | string
+  | null
 )[]): NamedRelation => ({
   oid: Number(oid),
   schema: schema ?? '',

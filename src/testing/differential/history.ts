@@ -26,7 +26,14 @@ export interface Statement {
  * - `backtrack`: in an explicit transaction, which the cluster commits and backtracks and the plain server rolls back.
  */
 export type Form =
-  'autocommit' | 'extended' | 'transaction' | 'string' | 'do' | 'procedure' | 'concurrent' | 'backtrack'
+  | 'autocommit'
+  | 'extended'
+  | 'transaction'
+  | 'string'
+  | 'do'
+  | 'procedure'
+  | 'concurrent'
+  | 'backtrack'
 
 /** A node port by its node's number, or the cluster endpoint. */
 export type Port = number | 'endpoint'

@@ -19,7 +19,8 @@ import type { ScramKeys, ScramVerifier } from './scram.ts'
 const clientIterationsMax = 1_000_000
 
 export type ScramCredentials =
-  { readonly kind: 'password'; readonly password: string } | ({ readonly kind: 'keys' } & ScramKeys)
+  | { readonly kind: 'password'; readonly password: string }
+  | ({ readonly kind: 'keys' } & ScramKeys)
 
 export interface ScramClientState {
   readonly nonce: string

@@ -71,7 +71,8 @@ export interface ScramServerState {
 }
 
 export type ScramResult =
-  { readonly ok: true; readonly serverFinal: Buffer; readonly keys: ScramKeys } | { readonly ok: false }
+  | { readonly ok: true; readonly serverFinal: Buffer; readonly keys: ScramKeys }
+  | { readonly ok: false }
 
 export const hmac = (key: Buffer, data: string | Buffer): Buffer => createHmac('sha256', key).update(data).digest()
 export const sha256 = (data: Buffer): Buffer => createHash('sha256').update(data).digest()

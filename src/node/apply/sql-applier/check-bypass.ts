@@ -31,7 +31,15 @@ import type pg from 'pg'
  *   other side of the change to cluster version 4, as in an archive or while the version rises (ADR 87).
  */
 export type WaivedChecks =
-  'checks' | 'generated' | 'partition' | 'identity' | 'searches' | 'conflicts' | 'keys' | 'statements' | 'exact-text'
+  | 'checks'
+  | 'generated'
+  | 'partition'
+  | 'identity'
+  | 'searches'
+  | 'conflicts'
+  | 'keys'
+  | 'statements'
+  | 'exact-text'
 
 export interface CheckBypass {
   /** Waives the checks for this table's rows from now on. @param table the quoted table name */

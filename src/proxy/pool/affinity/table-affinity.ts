@@ -105,7 +105,8 @@ interface Writes {
 
 /** What one thread of a proxy tells the others, so that all choose the same nodes. */
 export type AffinityNews =
-  { readonly database: string; readonly held: readonly string[] } | { readonly writes: readonly Writes[] }
+  | { readonly database: string; readonly held: readonly string[] }
+  | { readonly writes: readonly Writes[] }
 
 export class TableAffinity {
   readonly #share: ((news: AffinityNews) => void) | undefined
