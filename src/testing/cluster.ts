@@ -200,7 +200,8 @@ const launch = async ({
   const child = spawn(first, [...rest, ...command, '--data', dir, '--json', ...args], {
     detached,
     stdio: ['ignore', 'pipe', 'pipe'],
-    env: { ...process.env, ...env },
+    // A test cluster connects to no other host. Loading extra certificates can take 0.2 s in each of its processes.
+    env: { ...process.env, NODE_EXTRA_CA_CERTS: undefined, ...env },
   })
   const lines: string[] = []
   const keep = (line: string): void => {

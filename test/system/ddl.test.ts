@@ -7,7 +7,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { serverHung } from '#testing/agent-errors.ts'
 import { outcomeOf } from '#testing/errors.ts'
 import { assertAllEqual } from '#testing/equality.ts'
-import { slowTest } from '#testing/slow-test.ts'
+import { isQuickRun, slowTest } from '#testing/slow-test.ts'
 import { run } from '#testing/tools.ts'
 import { testSeconds, until } from '#testing/wait.ts'
 import { useFourNodes } from './four-nodes.ts'
@@ -403,7 +403,7 @@ test('serial and identity columns never repeat a value, whichever node inserts',
     'create table ticket (id serial primary key, node int)',
     'create table invoice (id bigint generated always as identity (increment by 5) primary key, node int)',
   ])
-  const each = 300
+  const each = isQuickRun ? 100 : 300
   await Promise.all(
     [1, 2, 3, 4].map(async (number) => {
       for (let turn = 0; turn < each; turn++) {

@@ -3,7 +3,7 @@
  * latency. test/full has the variants under load.
  */
 import assert from 'node:assert/strict'
-import { rmSync } from 'node:fs'
+import { existsSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import type pg from 'pg'
@@ -59,6 +59,17 @@ test(
       outcome = await bench.withClient(2, commitAndTerminate)
     }
     assert.deepEqual([outcome, await idsIn('decided')], ['commit', '{1}'])
+  },
+)
+
+test(
+  'the nodes of a new cluster get the schema allwrite from the template, and do not install it again',
+  { skip },
+  async () => {
+    const path = await bench.everywhere(`select pg_relation_filepath('allwrite.installed')`)
+    assert(existsSync(join(bench.cluster().dir, 'template', path)))
+    // Each installation writes a new row.
+    assert.equal(await bench.everywhere('select ctid from allwrite.installed'), '(0,1)')
   },
 )
 

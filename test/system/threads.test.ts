@@ -12,6 +12,7 @@ import { waitForAllServing } from '#testing/convergence.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { fieldsOf } from '#testing/errors.ts'
 import { startProxy } from '#testing/proxy.ts'
+import { slowTest } from '#testing/slow-test.ts'
 import { until } from '#testing/wait.ts'
 
 const skip = needsCluster
@@ -113,7 +114,7 @@ test('during PAUSE, a client can log in to any thread if one like it has logged 
   for (const client of clients) assert.equal(await valueOf(client, 'SHOW application_name'), 'known')
 })
 
-test(
+slowTest(
   'the free connections of other threads and endpoints do not use up a role’s CONNECTION LIMIT',
   { skip },
   async (t) => {
@@ -134,23 +135,27 @@ test(
   },
 )
 
-test('a role at its CONNECTION LIMIT waits for the write node, and diverts no other client', { skip }, async (t) => {
-  const [admin] = await connect(t, cluster.url, 1)
-  await admin.query(`CREATE ROLE busy LOGIN PASSWORD 'word' CONNECTION LIMIT 1; GRANT ALL ON counter TO busy`)
-  const url = Object.assign(new URL(cluster.url), { username: 'busy', password: 'word' }).href
-  const [[holder], [waiter]] = [await connect(t, url, 1), await connect(t, url, 1)]
-  await holder.query('BEGIN; UPDATE counter SET n = -1')
-  const waiting = valueOf(waiter, 'SELECT n FROM counter FOR UPDATE')
-  for (let round = 0; round < 3; round++) {
-    await delay(100)
-    for (const client of await connect(t, `${cluster.url}?application_name=new${round}`))
-      assert.equal((await client.query('SELECT FROM counter FOR UPDATE SKIP LOCKED')).rowCount, 0)
-  }
-  await holder.query('COMMIT')
-  assert.equal(await waiting, -1)
-})
+slowTest(
+  'a role at its CONNECTION LIMIT waits for the write node, and diverts no other client',
+  { skip },
+  async (t) => {
+    const [admin] = await connect(t, cluster.url, 1)
+    await admin.query(`CREATE ROLE busy LOGIN PASSWORD 'word' CONNECTION LIMIT 1; GRANT ALL ON counter TO busy`)
+    const url = Object.assign(new URL(cluster.url), { username: 'busy', password: 'word' }).href
+    const [[holder], [waiter]] = [await connect(t, url, 1), await connect(t, url, 1)]
+    await holder.query('BEGIN; UPDATE counter SET n = -1')
+    const waiting = valueOf(waiter, 'SELECT n FROM counter FOR UPDATE')
+    for (let round = 0; round < 3; round++) {
+      await delay(100)
+      for (const client of await connect(t, `${cluster.url}?application_name=new${round}`))
+        assert.equal((await client.query('SELECT FROM counter FOR UPDATE SKIP LOCKED')).rowCount, 0)
+    }
+    await holder.query('COMMIT')
+    assert.equal(await waiting, -1)
+  },
+)
 
-test('busy clients share a CONNECTION LIMIT that is lower than the number of threads', { skip }, async (t) => {
+slowTest('busy clients share a CONNECTION LIMIT that is lower than the number of threads', { skip }, async (t) => {
   const [admin] = await connect(t, cluster.url, 1)
   await admin.query(`CREATE ROLE crowded LOGIN PASSWORD 'word' CONNECTION LIMIT 1`)
   const url = Object.assign(new URL(cluster.url), { username: 'crowded', password: 'word' }).href
@@ -162,7 +167,7 @@ test('busy clients share a CONNECTION LIMIT that is lower than the number of thr
   await assert.doesNotReject(Promise.all(clients.map(work)))
 })
 
-test('a pool with fewer connections than threads keeps its limit, and serves every client', { skip }, async (t) => {
+slowTest('a pool with fewer connections than threads keeps its limit, and serves every client', { skip }, async (t) => {
   await using proxy = await startProxy(cluster, 'pinned', [...args, '--pool', 'nodeConnectionsMax=1'])
   const clients = await connect(t, proxy.url, 2 * threads)
   const commits = clients.map(() => 0)

@@ -75,7 +75,7 @@ test('the comparison finds a repeated row and a missing constraint', async () =>
   await node.query('INSERT INTO t VALUES (1)')
   await assert.rejects(compareContents(plain, replicas), { signature: 'rows of t differ' })
   await plain.query('ALTER TABLE t ADD CHECK (id > 0)')
-  await assert.rejects(compareCatalogs(plain, replicas), { signature: 'the catalogs differ in constraints' })
+  await assert.rejects(compareCatalogs(plain, replicas, 0), { signature: 'the catalogs differ in constraints' })
 })
 
 test('the comparison finds a row that is missing from an index', async () => {

@@ -124,8 +124,12 @@ const catalogFailure = async (plain: pg.Client, replicas: readonly Replica[]): P
 }
 
 /** @throws Failure if the catalog of a replica differs from that of the plain server, once it has had time to repair its indexes */
-export const compareCatalogs = async (plain: pg.Client, replicas: readonly Replica[]): Promise<void> => {
-  const deadline = performance.now() + indexBuildMsMax
+export const compareCatalogs = async (
+  plain: pg.Client,
+  replicas: readonly Replica[],
+  msMax = indexBuildMsMax,
+): Promise<void> => {
+  const deadline = performance.now() + msMax
   for (;;) {
     const failure = await catalogFailure(plain, replicas)
     if (failure === undefined) return
