@@ -6,7 +6,7 @@
  */
 import { failureBlocksIn } from './report.mjs'
 
-/** node:test's own timeout, a wait that is declared to show only slowness (src/testing/wait.ts), and a busy port. */
+/** node:test's own timeout, a wait or time limit that is declared to show only slowness (src/testing/wait.ts), and a busy port. */
 const excuses = ["failureType: 'testTimeoutFailure'", "code: 'ERR_ONLY_SLOW'", "code: 'EADDRINUSE'"]
 
 /** Returns true if the TAP block has this field. The lines of a message are indented further. */

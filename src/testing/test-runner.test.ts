@@ -90,7 +90,7 @@ test('a file that passes on its second run is reported as flaky, and the closing
 /** Runs a failing test file, and returns whether the runner would repeat it. */
 async function isRetried(body: string): Promise<boolean> {
   const code = `import assert from 'node:assert'; import { before, describe, test } from 'node:test'
-    import { until } from '${new URL('wait.js', import.meta.url).href}'
+    import { assertInTime, until } from '${new URL('wait.js', import.meta.url).href}'
     import { waitForAllServing } from '${new URL('convergence.js', import.meta.url).href}'
     const slow = () => until('it starts', () => false, { msMax: 0, isOnlySlow: () => true })
     const lateNode = (state) => waitForAllServing({ status: () => ((performance.now = () => Infinity), [{ state }]) })
@@ -108,6 +108,7 @@ test('a retry excuses a timeout or a busy port', async () => {
     `test('a', slow); test('b', () => {})`,
     `describe('a', () => { before(slow); test('b', () => {}) })`,
     `test('a', () => lateNode('starting'))`,
+    `test('a', (t) => assertInTime(t, false, 'writers paused'))`,
     `test('a', { timeout: 1 }, () => new Promise((resolve) => setTimeout(resolve, 50)))`,
     `test('a', () => { throw Object.assign(new Error('listen'), { code: 'EADDRINUSE' }) })`,
   ])
@@ -119,6 +120,7 @@ test('a retry never excuses a wrong result, a wait for data or a divergence, eve
     `test('a', slow); test('b', () => assert.equal(1, 2))`,
     `test('a', () => until('the row is on n2', () => false, { msMax: 0 }))`,
     `test('a', () => lateNode('inconsistent'))`,
+    `test('a', (t) => (assertInTime(t, false, 'writers paused'), assert.fail('a row is lost')))`,
     `test('a', () => assert.fail("logged:\\ncode: 'EADDRINUSE'"))`,
     `test('a', slow); console.error('not ok - an agent logged an unexpected ERROR')`,
     `throw new Error('while loading')`,

@@ -3,6 +3,7 @@
  *
  * @module
  */
+import type { TestContext } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
 
 export interface UntilOptions {
@@ -49,6 +50,16 @@ export const until = async <T>(
     }
     await delay(everyMs)
   }
+}
+
+/**
+ * Checks a time limit, which a busy machine can exceed. A retry may excuse that, so the test fails only after it has run its
+ * other checks.
+ */
+export const assertInTime = (context: TestContext, isInTime: boolean, message: string): void => {
+  if (isInTime) return
+  const error = Object.assign(new Error(message), { code: slowCode })
+  context.after(() => Promise.reject(error))
 }
 
 /** Lets a load run for `ms`. Use it for a measurement period, never to guess when something is ready. */

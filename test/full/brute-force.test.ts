@@ -8,7 +8,7 @@ import { outcomeOf } from '#testing/errors.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { waitForAllServing } from '#testing/convergence.ts'
 import { signal } from '#testing/processes.ts'
-import { numberFromEnv, until } from '#testing/wait.ts'
+import { assertInTime, numberFromEnv, until } from '#testing/wait.ts'
 
 const skip = needsCluster
 const rounds = numberFromEnv('ALLWRITE_TEST_BRUTE_FORCE_ROUNDS', 40)
@@ -112,6 +112,6 @@ test('a remote commit quickly becomes visible on the node whose transaction bloc
   context.diagnostic(
     `visible after the remote acknowledgement: median ${at(0.5)} ms, p95 ${at(0.95)} ms, worst ${at(1)} ms`,
   )
-  assert(at(0.95) < 1000, `p95 ${at(0.95)} ms`)
+  assertInTime(context, at(0.95) < 1000, `p95 ${at(0.95)} ms`)
   await Promise.all([holder.end(), winner.end(), reader.end()])
 })

@@ -12,7 +12,7 @@ import { createFakeClock, needsFaketime } from '#testing/fake-clock.ts'
 import type { FakeClock } from '#testing/fake-clock.ts'
 import { waitForAllServing, assertNothingLost } from '#testing/convergence.ts'
 import { describeErrors, loadTable, longestGap, startLoad } from '#testing/load.ts'
-import { runFor, testSeconds, until } from '#testing/wait.ts'
+import { assertInTime, runFor, testSeconds, until } from '#testing/wait.ts'
 
 const skip = needsCluster === false ? needsFaketime : needsCluster
 const gapMsMax = 1_000
@@ -63,7 +63,7 @@ test(
     }
     const gap = longestGap(load, [1, 2, 3], struck, performance.now())
     context.diagnostic(`${load.acknowledged.length} rows, longest gap ${Math.round(gap)} ms; ${describeErrors(load)}`)
-    assert(gap <= gapMsMax, `writers paused for ${gap} ms`)
+    assertInTime(context, gap <= gapMsMax, `writers paused for ${gap} ms`)
     assert.equal(describeErrors(load), 'none')
     assert.deepEqual(
       cluster.changes.filter(({ at }) => at > struck),

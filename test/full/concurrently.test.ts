@@ -13,7 +13,7 @@ import { waitForAllServing } from '#testing/convergence.ts'
 import { loadTable, describeErrors, longestGap, startLoad } from '#testing/load.ts'
 import { changeSilently } from '#testing/private-server.ts'
 import { signal } from '#testing/processes.ts'
-import { runFor, until } from '#testing/wait.ts'
+import { assertInTime, runFor, until } from '#testing/wait.ts'
 
 /** The longest allowed pause of a writer during a build, ms. It allows for other load on the machine. */
 const gapMsMax = 3_000
@@ -133,7 +133,7 @@ test('CREATE, REINDEX and DROP INDEX CONCURRENTLY under write load cause no erro
     `${load.acknowledged.length} rows; longest gap ${Math.round(gap)} ms; errors: ${describeErrors(load)}`,
   )
   assert.equal(load.errors.size, 0, describeErrors(load))
-  assert(gap < gapMsMax, `a writer paused for ${gap} ms`)
+  assertInTime(context, gap < gapMsMax, `a writer paused for ${gap} ms`)
   await equalEverywhere()
 })
 

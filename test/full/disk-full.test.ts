@@ -14,7 +14,7 @@ import { waitForAllServing, assertNothingLost } from '#testing/convergence.ts'
 import { loadTable, longestGap, startLoad } from '#testing/load.ts'
 import { needsMount } from '#testing/small-disk.ts'
 import type { SmallDisk } from '#testing/small-disk.ts'
-import { runFor, until } from '#testing/wait.ts'
+import { assertInTime, runFor, until } from '#testing/wait.ts'
 
 const skip = needsCluster === false ? needsMount : needsCluster
 const mebibyte = 1024 * 1024
@@ -141,7 +141,7 @@ test(
         diskOf('n2').free()
       }
       const gap = longestGap(load, [1, 2], struck, performance.now())
-      assert(gap <= gapMsMax, `the others paused for ${gap} ms`)
+      assertInTime(context, gap <= gapMsMax, `the others paused for ${gap} ms`)
       await waitForAllServing(cluster)
     } finally {
       await load.stop()

@@ -18,7 +18,7 @@ import { freePorts } from '#testing/ports.ts'
 import { signal } from '#testing/processes.ts'
 import { startProxy } from '#testing/proxy.ts'
 import { libpqEnv, missing, run } from '#testing/tools.ts'
-import { until } from '#testing/wait.ts'
+import { assertInTime, until } from '#testing/wait.ts'
 
 const skip = needsCluster
 /** The maximum failover time of the pinned endpoint after its writer dies, ms. bench/pinned.mjs measures it. */
@@ -338,7 +338,7 @@ test('two proxies agree on the pinned writer, and on its successor when it is ki
   const next = await Promise.all([writeThrough(urls.proxy, 110), writeThrough(second.url, 210)])
   const ms = performance.now() - struck
   context.diagnostic(`served again after ${Math.round(ms)} ms`)
-  assert(ms < pinnedMsMax)
+  assertInTime(context, ms < pinnedMsMax, `the failover took ${ms} ms`)
   assert.equal(new Set(next).size, 1)
   assert.notEqual(next[0], writer)
   // The existing sessions failed over transparently to the same new writer.

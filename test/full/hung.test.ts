@@ -12,7 +12,7 @@ import { assertAllEqual } from '#testing/equality.ts'
 import { waitForAllServing } from '#testing/convergence.ts'
 import { loadTable, longestGap, startLoad } from '#testing/load.ts'
 import { withDescendants, signal } from '#testing/processes.ts'
-import { runFor, testSeconds, until } from '#testing/wait.ts'
+import { assertInTime, runFor, testSeconds, until } from '#testing/wait.ts'
 
 const skip = needsCluster
 /** The longest allowed pause on the surviving nodes, ms. They never wait for the hung node. */
@@ -104,7 +104,7 @@ test(
       }
       const gap = longestGap(load, [1, 2, 3], struck, performance.now())
       context.diagnostic(`survivors' longest gap ${Math.round(gap)} ms`)
-      assert(gap <= gapMsMax, `survivors paused for ${gap} ms`)
+      assertInTime(context, gap <= gapMsMax, `survivors paused for ${gap} ms`)
     } finally {
       await load.stop()
     }
@@ -182,7 +182,7 @@ test(
         const asked = waiting.query('select 1').catch((error: unknown) => error)
         const leftOutMs = await untilTold('n2', 'silent', struck)
         context.diagnostic(`left out after ${Math.round(leftOutMs)} ms`)
-        assert(leftOutMs <= leftOutMsMax, `left out after ${leftOutMs} ms`)
+        assertInTime(context, leftOutMs <= leftOutMsMax, `left out after ${leftOutMs} ms`)
         const refused = new Client({ connectionString: cluster.urlOf(2), connectionTimeoutMillis: 5_000 })
         await assert.rejects(refused.connect(), { code: '57P03' })
         for (let i = 0; i < 4; i++) {
@@ -201,7 +201,7 @@ test(
       }
       const gap = longestGap(load, [1, 2, 3], struck, performance.now())
       context.diagnostic(`survivors' longest gap ${Math.round(gap)} ms`)
-      assert(gap <= gapMsMax, `survivors paused for ${gap} ms`)
+      assertInTime(context, gap <= gapMsMax, `survivors paused for ${gap} ms`)
     } finally {
       await load.stop()
     }

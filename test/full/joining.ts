@@ -10,7 +10,7 @@ import { assertAllEqual } from '#testing/equality.ts'
 import { waitForAllServing, assertNothingLost } from '#testing/convergence.ts'
 import { describeErrors, loadTable, longestGap, startLoad } from '#testing/load.ts'
 import type { Load } from '#testing/load.ts'
-import { runFor, until } from '#testing/wait.ts'
+import { assertInTime, runFor, until } from '#testing/wait.ts'
 
 /**
  * The longest allowed pause on the surviving nodes, ms. On a two-core machine, the donor shares the CPUs with the copy.
@@ -105,7 +105,7 @@ export const underLoad = async (
   }
   context.diagnostic(`${load.acknowledged.length} rows acknowledged; errors: ${describeErrors(load)}`)
   await assertNothingLost(cluster, load)
-  assert(gap < gapMsMax, `the survivors paused for ${gap} ms`)
+  assertInTime(context, gap < gapMsMax, `the survivors paused for ${gap} ms`)
 }
 
 /** Simulates a reboot of the machine since the node last ran without fsync. */

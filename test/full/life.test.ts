@@ -25,7 +25,7 @@ import { fieldsOf } from '#testing/errors.ts'
 import { waitForAllServing, assertNothingLost } from '#testing/convergence.ts'
 import { describeErrors, loadTable, longestGap, startLoad } from '#testing/load.ts'
 import { startProxy } from '#testing/proxy.ts'
-import { runFor, until } from '#testing/wait.ts'
+import { assertInTime, runFor, until } from '#testing/wait.ts'
 
 const skip = needsCluster
 /** The longest allowed pause on the other nodes, ms. On a two-core machine, the donor shares the CPUs with the copy. */
@@ -73,7 +73,7 @@ test('a node added under load is built from a donor and remains a member', { ski
   await cluster.reload()
   assert.deepEqual(ids(), ['n1', 'n2', 'n3', 'n4'])
   await assertNothingLost(cluster, load)
-  assert(gap < gapMsMax, `the others paused for ${gap} ms`)
+  assertInTime(context, gap < gapMsMax, `the others paused for ${gap} ms`)
 
   const client = await cluster.connect(4)
   const lineage = await client.query<{ node: number }>('select node from allwrite.lineage order by xid_from')

@@ -5,7 +5,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import type pg from 'pg'
 import { fieldsOf, outcomeOf } from '#testing/errors.ts'
 import { assertAllEqual } from '#testing/equality.ts'
-import { testSeconds, until } from '#testing/wait.ts'
+import { assertInTime, testSeconds, until } from '#testing/wait.ts'
 import { useFourNodes } from '../system/four-nodes.ts'
 import { hotWriters } from './hot-writers.ts'
 
@@ -42,8 +42,8 @@ test('DDL on a table that all other nodes write continuously succeeds, and the w
       `${hot.updated} updates, longest pause of a writer ${hot.pauseMs} ms`,
   )
   assert.deepEqual(lost, [])
-  assert(slowest < 15_000, `a schema change took ${slowest} ms`)
-  assert(hot.pauseMs < 10_000, `a writer waited ${hot.pauseMs} ms`)
+  assertInTime(context, slowest < 15_000, `a schema change took ${slowest} ms`)
+  assertInTime(context, hot.pauseMs < 10_000, `a writer waited ${hot.pauseMs} ms`)
   assert.deepEqual(hot.refused, [])
   await equalEverywhere()
   const { rows } = await on(1).query<{ inserted: string; updated: string }>(

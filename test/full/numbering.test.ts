@@ -9,6 +9,7 @@ import { needsCluster, startCluster } from '#testing/cluster.ts'
 import type { Cluster } from '#testing/cluster.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { signal } from '#testing/processes.ts'
+import { assertInTime } from '#testing/wait.ts'
 
 const nodes = [1, 2, 3] as const
 
@@ -123,7 +124,7 @@ test('nodes that repeatedly respond late do not exhaust a sequence', { skip: nee
 test(
   'a node that dies loses its sequence range, and other nodes do not wait for it',
   { skip: needsCluster },
-  async () => {
+  async (context) => {
     await step(cluster.urlOf(3), (client) => client.query('create table left_over (id serial primary key)'))
     await step(cluster.urlOf(3), (client) => client.query('insert into left_over default values'))
     await assertAllEqual(cluster)
@@ -139,6 +140,6 @@ test(
     const ids = rows[0]?.ids ?? []
     const [first, second = 0] = ids
     assert.deepEqual(ids, [first, second, second + 1, second + 2])
-    assert.ok(waited < 2_000, `${waited} ms`)
+    assertInTime(context, waited < 2_000, `${waited} ms`)
   },
 )

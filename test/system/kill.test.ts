@@ -10,7 +10,7 @@ import { waitForAllServing, assertNothingLost } from '#testing/convergence.ts'
 import { describeErrors, loadTable, longestGap, startLoad } from '#testing/load.ts'
 import { processesOf, signal } from '#testing/processes.ts'
 import { slowTest } from '#testing/slow-test.ts'
-import { runFor, testSeconds, until } from '#testing/wait.ts'
+import { assertInTime, runFor, testSeconds, until } from '#testing/wait.ts'
 
 const skip = needsCluster
 /**
@@ -73,7 +73,7 @@ test(
   async (context) => {
     const { agentPid } = await statusOf('n3')
     const gap = await strikeUnderLoad(context, [1, 2, 4], () => signal(agentPid, 'SIGKILL'))
-    assert(gap < gapMsMax, `the survivors paused for ${gap} ms`)
+    assertInTime(context, gap < gapMsMax, `the survivors paused for ${gap} ms`)
   },
 )
 
@@ -84,7 +84,7 @@ slowTest(
     cluster.expectErrors(serverLost)
     const { postgresPid } = await statusOf('n2')
     const gap = await strikeUnderLoad(context, [1, 3, 4], () => signal(postgresPid, 'SIGKILL'))
-    assert(gap < gapMsMax, `the survivors paused for ${gap} ms`)
+    assertInTime(context, gap < gapMsMax, `the survivors paused for ${gap} ms`)
   },
 )
 
@@ -97,7 +97,7 @@ slowTest('allwrite kill keeps a node down until allwrite start', { skip }, async
     await runFor(2000)
     await cluster.command(['start', 'n4'])
   })
-  assert(gap < gapMsMax, `the survivors paused for ${gap} ms`)
+  assertInTime(context, gap < gapMsMax, `the survivors paused for ${gap} ms`)
 })
 
 slowTest(
