@@ -206,7 +206,8 @@ function readMajor(dataDir: string): number | undefined {
 function unfinishedName(target: string): string {
   const prefix = `${basename(target)}.new-`
   for (const name of readdirSync(dirname(target)).filter((found) => found.startsWith(prefix))) {
-    rmSync(join(dirname(target), name), { recursive: true, force: true })
+    // The initdb of that attempt may still be writing, until it misses its files.
+    rmSync(join(dirname(target), name), { recursive: true, force: true, maxRetries: 10 })
   }
   return `${target}.new-${randomBytes(4).toString('hex')}`
 }

@@ -131,7 +131,10 @@ async function startLocked(
   if (hasTemplate(cluster.file)) {
     if (!existsSync(pathsOf(dir).template))
       report({ event: 'progress', text: `PostgreSQL ${binaries.version}: initializing the database` })
-    await makeTemplate(cluster, binaries, programs.template)
+    await makeTemplate(cluster, binaries, programs.template).catch((thrown: unknown) => {
+      // Ctrl-C also reaches initdb.
+      throw signal?.aborted ? new AllwriteError('cancelled', 'the start was cancelled') : thrown
+    })
   }
   const runtime = openSocketDir(dir, left !== undefined)
   const sockets = socketsIn(runtime)
