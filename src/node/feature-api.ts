@@ -55,6 +55,7 @@ export type {
   SubscriptionRequest,
 } from './statement/contract.ts'
 export { catalogWritePlan, isJournaled, planOf, type Plan } from './statement/plan.ts'
+export { runsOnlyBuiltins } from './statement/read-only-proof.ts'
 export type { StatementRule } from './statement/rules.ts'
 export { invalidValue, lambdaTimeoutDefaults, parseTimeoutMs } from './statement/settings/allwrite-settings.ts'
 export { targetsOf } from './statement/targets.ts'

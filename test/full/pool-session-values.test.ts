@@ -4,7 +4,8 @@ import { after, before, test } from 'node:test'
 import { Client, type ClientConfig } from 'pg'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { waitForAllServing } from '#testing/convergence.ts'
-import { assertAllEqual } from '#testing/equality.ts'
+import { assertAllEqual, waitForQuiescence } from '#testing/equality.ts'
+import { fieldsOf } from '#testing/errors.ts'
 import { startProxy, type ProxyProcess } from '#testing/proxy.ts'
 
 const skip = needsCluster
@@ -118,6 +119,63 @@ test('after a replay, lastval() returns the ID that the client has received', { 
   await one.client.query('COMMIT')
   assert.equal(await one.value(both), `${id} ${id} ${id}`)
   assert.equal(await one.value('SELECT count(*) FROM parent WHERE id = $1', [id]), '1')
+})
+
+/**
+ * Runs a transaction that loses a conflict and is replayed between `early` and `late`.
+ * @returns the result of `check` after the COMMIT, or the SQLSTATE of the transaction's error
+ */
+async function replayed(schema: string, early: string[], late: string[], check: string): Promise<string> {
+  await using one = await connect(cluster.url)
+  await one.client.query(`DROP SCHEMA IF EXISTS r CASCADE; CREATE SCHEMA r; SET search_path = r, public; ${schema}`)
+  await one.client.query('BEGIN; UPDATE counter SET n = n')
+  await using rival = await connect(cluster.urlOf(3 - (await one.node())), {
+    options: '-c allwrite.consistency=cluster',
+  })
+  await one.client.query('ROLLBACK')
+  try {
+    for (const sql of ['BEGIN', ...early, 'UPDATE counter SET n = n + 1']) await one.client.query(sql)
+    await rival.client.query('UPDATE counter SET n = n + 1')
+    await waitForQuiescence(cluster)
+    for (const sql of [...late, 'COMMIT']) await one.client.query(sql)
+  } catch (error) {
+    return fieldsOf(error).code
+  }
+  return await one.value(check)
+}
+
+test('after a replay, currval() matches the rows of its own sequence, or the transaction fails', { skip }, async () => {
+  const shop = `CREATE TABLE orders (id serial, who text); CREATE TABLE items (id serial); CREATE TABLE paid (id int);
+    INSERT INTO orders (who) VALUES ('first'), ('second'); INSERT INTO items DEFAULT VALUES`
+  const order = [
+    `INSERT INTO orders (who) VALUES ('third')`,
+    'INSERT INTO items VALUES (DEFAULT), (DEFAULT) RETURNING id',
+  ]
+  const pay = `INSERT INTO paid VALUES (currval('orders_id_seq'))`
+  assert.equal(await replayed(shop, [...order, pay], [], 'SELECT who FROM paid JOIN orders USING (id)'), 'third')
+  const add = 'INSERT INTO t DEFAULT VALUES RETURNING a'
+  const two = 'CREATE TABLE t (a serial, b int GENERATED ALWAYS AS IDENTITY (START 50))'
+  assert.equal(await replayed(two, [add], [], `SELECT a = currval('t_a_seq') AND b = lastval() FROM t`), 'true')
+  const scaled = `CREATE SEQUENCE q; CREATE TABLE t (a int DEFAULT nextval('q') * 10); CREATE TABLE child (a int)`
+  assert.equal(await replayed(scaled, [add], [], 'TABLE t'), '10')
+  assert.equal(await replayed(scaled, [add, `INSERT INTO child VALUES (currval('q'))`], [], 'TABLE child'), '40001')
+})
+
+test('a replay keeps a returned now() only if no other statement can see a later one', { skip }, async () => {
+  const schema = `CREATE TABLE t (id serial, created timestamptz DEFAULT now(), updated timestamptz DEFAULT now());
+    CREATE TABLE plain (id int); CREATE TABLE log (at timestamptz DEFAULT now())`
+  const add = 'INSERT INTO t DEFAULT VALUES RETURNING *'
+  const check = `SELECT count(*) || ' ' || count(DISTINCT created) FROM t WHERE created = updated`
+  const harmless = ['INSERT INTO plain VALUES (1)', 'SELECT count(*) FROM plain']
+  assert.equal(await replayed(schema, [add, ...harmless, add], harmless, check), '2 1')
+  assert.equal(await replayed(schema, ['INSERT INTO t DEFAULT VALUES RETURNING id, created'], [], check), '40001')
+  for (const sql of ['DELETE FROM t WHERE updated < now()', 'INSERT INTO log DEFAULT VALUES']) {
+    assert.equal(await replayed(schema, [add, sql], [], check), '40001', sql)
+    assert.equal(await replayed(schema, [add], [sql], check), '40001', sql)
+    assert.equal(await replayed(schema, ['INSERT INTO t DEFAULT VALUES RETURNING id'], [sql], check), '1 1', sql)
+  }
+  // The guard ends with its transaction.
+  assert.equal(await replayed(schema, [add], ['COMMIT', 'BEGIN', 'SELECT now()'], check), '1 1')
 })
 
 const begin = 'BEGIN ISOLATION LEVEL REPEATABLE READ'

@@ -16,7 +16,7 @@ import type { SessionOptions } from './session-options.ts'
 import type { EndResult, TransactionEffects, TransactionState } from './transaction/state.ts'
 
 export interface SessionHandle {
-  readonly options: Pick<SessionOptions, 'nodeApi' | 'user' | 'log' | 'journalSecret' | 'classify'>
+  readonly options: Pick<SessionOptions, 'nodeApi' | 'user' | 'log' | 'journalSecret' | 'classify' | 'catalogFacts'>
   readonly backendPid: number
   readonly state: TransactionState
   readonly work: TransactionEffects

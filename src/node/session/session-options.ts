@@ -11,7 +11,7 @@ import type { ScramKeys } from '../../wire/pgwire/scram.ts'
 import type { Binding } from '../../core/preamble.ts'
 import type { ClientDescription, Condition, SessionNodeApi, TableReservation } from '../contract.ts'
 import type { SharedStatus } from './shared-status.ts'
-import type { ClassifiedQuery, SessionFacts } from '../statement/contract.ts'
+import type { CatalogFacts, ClassifiedQuery, SessionFacts } from '../statement/contract.ts'
 import type { FunctionOids } from './backend/functions.ts'
 
 /** Two logged-in connections; the client has had its first ReadyForQuery. Sockets are paused and have no listeners. */
@@ -96,8 +96,8 @@ export interface SessionOptions {
   readonly classify: (text: string, facts: SessionFacts) => ClassifiedQuery
   /** Returns the catalog version that `classify` uses. It increases with each change. */
   readonly catalogState: () => number
-  /** Returns true if the input of some type's values may run user code. */
-  readonly hasCodedTypes: () => boolean
+  /** Returns the facts that `classify` uses. */
+  readonly catalogFacts: () => CatalogFacts
   /** Changes when a reload changes the server's defaults. During the reload it is NaN, which equals no earlier value. */
   readonly settingsVersion?: () => number
   /** Returns true if all nodes can find a connection's row under a later key (transaction/connection-row.ts). */

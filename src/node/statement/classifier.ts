@@ -33,8 +33,8 @@ export interface StatementClassifier {
   setContext(catalogFacts: CatalogFacts): void
   /** The number of calls to `setContext` so far. */
   readonly state: number
-  /** The current value of {@link CatalogFacts.hasCodedTypes}. */
-  readonly hasCodedTypes: boolean
+  /** The current context. */
+  readonly catalogFacts: CatalogFacts
 }
 
 /** The facts of a new session. */
@@ -141,8 +141,8 @@ export function createStatementClassifier(options: ClassifierOptions): Statement
     get state() {
       return state
     },
-    get hasCodedTypes() {
-      return catalogFacts.hasCodedTypes
+    get catalogFacts() {
+      return catalogFacts
     },
   }
 }

@@ -177,6 +177,7 @@ const poolFunctions: ReadonlySet<string> = new Set([
   'find_settings',
   'sequence_values',
   'insert_columns',
+  'guard_clock',
 ])
 
 /** Returns true for the SQL with which the pool calls one of those functions. It reads only the session's own state. */

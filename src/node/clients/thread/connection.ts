@@ -90,7 +90,7 @@ const optionsOf = (
     binding: start.reader ? 'reader' : start.stay && 'pinned',
     classify: start.reader ? (text, facts) => restrictForReader(classify(text, facts)) : classify,
     catalogState: () => classifier.state,
-    hasCodedTypes: () => classifier.hasCodedTypes,
+    catalogFacts: () => classifier.catalogFacts,
     settingsVersion: view.settingsVersion,
     mayRenameRow: () => view.health.clusterVersion >= clusterVersions['0.4.0'],
     functions: database.functions,

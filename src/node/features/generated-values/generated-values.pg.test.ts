@@ -3,7 +3,8 @@ import { after, before, test } from 'node:test'
 import type pg from 'pg'
 import { loadParser } from '../../parser/parser.ts'
 import { startTestServer, type TestServer } from '../../server/testing/server.ts'
-import { withInsertDescribed } from './statement.ts'
+import { emptyCatalogFacts } from '../../statement/context.ts'
+import { withSqlDescribed } from './pool-calls.ts'
 
 let server: TestServer
 let client: pg.Client
@@ -22,20 +23,34 @@ before(async () => {
 })
 after(() => server[Symbol.asyncDispose]())
 
-const facts = { isUserFunctionName: (name: string) => name === 'next_number' }
-
-/** Creates table t, and returns the columns that the proof reports as generated. */
-async function generated(
-  definition: string,
-  insert: string | Buffer = 'INSERT INTO t DEFAULT VALUES',
-): Promise<string> {
-  await client.query(`DROP TABLE IF EXISTS t; CREATE TABLE t ${definition}`)
-  const { oid } = (await client.query(`SELECT 't'::regclass::oid`)).rows[0]
-  const call = `SELECT * FROM allwrite.insert_columns(${oid}, '${Buffer.from(insert).toString('hex')}')`
-  const { rows } = await client.query(withInsertDescribed(call, facts) ?? assert.fail('the call is recognized'))
-  const columns = rows.filter((row) => row.is_generated).toSorted((a, b) => a.number - b.number)
-  return columns.map((row) => row.name).join(' ')
+const facts = {
+  ...emptyCatalogFacts,
+  isPlainRelation: (_: unknown, name: string) => name !== 'a_view',
+  isPlainTarget: (_: unknown, name: string) => name !== 'triggered',
+  isNodeRelation: (_: unknown, name: string) => name === 's',
+  isPlainType: () => true,
+  isUserFunctionName: (name: string) => name === 'next_number',
+  isNonVolatileBuiltin: (name: string) => name !== 'nextval',
+  hasUserCasts: false,
+  hasUserOperators: false,
 }
+
+/** Calls one of the functions as the pool does, through the agent's rewrite. */
+function call(head: string, ...strings: (string | Buffer)[]) {
+  const hex = strings.map((sql) => Buffer.from(sql).toString('hex')).join(' ')
+  return client.query(withSqlDescribed(`SELECT * FROM allwrite.${head}'${hex}')`, facts) ?? assert.fail(head))
+}
+
+/** Creates table t, and returns the proof's rows. */
+async function columnsOf(definition: string, insert: string | Buffer = 'INSERT INTO t DEFAULT VALUES') {
+  await client.query(`DROP TABLE IF EXISTS child, t; CREATE TABLE t ${definition}`)
+  const { oid } = (await client.query(`SELECT 't'::regclass::oid`)).rows[0]
+  return (await call(`insert_columns(${oid}, `, insert)).rows.toSorted((a, b) => a.number - b.number)
+}
+
+/** Returns the names of the columns that may be restored. */
+const generated = async (...args: Parameters<typeof columnsOf>): Promise<string> =>
+  (await columnsOf(...args)).flatMap((row) => (row.is_restorable ? row.name : [])).join(' ')
 
 test('a default counts as generated if it uses only sequences, random numbers and the clock', async () => {
   for (const column of [
@@ -67,6 +82,8 @@ test('a default that may read data does not count as generated', async () => {
     `text DEFAULT query_to_xml('SELECT max(n) FROM source', false, false, '')`,
     `int DEFAULT currval('s')`,
     'oid DEFAULT lo_creat(-1)',
+    `int DEFAULT nextval('s'::text)`,
+    `int DEFAULT nextval('s') - nextval('s')`,
     'int GENERATED ALWAYS AS IDENTITY',
     'int GENERATED ALWAYS AS (1) STORED',
   ])
@@ -80,7 +97,7 @@ test('a column counts only if no row of the INSERT supplies a value for it', asy
     ['("ü", A) VALUES ($1, DEFAULT)', 'a b'],
     ['VALUES (DEFAULT, 1)', 'a "ü"'],
     ['VALUES (DEFAULT, DEFAULT), (1, DEFAULT)', 'b "ü"'],
-    [`(a) VALUES (nextval('s'))`, 'b "ü"'],
+    [`(a) VALUES (floor(random() * 9))`, 'b "ü"'],
     ['(a) VALUES ((SELECT max(n) + 1 FROM source))', 'b "ü"'],
     ['(b) SELECT max(n) + 1 FROM source', 'a "ü"'],
     ['(b) VALUES (1) UNION VALUES (2)', 'a "ü"'],
@@ -93,16 +110,63 @@ test('a column counts only if no row of the INSERT supplies a value for it', asy
   assert.equal(await generated(table, Buffer.from('INSERT INTO t ("ü") VALUES (1)', 'latin1')), '')
 })
 
-test('a sequence value does not count if other code of the INSERT may have read it', async () => {
-  const table = (column: string) => `(a serial, b timestamptz DEFAULT now(), c ${column})`
-  assert.equal(await generated(table(`text DEFAULT 'A-' || lastval()`)), 'b')
-  assert.equal(await generated(table('int DEFAULT next_number()')), 'b')
-  assert.equal(await generated(table('int DEFAULT next_number()'), 'INSERT INTO t (c) VALUES (1)'), 'a b')
-  assert.equal(await generated(table('int'), `INSERT INTO t (c) VALUES (currval('t_a_seq'))`), 'b')
-  assert.equal(await generated(table('int'), 'INSERT INTO t (c) SELECT next_number()'), 'b')
+test('a sequence value or timestamp does not count if other code of the INSERT may have read it', async () => {
+  const table = (column: string) => `(a serial, b timestamptz DEFAULT now(), c text ${column})`
+  assert.equal(await generated(table(`DEFAULT 'A-' || lastval()`)), 'b')
+  assert.equal(await generated(table('DEFAULT next_number()')), 'b')
+  assert.equal(await generated(table('DEFAULT next_number()'), 'INSERT INTO t (c) VALUES (DEFAULT), (1)'), 'b')
+  assert.equal(await generated(table('DEFAULT next_number()'), 'INSERT INTO t (c) VALUES (1)'), 'a b')
+  assert.equal(await generated(table(`DEFAULT current_setting('role')`)), 'a b')
+  for (const [source, expected] of [
+    [`VALUES (currval('t_a_seq'))`, 'b'],
+    ['SELECT last_value FROM s', 'b'],
+    [`VALUES (now() + '1 h')`, 'a'],
+    ['VALUES (CURRENT_DATE)', 'a'],
+    ['SELECT next_number()', ''],
+    ['TABLE a_view', ''],
+  ])
+    assert.equal(await generated(table(''), `INSERT INTO t (c) ${source}`), expected, source)
 })
 
-test('nothing counts for any other statement, or if a trigger or rule takes part', async () => {
+test('the proof names the sequence of each column, and the columns that read the clock', async () => {
+  const rows =
+    await columnsOf(`(a int2 DEFAULT nextval('s'), b int DEFAULT nextval('s') * 10, c int GENERATED ALWAYS AS IDENTITY,
+    d date DEFAULT CURRENT_DATE, e timestamp DEFAULT now(), f text DEFAULT CURRENT_USER, g int DEFAULT next_number())`)
+  const [s, identity] = (await client.query(`SELECT '{s,t_c_seq}'::regclass[]::oid[] AS oids`)).rows[0].oids
+  assert.deepEqual(
+    rows.slice(0, 3).map((row) => [row.sequence, row.is_nextval]),
+    [
+      [s, true],
+      [s, false],
+      [identity, true],
+    ],
+  )
+  assert.equal(rows.flatMap((row) => (row.reads_clock ? row.name : [])).join(''), 'deg')
+})
+
+test('the clock guard accepts only statements that provably do not read now()', async () => {
+  await columnsOf('(a int, b timestamptz DEFAULT now())')
+  const harmless = ['BEGIN; SAVEPOINT s', '', 'INSERT INTO source VALUES ($1)', 'UPDATE t SET a = 1', 'TABLE t']
+  await call('guard_clock(', ...harmless)
+  for (const sql of [
+    'DELETE FROM t WHERE b < now()',
+    'SELECT CURRENT_TIMESTAMP(3)',
+    `SELECT 'now'::timestamptz`,
+    'INSERT INTO t (a) VALUES (1)',
+    'UPDATE t SET b = DEFAULT',
+    'WITH one AS (INSERT INTO t DEFAULT VALUES) SELECT 1',
+    'INSERT INTO unknown DEFAULT VALUES',
+    'UPDATE triggered SET a = 1',
+    'SELECT next_number()',
+    'TABLE a_view',
+    'DO $$ BEGIN END $$',
+    'COPY t FROM STDIN',
+    'EXECUTE prepared',
+  ])
+    await assert.rejects(call('guard_clock(', ...harmless, sql), { code: '40001' }, sql)
+})
+
+test('nothing counts for any other statement, or if a trigger, rule or publication would see the UPDATE', async () => {
   for (const sql of [
     'INSERT INTO t DEFAULT VALUES ON CONFLICT (a) DO UPDATE SET a = 5 RETURNING a',
     'INSERT INTO t DEFAULT VALUES ON /* */ CONFLICT DO NOTHING RETURNING a',
@@ -116,6 +180,13 @@ test('nothing counts for any other statement, or if a trigger or rule takes part
   for (const addition of [
     'CREATE TRIGGER numbering BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION nothing()',
     'CREATE RULE noted AS ON UPDATE TO t DO ALSO INSERT INTO source VALUES (1)',
+    `CREATE TABLE child (a int REFERENCES t ON UPDATE CASCADE);
+     CREATE TRIGGER audit AFTER UPDATE ON child EXECUTE FUNCTION nothing()`,
+    `CREATE PUBLICATION outbox FOR TABLE t WITH (publish = 'insert')`,
   ])
-    assert.equal(await generated(`(a serial); ${addition}`), '', addition)
+    assert.equal(await generated(`(a serial PRIMARY KEY); ${addition}`), '', addition)
+  assert.equal(
+    await generated('(a serial PRIMARY KEY); CREATE TABLE child (a int REFERENCES t ON UPDATE CASCADE)'),
+    'a',
+  )
 })

@@ -1,20 +1,48 @@
 /**
- * Proves which values of an INSERT a column's default or identity has generated. A pool may restore only those after a
- * replay (proxy/pool/replay/restore-rows.ts, ADR 29).
+ * Proves which values of an INSERT a pool may restore after a replay (proxy/pool/replay/restore-rows.ts, ADR 29).
  *
- * The pool has no parser. It calls `allwrite.insert_columns(table, statement)` with the INSERT's SQL in hexadecimal. The
- * agent replaces that argument with what the parse tree shows (statement.ts), and the function adds what the catalog shows
- * (schema.sql).
+ * The pool has no parser. It passes SQL to two functions, and the agent replaces that SQL with what its parse tree shows
+ * (pool-calls.ts). The functions add what the catalog shows (schema.sql).
+ *
+ * - `allwrite.insert_columns()` reports the columns whose values a default or an identity has generated (insert.ts).
+ * - `allwrite.guard_clock()` protects a restored timestamp. The replay has a later `now()`, so the call fails if another
+ *   statement of the transaction may have read the clock (clock.ts). So does every further statement that may read it.
  *
  * @module
  */
-import { sqlFile, type Feature } from '../../feature-api.ts'
-import { mayAskForColumns, withInsertDescribed } from './statement.ts'
+import { sqlFile, withoutContext, type Feature, type SessionHandle, type SessionHooks } from '../../feature-api.ts'
+import { tablesWithDefaults } from './clock.ts'
+import { asciiJson, isGuardCall, mayBePoolCall, withSqlDescribed } from './pool-calls.ts'
+
+function clockGuardHooks(session: SessionHandle): SessionHooks {
+  let isGuarded = false
+  return {
+    delays: (statement) => statement !== undefined && (isGuarded || isGuardCall(statement.text)),
+    async beforeStatements(plans) {
+      const texts = plans.flatMap(({ statement }) => statement?.text ?? [])
+      if (!isGuarded) {
+        isGuarded = texts.some(isGuardCall)
+        return undefined
+      }
+      const tables = tablesWithDefaults(texts, session.options.catalogFacts())
+      if (tables?.length === 0) return undefined
+      // The server raises the error, so that the transaction fails there too.
+      const answer = await session.call('guard_clock', [asciiJson(tables ?? null)])
+      if (answer.errorFrame === undefined) return undefined
+      session.out.push(withoutContext(answer.errorFrame))
+      return answer
+    },
+    onRequestEnd(open) {
+      isGuarded &&= open
+    },
+  }
+}
 
 export const generatedValues: Feature = {
   sql: sqlFile('features/generated-values/schema.sql'),
   statements: {
-    mayRewrite: mayAskForColumns,
-    rewrite: (piece, _sql, catalogFacts) => withInsertDescribed(piece.source, catalogFacts),
+    mayRewrite: mayBePoolCall,
+    rewrite: (piece, _sql, catalogFacts) => withSqlDescribed(piece.source, catalogFacts),
   },
+  inThread: () => ({ session: clockGuardHooks }),
 }

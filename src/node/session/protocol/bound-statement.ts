@@ -17,7 +17,7 @@ export function withParameterTypes(statement: ClassifiedStatement, types: Buffer
 
 /** Returns true if reading the statement's parameters may run user code. The cached catalog omits temporary types. */
 export const hasCodedParameters = (core: ClassifyingSession, statement: ClassifiedStatement | undefined): boolean =>
-  statement?.declaresUserTypes === true && (core.temporaryObjects || core.options.hasCodedTypes())
+  statement?.declaresUserTypes === true && (core.temporaryObjects || core.options.catalogFacts().hasCodedTypes)
 
 /** Returns the statement as its portal must be executed. Undefined stands for opaque code. */
 export function statementOfPortal(

@@ -13,7 +13,7 @@ const statementBytesMax = 256 * 1024 * 1024
 
 /** The session's state on which a classification depends. Implemented in core.ts. */
 export interface ClassifyingSession {
-  readonly options: Pick<SessionOptions, 'classify' | 'catalogState' | 'hasCodedTypes'>
+  readonly options: Pick<SessionOptions, 'classify' | 'catalogState' | 'catalogFacts'>
   readonly encoding: TextEncoding
   readonly unsafeEncoding: boolean
   readonly standardStrings: boolean

@@ -209,7 +209,7 @@ export async function fakeSession(
     {
       classify: (text, facts) => ({ statements: classifier.classify(text, facts).statements.map(harmlessToRepeat) }),
       catalogState: () => classifier.state,
-      hasCodedTypes: () => classifier.hasCodedTypes,
+      catalogFacts: () => classifier.catalogFacts,
       functions,
       journalSecret: '',
       hasDeferrable: () => false,

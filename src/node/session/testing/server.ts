@@ -83,7 +83,7 @@ export async function sessionServer(): Promise<SessionServer> {
     ...common,
     classify: (text, facts) => classifier.classify(text, facts),
     catalogState: () => classifier.state,
-    hasCodedTypes: () => classifier.hasCodedTypes,
+    catalogFacts: () => classifier.catalogFacts,
   })
   const options = judgedBy(real)
   const strict = judgedBy(blind)

@@ -35,8 +35,8 @@ import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts
 import { endsRequest, frontend, isCopy } from '../session/forward.ts'
 import { ReplayComparison, summaryOf, type NoReplayReason, type RecordedRequest } from './recording.ts'
 import { locksLost, lose, openFailed } from './lost-transaction.ts'
-import { originalIntegers, restoreRows } from './restore-rows.ts'
-import { restoreSequenceValues, sequenceChanges } from '../session/restore-state.ts'
+import { Restorer } from './restorer.ts'
+import { restoreSequenceValues } from '../session/restore-state.ts'
 import { ConnectionLost, sessionChangeParameter, type ServerConnection } from '../connections/server-connection.ts'
 import { SessionEnd } from '../session/context.ts'
 import type { PooledSession } from '../session/session.ts'
@@ -358,50 +358,29 @@ async function replayTransaction(session: PooledSession): Promise<boolean> {
   session.statementsKnown ??= { statements: new Map(state.statements), unnamed: state.unnamed }
   if (session.statementsBefore) state.statements = new Map(session.statementsBefore)
   state.unnamed = session.unnamedBefore
+  const restorer = new Restorer(session)
+  const mismatch = (): Promise<false> => failMismatchedReplay(session).then(() => false)
   for (const unit of recording.units) {
-    const open = unit === current
-    const was = open ? undefined : unit.delivered.answer
-    // The request itself may replace the prepared statement that it runs.
-    const sql = was && unit.frames.filter(executes).length <= 1 ? summaryOf(unit, state).onlySql : undefined
-    session.comparison = open && unit.delivered.bytes === 0 ? undefined : new ReplayComparison(unit.delivered, open)
-    await sendAgain(session, unit, open)
+    if (unit === current) break
+    const was = unit.delivered.answer
+    const comparison = (session.comparison = new ReplayComparison(unit.delivered, false))
+    restorer.add(unit)
+    await sendAgain(session, unit, false)
     // The replay hit another conflict, which the next step handles.
     if (session.conflicts.ended !== undefined) return true
-    if (open) break
-    if (!session.comparison?.equal && !(await restored(session, sql, was))) {
-      await failMismatchedReplay(session)
-      return false
-    }
     session.comparison = undefined
+    if (!comparison.equal && !(await restorer.restore(was, comparison.answer))) return mismatch()
+  }
+  if (!(await restorer.finish())) return mismatch()
+  if (current && recording.units.includes(current)) {
+    session.comparison = current.delivered.bytes === 0 ? undefined : new ReplayComparison(current.delivered, true)
+    await sendAgain(session, current, true)
+    if (session.conflicts.ended !== undefined) return true
   }
   // The replay has restored all prepared statements. The saved list would miss those that the client prepares from now
   // on.
   if (session.comparison === undefined) session.statementsKnown = undefined
   return true
-}
-
-/**
- * Returns true if the request inserted rows and they now have the values that the client saw.
- * @param sql the request's only SQL string, with one character for each byte
- * @throws ConnectionLost
- */
-async function restored(session: PooledSession, sql: string | undefined, was: Buffer | undefined): Promise<boolean> {
-  const { server, comparison, state, status } = session
-  const now = comparison?.answer
-  session.comparison = undefined
-  if (sql === undefined || was === undefined || now === undefined || server === undefined) return false
-  if (status !== Status.open || !(await restoreRows(server, Buffer.from(sql, 'latin1'), was, now))) return false
-  const originals = originalIntegers(was, now)
-  if (originals.size === 0 || !state.sequences.unreported) return true
-  // currval() and lastval() must return the IDs that the rows have now.
-  const [report] = (await server.runInternal(state.sequences.query)).rows[0] ?? []
-  if (!report) return false
-  state.sequences.recordRestored(report, originals)
-  server.sequencesUsed = true
-  const answers = await Promise.all(sequenceChanges(server, state.sequences).map((sql) => server.runInternal(sql)))
-  // A rollback would undo the setting.
-  server.sequenceValues = undefined
-  return answers.every(({ error }) => !error)
 }
 
 /** Fails the transaction because its replay produced different results. */

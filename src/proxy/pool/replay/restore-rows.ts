@@ -12,6 +12,7 @@ import { quoteLiteral, quoteString } from '../../../core/quote.ts'
 import { backendType } from '../../../wire/pgwire/frames.ts'
 import { comparableDescription, forEachColumn, framesOf, valuesOf } from '../connections/responses.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
+import type { RestoredSequences } from '../session/sequence-values.ts'
 
 interface Column {
   readonly table: number
@@ -43,58 +44,98 @@ const type = {
 /** The column types whose values are used to identify a row. */
 const telling: ReadonlySet<number> = new Set(Object.values(type))
 
-/** A column that an UPDATE can set. */
+/** What the agent has proved about a column of the table. */
 interface TableColumn {
   /** The quoted name. */
   readonly name: string
-  /** True if the agent has proved that its default or identity generated the INSERT's values. */
-  readonly isGenerated: boolean
+  /** True if its default or identity has generated the INSERT's values, and nothing else depends on them. */
+  readonly isRestorable: boolean
+  /** The OID of the sequence from which its default has allocated values. */
+  readonly sequence: string | undefined
+  /** True if the column has the sequence's values unchanged. */
+  readonly isNextval: boolean
+  readonly readsClock: boolean
+}
+
+export interface Restored {
+  readonly sequences: RestoredSequences
+  /** True if a restored value came from the clock. */
+  readonly hasClock: boolean
 }
 
 /**
- * @param sql the only statement of the request, in the client's encoding
+ * @param hexSql the only statement of the request, in hexadecimal
  * @param was the response that the client received, without table OIDs
  * @param now the replayed response
- * @returns true if the rows now have their original values. Otherwise the transaction is unusable.
+ * @returns undefined unless the rows now have their original values. The transaction is then unusable.
  * @throws ConnectionLost
  */
-export async function restoreRows(server: ServerConnection, sql: Buffer, was: Buffer, now: Buffer): Promise<boolean> {
-  const found = compare(was, now)
-  const [first] = found?.columns ?? []
-  if (found === undefined || first === undefined) return false
+export async function restoreRows(
+  server: ServerConnection,
+  hexSql: string,
+  was: Buffer,
+  now: Buffer,
+): Promise<Restored | undefined> {
+  const { columns = [], pairs = [] } = compare(was, now) ?? {}
+  if (columns[0] === undefined) return undefined
   // An agent of release 0.4.0 lacks this function, so nothing is restored there.
-  const proof = `SELECT * FROM allwrite.insert_columns(${first.table}, '${sql.toString('hex')}')`
-  const { error, rows } = await server.runInternal(proof)
-  const [table] = rows[0] ?? []
-  if (error || typeof table !== 'string') return false
-  const tableColumns = new Map(
-    rows.map(([, number, name, isGenerated]) => [
-      Number(number),
-      { name: name ?? '', isGenerated: isGenerated === 't' },
-    ]),
+  const { error, rows } = await server.runInternal(
+    `SELECT * FROM allwrite.insert_columns(${columns[0].table}, '${hexSql}')`,
   )
-  for (const pair of found.pairs) {
-    const update = restoring(table, tableColumns, found.columns, pair)
-    if (update === undefined) return false
+  const [table] = rows[0] ?? []
+  if (error || typeof table !== 'string') return undefined
+  const tableColumns = new Map(rows.map((row) => [Number(row[1]), tableColumnOf(row)]))
+  const hasClock = columns.some(
+    ({ number }, index) => tableColumns.get(number)?.readsClock && pairs.some((pair) => differs(pair, index)),
+  )
+  // A column that the client has not received would keep the time of the replay.
+  const isReturned = (number: number): boolean => columns.some((column) => column.number === number)
+  if (hasClock && [...tableColumns].some(([number, { readsClock }]) => readsClock && !isReturned(number)))
+    return undefined
+  for (const pair of pairs) {
+    const update = restoring(table, tableColumns, columns, pair)
+    if (update === undefined) return undefined
     const answer = update === '' ? undefined : await server.runInternal(update)
-    if (answer && (answer.error || answer.rows.length !== 1)) return false
+    if (answer && (answer.error || answer.rows.length !== 1)) return undefined
   }
-  return true
+  return { sequences: restoredSequences(tableColumns, columns, pairs), hasClock }
 }
 
-/** Maps each integer that a replayed INSERT has returned to the different one that the client has received. */
-export function originalIntegers(was: Buffer, now: Buffer): Map<string, string> {
-  const originals = new Map<string, string>()
-  const { columns = [], pairs = [] } = compare(was, now) ?? {}
-  for (const pair of pairs) {
-    for (const [index, column] of columns.entries()) {
+const tableColumnOf = ([, , name, isRestorable, sequence, isNextval, readsClock]: readonly (
+  | string
+  | null
+)[]): TableColumn => ({
+  name: name ?? '',
+  isRestorable: isRestorable === 't',
+  sequence: sequence ?? undefined,
+  isNextval: isNextval === 't',
+  readsClock: readsClock === 't',
+})
+
+function differs({ was, now }: Pair, index: number): boolean {
+  const [before, after] = [was[index] ?? null, now[index] ?? null]
+  return before === null || after === null ? before !== after : !before.equals(after)
+}
+
+function restoredSequences(
+  tableColumns: ReadonlyMap<number, TableColumn>,
+  columns: readonly Column[],
+  pairs: readonly Pair[],
+): RestoredSequences {
+  const sequences = new Map<string, Map<string, string> | undefined>()
+  for (const { sequence } of tableColumns.values()) if (sequence !== undefined) sequences.set(sequence, new Map())
+  for (const [index, column] of columns.entries()) {
+    const { sequence, isNextval } = tableColumns.get(column.number) ?? {}
+    if (sequence === undefined) continue
+    for (const pair of pairs.filter((one) => differs(one, index))) {
       const [before, after] = [pair.was[index], pair.now[index]].map(
         (value) => value && /^'(-?\d+)'$/.exec(literalOf(value, column) ?? '')?.[1],
       )
-      if (before && after && before !== after) originals.set(after, before)
+      if (isNextval && before && after) sequences.get(sequence)?.set(after, before)
+      else sequences.set(sequence, undefined)
     }
   }
-  return originals
+  return sequences
 }
 
 /**
@@ -105,26 +146,25 @@ function restoring(
   table: string,
   tableColumns: ReadonlyMap<number, TableColumn>,
   columns: readonly Column[],
-  { was, now }: Pair,
+  pair: Pair,
 ): string | undefined {
   // RETURNING may list a column more than once.
   const changes = new Set<string>()
   const conditions: string[] = []
   let isIdentified = false
   for (const [index, column] of columns.entries()) {
-    const [before, after] = [was[index] ?? null, now[index] ?? null]
-    const differs = before === null || after === null ? before !== after : !before.equals(after)
+    const [before, after] = [pair.was[index] ?? null, pair.now[index] ?? null]
     const found = tableColumns.get(column.number)
-    if (differs) {
+    if (differs(pair, index)) {
       const value = before === null ? 'NULL' : literalOf(before, column)
-      if (found?.isGenerated !== true || value === undefined) return undefined
+      if (found?.isRestorable !== true || value === undefined) return undefined
       changes.add(`${found.name} = ${value}`)
     }
     const value = after !== null && telling.has(column.type) ? literalOf(after, column) : undefined
     if (found === undefined || value === undefined) continue
     conditions.push(`${found.name} OPERATOR(pg_catalog.=) ${value}`)
     // Without a new value, the conditions could match only an older row, if row security hides the inserted one.
-    isIdentified ||= differs
+    isIdentified ||= differs(pair, index)
   }
   if (changes.size === 0) return ''
   if (!isIdentified) return undefined

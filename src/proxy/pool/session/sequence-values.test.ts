@@ -29,12 +29,15 @@ test('if a transaction may have allocated values and ends without a report, no o
   equal(values.setting, '')
 })
 
-test('restored IDs replace the replayed ones, unless two sequences may have produced them', () => {
-  const values = new SequenceValues()
-  const originals = new Map([
-    ['7', '5'],
-    ['9', '6'],
-  ])
-  values.recordRestored('{"1": "7", "2": "9", "3": "9", "4": "40", "last": "9"}', originals)
-  equal(values.setting, '{"1":"5","4":"40","last":"6"}')
+test('a restored ID replaces only the value of the sequence that produced it, and an unknown value is forgotten', () => {
+  const after = (restored: Record<string, Record<string, string> | undefined>): string => {
+    const values = new SequenceValues()
+    const maps = Object.entries(restored).map(([oid, ids]) => [oid, ids && new Map(Object.entries(ids))] as const)
+    values.recordRestored('{"1": "7", "2": "9", "3": "9", "last": "9"}', new Map(maps))
+    return values.setting
+  }
+  equal(after({ 2: { 7: '5', 9: '6' } }), '{"1":"7","2":"6","3":"9","last":"6"}')
+  equal(after({ 1: { 7: '5' }, 2: {} }), '{"1":"5","2":"9","3":"9","last":"9"}')
+  equal(after({ 2: { 9: '6' }, 3: {} }), '{"1":"7","2":"6","3":"9"}')
+  equal(after({ 2: undefined }), '{"1":"7","3":"9"}')
 })

@@ -16,6 +16,12 @@ type Values = ReadonlyMap<string, string>
 /** The result of `allwrite.sequence_values()`. A null value could not be read. */
 type Report = Readonly<Record<string, string | null>>
 
+/**
+ * For each sequence that a replayed INSERT has used, by OID, maps its replayed values to those that have been restored. The map is
+ * undefined if they are unknown, because a default has transformed them.
+ */
+export type RestoredSequences = ReadonlyMap<string, ReadonlyMap<string, string> | undefined>
+
 const lastKey = 'last'
 const none: Values = new Map()
 /** The maximum number of values kept for a session. */
@@ -50,20 +56,18 @@ export class SequenceValues {
     if (report !== '') this.#merge(JSON.parse(report) as Report)
   }
 
-  /**
-   * Records a report from a replay that has given inserted rows their original IDs (replay/restore-rows.ts).
-   * @param originals maps each replayed ID to the one that the client has received
-   */
-  recordRestored(report: string, originals: ReadonlyMap<string, string>): void {
-    const entries = Object.entries(JSON.parse(report) as Report)
-    const restored = entries.map(([key, value]) => {
-      const original = originals.get(value ?? '')
-      if (original === undefined) return [key, value] as const
-      // If two sequences have this value, it is unknown which of them produced the ID.
-      const isAmbiguous = entries.some(([other, same]) => same === value && other !== key && other !== lastKey)
-      return [key, key !== lastKey && isAmbiguous ? null : original] as const
-    })
-    this.#merge(Object.fromEntries(restored))
+  /** Records a report that follows a replayed INSERT whose rows have got their original IDs (replay/restore-rows.ts). */
+  recordRestored(report: string, restored: RestoredSequences): void {
+    const replayed = JSON.parse(report) as Report
+    const values = { ...replayed }
+    for (const [sequence, originals] of restored) {
+      const value = replayed[sequence] ?? null
+      values[sequence] = value === null || originals === undefined ? null : (originals.get(value) ?? value)
+    }
+    // lastval() is the value of one of the INSERT's sequences. If several have that value, they must agree on its replacement.
+    const sources = [...restored.keys()].filter((sequence) => replayed[sequence] === replayed[lastKey])
+    const [last = null, ...others] = new Set(sources.map((sequence) => values[sequence]))
+    this.#merge({ ...values, [lastKey]: others.length === 0 ? last : null })
   }
 
   #merge(report: Report): void {
