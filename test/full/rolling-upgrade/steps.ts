@@ -27,12 +27,12 @@ const startMsMax = 240_000
 
 /** The objects that a release installs in a database, as `name: definition`. Overloads share their name. */
 const installedSql = `
-  select p.oid::regproc::text as name, p.oid::regprocedure || md5(p.prosrc) as definition, false as acts from pg_proc p
+  select concat(p.oid::regproc) as name, p.oid::regprocedure || md5(p.prosrc) as definition, false as acts from pg_proc p
     where (p.pronamespace = 'allwrite'::regnamespace or p.prosrc ~ 'allwrite')
       -- This overload remains for the functions that unlock, which assertRunsPreviousSql calls.
       and (p.proname, p.pronargs) <> ('lock_taken', 4)
   union all select evtname, concat_ws(' ', evtevent, evtfoid::regproc, evtenabled), true from pg_event_trigger
-  union all select tgname, tgfoid::regproc::text, true from pg_trigger where tgrelid = 'plain'::regclass
+  union all select tgname, concat(tgfoid::regproc), true from pg_trigger where tgrelid = 'plain'::regclass
     -- This trigger remains, and the workload shows that it does not affect the previous release (ADR 86).
     and tgname <> '!allwrite_write'
   order by 1, 2`

@@ -222,3 +222,12 @@ test(
     await assertSameCatalogs(bench.cluster())
   },
 )
+
+test('the types whose output functions are replaced can be cast to every string type', { skip }, async () => {
+  const values = { regproc: 'now', regoper: '||/', xml: '<a/>', tsquery: `'a'` }
+  for (const [type, text] of Object.entries(values))
+    for (const target of ['text', 'varchar', 'bpchar', 'name']) {
+      const sql = `select value::${target} from unnest(array[$$${text}$$::${type}]) value`
+      assert.deepEqual(await query(1, sql), [[text]], sql)
+    }
+})

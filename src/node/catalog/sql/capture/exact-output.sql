@@ -9,7 +9,8 @@
  * These types therefore get other output functions. If allwrite.exact_output is on, as in the agent's sessions (value-settings.ts), they print
  * the exact text. Otherwise they call the built-in. Arrays, domains and row types use the output function of their elements.
  *
- * A WAL sender has no active snapshot, and only a VOLATILE function in SQL takes one by itself.
+ * A WAL sender has no active snapshot, and only a VOLATILE function in SQL takes one by itself. Each body is a subquery, because
+ * the planner would otherwise try to inline it into a cast such as regproc::text, and fail because of its result type.
  */
 
 -- An output function must return a C string, but a function in SQL cannot return the pseudo-type cstring. This type has the same representation.
@@ -32,19 +33,19 @@ LANGUAGE sql STABLE PARALLEL SAFE RETURN coalesce(current_setting('allwrite.exac
 
 CREATE OR REPLACE FUNCTION allwrite.xml_out(value xml) RETURNS allwrite.printed
 LANGUAGE sql VOLATILE STRICT PARALLEL SAFE COST 1
-RETURN CASE WHEN allwrite.wants_exact_output() THEN allwrite.print(value::text) ELSE allwrite.print(value) END;
+RETURN (SELECT CASE WHEN allwrite.wants_exact_output() THEN allwrite.print(value::text) ELSE allwrite.print(value) END);
 
 -- An overloaded name is printed as an OID. Those of built-ins are the same on all nodes, and so are nearly all others (ddl/oids.sql).
 CREATE OR REPLACE FUNCTION allwrite.regprocout(value regproc) RETURNS allwrite.printed
 LANGUAGE sql VOLATILE STRICT PARALLEL SAFE COST 1
-RETURN CASE WHEN NOT allwrite.wants_exact_output() THEN allwrite.print(value)
-            WHEN value::oid = 0 OR to_regproc(allwrite.print(value)::text)::oid = value::oid THEN allwrite.print(value)
-            ELSE allwrite.print(value::oid::text) END;
+RETURN (SELECT CASE WHEN NOT allwrite.wants_exact_output() THEN allwrite.print(value)
+                    WHEN value::oid = 0 OR to_regproc(allwrite.print(value)::text)::oid = value::oid THEN allwrite.print(value)
+                    ELSE allwrite.print(value::oid::text) END);
 
 -- The name of an operator is nearly always overloaded, and to_regoper() does not accept all that regoperout() prints.
 CREATE OR REPLACE FUNCTION allwrite.regoperout(value regoper) RETURNS allwrite.printed
 LANGUAGE sql VOLATILE STRICT PARALLEL SAFE COST 1
-RETURN CASE WHEN allwrite.wants_exact_output() THEN allwrite.print(value::oid::text) ELSE allwrite.print(value) END;
+RETURN (SELECT CASE WHEN allwrite.wants_exact_output() THEN allwrite.print(value::oid::text) ELSE allwrite.print(value) END);
 
 -- Prints every operator in parentheses. The binary form lists an operator before its right operand, and that before its left one.
 CREATE OR REPLACE FUNCTION allwrite.parenthesize(query tsquery) RETURNS text
@@ -80,9 +81,9 @@ END $$;
 
 CREATE OR REPLACE FUNCTION allwrite.tsqueryout(value tsquery) RETURNS allwrite.printed
 LANGUAGE sql VOLATILE STRICT PARALLEL SAFE COST 1
-RETURN CASE WHEN NOT allwrite.wants_exact_output() OR numnode(value) < 5 THEN allwrite.print(value)
-            WHEN allwrite.print(value)::text::tsquery = value THEN allwrite.print(value)
-            ELSE allwrite.print(allwrite.parenthesize(value)) END;
+RETURN (SELECT CASE WHEN NOT allwrite.wants_exact_output() OR numnode(value) < 5 THEN allwrite.print(value)
+                    WHEN allwrite.print(value)::text::tsquery = value THEN allwrite.print(value)
+                    ELSE allwrite.print(allwrite.parenthesize(value)) END);
 
 -- Without casts of their own, tsquery would become text through the VOLATILE function above, which indexes and generated columns may not call.
 CREATE OR REPLACE FUNCTION allwrite.tsquery_text(value tsquery) RETURNS text
