@@ -121,11 +121,15 @@ test('after a replay, lastval() returns the ID that the client has received', { 
   assert.equal(await one.value('SELECT count(*) FROM parent WHERE id = $1', [id]), '1')
 })
 
+/** The step at which the transaction loses a conflict. */
+const conflict = 'conflict'
+type Step = string | { readonly text: string; readonly values: unknown[] }
+
 /**
  * Runs a transaction that loses a conflict and is replayed between `early` and `late`.
  * @returns the result of `check` after the COMMIT, or the SQLSTATE of the transaction's error
  */
-async function replayed(schema: string, early: string[], late: string[], check: string): Promise<string> {
+async function replayed(schema: string, early: Step[], late: Step[], check: string): Promise<string> {
   await using one = await connect(cluster.url)
   await one.client.query(`DROP SCHEMA IF EXISTS r CASCADE; CREATE SCHEMA r; SET search_path = r, public; ${schema}`)
   await one.client.query('BEGIN; UPDATE counter SET n = n')
@@ -133,11 +137,12 @@ async function replayed(schema: string, early: string[], late: string[], check: 
     options: '-c allwrite.consistency=cluster',
   })
   await one.client.query('ROLLBACK')
+  const update = 'UPDATE counter SET n = n + 1'
   try {
-    for (const sql of ['BEGIN', ...early, 'UPDATE counter SET n = n + 1']) await one.client.query(sql)
-    await rival.client.query('UPDATE counter SET n = n + 1')
-    await waitForQuiescence(cluster)
-    for (const sql of [...late, 'COMMIT']) await one.client.query(sql)
+    for (const step of ['BEGIN', ...early, update, conflict, ...late, 'COMMIT']) {
+      if (step !== conflict) await one.client.query(step)
+      else await rival.client.query(update).then(() => waitForQuiescence(cluster))
+    }
   } catch (error) {
     return fieldsOf(error).code
   }
@@ -169,13 +174,30 @@ test('a replay keeps a returned now() only if no other statement can see a later
   const harmless = ['INSERT INTO plain VALUES (1)', 'SELECT count(*) FROM plain']
   assert.equal(await replayed(schema, [add, ...harmless, add], harmless, check), '2 1')
   assert.equal(await replayed(schema, ['INSERT INTO t DEFAULT VALUES RETURNING id, created'], [], check), '40001')
-  for (const sql of ['DELETE FROM t WHERE updated < now()', 'INSERT INTO log DEFAULT VALUES']) {
-    assert.equal(await replayed(schema, [add, sql], [], check), '40001', sql)
-    assert.equal(await replayed(schema, [add], [sql], check), '40001', sql)
-    assert.equal(await replayed(schema, ['INSERT INTO t DEFAULT VALUES RETURNING id'], [sql], check), '1 1', sql)
+  for (const step of [
+    'DELETE FROM t WHERE updated < now()',
+    'SELECT FROM t WHERE updated <= now()',
+    'INSERT INTO log DEFAULT VALUES',
+    { text: 'UPDATE log SET at = $1', values: ['now'] },
+  ]) {
+    const name = JSON.stringify(step)
+    assert.equal(await replayed(schema, [add, step], [], check), '40001', name)
+    assert.equal(await replayed(schema, [add], [step], check), '40001', name)
+    assert.equal(await replayed(schema, ['INSERT INTO t DEFAULT VALUES RETURNING id'], [step], check), '1 1', name)
   }
   // The guard ends with its transaction.
-  assert.equal(await replayed(schema, [add], ['COMMIT', 'BEGIN', 'SELECT now()'], check), '1 1')
+  const reads = 'INSERT INTO log DEFAULT VALUES'
+  for (const late of [['COMMIT AND CHAIN', reads], ['COMMIT; BEGIN', reads], [`COMMIT; ${reads}`]])
+    assert.equal(await replayed(schema, [add], ['SELECT 1', ...late], check), '1 1', late.join())
+})
+
+test('a second replay restores the same values, and no replay reverses the order of IDs', { skip }, async () => {
+  const schema = 'CREATE TABLE t (id serial, name text, at timestamptz DEFAULT now())'
+  const [first, second] = [`INSERT INTO t (name) VALUES ('a')`, `INSERT INTO t (name) VALUES ('b')`]
+  const check = `SELECT string_agg(id || name, ' ' ORDER BY id) FROM t`
+  const both = [`${first} RETURNING *`, `${second} RETURNING *`]
+  assert.equal(await replayed(schema, both, ['SELECT 1', conflict, 'SELECT 2'], check), '1a 2b')
+  assert.equal(await replayed(schema, [first, `${second} RETURNING id`], [], check), '40001')
 })
 
 const begin = 'BEGIN ISOLATION LEVEL REPEATABLE READ'

@@ -2,7 +2,7 @@
  * The hooks through which features take part in a session (feature.ts).
  *
  * A hook with nothing to do returns undefined, never a promise, so that an ordinary statement pays one call per hook.
- * `withStatements`, `beforeCommit`, `editError`, `beforeRetry` and `onRequestEnd` run for every feature. For the other
+ * `onBind`, `withStatements`, `beforeCommit`, `editError`, `beforeRetry` and `onRequestEnd` run for every feature. For the other
  * hooks, the first feature that returns a result handles the event.
  *
  * @module
@@ -40,6 +40,8 @@ export interface SessionHooks {
    * been sent an error, and the statements do not run.
    */
   readonly beforeStatements?: (plans: readonly Plan[]) => Promise<RoundTripResult | 'cancelled' | undefined>
+  /** Receives each Bind message that takes no fast path, before its statement runs. */
+  readonly onBind?: (message: Buffer) => void
   /** Sends a call in the same write as the statements, ahead of them. */
   readonly withStatements?: (plans: readonly Plan[]) => Promise<unknown> | undefined
   /** Runs just before a statement of the simple protocol is sent. Returns a result if it may be a bulk load. */
@@ -70,6 +72,7 @@ export const groupSessionHooks = (features: readonly SessionHooks[]): HookLists<
   groupHooks(features, {
     delays: [],
     beforeStatements: [],
+    onBind: [],
     withStatements: [],
     planLoad: [],
     runCommand: [],

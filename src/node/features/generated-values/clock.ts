@@ -3,17 +3,18 @@
  *
  * @module
  */
+import { mayBeClockInput } from '../../../wire/pgwire/clock-input.ts'
 import { names, parse, runsOnlyBuiltins, some, targetsOf, text, tree } from '../../feature-api.ts'
 import type { CatalogFacts, Tree } from '../../feature-api.ts'
 
 /** `age()` with one argument subtracts from the current date. */
 const clockFunctions: ReadonlySet<unknown> = new Set(['now', 'transaction_timestamp', 'age'])
-/** The special inputs of date and time types. */
-const clockLiteral = /^\s*(?:now|today|tomorrow|yesterday)\b/i
 
 /** The statements that evaluate no expression. */
 const utilities: ReadonlySet<string> = new Set(
-  'TransactionStmt VariableSetStmt VariableShowStmt ConstraintsSetStmt LockStmt DiscardStmt DeallocateStmt'.split(' '),
+  'TransactionStmt NotifyStmt VariableSetStmt VariableShowStmt ConstraintsSetStmt LockStmt DiscardStmt DeallocateStmt'.split(
+    ' ',
+  ),
 )
 
 /** Returns false if no expression of the query reads the clock. The defaults and triggers of its targets do not count. */
@@ -24,7 +25,7 @@ export const mayReadClock = (query: Tree, facts: CatalogFacts): boolean =>
     (node) =>
       clockFunctions.has(names(node['funcname']).at(-1)) ||
       /DATE|TIME/.test(text(tree(node['SQLValueFunction'])['op']) ?? '') ||
-      clockLiteral.test(text(tree(tree(node['A_Const'])['sval'])['sval']) ?? ''),
+      mayBeClockInput(text(tree(tree(node['A_Const'])['sval'])['sval']) ?? ''),
   )
 
 const mayUseDefaults = (query: Tree): boolean =>

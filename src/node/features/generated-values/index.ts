@@ -10,30 +10,36 @@
  *
  * @module
  */
+import { mayBindClockInput } from '../../../wire/pgwire/clock-input.ts'
 import { sqlFile, withoutContext, type Feature, type SessionHandle, type SessionHooks } from '../../feature-api.ts'
 import { tablesWithDefaults } from './clock.ts'
 import { asciiJson, isGuardCall, mayBePoolCall, withSqlDescribed } from './pool-calls.ts'
 
 function clockGuardHooks(session: SessionHandle): SessionHooks {
-  let isGuarded = false
+  /** Identifies the transaction that has a restored timestamp. */
+  let guarded: SessionHandle['work'] | undefined
+  let hasBoundClock = false
+  const isGuarded = (): boolean => guarded === session.work && session.state === 'explicit'
   return {
-    delays: (statement) => statement !== undefined && (isGuarded || isGuardCall(statement.text)),
+    delays: (statement) => isGuarded() || (statement !== undefined && isGuardCall(statement.text)),
+    onBind(message) {
+      hasBoundClock ||= isGuarded() && mayBindClockInput(message)
+    },
     async beforeStatements(plans) {
       const texts = plans.flatMap(({ statement }) => statement?.text ?? [])
-      if (!isGuarded) {
-        isGuarded = texts.some(isGuardCall)
+      const isUnknown = hasBoundClock || texts.length < plans.length
+      hasBoundClock = false
+      if (!isGuarded()) {
+        if (texts.some(isGuardCall)) guarded = session.work
         return undefined
       }
-      const tables = tablesWithDefaults(texts, session.options.catalogFacts())
+      const tables = isUnknown ? undefined : tablesWithDefaults(texts, session.options.catalogFacts())
       if (tables?.length === 0) return undefined
       // The server raises the error, so that the transaction fails there too.
       const answer = await session.call('guard_clock', [asciiJson(tables ?? null)])
       if (answer.errorFrame === undefined) return undefined
       session.out.push(withoutContext(answer.errorFrame))
       return answer
-    },
-    onRequestEnd(open) {
-      isGuarded &&= open
     },
   }
 }

@@ -216,8 +216,9 @@ export class FastPath implements RoundTripListener {
       const { locksOnly, schemaTables, shownTag, notice } = statement
       if (state === 'idle' || locksOnly || schemaTables !== undefined || hasCodedParameters(this.#core, statement))
         return undefined
-      if (shownTag !== undefined || notice !== undefined || firstResult(hooks.delays, statement)) return undefined
+      if (shownTag !== undefined || notice !== undefined) return undefined
     } else if (statement?.kind !== 'readOnly' || !isStillReadOnly(this.#core, statement)) return undefined
+    if (state !== 'idle' && firstResult(hooks.delays, statement)) return undefined
     const plan = planOf(statement)
     return plan.kind === 'run' && !plan.changes && !plan.readOnlyEffect && !plan.followUp && !plan.needsBlock
       ? plan

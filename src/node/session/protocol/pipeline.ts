@@ -182,6 +182,7 @@ class BatchRequest extends Execution {
         const prepared = this.core.names.statement(statement)
         const declined = this.core.placement.declines([prepared])
         if (declined) return this.refuse(declined)
+        for (const hook of this.core.hooks.onBind) hook(bytes)
         this.#analyzes(prepared)
         this.core.names.bind(portal, statementOfPortal(this.core, prepared))
         const bindsCommit =

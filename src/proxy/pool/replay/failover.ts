@@ -363,8 +363,8 @@ async function replayTransaction(session: PooledSession): Promise<boolean> {
   for (const unit of recording.units) {
     if (unit === current) break
     const was = unit.delivered.answer
+    await restorer.add(unit)
     const comparison = (session.comparison = new ReplayComparison(unit.delivered, false))
-    restorer.add(unit)
     await sendAgain(session, unit, false)
     // The replay hit another conflict, which the next step handles.
     if (session.conflicts.ended !== undefined) return true

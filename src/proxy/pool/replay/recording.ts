@@ -68,6 +68,9 @@ class DeliveredResponse {
 
   /** Returns the digest of all data added so far. */
   digest(): string {
+    // A short response stays available, because a later replay may need it too.
+    const { answer } = this
+    if (answer && this.#run === undefined) return createHash('sha256').update(answer).digest('hex')
     return this.#digestKept().copy().digest('hex')
   }
 

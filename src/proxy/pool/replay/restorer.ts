@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { mayBindClockInput } from '../../../wire/pgwire/clock-input.ts'
 import { typeByte } from '../../../wire/pgwire/frames.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
@@ -13,6 +14,7 @@ import type { PooledSession } from '../session/session.ts'
 import { summaryOf, type RecordedRequest } from './recording.ts'
 import { restoreRows } from './restore-rows.ts'
 
+const bind = typeByte('B')
 const executing = new Set(['Q', 'E'].map(typeByte))
 
 /** Returns the SQL that a request runs, in hexadecimal. Returns undefined unless it is known to run at most one SQL string. */
@@ -26,15 +28,27 @@ export class Restorer {
   readonly #session: PooledSession
   /** The SQL of each replayed request, except for those whose timestamps have been restored. */
   readonly #statements: (string | undefined)[] = []
+  /** The sequences from which the replay has allocated values that it keeps. */
+  readonly #unrestored = new Set<string>()
   #hasRestoredClock = false
+  #hasBoundClock = false
 
   constructor(session: PooledSession) {
     this.#session = session
   }
 
-  /** Call it before a completed request is sent again, because the request may replace the prepared statement that it runs. */
-  add(request: RecordedRequest): void {
+  /**
+   * Call it before a completed request is sent again, because the request may replace the prepared statement that it runs.
+   * @throws ConnectionLost
+   */
+  async add(request: RecordedRequest): Promise<void> {
+    const { server, state } = this.#session
     this.#statements.push(hexSqlOf(request, this.#session))
+    this.#hasBoundClock ||= request.frames.some(({ type, bytes }) => type === bind && mayBindClockInput(bytes))
+    const mayBeRestored = request.hasRows && request.delivered.answer?.includes('INSERT 0 ') === true
+    if (!server || !mayBeRestored || !state.sequences.unreported) return
+    const [report] = (await server.runInternal(state.sequences.query)).rows[0] ?? []
+    for (const sequence of Object.keys(JSON.parse(report ?? '{}') as object)) this.#unrestored.add(sequence)
   }
 
   /**
@@ -47,6 +61,11 @@ export class Restorer {
     if (!sql || !was || !now || !server || status !== Status.open) return false
     const restored = await restoreRows(server, sql, was, now)
     if (restored === undefined) return false
+    for (const [sequence, originals] of restored.sequences) {
+      if (originals?.size === 0) this.#unrestored.add(sequence)
+      // The old IDs would be lower than the new ones of rows that were inserted before.
+      else if (this.#unrestored.has(sequence)) return false
+    }
     if (restored.hasClock) this.#statements.pop()
     this.#hasRestoredClock ||= restored.hasClock
     return restoreCurrentValues(server, state.sequences, restored.sequences)
@@ -60,7 +79,7 @@ export class Restorer {
   async finish(): Promise<boolean> {
     const { server } = this.#session
     if (!this.#hasRestoredClock) return true
-    if (server === undefined || this.#statements.includes(undefined)) return false
+    if (server === undefined || this.#hasBoundClock || this.#statements.includes(undefined)) return false
     const list = [...new Set(this.#statements)].join(' ')
     return (await server.runInternal(`SELECT * FROM allwrite.guard_clock('${list}')`)).error === undefined
   }
