@@ -1,5 +1,5 @@
 /**
- * Decides from parse trees whether statements may read the time at which their transaction began.
+ * Decides from parse trees whether statements may read the clock.
  *
  * @module
  */
@@ -7,8 +7,10 @@ import { mayBeClockInput } from '../../../wire/pgwire/clock-input.ts'
 import { names, parse, runsOnlyBuiltins, some, targetsOf, text, tree } from '../../feature-api.ts'
 import type { CatalogFacts, Tree } from '../../feature-api.ts'
 
-/** `age()` with one argument subtracts from the current date. */
-const clockFunctions: ReadonlySet<unknown> = new Set(['now', 'transaction_timestamp', 'age'])
+/** `age()` with one argument subtracts from the current date. schema.sql has the same list for defaults. */
+const clockFunctions: ReadonlySet<unknown> = new Set(
+  'now transaction_timestamp statement_timestamp clock_timestamp timeofday uuidv7 age'.split(' '),
+)
 
 /** The statements that evaluate no expression. */
 const utilities: ReadonlySet<string> = new Set(

@@ -131,7 +131,7 @@ test('a sequence value or timestamp does not count if other code of the INSERT m
 test('the proof names the sequence of each column, and the columns that read the clock', async () => {
   const rows =
     await columnsOf(`(a int2 DEFAULT nextval('s'), b int DEFAULT nextval('s') * 10, c int GENERATED ALWAYS AS IDENTITY,
-    d date DEFAULT CURRENT_DATE, e timestamp DEFAULT now(), f text DEFAULT CURRENT_USER, g int DEFAULT next_number())`)
+    d date DEFAULT CURRENT_DATE, e timestamp DEFAULT now(), f text DEFAULT CURRENT_USER, g int DEFAULT next_number(), h token)`)
   const [s, identity] = (await client.query(`SELECT '{s,t_c_seq}'::regclass[]::oid[] AS oids`)).rows[0].oids
   assert.deepEqual(
     rows.slice(0, 3).map((row) => [row.sequence, row.is_nextval]),
@@ -141,7 +141,7 @@ test('the proof names the sequence of each column, and the columns that read the
       [identity, true],
     ],
   )
-  assert.equal(rows.flatMap((row) => (row.reads_clock ? row.name : [])).join(''), 'deg')
+  assert.equal(rows.flatMap((row) => (row.reads_clock ? row.name : [])).join(''), 'degh')
 })
 
 test('the clock guard accepts only statements that provably do not read now()', async () => {

@@ -36,7 +36,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
          calls.is_opaque OR calls.names && '{currval,lastval}' OR calls.allocations > 0 AND NOT used.is_known,
          -- The first nine SQL value functions are CURRENT_DATE and its relatives.
          calls.is_opaque OR e.tree ~ '[{]SQLVALUEFUNCTION :op [0-8] '
-           OR calls.names && '{now,transaction_timestamp,statement_timestamp,clock_timestamp,timeofday,age}'
+           OR calls.names && '{now,transaction_timestamp,statement_timestamp,clock_timestamp,timeofday,uuidv7,age}'
     FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid LEFT JOIN pg_attrdef d ON (d.adrelid, d.adnum) = (a.attrelid, a.attnum),
          LATERAL (SELECT coalesce(d.adbin::text, t.typdefaultbin::text, '') AS tree) e,
          LATERAL (SELECT ARRAY(SELECT m[1] FROM regexp_matches(e.tree, '[{]([A-Z]+)', 'g') m) AS list) nodes,
