@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { chmodSync, mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { basename, join } from 'node:path'
 import { after, test } from 'node:test'
 import { withClient } from '#testing/client.ts'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
@@ -35,14 +35,18 @@ test('the schedule reports a failure, recovers from it, and deletes only expired
   rmSync(join(destination, 'other'))
   await query(cluster.url, 'create table note (id int primary key); insert into note values (1)')
   await untilBackups(cluster, 'there is a backup', ({ lastBackup, failures }) => !!lastBackup && failures.length === 0)
-  const manifests = (): string[] => readdirSync(join(destination, 'copies')).sort()
+  // The name of a second backup in the same second has a suffix, so the extension must not take part in the order.
+  const manifests = (): string[] =>
+    readdirSync(join(destination, 'copies'))
+      .map((name) => basename(name, '.json.age'))
+      .sort()
   const [first] = manifests()
   const manual = (await cluster.command(['backup', '--to', destination, '--key-file', keyFile])).trim()
   const manualMs = Date.now()
   await untilBackups(cluster, 'the manual backup is older than the retention period', ({ lastBackup }) => {
     return Date.parse(lastBackup?.time ?? '') > manualMs + 15_000
   })
-  assert.equal(manifests()[0], `${manual}.json.age`, `${first} has expired`)
+  assert.equal(manifests()[0], manual, `${first} has expired`)
   assert.match(await cluster.command(['status']), /running on m1\nlast base backup: 2.*\narchive lag: \d+ s/)
   assert.match(
     await metrics(),
