@@ -27,7 +27,8 @@
  * `--record` writes the durations of this run to scripts/test/durations.json, from which the shards are planned.
  *
  * Missing tools are installed if possible. In `full`, in a shard and with CI=true, a file that fails only because of a
- * timeout or a busy port is run once more, alone. With CI=true, a skip that is not in test/allowed-skips.json is a failure, because skips in CI go unnoticed.
+ * timeout or a busy port is run once more, alone. With CI=true, a skip that is not in test/allowed-skips.json is a
+ * failure, because skips in CI go unnoticed.
  */
 import { randomInt } from 'node:crypto'
 import { chmodSync, existsSync, mkdtempSync, rmSync } from 'node:fs'
