@@ -1,21 +1,20 @@
 /**
  * Restores the generated values of one replay (restore-rows.ts), and keeps the rest of the transaction consistent with them:
- * `currval()` and `lastval()` return the restored IDs, and no statement sees another `now()` than a restored one.
+ * `currval()` and `lastval()` return the restored IDs, and no statement sees a `now()` that differs from a restored one.
  *
  * @module
  */
 import { mayBindClockInput } from '../../../wire/pgwire/clock-input.ts'
-import { typeByte } from '../../../wire/pgwire/frames.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
+import { frontend } from '../session/forward.ts'
 import { sequenceChanges } from '../session/restore-state.ts'
 import type { RestoredSequences, SequenceValues } from '../session/sequence-values.ts'
 import type { PooledSession } from '../session/session.ts'
 import { summaryOf, type RecordedRequest } from './recording.ts'
 import { restoreRows } from './restore-rows.ts'
 
-const bind = typeByte('B')
-const executing = new Set(['Q', 'E'].map(typeByte))
+const executing = new Set([frontend.query, frontend.execute])
 
 /** Returns the SQL that a request runs, in hexadecimal. Returns undefined unless it is known to run at most one SQL string. */
 function hexSqlOf(request: RecordedRequest, { state }: PooledSession): string | undefined {
@@ -44,7 +43,7 @@ export class Restorer {
   async add(request: RecordedRequest): Promise<void> {
     const { server, state } = this.#session
     this.#statements.push(hexSqlOf(request, this.#session))
-    this.#hasBoundClock ||= request.frames.some(({ type, bytes }) => type === bind && mayBindClockInput(bytes))
+    this.#hasBoundClock ||= request.frames.some(({ type, bytes }) => type === frontend.bind && mayBindClockInput(bytes))
     const mayBeRestored = request.hasRows && request.delivered.answer?.includes('INSERT 0 ') === true
     if (!server || !mayBeRestored || !state.sequences.unreported) return
     const [report] = (await server.runInternal(state.sequences.query)).rows[0] ?? []
