@@ -39,6 +39,13 @@ test(
         await page.getByLabel(`Node ${node}`).getByText(state, { exact: true }).waitFor()
       }
 
+      await t.test('every node commits transfers', async () => {
+        for (const node of ['n1', 'n2']) {
+          const rate = page.getByLabel(`Node ${node}`).getByRole('definition').first()
+          await until(`${node} commits`, async () => Number(await rate.innerText()) > 3)
+        }
+      })
+
       await t.test(
         'each node is killed and started in turn, and no client sees an error or loses a transfer',
         async () => {
@@ -101,6 +108,16 @@ test(
         await sql("insert into accounts values (0, 7, '')")
         await figure('Acknowledged transfers').getByText('3 missing').waitFor()
         await figure('Audited total').getByText('$1,000,007').waitFor()
+      })
+
+      await t.test('the topology keeps its size while clients wait, so its buttons do not move', async () => {
+        const endpoints = page.getByRole('list', { name: 'Endpoints' })
+        await endpoints.getByText(/\d+ waiting/).waitFor({ state: 'hidden' })
+        const before = await endpoints.boundingBox()
+        for (const node of ['n1', 'n2']) await press('Kill', node, 'Stopped')
+        await endpoints.getByText(/\d+ waiting/).waitFor()
+        assert.equal((await endpoints.boundingBox())?.height, before?.height)
+        for (const node of ['n1', 'n2']) await press('Start', node, 'Serving')
       })
 
       await t.test('the statements page shows the workload', async () => {

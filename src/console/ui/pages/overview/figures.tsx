@@ -68,7 +68,7 @@ export function DemoPanel({ demo, cluster }: { readonly demo: DemoFigures; reado
             {demo.clients} clients are transferring money through the cluster endpoint, without retry logic.
           </strong>{' '}
           {down.length === 0
-            ? 'Kill a node, and watch these figures.'
+            ? 'Every node accepts writes. Kill one, and watch these figures.'
             : `Start ${down.join(' and ')} again, and watch the lag return to zero.`}
         </span>
       </p>
