@@ -71,7 +71,7 @@ test(
         (error: unknown) => fieldsOf(error).code,
       )
       if (code === undefined) continue
-      // docs/sql.md, Known PostgreSQL defect.
+      // docs/sql-reference.md, Known PostgreSQL defect.
       assert.equal(code, '57P01')
       failures++
       await bench.serving()

@@ -317,7 +317,7 @@ test('setval in a REPEATABLE READ transaction ignores the snapshot, whichever no
   }
   /**
    * Returns the next value, or undefined if the call was so slow that the node may have proceeded without the active
-   * range. That happens on a busy machine (docs/sql.md).
+   * range. That happens on a busy machine (docs/sql-reference.md).
    */
   const handedOver = async (client: pg.Client): Promise<number | undefined> => {
     const start = performance.now()

@@ -1,5 +1,5 @@
 /**
- * The known differences from PostgreSQL that third-party suites reveal, and why they remain. docs/sql.md documents them
+ * The known differences from PostgreSQL that third-party suites reveal, and why they remain. docs/sql-reference.md documents them
  * for users.
  *
  * @module

@@ -102,7 +102,7 @@ export const compareLookups = async (plain: pg.Client, replicas: readonly Replic
 /** The time that a node gets to finish CREATE INDEX CONCURRENTLY in the background, ms. */
 const indexBuildMsMax = 30_000
 
-/** An index whose function writes is valid only on the nodes that originated its rows (docs/sql.md). */
+/** An index whose function writes is valid only on the nodes that originated its rows (docs/sql-reference.md). */
 const writingIndex = 'logged_once('
 
 const catalogLines = async (client: pg.Client): Promise<string[]> =>

@@ -42,7 +42,7 @@ export const fixtures = {
       'log_once(i bigint) RETURNS void',
       `INSERT INTO h.audit SELECT 'once', i::text EXCEPT SELECT * FROM h.audit WHERE event = 'once'`,
     ),
-    // A node on which the index has become invalid stops calling it (docs/sql.md), so the first rows must produce every value.
+    // A node on which the index has become invalid stops calling it (docs/sql-reference.md), so the first rows must produce every value.
     plpgsql('logged_once(i bigint) RETURNS bigint IMMUTABLE', 'PERFORM h.log_once(i % 4); RETURN i'),
   ],
   audit_row: [
@@ -70,7 +70,7 @@ export const fixtures = {
       `INSERT INTO h.audit SELECT tg_tag, object_identity FROM pg_event_trigger_dropped_objects() WHERE schema_name = 'h' AND object_type <> 'trigger'`,
     ),
   ],
-  // In a cluster, setval() can fire an event trigger, a concurrent index build fires none, and that of REINDEX cannot write (docs/sql.md).
+  // In a cluster, setval() can fire an event trigger, a concurrent index build fires none, and that of REINDEX cannot write (docs/sql-reference.md).
   audit_command: [
     plpgsql(
       'audit_command() RETURNS event_trigger',

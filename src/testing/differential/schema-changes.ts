@@ -67,7 +67,7 @@ export const schemaChanges: Readonly<Record<string, Action>> = {
   'concurrent-index': {
     forms: ['autocommit'],
     fits: ({ isPartitioned }) => !isPartitioned,
-    // If the keys are not unique, only PostgreSQL leaves an invalid index (docs/sql.md). Both sides then run the same
+    // If the keys are not unique, only PostgreSQL leaves an invalid index (docs/sql-reference.md). Both sides then run the same
     // commands to remove it, because event triggers record them.
     make: ({ random, slot }) =>
       random.chance(0.5)
@@ -159,7 +159,7 @@ export const schemaChanges: Readonly<Record<string, Action>> = {
   },
   'reattach-partition': {
     weight: 3,
-    // An index whose function writes is invalid on some nodes (docs/sql.md). If the origin is one of them, ATTACH builds another.
+    // An index whose function writes is invalid on some nodes (docs/sql-reference.md). If the origin is one of them, ATTACH builds another.
     fits: ({ has }) => (has('range-partitions') || has('attached-partition')) && !has('writing-index'),
     make: () => [
       'ALTER TABLE t DETACH PARTITION t_0',
@@ -189,7 +189,7 @@ export const schemaChanges: Readonly<Record<string, Action>> = {
   comment: { make: () => [`COMMENT ON TABLE t IS 'references; drop'`] },
   maintenance: {
     forms: ['autocommit'],
-    // VACUUM cannot replicate the writes of an index's function (docs/sql.md).
+    // VACUUM cannot replicate the writes of an index's function (docs/sql-reference.md).
     fits: ({ has }) => !has('writing-index'),
     make: ({ random }) => [random.pick(['VACUUM FULL t', 'VACUUM ANALYZE t', 'REINDEX TABLE t'])],
   },

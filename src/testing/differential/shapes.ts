@@ -194,7 +194,7 @@ export const traits: Shapes = {
       settings: ['SET app.shift = 5'],
     }),
   },
-  // docs/sql.md and docs/backtrack.md list the limits of virtual columns.
+  // docs/sql-reference.md and docs/backtrack.md list the limits of virtual columns.
   'virtual-column': {
     fits: (table) => hasPrimaryKey(table) && !table.has('inheritance') && !table.has('backtrack'),
     make: () => column({ name: 'virtual', definition: 'bigint GENERATED ALWAYS AS (-id) VIRTUAL' }),

@@ -73,7 +73,7 @@ export const writes: Readonly<Record<string, Action>> = {
     make: (context) => [insert(context), insert(context)],
   },
   'insert-or-skip': {
-    // PostgreSQL cannot decode ON CONFLICT if an index's function writes (docs/sql.md).
+    // PostgreSQL cannot decode ON CONFLICT if an index's function writes (docs/sql-reference.md).
     fits: ({ has }) => !has('deferrable-key') && !has('writing-index'),
     make: (context) => [`${insert(context, context.mixed)} ON CONFLICT DO NOTHING`],
   },
