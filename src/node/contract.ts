@@ -43,6 +43,8 @@ export interface Conflict {
   readonly reason: 'certification' | 'brute_force' | 'too_old'
   /** Set if the transaction ran in a secondary region, and the winner is not known to have run there too. */
   readonly acrossRegions?: true
+  /** The server's reason, if a SERIALIZABLE transaction has lost because it could not be prepared (ADR 95). */
+  readonly whyUnprepared?: string
 }
 
 export type Outcome =
@@ -92,6 +94,14 @@ export interface Participant {
   answered?(): Promise<void>
 }
 
+/**
+ * A step towards the server's verdict on a SERIALIZABLE transaction (ADR 95).
+ * - `probe` calls `allwrite.has_current_reads()`.
+ * - `lock` and `lock_if_temporary` call `allwrite.exclude_readers()`.
+ * - `prepare` prepares the transaction or rolls it back. The node then ends it without the {@link Participant}.
+ */
+export type SerializableStep = 'probe' | 'lock' | 'lock_if_temporary' | 'prepare'
+
 export interface Submission {
   /** The nonce given to the capture call that returned this transaction's xid. */
   readonly nonce: string
@@ -106,8 +116,8 @@ export interface Submission {
   readonly isSchemaStable?: () => boolean | Promise<boolean>
   /** Set if the session would lose state when DDL aborts the transaction to get a table that it has only read. */
   readonly keepsState?: true | undefined
-  /** Calls `allwrite.has_current_reads()` in the transaction. Absent if its backend cannot run that before the outcome. */
-  readonly probeReads?: (() => Promise<boolean>) | undefined
+  /** Runs a step in the transaction, and returns whether it succeeded. Absent if the backend is paused inside its COMMIT. */
+  readonly runStep?: ((step: SerializableStep) => Promise<boolean>) | undefined
   readonly participant: Participant
   /** The login role. Absent for the node's own transactions. */
   readonly user?: string

@@ -217,7 +217,7 @@ for (const { release, hasBackups, hasMachines, hasIamRole } of releases)
           assert.deepEqual(await ask(first, 1, 'select count(*)::int from sale'), [[3]])
           for (const machine of [first, second])
             await until('the version rises by itself', async () =>
-              /cluster version 4$/m.test(await machine.command(['status'])),
+              /cluster version 5$/m.test(await machine.command(['status'])),
             )
 
           await using far = await startCluster({ nodes: 1, room: 1, joins: first, args: ['--region', 'eu'] })

@@ -116,7 +116,7 @@ test('a transaction can lock a row that another one of its node has changed sinc
 })
 
 test(
-  'SERIALIZABLE transactions on different rows do not fail, but one with an outdated read does',
+  'SERIALIZABLE transactions on different rows do not fail, nor does one with an outdated read',
   { skip },
   async () => {
     const clients = [await open(1), await open(1), await open(1), await open(1)]
@@ -136,11 +136,7 @@ test(
     await one!.query('begin isolation level serializable; select n from account where id = 1')
     await other!.query('begin isolation level serializable; update account set n = 9 where id = 1; commit')
     await one!.query('update account set n = 9 where id = 4000')
-    assert.equal(
-      await outcomeOf(one!.query('commit')),
-      '40001',
-      'it would have to precede the other in the commit order',
-    )
+    assert.equal((await one!.query('commit')).command, 'COMMIT')
   },
 )
 

@@ -18,12 +18,6 @@ const detached: KnownDifference = {
   shows: /CONCURRENTLY is ignored/,
 }
 
-const serializable: KnownDifference = {
-  reason:
-    'A SERIALIZABLE transaction fails if another has committed a change to what it has read, because the commit order must be a serial order (ADR 89).',
-  shows: /could not serialize access/,
-}
-
 const schemaChange: KnownDifference = {
   reason:
     'A transaction that was open when another one changed the schema of a table that it uses, or added a trigger, is told 40001 at its COMMIT (ADR 8).',
@@ -46,12 +40,6 @@ export const differences: Readonly<Record<string, KnownDifference>> = {
     reason: 'Writing to system tables is rejected (docs/sql.md).',
     shows: /could not serialize access|writing to a system table/,
   },
-  'multiple-row-versions': serializable,
-  'predicate-gin': serializable,
-  'predicate-gist': serializable,
-  'read-only-anomaly-2': serializable,
-  'read-only-anomaly-3': serializable,
-  'serializable-parallel': serializable,
   stats: {
     reason:
       'A table of its own keeps OIDs, which each server gives out by itself. PREPARE TRANSACTION is refused (docs/sql.md).',

@@ -63,6 +63,14 @@ const nameless: QualifiedName = { schema: '', name: '' }
 /** Returns the key through which a database's DDL conflicts with all writers of that database. */
 const schemaHash = (database: DatabaseId): HashWords => nameHash(database, 'schema', nameless)
 
+const everyTableHash = (database: DatabaseId): HashWords => nameHash(database, 'tables', nameless)
+
+const readTag = LockMode.update | KeyFlag.early | KeyFlag.checkOnly
+
+/** Returns the packed key of a SERIALIZABLE transaction that counts as having read all user tables (ADR 95). */
+export const readEveryTableKey = (database: DatabaseId = firstDatabase): Uint8Array =>
+  new KeySet().pack({ hash: everyTableHash(database), tag: readTag })
+
 /**
  * A pseudo-table for roles, whose names are its rows, and for other objects that databases share. All DDL holds its
  * key. DDL that changes shared objects, other than creating a role, locks it entirely.
@@ -148,7 +156,7 @@ export const createKeyExtractor = (catalog: RelationCatalog, database: DatabaseI
   const own: Own = {
     plans,
     schema: schemaHash(database),
-    everyTable: { hash: nameHash(database, 'tables', nameless), display: 'schema' },
+    everyTable: { hash: everyTableHash(database), display: 'schema' },
     names: { hash: nameHash(database, 'schemas', { schema: 'names', name: '' }), display: 'schema' },
     code: { hash: nameHash(database, 'schemas', { schema: 'code', name: '' }), display: 'schema' },
     coming: { hash: nameHash(database, 'schemas', { schema: 'coming', name: '' }), display: 'schema' },
@@ -175,8 +183,8 @@ interface Own {
   readonly plans: Plans
   readonly schema: HashWords
   /**
-   * Represents all rows of all tables. Every row writer holds its key. DDL whose rows cannot be identified by table
-   * name locks it entirely.
+   * Represents all rows of all user tables. Their writers hold its key, and so do SERIALIZABLE readers. DDL whose rows cannot be
+   * identified by table name locks it entirely.
    */
   readonly everyTable: TablePlan
   /**
@@ -240,7 +248,9 @@ class CollectedKeys implements RecordKeys {
     const layout = this.#own.plans.layout(relation)
     if (layout === undefined) this.#unknown(relation)
     else {
-      changeKeys(this.#sink, this.#own.everyTable, layout, change)
+      this.#sink.table(layout.table, LockMode.keyShare)
+      if (relation.schema !== 'allwrite') this.#sink.table(this.#own.everyTable, LockMode.keyShare)
+      changeKeys(this.#sink, layout, change)
       this.#moved(layout, change)
     }
     this.#written(relation)
@@ -291,7 +301,8 @@ class CollectedKeys implements RecordKeys {
   }
 
   readTable(relation: QualifiedName): void {
-    this.#wholeTable(relation, LockMode.update | KeyFlag.early | KeyFlag.checkOnly)
+    this.#wholeTable(relation, readTag)
+    this.#sink.table(this.#own.everyTable, LockMode.keyShare)
   }
 
   everyTable(): void {
@@ -383,9 +394,7 @@ const staleCatalog = ({ schema, name }: QualifiedName): AllwriteError =>
     sqlState: '40001',
   })
 
-const changeKeys = (sink: Sink, everyTable: TablePlan, layout: Layout, change: RowChange): void => {
-  sink.table(layout.table, LockMode.keyShare)
-  sink.table(everyTable, LockMode.keyShare)
+const changeKeys = (sink: Sink, layout: Layout, change: RowChange): void => {
   switch (change.kind) {
     case 'insert':
       for (const index of layout.indexes) indexKey(sink, index, change.new, LockMode.update)

@@ -13,10 +13,10 @@ import type { Statement, WritesetRecord } from '../../core/writeset.ts'
 import { MessageType, parseRelation } from '../../wire/pgoutput/messages.ts'
 import type { CatalogChanges, Query } from './relations.ts'
 
-/** Selects the user relations on which a backend holds a lock that at least blocks other DDL. */
+/** Selects the user relations on which a backend, or a prepared transaction (ADR 95), holds a lock that at least blocks other DDL. */
 const lockedRelationsSql = `SELECT coalesce(pg_catalog.string_agg(DISTINCT l.relation::pg_catalog.text, ','), '') AS relations
   FROM pg_catalog.pg_lock_status() l
- WHERE l.pid = $1::pg_catalog.int4 AND l.locktype = 'relation' AND l.granted AND l.relation >= 16384
+ WHERE coalesce(l.pid = $1::pg_catalog.int4, true) AND l.locktype = 'relation' AND l.granted AND l.relation >= 16384
    AND l.mode IN ('ShareUpdateExclusiveLock', 'ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')`
 
 export interface SchemaChanges {

@@ -29,6 +29,7 @@ import type {
   ReservationTerms,
   ReservedScope,
   Submission,
+  SerializableStep,
 } from '../contract.ts'
 import type { SessionHost } from '../feature.ts'
 import type { ReplicationOptions } from '../replication/relay.ts'
@@ -155,7 +156,7 @@ export interface SubmitRequest extends Pick<Submission, 'nonce' | 'early' | 'lat
   readonly beganMs: number
   /** The schema epoch in which `isSchemaStable` has returned true. In any other, the session must be asked again. */
   readonly stableIn: number | undefined
-  readonly canProbeReads: boolean
+  readonly canRunSteps: boolean
 }
 
 /** Number 0 is the reservation of the session's transaction, which the main thread may also add tables to. */
@@ -208,7 +209,7 @@ export interface SessionControl extends ClientControl, Required<Pick<Participant
    */
   abort(conflict: Conflict, askedMs: number, submissions: number): Promise<void> | 'crossed' | undefined
   isSchemaStable(): boolean | Promise<boolean>
-  probeReads(): boolean | Promise<boolean>
+  runStep(step: SerializableStep): boolean | Promise<boolean>
   /** Both reject the step or the call if the upcall has ended, for example by a cancel. */
   handleCommitStep(upcall: number, words: readonly string[]): boolean | Promise<boolean>
   admitExternalCall(upcall: number, call: string, repeatable: boolean): AllwriteError | undefined

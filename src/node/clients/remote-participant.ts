@@ -55,7 +55,7 @@ export class RemoteParticipant implements Participant {
       conditions,
       participant: this,
       isSchemaStable: () => stableIn === nodeApi.schemaEpoch() || control.call('isSchemaStable'),
-      probeReads: request.canProbeReads ? () => control.call('probeReads') : undefined,
+      runStep: request.canRunSteps ? (step) => control.call('runStep', step) : undefined,
     })
   }
 

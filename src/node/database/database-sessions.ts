@@ -11,6 +11,7 @@ import { setMaxListeners } from 'node:events'
 import { setTimeout as delay } from 'node:timers/promises'
 import type pg from 'pg'
 import { AllwriteError, assert } from '../../core/errors.ts'
+import { clusterVersions } from '../../core/cluster-version.ts'
 import { firstDatabase, type DatabaseId, type Position } from '../../core/ids.ts'
 import { packedHash } from '../apply/table-set.ts'
 import { startCapture, type Capture } from '../capture/capture.ts'
@@ -22,6 +23,8 @@ import { createConnectionRows, type ConnectionRows } from './connection-rows.ts'
 import { createInternalTransactions, type InternalTransactions } from '../coordination/internal-transaction.ts'
 import { createKeyChanges, type KeyChanges } from '../order/key-changes.ts'
 import type { Submissions } from '../order/submissions.ts'
+import type { SerializableServer } from '../order/serializable-turns.ts'
+import { finishPrepared } from '../server/prepared-transactions.ts'
 import type { SchemaCache } from '../schema/schema-cache.ts'
 import { agentRole, captureSettings, queryOf } from '../server/server.ts'
 import { connectBackend } from '../session/backend/connect.ts'
@@ -148,6 +151,25 @@ const nodeApiOf = (
   }
 }
 
+const serializableServerOf = (connect: () => Promise<Query>, clusterVersion: () => number): SerializableServer => {
+  let connection: Promise<Query> | undefined
+  return {
+    async whileReading(probe) {
+      const query = await (connection ??= connect())
+      try {
+        await query('BEGIN ISOLATION LEVEL SERIALIZABLE READ WRITE')
+        await query('SELECT FROM allwrite.read_probe')
+        return await probe()
+      } finally {
+        await query('ROLLBACK')
+      }
+    },
+    // The server of an earlier release cannot replay a PREPARE, so it could not start from a copy of this one.
+    allowsOutdated: () => clusterVersion() >= clusterVersions['0.5.0'],
+    finishPrepared: async (pid, xid, commits) => finishPrepared(await (connection ??= connect()), pid, xid, commits),
+  }
+}
+
 const openSubmissions = (
   context: SessionsContext,
   { id, schema, hooks, reservations }: Owner,
@@ -155,7 +177,6 @@ const openSubmissions = (
   connect: (purpose: string) => Promise<Query>,
 ): Submissions => {
   const { order, inspector, wallClock, topology, clusterVersion } = context
-  let reader: Promise<Query> | undefined
   const requestSpeculativeApply = soleHook(hooks, 'requestSpeculativeApply')
   const narrowed = (relation: Relation): NarrowedRelation | undefined => schema.narrowed(relation, clusterVersion())
   return order.openSubmissions({
@@ -180,16 +201,7 @@ const openSubmissions = (
     describeKey: (record, dependencies, keyIndex) => schema.describe(record, dependencies, keyIndex),
     ...(requestSpeculativeApply && { requestSpeculativeApply }),
     delayAppend: reservations.delayAppend,
-    async whileReading(probe) {
-      const query = await (reader ??= connect('serializable reads'))
-      try {
-        await query('BEGIN ISOLATION LEVEL SERIALIZABLE READ WRITE')
-        await query('SELECT FROM allwrite.read_probe')
-        return await probe()
-      } finally {
-        await query('ROLLBACK')
-      }
-    },
+    serializable: serializableServerOf(() => connect('serializable commits'), clusterVersion),
     stillOpen: (pid, xid) => inspector.stillOpen(pid, xid),
     isAcrossRegions: (winner) => !topology().isPrimary && (winner === undefined || !topology().isNear(winner)),
   })

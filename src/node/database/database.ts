@@ -433,6 +433,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
       await publisher[Symbol.asyncDispose]()
     },
     async close() {
+      await sessions?.submissions.close()
       stopWork()
       if (enabling !== undefined) await admin.query('ALTER SUBSCRIPTION allwrite DISABLE')
       await publisher[Symbol.asyncDispose]()

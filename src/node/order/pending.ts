@@ -11,7 +11,7 @@ import type { Outcome, Participant } from '../contract.ts'
 export interface Pending {
   /** The transaction's database; absent for the first database. */
   readonly database?: DatabaseId
-  readonly participant: Participant
+  readonly participant: Pick<Participant, 'backendPid' | 'commit'>
   record: WritesetRecord
   /** Returns the record to append, just before that happens. */
   readonly finalRecord?: (record: WritesetRecord) => WritesetRecord

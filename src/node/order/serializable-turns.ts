@@ -1,67 +1,125 @@
 /**
- * Lets the server decide whether a SERIALIZABLE transaction's reads conflict with the node's other transactions (ADR 89).
- * Certification knows only the tables that were read, and the server knows the rows and pages.
+ * Gets the server's verdict on a SERIALIZABLE transaction before its append, and keeps that verdict final (ADR 95).
  *
  * Contract
- * 1. The SERIALIZABLE transactions of a database take turns from their capture to their outcome, so each sees all earlier ones
- *    committed on the server.
- * 2. A transaction that has waited {@link waitMsMax} goes on without its turn. The reads of all that overlap it stay unconfirmed.
+ * 1. The SERIALIZABLE writers of a database take turns from the verdict to the outcome, so the server has committed all
+ *    earlier ones and commits no other.
+ * 2. During its turn, a transaction waits only for the journal and the commit order, never for another client.
+ * 3. A prepared transaction belongs to its turn, and has been committed or rolled back when the turn ends.
  *
  * @module
  */
-import { setTimeout as delay } from 'node:timers/promises'
 import { deferred } from '../../core/deferred.ts'
 import type { Position } from '../../core/ids.ts'
+import type { SerializableStep, Submission } from '../contract.ts'
 
-/** A predecessor can be delayed by a table reservation whose owner is waiting here. */
-const waitMsMax = 1_000
+/**
+ * A session with state must end if its prepared transaction loses. After a sign of a second writing node, such sessions
+ * are left to certification for this long, in ms.
+ */
+const contestedMs = 10_000
 
-export interface Turn {
-  /** True if no SERIALIZABLE transaction of this node that precedes this one has changed anything that it has read. */
-  readonly hasCurrentReads: boolean
-  /** @param committed the transaction's position, if it has committed */
-  end(committed: Position | undefined): void
+/**
+ * - `current`: no committed SERIALIZABLE transaction has changed what it has read, so the server cannot fail it.
+ * - `outdated`: the server has accepted it, but orders it before a transaction that has already committed.
+ * - `rejected`: it has been rolled back, and its session knows why.
+ * - `unknown`: certification must decide by the tables that it has read.
+ */
+export type Verdict = 'current' | 'outdated' | 'rejected' | 'unknown'
+
+/** The agent's own connection to the database. */
+export interface SerializableServer {
+  /** Runs `probe` while another transaction has read the table that it writes (catalog/sql/capture/serializable.sql). */
+  whileReading(probe: () => Promise<boolean>): Promise<boolean>
+  /** Returns false if the cluster version does not allow the verdict `outdated`. */
+  allowsOutdated(): boolean
+  /** Ends a transaction that its backend may have prepared, and returns whether it has committed. */
+  finishPrepared(backendPid: number, xid: bigint, commits: boolean): Promise<boolean>
 }
 
-export interface SerializableTurnsOptions {
-  /** Runs `probe` while another transaction has read the table that it writes (catalog/sql/capture/serializable.sql). */
-  readonly whileReading: (probe: () => Promise<boolean>) => Promise<boolean>
+export interface Candidate {
+  readonly submission: Pick<Submission, 'early' | 'keepsState' | 'participant' | 'runStep'>
+  readonly xid: bigint
+  readonly notifies: boolean
+  /** Returns false if the transaction would fail certification with the verdict `outdated`. */
+  isUncontested(): boolean
+}
+
+export interface Turn {
+  /** Never rejects. */
+  readonly verdict: Promise<Verdict>
+  /**
+   * Commits or rolls back the transaction if it is prepared, and resolves to whether it has committed. The first call decides.
+   * Returns undefined if the transaction is still its backend's.
+   */
+  finishPrepared(commits: boolean): Promise<boolean> | undefined
+  /** @param committed the transaction's position, if it has committed */
+  end(committed: Position | undefined): Promise<void>
 }
 
 export class SerializableTurns {
-  readonly #options: SerializableTurnsOptions
-  readonly #running = new Set<{ isAlone: boolean }>()
+  readonly #server: SerializableServer
   #last: Promise<void> = Promise.resolve()
   #committed = 0
+  #contestedUntilMs = 0
+  #prepared: Turn | undefined
+  #isClosed = false
 
-  constructor(options: SerializableTurnsOptions) {
-    this.#options = options
+  constructor(server: SerializableServer) {
+    this.#server = server
   }
 
-  /**
-   * Never rejects.
-   * @param early a position at or before the transaction's snapshot
-   * @param probe calls `allwrite.has_current_reads()` in the transaction, if that is possible
-   */
-  async take(early: Position, probe: (() => Promise<boolean>) | undefined): Promise<Turn> {
+  take(candidate: Candidate): Turn {
+    const { submission, xid } = candidate
     const [before, ended] = [this.#last, deferred<void>()]
     this.#last = ended.promise
-    const enough = new AbortController()
-    await Promise.race([before, delay(waitMsMax, undefined, { signal: enough.signal })]).finally(() => enough.abort())
-    const own = { isAlone: true }
-    if (this.#running.add(own).size > 1) for (const one of this.#running) one.isAlone = false
-    const isConfirmed =
-      this.#committed <= early ||
-      (own.isAlone && probe !== undefined && (await this.#options.whileReading(probe).catch(() => false)))
-    return {
-      get hasCurrentReads() {
-        return isConfirmed && own.isAlone
-      },
-      end: (committed) => {
+    let preparing: Promise<boolean> | undefined
+    let finished: Promise<boolean> | undefined
+    const run = (step: SerializableStep): Promise<boolean> => {
+      const result = submission.runStep?.(step).catch(() => false) ?? Promise.resolve(false)
+      if (step === 'prepare') [preparing, this.#prepared] = [result, turn]
+      return result
+    }
+    const turn: Turn = {
+      verdict: before.then(() => this.#decide(candidate, run)).catch(() => 'unknown'),
+      finishPrepared: (commits) =>
+        (finished ??= preparing?.then(() =>
+          this.#server.finishPrepared(submission.participant.backendPid, xid, commits),
+        )),
+      end: async (committed) => {
         this.#committed = Math.max(this.#committed, committed ?? 0)
-        this.#running.delete(own)
+        await turn.finishPrepared(false)
+        this.#prepared = undefined
         ended.resolve()
       },
     }
+    return turn
+  }
+
+  /** Resolves when the turns that have been taken so far have ended. */
+  whenEnded(): Promise<void> {
+    return this.#last
+  }
+
+  /** Rolls back the prepared transaction, if any, and prepares no more. Unlike others, it would outlive its connection. */
+  async close(): Promise<void> {
+    this.#isClosed = true
+    await this.#prepared?.finishPrepared(false)
+  }
+
+  async #decide(candidate: Candidate, run: (step: SerializableStep) => Promise<boolean>): Promise<Verdict> {
+    const { early, keepsState, runStep } = candidate.submission
+    if (this.#committed <= early) return 'current'
+    if (runStep === undefined) return 'unknown'
+    if (await this.#server.whileReading(() => run('probe'))) return 'current'
+    if (!this.#server.allowsOutdated()) return 'unknown'
+    if (!candidate.isUncontested()) {
+      this.#contestedUntilMs = performance.now() + contestedMs
+      return 'unknown'
+    }
+    const mayPrepare = !(keepsState && performance.now() < this.#contestedUntilMs)
+    if (await run(mayPrepare && !candidate.notifies ? 'lock_if_temporary' : 'lock')) return 'outdated'
+    if (!mayPrepare || this.#isClosed) return 'unknown'
+    return (await run('prepare')) ? 'outdated' : 'rejected'
   }
 }

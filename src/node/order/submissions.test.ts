@@ -59,7 +59,11 @@ const setUp = (locks?: string, requestSpeculativeApply?: SubmissionsOptions['req
     groups,
     everyone: new Set(),
     exempt: (record) => record,
-    whileReading: (probe) => probe(),
+    serializable: {
+      whileReading: (probe) => probe(),
+      allowsOutdated: () => false,
+      finishPrepared: () => Promise.resolve(false),
+    },
     renew: (record) => ({ kind: 'append', record }),
     applied: () => position(50),
     build: () => built.promise,

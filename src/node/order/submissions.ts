@@ -16,12 +16,12 @@ import { keyBytes, type WritesetRecord } from '../../core/writeset.ts'
 import type { Capture, CapturedTransaction } from '../capture/capture.ts'
 import type { StreamedTransaction } from '../capture/decoder.ts'
 import { holdsLocks, noDependencies, parseLocks, type Dependencies } from '../capture/dependencies.ts'
-import type { RecordKind } from '../capture/keys.ts'
+import { readEveryTableKey, type RecordKind } from '../capture/keys.ts'
 import type { Writeset } from '../capture/writeset.ts'
 import type { GroupBuilder } from './group-builder.ts'
 import { toConflict } from './certification-loop.ts'
 import { OutcomeCounters, type Counts } from './outcome-counters.ts'
-import { SerializableTurns, type SerializableTurnsOptions, type Turn } from './serializable-turns.ts'
+import { SerializableTurns, type SerializableServer, type Turn, type Verdict } from './serializable-turns.ts'
 import type { Pending } from './pending.ts'
 import type { Conflict, NodeApi, Outcome, Participant, Submission } from '../contract.ts'
 
@@ -44,11 +44,12 @@ export interface AppendDelay {
   readonly forOthers: boolean
 }
 
-export interface SubmissionsOptions extends SerializableTurnsOptions {
+export interface SubmissionsOptions {
   /** The database of these transactions; absent for the first database. */
   readonly database?: DatabaseId
   readonly capture: Capture
   readonly groups: GroupBuilder
+  readonly serializable: SerializableServer
   /** The set of participants across all databases. `register` adds to it. */
   readonly everyone: Set<Participant>
   readonly renew: Certifier['renew']
@@ -104,6 +105,8 @@ export interface Submissions extends Pick<NodeApi, 'countRetry' | 'countAbort' |
   whenAdmittedEnd(): Promise<unknown>
   /** Ends a registered client's transaction or session with this error. Does nothing for other pids. */
   endFor(backendPid: number, error: AllwriteError): Promise<void>
+  /** Call it before the database's connections are closed. */
+  close(): Promise<void>
 }
 
 /**
@@ -131,9 +134,27 @@ interface Underway {
   readonly refused: Deferred<never>
 }
 
+/** A transaction that no reservation delays any more. */
+interface Admitted {
+  readonly captured: CapturedTransaction
+  readonly dependencies: Dependencies
+  readonly writeset: Writeset
+  readonly late: Position
+}
+
+const recordOf = ({ early, conditions = [] }: Submission, { captured, writeset, late }: Admitted): WritesetRecord => ({
+  xid: toXid(captured.xid),
+  early,
+  late,
+  schemaChange: writeset.schemaChange,
+  ...(writeset.notifies === true ? { notifies: true as const } : {}),
+  keys: conditions.length === 0 ? writeset.keys : Buffer.concat([writeset.keys, ...conditions.map(({ keys }) => keys)]),
+  changes: writeset.changes,
+})
+
 /**
  * The outcome for a transaction that ended without a reported conflict, because its backend was terminated externally,
- * or its paused COMMIT was cancelled.
+ * its paused COMMIT was cancelled, or its PREPARE failed.
  */
 const vanished: Outcome = {
   kind: 'refused',
@@ -146,7 +167,8 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
   const participants = new Map<number, Participant>()
   const underway = new Map<Participant, Underway>()
   const heldBack = new Set<number>()
-  const turns = new SerializableTurns(options)
+  const turns = new SerializableTurns(options.serializable)
+  const readEveryTable = readEveryTableKey(options.database)
 
   /** The number of appended records that have lost their locks here, and whose outcome is not known yet. */
   let orphans = 0
@@ -169,14 +191,9 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
   }
 
   /** Exempts a client's record from conflicts with the other transactions of this server (ADR 89). */
-  const exempt = (
-    record: WritesetRecord,
-    { user }: Submission,
-    { keys }: Writeset,
-    { turn }: Underway,
-  ): WritesetRecord =>
+  const exempt = (record: WritesetRecord, { user }: Submission, { keys }: Writeset, verdict: Verdict): WritesetRecord =>
     user !== undefined && orphans === 0 && orphanedAt <= record.early
-      ? options.exempt(record, { bytes: keys.length, includesReads: turn?.hasCurrentReads === true })
+      ? options.exempt(record, { bytes: keys.length, includesReads: verdict !== 'unknown' })
       : record
 
   const located = (conflict: Conflict): Conflict =>
@@ -269,55 +286,83 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const writeset = written?.empty === false ? written : unwritten(dependencies, kind)
     if (writeset === undefined) return commitAlone(submission.participant)
     const speculative = await requestSpeculativeApply(state, writeset, captured)
-    if (captured.reads !== undefined) state.turn = await turns.take(submission.early, submission.probeReads)
     const { backendPid } = submission.participant
     let late =
       writeset.changes.kind === 'inline' && !speculative ? submission.late : await renewLate(submission, captured)
-    // Nothing is awaited between the last check and the group, so `whenAdmittedEnd` misses no record.
+    // Nothing is awaited between the last check and the turn or group, so `whenAdmittedEnd` misses no record.
     while (state.lost === undefined && late !== undefined) {
       const delay = options.delayAppend?.(backendPid, writeset, changes)
       if (delay === undefined) break
       await waitOut(backendPid, state, delay)
       late = await renewLate(submission, captured)
     }
-    const { conditions = [] } = submission
+    if (state.lost !== undefined) return { kind: 'aborted', conflict: state.lost }
+    if (late === undefined) return vanished
+    if (captured.reads === undefined)
+      return append(submission, state, { captured, dependencies, writeset, late }, 'unknown')
+    return appendInTurn(submission, state, { captured, dependencies, writeset, late })
+  }
+
+  /** Appends a SERIALIZABLE transaction unless its server rejects it (ADR 95). */
+  const appendInTurn = async (submission: Submission, state: Underway, admitted: Admitted): Promise<Outcome> => {
+    const { captured, writeset } = admitted
+    // A writer on another node could complete a cycle through a transaction with outdated reads.
+    const outdated = (): Admitted => ({
+      ...admitted,
+      writeset: { ...writeset, keys: Buffer.concat([writeset.keys, readEveryTable]) },
+    })
+    const isUncontested = (): boolean => {
+      const candidate = outdated()
+      const record = recordOf(submission, candidate)
+      return exempt(record, submission, candidate.writeset, 'outdated') !== record
+    }
+    state.turn = turns.take({ submission, xid: captured.xid, notifies: writeset.notifies === true, isUncontested })
+    const verdict = await state.turn.verdict
+    if (state.lost !== undefined) return { kind: 'aborted', conflict: state.lost }
+    if (verdict === 'rejected') return vanished
+    return append(submission, state, verdict === 'outdated' ? outdated() : admitted, verdict)
+  }
+
+  const append = (
+    submission: Submission,
+    state: Underway,
+    admitted: Admitted,
+    verdict: Verdict,
+  ): Outcome | Promise<Outcome> => {
+    const { captured, dependencies, writeset } = admitted
+    const { changes } = captured
+    const { conditions = [], participant } = submission
+    const { turn } = state
     for (const condition of conditions) {
       const refusal = condition.refusal()
       if (refusal !== undefined) return { kind: 'refused', error: refusal }
     }
-    if (state.lost !== undefined) return { kind: 'aborted', conflict: state.lost }
-    if (late === undefined || changes?.aborted === true) return vanished
-    const record: WritesetRecord = {
-      xid: toXid(captured.xid),
-      early: submission.early,
-      late,
-      schemaChange: writeset.schemaChange,
-      ...(writeset.notifies === true ? { notifies: true as const } : {}),
-      keys:
-        conditions.length === 0 ? writeset.keys : Buffer.concat([writeset.keys, ...conditions.map(({ keys }) => keys)]),
-      changes: writeset.changes,
-    }
+    if (changes?.aborted === true) return vanished
+    const record = recordOf(submission, admitted)
     const describeKey: Pending['describeKey'] = (keyIndex) => {
       let at = keyIndex * keyBytes - writeset.keys.length
       // A large record's keys cannot be described. Without DDL, it has most likely not lost on the schema.
       const unknown = record.schemaChange ? undefined : { table: '', key: undefined }
+      if (verdict === 'outdated' && at === -keyBytes) return { table: '', key: undefined }
       if (at < 0) return options.describeKey(record, dependencies, keyIndex) ?? unknown
       const condition = conditions.find(({ keys }) => (at -= keys.length) < 0)
       return condition && { table: condition.names, key: undefined }
     }
-    const finalRecord = (latest: WritesetRecord): WritesetRecord => exempt(latest, submission, writeset, state)
+    const finalRecord = (latest: WritesetRecord): WritesetRecord => exempt(latest, submission, writeset, verdict)
     let renewed = options.renew(record)
     if (renewed.kind === 'abort') renewed = options.renew(finalRecord(record))
     if (renewed.kind === 'abort') return { kind: 'aborted', conflict: toConflict({ describeKey }, renewed) }
     const pending: Pending = {
-      participant: submission.participant,
+      participant: turn
+        ? { backendPid: participant.backendPid, commit: () => turn.finishPrepared(true) ?? participant.commit() }
+        : participant,
       record: renewed.record,
       finalRecord,
       outcome: deferred(),
       describeKey,
       // Members of a group are assumed not to conflict because they held their locks at the same time, but SIREAD locks
       // block no other transaction. A speculatively applied transaction must also commit on its own.
-      alone: record.schemaChange || captured.reads !== undefined || speculative,
+      alone: record.schemaChange || captured.reads !== undefined || state.speculative !== undefined,
       appended: false,
       ...(options.database === undefined ? {} : { database: options.database }),
     }
@@ -345,6 +390,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const state = underway.get(participant)
     if (state === undefined) return undefined
     if (state.pending !== undefined) return state.pending.certified ? 'CommitOrder' : 'Journal'
+    if (state.turn !== undefined) return 'CommitOrder'
     if (state.interrupt !== undefined) return 'Reservation'
     return state.speculative === undefined ? 'Capture' : 'SpeculativeApply'
   }
@@ -383,7 +429,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
         countLost(submission, conflict)
         return { kind: 'aborted', conflict }
       } finally {
-        state.turn?.end(committed)
+        if (state.turn) await state.turn.end(committed)
         // An aborted attempt may finish after the next attempt has started.
         if (underway.get(submission.participant) === state) underway.delete(submission.participant)
       }
@@ -410,12 +456,16 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
           pending.outcome.resolve({ kind: 'aborted', conflict })
         }
       }
-      return participant.abort(located(conflict), askedMs)
+      return state?.turn?.finishPrepared(false)?.then(() => undefined) ?? participant.abort(located(conflict), askedMs)
     },
     isHeldBack: (backendPid) => heldBack.has(backendPid),
     holdBack,
     whenAdmittedEnd: () =>
-      Promise.allSettled([...underway.values()].flatMap(({ pending }) => (pending ? [pending.outcome.promise] : []))),
+      Promise.allSettled([
+        turns.whenEnded(),
+        ...[...underway.values()].flatMap(({ pending }) => (pending ? [pending.outcome.promise] : [])),
+      ]),
+    close: () => turns.close(),
     async endFor(backendPid, error) {
       const participant = participants.get(backendPid)
       const answered = participant?.answered?.()

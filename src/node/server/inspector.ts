@@ -9,6 +9,7 @@ import { findLockWaitTarget, type LockWaitTarget } from '../apply/lock-wait.ts'
 import { transactionCommitted } from '../recovery/progress.ts'
 import type { Xid } from '../../core/ids.ts'
 import type { Query } from '../util/query.ts'
+import { preparingPidSql } from './prepared-transactions.ts'
 
 export interface Inspector {
   blockersOf(pids: readonly number[]): Promise<readonly number[]>
@@ -50,8 +51,13 @@ const conflictColumns = [
  * Finds the blockers of the given backends. Ignores a backend that waits for a transaction to end (CREATE INDEX
  * CONCURRENTLY, once its index is in the catalog), because it delays no apply. Also ignores waits for relation
  * extension and GIN cleanup, whose locks are brief and not held by a transaction.
+ *
+ * The server reports a prepared transaction as PID 0. A database has at most one, and that of another database can hold only
+ * shared objects, so it is reported last.
  */
-const blockersSql = `SELECT DISTINCT unnest(pg_blocking_pids(p))::text AS pid FROM unnest($1::int4[]) p
+const blockersSql = `SELECT DISTINCT coalesce(nullif(b, 0), (SELECT ${preparingPidSql} FROM pg_prepared_xact() x
+      ORDER BY x.dbid <> (SELECT a.datid FROM pg_stat_get_activity(p) a) LIMIT 1))::text AS pid
+  FROM unnest($1::int4[]) p, unnest(pg_blocking_pids(p)) b
   WHERE NOT EXISTS (SELECT FROM pg_stat_get_activity(p) a WHERE a.wait_event IN ('virtualxid', 'extend', 'page'))`
 
 const transitiveBlockersSql = `WITH RECURSIVE blocker (pid) AS (SELECT unnest(pg_blocking_pids($1::int4)) UNION SELECT unnest(pg_blocking_pids(pid)) FROM blocker)

@@ -33,6 +33,7 @@ import { databasesMax, subscriptionsMax, userSlotsMax } from '../util/limits.ts'
 import { quietOrigins } from '../catalog/install.ts'
 import { agentRole } from '../catalog/agent-role.ts'
 import { setAgentPassword } from './agent-password.ts'
+import { rollBackLeftovers } from './prepared-transactions.ts'
 
 export { agentRole }
 
@@ -136,8 +137,8 @@ const settingsOf = (options: ServerOptions): Record<string, string> => ({
   max_active_replication_origins: String(2 * databasesMax + helperConnectionsMax + quietOrigins + 7),
   max_logical_replication_workers: String(databasesMax + 4),
   max_worker_processes: String(databasesMax + 16),
-  // A prepared transaction can be committed by name from any session, which would bypass the agent (RULES 4).
-  max_prepared_transactions: '0',
+  // One SERIALIZABLE transaction per database (ADR 95). Clients cannot use two-phase commit, which would bypass the agent.
+  max_prepared_transactions: String(databasesMax + 8),
   wal_retrieve_retry_interval: '100ms',
   // The agent exits with its server and both are restarted, which would only interrupt the server's own crash recovery.
   restart_after_crash: 'off',
@@ -244,14 +245,14 @@ export const startServer = async (options: ServerOptions): Promise<LocalServer> 
     // The postmaster forwards the signal to its backends before it accepts another connection.
     await probe(socketPath, reloadMsMax)
   }
-  if (options.originalSecret !== undefined) {
+  try {
     const { dataDir, agentPassword: password } = options
-    await setAgentPassword({ dataDir, password, connect: () => connectSpare('password'), reload: reloadFiles }).catch(
-      async (thrown: unknown) => {
-        await postgres.stop('immediate')
-        throw thrown
-      },
-    )
+    if (options.originalSecret !== undefined)
+      await setAgentPassword({ dataDir, password, connect: () => connectSpare('password'), reload: reloadFiles })
+    await rollBackLeftovers((database) => connectSpare('recovery', database))
+  } catch (thrown) {
+    await postgres.stop('immediate')
+    throw thrown
   }
   let current = formatSettings(started.settings)
   let [version, reloading] = [0, 0]

@@ -16,13 +16,14 @@ import { sequences } from '../workloads/sequences.ts'
 import { set } from '../workloads/set.ts'
 import { unique } from '../workloads/unique.ts'
 
-/** List-append with SERIALIZABLE transactions, checked for serializability. */
+/** List-append with SERIALIZABLE transactions, whose writers must be serializable. A reader may be on another node (G4a). */
 const serializable = (options: ListAppendOptions = {}): Workload =>
   listAppend({
+    level: 'session-snapshot-isolation',
     ...options,
     name: 'serializable',
     begin: 'begin isolation level serializable',
-    level: 'session-serializable',
+    writersLevel: 'session-serializable',
     aloneShare: 0,
   })
 

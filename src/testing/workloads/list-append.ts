@@ -38,6 +38,8 @@ export interface ListAppendOptions extends AppendPlanOptions {
   /** The statement that begins transactions. */
   readonly begin?: string
   readonly level?: Level
+  /** A stricter level for the history without its read-only transactions. */
+  readonly writersLevel?: Level
   /**
    * The probability that a one-operation transaction runs in autocommit mode at the default isolation level. That is
    * compatible with snapshot isolation, but is not serializable with other transactions.
@@ -56,6 +58,7 @@ export const listAppend = ({
   variants = appendVariants,
   begin = repeatableRead,
   level = 'prefix-snapshot',
+  writersLevel,
   aloneShare = 0.5,
   ...planOptions
 }: ListAppendOptions = {}): Workload => {
@@ -93,6 +96,11 @@ export const listAppend = ({
       for (const { name, count, isForbidden, witness } of findings) {
         if (isForbidden) tally.anomaly(name, `\n${witness}`, count)
         else tally.note(name, count)
+      }
+      if (writersLevel !== undefined) {
+        const writers = history.filter(({ value }) => value.some(([kind]) => kind === 'append'))
+        for (const { name, count, isForbidden, witness } of check(writers, { level: writersLevel, finals }).findings)
+          if (isForbidden) tally.anomaly(name, `\n${witness}`, count)
       }
       return tally.verdict()
     },

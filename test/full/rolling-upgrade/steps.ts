@@ -21,7 +21,7 @@ import { root, runSuccessfully } from '../../system/installed.ts'
 import { assertVerifies, schema, Workload } from './operations.ts'
 import type { Release } from './previous-release.ts'
 
-const next = { release: JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')).version, version: 4 }
+const next = { release: JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')).version, version: 5 }
 
 const startMsMax = 240_000
 
@@ -170,7 +170,7 @@ export const describeRollingUpgrade = (title: string, previous: Release): void =
       await assertRunsPreviousSql(1)
       await assertHealthy()
       if (hasNewVersion)
-        await assert.rejects(machine(2).command(['cluster-version', 'raise']), /cannot rise to 4 yet\n.*: m1\./)
+        await assert.rejects(machine(2).command(['cluster-version', 'raise']), /cannot rise to 5 yet\n.*: m1\./)
       await waitForStatus(2, [previous.release, next.release, next.release], heldFor('m1'))
     })
 

@@ -85,10 +85,10 @@ export class RemoteNodeApi implements SessionNodeApi {
     const epoch = this.schemaEpoch()
     const stableIn = epoch % 2 === 0 && submission.isSchemaStable?.() === true ? epoch : undefined
     const beganMs = participant.work?.beganMs ?? 0
-    const canProbeReads = submission.probeReads !== undefined
+    const canRunSteps = submission.runStep !== undefined
     this.#submission = submission
     this.#submissions += 1
-    const request = { nonce, early, late, locks, keepsState, batch, beganMs, stableIn, canProbeReads }
+    const request = { nonce, early, late, locks, keepsState, batch, beganMs, stableIn, canRunSteps }
     return this.#service.call('submit', request)
   }
 
@@ -131,7 +131,7 @@ export class RemoteNodeApi implements SessionNodeApi {
   /** Returns the calls through which the commit order drives the registered participant. */
   participantControl(): Pick<
     SessionControl,
-    'commit' | 'abort' | 'endFor' | 'answered' | 'isSchemaStable' | 'probeReads'
+    'commit' | 'abort' | 'endFor' | 'answered' | 'isSchemaStable' | 'runStep'
   > {
     const participant = this.#participant
     assert(participant !== undefined, 'a session registers when it starts')
@@ -144,7 +144,7 @@ export class RemoteNodeApi implements SessionNodeApi {
       endFor: (error) => participant.endFor?.(error),
       answered: async () => participant.answered?.(),
       isSchemaStable: () => this.#submission?.isSchemaStable?.() ?? false,
-      probeReads: () => this.#submission?.probeReads?.() ?? false,
+      runStep: (step) => this.#submission?.runStep?.(step) ?? false,
     }
   }
 }

@@ -19,6 +19,7 @@ export const errorFrame = (error: AllwriteError, severity: 'ERROR' | 'FATAL' = '
  * @param call the target of the call that prevented a retry
  */
 export function conflictError(conflict: Conflict, committed = 0, call?: string): AllwriteError {
+  if (conflict.whyUnprepared !== undefined) return unpreparedError(conflict.whyUnprepared)
   const transactions = committed === 1 ? 'transaction is' : `${committed} transactions are`
   return new AllwriteError('conflict', 'could not serialize access due to concurrent update on another node', {
     detail:
@@ -29,6 +30,23 @@ export function conflictError(conflict: Conflict, committed = 0, call?: string):
     about: splitTableName(conflict.table),
   })
 }
+
+const unpreparedError = (why: string): AllwriteError =>
+  new AllwriteError('conflict', 'could not serialize access due to read/write dependencies among transactions', {
+    detail: `Another transaction has changed data that this one had read, and the server ${why}.`,
+    hint: 'Retry the transaction.',
+  })
+
+/** Returns the error for a session whose prepared transaction was rolled back, which does not undo a SET. */
+export const settingsKeptError = (): AllwriteError =>
+  new AllwriteError(
+    'conflict',
+    'terminating connection because the settings of a failed transaction cannot be undone',
+    {
+      detail: 'The SERIALIZABLE transaction was rolled back after the server had prepared it.',
+      hint: 'Reconnect and retry the transaction.',
+    },
+  )
 
 const regionHint = ({ acrossRegions, table }: Conflict): string =>
   acrossRegions === true && table !== 'schema'

@@ -8,6 +8,7 @@
  * 3. `commit` returns false only if the backend did not commit: it never received a COMMIT, or the server reported the
  *    failure.
  * 4. If COMMIT runs the queries of cursors, it is sent first and pauses at the capture (paused-commit.ts).
+ * 5. If the node has a SERIALIZABLE transaction prepared, the node also ends it (ADR 95).
  *
  * @module
  */
@@ -17,11 +18,18 @@ import { fieldsOfError } from '../../../wire/pgwire/errors.ts'
 import { encodeAnnouncement } from '../../../login/outcome.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 import { terminateMsMax } from './abort.ts'
-import { errorFrame, outcomeUnknownError, undecodableWriteError } from '../protocol/errors.ts'
+import { errorFrame, outcomeUnknownError, settingsKeptError, undecodableWriteError } from '../protocol/errors.ts'
 import { captureFast, captureWithRowLocks } from './capture-call.ts'
 import { captureDeferred, closeCursors, PausedCommit } from './paused-commit.ts'
 import { BackendLost, hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
-import { waitForLocalCommits, type Batch, type Conflict, type Outcome, type Submission } from '../../contract.ts'
+import {
+  waitForLocalCommits,
+  type Batch,
+  type Conflict,
+  type Outcome,
+  type SerializableStep,
+  type Submission,
+} from '../../contract.ts'
 import { encodeAgentStatement } from '../backend/agent-statements.ts'
 import { reportCommit, reportSequenceValues } from '../protocol/pool-reports.ts'
 import type { Core } from '../core.ts'
@@ -29,6 +37,7 @@ import type { TransactionModes } from '../../statement/contract.ts'
 import { beginText } from '../../statement/transaction.ts'
 import { TransactionAborted, type Captured, type EndResult, type Failure, type TransactionEffects } from './state.ts'
 import { firstResult } from '../../util/hooks.ts'
+import { preparedName } from '../../server/prepared-transactions.ts'
 
 /** The SQLSTATE of a call that follows a failed one. */
 const inFailedTransaction = '25P02'
@@ -102,9 +111,11 @@ export class TransactionCommitter {
   /** The call for the sequence values that was sent with the latest capture call. */
   #sequenceValues: Promise<RoundTripResult> | undefined
   #ended: Promise<boolean> | undefined
+  /** True after PREPARE TRANSACTION, which keeps the transaction's settings as COMMIT does. */
+  #isPrepared = false
   /** Set while a transaction ends whose COMMIT is sent before the capture. */
   #paused: PausedCommit | undefined
-  /** The server's response to the COMMIT, if the COMMIT failed. */
+  /** The server's response to the COMMIT or to a step before it, if that failed. */
   #refusal: RoundTripResult | undefined
   /** The capture call that was pipelined with the only statement of its transaction. */
   #pipelined: PipelinedCapture | undefined
@@ -193,19 +204,42 @@ export class TransactionCommitter {
       early: this.#early(work),
       late: this.#late,
       isSchemaStable: () => this.#core.schemaCheck.isStable(work),
-      ...(this.#paused ? {} : { probeReads: () => this.#probeReads() }),
+      ...(this.#paused ? {} : { runStep: (step: SerializableStep) => this.#runStep(step) }),
       ...(work.sessionState ? { keepsState: true as const } : {}),
       ...(this.#locks === undefined ? {} : { locks: this.#locks }),
     })
   }
 
-  async #probeReads(): Promise<boolean> {
+  async #runStep(step: SerializableStep): Promise<boolean> {
     const core = this.#core
     if (this.#ended !== undefined) return false
-    const { value, error } = await core.call('has_current_reads', [])
-    // Only a cancel or a lost backend gets past the function's handler.
-    if (error) this.#ended ??= this.#rollBack()
-    return value === 't'
+    if (step === 'prepare') {
+      await (this.#ended = this.#prepare())
+      return this.#isPrepared
+    }
+    const answer = await (step === 'probe'
+      ? core.call('has_current_reads', [])
+      : core.call('exclude_readers', [core.options.journalSecret, String(step === 'lock_if_temporary')]))
+    if (answer.error) {
+      this.#refusal = answer
+      this.#ended ??= this.#rollBack()
+    }
+    return answer.value === 't'
+  }
+
+  /** Prepares the transaction or rolls it back. Returns false, because this backend has not committed it. */
+  async #prepare(): Promise<boolean> {
+    const core = this.#core
+    const sql = `PREPARE TRANSACTION ${preparedName(core.backendPid, this.#xid)}`
+    try {
+      const answer = await core.raw(encodeAgentStatement(sql, core.names.unnamedLive), hiddenRoundTrip)
+      this.#isPrepared = answer.tag === 'PREPARE TRANSACTION'
+      if (!this.#isPrepared) this.#refusal = answer
+      if (answer.status !== Status.idle) await core.rollback()
+    } catch (thrown) {
+      if (!(thrown instanceof BackendLost)) throw thrown
+    }
+    return false
   }
 
   /**
@@ -460,6 +494,7 @@ export class TransactionCommitter {
     this.#xid = xid
     this.#commitText = commitText
     this.#ended = undefined
+    this.#isPrepared = false
     this.#refusal = undefined
   }
 
@@ -521,20 +556,31 @@ export class TransactionCommitter {
       reportCommit(core, this.#count ?? undefined)
       core.readOnlySetting.ended(true)
       core.follow('ended')
-      if (!here) core.stateLost = core.bruteForce.killedFor !== undefined || (await this.#lostState(work))
-      if (chain && !core.channel.lost && !core.stateLost) await this.#openChained(work.modes, here)
+      if (!here && !this.#isPrepared)
+        core.stateLost = core.bruteForce.killedFor !== undefined || (await this.#lostState(work))
+      const modes = this.#isPrepared ? { ...work.modes, isolation: 'serializable' as const } : work.modes
+      if (chain && !core.channel.lost && !core.stateLost) await this.#openChained(modes, here)
       // Query the settings outside a transaction, which an error would abort. The result is not awaited.
       else if (core.settings.due) core.settings.refresh().catch(() => undefined)
       return undefined
     }
     assert(!here, 'a transaction that failed certification must not have committed locally')
     core.follow('ended')
+    if (this.#isPrepared && (work.sessionState || (work.ddl && this.#state !== 'same'))) {
+      core.endFor(settingsKeptError())
+      throw new BackendLost()
+    }
     if (outcome.kind === 'aborted') {
       core.ddlReservation.recordConflict()
       return { kind: 'conflict', conflict: outcome.conflict }
     }
-    // If only temporary tables were written, nothing was journaled and the server's error is final.
+    // Nothing was journaled, so the server's error is final.
     const { error, errorFrame: frame } = this.#refusal ?? {}
+    if (error?.sqlState === '0A000' && /Prepare|CheckForSessionAndXactLocks/.test(error.routine ?? '')) {
+      const conflict = unpreparedConflict(error.message)
+      core.options.nodeApi.countAbort(conflict)
+      return { kind: 'conflict', conflict }
+    }
     return error && frame ? { kind: 'error', frame, fields: error } : failureOf(AllwriteError.from(outcome.error))
   }
 
@@ -591,6 +637,15 @@ const answersOf = async ({ answer, count }: PipelinedCapture): Promise<Checks> =
   const [capture, counted] = await Promise.all([answer, count])
   return [capture, counted]
 }
+
+const unpreparedConflict = (whyUnprepared: string): Conflict => ({
+  table: '',
+  key: undefined,
+  winner: undefined,
+  position: undefined,
+  reason: 'certification',
+  whyUnprepared,
+})
 
 const failureOf = (error: AllwriteError): Failure => ({
   kind: 'error',

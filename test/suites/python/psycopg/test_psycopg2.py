@@ -196,7 +196,7 @@ def test_column_description(conn):
 
 
 def test_two_phase_is_answered(conn):
-    """Off on both servers (max_prepared_transactions = 0); the messages differ, the failure must not."""
+    """Unavailable on both servers; the messages differ, the failure must not."""
     conn.tpc_begin(conn.xid(1, "gtrid", "branch"))
     ask(conn, "select 1")
     with pytest.raises(psycopg2.Error):

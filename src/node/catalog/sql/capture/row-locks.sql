@@ -49,7 +49,7 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   IF candidate = allwrite.raw_pg_current_xact_id()::xid THEN RETURN true; END IF;
   RETURN NOT EXISTS (SELECT FROM pg_lock_status() l WHERE l.locktype = 'transactionid' AND l.transactionid = candidate
-                        AND l.mode = 'ExclusiveLock' AND l.pid <> allwrite.raw_pg_backend_pid())
+                        AND l.mode = 'ExclusiveLock' AND l.pid IS DISTINCT FROM allwrite.raw_pg_backend_pid())
      AND allwrite.own_write(candidate);
 END $$;
 

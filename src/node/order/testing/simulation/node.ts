@@ -197,7 +197,11 @@ export const startSimNode = (options: SimNodeOptions): SimNode => {
       throw new Error('simulated transactions do not lock rows without writing')
     },
     describeKey: () => undefined,
-    whileReading: (probe) => probe(),
+    serializable: {
+      whileReading: (probe) => probe(),
+      allowsOutdated: () => false,
+      finishPrepared: () => Promise.resolve(false),
+    },
     // A table reservation delays the append, and the transaction may lose its locks meanwhile.
     delayAppend() {
       if (world.random(8) > 0) return undefined
