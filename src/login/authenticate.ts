@@ -29,7 +29,8 @@ import type { Channel } from './login-channel.ts'
 
 /** A role's attributes from pg_authid. */
 export interface RoleRecord {
-  /** rolpassword as stored, or null if the role has no password. */
+  readonly oid: number
+  /** rolpassword, or null if the role has no password. It is never a temporary verifier (ADR 96). */
   readonly verifier: string | null
   readonly canLogin: boolean
   /** True if rolvaliduntil has passed. */
@@ -46,7 +47,8 @@ export interface RoleRecord {
  * @param name the role name as an SQL parameter placeholder or a quoted literal
  */
 export const roleRecordSql = (name: string): string =>
-  `SELECT to_json(r)::text AS record FROM allwrite.role_record(${name}) AS r`
+  `SELECT to_json(r)::text AS record FROM (
+     SELECT *, pg_catalog.to_regrole(pg_catalog.quote_ident(${name}))::int8 AS oid FROM allwrite.role_record(${name})) AS r`
 
 /**
  * Parses the result of {@link roleRecordSql}. Returns undefined if the result is null or missing, which means that the
@@ -56,6 +58,7 @@ export const roleOf = (record: string | null | undefined): RoleRecord | undefine
   if (record == null) return undefined
   const row = JSON.parse(record) as RoleRow
   return {
+    oid: row.oid,
     verifier: row.verifier,
     canLogin: row.can_login,
     expired: row.expired,
@@ -67,6 +70,7 @@ export const roleOf = (record: string | null | undefined): RoleRecord | undefine
 
 /** A row returned by `allwrite.role_record()` (node/catalog/sql/session/proxy-role.sql). */
 interface RoleRow {
+  readonly oid: number
   readonly verifier: string | null
   readonly can_login: boolean
   readonly expired: boolean

@@ -355,6 +355,9 @@ test('only superusers manage keys, and an invalid key is rejected with its reaso
     `drop_access_key('${key.accessKeyId}')`,
     `signing_key('${key.accessKeyId}', '20260101', 'us-east-1')`,
     `seal_verifier('ann', '', 'x')`,
+    `temporary_key('client', '')`,
+    `real_verifier('')`,
+    `set_temporary_verifier(10)`,
   ])
     assert.equal(await outcomeOf(reader.query(`select allwrite.${call}`)), '42501', call)
   assert.deepEqual((await reader.query('select * from allwrite.access_key')).rows, [])

@@ -18,7 +18,6 @@ import type { TlsSource } from '../../login/tls.ts'
 import { signProxyToken, proxyTokenParameter, type ProxyKeys } from '../../login/proxy-token.ts'
 import type { HbaRule } from '../../wire/hba/rules.ts'
 import type { ErrorFields } from '../../wire/pgwire/errors.ts'
-import type { ScramKeys } from '../../wire/pgwire/scram.ts'
 import {
   backendKeyData,
   negotiateProtocolVersion,
@@ -33,7 +32,7 @@ import { Rebalancer } from './rebalancer.ts'
 import { ConflictBalancing, type BalancingStatus } from './affinity/conflict-balancing.ts'
 import { CancelRegistry, type CancelKey } from './cancels.ts'
 import { Connections, NoNodeError, requireOpen, type PoolKey, type NodeCounts } from './connections/connections.ts'
-import { loginToNode } from '../../login/node-login.ts'
+import { Credentials } from './credentials.ts'
 import { newConnectionId } from '../../login/outcome.ts'
 import type { CommitProgress } from './connections/commit-progress.ts'
 import { recordInitialSettings } from './session/read-state.ts'
@@ -142,8 +141,10 @@ class ThreadPool implements Pool {
   readonly #kinds: PoolKeys
   /** The parameters that clients receive at login, by pool key. */
   readonly #parameters = new WeakMap<PoolKey, ReadonlyMap<string, string>>()
-  /** The SCRAM keys of the roles that have logged in. The pool uses them to log in to nodes as those roles. */
-  readonly #keys = new Map<string, ScramKeys>()
+  readonly #credentials = new Credentials({
+    share: (news) => this.#siblings.notify('others', 'learnKeys', news),
+    onReplaced: (user) => this.#retireRole(user),
+  })
   readonly #sessions = new Map<PooledSession, string>()
   readonly #sockets = new Set<Socket>()
   readonly #preAuthLimit: PreAuthLimit
@@ -160,7 +161,7 @@ class ThreadPool implements Pool {
     administer: (operation, args): unknown =>
       Reflect.apply(this.#administration[operation], this.#administration, args),
     cancel: (pid, secret) => this.#cancels.cancel(pid, secret),
-    learnKeys: (user, keys) => void this.#learn(user, keys),
+    learnKeys: (news) => this.#credentials.learn(news),
     retireKeys: () => this.#kinds.retireAll(),
     hasClients: (database) => this.#clientKinds().some((kind) => kind.database === database),
     connectToNamed: (text, target, own) =>
@@ -387,8 +388,9 @@ class ThreadPool implements Pool {
       return
     }
     this.#administration.checkDatabaseEnabled(startup.database)
-    if (this.#learn(startup.user, keys)) this.#siblings.notify('others', 'learnKeys', startup.user, keys)
+    this.#credentials.loggedIn({ user: startup.user, oid: role?.oid ?? 0, keys })
     const { kind, applicationName } = this.#kinds.of(startup, performance.now())
+    this.#credentials.bind(kind)
     const parameters = new Map(this.#parameters.get(kind) ?? (await this.#firstOf(kind, channel)))
     if (applicationName !== undefined) parameters.set('application_name', applicationName)
     this.#begin(channel, startup.minor, { kind, applicationName }, parameters)
@@ -472,23 +474,13 @@ class ThreadPool implements Pool {
     }
   }
 
-  /**
-   * Stores a role's keys. Different keys may mean that the role was dropped and recreated, so the old role's
-   * connections are not reused. Returns true if the keys are new.
-   */
-  #learn(user: string, keys: ScramKeys): boolean {
-    const known = this.#keys.get(user)
-    this.#keys.set(user, keys)
-    if (known === undefined || known.clientKey.equals(keys.clientKey)) return known === undefined
+  /** Keeps the connections of a dropped role from the clients of a new role with the same name. */
+  #retireRole(user: string): void {
     this.#kinds.forget((kind) => kind.user === user)
     for (const kind of this.#clientKinds()) if (kind.user === user) this.#connections.closeFree(kind)
-    return true
   }
 
   async #connect(target: Target, kind: PoolKey): Promise<ServerConnection> {
-    const keys = this.#keys.get(kind.user)
-    if (keys === undefined)
-      throw new AllwriteError('internal', 'cannot open a connection for a role that has not logged in')
     const { keys: proxy } = this.#options
     const id = this.#counts ? newConnectionId(target.node) : undefined
     const { user, database } = kind
@@ -499,7 +491,7 @@ class ThreadPool implements Pool {
       ['allwrite.connection', id ?? ''],
       [proxyTokenParameter, signProxyToken(proxy.vouchKey(), { user, database, connection: id ?? '' }, Date.now())],
     ] as const
-    const login = await loginToNode(target, parameters, { kind: 'keys', ...keys })
+    const login = await this.#credentials.login(target, kind, parameters)
     const connection: ServerConnection = new ServerConnection({
       ...login,
       target,

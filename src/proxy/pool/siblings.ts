@@ -6,7 +6,7 @@
  */
 import type { RoleRecord } from '../../login/authenticate.ts'
 import type { ThreadPlace } from '../../threads/group.ts'
-import type { ScramKeys } from '../../wire/pgwire/scram.ts'
+import type { RoleKeys } from './credentials.ts'
 import type { Controls } from '../admin/index.ts'
 import type { Target } from '../contract.ts'
 import type { AffinityNews } from './affinity/table-affinity.ts'
@@ -27,7 +27,7 @@ export interface LoginFacts {
 export interface Member {
   administer(operation: Exclude<keyof Controls, 'reload'>, args: readonly unknown[]): unknown
   cancel(pid: number, secret: Buffer): Promise<void>
-  learnKeys(user: string, keys: ScramKeys): void
+  learnKeys(news: RoleKeys): void
   retireKeys(): void
   hasClients(database: string): boolean
   /** See connections/database-presence.ts. */

@@ -14,6 +14,7 @@ const local: Peer = { address: '127.0.0.1', secure: false, clientCertificate: { 
 const verifierOf = (password: string): string => verifierOfPassword(password, Buffer.from('salt'), 1)
 const plain: ConsoleRole = {
   verifier: verifierOf('right'),
+  oid: 20_000,
   canLogin: true,
   expired: false,
   connectionLimit: -1,

@@ -23,7 +23,8 @@ const databasesReuseMs = 5_000
 const waitingMax = 256
 
 const roleSql = `
-  SELECT to_json(r)::text AS record, pg_has_role(a.oid, 'pg_monitor'::name, 'USAGE') AS monitor,
+  SELECT (to_jsonb(r) || jsonb_build_object('oid', a.oid::int8))::text AS record,
+         pg_has_role(a.oid, 'pg_monitor'::name, 'USAGE') AS monitor,
          allwrite.logs_in_by_token($1::text) AS token
     FROM allwrite.role_record($1::text) r, pg_roles a WHERE a.rolname::text = $1::text`
 const databasesSql = `SELECT datname FROM pg_database WHERE datallowconn AND datname NOT IN ('template0', 'template1') ORDER BY 1`

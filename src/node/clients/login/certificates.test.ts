@@ -53,6 +53,7 @@ const start = async (rules: string, caFile?: string) => {
     lookupRole: () =>
       Promise.resolve({
         verifier: verifierOfPassword('secret', Buffer.alloc(16, 1), 64),
+        oid: 20_000,
         canLogin: true,
         expired: false,
         connectionLimit: -1,

@@ -18,6 +18,7 @@ import type { RoleRecord } from './login.ts'
 
 const ann: RoleRecord = {
   verifier: verifierOfPassword('secret', Buffer.alloc(16, 1), 64),
+  oid: 20_000,
   canLogin: true,
   expired: false,
   connectionLimit: -1,

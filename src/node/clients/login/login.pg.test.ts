@@ -88,6 +88,7 @@ const lookupRole: LookupRole = async (name) => {
   return (
     row && {
       verifier: row.rolpassword,
+      oid: 20_000,
       canLogin: row.rolcanlogin,
       expired: row.expired,
       connectionLimit: row.rolconnlimit,

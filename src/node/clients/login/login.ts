@@ -16,7 +16,7 @@
  */
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
-import { AllwriteError, InvariantError } from '../../../core/errors.ts'
+import { AllwriteError, assert, InvariantError } from '../../../core/errors.ts'
 import type { Binding } from '../../../core/preamble.ts'
 import { errorResponse, fieldsOfError } from '../../../wire/pgwire/errors.ts'
 import { acceptsPlacementName } from '../../../wire/pgwire/placement.ts'
@@ -36,6 +36,8 @@ import type { Backend, BackendOptions } from '../../session/backend/connect.ts'
 import { ClosedError } from '../../../login/byte-reader.ts'
 import { identifyClient, type Admission } from '../../../login/identify.ts'
 import { verifyProxyToken, proxyRole, proxyTokenParameter } from '../../../login/proxy-token.ts'
+import { presentedReceipt, receiptName, signReceipt, verifyReceipt } from '../../../login/receipt.ts'
+import type { AuthenticatedClient, TemporaryVerifiers } from './temporary-verifiers.ts'
 import { passCancel } from './cancel.ts'
 import type { CancelRegistry } from './cancel.ts'
 import { catchUpBriefly } from '../../session/transaction/retry.ts'
@@ -65,6 +67,9 @@ export interface EpochBinding {
 export interface LoginContext extends Admission {
   /** Returns the keys that authenticate this cluster's proxies. There are two during a rotation. */
   readonly vouchKeys: () => readonly Buffer[]
+  /** Returns the keys of receipts, the current one first. Without them, the node neither issues nor accepts receipts. */
+  readonly receiptKeys?: () => readonly Buffer[]
+  readonly verifiers?: Pick<TemporaryVerifiers, 'login'>
   readonly nodeApi: Pick<NodeApi, 'serving' | 'applied' | 'catchUp' | 'isCutOff'>
   /** Returns true if the node is draining and admits no new sessions. */
   readonly drained: () => boolean
@@ -215,7 +220,8 @@ const startSession = async (
   if (user === proxyRole && !vouched) throw reserved(user)
   // A role, password or database whose change was acknowledged on another node must already be in effect here.
   await catchUpBriefly(context.nodeApi, channel.reader.gone)
-  const { keys } = await identifyClient(channel, startup, accepted.remoteAddress ?? '', vouched, context)
+  const { client, receipt } = await identify(channel, startup, accepted.remoteAddress ?? '', vouched, context)
+  const { keys } = client
   try {
     if (!context.admit(accepted))
       throw new AllwriteError('unavailable', 'sorry, too many clients already', { sqlState: '53300' })
@@ -235,11 +241,10 @@ const startSession = async (
     const stay = binding?.kind === 'pinned' ? await context.enterPinned(binding) : undefined
     if (stay) accepted.once('close', () => stay.leave())
     if (accepted.destroyed) stay?.leave()
-    const backend = await openBackend(context, {
+    const backend = await openBackend(context, client, {
       socketPath: context.socketPath,
       user,
       database: startup.database,
-      credentials: { kind: 'keys', ...keys },
       settings,
       signal: channel.reader.gone,
     })
@@ -262,6 +267,7 @@ const startSession = async (
       Buffer.concat([
         backend.notices,
         ...[...parameters].map(([name, value]) => parameterStatus(name, value)),
+        ...(receipt === undefined ? [] : [parameterStatus(receiptName, receipt)]),
         backendKeyData(key.pid, key.secret),
         readyForQueryIdle(),
       ]),
@@ -297,19 +303,56 @@ const startSession = async (
 }
 
 /**
+ * Authenticates the client, and issues a receipt if a pool asks for one. If the pool presents a receipt for the same role, it
+ * must prove the keys of the receipt's verifier instead of the current one (ADR 96).
+ */
+const identify = async (
+  channel: Channel,
+  startup: StartupMessage,
+  address: string,
+  vouched: boolean,
+  context: LoginContext,
+): Promise<{ readonly client: AuthenticatedClient; readonly receipt: string | undefined }> => {
+  const { user } = startup
+  const presented = vouched ? presentedReceipt(startup.settings) : undefined
+  const receiptKeys = presented === undefined ? [] : (context.receiptKeys?.() ?? [])
+  const earlier = verifyReceipt(receiptKeys, user, presented ?? '')
+  const { keys, role } = await identifyClient(channel, startup, address, vouched, {
+    ...context,
+    async lookupRole(name) {
+      const found = await context.lookupRole(name)
+      return found && found.oid === earlier?.oid ? { ...found, verifier: earlier.verifier } : found
+    },
+  })
+  assert(role !== undefined, 'only an existing role is authenticated')
+  const { oid, verifier } = role
+  const [key] = receiptKeys
+  return {
+    client: { user, oid, keys, hasReceipt: oid === earlier?.oid },
+    receipt: key && verifier !== null ? signReceipt(key, user, { oid, verifier }) : undefined,
+  }
+}
+
+/**
  * Opens the backend with a single-use ticket. The client can read the ticket, so it is revoked before the client's
  * first statement.
  */
-const openBackend = async (context: LoginContext, options: BackendOptions): Promise<Backend> => {
+const openBackend = async (
+  context: LoginContext,
+  client: AuthenticatedClient,
+  options: Omit<BackendOptions, 'credentials'>,
+): Promise<Backend> => {
   const unavailable = (cause: unknown): never => {
     throw new AllwriteError('unavailable', "this node's PostgreSQL server is not available", { cause })
   }
   const ticket = await context.issueTicket().catch(unavailable)
   // The last value of a setting wins, so a ticket supplied by the client is ignored.
   const settings = [...(options.settings ?? []), [ticketSetting, ticket.text] as const]
+  const connect = (keys: ScramKeys): Promise<Backend> =>
+    connectBackend({ ...options, settings, credentials: { kind: 'keys', ...keys } })
   let backend: Backend
   try {
-    backend = await connectBackend({ ...options, settings })
+    backend = await (context.verifiers?.login(client, connect) ?? connect(client.keys))
   } catch (error) {
     await ticket.voided().catch(unavailable)
     throw error

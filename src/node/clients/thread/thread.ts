@@ -9,6 +9,8 @@ import { roleOf, roleRecordSql } from '../../../login/authenticate.ts'
 import { openHbaSource } from '../../../login/hba-source.ts'
 import { TokenLogin } from '../../../login/iam/token-login.ts'
 import { deriveVouchKey, proxyKeys } from '../../../login/proxy-token.ts'
+import { NodeSession } from '../../../login/node-session.ts'
+import { deriveReceiptKey } from '../../../login/receipt.ts'
 import { remoteThrottle } from '../../../login/throttle.ts'
 import { openTlsSource } from '../../../login/tls.ts'
 import type { ThreadPlace } from '../../../threads/group.ts'
@@ -21,6 +23,7 @@ import { userSlotsMax } from '../../util/limits.ts'
 import { openNodeNumbers } from '../../util/shared-state.ts'
 import { createCancelRegistry } from '../login/cancel.ts'
 import { createLogins } from '../login/logins.ts'
+import { TemporaryVerifiers } from '../login/temporary-verifiers.ts'
 import { createTickets } from '../login/tickets.ts'
 import { names, type NodeService, type ThreadControl, type ThreadOptions } from '../protocol.ts'
 import { runConnection } from './connection.ts'
@@ -32,6 +35,16 @@ const logOf = (log: Remote<NodeLog>): NodeLog => ({
   warn: (fields, message) => log.notify('warn', fields, message),
   error: (fields, message) => log.notify('error', fields, message),
 })
+
+const openVerifiers = ({ options, node, secrets, log }: ThreadContext): TemporaryVerifiers => {
+  const keys = proxyKeys(secrets)
+  return new TemporaryVerifiers({
+    sealKey: keys.sealKey,
+    read: (sql, values) => node.call('queryRoles', sql, values),
+    openSession: () => NodeSession.openAsProxy(options, options.database, keys),
+    log,
+  })
+}
 
 /** @throws AllwriteError configuration if pg_hba.conf or the TLS files are unusable */
 export const startSessionThread = async (
@@ -48,6 +61,8 @@ export const startSessionThread = async (
   const keys = proxyKeys(secrets)
   const hba = await openHbaSource(options.hbaFile)
   const cancels = createCancelRegistry(options.node, (pid, secret) => node.call('cancel', pid, secret), options)
+  const verifiers = openVerifiers(context)
+  if (options.index === 0) verifiers.restoreLater()
   const logins = createLogins({
     slots: numbers,
     threads: options.count,
@@ -63,6 +78,8 @@ export const startSessionThread = async (
     mockSecret: keys.mockSecret,
     sealKey: keys.sealKey,
     vouchKeys: () => acceptedSecrets(secrets()).map(deriveVouchKey),
+    receiptKeys: () => acceptedSecrets(secrets()).map(deriveReceiptKey),
+    verifiers,
     tokens: new TokenLogin({
       keys,
       database: options.database,
@@ -92,6 +109,6 @@ export const startSessionThread = async (
   link.serve<ThreadControl>(names.node, {
     cancel: (pid, secret) => cancels.cancel(pid, secret),
     reload: () => hba.reload(),
-    stopLogins: logins.close,
+    stopLogins: () => logins.close().finally(() => verifiers.close()),
   })
 }

@@ -43,6 +43,7 @@ const verifier = verifierOfPassword(password, salt, iterations)
 const roleRecordOf = (superuser: boolean): string =>
   JSON.stringify({
     verifier,
+    oid: 20_000,
     can_login: true,
     expired: false,
     connection_limit: -1,
@@ -168,7 +169,15 @@ export class FakeNode {
         return
       }
       await authenticate(channel, opening.user, {
-        role: { verifier, canLogin: true, expired: false, connectionLimit: -1, superuser: true, memberOf: [] },
+        role: {
+          verifier,
+          oid: 20_000,
+          canLogin: true,
+          expired: false,
+          connectionLimit: -1,
+          superuser: true,
+          memberOf: [],
+        },
         wrongCertificate: false,
         mockSecret: Buffer.alloc(32),
       })

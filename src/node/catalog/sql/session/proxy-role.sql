@@ -14,7 +14,8 @@ CREATE OR REPLACE FUNCTION allwrite.role_record(
   name text, OUT verifier text, OUT can_login bool, OUT expired bool, OUT connection_limit int, OUT superuser bool, OUT member_of text[]
 ) RETURNS SETOF record
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-  SELECT r.rolpassword, r.rolcanlogin, coalesce(r.rolvaliduntil < clock_timestamp(), false), r.rolconnlimit, r.rolsuper, ARRAY(
+  SELECT allwrite.real_verifier(r.rolpassword), r.rolcanlogin,
+    coalesce(r.rolvaliduntil < clock_timestamp(), false), r.rolconnlimit, r.rolsuper, ARRAY(
     WITH RECURSIVE above AS (
       SELECT m.roleid FROM pg_auth_members m WHERE m.member = r.oid
       UNION SELECT m.roleid FROM pg_auth_members m JOIN above a ON m.member = a.roleid)
@@ -24,3 +25,5 @@ $$;
 REVOKE ALL ON FUNCTION allwrite.role_record(text), allwrite.close_connections(text[]), allwrite.forget_connections(text[]) FROM PUBLIC;
 GRANT USAGE ON SCHEMA allwrite TO @proxyRole@;
 GRANT EXECUTE ON FUNCTION allwrite.role_record(text), allwrite.close_connections(text[]), allwrite.forget_connections(text[]) TO @proxyRole@;
+-- Agents make replicated changes under this role. Neither function reveals a key, or changes who can log in.
+GRANT EXECUTE ON FUNCTION allwrite.set_temporary_verifier(oid), allwrite.restore_verifiers() TO @proxyRole@;

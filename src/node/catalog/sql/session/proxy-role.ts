@@ -11,5 +11,9 @@ const saltBytes = 16
 export const proxyRoleSql = (agentSecret: string): string => {
   const salt = createHmac('sha256', agentSecret).update('proxy salt').digest().subarray(0, saltBytes)
   const verifier = verifierOfPassword(proxyKeys(() => ({ agentSecret })).password, salt, defaultIterations)
-  return sqlFile('catalog/sql/session/proxy-role.sql', { proxyRole, verifier })
+  return (
+    sqlFile('catalog/sql/session/encryption.sql') +
+    sqlFile('catalog/sql/session/temporary-verifiers.sql', { proxyRole }) +
+    sqlFile('catalog/sql/session/proxy-role.sql', { proxyRole, verifier })
+  )
 }
