@@ -1,10 +1,14 @@
 /**
- * The setting that selects where the cluster endpoint runs a session's writes (ADR 88).
+ * The settings that select where the cluster endpoint runs a session's transactions (ADR 88).
  *
  * @module
  */
 
 export const routingName = 'allwrite.routing'
+
+/** `balanced` spreads a session's reads over the nodes. By default, they run where its writes do. */
+export const readsName = 'allwrite.reads'
+export const readsValues: readonly string[] = ['write_node', 'balanced']
 
 export type Routing =
   /** On the database's write node. */

@@ -1,6 +1,6 @@
 /**
- * The write node of each database and region: the node to which the cluster endpoint sends the transactions that may write or
- * lock (ADR 88). It is only a routing choice. Every node stays writable, and certification still decides.
+ * The write node of each database and region: the node to which the cluster endpoint sends the database's
+ * sessions (ADR 88). It is only a routing choice. Every node stays writable, and certification still decides.
  *
  * @module
  */
@@ -27,10 +27,37 @@ const moveSchema = v.object({
   from: v.exactOptional(wholeNumber),
 })
 
+const blockerQuerySchema = v.object({
+  /** If absent, all pooled sessions of the node count. Otherwise those that use it as the write node of these databases. */
+  databases: v.exactOptional(listOf(v.string())),
+  /** If true, the sessions that cannot move end as soon as they are outside a transaction. */
+  ends: v.boolean(),
+})
+
+const blockerSchema = v.object({
+  pid: wholeNumber,
+  role: v.string(),
+  database: v.string(),
+  /** The client's address. */
+  client: v.string(),
+  reason: v.string(),
+  /** True if the session can move once its transaction has ended. */
+  isMovable: v.boolean(),
+})
+
+/** A request for a node's {@link MoveBlocker}s. */
+export type BlockerQuery = Readonly<v.InferOutput<typeof blockerQuerySchema>>
+/** A session that cannot leave its node now. */
+export type MoveBlocker = Readonly<v.InferOutput<typeof blockerSchema>>
 export type Assignment = Readonly<v.InferOutput<typeof assignmentSchema>>
 export type WriteNodes = Readonly<v.InferOutput<typeof writeNodesSchema>>
 /** A request that a node become a write node. */
 export type WriteNodeMove = Readonly<v.InferOutput<typeof moveSchema>>
+
+/** How long new transactions wait for those on the previous write node, in ms (ADR 97). */
+export const handoverMsMax = 3_000
+/** How long a pool may take to move one session's state to another node, in ms. */
+export const sessionMoveMsMax = 30_000
 
 export const noWriteNodes: WriteNodes = { epoch: 0, assignments: [] }
 
@@ -45,3 +72,10 @@ export const parseWriteNodes = (value: unknown): WriteNodes | undefined => tryPa
 
 /** Validates a request. Returns undefined if it is invalid. */
 export const parseWriteNodeMove = (value: unknown): WriteNodeMove | undefined => tryParseAs(moveSchema, value)
+
+/** Validates a request. Returns undefined if it is invalid. */
+export const parseBlockerQuery = (value: unknown): BlockerQuery | undefined => tryParseAs(blockerQuerySchema, value)
+
+/** Validates the response to that request. Returns undefined if it is invalid. */
+export const parseBlockers = (value: unknown): readonly MoveBlocker[] | undefined =>
+  tryParseAs(listOf(blockerSchema), value)

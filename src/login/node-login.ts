@@ -47,7 +47,11 @@ export async function loginToNode(
 ): Promise<NodeLogin> {
   const socket = connect({ host: target.host, port: target.port, noDelay: true, keepAlive: true })
   const reader = createByteReader(socket)
-  const timer = setTimeout(() => socket.destroy(), loginMsMax)
+  let timeout: Error | undefined
+  const timer = setTimeout(() => {
+    timeout = new AllwriteError('unavailable', 'the login timed out')
+    socket.destroy()
+  }, loginMsMax)
   try {
     socket.write(Buffer.concat([target.preamble, startupMessage(parameters)]))
     const login = await loginToServer(socket, reader, credentials)
@@ -55,7 +59,7 @@ export async function loginToNode(
   } catch (thrown) {
     socket.on('error', () => undefined)
     socket.destroy()
-    if (thrown instanceof ClosedError) throw unavailable(target, thrown)
+    if (thrown instanceof ClosedError) throw unavailable(target, timeout ?? thrown)
     if (thrown instanceof AllwriteError && /^(?:57P0|53)/.test(thrown.sqlState)) throw unavailable(target, thrown)
     throw thrown
   } finally {

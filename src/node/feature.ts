@@ -264,6 +264,8 @@ export interface UpcallSource {
   readonly pid: number
   /** Ends the session. */
   readonly end: () => void
+  /** Returns true while a pool is moving the session to another node. */
+  readonly isMoving: () => boolean
   /** Reports a change to session state that matters to a pool. Only `handleNotice` may call it. */
   readonly touched: () => void
   /** Records a call to an external service, or resolves to the error that forbids it (session/transaction/external-calls.ts). */

@@ -8,7 +8,15 @@ import { get, request, type ClientRequest } from 'node:http'
 import { createInterface } from 'node:readline'
 import { deferred } from '../core/deferred.ts'
 import { AllwriteError } from '../core/errors.ts'
-import { noWriteNodes, parseWriteNodes, type WriteNodeMove, type WriteNodes } from '../core/write-nodes.ts'
+import {
+  noWriteNodes,
+  parseBlockers,
+  parseWriteNodes,
+  type BlockerQuery,
+  type MoveBlocker,
+  type WriteNodeMove,
+  type WriteNodes,
+} from '../core/write-nodes.ts'
 import { parsePin, parseView, type ClusterView, type NodeView, type Pin } from './view.ts'
 
 export interface WatchOptions {
@@ -89,6 +97,17 @@ export const requestWriteNodeMove = async (
   move: WriteNodeMove,
   token: string | undefined,
 ): Promise<WriteNodes> => parseWriteNodes(await post(node, '/write-node', move, token)) ?? noWriteNodes
+
+/** Asks a node for the sessions that cannot leave it now. @throws AllwriteError unavailable, protocol */
+export async function requestBlockers(
+  node: NodeView,
+  query: BlockerQuery,
+  token: string,
+): Promise<readonly MoveBlocker[]> {
+  const blockers = parseBlockers(await post(node, '/move-blockers', query, token))
+  if (blockers === undefined) throw new AllwriteError('protocol', `n${node.id} sent an invalid list of sessions`)
+  return blockers
+}
 
 /** Returns the message of a node's error response. */
 function messageOf(text: string): string {

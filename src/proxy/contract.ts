@@ -6,10 +6,11 @@
  */
 
 import type { TableConflicts } from './view.ts'
+import type { WriteRoutes } from './write-routes.ts'
 
 /**
  * The guarantee that an endpoint gives its clients.
- * - `cluster`: reads go to the least loaded node among those that are not lagging, and writes to a write node (ADR 88).
+ * - `cluster`: a session runs on its database's write node, unless it asks to be spread (ADR 88).
  * - `reader`: read-only sessions on nodes within the lag bound. Writes fail with 25006.
  * - `pinned`: all sessions go to the single writer that the journal names.
  * - `any`: any serving node, regardless of lag.
@@ -59,12 +60,20 @@ export interface EndpointRoutes {
    * new one, and the caller should wait, with a timeout, for an `available` or `pinned` event.
    */
   pick(avoid: ReadonlySet<number>): Target | undefined
-  /** Returns the given node if it is eligible now. Used to keep a session on its current node. */
-  at(node: number): Target | undefined
+  /**
+   * Returns the given node if it is eligible now. Used to keep a session on its current node.
+   * @param isRequired true if no other node will do, so that a recent failure does not count
+   */
+  at(node: number, isRequired?: boolean): Target | undefined
   /** True for a cluster endpoint, once the cluster version allows for write nodes. */
   readonly hasWriteNodes: boolean
   /** Returns the node for a database's writes, or undefined if no node is eligible. */
   writeNode(database: string): number | undefined
+  readonly writes: Omit<WriteRoutes, 'update'>
+  /** Reports that a node has closed a new connection without a response. Its databases then fail over. */
+  unreachable(node: number): void
+  /** Returns the share of a node's session limit that is in use, by all clients and proxies. */
+  usage(node: number): number
   /** Returns the node for a routing key's writes, which depends only on the key and on the eligible nodes. */
   keyNode(key: string): number | undefined
   /** Returns one step that evens out the load. Undefined if the load is even or this endpoint does not rebalance. */
@@ -96,10 +105,17 @@ export interface EndpointRoutes {
   /**
    * Counts a connection as load on the target from the first attempt until the returned function is called. Further
    * calls have no effect.
+   * @param load 0 for a session that has no choice of node. Only the status counts it.
    */
-  opened(target: Target): () => void
+  opened(target: Target, load?: 0 | 1): () => void
   /** Delivers events in order until the returned function is called. */
   listen(listener: (event: RouteEvent) => void): () => void
+  /** Calls the listener after each report of the cluster's state, until the returned function is called. */
+  onReport(listener: () => void): () => void
+  /** True if this proxy knows of every commit that an endpoint has acknowledged. */
+  readonly isOnlyProxy: boolean
+  /** True if this machine is known to be unable to reach the journal. */
+  readonly isIsolated: boolean
   /** True during a pause (PAUSE). A client that wants to start a transaction waits for `available`. */
   readonly paused: boolean
   /** True if this machine is in a secondary region. */

@@ -22,7 +22,7 @@
  * @module
  */
 export type { EndpointKind, EndpointRoutes, RouteEvent, Target } from './contract.ts'
-export { requestWriteNodeMove, requestWriterTakeover, watchCluster } from './cluster-client.ts'
+export { requestBlockers, requestWriteNodeMove, requestWriterTakeover, watchCluster } from './cluster-client.ts'
 export { parseEndpoint, type EndpointSpec } from './endpoint-spec.ts'
 export { nodeOfProcessId } from './first-packet.ts'
 export { validatePoolSettings, settingFromText, type PoolSettings } from './pool/index.ts'

@@ -55,7 +55,15 @@ async function fakeCluster(count: number) {
     const port = await listen(server)
     nodes.push(nodeView(id, { port }))
   }
-  const view = (): ClusterView => ({ nodes, pin, paused: false, isolated: false, tls: false, conflicts: [] })
+  const view = (): ClusterView => ({
+    nodes,
+    pin,
+    paused: false,
+    isolated: false,
+    hasOneProxy: true,
+    tls: false,
+    conflicts: [],
+  })
   const tell = () => watchers.forEach((watcher) => watcher.write(`${JSON.stringify(view())}\n`))
   const api = createHttp((_, response) => {
     watchers.add(response)

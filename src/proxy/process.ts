@@ -11,6 +11,7 @@ import { createThrottle } from '../login/throttle.ts'
 import { startThreads, usableThreads } from '../threads/group.ts'
 import { requestWriteNodeMove, requestWriterTakeover, watchCluster } from './cluster-client.ts'
 import type { EndpointSpec } from './endpoint-spec.ts'
+import { ObservedView, unreachableMs } from './observed-view.ts'
 import { createPinnedWriter } from './pinned-writer.ts'
 import { CommitProgress } from './pool/index.ts'
 import { createRuntimeEndpoints, type OpenEndpoint, type RuntimeConfig } from './runtime-endpoints.ts'
@@ -18,7 +19,6 @@ import type { ProxyStatus } from './status.ts'
 import { names, type Pooling, type ProxyService, type ThreadControl, type ThreadOptions } from './threads/protocol.ts'
 import { openSharedEndpoint } from './threads/shared-endpoint.ts'
 import { startProxyThread } from './threads/thread.ts'
-import { emptyView } from './view.ts'
 import { createWriteNodeChoice, rankWriteNodes } from './write-nodes.ts'
 
 export interface ProxyOptions {
@@ -73,10 +73,9 @@ function threadOptionsOf({ pooling, lagMax, staleMsMax }: ProxyOptions): ThreadO
  * @throws AllwriteError configuration if it cannot listen on an address; unavailable if the API does not respond
  */
 export async function startProxy(options: ProxyOptions): Promise<Proxy> {
-  let view = emptyView
-  let connected = true
   const open = new Set<OpenEndpoint>()
   const now = () => performance.now()
+  const observed = new ObservedView(now)
   const { pooling } = options
   const service: ProxyService = {
     log: options.log,
@@ -86,6 +85,13 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
     },
     wantWriter: () => writer.wanted(),
     writeNodes: (database) => rankWriteNodes(writeNodes, database),
+    verifyWriteNode: (database) => writeNodes.verify(database),
+    unreachable(node) {
+      if (!observed.markUnreachable(node)) return
+      update()
+      // A timer may fire slightly early.
+      setTimeout(update, unreachableMs + 10).unref()
+    },
     reload: async () => void (await Promise.all(controls.map((control) => control.call('reload')))),
   }
   const throttle = createThrottle()
@@ -96,6 +102,8 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
   })
   const controls = threads.map(({ link }) => link.remote<ThreadControl>(names.proxy))
   const update = (): void => {
+    const { view } = observed
+    writeNodes.update(view)
     for (const control of controls) control.notify('update', { ...view, pin: writer.pin })
   }
   const writer = createPinnedWriter({
@@ -116,18 +124,18 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
   const unwatch = watchCluster({
     url: options.api,
     onView: (next) => {
-      if (!connected) options.log('reconnected to the cluster API')
-      connected = true
-      view = next
-      writeNodes.update(next)
+      if (!observed.isCurrent) options.log('reconnected to the cluster API')
+      observed.report(next)
       writer.update(next)
       update()
       first.resolve()
     },
     onLost: (error) => {
       lost = error
-      if (connected) options.log(`lost connection to the cluster API: ${error.message}`)
-      connected = false
+      if (!observed.isCurrent) return
+      options.log(`lost connection to the cluster API: ${error.message}`)
+      observed.isCurrent = false
+      update()
     },
   })
   const start = async (spec: EndpointSpec): Promise<void> => {

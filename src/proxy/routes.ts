@@ -19,10 +19,10 @@ import {
   noPinnedWriterResponse,
   noServingNodeResponse,
 } from './rejections.ts'
-import type { WriteNodeChoice } from './write-nodes.ts'
+import { WriteRoutes, type WriteRoutesOptions } from './write-routes.ts'
 import { emptyView, topologyOfView, type ClusterView, type NodeView } from './view.ts'
 
-export interface RoutesOptions {
+export interface RoutesOptions extends WriteRoutesOptions {
   readonly kind: EndpointKind
   /** The numbers of the endpoint's nodes. If absent, all nodes. */
   readonly members?: ReadonlySet<number>
@@ -36,14 +36,11 @@ export interface RoutesOptions {
   readonly lagMax?: number
   /** A reader endpoint uses only nodes whose data is at most this many ms old. If absent, there is no limit. */
   readonly staleMsMax?: number
-  /** A monotonic clock, in ms. */
-  readonly now: () => number
-  /** If absent, the endpoint has no write nodes. */
-  readonly writeNodes?: Pick<WriteNodeChoice, 'of'>
   /** The result of {@link createLoads}, if the routes of several threads balance their sessions together. */
   readonly loads?: Int32Array
   /** Called when a pinned endpoint needs a writer and has none. */
   readonly onWanted?: () => void
+  readonly onUnreachable?: (node: number) => void
 }
 
 export interface Routes extends EndpointRoutes {
@@ -92,6 +89,8 @@ export function createRoutes(options: RoutesOptions): Routes {
   const counts = new Map<number, number>()
   const badUntil = new Map<number, number>()
   const listeners = new Set<(event: RouteEvent) => void>()
+  const reportListeners = new Set<() => void>()
+  const writes = new WriteRoutes(options)
   let emptySinceMs: number | undefined
 
   const emit = (event: RouteEvent): void => {
@@ -163,10 +162,17 @@ export function createRoutes(options: RoutesOptions): Routes {
     get isCutOff() {
       return view.isolated && !topology.isPrimary
     },
+    get isOnlyProxy() {
+      return view.hasOneProxy
+    },
+    get isIsolated() {
+      return view.isolated
+    },
     update(next) {
       const before = view
       const couldTake = before.paused ? [] : before.nodes.filter(mayTake).map(({ id }) => id)
       view = next
+      writes.update(next)
       topology = topologyOfView(next)
       isInRegion = topology.others.some(topology.isNear) ? topology.isNear : topology.isInPrimary
       checkMembers()
@@ -181,6 +187,7 @@ export function createRoutes(options: RoutesOptions): Routes {
       if (kind === 'pinned' && next.pin.epoch > before.pin.epoch) emit({ type: 'pinned', ...next.pin })
       const takes = next.nodes.filter(mayTake)
       if (!next.paused && takes.some(({ id }) => !couldTake.includes(id))) emit({ type: 'available' })
+      for (const listener of reportListeners) listener()
     },
     pick(avoid) {
       if (view.paused) return undefined
@@ -196,18 +203,24 @@ export function createRoutes(options: RoutesOptions): Routes {
       Atomics.store(loads, 0, best.id)
       return targetOf(best, preambleOf())
     },
-    at(number) {
+    at(number, isRequired = false) {
       const node = view.paused ? undefined : view.nodes.find(({ id }) => id === number)
-      return node && isUsable(node) ? targetOf(node, preambleOf()) : undefined
+      return node && (isRequired ? mayTake : isUsable)(node) ? targetOf(node, preambleOf()) : undefined
     },
     get hasWriteNodes() {
       return kind === 'cluster' && options.writeNodes !== undefined && view.writeNodes !== undefined
     },
-    writeNode: (database) => options.writeNodes?.of(database, isUsable)?.id,
+    writeNode: (database) => options.writeNodes?.of(database, mayTake)?.id,
+    writes,
+    unreachable: (node) => options.onUnreachable?.(node),
+    usage(number) {
+      const node = view.nodes.find(({ id }) => id === number)
+      return node?.sessionsMax ? node.sessions / node.sessionsMax : 0
+    },
     keyNode: (key) =>
       chooseAffinityNode(
         key,
-        view.nodes.filter(isUsable).map(({ id }) => id),
+        view.nodes.filter(mayTake).map(({ id }) => id),
       ),
     relief() {
       // A session that moves waits for the journal's end, which an isolated machine cannot read.
@@ -257,14 +270,14 @@ export function createRoutes(options: RoutesOptions): Routes {
     failed({ node }) {
       if (view.nodes.some(({ id }) => id === node)) badUntil.set(node, now() + failurePenaltyMs)
     },
-    opened({ node }) {
+    opened({ node }, load = 1) {
       counts.set(node, (counts.get(node) ?? 0) + 1)
-      Atomics.add(loads, node, 1)
+      Atomics.add(loads, node, load)
       let open = true
       return () => {
         if (!open) return
         open = false
-        Atomics.sub(loads, node, 1)
+        Atomics.sub(loads, node, load)
         const count = counts.get(node) ?? 0
         assert(count > 0, 'a connection is counted as open before it is closed')
         if (count === 1) counts.delete(node)
@@ -274,6 +287,10 @@ export function createRoutes(options: RoutesOptions): Routes {
     listen(listener) {
       listeners.add(listener)
       return () => void listeners.delete(listener)
+    },
+    onReport(listener) {
+      reportListeners.add(listener)
+      return () => void reportListeners.delete(listener)
     },
     setMembers(nodes) {
       members = nodes.members && new Set(nodes.members)

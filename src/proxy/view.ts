@@ -39,6 +39,10 @@ const nodeSchema = v.object({
   pooled: lenient.count,
   /** How many of the sessions came through a pinned endpoint. They end if another node becomes the writer. */
   pinnedSessions: lenient.count,
+  /** The node's limit on sessions, or 0 if it is unknown. */
+  sessionsMax: lenient.count,
+  /** The databases for which some proxy may be using the node as the write node (ADR 97). */
+  writes: lenient.listOf(v.string()),
 })
 
 const conflictsSchema = v.object({
@@ -53,6 +57,8 @@ const viewSchema = lenient.object({
   pin: pinSchema,
   /** Undefined while the cluster version is too low for write nodes. */
   writeNodes: lenient.optional(writeNodesSchema),
+  /** True if the cluster has no other proxy, so that this one knows of every commit that an endpoint has acknowledged. */
+  hasOneProxy: lenient.flag,
   /** True while new work is paused. */
   paused: lenient.flag,
   /**

@@ -3,7 +3,7 @@
  * stops serving. There is no automatic failback.
  *
  * Contract
- * 1. A failover does not wait for the journal. The proxy uses its choice at once, and meanwhile asks that node to record it.
+ * 1. The proxy connects to its choice at once, and meanwhile asks that node to record it.
  * 2. Proxies with the same view choose the same node. If they have chosen differently, all follow the first move in the journal.
  *
  * @module
@@ -62,7 +62,13 @@ export function rankWriteNodes(choice: WriteNodeChoice, database: string): numbe
   return ranking
 }
 
-export function createWriteNodeChoice({ take, onChange, now, log }: WriteNodeChoiceOptions): WriteNodeChoice {
+export interface VerifyingChoice extends WriteNodeChoice {
+  /** Asks the database's write node for the assignments, because it has denied being the write node. */
+  verify(database: string): void
+}
+
+export function createWriteNodeChoice({ take, onChange, now, log }: WriteNodeChoiceOptions): VerifyingChoice {
+  let verifiedMs = -Infinity
   let view = emptyView
   let region = ''
   let known = noWriteNodes
@@ -128,6 +134,18 @@ export function createWriteNodeChoice({ take, onChange, now, log }: WriteNodeCho
         // The second condition forgets a database that has been dropped.
         if (isSettled || now() - askedMs > 60 * takeEveryMs) proposed.delete(database)
       }
+    },
+    verify(database) {
+      const node = choose(database)
+      if (node === undefined || now() - verifiedMs < takeEveryMs) return
+      verifiedMs = now()
+      // The answer counts even if its epoch is lower, because a regional failover can lose moves.
+      const replace = (answer: WriteNodes): void => {
+        known = answer
+        chosen.clear()
+        onChange?.()
+      }
+      take(node, { database, region, from: 0 }).then(replace, () => undefined)
     },
     of(database, isUsable) {
       if (view.writeNodes === undefined) return undefined

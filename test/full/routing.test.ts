@@ -23,6 +23,7 @@ const open = async (node?: number, database?: string): Promise<Client> => {
 const openMany = (count: number): Promise<Client[]> => Promise.all(Array.from({ length: count }, () => open()))
 const value = async (client: Client, text: string): Promise<unknown> =>
   [await client.query({ text, rowMode: 'array' })].flat().findLast(({ rows }) => rows.length > 0)?.rows[0]![0]
+const spreadReads = `set allwrite.reads = 'balanced'`
 const nodeSql = 'select node from allwrite.node'
 const writeNodeOf = (client: Client) => value(client, `begin; ${nodeSql}; commit`)
 const readNodeOf = (client: Client) => value(client, `begin read only; ${nodeSql}; commit`)
@@ -50,13 +51,16 @@ after(async () => {
   await assertAllEqual(stopping)
 })
 
-test('writers share the write node, readers use all nodes, and a command moves the writers', { skip }, async () => {
+test('sessions run on the write node, a command moves them, and balanced reads use all nodes', { skip }, async () => {
   const clients = await openMany(6)
   for (const node of [2, 3]) {
     assert.match(await moveTo(node), new RegExp(`n${node} is the write node of "postgres"`))
     for (const client of clients) await until('it has moved', async () => (await writeNodeOf(client)) === node)
   }
+  assert.deepEqual(await Promise.all(clients.map(readNodeOf)), Array(6).fill(3))
+  for (const client of clients) await client.query(spreadReads)
   assert.equal(new Set(await Promise.all(clients.map(readNodeOf))).size, 3)
+  assert.equal(await outcomeOf(clients[0]!.query(`set allwrite.reads = 'anywhere'`)), '22023')
   await assert.rejects(moveTo(2, '--database', 'missing'), /database "missing" does not exist/)
 })
 
@@ -199,7 +203,7 @@ test('a session that outgrows a READ ONLY transaction continues on the write nod
       // The pool learns for each application.
       const client = await connectTo(`${cluster.url}?application_name=outgrows${i}${session}`)
       opened.push(client)
-      for (const text of ['begin read only', 'select count(*) from item', sql]) await client.query(text)
+      for (const text of [spreadReads, 'begin read only', 'select count(*) from item', sql]) await client.query(text)
       assert.equal(await value(client, nodeSql), 1, sql)
       await client.query('commit')
     }
@@ -212,7 +216,7 @@ test('a READ ONLY transaction that needs the write node leaves no state on anoth
     create function claim() returns boolean language sql as 'select pg_try_advisory_lock(77)'`)
   for (const name of ['keep', 'claim']) {
     // After one such transaction, those with the same start-up parameters begin on the write node.
-    const url = `${cluster.url}?options=${encodeURIComponent(`-c search_path=public,${name}`)}`
+    const url = `${cluster.url}?options=${encodeURIComponent(`-c allwrite.reads=balanced -c search_path=public,${name}`)}`
     const clients = await Promise.all(Array.from({ length: 12 }, () => connectTo(url)))
     opened.push(...clients)
     const nodes = []
@@ -309,6 +313,7 @@ test('a serialization failure at COMMIT is reported as one after concurrent DDL'
 test('no statement runs on old data while a node lags for seconds', { skip }, async () => {
   await moveTo(1)
   const clients = await openMany(6)
+  for (const client of clients) await client.query(spreadReads)
   // A node builds an index inside its commit order, and this one takes three seconds on each.
   await clients[0]!.query(`create table slow (id int); insert into slow values (1);
     create function slowly(i int) returns int immutable language sql as 'select i from pg_sleep(3)'`)

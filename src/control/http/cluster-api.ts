@@ -67,7 +67,8 @@ export async function serveClusterApi(options: ClusterApiOptions): Promise<Clust
   const watchers = new Set<ServerResponse>()
   const changed = (): void => {
     if (watchers.size === 0) return
-    const line = `${JSON.stringify(options.view())}\n`
+    const view = options.view()
+    const line = `${JSON.stringify({ ...view, hasOneProxy: view.hasOneProxy && watchers.size === 1 })}\n`
     for (const watcher of watchers) {
       if (watcher.writableLength > unreadBytesMax) watcher.destroy()
       else watcher.write(line)
@@ -77,8 +78,8 @@ export async function serveClusterApi(options: ClusterApiOptions): Promise<Clust
     if (watchers.size >= watchersMax)
       return sendJson(response, 503, { message: 'too many proxies are watching the cluster' })
     response.writeHead(200, { 'content-type': 'application/x-ndjson', 'cache-control': 'no-store' })
-    response.write(`${JSON.stringify(options.view())}\n`)
     watchers.add(response)
+    changed()
     response.once('close', () => watchers.delete(response))
     response.on('error', () => undefined)
   }

@@ -33,7 +33,7 @@ test('proxies receive conflict counts summed over all nodes per table, highest f
       ]),
       slot(2, [['public.a', 'certification', 5], ...many]),
     ],
-    { basePort: 1, pin: emptyView.pin, paused: false, tls: false },
+    { basePort: 1, pin: emptyView.pin, paused: false, hasOneProxy: true, tls: false },
   )
   const told = parseView(JSON.stringify(view))
   deepEqual(told.conflicts.slice(0, 2), [
@@ -70,6 +70,7 @@ test('lag and isolation are judged within each region', () => {
     basePort: 1,
     pin: emptyView.pin,
     paused: false,
+    hasOneProxy: true,
     tls: false,
     regions,
     staleMsOf: (position) => 1_000 - position,

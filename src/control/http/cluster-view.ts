@@ -57,9 +57,18 @@ export function clusterView(
         sessions: slot.agentStatus?.sessions ?? 0,
         pooled: slot.agentStatus?.pooled ?? 0,
         pinnedSessions: slot.agentStatus?.pinnedSessions ?? 0,
+        sessionsMax: slot.agentStatus?.sessionsMax ?? 0,
+        writes: writesOf(slot, region),
       }
     }),
   }
+}
+
+/** A node that has not learned of a move yet still accepts claims, so its own copy of the assignments counts too. */
+function writesOf({ id, agentStatus }: NodeReport, region = ''): string[] {
+  const { claims = [], writeNodes } = agentStatus ?? {}
+  const assigned = (writeNodes?.assignments ?? []).filter((one) => one.node === id && one.region === region)
+  return [...new Set([...claims, ...assigned.map(({ database }) => database)])]
 }
 
 /** Limits the tables in a view, so that its size does not grow with the schema. */

@@ -8,7 +8,14 @@
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
 import type { Socket } from 'node:net'
 import { AllwriteError } from '../../core/errors.ts'
-import { parseWriteNodeMove, type WriteNodeMove, type WriteNodes } from '../../core/write-nodes.ts'
+import {
+  parseBlockerQuery,
+  parseWriteNodeMove,
+  type BlockerQuery,
+  type MoveBlocker,
+  type WriteNodeMove,
+  type WriteNodes,
+} from '../../core/write-nodes.ts'
 import { peerPathPrefix } from '../../login/node-login.ts'
 import type { Pin } from '../../proxy/index.ts'
 import { healthCode } from './health.ts'
@@ -25,6 +32,8 @@ export interface NodeApiOptions extends HttpAccess {
   readonly take: (epoch: number) => Promise<Pin>
   /** Tries to make this node a write node. Returns the resulting assignments. */
   readonly takeWrites?: (move: WriteNodeMove) => Promise<WriteNodes>
+  /** Lists the sessions that cannot leave this node now. */
+  readonly blockers?: (query: BlockerQuery) => Promise<readonly MoveBlocker[]>
   /** Starts, polls or cancels a verification (core/verification.ts). */
   readonly verify?: (command: object) => Promise<object>
   /** Serves the requests of other agents, and authenticates them itself. */
@@ -70,12 +79,19 @@ function serve(request: IncomingMessage, response: ServerResponse, options: Node
       throw new AllwriteError('configuration', 'invalid request: the epoch is missing or invalid')
     })
   }
-  const { takeWrites } = options
+  const { takeWrites, blockers } = options
   if (takeWrites && path === '/write-node' && request.method === 'POST') {
     return serveWriteRequest(response, options, async (body) => {
       const move = parseWriteNodeMove(body)
       if (move !== undefined) return takeWrites(move)
       throw new AllwriteError('configuration', 'invalid request: the database or the region is missing or invalid')
+    })
+  }
+  if (blockers && path === '/move-blockers' && request.method === 'POST') {
+    return serveWriteRequest(response, options, async (body) => {
+      const wanted = parseBlockerQuery(body)
+      if (wanted !== undefined) return blockers(wanted)
+      throw new AllwriteError('configuration', 'invalid request: a member is missing or invalid')
     })
   }
   if (options.verify && path === '/verify' && request.method === 'POST')

@@ -29,6 +29,7 @@ const long: ReadonlySet<Command> = new Set([
   'remove',
   'restart',
   'drain',
+  'write-node',
   'region',
   'upgrade',
   'rotate',

@@ -44,9 +44,11 @@ export interface ControlTarget {
    * closed, or after a timeout.
    */
   drainNode(id: number, onProgress: ProgressCallback): Promise<void>
+  /** Like {@link drainNode}, but names the sessions that cannot move, and may wait for them first. */
+  drainWithTerms(id: number, terms: MoveTerms): Promise<void>
   undrainNode(id: number): Promise<void>
   /** Makes the node the write node of a database, or of all databases, in its region. */
-  moveWriteNode(id: number, database: string | undefined): Promise<void>
+  moveWriteNode(id: number, database: string | undefined, terms: MoveTerms): Promise<void>
   /** Makes the proxies hold back new work, or release it. */
   setPaused(wanted: boolean): Promise<void>
   /**
@@ -85,6 +87,16 @@ export interface ControlTarget {
 /** Receives one progress line for the waiting user. */
 export type ProgressCallback = (text: string) => void
 
+/** How a command treats the sessions that cannot leave their node. */
+export interface MoveTerms {
+  readonly sessions: 'wait' | 'end'
+  /** The limit of the wait. */
+  readonly timeoutMs?: number | undefined
+  readonly onProgress: ProgressCallback
+  /** Resolves if the operator interrupts the command. */
+  readonly gone?: Promise<unknown>
+}
+
 export const commands = [
   'status',
   'stop',
@@ -121,6 +133,9 @@ export interface ControlRequest {
   readonly node?: string
   /** For `write-node`. */
   readonly database?: string
+  /** For `write-node` and `drain`: see {@link MoveTerms}. */
+  readonly sessions?: MoveTerms['sessions']
+  readonly timeoutMs?: number
   /** For `restart`: the names of the nodes. If absent, all nodes are restarted. */
   readonly nodes?: readonly string[]
   /** For `add`: the number of nodes. */
@@ -190,7 +205,7 @@ export const serveControl = (path: string, controlled: ControlTarget): Promise<A
       return { rejection, status: controlled.status() }
     }
     if (request['command'] === 'follow') await follow(controlled, client)
-    else await run(request, controlled, onProgress)
+    else await run(request, controlled, onProgress, client.gone)
     return { status: controlled.status() }
   })
 
@@ -202,8 +217,19 @@ async function follow(controlled: ControlTarget, { send, gone }: LineClient): Pr
   clearInterval(timer)
 }
 
-async function run(request: Fields, controlled: ControlTarget, onProgress: ProgressCallback): Promise<void> {
-  const { node, nodes, count, pgBin, database } = request
+async function run(
+  request: Fields,
+  controlled: ControlTarget,
+  onProgress: ProgressCallback,
+  gone: Promise<unknown>,
+): Promise<void> {
+  const { node, nodes, count, pgBin, database, sessions, timeoutMs } = request
+  const terms: MoveTerms = {
+    sessions: sessions === 'end' ? 'end' : 'wait',
+    timeoutMs: typeof timeoutMs === 'number' ? timeoutMs : undefined,
+    onProgress,
+    gone,
+  }
   const command = commands.find((known) => known === request['command'])
   switch (command) {
     case 'status':
@@ -228,11 +254,14 @@ async function run(request: Fields, controlled: ControlTarget, onProgress: Progr
         : controlled.removeMachine(Number(machine), onProgress)
     }
     case 'drain':
-      return controlled.drainNode(nodeOf(node), onProgress)
+      // A machine that forwards the command has already dealt with the sessions.
+      return sessions === undefined
+        ? controlled.drainNode(nodeOf(node), onProgress)
+        : controlled.drainWithTerms(nodeOf(node), terms)
     case 'undrain':
       return controlled.undrainNode(nodeOf(node))
     case 'write-node':
-      return controlled.moveWriteNode(nodeOf(node), typeof database === 'string' ? database : undefined)
+      return controlled.moveWriteNode(nodeOf(node), typeof database === 'string' ? database : undefined, terms)
     case 'pause':
     case 'resume':
       return controlled.setPaused(command === 'pause')

@@ -74,6 +74,9 @@ const agentStatusSchema = v.object({
   pinned: pinSchema,
   /** The write nodes as of `position`. Absent if the agent is starting or belongs to an earlier release. */
   writeNodes: optional(writeNodesSchema),
+  /** The databases for which pools use the node as the write node (ADR 97). Release 0.4.0 omits this, and the limit. */
+  claims: optional(listOf(v.string())),
+  sessionsMax: optional(wholeNumber),
   counts: listOf(countsSchema),
   /** The time since the agent started. Absent if the agent belongs to an earlier release. */
   uptimeMs: optional(v.number()),
@@ -190,3 +193,7 @@ export const parseChildMessage = (value: unknown): ChildMessage | undefined => t
 
 /** Validates a supervisor's message. Returns undefined if it is invalid. */
 export const parseParentMessage = (value: unknown): ParentMessage | undefined => tryParseAs(parentMessageSchema, value)
+
+/** Returns a text that changes whenever a status has news that proxies may be waiting for. */
+export const handoverStateOf = (status: AgentStatus | null | undefined): string =>
+  JSON.stringify([status?.pinnedSessions === 0, status?.writeNodes?.epoch, status?.claims?.length])

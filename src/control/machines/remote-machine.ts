@@ -9,7 +9,7 @@ import { createInterface } from 'node:readline'
 import { AllwriteError } from '../../core/errors.ts'
 import { sendControlRequest } from '../ipc/control-client.ts'
 import type { ControlResponse, ControlRequest, ControlSuccess, ProgressCallback } from '../ipc/control-server.ts'
-import { hungMsMax, silentMsMax } from '../ipc/messages.ts'
+import { handoverStateOf, hungMsMax, silentMsMax } from '../ipc/messages.ts'
 import { wouldServe, type MachineDetails, type MachineReport, type NodeReport } from '../supervisor/node-report.ts'
 import { historyOf } from '../regions/epochs.ts'
 import type { NodeState, NodeStatus } from '../status.ts'
@@ -105,7 +105,9 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     return silentMs > silentMsMax && wouldServe(reported.state) ? 'silent' : reported.state
   }
   const poll = (): void => {
-    const now = (last?.report.nodes ?? []).map(({ id, draining }) => `${id} ${stateOf(id)} ${draining}`).join()
+    const now = (last?.report.nodes ?? [])
+      .map(({ id, draining, word }) => `${id} ${stateOf(id)} ${draining} ${handoverStateOf(word)}`)
+      .join()
     if (now === shown) return
     shown = now
     onChange()

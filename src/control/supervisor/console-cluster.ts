@@ -68,11 +68,11 @@ async function act(
   }
   const id = Number(request.node.slice(1))
   const actions = {
-    drain: () => commands.drainNode(id, onProgress),
+    drain: () => commands.drainWithTerms(id, { sessions: 'end', onProgress }),
     undrain: () => commands.undrainNode(id),
     restart: () => commands.restartNodes([id], undefined, onProgress),
     start: () => commands.startNode(id, onProgress),
-    'write-node': () => commands.moveWriteNode(id, undefined),
+    'write-node': () => commands.moveWriteNode(id, undefined, { sessions: 'wait', onProgress }),
     kill: () => commands.killNode(id, onProgress),
   }
   return actions[request.action]()

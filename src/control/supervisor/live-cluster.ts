@@ -13,7 +13,7 @@ import { openTlsSource, type TlsSource } from '../../login/tls.ts'
 import { requireClusterVersion } from '../../core/cluster-version.ts'
 import { newerWriteNodes, noWriteNodes, writeNodesVersion, type WriteNodes } from '../../core/write-nodes.ts'
 import { acceptedSecrets } from '../../core/secrets.ts'
-import { moveWriteNode } from './write-node-move.ts'
+import { drainWithTerms, moveWriteNode, type MoveHost } from './write-node-move.ts'
 import { newerPin, type ClusterView, type Pin, type ProxyStatus } from '../../proxy/index.ts'
 import { createClusterBackups } from '../backups/index.ts'
 import type { Child } from './child.ts'
@@ -216,11 +216,18 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       regions,
       staleMsOf,
       hasZone: machines.hasZone,
+      hasOneProxy: machines.others.length === 0,
       pin: pin(),
       writeNodes: writeNodes(),
       paused: isPaused(),
       tls: options.tlsCert !== null,
     })
+
+  const moveHost = (): MoveHost => ({
+    view,
+    token: deriveHttpToken(cluster.secrets.agentSecret),
+    firstDatabase: database,
+  })
 
   const metrics = (): string => {
     const { journalPosition, nodes, regions: regionStatus = [], verification } = status()
@@ -388,10 +395,11 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
     restartNodes: (ids, pgBin, onProgress) => operations.restart(ids, pgBin, onProgress),
     drainNode: (id, onProgress) => operations.drain(id, onProgress),
     undrainNode: async (id) => operations.undrain(id),
-    async moveWriteNode(id, name) {
+    drainWithTerms: (id, terms) =>
+      drainWithTerms(moveHost(), id, terms, () => commands.drainNode(id, terms.onProgress)),
+    async moveWriteNode(id, name, terms) {
       requireClusterVersion(machines.version.status.current, writeNodesVersion, 'a write node')
-      const token = deriveHttpToken(cluster.secrets.agentSecret)
-      await moveWriteNode({ view, token, firstDatabase: database }, id, name)
+      await moveWriteNode(moveHost(), id, name, terms)
       supervisor.changed()
     },
     async setPaused(wanted) {

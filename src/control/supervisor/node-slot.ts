@@ -11,7 +11,7 @@ import { agentConfigSchema, type AgentConfig } from '../config/agent-config.ts'
 import { createChild, type Child } from './child.ts'
 import { hasTemplate, makeNodeDir, pathsOf, urlsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import type { Reporter } from '../events.ts'
-import { hungMsMax, silentMsMax, type AgentStatus, type ChildMessage } from '../ipc/messages.ts'
+import { handoverStateOf, hungMsMax, silentMsMax, type AgentStatus, type ChildMessage } from '../ipc/messages.ts'
 import { readJsonAs } from '../json.ts'
 import { appUser, database, listenHost, nodePort, type UpOptions } from '../config/options.ts'
 import { threadsFor } from '../config/threads.ts'
@@ -165,13 +165,13 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
       postgresPid = message.postgresPid
       if (draining) child.send({ type: 'drain', wanted: true })
     }
-    const pinnedBefore = last?.status.pinnedSessions ?? 0
+    const before = handoverStateOf(last?.status)
     if (message.type === 'status') {
       last = { status: message, at: performance.now() }
       postgresPid = message.postgresPid ?? postgresPid
     }
     poll()
-    if (pinnedBefore > 0 && last?.status.pinnedSessions === 0) slot.onChange()
+    if (handoverStateOf(last?.status) !== before) slot.onChange()
   }
 
   /** Discards the state that belongs to the previous agent process. */

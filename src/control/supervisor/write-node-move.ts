@@ -1,11 +1,14 @@
 /**
- * Moves write nodes on an operator's request (ADR 88). Open transactions finish on the previous write node.
+ * Moves sessions to another node on an operator's request (ADR 97). The nodes and proxies carry out the move. This module names the
+ * sessions that cannot move, and waits for them or ends them.
  *
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
-import { requestWriteNodeMove, type ClusterView } from '../../proxy/index.ts'
+import { handoverMsMax, type BlockerQuery, type MoveBlocker } from '../../core/write-nodes.ts'
+import { requestBlockers, requestWriteNodeMove, type ClusterView, type NodeView } from '../../proxy/index.ts'
+import type { MoveTerms } from '../ipc/control-server.ts'
 
 export interface MoveHost {
   readonly view: () => ClusterView
@@ -14,27 +17,116 @@ export interface MoveHost {
   readonly firstDatabase: string
 }
 
-/** How long to wait until the nodes have reported a move, in ms. */
-const reportMsMax = 2_000
+type Blocker = MoveBlocker & { readonly node: number }
+
+const timeoutMsDefault = 60_000
+const pollMs = 200
+
+// Names are quoted as JSON, so that none can control the operator's terminal.
+const describe = ({ pid, node, role, database, client, reason }: Blocker): string =>
+  `session ${pid} on n${node} (role ${JSON.stringify(role)}, database ${JSON.stringify(database)}, client ${client}): ${reason}`
+
+async function blockersOn(host: MoveHost, nodes: readonly NodeView[], query: BlockerQuery): Promise<Blocker[]> {
+  // An agent of release 0.4.0 reports no limit, and cannot list its sessions.
+  const asked = nodes.filter(({ state, sessionsMax }) => state === 'serving' && sessionsMax > 0)
+  const lists = asked.map(async (node) =>
+    (await requestBlockers(node, query, host.token)).map((blocker) => Object.assign({ node: node.id }, blocker)),
+  )
+  return (await Promise.all(lists)).flat()
+}
+
+/** @throws AllwriteError unavailable if some remain after the timeout, or if the operator interrupts the command */
+async function waitForBlockers(list: () => Promise<readonly Blocker[]>, terms: MoveTerms): Promise<void> {
+  const deadline = performance.now() + (terms.timeoutMs ?? timeoutMsDefault)
+  const operator = { isGone: false }
+  void terms.gone?.then(() => (operator.isGone = true))
+  let named = new Set<number>()
+  for (let blockers = await list(); blockers.length > 0; blockers = await list()) {
+    for (const one of blockers) if (!named.has(one.pid)) terms.onProgress(`waiting for ${describe(one)}`)
+    named = new Set(blockers.map(({ pid }) => pid))
+    await delay(pollMs)
+    if (operator.isGone || performance.now() >= deadline)
+      throw new AllwriteError('unavailable', 'some sessions cannot move, so nothing was changed', {
+        detail: blockers.map(describe).join('\n'),
+        hint: 'Wait longer with --timeout, or use --sessions end.',
+      })
+  }
+}
+
+function reportEnded(blockers: readonly Blocker[], { onProgress }: MoveTerms): void {
+  for (const one of blockers) if (!one.isMovable) onProgress(`ending ${describe(one)}`)
+}
+
+/** Polls for at most the time of a handover. */
+async function waitBriefly(isDone: () => boolean | Promise<boolean>, everyMs: number): Promise<void> {
+  const deadline = performance.now() + handoverMsMax
+  while (!(await isDone()) && performance.now() < deadline) await delay(everyMs)
+}
+
+/** @param drain drains the node, which ends the sessions that cannot move */
+export async function drainWithTerms(
+  host: MoveHost,
+  id: number,
+  terms: MoveTerms,
+  drain: () => Promise<void>,
+): Promise<void> {
+  const list = () =>
+    blockersOn(
+      host,
+      host.view().nodes.filter((one) => one.id === id),
+      { ends: false },
+    )
+  if (terms.sessions === 'wait') await waitForBlockers(list, terms)
+  // An operator must be able to drain a node that does not respond.
+  const ended = await list().catch(() => [])
+  await drain()
+  reportEnded(ended, terms)
+}
 
 /**
  * Makes a node the write node of a database in its region.
  * @param database undefined stands for the first database and every other one that has a write node there
- * @throws AllwriteError if the node is not serving or the database does not exist
+ * @throws AllwriteError if the node is not serving, the database does not exist, or the wait for sessions times out
  */
-export async function moveWriteNode(host: MoveHost, id: number, database: string | undefined): Promise<void> {
-  const { nodes } = host.view()
-  const node = nodes.find((one) => one.id === id)
+export async function moveWriteNode(
+  host: MoveHost,
+  id: number,
+  database: string | undefined,
+  terms: MoveTerms,
+): Promise<void> {
+  const node = host.view().nodes.find((one) => one.id === id)
   if (node === undefined) throw new AllwriteError('configuration', `the cluster has no node n${id}`)
   if (!node.serving || node.draining)
     throw new AllwriteError('unavailable', `n${id} is ${node.draining ? 'draining' : 'not serving'}`)
+  const isMoved = (name: string): boolean => database === undefined || name === database
+  const previous = () =>
+    host
+      .view()
+      .nodes.filter((one) => one.id !== id && one.region === node.region && one.serving && one.writes.some(isMoved))
+  const list = (ends = false) =>
+    blockersOn(host, previous(), { databases: previous().flatMap(({ writes }) => writes.filter(isMoved)), ends })
+  if (terms.sessions === 'wait') await waitForBlockers(list, terms)
+  else {
+    reportEnded(await list(true), terms)
+    // Otherwise the handover would make all clients wait for these sessions.
+    await waitBriefly(async () => (await list()).every(({ isMovable }) => isMovable), pollMs)
+  }
+  const epoch = await assign(host, node, database)
+  await waitBriefly(() => (host.view().writeNodes?.epoch ?? 0) >= epoch && previous().length === 0, 10)
+  const late = await list().catch(() => [])
+  reportEnded(late, terms)
+  for (const one of late)
+    if (one.isMovable) terms.onProgress(`still running, and may conflict with the others: ${describe(one)}`)
+}
+
+/** Records the move in the journal. Returns the epoch of the resulting assignments. */
+async function assign(host: MoveHost, node: NodeView, database: string | undefined): Promise<number> {
   const region = node.region ?? ''
   const request = (name: string) => requestWriteNodeMove(node, { database: name, region }, host.token)
   let result = await request(database ?? host.firstDatabase)
   // That move has removed the databases that no longer exist.
   if (database === undefined)
     for (const one of result.assignments)
-      if (one.region === region && one.node !== id) result = await request(one.database)
-  const deadline = performance.now() + reportMsMax
-  while ((host.view().writeNodes?.epoch ?? 0) < result.epoch && performance.now() < deadline) await delay(10)
+      if (one.region === region && one.node !== node.id) result = await request(one.database)
+  return result.epoch
 }

@@ -10,7 +10,7 @@ import { timeLimit } from '../../journal/cancel.ts'
 import type { Journal } from '../../journal/contract.ts'
 import type { NodeLog } from '../status.ts'
 import type { Order } from '../order/order.ts'
-import { createTailReader } from '../order/tail-reader.ts'
+import { createTailReader, type ReadTail } from '../order/tail-reader.ts'
 import { processActivity } from '../../postgres/index.ts'
 import { createPositionWait } from './position-wait.ts'
 import { createPauseWatch } from './pause-watch.ts'
@@ -38,6 +38,7 @@ export interface SharedNodeApiOptions {
 
 export interface SharedNodeApi extends Readonly<NodeProgress> {
   readonly serverWatch: ServerWatch
+  readonly readTail: ReadTail
   /** Drops all client sessions, because the server has been unresponsive for long or its data is wrong. */
   dropSessions(): void
   /** Sets the function that implements `dropSessions`. */
@@ -100,6 +101,7 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     whenApplied: (position, signal) => order.whenApplied(position, signal),
     waitBrieflyFor: createPositionWait(order, undefined, hurry),
     catchUp,
+    readTail,
     get paused() {
       return pauseWatch.paused || serverWatch.silentMs >= unresponsiveMs
     },

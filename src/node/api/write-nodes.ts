@@ -23,6 +23,8 @@ export const writeNodesTable = 'allwrite.write_nodes'
 
 export interface WriteNodeRegistry {
   readonly current: WriteNodes
+  /** Calls the listener after each change of {@link current}. */
+  onChange(listener: () => void): void
   /**
    * Makes this node a database's write node.
    * @returns the resulting assignments, which name another node if its move came first in the journal
@@ -34,9 +36,11 @@ export interface WriteNodeRegistry {
 export interface WriteNodeRegistryOptions extends ReplicatedRowOptions {
   readonly node: NodeId
   readonly internal: Pick<InternalTransactions, 'run'>
-  readonly nodeApi: Pick<NodeApi, 'whenApplied' | 'serving'>
+  readonly nodeApi: Pick<NodeApi, 'whenApplied' | 'serving' | 'catchUp'>
   readonly clusterVersion: () => number
 }
+
+const catchUpMsMax = 4_000
 
 const readSql = `SELECT jsonb_build_object('epoch', epoch, 'assignments', assignments)::text AS value FROM ${writeNodesTable}`
 
@@ -60,11 +64,14 @@ export async function createWriteNodeRegistry(options: WriteNodeRegistryOptions)
     get current() {
       return row.known.value
     },
+    onChange: (listener) => options.changes.onChange(() => void row.latest().then(listener, () => undefined)),
     async take({ database, region, from }) {
       requireClusterVersion(options.clusterVersion(), writeNodesVersion, 'a write node')
       if (!nodeApi.serving) throw new AllwriteError('unavailable', `${nodeName(node)} is not serving`)
-      const found = await query('SELECT FROM pg_database WHERE datname = $1', [database])
-      if (found.length === 0) throw new AllwriteError('configuration', `database "${database}" does not exist`)
+      const exists = async () => (await query('SELECT FROM pg_database WHERE datname = $1', [database])).length > 0
+      // Another node may just have created it.
+      if (!(await exists()) && !(await nodeApi.catchUp(AbortSignal.timeout(catchUpMsMax)).then(exists)))
+        throw new AllwriteError('configuration', `database "${database}" does not exist`)
       await internal.run(takeSql, [database, region, node, from ?? null])
       return (await row.latest()).value
     },

@@ -170,6 +170,7 @@ export const installSchema = async (
     sqlFile('catalog/sql/session/custom-settings.sql'),
     sqlFile('catalog/sql/session/session-state.sql'),
     sqlFile('catalog/sql/session/leftover-state.sql'),
+    sqlFile('catalog/sql/session/movable-state.sql'),
     sqlFile('catalog/sql/rebind-builtins.sql'),
     sqlFile('catalog/sql/identifier-quoting.sql'),
     // Late, because it locks catalogs that every backend reads.

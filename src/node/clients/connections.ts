@@ -14,6 +14,7 @@ import type { RunningNode } from '../node.ts'
 import { SharedStatus } from '../session/shared-status.ts'
 import { readerRestriction } from '../session/transaction/reader-restriction.ts'
 import { serveDatabase, type ServedDatabase } from './database-service.ts'
+import type { WriteNodeHandover } from './handover.ts'
 import type { OpenedSession, SessionCommand, SessionControl, SessionRequest } from './protocol.ts'
 import { createSessionService, type ConnectionService } from './session-service.ts'
 
@@ -25,13 +26,15 @@ export class Connections {
   isDraining = false
   readonly #running: RunningNode
   readonly #pinned: SingleWriter
+  readonly #handover: WriteNodeHandover
   readonly #open = new Map<Remote<SessionControl>, SessionRequest>()
   readonly #stays = new Map<number, EpochBinding>()
   readonly #databases = new WeakMap<Database, Map<Link, ServedDatabase>>()
   #onEmpty: (() => void)[] = []
   #lastId = 0
 
-  constructor(running: RunningNode, pinned: SingleWriter) {
+  constructor(running: RunningNode, pinned: SingleWriter, handover: WriteNodeHandover) {
+    this.#handover = handover
     this.#running = running
     this.#pinned = pinned
   }
@@ -88,15 +91,19 @@ export class Connections {
     const control = link.remote<SessionControl>(id)
     const status = new SharedStatus()
     const restriction = request.reader ? readerRestriction : stay?.restriction
+    const member = this.#handover.enter(request, control, status)
     const session = replication
       ? undefined
-      : createSessionService({ ...entered, request, control, status, restriction })
+      : createSessionService({ ...entered, request, control, status, restriction, isMoving: member.isMoving })
     const client: SessionClient = {
       status,
       describe: () => control.call('describe', session && nodeApi.commitWaitOf(session.participant)),
     }
     clients.set(pid, client)
     const connection: ConnectionService = {
+      readTail: this.#running.nodeApi.readTail,
+      claimWriteNode: member.claimWriteNode,
+      setPins: member.setPins,
       started: () => {
         stay?.onOver(() => control.notify('command', 'end'))
         if (this.isDraining) control.notify('command', 'leave')
@@ -109,7 +116,7 @@ export class Connections {
         if (this.#open.size === 0) for (const resolve of this.#onEmpty.splice(0)) resolve()
       },
     }
-    const releases = [link.serve(id, { ...session, ...connection }), database.retain()]
+    const releases = [link.serve(id, { ...session, ...connection }), database.retain(), member.leave]
     if (pooled && !replication) releases.push(connectionRows.keep(pooled))
     this.#open.set(control, request)
     return { session: id, database: database.id, memory: status.memory }

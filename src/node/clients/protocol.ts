@@ -35,7 +35,7 @@ import type { SessionHost } from '../feature.ts'
 import type { ReplicationOptions } from '../replication/relay.ts'
 import type { FunctionOids } from '../session/backend/functions.ts'
 import type { ProcedureServices } from '../session/procedures/services.ts'
-import type { Session, SessionOptions, UpcallRelay } from '../session/session-options.ts'
+import type { PoolServices, Session, SessionOptions, UpcallRelay } from '../session/session-options.ts'
 import type { CatalogFacts, QueryEffects } from '../statement/contract.ts'
 import type { Query } from '../util/query.ts'
 
@@ -162,7 +162,7 @@ export interface SubmitRequest extends Pick<Submission, 'nonce' | 'early' | 'lat
 /** Number 0 is the reservation of the session's transaction, which the main thread may also add tables to. */
 export type ReservationNumber = number
 
-export interface SessionService {
+export interface SessionService extends PoolServices {
   /** Reports that the SessionControl is being served. */
   started(): void
   submit(request: SubmitRequest): Promise<Outcome>

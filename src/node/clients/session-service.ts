@@ -8,17 +8,19 @@ import type { Restriction, TableReservation } from '../contract.ts'
 import type { EnteredDatabase } from '../database/databases.ts'
 import type { LocalSession } from '../feature.ts'
 import type { Registration } from '../session/procedures/services.ts'
+import type { PoolServices } from '../session/session-options.ts'
 import type { SharedStatus } from '../session/shared-status.ts'
 import type { ReservationNumber, SessionControl, SessionRequest, SessionService } from './protocol.ts'
 import { RemoteParticipant } from './remote-participant.ts'
 
 /** The calls that concern the connection. A replication connection makes no others. */
-export type ConnectionService = Pick<SessionService, 'started' | 'clientClosed' | 'close'>
+export type ConnectionService = Pick<SessionService, 'started' | 'clientClosed' | 'close' | keyof PoolServices>
 
 export interface SessionServiceOptions extends EnteredDatabase {
   readonly request: SessionRequest
   readonly control: Remote<SessionControl>
   readonly status: SharedStatus
+  readonly isMoving: () => boolean
   /** The restriction imposed by the endpoint through which the session connected. */
   readonly restriction: Restriction | undefined
 }
@@ -65,6 +67,7 @@ export const createSessionService = (
   const upcalls = services.upcalls({
     pid,
     end: () => control.notify('command', 'end'),
+    isMoving: options.isMoving,
     touched: () => void (hasTouched = true),
     handleCommitStep: (words) => control.call('handleCommitStep', upcall, words),
     admitExternalCall: (call, repeatable) => control.call('admitExternalCall', upcall, call, repeatable),

@@ -26,6 +26,7 @@ import type { NodeLog } from '../status.ts'
 import { soleHook } from '../util/hooks.ts'
 import type { Query } from '../util/query.ts'
 import { Connections } from './connections.ts'
+import { WriteNodeHandover } from './handover.ts'
 import { threadOfPid } from './login/cancel.ts'
 import { openPort } from './login/listener.ts'
 import { names, type NodeService, type ThreadControl, type ThreadOptions } from './protocol.ts'
@@ -56,8 +57,8 @@ export interface SessionsOptions {
   readonly onHttp: (socket: Socket) => void
   /** Called when one of the node's own connections is lost. */
   readonly onFatal: (error: Error) => void
-  /** Called when the last session of the single-writer endpoint has ended. */
-  readonly onPinnedEmpty: () => void
+  /** Called when the last session of the single-writer endpoint has ended, or the node has handed over a database. */
+  readonly onReleased: () => void
 }
 
 export interface Sessions {
@@ -66,6 +67,7 @@ export interface Sessions {
   readonly pooled: number
   readonly pinned: Pick<SingleWriter, 'current' | 'sessions' | 'take'>
   readonly writeNodes: WriteNodeRegistry
+  readonly handover: Pick<WriteNodeHandover, 'claims' | 'blockers'>
   /** Statistics for each database that has had a client. */
   readonly counts: readonly ({
     readonly database: string
@@ -118,13 +120,13 @@ const openRouting = async (options: SessionsOptions, roles: Query) => {
     nodeApi: running.nodeApi,
     onFatal: options.onFatal,
   }
-  const pinned = await createSingleWriter({ ...routing, changes: running.pinChanges, onEmpty: options.onPinnedEmpty })
+  const pinned = await createSingleWriter({ ...routing, changes: running.pinChanges, onEmpty: options.onReleased })
   const writeNodes = await createWriteNodeRegistry({
     ...routing,
     changes: running.writeNodeChanges,
     clusterVersion: running.clusterVersion,
   })
-  return { pinned, writeNodes }
+  return { pinned, writeNodes, handover: new WriteNodeHandover({ ...options, writeNodes, query: roles }) }
 }
 
 /** Returns the calls of the NodeService that only pass on to another part of the node. */
@@ -180,8 +182,8 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
   const { running } = options
   const queryRoles = queryOf(await running.server.connect('login'))
   const queryTickets = queryOf(await running.server.connect('tickets'))
-  const { pinned, writeNodes } = await openRouting(options, queryRoles)
-  const connections = new Connections(running, pinned)
+  const { pinned, writeNodes, handover } = await openRouting(options, queryRoles)
+  const connections = new Connections(running, pinned, handover)
   running.databases.defaults.onChange(() => connections.command('reportOldDefaults'))
   // Submitted transactions complete through the journal. All others are rolled back when the server resumes.
   running.nodeApi.onDropSessions(() => connections.command('drop'))
@@ -219,6 +221,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     },
     pinned,
     writeNodes,
+    handover,
     get counts() {
       return countsOf(running)
     },

@@ -7,6 +7,7 @@ import type { Position } from '../../core/ids.ts'
 import type { Socket } from 'node:net'
 import type { AllwriteError } from '../../core/errors.ts'
 import type { ErrorFields } from '../../wire/pgwire/errors.ts'
+import type { Pins } from '../../wire/pgwire/placement.ts'
 import type { ScramKeys } from '../../wire/pgwire/scram.ts'
 import type { Binding } from '../../core/preamble.ts'
 import type { ClientDescription, Condition, SessionNodeApi, TableReservation } from '../contract.ts'
@@ -78,7 +79,17 @@ export interface SessionLog {
   error(fields: object, message: string): void
 }
 
+/** The node's services for a connection of one of the cluster's own pools (wire/pgwire/placement.ts). */
+export interface PoolServices {
+  /** Returns the journal's last position. */
+  readTail(signal: AbortSignal): Promise<Position>
+  /** Resolves to false if this node is not the write node of the session's database. */
+  claimWriteNode(signal: AbortSignal): Promise<boolean>
+  setPins(pins: Pins): void
+}
+
 export interface SessionOptions {
+  readonly pool?: PoolServices | undefined
   readonly nodeApi: SessionNodeApi
   /** The role that has logged in. */
   readonly user?: string

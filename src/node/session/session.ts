@@ -33,9 +33,10 @@
  */
 import { AllwriteError, InvariantError } from '../../core/errors.ts'
 import { position } from '../../core/ids.ts'
+import { sessionMoveMsMax } from '../../core/write-nodes.ts'
 import { poolRules, typeByte } from '../../wire/pgwire/frames.ts'
 import { readMinPosition } from '../../wire/pgwire/messages.ts'
-import { readPlacement } from '../../wire/pgwire/placement.ts'
+import { noPins, readPins, readPlacement } from '../../wire/pgwire/placement.ts'
 import { clientAddressOf, readClientAddress } from '../../wire/pgwire/client-address.ts'
 import { parameterStatus, terminatedName } from '../../wire/pgwire/login-messages.ts'
 import {
@@ -89,6 +90,7 @@ const type = {
   clientAddress: typeByte('a'),
   replayMark: typeByte('r'),
   placement: typeByte('o'),
+  pins: typeByte('m'),
 } as const
 
 /** How long a draining node waits for a pool to close a connection that is in no transaction, in ms. */
@@ -110,6 +112,7 @@ export function runSession(
   /** A pool reads the session's state after a transaction, and then closes the connection itself. */
   let poolGraces = start.pooled !== undefined && start.forwarded !== true ? 2 : 0
   let poolTimer: NodeJS.Timeout | undefined
+  let pins = noPins
   let hasOldDefaults = false
   let backendClosed: () => void = () => undefined
   const backendEnd = new Promise<void>((resolve) => {
@@ -238,12 +241,13 @@ export function runSession(
       if (core.channel.lost || core.stateLost || (core.ended && core.state !== 'submitted')) return
       if (leaving && core.state === 'idle') {
         if (poolGraces === 0) return
+        const graceMs = pins.mobility === 'movable' || pins.mobility === 'moving' ? sessionMoveMsMax : poolGraceMs
         poolTimer ??= setTimeout(() => {
           // The pool may have begun one more transaction before it learned of the drain.
           poolGraces = core.state === 'idle' ? 0 : poolGraces - 1
           poolTimer = undefined
           input.wake()
-        }, poolGraceMs).unref()
+        }, graceMs).unref()
       }
       const frame = input.take()
       if (!frame) {
@@ -258,6 +262,13 @@ export function runSession(
       }
       if (frame.type === type.placement) {
         consistency.setPlacement(readPlacement(frame.bytes))
+        continue
+      }
+      if (frame.type === type.pins) {
+        pins = readPins(frame.bytes)
+        options.pool?.setPins(pins)
+        clearTimeout(poolTimer)
+        poolTimer = undefined
         continue
       }
       if (frame.type === type.replayMark) {

@@ -48,9 +48,9 @@ export const stateLostError = (why: string): AllwriteError =>
 
 /** The error for a pinned session whose connection was lost. */
 export const pinnedLostError = (reasons: Iterable<string>): AllwriteError =>
-  new AllwriteError('unavailable', 'terminating connection because its node was lost', {
+  new AllwriteError('unavailable', 'terminating connection because its session cannot move to another node', {
     sqlState: '57P01',
-    detail: `The session could not fail over to another node because it was pinned by: ${[...reasons].join(', ')}.`,
+    detail: `Its node has failed, is drained or is being replaced as the write node. The session was pinned by: ${[...reasons].join(', ')}.`,
     hint: 'Reconnect.',
   })
 
@@ -95,3 +95,6 @@ export const committedDifferentlyError = (): AllwriteError =>
 
 export const idleError = (): AllwriteError =>
   new AllwriteError('unavailable', 'terminating connection due to idle client timeout', { sqlState: '57P05' })
+
+export const terminatedError = (): AllwriteError =>
+  new AllwriteError('unavailable', 'terminating connection due to administrator command', { sqlState: '57P01' })

@@ -1,5 +1,6 @@
 import { deepEqual, equal, fail, match, ok, rejects } from 'node:assert/strict'
 import { test } from 'node:test'
+import { setTimeout as delay } from 'node:timers/promises'
 import { Client } from 'pg'
 import { errorResponse } from '../../wire/pgwire/errors.ts'
 import { commandComplete } from '../../wire/pgwire/messages.ts'
@@ -544,7 +545,7 @@ test('a session whose node has died waits for another to catch up, and gets an e
   equal(await one.value('SHOW work_mem'), '7MB', 'the session continues')
 })
 
-test('an idle client is disconnected, even in a transaction, but a client that waits for a connection is not', async () => {
+test('an idle client is disconnected, but not in a transaction or while it waits for a connection', async () => {
   await using fakes = await fakeCluster(1)
   const logged: object[] = []
   const log = {
@@ -553,8 +554,8 @@ test('an idle client is disconnected, even in a transaction, but a client that w
   }
   await using pool = await poolOf(fakes, { nodeConnectionsMax: 1, IdleClientTimeout: 0.2 }, { sweepMs: 10, log })
   await using busy = await clientOf(pool)
-  await using patient = await clientOf(pool)
   await busy.query('BEGIN')
+  await using patient = await clientOf(pool)
   let isAnswered = false
   const answer = patient.value('SELECT x').finally(() => (isAnswered = true))
   for (const began = performance.now(); performance.now() - began < 500;) await busy.query('SELECT 1')
@@ -567,9 +568,12 @@ test('an idle client is disconnected, even in a transaction, but a client that w
   const told: string[] = []
   for (const { client } of [busy, patient])
     client.on('error', (error: Error & { code?: string }) => void told.push(error.code ?? ''))
+  await until(() => pool.size === 1)
+  await delay(400)
+  await busy.query('COMMIT')
   await until(() => pool.size === 0)
-  await rejects(busy.query('COMMIT'))
-  deepEqual(fakes.cluster.ledger, [])
+  await rejects(busy.query('SELECT z'))
+  deepEqual(fakes.cluster.ledger, ['1'])
   deepEqual(told.filter(Boolean), ['57P05', '57P05'])
   const expected = { user: 'app', sqlState: '57P05', message: 'terminating connection due to idle client timeout' }
   deepEqual(logged, [

@@ -35,6 +35,7 @@ import { Connections, NoNodeError, requireOpen, type PoolKey, type NodeCounts } 
 import { Credentials } from './credentials.ts'
 import { newConnectionId } from '../../login/outcome.ts'
 import type { CommitProgress } from './connections/commit-progress.ts'
+import { isReliedOn } from './session/state.ts'
 import { recordInitialSettings } from './session/read-state.ts'
 import { ConnectionLost, ServerConnection } from './connections/server-connection.ts'
 import type { FailoverCounts, PoolLog, SessionContext } from './session/context.ts'
@@ -177,7 +178,6 @@ class ThreadPool implements Pool {
       const parameters = kind && this.#parameters.get(kind)
       return parameters && { parameters, defaults: kind.defaults }
     },
-    hasOnlyPinned: (node) => this.#connections.hasOnlyPinned(node),
     learnAffinity: (news) => this.#balancing.affinities.learn(news),
     lookupRole: (name) => this.#controlConnectionOf(this.#options.database).lookupRole(name),
     lookup: (sql) => this.#controlConnectionOf(this.#options.database).lookup(sql),
@@ -213,7 +213,8 @@ class ThreadPool implements Pool {
       routes: options.routes,
       settings: this.#settings,
       siblings,
-      open: (target, kind) => withinConnectionLimit(siblings, target.node, kind, () => this.#connect(target, kind)),
+      open: (target, kind, canShare) =>
+        withinConnectionLimit(siblings, target.node, kind, () => this.#connect(target, kind), canShare),
     })
     options.threadConnections?.add(this.#connections)
     this.#kinds = new PoolKeys({
@@ -338,7 +339,8 @@ class ThreadPool implements Pool {
     const { IdleClientTimeout } = this.#settings
     if (IdleClientTimeout === 0) return
     const before = performance.now() - IdleClientTimeout * 1000
-    const isIdle = (session: PooledSession): boolean => session.silent && session.idleSince < before
+    const isIdle = (session: PooledSession): boolean =>
+      session.idle && session.silent && session.idleSince < before && !isReliedOn(session.state)
     const idle = [...this.#sessions.keys()].filter(isIdle)
     if (idle.length === 0) return
     // Timers run before I/O. Check again after pending input has been read, because a client that has sent data is not
@@ -427,7 +429,12 @@ class ThreadPool implements Pool {
       this.#parameters.set(kind, known.parameters)
       return known.parameters
     }
-    const request = { kind, currentNode: undefined, last: undefined, chosen: () => undefined }
+    const { routes } = this.#options
+    // The client is likely to need this connection there.
+    const isRouted = routes.hasWriteNodes && this.#settings.routing === 'database'
+    const assigned = () =>
+      isRouted && routes.writes.isAssigned(kind.database) ? routes.writeNode(kind.database) : undefined
+    const request = { kind, currentNode: undefined, assigned, chosen: () => undefined }
     const connection = await this.#connections.borrow(request, channel.reader.gone)
     // Another client of the pool key may have come first, and changed this connection's settings.
     const parameters = this.#parameters.get(kind) ?? new Map(connection.reported)
@@ -517,7 +524,7 @@ class ThreadPool implements Pool {
       if (kind.defaults === undefined && connection.acceptsPlacement && this.#options.routes.kind === 'cluster') {
         const { error, rows } = await connection.runInternal(routingDefaultsQuery)
         if (error) throw firstStatementError(error)
-        kind.defaults = { routing: rows[0]?.[0] ?? '', isolation: rows[0]?.[1] ?? '' }
+        kind.defaults = { routing: rows[0]?.[0] ?? '', isolation: rows[0]?.[1] ?? '', reads: rows[0]?.[2] ?? '' }
       }
       return connection
     } catch (thrown) {

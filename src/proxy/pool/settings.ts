@@ -1,12 +1,12 @@
 /**
- * The pool's settings. Names and defaults follow RDS Proxy ("ConnectionPoolConfiguration" and IdleClientTimeout in its
+ * The pool's settings. Names follow RDS Proxy ("ConnectionPoolConfiguration" and IdleClientTimeout in its
  * API reference), so that they are familiar to its users.
  *
  * @module
  */
 import { parseDurationMs } from '../../core/duration.ts'
 import { AllwriteError } from '../../core/errors.ts'
-import { parseRouting, routingValues } from '../../core/routing.ts'
+import { parseRouting, readsValues, routingValues } from '../../core/routing.ts'
 import { isConflictPattern } from './replay/conflict.ts'
 
 export interface PoolSettings {
@@ -14,12 +14,12 @@ export interface PoolSettings {
   readonly MaxConnectionsPercent: number
   /**
    * The maximum number of idle connections per node, as a percentage of {@link nodeConnectionsMax}. Defaults to half of
-   * MaxConnectionsPercent.
+   * MaxConnectionsPercent. Unless it is lower than that, the connections that clients keep do not count.
    */
   readonly MaxIdleConnectionsPercent: number
   /** How long a client waits for a connection, seconds. */
   readonly ConnectionBorrowTimeout: number
-  /** A client that sends no request for this many seconds is disconnected. 0 disables the timeout. */
+  /** A client that sends no request for this many seconds is disconnected, unless it holds a lock or listens. 0 disables the timeout. */
   readonly IdleClientTimeout: number
   /** `EXCLUDE_VARIABLE_SETS`: a setting whose name is not known does not pin its session. It is reset for the next client. */
   readonly SessionPinningFilters: readonly string[]
@@ -39,6 +39,8 @@ export interface PoolSettings {
   readonly maskConflicts: readonly string[]
   /** The value of `allwrite.routing` for the sessions that have not set it. */
   readonly routing: string
+  /** The same for `allwrite.reads`. */
+  readonly reads: string
   /** If true, `balanced` transactions that write a contended table are routed to its affinity node (ADR 44). */
   readonly conflictBalancing: boolean
   /** The percentage by which conflict balancing may raise a node's load above its fair share of transactions. */
@@ -58,13 +60,14 @@ export const defaultSettings: PoolSettings = {
   MaxConnectionsPercent: 100,
   MaxIdleConnectionsPercent: 50,
   ConnectionBorrowTimeout: 120,
-  IdleClientTimeout: 1800,
+  IdleClientTimeout: 0,
   SessionPinningFilters: [],
   InitQuery: '',
   nodeConnectionsMax: 100,
   replay: true,
   maskConflicts: ['*@*'],
   routing: 'database',
+  reads: 'write_node',
   conflictBalancing: true,
   conflictBalancingExcess: 10_000,
 }
@@ -98,6 +101,10 @@ export function validatePoolSettings(wanted: Partial<PoolSettings>): PoolSetting
   if (parseRouting(settings.routing) === undefined)
     throw new AllwriteError('configuration', `invalid value "${settings.routing}" of routing`, {
       hint: `Available values: ${routingValues.join(', ')}.`,
+    })
+  if (!readsValues.includes(settings.reads))
+    throw new AllwriteError('configuration', `invalid value "${settings.reads}" of reads`, {
+      hint: `Available values: ${readsValues.join(', ')}.`,
     })
   for (const pattern of settings.maskConflicts) {
     if (!isConflictPattern(pattern))
@@ -158,3 +165,7 @@ export const connectionsMax = (settings: PoolSettings): number =>
 /** Returns the maximum number of idle connections per node. */
 export const idleConnectionsMax = (settings: PoolSettings): number =>
   Math.floor((settings.nodeConnectionsMax * settings.MaxIdleConnectionsPercent) / 100)
+
+/** Returns false if the operator has asked for few idle connections. Clients then always share them. */
+export const keepsBackends = (settings: PoolSettings): boolean =>
+  settings.MaxIdleConnectionsPercent >= Math.floor(settings.MaxConnectionsPercent / 2)

@@ -20,7 +20,7 @@ export type LimitHolder = keyof LoginNames | 'node'
 
 export interface LoginFacts {
   readonly parameters: ReadonlyMap<string, string>
-  readonly defaults: { readonly routing: string; readonly isolation: string } | undefined
+  readonly defaults: { readonly routing: string; readonly reads: string; readonly isolation: string } | undefined
 }
 
 /** What a pool does at the request of any thread. */
@@ -40,7 +40,6 @@ export interface Member {
   renewOneOf(node: number, holder: keyof LoginNames, name: string): void
   /** Returns what a login with this pool key has found out from a server. */
   loginFacts(key: string): LoginFacts | undefined
-  hasOnlyPinned(node: number): boolean
   learnAffinity(news: AffinityNews): void
   // Only the first thread has control connections.
   lookupRole(name: string): Promise<RoleRecord | undefined>

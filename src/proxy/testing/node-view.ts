@@ -14,5 +14,7 @@ export const nodeView = (id: number, more: Partial<NodeView> = {}): NodeView => 
   pooled: 0,
   far: false,
   pinnedSessions: 0,
+  sessionsMax: 0,
+  writes: [],
   ...more,
 })

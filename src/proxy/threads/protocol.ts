@@ -40,6 +40,10 @@ export interface ProxyService {
   wantWriter(): void
   /** Returns the database's write node, and then the nodes that would replace it. */
   writeNodes(database: string): readonly number[]
+  /** Reports that the database's write node has denied being that. */
+  verifyWriteNode(database: string): void
+  /** Reports that a node has closed a new connection without a response. */
+  unreachable(node: number): void
   /** Reloads the configuration of all threads. */
   reload(): Promise<void>
 }

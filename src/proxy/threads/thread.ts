@@ -108,13 +108,25 @@ export async function startProxyThread({ link, sockets }: Thread, options: Threa
   const main = link.remote<ProxyService>(names.proxy)
   const pools = await openPools(link, options)
   const writeNodes = followWriteNodes(main)
+  const reports = {
+    onUnreachable: (node: number) => main.notify('unreachable', node),
+    onDenied: (database: string) => main.notify('verifyWriteNode', database),
+  }
   const allRoutes = new Set<Routes>()
   let view = emptyView
 
   const open = ({ id, spec, host, isPooled, loads }: EndpointStart): void => {
     const { name, kind, port } = spec
     const onWanted = (): void => void (kind === 'pinned' && main.notify('wantWriter'))
-    const routes = createRoutes({ ...options.bounds, kind, now: () => performance.now(), writeNodes, loads, onWanted })
+    const routes = createRoutes({
+      ...options.bounds,
+      kind,
+      now: () => performance.now(),
+      writeNodes,
+      loads,
+      onWanted,
+      ...reports,
+    })
     routes.setMembers(spec)
     routes.update(view)
     const settings = { ...options.pooling?.settings, ...spec.settings }

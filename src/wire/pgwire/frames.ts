@@ -77,9 +77,9 @@ export const frontendRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEH
 
 /**
  * The rules for messages from a pool to an agent: those of a client, plus Allwrite's own for a position (messages.ts), a
- * client's address (client-address.ts), a replay (external-calls.ts) and a placement (placement.ts).
+ * client's address (client-address.ts), a replay (external-calls.ts) and placements and pins (placement.ts).
  */
-export const poolRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEHSXacforw: frontendSmallMax }, 'd')
+export const poolRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEHSXacfmorw: frontendSmallMax }, 'd')
 
 /**
  * The rules for backend messages. Rows, row and parameter descriptions, and copy data are streamed; all others are

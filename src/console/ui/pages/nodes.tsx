@@ -29,7 +29,7 @@ const effects: Readonly<Record<Action, string>> = {
     'The node is drained, restarted, and returned to service when it has caught up. Pooled sessions continue on other nodes; direct connections to the node are closed.',
   start: 'The node applies the journal entries that it missed, and then accepts sessions.',
   'write-node':
-    'The cluster endpoint sends the writes of all databases in this region to the node. Open transactions finish where they are.',
+    'The cluster endpoint moves the sessions of all databases in this region to the node. It first waits up to a minute for long transactions, and for sessions that cannot move.',
   add: 'The new node copies the data of a running node and catches up with the journal. The cluster keeps serving meanwhile.',
 }
 

@@ -10,6 +10,7 @@ import { requestSupervisor } from '../../ipc/control-client.ts'
 import { fieldsOf } from '../../json.ts'
 import { notRunningError } from '../errors.ts'
 import { dataOption, examples, nodeArgument, printProgress } from '../option.ts'
+import { moveTermsOf, sessionsOption, timeoutOption } from '../move-options.ts'
 
 export function addDrain(program: Command): void {
   program
@@ -18,6 +19,8 @@ export function addDrain(program: Command): void {
       'drain a node: move its pooled sessions to other nodes, and close its other sessions when their transactions end',
     )
     .argument('<node>', nodeArgument)
+    .addOption(sessionsOption('end'))
+    .addOption(timeoutOption())
     .addOption(dataOption())
     .addHelpText('after', examples('allwrite drain n2', 'allwrite undrain n2'))
     .action((node: string, options: unknown) => ask('drain', node, options))
@@ -32,6 +35,7 @@ export function addDrain(program: Command): void {
 
 async function ask(command: 'drain' | 'undrain', node: string, options: unknown): Promise<void> {
   const dir = String(fieldsOf(options)['data'])
-  if (!(await requestSupervisor(dir, { command, node }, printProgress))) throw notRunningError(resolve(dir))
+  if (!(await requestSupervisor(dir, { command, node, ...moveTermsOf(options) }, printProgress)))
+    throw notRunningError(resolve(dir))
   if (command === 'undrain') printProgress(`${node} accepts sessions again`)
 }

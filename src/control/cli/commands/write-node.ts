@@ -9,14 +9,17 @@ import { requestSupervisor } from '../../ipc/control-client.ts'
 import { fieldsOf } from '../../json.ts'
 import { notRunningError } from '../errors.ts'
 import { dataOption, examples, printProgress } from '../option.ts'
+import { moveTermsOf, sessionsOption, timeoutOption } from '../move-options.ts'
 import { writeNodeLines } from './status.ts'
 
 export function addWriteNode(program: Command): void {
   program
     .command('write-node')
-    .description('show the node to which the cluster endpoint sends the writes of each database, or change it')
+    .description('show the node on which the cluster endpoint runs the sessions of each database, or change it')
     .argument('[node]', 'the new write node in its region, such as n2')
     .addOption(new Option('--database <name>', 'the database whose write node changes (default: all that have one)'))
+    .addOption(sessionsOption('wait'))
+    .addOption(timeoutOption())
     .addOption(dataOption())
     .addHelpText('after', examples('allwrite write-node', 'allwrite write-node n2 --database shop'))
     .action(async (node: string | undefined, options: unknown) => {
@@ -25,7 +28,12 @@ export function addWriteNode(program: Command): void {
       const request =
         node === undefined
           ? 'status'
-          : ({ command: 'write-node', node, ...(typeof database === 'string' && { database }) } as const)
+          : ({
+              command: 'write-node',
+              node,
+              ...moveTermsOf(options),
+              ...(typeof database === 'string' && { database }),
+            } as const)
       const status = await requestSupervisor(dir, request, printProgress)
       if (!status) throw notRunningError(resolve(dir))
       const lines = writeNodeLines(status)

@@ -24,6 +24,9 @@ const attributeTypes: AttributeTypes = {
   VpcSecurityGroupIds: 'texts',
   VpcSubnetIds: 'texts',
 }
+/** The default of IdleClientTimeout in RDS Proxy. The standard endpoints have no such timeout. */
+const rdsIdleSeconds = 1_800
+
 const accessParameters = ['Auth', 'DefaultAuthScheme', 'RequireTLS', 'IdleClientTimeout']
 const targetParameters = ['DBProxyName', 'TargetGroupName', 'DBClusterIdentifiers', 'DBInstanceIdentifiers']
 const authFields = ['Description', 'UserName', 'AuthScheme', 'SecretArn', 'ClientPasswordAuthType']
@@ -200,7 +203,7 @@ export const proxyActions: Actions = {
         if (proxiesOf(request, draft).some((other) => nameOf(request, other) === id))
           throw new RdsError('DBProxyAlreadyExistsFault', `The proxy ${id} already exists.`)
         const standard = validatePoolSettings({})
-        const settings = { ...groupSettings(standard), IdleClientTimeout: standard.IdleClientTimeout }
+        const settings = { ...groupSettings(standard), IdleClientTimeout: rdsIdleSeconds }
         const proxy = { ...emptyProxy(id, pickOffset(draft)), settings, createdMs: Date.now() }
         configureProxy(request, proxy)
         draft.proxies.push(proxy)

@@ -19,7 +19,7 @@ import type { TLSSocket } from 'node:tls'
 import { AllwriteError, assert, InvariantError } from '../../../core/errors.ts'
 import type { Binding } from '../../../core/preamble.ts'
 import { errorResponse, fieldsOfError } from '../../../wire/pgwire/errors.ts'
-import { acceptsPlacementName } from '../../../wire/pgwire/placement.ts'
+import { acceptsClaimsValue, acceptsPlacementName } from '../../../wire/pgwire/placement.ts'
 import { acceptsReplayMarkName } from '../../../wire/pgwire/external-calls.ts'
 import { acceptsClientAddressName } from '../../../wire/pgwire/client-address.ts'
 import {
@@ -262,7 +262,7 @@ const startSession = async (
         .set(positionName, String(context.nodeApi.applied()))
         .set(acceptsClientAddressName, 'on')
         .set(acceptsReplayMarkName, 'on')
-        .set(acceptsPlacementName, 'on')
+        .set(acceptsPlacementName, acceptsClaimsValue)
     channel.socket.write(
       Buffer.concat([
         backend.notices,

@@ -75,15 +75,22 @@ const proceduresOf = ({ database, service }: Opened): ProcedureServices => ({
   }),
 })
 
+const poolServicesOf = (service: Remote<SessionService>): SessionOptions['pool'] => ({
+  readTail: (signal) => service.call('readTail', signal),
+  claimWriteNode: (signal) => service.call('claimWriteNode', signal),
+  setPins: (pins) => service.notify('setPins', pins),
+})
+
 const optionsOf = (
   { options, node, view, log }: ThreadContext,
-  { start, database, status }: Opened,
+  { start, database, service, status }: Opened,
 ): Omit<SessionOptions, 'nodeApi' | 'upcalls'> => {
   const { classifier } = database
   const { backendPid: pid } = start
   const classify: SessionOptions['classify'] = (text, facts) => classifier.classify(text, facts)
   return {
     status,
+    pool: start.vouched === true ? poolServicesOf(service) : undefined,
     user: start.user,
     pidOffset: options.pidOffset,
     keys: start.keys,

@@ -23,6 +23,7 @@ import { watchLeases, type LeaseServices, type LockReporter, type SessionUpcalls
 import { createLockCache } from './lock-cache.ts'
 import { createLockRows, lockLeases } from './lock-rows.ts'
 import { createLockSession } from './lock-session.ts'
+import { createLockTransfer } from './transfer.ts'
 import { createLockWaitMonitor } from './wait-monitor.ts'
 import { createRounds, unusedLockRetentionMs } from './rounds.ts'
 
@@ -43,6 +44,8 @@ export interface ClusterLocks {
    * @param end terminates the session if it loses its locks
    */
   enter(pid: number, end: () => void): SessionUpcalls
+  /** Returns the handler with which a session takes its locks to another node. */
+  transfer(isMoving: () => boolean): SessionUpcalls
   /** Lists the sessions that wait until this node may grant them a lock. */
   readonly lockReports: LockReporter
   /** Releases the locks that this node held before its agent restarted. */
@@ -130,6 +133,7 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
   return {
     enter: (pid, end) =>
       createLockSession({ locks, fence, now, after, open, onLost, kick, isUsed: () => isUsed }, holders, pid, end),
+    transfer: (isMoving) => createLockTransfer({ node, locks, after, open, onLost, kick, isMoving }),
     lockReports: () =>
       [...locks.all.values()].flatMap(({ requests }) =>
         [...requests].map(({ id, pid, shared }) => {

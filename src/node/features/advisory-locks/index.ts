@@ -21,6 +21,6 @@ export const advisoryLocks: Feature = {
       locks.close()
     })
     if ((await host.query(hadLocksSql, [node])).length > 0) await locks.releaseStaleLocks()
-    return { upcalls: ({ pid, end }) => [locks.enter(pid, end)] }
+    return { upcalls: ({ pid, end, isMoving }) => [locks.enter(pid, end), locks.transfer(isMoving)] }
   },
 }

@@ -67,6 +67,8 @@ export const createLockCache = (node: NodeId, now: () => number): LockCache => {
           askedAt: now(),
           leaving: false,
           probing: false,
+          expected: 'none',
+          heir: undefined,
           wantedSince: undefined,
           needs: [],
         }
@@ -84,6 +86,8 @@ export const createLockCache = (node: NodeId, now: () => number): LockCache => {
       lock.state = state
       const grown = has !== before && atLeast(has, before)
       if (grown) lock.probing = false
+      if (atLeast(has, lock.expected)) lock.expected = 'none'
+      if (has === 'none') lock.heir = undefined
       for (const request of lock.requests) {
         const wants = strengthOf(request)
         // A newly acquired lock goes to the sessions that waited for it, even if other nodes already want it back.

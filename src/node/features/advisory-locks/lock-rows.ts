@@ -38,6 +38,7 @@ export interface LockRows {
   writeHeartbeat(): Promise<unknown>
   /** Returns the local backends that hold or wait for the given locks. */
   users(ids: readonly LockId[]): Promise<ReadonlyMap<LockId, readonly LockUser[]>>
+  terminate(pid: number): Promise<unknown>
   /** Returns the given backends and all backends that block them, directly or indirectly. */
   withBlockers(pids: readonly number[]): Promise<ReadonlySet<number>>
 }
@@ -210,6 +211,7 @@ export const createLockRows = (
       }
       return users
     },
+    terminate: (pid) => query('SELECT pg_terminate_backend($1)::text', [pid]),
     async withBlockers(pids) {
       return new Set((await query(blockersSql, [[...pids]])).map((row) => Number(row['pid'])))
     },

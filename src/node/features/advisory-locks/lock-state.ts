@@ -55,6 +55,8 @@ export interface LockUpdate {
   readonly wants: Strength
   readonly tries?: boolean
   readonly needs?: readonly string[]
+  /** The node whose request goes first, because a session that holds the lock is moving there. */
+  readonly heir?: number | undefined
 }
 
 export const freeLock: LockState = { holders: [], shared: false, turn: 0, waiting: [], needs: {} }
@@ -115,7 +117,7 @@ const settle = (state: LockState): LockState => {
 /** Returns the state after a node's move, or the same object if nothing changes. */
 export const applyLockUpdate = (
   state: LockState,
-  { node, uses, wants, tries = false, needs = [] }: LockUpdate,
+  { node, uses, wants, tries = false, needs = [], heir }: LockUpdate,
 ): LockState => {
   let next = state
   if (uses !== undefined && heldStrength(state, node) !== 'none') {
@@ -138,6 +140,10 @@ export const applyLockUpdate = (
     const holds = heldStrength(next, node) !== 'none'
     const queued = holds ? [request, ...others] : [...others, request]
     next = { ...next, waiting: before ? next.waiting.map((known) => (known === before ? request : known)) : queued }
+  }
+  next = {
+    ...next,
+    waiting: next.waiting.toSorted((one, other) => Number(other.node === heir) - Number(one.node === heir)),
   }
   const { [node]: _, ...otherNeeds } = next.needs
   const settled = settle({ ...next, needs: needs.length > 0 ? { ...otherNeeds, [node]: needs } : otherNeeds })

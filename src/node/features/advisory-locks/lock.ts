@@ -4,7 +4,7 @@
  * @module
  */
 import type { LockId } from './lock-rows.ts'
-import type { LockState } from './lock-state.ts'
+import type { LockState, Strength } from './lock-state.ts'
 import type { UpcallResponder } from '../../feature-api.ts'
 
 export interface LockRequest {
@@ -32,6 +32,10 @@ export interface Lock {
   leaving: boolean
   /** The node keeps requesting the lock although no session waits, so that a dead holder is detected. */
   probing: boolean
+  /** The mode that the node requests for a session that is moving here with the lock (transfer.ts). */
+  expected: Strength
+  /** The node to which a session is moving with the lock. */
+  heir: number | undefined
   /** Since when another node has been waiting for this lock while it is in use here, in ms. */
   wantedSince: number | undefined
   needs: readonly LockId[]

@@ -45,7 +45,8 @@ const strongest = (all: Iterable<Strength>): Strength => {
   return most
 }
 
-const isIdle = ({ requests, given, probing }: Lock): boolean => requests.size === 0 && given.size === 0 && !probing
+const isIdle = ({ requests, given, probing, expected }: Lock): boolean =>
+  requests.size === 0 && given.size === 0 && !probing && expected === 'none'
 
 export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOptions): Rounds => {
   let seen = changes.at
@@ -93,6 +94,7 @@ export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOp
       if (
         lock.requests.size === 0 &&
         !lock.probing &&
+        lock.expected === 'none' &&
         uses === undefined &&
         pendingRequestOf(lock.state, node) === undefined
       )
@@ -104,6 +106,8 @@ export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOp
         wants: strongest([...requests.map(strengthOf), lock.probing ? 'exclusive' : 'none']),
         tries: !lock.probing && requests.every(({ tries }) => tries),
         needs: lock.needs,
+        heir: lock.heir,
+        ...(lock.expected !== 'none' && { wants: lock.expected, tries: false }),
       }
       if (applyLockUpdate(lock.state, move) !== lock.state) moves.set(id, move)
     }

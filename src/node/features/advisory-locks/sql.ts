@@ -47,4 +47,5 @@ const unlockFunctions = ['', '_shared'].flatMap((mode) =>
 
 export const advisoryLocksSql =
   sqlFile('features/advisory-locks/schema.sql', { upcallSqlState, hiddenWriteState }) +
-  [...lockFunctions, ...unlockFunctions].join('')
+  [...lockFunctions, ...unlockFunctions].join('') +
+  sqlFile('features/advisory-locks/transfer.sql')

@@ -4,7 +4,7 @@
  * transactional. The session queries the value only when it may have changed.
  *
  * - `session`: the session's own writes and everything that this node has applied. Through a pool, also every commit
- *   that the pool has acknowledged to any client. Only the last can add latency, occasionally a few milliseconds.
+ *   that the pool has acknowledged to any client, or all of the journal if the pool asks for that (ADR 97).
  * - `cluster`: everything committed on any node before the statement began. The node looks up the end of the journal
  *   and waits until it is applied.
  * - `eventual`: some prefix of the journal. On a single node this is the same as `session`.
@@ -27,7 +27,7 @@ import { cutOffError } from '../protocol/errors.ts'
 import { reportPosition } from '../protocol/pool-reports.ts'
 import { position, type Position } from '../../../core/ids.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
-import type { Placement } from '../../../wire/pgwire/placement.ts'
+import { declinedStates, PlacementFlag, type Placement } from '../../../wire/pgwire/placement.ts'
 import { showSetting } from '../backend/show-setting.ts'
 import { onlyStatementOf } from '../protocol/batch.ts'
 
@@ -35,6 +35,8 @@ import { onlyStatementOf } from '../protocol/batch.ts'
 const catchUpMsMax = 10_000
 /** The same for a position that a pool requires. The client has not asked for this wait, so it outlasts the apply of most DDL. */
 const requiredPositionMsMax = 60_000
+/** How long a session of the reader endpoint waits for an unreachable journal before it reads what its node has, in ms. */
+const readerTailMsMax = 3_000
 
 export class Consistency {
   readonly #core: Core
@@ -43,6 +45,8 @@ export class Consistency {
   #least: Position | undefined
   /** The part of it that applies at every level. */
   #seen = position(0)
+  /** The flags `latest` and `claims` of the next request. */
+  #flags = 0
   /** True if the setting's value must be queried. */
   #unknown: boolean
 
@@ -70,7 +74,11 @@ export class Consistency {
 
   get #asksMore(): boolean {
     return (
-      this.#unknown || this.#core.consistencyTouched || this.#level === 'cluster' || this.#core.options.nodeApi.paused
+      this.#flags !== 0 ||
+      this.#unknown ||
+      this.#core.consistencyTouched ||
+      this.#level === 'cluster' ||
+      this.#core.options.nodeApi.paused
     )
   }
 
@@ -82,6 +90,7 @@ export class Consistency {
   /** Takes the pool's conditions for the next request. */
   setPlacement({ flags, seen }: Placement): void {
     this.#core.placement.expect(flags)
+    this.#flags = flags & (PlacementFlag.latest | PlacementFlag.claims)
     this.#seen = position(seen)
     if (seen > 0) this.atLeast(this.#seen)
   }
@@ -96,9 +105,14 @@ export class Consistency {
     const core = this.#core
     // Clear an unreported failure of an earlier request that only prepared statements.
     core.failure = undefined
+    const flags = this.#flags
+    this.#flags = 0
     // A failed transaction reads nothing.
     if (core.state === 'failed' || core.aborting || core.pendingConflict !== undefined) return
     if (this.#unknown || core.consistencyTouched) await this.#ask()
+    if (!core.failure && (flags & PlacementFlag.claims) !== 0) return this.#claim()
+    if (!core.failure && (flags & PlacementFlag.latest) !== 0 && this.#level === 'session')
+      await this.#requireLatest(first)
     if (core.failure) return
     const { nodeApi } = core.options
     const least = this.#least
@@ -114,6 +128,23 @@ export class Consistency {
     if (least > nodeApi.applied()) reportPosition(core, nodeApi.applied())
   }
 
+  #claim(): Promise<void> {
+    const core = this.#core
+    return this.#wait(catchUpMsMax, async (signal) => {
+      if ((await core.options.pool?.claimWriteNode(signal)) !== true) core.failure ??= notWriteNodeError
+    })
+  }
+
+  /** Makes the request need the journal's last position. */
+  async #requireLatest(first: ClientFrame | undefined): Promise<void> {
+    const core = this.#core
+    const { pool, binding } = core.options
+    if (pool === undefined || (first !== undefined && (await readsNothingNew(core, first))) || core.failure) return
+    const read = async (signal: AbortSignal): Promise<void> => this.atLeast(await pool.readTail(signal))
+    if (binding === 'reader') await this.#wait(readerTailMsMax, read, () => undefined)
+    else await this.#wait(catchUpMsMax, read, noJournalError)
+  }
+
   async #waitFor(wanted: Position, first: ClientFrame | undefined): Promise<void> {
     const core = this.#core
     const { nodeApi } = core.options
@@ -126,14 +157,18 @@ export class Consistency {
     if (!isDecided()) await this.#wait(requiredPositionMsMax, (signal) => nodeApi.whenApplied(wanted, signal))
   }
 
-  async #wait(msMax: number, wait: (signal: AbortSignal) => Promise<unknown>): Promise<void> {
+  async #wait(
+    msMax: number,
+    wait: (signal: AbortSignal) => Promise<unknown>,
+    timeoutError: (waitedMs: number) => AllwriteError | undefined = behindError,
+  ): Promise<void> {
     const core = this.#core
     const giveUp = new AbortController()
-    const stop = (why: AllwriteError): void => {
+    const stop = (why: AllwriteError | undefined): void => {
       core.failure ??= why
       giveUp.abort()
     }
-    const timer = setTimeout(() => stop(behindError(msMax)), msMax)
+    const timer = setTimeout(() => stop(timeoutError(msMax)), msMax)
     core.onCancel = () => stop(cancelledError())
     core.waitsFor = 'CatchUp'
     try {
@@ -196,3 +231,13 @@ const behindError = (waitedMs: number): AllwriteError =>
     detail: `The statement waited ${waitedMs / 1000} s for earlier commits to be applied.`,
     hint: 'Try again, or use another node.',
   })
+
+const noJournalError = (waitedMs: number): AllwriteError =>
+  new AllwriteError('unavailable', 'could not confirm that this node has the latest commits', {
+    detail: `The journal has not responded for ${waitedMs / 1000} s.`,
+    hint: `Connect to another machine. To read data that may be outdated, use the reader endpoint.`,
+  })
+
+const notWriteNodeError = new AllwriteError('unavailable', 'this node is not the write node', {
+  sqlState: declinedStates.notWriteNode,
+})

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { parseRouting, routingName, routingValues } from '../../../core/routing.ts'
+import { parseRouting, readsName, readsValues, routingName, routingValues } from '../../../core/routing.ts'
 
 /** See session/transaction/consistency.ts. */
 export const consistencyName = 'allwrite.consistency'
@@ -12,6 +12,7 @@ export const consistencyName = 'allwrite.consistency'
 const values: ReadonlyMap<string, readonly string[]> = new Map<string, readonly string[]>([
   [consistencyName, ['session', 'cluster', 'eventual']],
   [routingName, routingValues],
+  [readsName, readsValues],
   // features/advisory-locks/schema.sql
   ['allwrite.advisory_locks', ['cluster', 'node']],
   // features/aws/request.sql

@@ -95,7 +95,7 @@ test('a transaction runs on the affinity node of the table that it is predicted 
     fakes
       .node(home)
       .texts.slice(seen)
-      .filter((text) => text.startsWith('SELECT') || text.startsWith('UPDATE')),
+      .filter((text) => /^(?:SELECT|UPDATE) (?!allwrite.open_connection)/.test(text)),
     ['SELECT 1 FROM (SELECT) AS allwrite_catch_up', `UPDATE ${hot.table} SET n = 3`],
     'the pool waits for the session’s own writes',
   )

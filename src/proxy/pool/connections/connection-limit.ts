@@ -1,6 +1,6 @@
 /**
  * Keeps the pool's free connections from using up the connection limit of a role, database or node. A client cannot borrow
- * those of another thread, endpoint or pool key, so it would wait or leave its write node although it is within the limit.
+ * those of another thread, endpoint or pool key, so it would wait although it is within the limit.
  *
  * @module
  */
@@ -19,12 +19,17 @@ export const limitHolderOf = (thrown: unknown): LimitHolder | undefined => {
   return refusal.message.startsWith('too many connections for database') ? 'database' : 'node'
 }
 
-/** Opens a connection. If the node refuses it and the pool can close another one, tries again. @throws what `open` throws */
+/**
+ * Opens a connection. If the node refuses it and the pool can close another one, tries again.
+ * @param canShare returns true if the open connections can serve the waiting clients instead
+ * @throws what `open` throws
+ */
 export async function withinConnectionLimit<Connection>(
   siblings: Siblings,
   node: number,
   { user, database }: LoginNames,
   open: () => Promise<Connection>,
+  canShare: () => boolean,
 ): Promise<Connection> {
   let hasClosed = false
   for (const ms of delaysMs) {
@@ -32,7 +37,7 @@ export async function withinConnectionLimit<Connection>(
       return await open()
     } catch (thrown) {
       const holder = limitHolderOf(thrown)
-      if (holder === undefined) throw thrown
+      if (holder === undefined || canShare()) throw thrown
       const closed = await siblings.call('all', 'closeOneOf', node, holder, { user, database }).catch(() => [false])
       hasClosed ||= closed.includes(true)
       if (!hasClosed) throw thrown

@@ -9,6 +9,7 @@
  * 1. The number of connections per node is bounded, and waiters are served in order (node-connections.ts).
  * 2. A released connection is closed unless it is clean.
  * 3. While a database is paused, none of its connections is lent, and released ones are closed.
+ * 4. A request that is assigned to a node waits for that node. It never runs on another one.
  *
  * Failure cases: a borrow timeout gives 53300. If no node is available, the routes supply the error. If the node
  * rejects the login, its error is passed on.
@@ -16,12 +17,13 @@
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
+import { ClosedError } from '../../../login/byte-reader.ts'
 import type { EndpointRoutes, Target } from '../../contract.ts'
 import { noMembersResponse } from '../../rejections.ts'
 import { limitHolderOf } from './connection-limit.ts'
 import { NodeConnections, OpenFailure, waitWithTimeout } from './node-connections.ts'
 import type { Borrower, ServerConnection } from './server-connection.ts'
-import { connectionsMax, idleConnectionsMax, type PoolSettings } from '../settings.ts'
+import { connectionsMax, idleConnectionsMax, keepsBackends, type PoolSettings } from '../settings.ts'
 import type { DeclinedQueries } from '../routing/read-prediction.ts'
 import { alone, type LoginNames, type Siblings } from '../siblings.ts'
 import { Quota } from './quota.ts'
@@ -41,7 +43,7 @@ export interface PoolKey {
    */
   readonly together: { node: number } | undefined
   /** The defaults of the settings that affect routing. Undefined unless its clients can be routed to write nodes. */
-  defaults?: { readonly routing: string; readonly isolation: string }
+  defaults?: { readonly routing: string; readonly reads: string; readonly isolation: string }
   readonly declined: DeclinedQueries
   /** Set once a READ ONLY transaction has had to move after its start. From then on, they all run on the write node. */
   readsBlocksOnWriteNode?: boolean
@@ -61,8 +63,10 @@ export interface BorrowRequest {
   readonly currentNode: CurrentNode | undefined
   /** Returns the node on which the transaction must run, if any. That node can change while the request waits. */
   readonly assigned?: () => number | undefined
-  /** The session's previous connection, which is reused if it is free. */
-  readonly last: ServerConnection | undefined
+  /** The session, whose own connection is reused if it is free. */
+  readonly owner?: Borrower
+  /** True if the session has had to leave another node, as many others probably have. */
+  readonly isDisplaced?: boolean
   /**
    * Called for each node that is tried, so that the session already counts as load there when the next request picks a
    * node.
@@ -78,7 +82,7 @@ export interface ConnectionsOptions {
    * Opens a connection. @throws AllwriteError `unavailable` if another node may succeed; any other error goes to the
    * client
    */
-  readonly open: (target: Target, kind: PoolKey) => Promise<ServerConnection>
+  readonly open: (target: Target, kind: PoolKey, canShare: () => boolean) => Promise<ServerConnection>
 }
 
 export interface NodeCounts {
@@ -98,6 +102,12 @@ const refusalCheckMs = 1_000
 /** How long to wait for a connection that is being opened once the borrow timeout has expired, in ms. */
 const openMsMax = 5_000
 
+/** From this share of a node's session limit, sessions share connections. Other proxies and endpoints need some too. */
+const crowdedUsage = 0.8
+/** From this share, the pool closes connections that have been free for {@link unusedMs}. */
+const criticalUsage = 0.9
+const unusedMs = 1_000
+
 export class Connections {
   readonly #options: ConnectionsOptions
   readonly #siblings: Siblings
@@ -112,16 +122,18 @@ export class Connections {
   readonly #watchers = new Set<() => void>()
   readonly #nextTurnMs = new WeakMap<PoolKey, number>()
   #stopListening: () => void
+  #stopReports: () => void
   #closed = false
 
   constructor(options: ConnectionsOptions) {
     this.#options = options
     this.#siblings = options.siblings ?? alone()
+    this.#stopReports = options.routes.onReport(() => this.#followReport())
     this.#stopListening = options.routes.listen((event) => {
       if (event.type === 'available') this.#wakeHomeless()
       else if (event.type === 'down') this.#leave(event.node, () => true)
       else if (event.type === 'silent') this.#leave(event.node, ({ failsOverEarly }) => failsOverEarly)
-      else if (event.type === 'draining') this.#leave(event.node, () => false)
+      else if (event.type === 'draining') this.#drain(event.node)
       else {
         for (const node of this.#nodes.keys()) if (node !== event.node) this.#leave(node, () => true)
         this.#wakeHomeless()
@@ -135,40 +147,34 @@ export class Connections {
   }
 
   /** Takes a free connection on the session's current node, if there is one. */
-  take({ kind, currentNode, last }: BorrowRequest): ServerConnection | undefined {
-    if (this.#options.routes.paused || this.#holds(kind) || currentNode === undefined || !this.#stands(currentNode))
-      return undefined
+  take({ kind, currentNode, owner }: BorrowRequest): ServerConnection | undefined {
+    const { routes } = this.#options
+    if (routes.paused || this.#holds(kind) || currentNode === undefined || !this.#stands(currentNode)) return undefined
     // On a reader endpoint, the node may have exceeded the lag bound since the session arrived.
-    if (this.#options.routes.kind === 'reader' && this.#options.routes.at(currentNode.node) === undefined)
-      return undefined
-    return this.#node(currentNode.node).take(kind, last)
+    const target = routes.at(currentNode.node, routes.kind !== 'reader')
+    return target && this.#node(target.node).take(target, kind, owner)
   }
 
   /** Waits for a connection. @throws AllwriteError as described in the module comment, or the signal's reason */
   async borrow(request: BorrowRequest, signal: AbortSignal): Promise<ServerConnection> {
     const { settings, routes } = this.#options
+    const { kind, owner } = request
     const giveUp = performance.now() + settings.ConnectionBorrowTimeout * 1000
     let { currentNode } = request
     let tried = new Set<number>()
     for (;;) {
-      const assigned = request.assigned?.()
-      if (assigned !== undefined) {
-        currentNode = this.currentNodeFor({ node: assigned })
-        // If pinned sessions have all connections of the node, no transaction's end would free one.
-        if (this.hasOnlyPinned(assigned) && (await this.#haveOthersOnlyPinned(assigned))) tried.add(assigned)
-      }
       signal.throwIfAborted()
       const left = giveUp - performance.now()
-      if (routes.paused || this.#holds(request.kind)) {
+      if (routes.paused || this.#holds(kind)) {
         if (left <= 0) throw timedOut()
         await this.#waitForNodes(left, signal)
         continue
       }
-      const stays =
-        currentNode && this.#stands(currentNode) && !tried.has(currentNode.node)
-          ? routes.at(currentNode.node)
-          : undefined
-      const target = stays ?? this.#pick(request, tried)
+      const assigned = request.assigned?.()
+      const target =
+        assigned === undefined
+          ? (this.#stay(currentNode, tried) ?? this.#pick(request, tried))
+          : routes.at(assigned, true)
       if (target === undefined) {
         const refusal = routes.refusal()
         if (left <= 0 || refusal === noMembersResponse) throw new NoNodeError(refusal)
@@ -179,21 +185,68 @@ export class Connections {
       const node = this.#node(target.node)
       currentNode = this.currentNodeFor(target)
       request.chosen(target)
-      const free = this.take({ ...request, currentNode })
+      if (request.isDisplaced === true) node.share()
+      const free = node.take(target, kind, owner)
       if (free) return free
       if (left <= 0 && !node.canGrow) throw timedOut()
-      const given = await node.waitFor(target, request.kind, left > 0 ? left : openMsMax, signal)
+      const given = await node.waitFor(target, kind, left > 0 ? left : openMsMax, signal, owner)
       if (given === undefined) continue
       if (!(given instanceof OpenFailure)) return given
-      if (!isUnavailable(given.thrown)) throw given.thrown
-      // The limit of one role or database is no fault of the node, and no reason to write elsewhere.
-      const holder = limitHolderOf(given.thrown) ?? 'node'
-      if (holder === 'node') routes.failed(target)
-      else if (left <= 0) throw timedOut()
-      else if (!node.serves(request.kind)) this.#askForTurn(target.node, holder, request.kind)
-      if (holder === 'node' || target.node !== assigned) tried.add(target.node)
-      else await this.#waitForNodes(retryMs, signal)
+      this.#openFailed(given.thrown, target, kind)
+      if (left <= 0 && limitHolderOf(given.thrown) !== undefined) throw timedOut()
+      if (assigned === undefined) tried.add(target.node)
+      else if (left <= 0) throw new NoNodeError(routes.refusal())
+      else await this.nextReport(retryMs, signal)
     }
+  }
+
+  #stay(current: CurrentNode | undefined, tried: ReadonlySet<number>): Target | undefined {
+    return current && this.#stands(current) && !tried.has(current.node)
+      ? this.#options.routes.at(current.node)
+      : undefined
+  }
+
+  /** @throws the error itself if a retry would not help */
+  #openFailed(thrown: unknown, target: Target, kind: PoolKey): void {
+    if (!(thrown instanceof AllwriteError && thrown.code === 'unavailable')) throw thrown
+    const { routes } = this.#options
+    // The limit of one role or database is no fault of the node.
+    const holder = limitHolderOf(thrown) ?? 'node'
+    if (holder === 'node') routes.failed(target)
+    else if (!this.#node(target.node).serves(kind)) this.#askForTurn(target.node, holder, kind)
+    if (thrown.cause instanceof ClosedError && routes.hasWriteNodes) routes.unreachable(target.node)
+  }
+
+  /** Resolves at the next report of the cluster's state, after `ms`, or when the signal aborts. */
+  async nextReport(ms: number, signal: AbortSignal): Promise<void> {
+    await waitWithTimeout<undefined>(ms, signal, (give) => this.#options.routes.onReport(() => give(undefined)))
+  }
+
+  /** Leaves the previous write nodes, and makes room on the nodes that are nearly full. */
+  #followReport(): void {
+    const { routes } = this.#options
+    for (const [number, node] of this.#nodes) {
+      for (const connection of node.kinds.keys())
+        if (connection.hasClaimed && !connection.isLeaving && routes.writes.hasMovedFrom(connection.database, number))
+          this.#retire(connection)
+      if (routes.usage(number) >= criticalUsage) node.closeOne((_, { usedAt }) => performance.now() - usedAt > unusedMs)
+    }
+  }
+
+  #drain(number: number): void {
+    for (const connection of this.#nodes.get(number)?.leave() ?? []) this.#retire(connection)
+  }
+
+  #retire(connection: ServerConnection): void {
+    connection.isLeaving = true
+    this.#node(connection.target.node).retire(connection)
+    // A pinned session does not release its connection, but may be able to move.
+    connection.borrower?.wake()
+  }
+
+  /** See {@link NodeConnections.disown}. */
+  disown(owner: Borrower): void {
+    for (const node of this.#nodes.values()) node.disown(owner)
   }
 
   /** Asks for a share of a limit that busy connections of other threads or pool keys have used up. */
@@ -210,20 +263,6 @@ export class Connections {
       this.#stale.add(connection)
       return
     }
-  }
-
-  #haveOthersOnlyPinned(node: number): Promise<boolean> {
-    return this.#siblings.call('others', 'hasOnlyPinned', node).then(
-      (results) => results.every(Boolean),
-      () => false,
-    )
-  }
-
-  /** Returns true if the pool can open no more connections to the node, and pinned sessions have all those of this thread. */
-  hasOnlyPinned(number: number): boolean {
-    const node = this.#node(number)
-    if (node.canGrow || node.opening.length > 0) return false
-    return [...node.kinds.keys()].every(({ borrower }) => borrower?.pinned === true)
   }
 
   /**
@@ -366,19 +405,22 @@ export class Connections {
   close(): void {
     this.#closed = true
     this.#stopListening()
+    this.#stopReports()
     for (const connection of this.kinds.keys()) connection.destroy()
   }
 
   #node(number: number): NodeConnections<ServerConnection, PoolKey> {
     let node = this.#nodes.get(number)
     if (node === undefined) {
-      const { settings, open } = this.#options
+      const { settings, open, routes } = this.#options
       node = new NodeConnections<ServerConnection, PoolKey>({
         open,
         quota: new Quota(this.#closed ? alone() : this.#siblings, number),
         opened: (connection) => this.release(connection),
         changed: () => this.#changed(),
         max: () => connectionsMax(settings),
+        keeps: () => keepsBackends(settings),
+        isCrowded: () => routes.usage(number) >= crowdedUsage,
         freeMax: () => idleConnectionsMax(settings),
       })
       this.#nodes.set(number, node)
@@ -423,8 +465,6 @@ export class Connections {
   }
 }
 
-const isUnavailable = (thrown: unknown): boolean => thrown instanceof AllwriteError && thrown.code === 'unavailable'
-
 const isOf = (kind: PoolKey, database: string | undefined): boolean =>
   database === undefined || kind.database === database
 
@@ -448,5 +488,5 @@ export const requireOpen = (routes: Pick<EndpointRoutes, 'closed'>): void => {
 const timedOut = (): AllwriteError =>
   new AllwriteError('unavailable', 'timed out waiting for a connection', {
     sqlState: '53300',
-    detail: 'All connections of the pool were in use for ConnectionBorrowTimeout.',
+    detail: 'All connections of the pool or of the node were in use for ConnectionBorrowTimeout.',
   })

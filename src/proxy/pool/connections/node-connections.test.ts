@@ -9,6 +9,7 @@ import type { Borrower } from './server-connection.ts'
 
 class Connection implements Lendable {
   lost = false
+  owner: object | undefined
   borrower: Borrower | undefined
   readonly kind: string
 
@@ -129,7 +130,7 @@ test('an arriving session gets its own connection if the limit allows', async ()
   const second = await open()
   equal(await coming, true)
   equal(await prepare(), true, 'a free connection exists')
-  equal(node.take('app', undefined), second)
+  equal(node.take(target, 'app', undefined), second)
   equal(await prepare(), true, 'at the limit, the existing connection is shared')
   deepEqual(node.counts, { open: 2, free: 0, waiting: 0 })
 })
@@ -202,6 +203,50 @@ test('the number of free connections is bounded, and the one that has been free 
     connections.map(({ lost }) => lost),
     [true, false],
   )
-  equal(node.take('app', connections[0]), connections[1])
-  equal(node.take('app', undefined), undefined)
+  equal(node.take(target, 'app', connections[0]), connections[1])
+  equal(node.take(target, 'app', undefined), undefined)
+})
+
+/** Returns a node with one free connection, which a session owns. */
+async function ownedNode(max: number, freeMax = max) {
+  const parts = nodeOf(max, freeMax)
+  const [owner, waiting] = [{}, parts.wait('app')]
+  const connection = await parts.open()
+  await waiting
+  connection.owner = owner
+  parts.node.putBack(connection)
+  return { ...parts, owner, connection }
+}
+
+test('while the pool has room, a connection is kept for its owner, until that has left', async () => {
+  const { node, owner, connection } = await ownedNode(2)
+  equal(node.take(target, 'app', {}), undefined)
+  equal(node.take(target, 'app', owner), connection)
+  node.putBack(connection)
+  node.disown(owner)
+  equal(node.take(target, 'app', {}), connection)
+})
+
+test('a kept connection does not count against the limit on free connections', async () => {
+  const { node, owner, connection } = await ownedNode(2, 0)
+  equal(connection.lost, false)
+  node.disown(owner)
+  equal(connection.lost, true)
+})
+
+test('a connection is shared if the pool is full, or if the node refuses another one', async () => {
+  const full = await ownedNode(1)
+  equal(full.node.take(target, 'app', {}), full.connection)
+  const { wait, fail, connection } = await ownedNode(2)
+  const waiting = wait('app')
+  await fail(new AllwriteError('unavailable', 'no room'))
+  equal(await waiting, connection)
+})
+
+test('after a failover, a session shares a connection while the pool opens another one', async () => {
+  const { node, open, owner, connection } = await ownedNode(3)
+  node.share()
+  equal(node.take(target, 'app', {}), connection)
+  const spare = await open()
+  equal(node.take(target, 'app', owner), spare)
 })

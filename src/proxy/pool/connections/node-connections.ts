@@ -4,8 +4,9 @@
  * Contract
  * 1. The number of connections, including those being opened, never exceeds the limit. To make room for another connection,
  *    open or free, the one that has been free longest is closed.
- * 2. Waiters with the same pool key are served in arrival order. A waiter gets a released connection or a newly opened
- *    one, whichever is available first.
+ * 2. A free connection is kept for its _owner_, the session that used it last. Other sessions get it only under pressure: at a
+ *    connection limit, after a failover, or if new connections take too long. Waiters with the same pool key are served in
+ *    arrival order.
  * 3. Connections are opened one at a time, or two if the first is slow. When a node fails, many clients arrive on the
  *    others at once. A busy connection is released within one transaction's time. A new one is a PostgreSQL process
  *    with cold caches, and processes that start together slow down each other and the running transactions.
@@ -23,6 +24,8 @@ import type { Borrower } from './server-connection.ts'
 export interface Lendable {
   readonly lost: boolean
   readonly borrower: Borrower | undefined
+  /** The session that used it last, unless that has ended. */
+  owner?: object | undefined
   destroy(): void
 }
 
@@ -41,21 +44,26 @@ export class OpenFailure {
 interface Waiter<Connection, PoolKey> {
   readonly target: Target
   readonly kind: PoolKey
+  readonly owner: object | undefined
   readonly sinceMs: number
   readonly give: (given: WaitResult<Connection>) => void
 }
 
 export interface NodeConnectionsOptions<Connection, PoolKey> {
   /** @throws AllwriteError `unavailable` if another node may succeed; any other error goes to the client */
-  readonly open: (target: Target, kind: PoolKey) => Promise<Connection>
+  readonly open: (target: Target, kind: PoolKey, canShare: () => boolean) => Promise<Connection>
   /** Called with a newly opened connection, which the callback must release to the pool. */
   readonly opened: (connection: Connection) => void
   /** Called when a connection has closed or failed to open. */
   readonly changed: () => void
   /** The maximum number of open connections. */
   readonly max: () => number
-  /** The maximum number of free connections. */
+  /** The maximum number of free connections that are not kept for an owner. */
   readonly freeMax: () => number
+  /** Returns false if sessions must share connections although the pool has room. @default true */
+  readonly keeps?: () => boolean
+  /** Returns true if the node itself is close to its limit. */
+  readonly isCrowded?: () => boolean
   /** By default, no other thread shares the limits. */
   readonly quota?: Quota
   /** @default {@link slowMsDefault} */
@@ -68,6 +76,8 @@ const openingMax = 2
 const slowMsDefault = 500
 /** The interval at which a thread that waits for a slot checks whether another thread has freed one, in ms. */
 const slotPollMs = 10
+/** How long a session waits for a connection of its own, and how long sessions share after a sign of pressure, in ms. */
+const pressureMs = 1_000
 
 export class NodeConnections<Connection extends Lendable, PoolKey> {
   readonly #options: NodeConnectionsOptions<Connection, PoolKey>
@@ -84,6 +94,11 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   #generation = 0
   readonly #quota: Quota
   #isPollingForSlot = false
+  /** The free connections that count against `freeMax`, oldest first. */
+  readonly #surplus = new Set<Connection>()
+  #sharesUntilMs = 0
+  /** The time before which another connection would probably be refused too. */
+  #refusedUntilMs = 0
 
   constructor(options: NodeConnectionsOptions<Connection, PoolKey>) {
     this.#options = options
@@ -118,14 +133,53 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     return false
   }
 
-  /** Takes a free connection, preferring `last`. */
-  take(kind: PoolKey, last: Connection | undefined): Connection | undefined {
-    const free = this.#free.get(kind)
-    if (free === undefined) return undefined
-    const at = last === undefined ? -1 : free.indexOf(last)
-    const [connection] = at >= 0 ? free.splice(at, 1) : free.splice(-1)
-    if (connection !== undefined && this.#idle.delete(connection)) this.#quota.countFree(-1)
+  /** True if no connection should be opened only to avoid sharing one. */
+  get #isAtLimit(): boolean {
+    const { keeps, isCrowded } = this.#options
+    return this.#isFull || keeps?.() === false || isCrowded?.() === true || performance.now() < this.#refusedUntilMs
+  }
+
+  /** Takes a free connection: the owner's, or one that has no owner, or under pressure another session's. */
+  take(target: Target, kind: PoolKey, owner?: object): Connection | undefined {
+    const free = this.#free.get(kind) ?? []
+    let connection = free.findLast((one) => one.owner === owner) ?? free.findLast((one) => one.owner === undefined)
+    const isShared = connection === undefined
+    if (isShared && (this.#isAtLimit || performance.now() < this.#sharesUntilMs)) connection = free[0]
+    if (connection === undefined) return undefined
+    this.#removeFree(connection, kind)
+    if (isShared && !this.#isAtLimit) this.#relieve(target, kind)
     return connection
+  }
+
+  /** Opens another connection in the background. Sessions keep sharing until each has its own. */
+  #relieve(target: Target, kind: PoolKey): void {
+    this.#sharesUntilMs = performance.now() + pressureMs
+    if (this.#mayOpen && this.#waiters.every((one) => one.kind === kind) && this.#quota.reserve(this.#options.max()))
+      void this.#openFor({ target, kind })
+  }
+
+  /** Lets sessions use each other's connections, until the pool has opened enough. */
+  share(): void {
+    const wasSharing = performance.now() < this.#sharesUntilMs
+    this.#sharesUntilMs = performance.now() + pressureMs
+    if (!wasSharing) this.#serveWaiters()
+  }
+
+  #serveWaiters(): void {
+    for (const { target, kind, owner, give } of this.#waiters) {
+      if (this.#idle.size === 0) return
+      const connection = this.take(target, kind, owner)
+      if (connection) give(connection)
+    }
+  }
+
+  /** Makes the connections of a session that has ended available to others. */
+  disown(owner: object): void {
+    for (const [connection, kind] of this.#kinds) {
+      if (connection.owner !== owner) continue
+      connection.owner = undefined
+      if (this.#removeFree(connection, kind)) this.putBack(connection)
+    }
   }
 
   /** True if another connection can be opened. */
@@ -144,12 +198,20 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   }
 
   /** Waits for a connection. Resolves with undefined if none is available within `ms`. */
-  waitFor(target: Target, kind: PoolKey, ms: number, signal: AbortSignal): Promise<WaitResult<Connection>> {
+  waitFor(
+    target: Target,
+    kind: PoolKey,
+    ms: number,
+    signal: AbortSignal,
+    owner?: object,
+  ): Promise<WaitResult<Connection>> {
     return waitWithTimeout<WaitResult<Connection>>(ms, signal, (give) => {
-      const waiter = { target, kind, give, sinceMs: performance.now() }
+      const waiter = { target, kind, owner, give, sinceMs: performance.now() }
+      const timer = setTimeout(() => this.share(), pressureMs)
       this.#waiters.push(waiter)
       this.#grow()
       return () => {
+        clearTimeout(timer)
         this.#waiters = this.#waiters.filter((one) => one !== waiter)
       }
     })
@@ -164,22 +226,18 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
       return
     }
     if (this.#owesSlot) return this.#drop(connection)
-    // Hand it over directly, so that a new arrival cannot overtake a waiter.
-    const waiter = this.#waiters.find((one) => one.kind === kind)
-    if (waiter) {
-      waiter.give(connection)
-      return
-    }
-    const isBlockingWaiters = this.#waiters.length > 0 && this.#isFull
-    if (isBlockingWaiters) {
-      connection.destroy()
-      return
-    }
     const free = this.#free.get(kind)
     if (free) free.push(connection)
     else this.#free.set(kind, [connection])
     this.#idle.add(connection)
     this.#quota.countFree(1)
+    // Hand it over now, so that a new arrival cannot overtake a waiter.
+    this.#serveWaiters()
+    if (!this.#idle.has(connection)) return
+    if (this.#waiters.length > 0 && this.#isFull) return this.#grow()
+    if (connection.owner !== undefined && this.#options.keeps?.() !== false) return
+    this.#surplus.add(connection)
+    this.#quota.countSurplus(1)
     if (this.#closeSurplus(Math.ceil)) this.#quota.askForRoom()
   }
 
@@ -197,11 +255,11 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   /** Closes free connections beyond the limit, but keeps this thread's share of it. Returns true if too many remain. */
   #closeSurplus(round: (share: number) => number): boolean {
     const freeMax = this.#options.freeMax()
-    for (const oldest of this.#idle) {
-      if (this.#idle.size <= round(freeMax / this.#quota.threads) || this.#quota.free <= freeMax) break
+    for (const oldest of this.#surplus) {
+      if (this.#surplus.size <= round(freeMax / this.#quota.threads) || this.#quota.surplus <= freeMax) break
       this.#drop(oldest)
     }
-    return this.#quota.free > freeMax
+    return this.#quota.surplus > freeMax
   }
 
   closeFree(concerns: (kind: PoolKey) => boolean): void {
@@ -210,8 +268,8 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   }
 
   /** Closes the matching connection that has been free longest. Returns false if there is none. */
-  closeOne(concerns: (kind: PoolKey) => boolean): boolean {
-    const oldest = [...this.#idle].find((connection) => concerns(this.#kinds.get(connection) as PoolKey))
+  closeOne(concerns: (kind: PoolKey, connection: Connection) => boolean): boolean {
+    const oldest = [...this.#idle].find((connection) => concerns(this.#kinds.get(connection) as PoolKey, connection))
     if (oldest !== undefined) this.#drop(oldest)
     return oldest !== undefined
   }
@@ -244,6 +302,14 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
         inUse.push(connection)
       }
     return inUse
+  }
+
+  /** Closes a connection now if it is free, and otherwise when it is released. */
+  retire(connection: Connection): void {
+    this.#left.add(connection)
+    if (!this.#idle.has(connection)) return
+    this.#drop(connection)
+    this.#grow()
   }
 
   #grow(): void {
@@ -309,7 +375,7 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     let connection: Connection | undefined
     let failure: OpenFailure | undefined
     try {
-      connection = await this.#options.open(target, kind)
+      connection = await this.#options.open(target, kind, () => this.#refused(kind))
     } catch (thrown) {
       failure = new OpenFailure(thrown)
     }
@@ -324,12 +390,21 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
       this.#options.opened(connection)
     } else this.#fail(kind, failure ?? new OpenFailure(lostAtOnce()))
     if (!isOpen) this.#quota.release()
+    this.#serveWaiters()
     this.#grow()
     this.#options.changed()
     return isOpen
   }
 
+  /** Shares the open connections, because a new one was refused. Returns true if no session with the pool key is still waiting. */
+  #refused(kind: PoolKey): boolean {
+    this.#refusedUntilMs = performance.now() + pressureMs
+    this.#serveWaiters()
+    return !this.#waiters.some((one) => one.kind === kind)
+  }
+
   #fail(kind: PoolKey, failure: OpenFailure): void {
+    if (this.serves(kind)) this.#refused(kind)
     const waiters = this.#waiters.filter((one) => one.kind === kind)
     if (waiters.length === 0 && !(failure.thrown instanceof AllwriteError)) throw failure.thrown
     for (const { give } of waiters) give(failure)
@@ -348,14 +423,18 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     const kind = this.#kinds.get(connection)
     if (kind === undefined) return false
     this.#kinds.delete(connection)
+    this.#removeFree(connection, kind)
+    if (this.#free.get(kind)?.length === 0) this.#free.delete(kind)
+    return true
+  }
+
+  /** Returns false if the connection was not free. */
+  #removeFree(connection: Connection, kind: PoolKey): boolean {
+    if (!this.#idle.delete(connection)) return false
     const free = this.#free.get(kind)
-    const at = free?.indexOf(connection) ?? -1
-    if (free && at >= 0) {
-      free.splice(at, 1)
-      this.#idle.delete(connection)
-      this.#quota.countFree(-1)
-    }
-    if (free?.length === 0) this.#free.delete(kind)
+    free?.splice(free.lastIndexOf(connection), 1)
+    this.#quota.countFree(-1)
+    if (this.#surplus.delete(connection)) this.#quota.countSurplus(-1)
     return true
   }
 }

@@ -22,7 +22,7 @@ export class Quota {
 
   constructor(siblings: Siblings, node: number) {
     const threads = Array.from({ length: siblings.count }, (_, index) => `waiting ${index}`)
-    const names = ['open', 'free', ...threads]
+    const names = ['open', 'free', 'surplus', ...threads]
     this.#siblings = siblings
     this.#node = node
     this.#numbers = new SharedNumbers(names, siblings.memory(`node ${node}`, SharedNumbers.bytesFor(names)))
@@ -43,6 +43,11 @@ export class Quota {
     return this.#numbers.get('free')
   }
 
+  /** The number of free connections that are not kept for a session. */
+  get surplus(): number {
+    return this.#numbers.get('surplus')
+  }
+
   /** Takes a slot for a new connection, unless `max` are taken. */
   reserve(max: number): boolean {
     for (let open = this.open; open < max; open = this.open)
@@ -56,6 +61,10 @@ export class Quota {
 
   countFree(change: 1 | -1): void {
     this.#numbers.add('free', change)
+  }
+
+  countSurplus(change: 1 | -1): void {
+    this.#numbers.add('surplus', change)
   }
 
   /** @param sinceMs when the longest wait for a slot began in this thread, or undefined if there is none */

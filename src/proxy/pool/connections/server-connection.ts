@@ -23,6 +23,7 @@ import {
   bindPlain,
   close,
   describe,
+  execute,
   flush,
   parse,
   query,
@@ -31,7 +32,16 @@ import {
   Status,
   sync,
 } from '../../../wire/pgwire/messages.ts'
-import { acceptsPlacementName, PlacementFlag, placementMessage, visibleName } from '../../../wire/pgwire/placement.ts'
+import {
+  acceptsClaimsValue,
+  acceptsPlacementName,
+  noPins,
+  pinsMessage,
+  PlacementFlag,
+  placementMessage,
+  visibleName,
+  type Pins,
+} from '../../../wire/pgwire/placement.ts'
 import { announcementParameter, parseAnnouncement, type CommitAnnouncement } from '../../../login/outcome.ts'
 import type { Target } from '../../contract.ts'
 import {
@@ -104,6 +114,8 @@ export interface Borrower {
   discarded(tag: string): void
   /** Receives the name of a statement that a successful DEALLOCATE has dropped. */
   deallocated(name: string): void
+  /** Called if a user terminates the backend that the session has used last, while the session is idle. */
+  terminated?(connection: ServerConnection): void
   /** Called when received data has been processed, the socket has drained, or the connection is lost. */
   wake(): void
 }
@@ -145,6 +157,14 @@ export class ServerConnection {
   /** The session that used the connection last, and whose sequence values it holds. */
   lastUser: object | undefined
   borrower: Borrower | undefined
+  /** The session for which the pool keeps the connection. */
+  owner: Borrower | undefined
+  /** True if the agent counts the connection as using it as the write node (routing/claim.ts). */
+  hasClaimed = false
+  /** True if the node is draining, or has stopped being the write node since the claim. */
+  isLeaving = false
+  /** If set, receives the notifications instead of the borrower. */
+  onNotification: ((frame: Buffer) => void) | undefined
   status: number = Status.idle
   /** True while the server expects CopyData. */
   copyIn = false
@@ -172,6 +192,8 @@ export class ServerConnection {
   terminated = false
   /** True if the agent accepts placements, and reports {@link visible}. */
   readonly acceptsPlacement: boolean
+  readonly acceptsClaims: boolean
+  #pins = noPins
   /** The newest position whose changes a transaction on this connection may have seen. */
   visible = 0
   #hasPlaced = false
@@ -224,6 +246,7 @@ export class ServerConnection {
     this.secret = options.secret
     this.sight = options.sight
     this.reported = new Map(options.parameters)
+    this.acceptsClaims = this.reported.get(acceptsPlacementName) === acceptsClaimsValue
     this.acceptsPlacement = this.reported.delete(acceptsPlacementName)
     this.#acceptsAddress = this.reported.delete(acceptsClientAddressName)
     this.#acceptsReplayMark = this.reported.delete(acceptsReplayMarkName)
@@ -298,7 +321,7 @@ export class ServerConnection {
 
   /** Sets the borrower. If it has changed, its address is sent with the next write. */
   lendTo(borrower: Borrower): void {
-    this.borrower = borrower
+    this.borrower = this.owner = borrower
     const { addressMessage } = borrower
     if (!this.#acceptsAddress || addressMessage === undefined || addressMessage === this.#addressMessage) return
     this.#addressMessage = addressMessage
@@ -358,11 +381,26 @@ export class ServerConnection {
     const wait = sight.takeWaitMessage()
     if (wait) this.#node.add(wait)
     // Without a wait, the request cannot be declined for lag.
-    const needed = wait || lacksSeen ? flags : flags & ~PlacementFlag.mayMove
+    const needed = wait || lacksSeen || (flags & PlacementFlag.latest) !== 0 ? flags : flags & ~PlacementFlag.mayMove
     if (!this.acceptsPlacement || (needed === 0 && !lacksSeen && this.#hasPlaced)) return
     this.#hasPlaced = true
     sight.expect(seen)
     this.#node.add(placementMessage({ flags: needed, seen }))
+  }
+
+  /** Asks the agent to count the connection as using it as the write node. @throws ConnectionLost */
+  claim(): Promise<InternalResponse> {
+    this.#node.add(placementMessage({ flags: PlacementFlag.claims, seen: 0 }))
+    // The alias keeps it apart from clients' queries in pg_stat_statements.
+    return this.runInternal('SELECT 1 FROM (SELECT) AS allwrite_claim')
+  }
+
+  /** Tells the agent whether the borrower could leave the node, if that has changed. Call it between requests. */
+  reportPins(pins: Pins): void {
+    if (!this.acceptsClaims || (pins.mobility === this.#pins.mobility && pins.reasons === this.#pins.reasons)) return
+    this.#pins = pins
+    this.#node.add(pinsMessage(pins))
+    this.flush()
   }
 
   /** Tells the agent that the next request may already have run on a lost connection. */
@@ -383,6 +421,23 @@ export class ServerConnection {
   /** Runs an internal statement that the borrower does not see. @throws ConnectionLost */
   runInternal(sql: string): Promise<InternalResponse> {
     const answer = this.queueInternal(sql)
+    this.flush()
+    return answer
+  }
+
+  /** Like {@link runInternal}, for SQL in the client's encoding. The server rejects it unless it is one statement. */
+  runSingle(sql: Buffer): Promise<InternalResponse> {
+    const hidden = emptyResponse()
+    this.unnamed = undefined
+    this.#hide('parse', parse('', sql.toString('latin1'), undefined, 'latin1'), hidden)
+    this.#hide('bind', bindPlain('', ''), hidden)
+    this.#hide('execute', execute(''), hidden)
+    return this.#sync(hidden)
+  }
+
+  #sync(hidden: InternalResponse): Promise<InternalResponse> {
+    this.#node.add(sync)
+    const answer = this.#promise((done) => this.#expected.add({ kind: 'sync', hidden, done }), hidden)
     this.flush()
     return answer
   }
@@ -441,10 +496,7 @@ export class ServerConnection {
   async forgetAll(): Promise<void> {
     const hidden = emptyResponse()
     for (const name of this.statements.keys()) this.#closeStatement(name, hidden)
-    this.#node.add(sync)
-    const answer = this.#promise((done) => this.#expected.add({ kind: 'sync', hidden, done }), hidden)
-    this.flush()
-    await answer
+    await this.#sync(hidden)
   }
 
   /** Records a new pool-named prepared statement, and evicts the oldest if there are too many. */
@@ -529,7 +581,8 @@ export class ServerConnection {
         this.#parameter(buffer.subarray(start, end))
         return
       case type.notification:
-        this.borrower?.fact(buffer.subarray(start, end))
+        if (this.onNotification) this.onNotification(Buffer.from(buffer.subarray(start, end)))
+        else this.borrower?.fact(buffer.subarray(start, end))
         return
       case type.notice:
         if (!this.#isInternal) this.borrower?.fact(buffer.subarray(start, end))
@@ -675,6 +728,7 @@ export class ServerConnection {
     this.#expected.abandon()
     this.#onSettled?.()
     this.#onClosed()
+    if (this.terminated && this.borrower === undefined) this.owner?.terminated?.(this)
     this.borrower?.wake()
   }
 }

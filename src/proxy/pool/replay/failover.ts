@@ -97,6 +97,9 @@ const suspectError = (): AllwriteError =>
 const isOwnReason = (fatal: Buffer | undefined): boolean =>
   fatal !== undefined && !/^(?:57P0[123]|08(?!P01)|53)/.test(parseErrorFields(fatal.subarray(5)).sqlState)
 
+const isTermination = (fatal: Buffer | undefined): boolean =>
+  fatal !== undefined && parseErrorFields(fatal.subarray(5)).routine === 'ProcessInterrupts'
+
 /** @throws SessionEnd, ConnectionLost (of the next connection), NoNode, AllwriteError */
 export async function recoverSession(session: PooledSession): Promise<void> {
   const { server, unit, hasChangedLocks } = session
@@ -126,8 +129,10 @@ export async function recoverSession(session: PooledSession): Promise<void> {
     session.lostError ??= notReplayableError(session.recording.noReplayReason)
     return openFailed(session)
   }
-  session.losses++
-  if (unit) unit.losses++
+  // A planned move ends the wait for an advisory lock, however often it recurs (ADR 97).
+  const isMoved = server.isLeaving || (hasChangedLocks && isTermination(server.fatal))
+  session.losses = isMoved ? Math.max(session.losses, 1) : session.losses + 1
+  if (unit && !isMoved) unit.losses++
   const found = await cancellable(session, (signal) => decide(session, server, comparison, signal))
   if (found instanceof AllwriteError) await lose(session, found)
   else if (found === 'told' && hasChangedLocks) throw locksLost()

@@ -3,13 +3,13 @@
  *
  * Contract
  * 1. Unless the session's routing is `balanced`, a transaction runs on its *write node*: that of the database, or that of the
- *    routing key. Only what an agent accepts as a read runs on the session's own node.
+ *    routing key. If its reads are `balanced`, what an agent accepts as a read runs on the session's own node.
  * 2. A request that an agent declines is sent to one more node for each of the two reasons.
- * 3. A request sees everything that its session has seen on other nodes.
+ * 3. A request sees everything that its session has seen on other nodes, and every commit of the database's write node.
  *
  * @module
  */
-import { parseRouting, routingName, type Routing } from '../../../core/routing.ts'
+import { parseRouting, readsName, routingName, type Routing } from '../../../core/routing.ts'
 import type { ClientFrame, ClientInput } from '../../../login/client-input.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 import { declinedStates, PlacementFlag } from '../../../wire/pgwire/placement.ts'
@@ -29,7 +29,7 @@ const setsRouting =
   /\bset\s+(?:local\s+|session\s+)?"?allwrite"?\."?routing"?\s*(?:=|\bto\b)\s*(?:'((?:[^']|'')*)'|(\w+))/i
 
 /** Asks for the defaults of a pool key's sessions that affect their routing. */
-export const routingDefaultsQuery = `SELECT pg_catalog.current_setting('${routingName}', true) AS allwrite_routing, pg_catalog.current_setting('${isolationName}')`
+export const routingDefaultsQuery = `SELECT pg_catalog.current_setting('${routingName}', true) AS allwrite_routing, pg_catalog.current_setting('${isolationName}'), pg_catalog.current_setting('${readsName}', true)`
 
 /** Implemented in session/session.ts. */
 interface RoutedSession {
@@ -100,9 +100,42 @@ export class SessionRouter {
     return this.#routing.by === 'balanced'
   }
 
+  /** True if the session's transactions run on its database's write node. */
+  get followsDatabase(): boolean {
+    return this.#routing.by === 'database'
+  }
+
+  get #spreadsReads(): boolean {
+    const { context, kind, state } = this.#session
+    // Each read would have to ask the primary region for the commits of the other proxies.
+    if (context.routes.isSecondary && !context.routes.isOnlyProxy) return false
+    return (state.settings.get(readsName) || kind.defaults?.reads || context.settings.reads) === 'balanced'
+  }
+
   /** The node on which the open transaction must run. Undefined if it runs on the session's own node. */
   get node(): number | undefined {
-    return this.#ahead ?? (this.#read === undefined ? this.#writeNode : undefined)
+    if (this.#ahead !== undefined && this.#session.context.routes.at(this.#ahead)) return this.#ahead
+    return this.#read === undefined ? this.#writeNode : undefined
+  }
+
+  /** Returns true if the connection must be claimed before the transaction runs on it (claim.ts). */
+  needsClaim({ hasClaimed, acceptsClaims, database, target }: ServerConnection): boolean {
+    if (hasClaimed || !acceptsClaims || !this.followsDatabase) return false
+    return this.#session.context.routes.writes.isWriteNode(database, target.node)
+  }
+
+  #mayWriteOn(server: ServerConnection): boolean {
+    return server.target.node === this.#writeNode && !this.needsClaim(server)
+  }
+
+  /** Returns true if another proxy may have acknowledged a commit that the connection's node lacks. */
+  #needsLatest(server: ServerConnection): boolean {
+    const { routes } = this.#session.context
+    if (routes.isOnlyProxy || routes.isCutOff) return false
+    if (routes.kind === 'reader') return !routes.isSecondary && !routes.isIsolated
+    if (!this.followsDatabase) return this.#read !== undefined
+    if (!server.hasClaimed || server.isLeaving || routes.isIsolated) return true
+    return routes.writes.isShared(server.database, server.target.node)
   }
 
   /** Analyzes the first message of a transaction, before a connection is borrowed for it. */
@@ -115,7 +148,7 @@ export class SessionRouter {
     const sql = sqlOfFrame(first, state)
     this.#recordRouting(sql)
     if (this.isBalanced) return
-    const prediction = executes === undefined || executes === 0 ? 'other' : predict(sql)
+    const prediction = !this.#spreadsReads || executes === undefined || executes === 0 ? 'other' : predict(sql)
     const isRead =
       prediction === 'query'
         ? executes === 1 && !kind.declined.has(sql, performance.now())
@@ -177,9 +210,9 @@ export class SessionRouter {
   /** Sends what must precede a request: the positions that it needs, and its conditions. */
   place(server: ServerConnection): void {
     const { node } = server.target
-    let flags = 0
+    let flags: number = this.#needsLatest(server) ? PlacementFlag.latest : 0
     if (server.status === Status.idle) {
-      if (this.#read !== undefined && node !== this.#writeNode) flags |= PlacementFlag.onlyReads
+      if (this.#read !== undefined && !this.#mayWriteOn(server)) flags |= PlacementFlag.onlyReads
       const ahead = this.#mayMove && !this.#session.steering.isRouted ? this.#nodeAhead(node) : undefined
       if (ahead !== undefined && ahead !== node && this.#session.context.routes.at(ahead))
         flags |= PlacementFlag.mayMove
@@ -195,7 +228,9 @@ export class SessionRouter {
 
   /** Returns a node that has everything that the session may miss on this one. */
   #nodeAhead(node: number): number {
-    const { progress } = this.#session.context
+    const { progress, routes } = this.#session.context
+    const writeNode = routes.isOnlyProxy ? undefined : this.#writeNode
+    if (writeNode !== undefined) return writeNode
     const seen = this.#seenBefore(node)
     return seen.position > progress.position ? seen.node : progress.node
   }

@@ -8,6 +8,7 @@ import type { ClientFrame } from '../../../login/client-input.ts'
 import type { CurrentNode, BorrowRequest } from '../connections/connections.ts'
 import { NodeLaggingError, restoreSessionState } from './restore-state.ts'
 import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
+import { claimConnection } from '../routing/claim.ts'
 import { SessionEnd } from './context.ts'
 import type { ParkedConnection, PooledSession } from './session.ts'
 import { nodeLagTimeoutError, parameterFrame } from '../errors.ts'
@@ -23,7 +24,8 @@ export function borrowConnection(session: PooledSession, first?: ClientFrame): P
   const server = session.context.connections.take(request)
   if (server === undefined) return whileWaiting(session, (signal) => waitForOne(session, request, signal))
   const furnishing = restoreStateFor(session, server)
-  if (furnishing) return whileWaiting(session, (signal) => waitForOne(session, request, signal, server, furnishing))
+  if (furnishing || session.router.needsClaim(server))
+    return whileWaiting(session, (signal) => waitForOne(session, request, signal, server, furnishing))
   adopt(session, server)
   return undefined
 }
@@ -92,6 +94,7 @@ async function waitForOne(
     }
     try {
       await (furnishing && unlessBehind(session, server, furnishing))
+      await claimConnection(session, server, signal)
     } catch (thrown) {
       server.borrower = undefined
       server.destroy()
@@ -100,17 +103,17 @@ async function waitForOne(
         if (performance.now() > giveUp) throw nodeLagTimeoutError()
         // Rank the lagging node last for a while, and return the session to its previous node if possible.
         routes.failed(server.target)
-        request = { ...first, currentNode: previousNode(session), last: undefined }
+        request = { ...first, currentNode: previousNode(session) }
       } else if (!(thrown instanceof ConnectionLost)) throw thrown
       server = undefined
       continue
     }
-    if (signal.aborted) {
-      connections.release(server)
-      throw signal.reason
-    }
-    adopt(session, server)
-    return
+    // The write node may have moved during the wait.
+    if (!signal.aborted && (assignedNode(session) ?? server.target.node) === server.target.node)
+      return adopt(session, server)
+    connections.release(server)
+    signal.throwIfAborted()
+    server = undefined
   }
 }
 
@@ -143,22 +146,22 @@ async function unlessBehind(
 const countsNothing = (): undefined => undefined
 
 /** Returns the node on which the transaction must run instead of the session's own. */
-const assignedNode = ({ conflicts, router }: PooledSession): number | undefined => conflicts.exporter ?? router.node
+const assignedNode = ({ conflicts: { exporter }, router, context }: PooledSession): number | undefined =>
+  exporter !== undefined && context.routes.at(exporter, true) ? exporter : router.node
 
 const requestOf = (session: PooledSession, first: ClientFrame | undefined): BorrowRequest => {
   const { kind, currentNode, last, context } = session
   const node = assignedNode(session)
-  const assigned = () => assignedNode(session)
+  const isDisplaced = session.losses > 0 || (last?.lost === true && last.target.node !== node)
+  const request = { kind, owner: session, isDisplaced, assigned: () => assignedNode(session) }
   if (node !== undefined)
-    return { kind, currentNode: context.connections.currentNodeFor({ node }), assigned, last, chosen: countsNothing }
+    return { ...request, currentNode: context.connections.currentNodeFor({ node }), chosen: countsNothing }
   const instead = first && session.router.isBalanced ? steered(session, first) : undefined
   const shared = kind.together && context.routes.at(kind.together.node)
   const joined = shared && context.connections.currentNodeFor(shared)
   return {
-    kind,
+    ...request,
     currentNode: joined ?? instead ?? currentNode,
-    assigned,
-    last: joined === undefined ? last : undefined,
     chosen: (target) => session.countLoadOn(target),
   }
 }
@@ -189,7 +192,8 @@ function restoreStateFor(session: PooledSession, server: ServerConnection): Prom
   return restoreSessionState(server, session, router.needsCatchUp(server), router.isProvenOn(server))
 }
 
-function adopt(session: PooledSession, server: ServerConnection): void {
+/** Makes the connection the session's own, once it has the session's state. */
+export function adopt(session: PooledSession, server: ServerConnection): void {
   for (const [name, value] of server.reported)
     if (session.reportedParameters.get(name) !== value) session.fact(parameterFrame(name, value))
   session.server = server
@@ -197,7 +201,7 @@ function adopt(session: PooledSession, server: ServerConnection): void {
   if (assignedNode(session) === undefined || (session.router.isBalanced && session.conflicts.exporter !== undefined)) {
     session.moveTo(server.target)
     if (session.kind.together) session.kind.together.node = server.target.node
-  }
+  } else if (session.currentNode === undefined) session.countLoadOn(server.target, 0)
   session.countedBefore = server.counted
   server.setPaused(session.output.blocked)
 }

@@ -21,7 +21,7 @@ export interface PoolLog {
 
 export interface SessionContext {
   /** A session counts as load on its current node. */
-  readonly routes: Pick<EndpointRoutes, 'kind' | 'opened' | 'at' | 'failed' | 'hasWriteNodes' | 'writeNode' | 'keyNode'>
+  readonly routes: EndpointRoutes
   readonly progress: CommitProgress
   readonly connections: Connections
   readonly siblings: Siblings

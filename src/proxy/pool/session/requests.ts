@@ -21,6 +21,7 @@ import { Status, sync } from '../../../wire/pgwire/messages.ts'
 import { importBytesMax, recordedBytesMax } from '../replay/recording.ts'
 import { borrowConnection, resumeParkedConnection } from './borrow.ts'
 import { failMismatchedReplay, replayAfterConflict, moveTransactionStart, recoverSession } from '../replay/failover.ts'
+import { followWriteNode } from '../move/move.ts'
 import { reportLostTransaction } from '../replay/lost-transaction.ts'
 import { frontend, isCopy, lastTypeOf } from './forward.ts'
 import { recordFrameEffects } from './record-effects.ts'
@@ -96,6 +97,8 @@ function step(session: PooledSession): Pending | 'idle' | 'end' {
   }
   // The replay of an unfinished batch has returned less than the client has received.
   else if (session.comparison && server?.busy === false) return failMismatchedReplay(session)
+  const moving = server && session.idle ? followWriteNode(session, server) : undefined
+  if (moving) return moving
   const frame = session.input.take()
   if (frame === undefined) {
     if (session.input.exhausted) return 'end'

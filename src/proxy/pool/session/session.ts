@@ -17,10 +17,11 @@ import { sendCancelRequest } from '../cancels.ts'
 import { ClientInput, singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
 import { ClientOutput } from '../../../login/client-output.ts'
 import type { CurrentNode, PoolKey } from '../connections/connections.ts'
+import { pinsOf } from '../move/mobility.ts'
 import { ConflictMasker } from '../replay/conflict.ts'
 import { AffinityRouter, sqlOfFrame } from '../affinity/conflict-balancing.ts'
 import { SessionRouter } from '../routing/router.ts'
-import { errorFrame, readyFrame, restoreStateError, stateLostError } from '../errors.ts'
+import { errorFrame, readyFrame, restoreStateError, stateLostError, terminatedError } from '../errors.ts'
 import { endsRequest, forward, forwardCall, frontend, type Forwarded } from './forward.ts'
 import { Recording, summaryOf, type ReplayComparison, type RecordedRequest } from '../replay/recording.ts'
 import { ConnectionLost, type Borrower, type ServerConnection } from '../connections/server-connection.ts'
@@ -111,7 +112,7 @@ export class PooledSession implements Borrower {
   #transactionBegan = 0
   /** The connection that the session used last. */
   last: ServerConnection | undefined
-  #settled: { readonly node: number; readonly leave: () => void } | undefined
+  #settled: { readonly node: number; readonly load: number; readonly leave: () => void } | undefined
   /** The statements of this transaction that may name a custom setting. */
   readonly texts = new Set<string>()
   #sawError = false
@@ -125,6 +126,8 @@ export class PooledSession implements Borrower {
   ended = false
   /** True while messages are dropped up to the next Sync, because their request has already been answered. */
   dropping = false
+  /** True once the client has been warned that its session is pinned away from the write node. */
+  isWarnedOfSplit = false
   #wake: (() => void) | undefined
   #woken = false
   /** The error with which the session was killed, if it was. */
@@ -360,6 +363,10 @@ export class PooledSession implements Borrower {
     }
   }
 
+  terminated(server: ServerConnection): void {
+    if (server === this.last && this.server === undefined) this.kill(terminatedError())
+  }
+
   wake(): void {
     const wake = this.#wake
     this.#wake = undefined
@@ -435,10 +442,10 @@ export class PooledSession implements Borrower {
   }
 
   /** Counts the session as load on the target from now on. */
-  countLoadOn(target: Target): void {
-    if (this.#settled?.node === target.node) return
+  countLoadOn(target: Target, load: 0 | 1 = 1): void {
+    if (this.#settled?.node === target.node && this.#settled.load === load) return
     this.#settled?.leave()
-    this.#settled = { node: target.node, leave: this.context.routes.opened(target) }
+    this.#settled = { node: target.node, load, leave: this.context.routes.opened(target, load) }
   }
 
   /** Sends bytes to the client. During a replay, sends only those that it has not received yet. */
@@ -462,6 +469,7 @@ export class PooledSession implements Borrower {
     const { traffic } = this.kind
     traffic.transactions++
     traffic.transactionUs += (now - this.#transactionBegan) * 1000
+    server.reportPins(pinsOf(this.state, server, this.context.routes.kind))
     if (this.state.pins.size === 0) {
       this.server = undefined
       if (server.lastUser === this) this.last = server
@@ -569,6 +577,7 @@ export class PooledSession implements Borrower {
   leave(): void {
     this.dropServer()
     this.parked?.server.destroy()
+    this.context.connections.disown(this)
     this.#settled?.leave()
   }
 

@@ -65,6 +65,10 @@ export function restoreApplicationName({ settings, applicationName }: SessionSta
     settings.set('application_name', applicationName)
 }
 
+/** Returns true if an idle session holds a lock or listens, so that its client relies on it without sending requests. */
+export const isReliedOn = ({ pins }: SessionState): boolean =>
+  pins.has('a session-level advisory lock') || pins.has('LISTEN')
+
 /** A single prefilter. If it returns false, the checks below can be skipped. */
 export const mayAffectSession = (text: string): boolean => /set_config|^\s*do\b|database/i.test(text)
 

@@ -6,6 +6,7 @@
  */
 import { noServingNodeResponse } from '../../rejections.ts'
 import type { EndpointRoutes, Target } from '../../contract.ts'
+import { WriteRoutes } from '../../write-routes.ts'
 
 /** How long a node that refused a connection ranks last, in ms. */
 const badForMs = 1_000
@@ -32,6 +33,9 @@ export function fixedRoutes(nodes: readonly FixedNode[]): EndpointRoutes {
     },
     hasWriteNodes: false,
     writeNode: () => undefined,
+    writes: new WriteRoutes({ now: () => performance.now() }),
+    unreachable: () => undefined,
+    usage: () => 0,
     keyNode: () => undefined,
     relief: () => undefined,
     closed: () => undefined,
@@ -56,6 +60,9 @@ export function fixedRoutes(nodes: readonly FixedNode[]): EndpointRoutes {
     },
     // There are no events. A failure is noticed only when a connection breaks.
     listen: () => () => undefined,
+    onReport: () => () => undefined,
+    isOnlyProxy: true,
+    isIsolated: false,
     paused: false,
     isSecondary: false,
     isCutOff: false,

@@ -1,0 +1,193 @@
+/**
+ * This node's part in moving the write node of a database (ADR 97).
+ *
+ * Contract
+ * 1. A pool _claims_ a connection before it uses this node as the write node on it. The claim succeeds only while the journal names
+ *    this node, and only once the node has applied the commits of its predecessor. It lasts until the connection closes.
+ * 2. The node's status lists the databases that have claims. Proxies start no transaction on the next write node until those are
+ *    gone, for at most {@link handoverMsMax}. After that, the node ends each remaining connection when its transaction ends.
+ *
+ * @module
+ */
+import { EventEmitter, once } from 'node:events'
+import type { NodeId } from '../../core/ids.ts'
+import { handoverMsMax, type BlockerQuery, type MoveBlocker } from '../../core/write-nodes.ts'
+import { timeLimit } from '../../journal/cancel.ts'
+import type { Remote } from '../../threads/link.ts'
+import { noPins, type Pins } from '../../wire/pgwire/placement.ts'
+import type { WriteNodeRegistry } from '../api/write-nodes.ts'
+import type { RunningNode } from '../node.ts'
+import type { SharedStatus } from '../session/shared-status.ts'
+import type { NodeLog } from '../status.ts'
+import type { Query } from '../util/query.ts'
+import type { SessionControl, SessionRequest } from './protocol.ts'
+
+export interface HandoverOptions {
+  readonly node: NodeId
+  readonly running: Pick<RunningNode, 'nodeApi' | 'inspector' | 'pidOffset'>
+  readonly writeNodes: WriteNodeRegistry
+  readonly query: Query
+  readonly log: NodeLog
+  /** Called when the node has stopped being the write node of a database, and when the last claim on that database ends. */
+  readonly onReleased: () => void
+}
+
+export interface HandoverMember {
+  readonly claimWriteNode: (signal: AbortSignal) => Promise<boolean>
+  readonly setPins: (pins: Pins) => void
+  readonly isMoving: () => boolean
+  readonly leave: () => void
+}
+
+interface Connection {
+  readonly request: SessionRequest
+  readonly control: Remote<SessionControl>
+  readonly status: SharedStatus
+  pins: Pins
+  hasClaimed: boolean
+}
+
+interface OpenTransaction {
+  readonly seconds: number
+  readonly awaitsAdvisoryLock: boolean
+}
+
+/** How long a claim waits for the record that makes this node the write node, in ms. A proxy requests both at once. */
+const assignmentMsMax = 1_000
+
+const longTransactionsSql = `SELECT pid::text, wait_event, floor(extract(epoch FROM now() - xact_start))::text AS seconds
+  FROM pg_stat_get_activity(NULL) WHERE xact_start < now() - interval '1 s'`
+
+/** Returns why a session cannot leave the node now, if it cannot. */
+function obstacleOf(
+  { pins, request }: Connection,
+  transaction: OpenTransaction | undefined,
+): Pick<MoveBlocker, 'reason' | 'isMovable'> | undefined {
+  if (pins.mobility === 'immovable') return { reason: pins.reasons, isMovable: false }
+  if (transaction === undefined) return undefined
+  if (!transaction.awaitsAdvisoryLock)
+    return { reason: `a transaction that has been open for ${transaction.seconds} s`, isMovable: true }
+  // The pool repeats the wait on the next node, unless the session is pinned.
+  const isReplayed = request.pooled !== undefined && pins.mobility === 'free'
+  return isReplayed ? undefined : { reason: 'a wait for an advisory lock', isMovable: false }
+}
+
+export class WriteNodeHandover {
+  readonly #options: HandoverOptions
+  readonly #connections = new Set<Connection>()
+  readonly #events = new EventEmitter().setMaxListeners(0)
+  /** The databases for which this node has caught up since the assignments last changed. */
+  #caughtUp = new Set<string>()
+  /** The deadlines of the databases that have moved away, but still have claims. */
+  readonly #deadlines = new Map<string, NodeJS.Timeout>()
+
+  constructor(options: HandoverOptions) {
+    this.#options = options
+    options.writeNodes.onChange(() => this.#assignmentsChanged())
+  }
+
+  /** The databases that have claims. */
+  get claims(): string[] {
+    return [
+      ...new Set([...this.#connections].flatMap(({ hasClaimed, request }) => (hasClaimed ? request.database : []))),
+    ]
+  }
+
+  enter(request: SessionRequest, control: Remote<SessionControl>, status: SharedStatus): HandoverMember {
+    const connection: Connection = { request, control, status, pins: noPins, hasClaimed: false }
+    this.#connections.add(connection)
+    return {
+      claimWriteNode: (signal) => this.#claim(connection, signal),
+      setPins: (pins) => void (connection.pins = pins),
+      isMoving: () => connection.pins.mobility === 'moving',
+      leave: () => {
+        const { database } = request
+        this.#connections.delete(connection)
+        if (!this.#deadlines.has(database) || this.claims.includes(database)) return
+        this.#clearDeadline(database)
+        this.#options.onReleased()
+      },
+    }
+  }
+
+  /** Lists the sessions that would delay a move, or that it would end. */
+  async blockers({ databases, ends }: BlockerQuery): Promise<MoveBlocker[]> {
+    const transactions = await this.#longTransactions()
+    const blockers: MoveBlocker[] = []
+    for (const connection of this.#connections) {
+      const { request, control, hasClaimed } = connection
+      const { backendPid, user: role, database } = request
+      const transaction = transactions.get(backendPid)
+      const isMoved = hasClaimed || transaction?.awaitsAdvisoryLock === true
+      if (request.replication || (databases !== undefined && !(isMoved && databases.includes(database)))) continue
+      const obstacle = obstacleOf(connection, transaction)
+      if (obstacle === undefined) continue
+      if (ends && !obstacle.isMovable) control.notify('command', 'leave')
+      const { address } = await control.call('describe', undefined)
+      const client = address === undefined ? 'unknown' : `${address.host}:${address.port}`
+      blockers.push({ pid: backendPid + this.#options.running.pidOffset, role, database, client, ...obstacle })
+    }
+    return blockers
+  }
+
+  #isWriteNode(database: string): boolean {
+    const { writeNodes, node } = this.#options
+    return writeNodes.current.assignments.some((one) => one.database === database && one.node === node)
+  }
+
+  async #claim(connection: Connection, signal: AbortSignal): Promise<boolean> {
+    const { database } = connection.request
+    using limit = timeLimit(signal, assignmentMsMax)
+    while (!this.#isWriteNode(database) && !limit.signal.aborted)
+      await once(this.#events, 'change', { signal: limit.signal }).catch(() => undefined)
+    while (this.#isWriteNode(database) && !this.#caughtUp.has(database)) {
+      const caughtUp = this.#caughtUp
+      await this.#options.running.nodeApi.catchUp(signal)
+      caughtUp.add(database)
+    }
+    return (connection.hasClaimed = this.#isWriteNode(database))
+  }
+
+  #assignmentsChanged(): void {
+    this.#caughtUp = new Set()
+    for (const database of this.claims) {
+      if (this.#isWriteNode(database)) this.#clearDeadline(database)
+      else if (!this.#deadlines.has(database))
+        this.#deadlines.set(database, setTimeout(() => void this.#expire(database), handoverMsMax).unref())
+    }
+    this.#events.emit('change')
+    this.#options.onReleased()
+  }
+
+  #clearDeadline(database: string): void {
+    clearTimeout(this.#deadlines.get(database))
+    this.#deadlines.delete(database)
+  }
+
+  async #expire(database: string): Promise<void> {
+    const { log, running } = this.#options
+    const late = [...this.#connections].filter(({ hasClaimed, request }) => hasClaimed && request.database === database)
+    const pids = late.map(({ request }) => request.backendPid + running.pidOffset)
+    log.warn({ database, pids }, 'sessions are still on the previous write node, and may conflict with the others')
+    for (const { control } of late) control.notify('command', 'leave')
+    try {
+      // A standby worker may wait for its leader's lock indefinitely. Its pool repeats the statement on the write node.
+      const transactions = await this.#longTransactions()
+      for (const { request, pins, status } of late)
+        if (transactions.get(request.backendPid)?.awaitsAdvisoryLock && pins.mobility === 'free' && !status.isInBlock)
+          await running.inspector.terminate(request.backendPid)
+    } catch (error) {
+      log.warn({ database, err: error }, 'could not move the sessions that wait for advisory locks')
+    }
+  }
+
+  async #longTransactions(): Promise<ReadonlyMap<number, OpenTransaction>> {
+    const rows = await this.#options.query(longTransactionsSql, [])
+    return new Map(
+      rows.map((row) => [
+        Number(row['pid']),
+        { seconds: Number(row['seconds']), awaitsAdvisoryLock: row['wait_event'] === 'advisory' },
+      ]),
+    )
+  }
+}
