@@ -355,3 +355,32 @@ test('statement batching does not evaluate one client’s expressions with anoth
     (SELECT count(*)::int FROM by_action WHERE actual <> (id - 100) / 50) AS actions`)
   assert.deepEqual(rows, [{ defaults: 0, actions: 0 }])
 })
+
+for (const [encoding, otherEncoding] of Object.entries({
+  WIN1252: 'UTF8',
+  EUC_JP: 'LATIN2',
+  SQL_ASCII: 'UTF8',
+  UTF8: 'KOI8R',
+}))
+  test(`the text of a session's state survives client_encoding ${encoding}`, { skip }, async () => {
+    // No encoding but UTF8 has all of these characters. The driver always sends UTF-8, so the SQL is ASCII.
+    const text = `Ü€ж日😀${encoding.toLowerCase()}`
+    const hex = Buffer.from(text).toString('hex')
+    const names = ['app.tenant', 'role']
+    await admin.query(`CREATE ROLE "${text}" ROLE app`)
+    await using one = await connect(narrow.url)
+    await using other = await connect(narrow.url)
+    await one.value(`SET app.größe = 'XL'`)
+    await one.value(`SET client_encoding = '${encoding}'`)
+    await other.value(`SET client_encoding = '${otherEncoding}'`)
+    for (const name of names)
+      await one.value(`SELECT length(set_config('${name}', convert_from('\\x${hex}', 'UTF8'), false))`)
+    const read = (name: string) => `SELECT encode(convert_to(current_setting('${name}'), 'UTF8'), 'hex')`
+    for (const name of names) {
+      assert.equal(await other.value(tenant), '')
+      assert.equal(await one.value(read(name)), hex, name)
+    }
+    assert.equal(await one.value(String.raw`SELECT current_setting(U&'app.gr\00F6\00DFe')`), 'XL')
+    assert.equal(await one.value('SHOW client_encoding'), encoding)
+    assert.equal(await other.value('SHOW client_encoding'), otherEncoding)
+  })

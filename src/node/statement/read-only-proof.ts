@@ -182,7 +182,7 @@ const poolFunctions: ReadonlySet<string> = new Set([
 
 /** Returns true for the SQL with which the pool calls one of those functions. It reads only the session's own state. */
 export const isPoolQuery = (sql: string): boolean =>
-  poolFunctions.has(/^SELECT (?:\* FROM )?allwrite\.(\w+)\(/.exec(sql)?.[1] ?? '')
+  poolFunctions.has(/^(?:WITH own AS \()?SELECT (?:\* FROM )?allwrite\.(\w+)\(/.exec(sql)?.[1] ?? '')
 
 /** An unqualified name must be free of user functions: search_path may put any schema before pg_catalog. */
 function functionPasses(path: readonly string[], context: CatalogFacts): boolean {

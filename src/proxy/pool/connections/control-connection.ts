@@ -236,6 +236,7 @@ export class ControlConnection {
       ['user', proxyRole],
       ['database', database],
       ['application_name', 'allwrite pool'],
+      ['client_encoding', 'UTF8'],
       [proxyTokenParameter, signProxyToken(keys.vouchKey(), { user: proxyRole, database, connection: '' }, Date.now())],
     ] as const
     try {

@@ -13,6 +13,7 @@ import {
   stateQuery,
   type SessionState,
 } from './state.ts'
+import { encodingName, fromHex, hexQuery } from './encoding.ts'
 import type { InternalResponse } from '../connections/responses.ts'
 import type { PoolKey } from '../connections/connections.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
@@ -33,6 +34,13 @@ async function askPastCancels(server: ServerConnection, sql: string): Promise<In
   }
 }
 
+/** Runs a query whose columns may contain any character. */
+async function askForText(server: ServerConnection, sql: string, columnCount: number): Promise<InternalResponse> {
+  if (server.reported.get(encodingName) === 'UTF8') return askPastCancels(server, sql)
+  const answer = await askPastCancels(server, hexQuery(sql, columnCount))
+  return { ...answer, rows: answer.rows.map((row) => row.map(fromHex)) }
+}
+
 const settingsOf = (rows: Rows): Map<string, string> =>
   new Map(rows.flatMap(([kind, name, value]) => (kind === 's' && name && value != null ? [[name, value]] : [])))
 
@@ -45,10 +53,10 @@ async function readState(
   customNames: Set<string>,
   texts: Iterable<string> | undefined,
 ): Promise<Rows> {
-  const { rows, error } = await askPastCancels(server, stateQuery(customNames))
+  const { rows, error } = await askForText(server, stateQuery(customNames), 3)
   if (error) throw restoreStateError(error.message)
   if (texts === undefined || !rows.some(([kind]) => kind === 'hidden')) return rows
-  const found = await askPastCancels(server, findSettingsQuery(settingsOf(rows).keys(), settingHints(texts)))
+  const found = await askForText(server, findSettingsQuery(settingsOf(rows).keys(), settingHints(texts)), 1)
   // After a failed search the setting stays unknown, which is safe.
   if (found.error || found.rows.length === 0) return rows
   for (const [name] of found.rows) if (name) customNames.add(name)

@@ -33,6 +33,7 @@ test('identifier lists are parsed as PostgreSQL parses them', () => {
   deepEqual(splitIdentifiers('A ,"A""b" , c'), ['a', 'A"b', 'c'])
   deepEqual(splitIdentifiers('""'), [''])
   deepEqual(splitIdentifiers(''), [])
+  deepEqual(splitIdentifiers('ÄB, a\u00A0b'), ['Äb', 'a\u00A0b'])
 })
 
 test('the state query’s result sets the settings, the role and the pin reasons', () => {

@@ -6,6 +6,7 @@
  */
 import { quoteIdentifier, quoteString } from '../../../core/quote.ts'
 import { excludeVariableSets } from '../settings.ts'
+import { encodingName, isAscii, textArray } from './encoding.ts'
 import { SequenceValues } from './sequence-values.ts'
 import type { Statement } from './statement.ts'
 
@@ -90,22 +91,16 @@ export function settingHints(texts: Iterable<string>): Set<string> {
   return hints
 }
 
-/** A literal without a cast, so that the agent can prove the query read-only whatever types the session has. */
-const arrayLiteral = (names: Iterable<string>): string =>
-  quoteString(`{${[...names].map((name) => `"${name.replaceAll(/["\\]/g, '\\$&')}"`).join(',')}}`)
-
 /**
  * Builds the query for settings and pin reasons (node/catalog/sql/session/leftover-state.sql). Run it outside a transaction,
  * when transaction-level state is gone.
  */
-export function stateQuery(customNames: Iterable<string>): string {
-  const custom = [...customNames].map((name) => quoteString(name)).join(', ')
-  return `SELECT * FROM allwrite.left_in_session(${custom === '' ? '' : `ARRAY[${custom}]`})`
-}
+export const stateQuery = (customNames: Iterable<string>): string =>
+  `SELECT * FROM allwrite.left_in_session(${textArray(customNames)})`
 
 /** Asks for the names of the settings that the session has besides `known` (node/catalog/sql/session/custom-settings.sql). */
 export const findSettingsQuery = (known: Iterable<string>, hints: Iterable<string>): string =>
-  `SELECT * FROM allwrite.find_settings(${arrayLiteral(known)}, ${arrayLiteral(hints)})`
+  `SELECT * FROM allwrite.find_settings(${textArray(known)}, ${textArray(hints)})`
 
 const isPinReason = (text: string): text is PinReason => reportedPins.some((reason) => reason === text)
 
@@ -172,9 +167,20 @@ export function discardSessionState(state: SessionState, tag: string): void {
 
 /**
  * Returns the statements that change a connection's settings from `has` to `wants`. The role is set last, because it
- * may lack the privileges for the others.
+ * may lack the privileges for the others. If the statements are not ASCII, they run under the encoding in which the pool sends them.
  */
 export function settingChanges(has: ReadonlyMap<string, string>, wants: ReadonlyMap<string, string>): string[] {
+  const changes = differences(has, wants)
+  if (changes.every(isAscii)) return changes
+  const inUtf8 = (settings: ReadonlyMap<string, string>) => new Map(settings).set(encodingName, 'UTF8')
+  return [
+    `SET ${settingName(encodingName)} TO 'UTF8'`,
+    ...differences(inUtf8(has), inUtf8(wants)),
+    ...differences(inUtf8(wants), wants),
+  ]
+}
+
+function differences(has: ReadonlyMap<string, string>, wants: ReadonlyMap<string, string>): string[] {
   const changes: string[] = []
   if (has.has('role') && has.get('role') !== wants.get('role')) changes.push('RESET ROLE')
   for (const name of has.keys()) if (name !== 'role' && !wants.has(name)) changes.push(`RESET ${settingName(name)}`)
@@ -201,10 +207,12 @@ function settingValue(name: string, value: string): string {
 
 /**
  * Splits a list like PostgreSQL's SplitIdentifierString (varlena.c). Handles commas, white space and double quotes, and
- * folds unquoted names to lower case.
+ * folds unquoted names to lower case. Both apply only to ASCII.
  */
 export function splitIdentifiers(text: string): string[] {
-  return [...text.matchAll(/\s*(?:"((?:[^"]|"")*)"|([^\s,"]+))\s*(?:,|$)/g)].map(([, inQuotes, plain]) =>
-    inQuotes === undefined ? (plain ?? '').toLowerCase() : inQuotes.replaceAll('""', '"'),
+  return [...text.matchAll(/(?:"((?:[^"]|"")*)"|([^ \t-\r,"]+))[ \t-\r]*(?:,|$)/g)].map(([, inQuotes, plain]) =>
+    inQuotes === undefined
+      ? (plain ?? '').replaceAll(/[A-Z]/g, (letter) => letter.toLowerCase())
+      : inQuotes.replaceAll('""', '"'),
   )
 }
