@@ -121,6 +121,10 @@ test('a request for reads is declined unless it provably only reads', async () =
     'begin read write',
     'begin isolation level serializable, read only',
     'begin read only; commit; delete from t',
+    'begin read only; select unknown_function()',
+    'begin read only; prepare p as select',
+    'begin read only; set session authorization ann',
+    'begin read only; set local seed = 0',
   ])
     assert.equal(await placed(fake, PlacementFlag.onlyReads, text), declinedStates.mayWrite, text)
   assert.deepEqual(fake.backend.requests, [])

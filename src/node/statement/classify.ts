@@ -182,8 +182,8 @@ function classifyRole(piece: ParsedStatement, tag: string, deps: ClassifyDeps): 
 /** Classifies SELECT, EXPLAIN and COPY: `readOnly` if provably read-only, otherwise the matching kind of write. */
 function classifyRead(piece: ParsedStatement, tag: string, deps: ClassifyDeps): ClassifiedStatement {
   const query = classifyQuery(piece, tag, deps)
-  const isOfNode = query.kind === 'readOnly' && readsNodeState(piece.node, deps.catalogFacts)
-  const statement = isOfNode ? { ...query, readsNodeState: true as const } : query
+  const ofNode = query.kind === 'readOnly' && readsNodeState(piece.node, deps.catalogFacts)
+  const statement = ofNode ? { ...query, readsNodeState: ofNode } : query
   const asks = (statement.kind === 'readOnly' || statement.kind === 'write') && mayReadSettings(piece.source)
   return asks ? { ...statement, asksSettings: true } : statement
 }

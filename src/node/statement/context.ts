@@ -15,6 +15,7 @@ import { createEffectsProver } from './code/effects.ts'
 import { createFunctionIndexer, definitionsSql, type UserFunctions } from './code/functions.ts'
 import type { CatalogFacts } from './contract.ts'
 import { createNamedRelations, isDerivedType, relationsSql } from './named-relations.ts'
+import { isPortableBuiltin } from './node-state.ts'
 import {
   findTransactionEndingProcedures,
   lastName,
@@ -90,7 +91,8 @@ const runningSql = `SELECT pg_catalog.string_agg(p.oid::text, '|') FROM pg_catal
  * behaviour.
  */
 const builtinsSql = `
-  SELECT p.proname, bool_or(p.provolatile = 'v' OR p.prokind = 'p')::text AS volatile
+  SELECT p.proname, bool_or(p.provolatile = 'v' OR p.prokind = 'p')::text AS volatile,
+    bool_and(p.provolatile = 'i')::text AS immutable
   FROM pg_catalog.pg_proc p WHERE p.oid < 16384 GROUP BY p.proname`
 
 /**
@@ -169,6 +171,8 @@ function endingProcedures(rows: readonly (readonly (string | null)[])[]): Readon
 export interface Builtins {
   /** Maps each built-in function name to whether any function of that name is volatile. */
   readonly volatile: ReadonlyMap<string, boolean>
+  /** The names whose functions are all IMMUTABLE. */
+  readonly immutable: ReadonlySet<string>
   readonly running: string
 }
 
@@ -177,6 +181,7 @@ export async function loadBuiltins(query: ContextQuery): Promise<Builtins> {
   const [running] = await query(runningSql)
   return {
     volatile: new Map(functions.map(([name, isVolatile]) => [name ?? '', isVolatile !== 'false'])),
+    immutable: new Set(functions.flatMap(([name, , isImmutable]) => (isImmutable === 'true' ? (name ?? []) : []))),
     running: running?.[0] ?? '0',
   }
 }
@@ -185,7 +190,7 @@ export async function loadBuiltins(query: ContextQuery): Promise<Builtins> {
 interface Surroundings {
   readonly functions: Pick<
     CatalogFacts,
-    'isUserFunctionName' | 'isLargeObjectFunction' | 'isNonVolatileBuiltin' | 'endsTransactions'
+    'isUserFunctionName' | 'isLargeObjectFunction' | 'isNonVolatileBuiltin' | 'isNodeFunction' | 'endsTransactions'
   >
   readonly isPlainType: CatalogFacts['isPlainType']
   readonly flags: Pick<CatalogFacts, 'hasCodedTypes' | 'hasUserOperators' | 'hasUserCasts' | 'hasExternalEffects'>
@@ -230,6 +235,8 @@ async function loadSurroundings(query: ContextQuery, builtins: Builtins): Promis
       isLargeObjectFunction: (name) =>
         /^lo(?:_|read$|write$)/.test(name) && volatile.has(name) && !overloaded.has(name),
       isNonVolatileBuiltin: (name) => nonVolatile.has(name),
+      isNodeFunction: (name) =>
+        nonVolatile.has(name) && !userFunctions.has(name) && !isPortableBuiltin(name, builtins.immutable.has(name)),
       endsTransactions: (name) => ending.has(name),
     },
     isPlainType: namedLookup(types),

@@ -34,8 +34,10 @@ export interface CatalogFacts {
    * `schema` works as in `isPlainRelation`.
    */
   isPlainTarget(schema: string | undefined, name: string): boolean
-  /** Returns true if the name may be that of a system relation or a sequence, whose contents differ between nodes. */
+  /** Returns true if the name may be that of a relation whose contents differ between nodes, such as a catalog or a sequence. */
   isNodeRelation?(schema: string | undefined, name: string): boolean
+  /** Returns true for a built-in function that provably only reads, unless it is known to mean the same on all nodes. */
+  isNodeFunction?(name: string): boolean
   /** Returns true if the system catalog has a relation of this name. */
   isSystemRelation(name: string): boolean
   /**
@@ -148,8 +150,8 @@ export interface ReadOnlyStatement extends Common {
   readonly copyOut: boolean
   /** The statement queries settings. Their names may be in its literals. */
   readonly asksSettings?: true
-  /** The result depends on the server, and not only on replicated data (node-state.ts). */
-  readonly readsNodeState?: true
+  /** The result depends on the server, and not only on replicated data (node-state.ts). `number`: only on `allwrite.node`. */
+  readonly readsNodeState?: 'any' | 'number'
   /** The catalog state that the proof is based on (StatementClassifier.state). */
   readonly catalogState: number
 }

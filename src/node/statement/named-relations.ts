@@ -26,7 +26,7 @@ export const isDerivedType = (oid: string): string => `(${oid} >= ${firstUnpinne
 /**
  * Returns a query with these columns for each relation: OID, schema, name, whether it is plain to read, whether it is
  * plain to write apart from user functions (if applicable), the relations that are written with it, the name of its array
- * type, and the functions and sequences of {@link NamedRelation} as JSON.
+ * type, the functions and sequences of {@link NamedRelation} as JSON, and its `showsOid`.
  *
  * Plain to read: a table, materialized view, sequence or TOAST table that is not temporary, without row security and without a foreign table
  * among its partitions or children. Also a view created by initdb, or the agent's replacement for one
@@ -101,7 +101,8 @@ export const relationsSql = (running: string, hasCodedTypes: boolean, which: Rel
               AND c.oid NOT IN (SELECT a.oid FROM above_foreign a) END)::text AS readable,
     CASE WHEN c.relkind NOT IN ('t', 'S')
          THEN (c.oid >= 16384 AND c.relkind IN ('r', 'p') AND NOT c.relrowsecurity AND c.oid NOT IN (SELECT oid FROM coded))::text END AS writable,
-    e.also, a.typname, calls.list AS functions, allocations.list AS sequences
+    e.also, a.typname, calls.list AS functions, allocations.list AS sequences,
+    (c.oid IN (SELECT p.relation FROM part p WHERE p.tree LIKE '%:varattno -%'))::text AS shows_oid
   FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
   LEFT JOIN edges e ON e.written = c.oid LEFT JOIN calls ON calls.relation = c.oid LEFT JOIN allocations ON allocations.relation = c.oid
   LEFT JOIN pg_catalog.pg_type t ON t.oid = c.reltype AND c.oid >= 16384 LEFT JOIN pg_catalog.pg_type a ON a.oid = t.typarray
@@ -120,9 +121,11 @@ export interface NamedRelation {
   readonly functions: readonly number[]
   /** The sequences of its defaults. The column is null if any write may allocate a value, and the OID is 0 if it is unknown. */
   readonly sequences: readonly (readonly [column: string | null, oid: number])[]
+  /** True if one of its expressions, such as a virtual generated column, uses `tableoid`. */
+  readonly showsOid: boolean
 }
 
-const relationOf = ([oid, schema, name, readable, writable, also, arrayType, functions, sequences]: readonly (
+const relationOf = ([oid, schema, name, readable, writable, also, arrayType, functions, sequences, showsOid]: readonly (
   | string
   | null
 )[]): NamedRelation => ({
@@ -135,7 +138,11 @@ const relationOf = ([oid, schema, name, readable, writable, also, arrayType, fun
   arrayType: arrayType ?? undefined,
   functions: JSON.parse(functions ?? '[]') as NamedRelation['functions'],
   sequences: JSON.parse(sequences ?? '[]') as NamedRelation['sequences'],
+  showsOid: showsOid === 'true',
 })
+
+const isOfNode = ({ oid, schema, writable, showsOid }: NamedRelation): boolean =>
+  oid < 16_384 || writable === undefined || schema === 'pg_catalog' || schema === 'allwrite' || showsOid
 
 /** Creates an index of relations by name. A lookup without a schema considers every relation of that name. */
 export function createNamedRelations() {
@@ -174,15 +181,19 @@ export function createNamedRelations() {
   }
 
   /**
-   * Returns whether the relation's name is plain to read and to write, first qualified and then unqualified.
+   * Returns whether the relation's name is plain to read, plain to write and the same on all nodes, first qualified and then unqualified.
    * @param unused the result if no relation has the name
    */
   const allowed = ({ schema, name }: NamedRelation, unused: boolean): readonly boolean[] =>
     [schema, undefined].flatMap((where) => {
       const bearers = bearersOf(where, name)
-      if (bearers.length === 0) return [unused, unused]
+      if (bearers.length === 0) return [unused, unused, unused]
       const written = bearers.filter(({ writable }) => writable !== undefined)
-      return [bearers.every(({ readable }) => readable), written.every((relation) => isWritten(relation, new Set()))]
+      return [
+        bearers.every(({ readable }) => readable),
+        written.every((relation) => isWritten(relation, new Set())),
+        !bearers.some(isOfNode),
+      ]
     })
 
   return {
@@ -234,11 +245,7 @@ export function createNamedRelations() {
       }
       return reached.size === 0 ? undefined : [...reached]
     },
-    isOfNode: (schema: string | undefined, name: string): boolean =>
-      bearersOf(schema, name).some(
-        (one) =>
-          one.oid < 16_384 || one.writable === undefined || one.schema === 'pg_catalog' || one.schema === 'allwrite',
-      ),
+    isOfNode: (schema: string | undefined, name: string): boolean => bearersOf(schema, name).some(isOfNode),
     isSystem: (name: string): boolean => bearersOf('pg_catalog', name).length > 0,
     /** Returns true if the name is a relation's row type or its array type. */
     hasType: (schema: string | undefined, name: string): boolean =>

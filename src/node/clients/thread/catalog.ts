@@ -31,6 +31,7 @@ export const createCatalogFacts = (
     isPlainRelation: (schema, name) => lookUp('isPlainRelation', schema, name),
     isPlainTarget: (schema, name) => lookUp('isPlainTarget', schema, name),
     isNodeRelation: (schema, name) => lookUp('isNodeRelation', schema, name),
+    isNodeFunction: (name) => lookUp('isNodeFunction', name),
     isPlainType: (schema, name) => lookUp('isPlainType', schema, name),
     isSystemRelation: (name) => lookUp('isSystemRelation', name),
     isUserFunctionName: (name) => lookUp('isUserFunctionName', name),

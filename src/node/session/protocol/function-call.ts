@@ -9,6 +9,7 @@ import { sendPlans, reportPendingError } from '../transaction/executor.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { runRequest, type RequestResult } from '../transaction/retry.ts'
 import { opaquePlan } from '../../statement/plan.ts'
+import { errorFrame } from './errors.ts'
 import { firstResult } from '../../util/hooks.ts'
 
 /** Runs one FunctionCall, up to its ReadyForQuery. */
@@ -22,6 +23,12 @@ const oidAt = 5
 const done: RequestResult = { kind: 'done', answered: false }
 
 async function call(core: Core, frame: ClientFrame): Promise<RequestResult> {
+  const declined = core.placement.declines([undefined])
+  if (declined) {
+    core.out.push(errorFrame(declined))
+    await core.failClient()
+    return done
+  }
   await core.restoreGuard()
   if (await reportPendingError(core, undefined)) return done
   const opensImplicit = core.state === 'idle'

@@ -5,8 +5,8 @@
  * Contract
  * 1. A statement that does not meet the conditions is declined before it is parsed, bound or run. If one statement of a Query is
  *    declined, none of them runs.
- * 2. The conditions apply to one request outside a transaction. A READ ONLY transaction that they have admitted runs to its end,
- *    unless it changes its mode before its first query, or the request that ends it goes on with more than reads.
+ * 2. The conditions apply to one request outside a transaction, and to all of a READ ONLY transaction that they have admitted. Such a
+ *    transaction may also have savepoints and local settings, but nothing that could tie its session to this node.
  *
  * @module
  */
@@ -15,8 +15,8 @@ import type { Position } from '../../../core/ids.ts'
 import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
 import { declinedStates, PlacementFlag, visibleName } from '../../../wire/pgwire/placement.ts'
 import type { ClassifiedStatement, TransactionModes } from '../../statement/contract.ts'
-import { isStillReadOnly } from '../protocol/bound-statement.ts'
-import type { ClassifyingSession } from '../protocol/decode-sql.ts'
+import { hasCodedParameters, isStillReadOnly } from '../protocol/bound-statement.ts'
+import { reclassify, type ClassifyingSession } from '../protocol/decode-sql.ts'
 import type { BufferedOutput } from '../protocol/output-buffer.ts'
 import type { SessionOptions } from '../session-options.ts'
 import type { TransactionEffects, TransactionState } from './state.ts'
@@ -45,6 +45,25 @@ const needsWriteNode = ({ readOnly, isolation }: TransactionModes): boolean =>
   readOnly === false || isolation === 'serializable'
 
 const isEnd = (statement: ClassifiedStatement): boolean => statement.kind === 'commit' || statement.kind === 'rollback'
+
+/** Returns true if a statement reads no data, and leaves no new state in the session after its transaction. */
+function isConfinedToBlock(statement: ClassifiedStatement): boolean {
+  if (statement.kind === 'write') return statement.deallocate !== undefined
+  if (statement.kind === 'guard_setting') return statement.action === 'show' || statement.local
+  if (statement.kind === 'setting')
+    return statement.action === 'show' || (statement.scope === 'transaction' && statement.name !== 'seed')
+  return confinedKinds.has(statement.kind)
+}
+
+const confinedKinds: ReadonlySet<ClassifiedStatement['kind']> = new Set([
+  'empty',
+  'invalid',
+  'refused',
+  'begin',
+  'savepoint',
+  'release',
+  'rollback_to',
+] as const)
 
 export class RequestPlacement {
   readonly #core: PlacedSession
@@ -102,13 +121,23 @@ export class RequestPlacement {
   #leavesBlock(statements: readonly (ClassifiedStatement | undefined)[]): boolean {
     for (const one of statements) {
       if (one !== undefined && isEnd(one)) this.#hasEnded = true
-      else if (this.#hasEnded && !this.#runsAnywhere(one)) return true
+      else if (!(this.#hasEnded ? this.#runsAnywhere(one) : this.#runsInBlock(one))) return true
     }
     return false
   }
 
-  #runsAnywhere(statement: ClassifiedStatement | undefined): boolean {
-    return statement?.kind === 'readOnly' && statement.readsNodeState !== true && isStillReadOnly(this.#core, statement)
+  /** A transaction may ask which node runs it. */
+  #runsInBlock(statement: ClassifiedStatement | undefined): boolean {
+    if (statement === undefined || hasCodedParameters(this.#core, statement)) return false
+    return isConfinedToBlock(statement) || this.#runsAnywhere(statement, 'number')
+  }
+
+  #runsAnywhere(statement: ClassifiedStatement | undefined, allowed?: 'number'): boolean {
+    if (statement?.kind !== 'readOnly' || !isStillReadOnly(this.#core, statement)) return false
+    // Since a statement was prepared, one of its names may have come to mean another relation.
+    return [statement, ...reclassify(this.#core, statement)].every(
+      (one) => one.kind === 'readOnly' && (one.readsNodeState ?? allowed) === allowed,
+    )
   }
 
   #changesMode(statements: readonly (ClassifiedStatement | undefined)[], work?: TransactionEffects): boolean {

@@ -10,6 +10,8 @@ import { AllwriteError } from '../../../core/errors.ts'
 import { parseErrorFields, type ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 import { backendType } from '../../../wire/pgwire/frames.ts'
+import { declinedStates } from '../../../wire/pgwire/placement.ts'
+import { errorFrame } from '../errors.ts'
 import { exporterOf } from './snapshot-import.ts'
 
 /**
@@ -33,6 +35,7 @@ interface Owner {
   readonly touches: ReadonlySet<string>
   readonly mayHaveCommitted: boolean
   mustReportConflict(isFromServer: boolean): boolean
+  readonly output: { push(frame: Buffer): void }
   readonly router: { follows(sqlState: string): boolean }
 }
 
@@ -53,6 +56,12 @@ const patternForm = /^(.+)@([^@]+)$/
 /** Returns true for a serialization failure that one PostgreSQL would report too. Allwrite's SQL functions use RAISE. */
 const isFromServer = ({ routine }: ErrorFields): boolean => routine !== undefined && routine !== 'exec_stmt_raise'
 
+const cannotMoveError = (): AllwriteError =>
+  new AllwriteError('conflict', 'the statement must run on the write node', {
+    detail: 'The transaction began on another node, and the pool cannot replay it.',
+    hint: 'Retry the transaction.',
+  })
+
 /** The conflicts of one session's transaction. */
 export class ConflictMasker {
   /** The ReadyForQuery status of a request that ended with a hidden conflict. Otherwise undefined. */
@@ -68,15 +77,22 @@ export class ConflictMasker {
   #hint: string | undefined
 
   /**
-   * Returns true if the message is a conflict error to hide from the client. An error ends its request, so only a
+   * Returns true if the message is a conflict error to hide from the client, or has been replaced. An error ends its request, so only a
    * ReadyForQuery follows.
    */
   intercept(session: Owner, type: number, buffer: Buffer, start: number, end: number): boolean {
     const { context, kind, recording, touches, state } = session
-    if (type !== backendType.error || recording.lost) return false
+    if (type !== backendType.error) return false
     const frame = buffer.subarray(start, end)
     const fields = parseErrorFields(frame.subarray(5))
-    if (session.router.follows(fields.sqlState)) {
+    // The router must also learn of a request that cannot be replayed, so that the client's retry is not declined again.
+    const isDeclined = session.router.follows(fields.sqlState)
+    if (recording.lost) {
+      if (fields.sqlState !== declinedStates.mayWrite) return false
+      session.output.push(errorFrame(cannotMoveError(), 'ERROR'))
+      return true
+    }
+    if (isDeclined) {
       this.isDeclined = true
       this.#frame = Buffer.from(frame)
       return true
