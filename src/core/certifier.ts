@@ -49,7 +49,7 @@
 import { AllwriteError, assert } from './errors.ts'
 import { nodeId, position } from './ids.ts'
 import type { Incarnation, NodeId, Position } from './ids.ts'
-import { createKeyIndex, Origin } from './key-index.ts'
+import { allOwn, createKeyIndex, Origin } from './key-index.ts'
 import type { KeyIndex } from './key-index.ts'
 import { retainedKeysMax, HistoryHorizon } from './history-horizon.ts'
 import { keyBytes, KeyFlag, LockMode } from './writeset.ts'
@@ -132,6 +132,8 @@ export interface OrderedKeys {
   readonly bytes: number
   /** True if the tables that a SERIALIZABLE transaction has read count too. */
   readonly includesReads: boolean
+  /** True if the record is known to be independent of the node's DDL. Its check-only schema keys then count too. */
+  readonly includesDdl?: boolean
 }
 
 export interface Certifier {
@@ -304,14 +306,15 @@ const noOrderedKeys: OrderedKeys = { bytes: 0, includesReads: false }
 const firstConflict = (
   index: KeyIndex,
   record: WritesetRecord,
-  { bytes, includesReads } = noOrderedKeys,
+  { bytes, includesReads, includesDdl = false } = noOrderedKeys,
 ): { keyIndex: number; position: Position } | undefined => {
   const { keys, early, late } = record
   const own = record.schemaChange ? Origin.own : Origin.own | Origin.ownDdl
+  const exempt = includesDdl ? allOwn : own
   for (let at = 0; at < keys.length; at += keyBytes) {
     const tag = keys[at + 8]!
-    const isOrdered = at < bytes && ((tag & KeyFlag.checkOnly) === 0 || (includesReads && tag === readTag))
-    const newest = index.conflict(halfAt(keys, at), halfAt(keys, at + 4), tag, early, late, isOrdered ? own : 0)
+    const isOrdered = at < bytes && ((tag & KeyFlag.checkOnly) === 0 || (tag === readTag ? includesReads : includesDdl))
+    const newest = index.conflict(halfAt(keys, at), halfAt(keys, at + 4), tag, early, late, isOrdered ? exempt : 0)
     if (newest !== 0) return { keyIndex: at / keyBytes, position: position(newest) }
   }
   return undefined

@@ -54,6 +54,8 @@ const used = 0x08
 export const Origin = { other: 0x00, own: 0x10, ownDdl: 0x20 } as const
 export type Origin = (typeof Origin)[keyof typeof Origin]
 const originMask = Origin.own | Origin.ownDdl
+/** Makes {@link KeyIndex.conflict} ignore the entries of both own origins. */
+export const allOwn = originMask | used
 
 const shardCount = 256
 /**
@@ -99,13 +101,14 @@ export const createKeyIndex = (): KeyIndex => {
     const mask = slots.length - 1
     const conflicting = conflictsWith[keyClass & modeMask]!
     const read = (keyClass & (KeyFlag.early | KeyFlag.locked)) === KeyFlag.early ? early : late
+    const ignored = exempt & (exempt === allOwn ? originMask : Origin.own)
     let newest = 0
     for (let at = (low * slotWords) & mask; slots[at + 3] !== 0; at = (at + slotWords) & mask) {
       if (slots[at] !== (high | 0) || slots[at + 1] !== (low | 0)) continue
       const tag = slots[at + 3]!
-      if (((conflicting >> (tag & modeMask)) & 1) === 0 || (tag & exempt) === Origin.own) continue
+      if (((conflicting >> (tag & modeMask)) & 1) === 0 || (tag & ignored) !== 0) continue
       const position = positionAt(slots, at)
-      const isEarly = (tag & KeyFlag.early) !== 0 && (tag & exempt) === 0
+      const isEarly = (tag & KeyFlag.early) !== 0 && (tag & exempt & originMask) === 0
       if (position > (isEarly ? early : read) && position > newest) newest = position
     }
     return newest

@@ -110,8 +110,8 @@ export interface Submission {
   /** The result of `allwrite.locks_held()`, if the transaction may have locked rows that it did not write. */
   readonly locks?: string | undefined
   /**
-   * Returns true if no relevant DDL was applied on this node between the classification and execution of the
-   * statements.
+   * Returns true if the transaction got the checks that its statements need, despite any concurrent DDL, and if the cached
+   * catalog includes all DDL that committed before the capture.
    */
   readonly isSchemaStable?: () => boolean | Promise<boolean>
   /** Set if the session would lose state when DDL aborts the transaction to get a table that it has only read. */

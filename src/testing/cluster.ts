@@ -9,6 +9,7 @@
  * 3. With ALLWRITE_TEST_CONTROL=1, all "nodes" are one plain PostgreSQL server, the control. A test that fails on the
  *    control is itself wrong.
  * 4. If an agent has logged an unexpected ERROR, disposal makes the process exit with 1 (agent-errors.ts).
+ * 5. So does a conflict, if the test has used only the default endpoint (conflict-check.ts).
  *
  * Failure cases: if the cluster does not become ready, the start rejects with the supervisor's output.
  *
@@ -26,6 +27,7 @@ import { watchAgentErrors, type AgentErrors } from './agent-errors.ts'
 import type { Host } from './test-bed/network-namespaces.ts'
 import { connectTo, readStatus } from './cluster-client.ts'
 import type { NodeStatus } from './cluster-client.ts'
+import { withConflictCheck } from './conflict-check.ts'
 import { fieldsOf } from './errors.ts'
 import type { FakeClock } from './fake-clock.ts'
 import { startPlainServer } from './plain-server.ts'
@@ -342,7 +344,7 @@ export const startCluster = async (options: ClusterOptions = {}): Promise<Cluste
     await until('allwrite up has ended after SIGTERM', () => !isAlive(pid), { msMax: 60_000 })
   }
   const killEverything = (): Promise<void> => errors.ignoreDuring(() => killAll(dir, running.pid))
-  return {
+  const cluster: Cluster = {
     dir,
     host,
     get url() {
@@ -412,6 +414,10 @@ export const startCluster = async (options: ClusterOptions = {}): Promise<Cluste
       if (left.length > 0) throw new Error(`allwrite left processes behind:\n${left.join('\n')}`)
     },
   }
+  // Other options may inject a fault, add a machine, change the routing or select an older release.
+  if (Object.keys(options).some((option) => option !== 'nodes' && option !== 'fsync')) return cluster
+  const changesAtStart = changes.length
+  return withConflictCheck(cluster, { api: running.ready.http, isUndisturbed: () => changes.length === changesAtStart })
 }
 
 const startControl = async (nodeCount: number): Promise<Cluster> => {

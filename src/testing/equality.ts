@@ -10,6 +10,7 @@ import assert from 'node:assert/strict'
 import { setTimeout as delay } from 'node:timers/promises'
 import type pg from 'pg'
 import type { Cluster } from './cluster.ts'
+import { unobserved } from './conflict-check.ts'
 import { until } from './wait.ts'
 
 /** The part of a cluster that a comparison needs. */
@@ -269,7 +270,7 @@ const assertSame = async <T>(
  * @throws AssertionError with the difference
  */
 export const assertAllEqual = (cluster: Comparable, msMax = 60_000): Promise<Checksums> =>
-  assertSame(cluster, checksums, msMax)
+  assertSame(unobserved(cluster), checksums, msMax)
 
 /**
  * Asserts that the catalogs of all nodes contain the same objects with the same definitions.
@@ -277,5 +278,5 @@ export const assertAllEqual = (cluster: Comparable, msMax = 60_000): Promise<Che
  * @throws AssertionError with the difference
  */
 export const assertSameCatalogs = async (cluster: Comparable, msMax = 60_000): Promise<void> => {
-  await assertSame(cluster, catalogs, msMax)
+  await assertSame(unobserved(cluster), catalogs, msMax)
 }

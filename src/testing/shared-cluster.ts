@@ -19,6 +19,7 @@ import { anyError, watchAgentErrors } from './agent-errors.ts'
 import { connectTo, readStatus } from './cluster-client.ts'
 import { allwriteBin, startCluster } from './cluster.ts'
 import type { Cluster, NodeInfo } from './cluster.ts'
+import { withConflictCheck } from './conflict-check.ts'
 import { assertAllEqual } from './equality.ts'
 import { servingPids } from './convergence.ts'
 import { run } from './tools.ts'
@@ -72,7 +73,7 @@ const openDatabase = async (dir: string): Promise<SharedCluster> => {
   const atStart = await servingPids(cluster)
   await administer(`create database "${own}"`)
   await assertAllEqual(cluster)
-  return {
+  const shared: SharedCluster = {
     ...cluster,
     [Symbol.asyncDispose]: async () => {
       await administer(`drop database "${own}" with (force)`)
@@ -80,6 +81,7 @@ const openDatabase = async (dir: string): Promise<SharedCluster> => {
       assert.deepEqual(await servingPids(cluster), atStart, 'all nodes have served all the time')
     },
   }
+  return withConflictCheck(shared, { api: http, database: own })
 }
 
 const inDatabase = (url: string, database: string): string =>

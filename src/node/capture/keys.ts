@@ -25,7 +25,7 @@
  *    too many rows, and if the stream lacks the old values that a key needs. (The index's key would not work there,
  *    because writers that know their values do not hold it.)
  * 7. The schema, with the `early` flag. A record with only row changes merely checks it, in KEY SHARE mode, or in NO
- *    KEY UPDATE mode if DDL reached its node between the classification and the execution of one of its statements. DDL
+ *    KEY UPDATE mode if DDL has outdated the classification of one of its statements too late for further checks. DDL
  *    holds it in the mode that conflicts with the transactions that it affects beyond the tables that it locks
  *    (catalog/ddl-scopes.ts). Two DDL records conflict through the names that they change and depend on (schema-names.ts), within
  *    their database or, for roles, across all databases.
@@ -132,7 +132,7 @@ export interface KeyExtractor {
 export interface RecordKind {
   /** Whether the record contains DDL. */
   readonly schemaChange: boolean
-  /** True if no DDL reached this node between the classification and the execution of any of its statements. */
+  /** True unless DDL may have outdated the classification of a statement, so that the transaction lacks a check. */
   readonly isSchemaStable?: boolean
   /**
    * Whether the session has state that ends with the transaction. The client would lose it if the transaction were
@@ -170,7 +170,7 @@ export const createKeyExtractor = (catalog: RelationCatalog, database: DatabaseI
 
 /**
  * The mode in which DDL holds the schema key. Writers hold it in KEY SHARE mode, or in NO KEY UPDATE mode if DDL
- * reached their node between a statement's classification and its execution.
+ * has outdated a statement's classification too late for further checks.
  */
 const scopeModes: Readonly<Record<ConflictScope, LockMode>> = {
   none: LockMode.keyShare,

@@ -46,6 +46,7 @@ import {
 import { parseCopyRows } from '../catalog/copy-text.ts'
 import { identifierColumns, rejectTemporaryNames } from '../catalog/object-identifiers.ts'
 import { describeStatement, mayNeedValidIndex } from '../catalog/describe-ddl.ts'
+import type { FootprintBuilder } from './footprint.ts'
 import type { RecordKeys } from './keys.ts'
 import { roleNames, schemaNames } from './schema-names.ts'
 import type { CapturedStatement } from './statement-row.ts'
@@ -82,6 +83,8 @@ export interface Writeset {
   readonly changes: InlineChanges | ChunkedChanges
   readonly keys: Uint8Array
   readonly schemaChange: boolean
+  /** Absent if the writeset has only plain row changes. */
+  readonly footprint?: FootprintBuilder | undefined
   /**
    * Present if the writeset has DDL that takes long to replay, and that other nodes can run before its position (ADR 56). These
    * chunks hold the same bytes as `changes`.
@@ -104,6 +107,7 @@ export interface Writeset {
 export interface WritesetOptions {
   readonly keys: RecordKeys
   readonly dependencies: Dependencies
+  readonly createFootprint?: () => FootprintBuilder
   /** Returns the statements in a captured row of `allwrite.statements`. */
   readonly statementsOf: (relation: Relation, change: RowChange) => Iterable<CapturedStatement>
   /** Whether a row can be applied in one statement with other rows of its table. If absent, no row can. */
@@ -229,6 +233,7 @@ class Translator implements FrameReader {
   /** The size of the change log and of the bulk loads so far. The log does not count if loads replace its rows. */
   #bytes: number
   readonly loads: Load[] = []
+  footprint: FootprintBuilder | undefined
   schemaChange = false
   notifies = false
   truncates = false
@@ -300,6 +305,10 @@ class Translator implements FrameReader {
     return keys.pack()
   }
 
+  #ensureFootprint(): FootprintBuilder | undefined {
+    return (this.footprint ??= this.#options.createFootprint?.())
+  }
+
   #markBoundaries(upTo: number): void {
     const { past } = this.#options
     if (past?.boundaries === undefined) return
@@ -332,10 +341,17 @@ class Translator implements FrameReader {
     if (change.new !== undefined) rejectTemporaryNames(relation, this.#identifierColumns[local] ?? [], change.new)
     this.#keyed = true
     this.empty = false
-    if (isConcurrentTable(relation)) this.schemaChange = this.#beyondStatements = true
+    if (isConcurrentTable(relation)) {
+      this.schemaChange = this.#beyondStatements = true
+      // The command conflicts with nothing (ADR 21), so its footprint is empty.
+      this.#ensureFootprint()
+    }
     if (isDatabaseTable(relation)) this.#databaseCommand(relation, change)
-    if (change.kind === 'insert' && isLargeObjectTable(relation))
-      this.#options.keys.schema(roleNames(columnText(relation, change.new, 'creator')))
+    if (change.kind === 'insert' && isLargeObjectTable(relation)) {
+      const creator = columnText(relation, change.new, 'creator')
+      this.#options.keys.schema(roleNames(creator))
+      this.#ensureFootprint()?.appliedAs(creator)
+    }
     // Allwrite's own tables are never renamed.
     if (relation.schema !== 'allwrite') this.#writesUserTables = true
     this.#options.keys.row(relation, change)
@@ -408,12 +424,15 @@ class Translator implements FrameReader {
     this.#beyondStatements = true
     if (change.kind !== 'insert') return
     const value = (name: string): string => columnText(relation, change.new, name)
+    this.#ensureFootprint()?.databaseCommand(value)
     this.#options.keys.databases(
       ['drop', 'close'].includes(value('kind')) ? databaseId(Number(value('target'))) : undefined,
     )
   }
 
-  #journaled({ statement, tables, kind, objects, exported, scans }: CapturedStatement): void {
+  #journaled(captured: CapturedStatement): void {
+    const { statement, tables, kind, objects, exported, scans } = captured
+    this.#ensureFootprint()?.statement(captured)
     this.#scans ||= scans === true
     this.#keyed = true
     this.schemaChange = true
@@ -516,6 +535,7 @@ const buildInline = (
     keys: translator.pack(),
     schemaChange: translator.schemaChange,
     notifies: translator.notifies,
+    footprint: translator.footprint,
     empty: translator.empty,
   }
   return translator.hasSlowDdl ? appendCopy(out.bytes, options).then((slowDdl) => ({ ...writeset, slowDdl })) : writeset
@@ -578,6 +598,7 @@ const buildChunked = async (transaction: StreamedTransaction, options: WritesetO
     keys: translator.pack(),
     schemaChange: translator.schemaChange,
     notifies: translator.notifies,
+    footprint: translator.footprint,
     truncates: translator.truncates,
     together: translator.together,
     loads: translator.loads,

@@ -220,7 +220,7 @@ const agentCalls = tableOf<DdlScopes>('allwrite.', [
     locked(storage),
   ],
   ['begin_refresh end_refresh', annotation],
-  ['set_declares_full_identity', { ...storage, conflict: 'all' }],
+  ['set_declares_full_identity', storage],
 ])
 
 /** The statement that marks a change of a row type that tables store (features/row-types). */

@@ -32,6 +32,8 @@ export interface JournaledStatement {
   readonly replaces?: number
   /** Present if the replay of the command scans a large table. */
   readonly scans?: true
+  /** An LSN at which the command had not begun. Absent if it is unknown, or if the transaction has a fixed snapshot. */
+  readonly began?: number
 }
 
 /**
@@ -111,8 +113,12 @@ const entryOf = (entry: Readonly<Record<string, unknown>>): JournaledStatement =
     isTexts(tables) &&
     isTexts(objects)
   ) {
-    const named = { tables: Object.values(tables), objects: Object.values(objects) }
-    const { exported, replaces, scans } = (facts ?? {}) as Pick<JournaledStatement, 'exported' | 'replaces' | 'scans'>
+    const { exported, replaces, scans, began } = (facts ?? {}) as Partial<JournaledStatement>
+    const named = {
+      tables: Object.values(tables),
+      objects: Object.values(objects),
+      ...(typeof began === 'number' && { began }),
+    }
     if (exported !== undefined) return { at, statement: { text: statement, role, settings }, kind, ...named, exported }
     const text = resolveStatement(statement, kind, facts ?? {})
     const known = { ...(replaces === undefined ? {} : { replaces }), ...(scans && { scans }) }

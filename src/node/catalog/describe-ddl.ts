@@ -75,9 +75,14 @@ export function parseJournaled(source: string): ParsedStatement | undefined {
 /** Predicts whether DDL fails or behaves differently while an index is still being built. */
 export const mayNeedValidIndex = (sql: string): boolean => /attach\s+partition|cluster\s+on|using\s+index/i.test(sql)
 
-/** Describes a journaled statement. It gets the widest scopes unless the agent can read it exactly as the server does. */
-export function describeStatement({ text: source, settings }: Statement): DdlDescription {
+/** Returns the parse tree of a journaled statement, unless the agent may read it differently than the server. */
+export function commandOf({ text: source, settings }: Statement): ParsedStatement | undefined {
   const isAmbiguous = settings['standard_conforming_strings'] === 'off' && source.includes('\\')
-  const command = isAmbiguous ? undefined : parseJournaled(source)
+  return isAmbiguous ? undefined : parseJournaled(source)
+}
+
+/** Describes a journaled statement. Without a parse tree, it gets the widest scopes. */
+export function describeStatement(statement: Statement): DdlDescription {
+  const command = commandOf(statement)
   return command === undefined ? unknownCommand : describeDdl(command)
 }

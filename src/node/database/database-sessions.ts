@@ -16,6 +16,7 @@ import { firstDatabase, type DatabaseId, type Position } from '../../core/ids.ts
 import { packedHash } from '../apply/table-set.ts'
 import { startCapture, type Capture } from '../capture/capture.ts'
 import { buildLockOnlyWriteset, buildWriteset } from '../capture/writeset.ts'
+import { FootprintBuilder } from '../capture/footprint.ts'
 import { nameHash } from '../capture/key-plan.ts'
 import { statementsOf } from '../capture/statement-row.ts'
 import type { SharedNodeApi } from '../api/node-api.ts'
@@ -172,13 +173,16 @@ const serializableServerOf = (connect: () => Promise<Query>, clusterVersion: () 
 
 const openSubmissions = (
   context: SessionsContext,
-  { id, schema, hooks, reservations }: Owner,
+  { id, name, schema, hooks, reservations, query: controlQuery }: Owner,
   capture: Capture,
   connect: (purpose: string) => Promise<Query>,
 ): Submissions => {
   const { order, inspector, wallClock, topology, clusterVersion } = context
   const requestSpeculativeApply = soleHook(hooks, 'requestSpeculativeApply')
   const narrowed = (relation: Relation): NarrowedRelation | undefined => schema.narrowed(relation, clusterVersion())
+  const isPartitioned = (table: string): boolean => schema.tablesNamed(table).some(({ partitioned }) => partitioned)
+  const createFootprint = (): FootprintBuilder =>
+    new FootprintBuilder({ database: id, name, isPartitioned, query: controlQuery })
   return order.openSubmissions({
     ...(id === firstDatabase ? {} : { database: id }),
     capture,
@@ -187,6 +191,7 @@ const openSubmissions = (
         dependencies,
         keys: schema.keys.begin({ schemaChange: transaction.statements, ...kind }),
         statementsOf,
+        createFootprint,
         appendChunk: order.appendChunk,
         isAnyOrder: schema.isAnyOrder,
         transactionNumber: order.nextTransaction,

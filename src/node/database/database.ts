@@ -46,6 +46,8 @@ import { firstResult, groupHooks, type HookLists } from '../util/hooks.ts'
 /** The interval between queries for the apply worker's pid, in ms. */
 const findWorkerMs = 50
 
+const advanceWalSql = `SELECT (allwrite.raw_pg_logical_emit_message(false, 'allwrite_flush', '', false) - '0/0')::text AS lsn`
+
 /** The node services that all databases share. */
 export interface DatabaseContext extends SessionsContext {
   /** The features, with the hooks that their `start` has returned. */
@@ -342,6 +344,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
         await database.startCommands(false)
         await context.onCommands(database)
       }
+      await order.ownDdl.applied(order.committing, async () => Number((await query(advanceWalSql))[0]?.['lsn']))
       const toRead = changes ?? nothingChanged
       changes = undefined
       await schema.reload(toRead)

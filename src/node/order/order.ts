@@ -33,6 +33,7 @@ import { runCertificationLoop, seedCertifier, type CertifiedEntry } from './cert
 import { createKeyWatch, type KeyWatch } from './key-changes.ts'
 import { createOrderTracker, type OrderTracker } from './order-tracker.ts'
 import { createLocalRecords, type LocalRecords, type LocalRecordsOptions } from './local-records.ts'
+import { OwnDdl } from './own-ddl.ts'
 import { createSubmissions, type Submissions, type SubmissionsOptions } from './submissions.ts'
 import { openCertificationLog, type StoredResults } from '../recovery/certification-log.ts'
 
@@ -80,6 +81,7 @@ export interface Order
   readonly fences: StoredResults['fences']
   /** Returns the indexes of the entry's aborted records, provided that its results are still retained. */
   readonly abortedAt: (position: Position) => readonly number[]
+  readonly ownDdl: Pick<OwnDdl, 'applied'>
   /** Watches certification keys for changes. */
   readonly keys: Pick<KeyWatch, 'of' | 'forget'>
   /**
@@ -94,7 +96,10 @@ export interface Order
   watch(see: (certified: CertifiedEntry) => void): () => void
   /** Creates the submission path to the journal for one database's transactions. */
   openSubmissions(
-    options: Omit<SubmissionsOptions, 'groups' | 'applied' | 'schemaSettled' | 'renew' | 'exempt' | 'everyone'>,
+    options: Omit<
+      SubmissionsOptions,
+      'groups' | 'applied' | 'schemaSettled' | 'renew' | 'exempt' | 'everyone' | 'ownDdl' | 'node'
+    >,
   ): Submissions
   /** Returns the next sequence number for a large transaction in this incarnation. */
   readonly nextTransaction: () => number
@@ -155,6 +160,7 @@ export const createOrder = (options: OrderOptions): Order => {
   })
   const chunks = createChunkTracker()
   const keys = createKeyWatch()
+  const ownDdl = new OwnDdl()
   const watchers = new Set<(certified: CertifiedEntry) => void>()
   let largeTransactions = 0
   let read = toPosition(0)
@@ -228,6 +234,7 @@ export const createOrder = (options: OrderOptions): Order => {
     fences: certificationLog.remembered.fences,
     abortedAt: (position) => certificationLog.remembered.aborted.get(position) ?? [],
     keys,
+    ownDdl,
     appendAdvisory: (bytes) => groups.appendAdvisory(bytes),
     watch(see) {
       watchers.add(see)
@@ -237,6 +244,8 @@ export const createOrder = (options: OrderOptions): Order => {
       createSubmissions({
         ...database,
         groups,
+        node,
+        ownDdl,
         everyone: participants,
         renew: (record) => certifier.renew(record),
         exempt: (record, ordered) => certifier.exempt(record, ordered),
@@ -269,6 +278,9 @@ export const createOrder = (options: OrderOptions): Order => {
           groups,
           push(certified) {
             keys.see(certified)
+            // A record with DDL is alone in its group.
+            const own = certified.committed.length > 0 ? certified.own?.[0] : undefined
+            if (own?.record.schemaChange === true) ownDdl.add(certified.position, own.footprint)
             for (const watcher of watchers) watcher(certified)
             return executor.push(certified)
           },

@@ -6,6 +6,7 @@
 import type { Deferred } from '../../core/deferred.ts'
 import type { DatabaseId } from '../../core/ids.ts'
 import type { WritesetRecord } from '../../core/writeset.ts'
+import type { Footprint } from '../capture/footprint.ts'
 import type { Outcome, Participant } from '../contract.ts'
 
 export interface Pending {
@@ -13,6 +14,7 @@ export interface Pending {
   readonly database?: DatabaseId
   readonly participant: Pick<Participant, 'backendPid' | 'commit'>
   record: WritesetRecord
+  readonly footprint?: Footprint | undefined
   /** Returns the record to append, just before that happens. */
   readonly finalRecord?: (record: WritesetRecord) => WritesetRecord
   readonly outcome: Deferred<Outcome>

@@ -2,7 +2,7 @@ import { deepEqual, equal, ok } from 'node:assert/strict'
 import { test } from 'node:test'
 import { deferred } from '../../core/deferred.ts'
 import { AllwriteError } from '../../core/errors.ts'
-import { position } from '../../core/ids.ts'
+import { nodeId, position } from '../../core/ids.ts'
 import type { Capture, CapturedTransaction } from '../capture/capture.ts'
 import type { StreamedTransaction } from '../capture/decoder.ts'
 import type { Writeset } from '../capture/writeset.ts'
@@ -59,6 +59,8 @@ const setUp = (locks?: string, requestSpeculativeApply?: SubmissionsOptions['req
     groups,
     everyone: new Set(),
     exempt: (record) => record,
+    node: nodeId(1),
+    ownDdl: { isIndependent: () => true },
     serializable: {
       whileReading: (probe) => probe(),
       allowsOutdated: () => false,

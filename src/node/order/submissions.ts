@@ -11,17 +11,19 @@ import type { AgentWait } from '../../core/activity/load.ts'
 import type { Certifier } from '../../core/certifier.ts'
 import { deferred, type Deferred } from '../../core/deferred.ts'
 import { AllwriteError } from '../../core/errors.ts'
-import { type DatabaseId, type Position, xid as toXid } from '../../core/ids.ts'
+import { firstDatabase, type DatabaseId, type NodeId, type Position, xid as toXid } from '../../core/ids.ts'
 import { keyBytes, type WritesetRecord } from '../../core/writeset.ts'
 import type { Capture, CapturedTransaction } from '../capture/capture.ts'
 import type { StreamedTransaction } from '../capture/decoder.ts'
 import { holdsLocks, noDependencies, parseLocks, type Dependencies } from '../capture/dependencies.ts'
+import type { Footprint } from '../capture/footprint.ts'
 import { readEveryTableKey, type RecordKind } from '../capture/keys.ts'
 import type { Writeset } from '../capture/writeset.ts'
 import type { GroupBuilder } from './group-builder.ts'
 import { toConflict } from './certification-loop.ts'
 import { OutcomeCounters, type Counts } from './outcome-counters.ts'
 import { SerializableTurns, type SerializableServer, type Turn, type Verdict } from './serializable-turns.ts'
+import type { OwnDdl } from './own-ddl.ts'
 import type { Pending } from './pending.ts'
 import type { Conflict, NodeApi, Outcome, Participant, Submission } from '../contract.ts'
 
@@ -47,6 +49,7 @@ export interface AppendDelay {
 export interface SubmissionsOptions {
   /** The database of these transactions; absent for the first database. */
   readonly database?: DatabaseId
+  readonly node: NodeId
   readonly capture: Capture
   readonly groups: GroupBuilder
   readonly serializable: SerializableServer
@@ -54,6 +57,7 @@ export interface SubmissionsOptions {
   readonly everyone: Set<Participant>
   readonly renew: Certifier['renew']
   readonly exempt: Certifier['exempt']
+  readonly ownDdl: Pick<OwnDdl, 'isIndependent'>
   readonly applied: () => Position
   readonly build: (
     transaction: StreamedTransaction,
@@ -128,6 +132,9 @@ interface Underway {
   pending: Pending | undefined
   speculative: SpeculativeApplyRequest | undefined
   turn?: Turn
+  /** Set if the transaction got all checks that it needs, and its keys were derived from the current catalog. */
+  isSchemaStable?: boolean
+  footprint?: Footprint
   /** Ends a delay after a brute-force abort. */
   interrupt?: () => void
   /** Rejected to fail a submission whose changes may never arrive. */
@@ -191,9 +198,21 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
   }
 
   /** Exempts a client's record from conflicts with the other transactions of this server (ADR 89). */
-  const exempt = (record: WritesetRecord, { user }: Submission, { keys }: Writeset, verdict: Verdict): WritesetRecord =>
+  const exempt = (
+    record: WritesetRecord,
+    { user }: Submission,
+    { keys }: Writeset,
+    { isSchemaStable, footprint }: Underway,
+    verdict: Verdict,
+  ): WritesetRecord =>
     user !== undefined && orphans === 0 && orphanedAt <= record.early
-      ? options.exempt(record, { bytes: keys.length, includesReads: verdict !== 'unknown' })
+      ? options.exempt(record, {
+          bytes: keys.length,
+          includesReads: verdict !== 'unknown',
+          includesDdl:
+            isSchemaStable === true &&
+            options.ownDdl.isIndependent(record, options.database ?? firstDatabase, footprint),
+        })
       : record
 
   const located = (conflict: Conflict): Conflict =>
@@ -285,6 +304,8 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const written = changes === undefined ? undefined : await build(changes, dependencies, kind, submission)
     const writeset = written?.empty === false ? written : unwritten(dependencies, kind)
     if (writeset === undefined) return commitAlone(submission.participant)
+    state.isSchemaStable = isSchemaStable
+    if (writeset.footprint !== undefined) state.footprint = await writeset.footprint.build()
     const speculative = await requestSpeculativeApply(state, writeset, captured)
     const { backendPid } = submission.participant
     let late =
@@ -314,7 +335,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const isUncontested = (): boolean => {
       const candidate = outdated()
       const record = recordOf(submission, candidate)
-      return exempt(record, submission, candidate.writeset, 'outdated') !== record
+      return exempt(record, submission, candidate.writeset, state, 'outdated') !== record
     }
     state.turn = turns.take({ submission, xid: captured.xid, notifies: writeset.notifies === true, isUncontested })
     const verdict = await state.turn.verdict
@@ -348,7 +369,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       const condition = conditions.find(({ keys }) => (at -= keys.length) < 0)
       return condition && { table: condition.names, key: undefined }
     }
-    const finalRecord = (latest: WritesetRecord): WritesetRecord => exempt(latest, submission, writeset, verdict)
+    const finalRecord = (latest: WritesetRecord): WritesetRecord => exempt(latest, submission, writeset, state, verdict)
     let renewed = options.renew(record)
     if (renewed.kind === 'abort') renewed = options.renew(finalRecord(record))
     if (renewed.kind === 'abort') return { kind: 'aborted', conflict: toConflict({ describeKey }, renewed) }
@@ -358,6 +379,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
         : participant,
       record: renewed.record,
       finalRecord,
+      footprint: state.footprint,
       outcome: deferred(),
       describeKey,
       // Members of a group are assumed not to conflict because they held their locks at the same time, but SIREAD locks
@@ -382,6 +404,8 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
 
   /** Counts a submission that has lost. The node's own transactions have no client that could get the error. */
   const countLost = ({ user }: Submission, conflict: Conflict): void => {
+    // The agent orders its own work with this node's clients by certification. No client's transaction is repeated for that.
+    if (user === undefined && conflict.winner === options.node) return
     counters.countConflict(conflict)
     if (user === undefined) counters.countRetry()
   }

@@ -121,6 +121,8 @@ export interface SessionOptions {
    * each transaction.
    */
   readonly hasDeferrable: () => boolean
+  /** Reports each new version of the catalog before its reload ends, until the returned function is called. */
+  readonly watchCatalog: (onChange: () => void) => () => void
   /**
    * Cancels the backend's current statement (pg_cancel_backend). Resolves only once the signal has been sent, however
    * long that takes, so the backend sees it before any later request.

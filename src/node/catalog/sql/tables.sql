@@ -268,7 +268,9 @@ DROP FUNCTION IF EXISTS allwrite.journal(text, text, jsonb, text[], text), allwr
 CREATE OR REPLACE FUNCTION allwrite.journal(
   statement text, role text, settings jsonb, tables text[], kind text, objects text[] DEFAULT '{}', facts jsonb DEFAULT '{}') RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-  INSERT INTO allwrite.ddl (statement, role, settings, tables, kind, objects, facts) VALUES ($1, $2, $3, $4, $5, $6, $7)
+  INSERT INTO allwrite.ddl (statement, role, settings, tables, kind, objects, facts)
+  VALUES ($1, $2, $3, $4, $5, $6,
+          $7 || jsonb_build_object('began', nullif(current_setting('allwrite.ddl_began', true), '')::pg_lsn - '0/0'))
 $$;
 REVOKE ALL ON FUNCTION allwrite.journal(text, text, jsonb, text[], text, text[], jsonb) FROM PUBLIC;
 

@@ -48,6 +48,7 @@ export interface ThreadDatabase {
   readonly numbers: DatabaseNumbers
   readonly classifier: StatementClassifier
   readonly hasDeferrable: () => boolean
+  readonly watchCatalog: (onChange: () => void) => () => void
   readonly functions: FunctionOids
   readonly takeNonce: () => string
   readonly hooks: readonly ThreadHooks[]
@@ -89,10 +90,14 @@ export const openThreadDatabase = (context: ThreadContext, id: number, name: str
   })
   // State 0 marks a statement that was classified without the catalog.
   classifier.setContext(createCatalogFacts(service, summary))
+  const watchers = new Set<() => void>()
   const closers = [
     (): void => void databases.delete(id),
     link.serve<DatabaseControl>(id, {
-      catalogChanged: (next) => classifier.setContext(createCatalogFacts(service, (summary = next))),
+      catalogChanged(next) {
+        classifier.setContext(createCatalogFacts(service, (summary = next)))
+        for (const onChange of watchers) onChange()
+      },
       close: () => closers.forEach((close) => close()),
     }),
   ]
@@ -125,6 +130,10 @@ export const openThreadDatabase = (context: ThreadContext, id: number, name: str
     numbers,
     classifier,
     hasDeferrable: () => summary.hasDeferrable,
+    watchCatalog(onChange) {
+      watchers.add(onChange)
+      return () => void watchers.delete(onChange)
+    },
     functions: cacheFunctionOids(service),
     takeNonce: createNonceStock(service),
     hooks,

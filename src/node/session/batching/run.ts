@@ -23,6 +23,7 @@ import {
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { close, parse } from '../../../wire/pgwire/messages.ts'
 import { captureWithRowLocks, exchangePrepared, FirstColumns, pushCapture } from '../transaction/capture-call.ts'
+import { watchClassification } from '../transaction/classification-watch.ts'
 import type { RoundTripResult } from '../backend/channel.ts'
 import { waitForLocalCommits, type Conflict } from '../../contract.ts'
 import type { Core } from '../core.ts'
@@ -134,11 +135,14 @@ export class BatchTransaction {
 
   async #attempt(pipelined: boolean): Promise<'answered' | 'failed' | Conflict> {
     const core = this.#core
+    const committing = waitForLocalCommits(core.options.nodeApi)
+    if (committing) await committing
     // A trigger may have been created while the statements were queued.
     const state = core.options.catalogState()
     if (this.#members.some(({ catalogState }) => catalogState !== state)) return 'failed'
+    this.#begin()
+    const stopWatching = watchClassification(core, this.#members)
     try {
-      await this.#begin()
       const captured = await (pipelined ? this.#capture(this.#statements()) : this.#inSteps())
       if (captured === undefined) {
         await core.rollbackImplicit()
@@ -150,6 +154,8 @@ export class BatchTransaction {
     } catch (thrown) {
       if (!(thrown instanceof TransactionAborted)) throw thrown
       return (await core.aborted()) ?? 'failed'
+    } finally {
+      stopWatching()
     }
   }
 
@@ -164,12 +170,10 @@ export class BatchTransaction {
     return 'answered'
   }
 
-  async #begin(): Promise<void> {
+  #begin(): void {
     const core = this.#core
     this.#error = undefined
     this.#boundaries = new FirstColumns()
-    const committing = waitForLocalCommits(core.options.nodeApi)
-    if (committing) await committing
     core.beginRequest()
     core.work = initialEffects()
     core.work.batched = true

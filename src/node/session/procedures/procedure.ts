@@ -285,7 +285,8 @@ class Procedure implements ProcedureEnd {
     this.#submitted = { number, xid }
     const { early = late } = core.work
     core.follow('submitted')
-    const outcome = await submit(core, { nonce, early, late, locks })
+    const isSchemaStable = (): boolean | Promise<boolean> => core.schemaCheck.confirm(core.work)
+    const outcome = await submit(core, { nonce, early, late, locks, isSchemaStable })
     const commit = this.#commit
     this.#submitted = undefined
     this.#commit = undefined

@@ -407,7 +407,7 @@ class BatchRequest extends Execution {
           ...(core.state === 'implicit' ? hidesBegin : {}),
         }
         const answer = this.#exchange(segment, options, segment.take(!last && !copy), copy)
-        if (ends && this.repeatable && this.#attempts === 1) core.ending.pipelineCapture()
+        if (ends && this.repeatable && this.#attempts === 1) core.ending.pipelineCapture(segment.runs)
         return answer
       })
       if (!answer) return await this.skip()

@@ -212,6 +212,7 @@ export async function fakeSession(
       catalogFacts: () => classifier.catalogFacts,
       functions,
       journalSecret: '',
+      watchCatalog: () => () => undefined,
       hasDeferrable: () => false,
       cancelBackend: () => Promise.resolve(),
       passCancel: () => Promise.resolve(),

@@ -56,6 +56,7 @@ export async function sessionServer(): Promise<SessionServer> {
     // The server rejects a call of a function that has no stub.
     functions: (name: string, argumentCount: number) => oids(name, argumentCount) ?? 0,
     journalSecret: 'secret',
+    watchCatalog: () => () => undefined,
     hasDeferrable: () => true,
     cancelBackend: () => Promise.resolve(),
     passCancel: () => Promise.resolve(),

@@ -20,6 +20,8 @@ import { Status } from '../../../wire/pgwire/messages.ts'
 import { terminateMsMax } from './abort.ts'
 import { errorFrame, outcomeUnknownError, settingsKeptError, undecodableWriteError } from '../protocol/errors.ts'
 import { captureFast, captureWithRowLocks } from './capture-call.ts'
+import { watchClassification } from './classification-watch.ts'
+import type { Plan } from '../../statement/plan.ts'
 import { captureDeferred, closeCursors, PausedCommit } from './paused-commit.ts'
 import { BackendLost, hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
 import {
@@ -119,6 +121,7 @@ export class TransactionCommitter {
   #refusal: RoundTripResult | undefined
   /** The capture call that was pipelined with the only statement of its transaction. */
   #pipelined: PipelinedCapture | undefined
+  #stopWatching: (() => void) | undefined
   /**
    * The number of requests that will not pipeline the capture call, because a `late` sampled early has just lost a
    * conflict.
@@ -203,7 +206,7 @@ export class TransactionCommitter {
       nonce: this.#nonce,
       early: this.#early(work),
       late: this.#late,
-      isSchemaStable: () => this.#core.schemaCheck.isStable(work),
+      isSchemaStable: () => this.#core.schemaCheck.confirm(work),
       ...(this.#paused ? {} : { runStep: (step: SerializableStep) => this.#runStep(step) }),
       ...(work.sessionState ? { keepsState: true as const } : {}),
       ...(this.#locks === undefined ? {} : { locks: this.#locks }),
@@ -260,6 +263,7 @@ export class TransactionCommitter {
     let nonce: string | undefined
     try {
       await core.restoreGuard()
+      if (!this.#pipelined && !core.schemaCheck.isStable(core.work)) await this.#recheckSchema()
       core.provenCode.recheck()
       for (const hook of core.hooks.beforeCommit) {
         const pending = hook()
@@ -324,6 +328,17 @@ export class TransactionCommitter {
     }
   }
 
+  /** If DDL may have outdated the classification of a statement, gives the transaction all checks. */
+  async #recheckSchema(): Promise<void> {
+    const { schemaCheck, provenCode, work, state } = this.#core
+    await schemaCheck.settled()
+    if (work.early === undefined || schemaCheck.isStable(work)) return
+    work.schemaChanged = true
+    // A command on a role or database runs no code by itself.
+    work.code ||= state === 'explicit' || work.catalogState !== undefined
+    provenCode.revoke()
+  }
+
   /** Sends a COMMIT that pauses. Returns the result of its capture, or its response if it has ended without one. */
   async #captureInCommit(commitText: string, nonce: string): Promise<string | RoundTripResult> {
     const core = this.#core
@@ -343,7 +358,7 @@ export class TransactionCommitter {
    * This saves one backend wake-up. `late` is then sampled before the statement, and may be older than a row lock that
    * the statement waits for. That causes a false conflict, so the caller must be able to retry transparently.
    */
-  pipelineCapture(): void {
+  pipelineCapture(plans: readonly Plan[]): void {
     const core = this.#core
     const { nodeApi } = core.options
     if (this.#unpipelinedRequests > 0) {
@@ -351,7 +366,7 @@ export class TransactionCommitter {
       return
     }
     // Whether a proof was still current is known only after the statement, and decides which checks precede the capture.
-    if (core.work.provenCode) return
+    if (core.work.provenCode || !core.schemaCheck.isStable(core.work)) return
     if (
       core.work.mayHaveUndecodedWrites ||
       core.settings.mayBeReplica ||
@@ -367,12 +382,15 @@ export class TransactionCommitter {
     count?.catch(() => undefined)
     answer.catch(() => undefined)
     this.#pipelined = { nonce, late, answer, count }
+    this.#stopWatching?.()
+    this.#stopWatching = watchClassification(core, plans)
   }
 
   /**
    * Discards an unused pipelined capture call after an attempt. A conflict disables pipelining for the next requests.
    */
   discardPipelinedCapture(conflict: boolean): void {
+    this.#stopWatching?.()
     if (conflict) this.#unpipelinedRequests = unpipelinedRequests
     if (this.#pipelined === undefined) return
     this.#core.options.nodeApi.discardNonce(this.#pipelined.nonce)
@@ -428,7 +446,7 @@ export class TransactionCommitter {
    * temporary tables.
    */
   get #mayDefer(): boolean {
-    return this.#core.options.hasDeferrable() || this.#core.temporaryObjects
+    return this.#core.options.hasDeferrable() || this.#core.temporaryObjects || this.#core.work.schemaChanged
   }
 
   #callCapture(nonce: string): Promise<RoundTripResult> {

@@ -35,7 +35,7 @@ export class ProvenCode {
     if (!provenCode) return
     work.provenCode = true
     work.code = true
-    if (this.mayBeShadowed) this.#revoke()
+    if (this.mayBeShadowed) this.revoke()
     else this.recheck()
   }
 
@@ -48,10 +48,11 @@ export class ProvenCode {
 
   /** Treats the transaction's proven code as opaque if the proof is outdated. */
   recheck(): void {
-    if (this.#core.work.provenCode && this.isOutdated) this.#revoke()
+    if (this.#core.work.provenCode && this.isOutdated) this.revoke()
   }
 
-  #revoke(): void {
+  /** Treats everything that the transaction has run as opaque. */
+  revoke(): void {
     const core = this.#core
     const { work } = core
     work.provenCode = false

@@ -1,6 +1,6 @@
 /**
  * The schema-version check: whether a transaction's statements were classified under the same schema that they ran
- * under. If not, its record loses to the intervening DDL.
+ * under. If not, the transaction gets the checks of opaque code before it is captured.
  *
  * The schema epoch is odd while the node reloads the catalog after a change. If statements would still be classified
  * the same way, as after most changes, the epoch then returns to its previous value (schema/schema-cache.ts). A
@@ -14,9 +14,11 @@ import type { TransactionEffects } from './state.ts'
 
 /**
  * The longest wait for a catalog reload, in ms. A reload takes about 10 ms, and a hundred times longer on a CPU-starved
- * machine. A timeout may cause a conflict.
+ * machine.
  */
 const settledMsMax = 2_000
+/** The same for a commit, which may get a conflict after a timeout. A reload includes the run time of CREATE DATABASE. */
+const commitMsMax = 60_000
 
 export class SchemaVersionCheck {
   readonly #nodeApi: NodeApi
@@ -32,13 +34,12 @@ export class SchemaVersionCheck {
   }
 
   /**
-   * Waits for a catalog reload in progress, and for any that directly follow. An open transaction waits because it
-   * cannot be retried.
+   * Waits for a catalog reload in progress, and for any that directly follow.
    */
-  async settled(): Promise<void> {
+  async settled(msMax = settledMsMax): Promise<void> {
     const nodeApi = this.#nodeApi
     if ((nodeApi.schemaEpoch() & 1) === 0) return
-    const late = AbortSignal.timeout(settledMsMax)
+    const late = AbortSignal.timeout(msMax)
     // Read the position first: if the reload ends in between, no later position may ever come.
     for (let applied = nodeApi.applied(); this.reloading && !late.aborted; applied = nodeApi.applied())
       await nodeApi.whenApplied(position(applied + 1), late).catch(() => undefined)
@@ -57,18 +58,18 @@ export class SchemaVersionCheck {
     else if (((now | this.#epoch) & 1) === 1) work.pendingSchemaEpoch ??= now & ~1
   }
 
-  /**
-   * Returns true if the schema has been stable so far. Waits for a reload in progress, which only reads catalogs and
-   * does not depend on any transaction.
-   */
-  isStable(work: TransactionEffects): boolean | Promise<boolean> {
-    const now = this.#nodeApi.schemaEpoch()
-    return (now & 1) === 0
-      ? this.#of(work, now)
-      : this.settled().then(() => this.#of(work, this.#nodeApi.schemaEpoch()))
+  /** Implements `Submission.isSchemaStable`. Waits for a reload in progress, which precedes the transaction in the commit order. */
+  confirm(work: TransactionEffects): boolean | Promise<boolean> {
+    if (!this.reloading) return !work.isMisclassified
+    const applied = this.#nodeApi.applied()
+    // Only DDL that committed before the capture matters, so a later reload may already have begun.
+    const hasReloaded = (): boolean => !this.reloading || this.#nodeApi.applied() > applied
+    return this.settled(commitMsMax).then(() => hasReloaded() && !work.isMisclassified)
   }
 
-  #of(work: TransactionEffects, now: number): boolean {
+  /** Returns true if the schema is known to have been stable so far. */
+  isStable(work: TransactionEffects): boolean {
+    const now = this.#nodeApi.schemaEpoch()
     this.#check(work, now)
     if (work.schemaChanged || work.pendingSchemaEpoch !== undefined) return false
     // A request that began during a reload is stable if the epoch has returned to its previous value.

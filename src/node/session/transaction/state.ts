@@ -124,6 +124,8 @@ export interface TransactionEffects {
    * returns to this value.
    */
   pendingSchemaEpoch: number | undefined
+  /** True if DDL outdated a classification too late for further checks (classification-watch.ts). */
+  isMisclassified: boolean
   /** True if the transaction changed the schema. */
   ddl: boolean
   /**
@@ -184,6 +186,7 @@ export const initialEffects = (modes: TransactionModes = { readOnly: false }): T
   mayLock: false,
   schemaChanged: false,
   pendingSchemaEpoch: undefined,
+  isMisclassified: false,
   ddl: false,
   sessionState: false,
   allocates: false,
@@ -235,7 +238,7 @@ export interface TransactionEnd extends Committer {
    * rows.
    */
   endCaptured(captured: Captured): Promise<EndResult>
-  pipelineCapture(): void
+  pipelineCapture(plans: readonly Plan[]): void
   discardPipelinedCapture(conflict: boolean): void
 }
 

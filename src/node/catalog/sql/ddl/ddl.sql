@@ -147,6 +147,12 @@ DECLARE statement text := allwrite.statement_text(context); counted bytea := all
 BEGIN
   -- Raises 39P03 unless an event trigger is the caller.
   PERFORM count(*) FROM pg_event_trigger_ddl_commands();
+  -- The command sees all DDL that has committed by now (ADR 89). With a fixed snapshot, our own queries would not.
+  IF allwrite.running_command_kinds() = '' AND current_setting('transaction_isolation') = 'read committed' THEN
+    PERFORM set_config('allwrite.ddl_began', pg_current_wal_insert_lsn()::text, true);
+    -- Locking an object makes the backend process its cache invalidations.
+    PERFORM pg_get_object_address('language', '{internal}', '{}');
+  END IF;
   PERFORM allwrite.prepare_row_types(tag, statement);
   PERFORM allwrite.record_command_kind(tag);
   PERFORM allwrite.enter_command(statement);

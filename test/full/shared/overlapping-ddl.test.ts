@@ -1,0 +1,128 @@
+/** On one node, DDL fails an open transaction only if that could mean something else on the other nodes (ADR 89). */
+import assert from 'node:assert/strict'
+import { after, before, test } from 'node:test'
+import type pg from 'pg'
+import { needsCluster as skip } from '#testing/cluster.ts'
+import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
+import { openSharedCluster, type SharedCluster } from '#testing/shared-cluster.ts'
+import { until } from '#testing/wait.ts'
+
+let cluster: SharedCluster
+let a: pg.Client
+let b: pg.Client
+let elsewhere: pg.Client
+before(async () => {
+  cluster = await openSharedCluster()
+  ;[a, b] = [await cluster.connect(1), await cluster.connect(1)]
+  await b.query(`set lock_timeout = '20s'`)
+  await a.query('create database od_other')
+  elsewhere = await cluster.connect(1, 'od_other')
+  await a.query(`create role od_top; create role od_user createrole; create role od_x; create role od_y;
+    create schema first; create schema guarded; grant all on schema guarded to od_top; create table plain (id int)`)
+})
+after(async () => {
+  try {
+    await elsewhere.end()
+    await a.query('drop database od_other with (force)')
+    await a.query('drop owned by od_top, od_user; drop role od_top, od_user, od_x, od_y')
+  } finally {
+    await Promise.all([a?.end(), b?.end()])
+    await cluster?.[Symbol.asyncDispose]()
+  }
+})
+
+const asUser = 'set local role od_user; create table guarded.t ()'
+const chain = 'create role od_mid in role od_top role od_user'
+
+/** The set-up, the open transaction, and the command that commits before it. */
+const dependent: Readonly<Record<string, readonly [string, string, string]>> = {
+  'a role between its own and a privilege is dropped': [chain, asUser, 'drop role od_mid'],
+  'an indirect membership is revoked': [chain, asUser, 'revoke od_top from od_mid; drop role od_mid'],
+  'an inherited privilege on its schema is revoked': [
+    'grant od_top to od_user',
+    asUser,
+    'revoke all on schema guarded from od_top',
+  ],
+  'its role loses an attribute': ['', 'set local role od_user; create role od_new', 'alter role od_user nocreaterole'],
+  'its grantee is renamed': [
+    'create role od_old',
+    'grant select on plain to od_old',
+    'alter role od_old rename to od_renamed',
+  ],
+  'the memberships would form a cycle': ['drop role od_renamed', 'grant od_x to od_y', 'grant od_y to od_x'],
+  'a setting that it has reset is set': ['', 'alter role od_x reset all', `alter role od_x set work_mem = '8MB'`],
+  'a table that it has locked is shadowed': [
+    '',
+    'set local search_path = first, public; alter table plain add n int',
+    'create table first.plain ()',
+  ],
+  'a function that it uses is overloaded': [
+    'create function f(bigint) returns int return 1',
+    'create view v as select f(1)',
+    'create function f(int) returns int return 2',
+  ],
+  'a table that it has copied gets an index': [
+    '',
+    'create table copy (like plain including all)',
+    'create index two on plain (id)',
+  ],
+  'a partition gets an index that its own could adopt': [
+    'create table whole (id int) partition by list (id); create table part partition of whole default',
+    'create index on whole (id)',
+    'create index adoptable on part (id)',
+  ],
+  'default privileges change': [
+    '',
+    'create table fresh ()',
+    'alter default privileges grant select on tables to od_top',
+  ],
+}
+
+for (const [name, [setUp, open, concurrent]] of Object.entries(dependent))
+  test(`a migration fails if ${name}`, { skip }, async () => {
+    await a.query('rollback')
+    await b.query(setUp)
+    await a.query(`begin; ${open}`)
+    await b.query(concurrent)
+    await assert.rejects(a.query('commit'), { code: '40001' })
+  })
+
+test('a migration commits although other roles and databases change, also from another database', async () => {
+  await b.query('grant all on schema guarded to od_top; alter role od_user createrole')
+  await a.query(`begin; ${asUser}; insert into guarded.t default values`)
+  for (const statement of [
+    `set role od_user; create role od_tenant; alter role od_tenant password 'x'; reset role`,
+    `alter role od_user password 'rotated'`,
+    'create database od_tenant owner od_tenant',
+    'revoke all on database od_tenant from public',
+    `comment on database od_tenant is 'x'`,
+    'alter database od_tenant rename to od_former',
+    'drop database od_former',
+    'create table owned (); alter table owned owner to od_tenant',
+    'drop owned by od_tenant',
+    'drop role od_tenant',
+  ])
+    await elsewhere.query(statement)
+  await b.query('grant usage on schema guarded to od_x; revoke usage on schema guarded from od_x')
+  assert.equal((await a.query('commit')).command, 'COMMIT')
+})
+
+test('an autocommit write that has waited for a new trigger replicates all that the trigger does', async () => {
+  await a.query(`create table signup (name text primary key); create function add_role() returns trigger
+    language plpgsql as $$ begin execute 'create role ' || new.name; return new; end $$`)
+  // The first form can be batched, and the second has a pipelined capture call.
+  for (const [i, tail] of ['', 'returning pg_sleep(0)'].entries()) {
+    const insert = `insert into signup values ($1) ${tail}`
+    for (let n = 0; n < 70; n++) await b.query(insert, [`warm ${i} ${n}`])
+    await a.query('begin; create trigger t before insert on signup for each row execute function add_role()')
+    const waiting = b.query(insert, [`od_signed${i}`])
+    await until(
+      'the insert waits',
+      async () => (await a.query(`select from pg_locks where not granted`)).rowCount !== 0,
+    )
+    await Promise.all([a.query('commit'), waiting])
+    await assertSameCatalogs(cluster)
+    await a.query(`drop trigger t on signup; drop role od_signed${i}`)
+  }
+  await assertAllEqual(cluster)
+})
