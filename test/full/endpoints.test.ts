@@ -176,7 +176,7 @@ test('readers are balanced across all nodes, and a custom endpoint across its ow
   const own = urls.endpoints.find(({ name }) => name === 'own')?.url ?? ''
   for (const [url, expected] of [
     [urls.reader, ['n1', 'n2', 'n3']],
-    [urls.cluster, ['n1', 'n2', 'n3']],
+    [`${urls.cluster}?options=-c%20allwrite.reads%3Dbalanced`, ['n1', 'n2', 'n3']],
     [own, ['n2', 'n3']],
   ] as const) {
     assert.deepEqual(await nodesOf(url), expected, url)

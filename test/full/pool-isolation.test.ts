@@ -26,7 +26,11 @@ const narrowProxy = (...settings: string[]): Promise<ProxyProcess> =>
 
 before(async () => {
   if (skip !== false) return
-  cluster = await startCluster({ nodes: 1, args: ['--threads', String(threads)] })
+  // With fewer idle connections than by default, clients always share them.
+  cluster = await startCluster({
+    nodes: 1,
+    args: ['--threads', String(threads), '--pool', 'MaxIdleConnectionsPercent=40'],
+  })
   admin = await cluster.connect(1)
   await admin.query(`CREATE ROLE app LOGIN PASSWORD 'app'; CREATE ROLE other; GRANT other TO app;
     GRANT ALL ON SCHEMA public TO app; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO app;

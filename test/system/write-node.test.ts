@@ -1,6 +1,7 @@
 /** Checks that a database's sessions run on one PostgreSQL server, through two proxies and across planned moves (ADR 97). */
 import assert from 'node:assert/strict'
 import { after, afterEach, before, test } from 'node:test'
+import { setTimeout as delay } from 'node:timers/promises'
 import type { Client } from 'pg'
 import { connectTo } from '#testing/cluster-client.ts'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
@@ -200,6 +201,20 @@ slowTest(
     assert.equal(await nodeOf(other), await nodeOf(listener))
   },
 )
+
+slowTest('the other proxy sees the commit of a transaction that has outlasted a move', { skip }, async () => {
+  const [observer, late] = [await open(), await open()]
+  // Each node needs two seconds to apply a row.
+  await late.query(`create function slowly(i int) returns int immutable language sql as 'select i from pg_sleep(2)';
+    create table slow (id int); create index on slow (slowly(id))`)
+  await late.query('begin; insert into slow values (1)')
+  await moveAway(observer, '--sessions', 'end')
+  await late.query('commit')
+  // By then, the previous write node has reported that it has no claims.
+  await delay(500)
+  assert.equal(await value(observer, 'table slow'), 1)
+  await observer.query('drop table slow')
+})
 
 slowTest('an idle timeout spares the clients that hold a lock or listen', { skip }, async () => {
   await using strict = await startProxy(cluster, 'cluster', ['--pool', 'IdleClientTimeout=2'])

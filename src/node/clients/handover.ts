@@ -76,8 +76,6 @@ export class WriteNodeHandover {
   readonly #options: HandoverOptions
   readonly #connections = new Set<Connection>()
   readonly #events = new EventEmitter().setMaxListeners(0)
-  /** The databases for which this node has caught up since the assignments last changed. */
-  #caughtUp = new Set<string>()
   /** The deadlines of the databases that have moved away, but still have claims. */
   readonly #deadlines = new Map<string, NodeJS.Timeout>()
 
@@ -140,16 +138,14 @@ export class WriteNodeHandover {
     using limit = timeLimit(signal, assignmentMsMax)
     while (!this.#isWriteNode(database) && !limit.signal.aborted)
       await once(this.#events, 'change', { signal: limit.signal }).catch(() => undefined)
-    while (this.#isWriteNode(database) && !this.#caughtUp.has(database)) {
-      const caughtUp = this.#caughtUp
-      await this.#options.running.nodeApi.catchUp(signal)
-      caughtUp.add(database)
-    }
-    return (connection.hasClaimed = this.#isWriteNode(database))
+    if (!this.#isWriteNode(database)) return false
+    await this.#options.running.nodeApi.catchUp(signal)
+    if (!this.#isWriteNode(database)) return false
+    connection.hasClaimed = true
+    return true
   }
 
   #assignmentsChanged(): void {
-    this.#caughtUp = new Set()
     for (const database of this.claims) {
       if (this.#isWriteNode(database)) this.#clearDeadline(database)
       else if (!this.#deadlines.has(database))

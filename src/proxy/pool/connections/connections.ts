@@ -227,7 +227,7 @@ export class Connections {
     const { routes } = this.#options
     for (const [number, node] of this.#nodes) {
       for (const connection of node.kinds.keys())
-        if (connection.hasClaimed && !connection.isLeaving && routes.writes.hasMovedFrom(connection.database, number))
+        if (connection.isLeaving || (connection.hasClaimed && routes.writes.hasMovedFrom(connection.database, number)))
           this.#retire(connection)
       if (routes.usage(number) >= criticalUsage) node.closeOne((_, { usedAt }) => performance.now() - usedAt > unusedMs)
     }

@@ -161,6 +161,8 @@ export class ServerConnection {
   owner: Borrower | undefined
   /** True if the agent counts the connection as using it as the write node (routing/claim.ts). */
   hasClaimed = false
+  /** True if no other node had claims at that time, so that this one has all commits of its predecessors. */
+  isClaimFinal = false
   /** True if the node is draining, or has stopped being the write node since the claim. */
   isLeaving = false
   /** If set, receives the notifications instead of the borrower. */

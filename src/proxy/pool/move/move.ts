@@ -28,7 +28,7 @@ const noTimeouts = ['statement_timeout', 'lock_timeout', 'transaction_timeout'].
 /** Call it while a pinned session is outside a transaction. Returns undefined if the session can continue on its connection. */
 export function followWriteNode(session: PooledSession, server: ServerConnection): Pending {
   const { router, context, state } = session
-  if (!session.pinned || (server.hasClaimed && !server.isLeaving) || session.input.exhausted) return undefined
+  if (!session.pinned || (server.isClaimFinal && !server.isLeaving) || session.input.exhausted) return undefined
   if (router.needsClaim(server)) return uninterrupted(session, (signal) => claimConnection(session, server, signal))
   if (!server.isLeaving && !router.followsDatabase) return undefined
   const node = destinationOf(session, server)

@@ -27,9 +27,13 @@ export async function claimConnection(
   const beganMs = performance.now()
   while (router.needsClaim(server)) {
     if (!routes.writes.isHandingOver(server.database, server.target.node)) {
+      const isFinal = !routes.writes.isShared(server.database, server.target.node)
       const { error } = await server.claim()
-      server.hasClaimed = error === undefined
-      if (error === undefined) return
+      if (error === undefined) {
+        server.hasClaimed = true
+        server.isClaimFinal = isFinal
+        return
+      }
       if (error.sqlState === declinedStates.notWriteNode) routes.writes.denied(server.database)
       const waitedMs = performance.now() - beganMs
       if (waitedMs > isolatedMsMax) requireOpen(routes)

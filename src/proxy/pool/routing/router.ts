@@ -119,9 +119,10 @@ export class SessionRouter {
   }
 
   /** Returns true if the connection must be claimed before the transaction runs on it (claim.ts). */
-  needsClaim({ hasClaimed, acceptsClaims, database, target }: ServerConnection): boolean {
-    if (hasClaimed || !acceptsClaims || !this.followsDatabase) return false
-    return this.#session.context.routes.writes.isWriteNode(database, target.node)
+  needsClaim({ hasClaimed, isClaimFinal, acceptsClaims, database, target }: ServerConnection): boolean {
+    if (isClaimFinal || !acceptsClaims || !this.followsDatabase) return false
+    const { writes } = this.#session.context.routes
+    return writes.isWriteNode(database, target.node) && !(hasClaimed && writes.isShared(database, target.node))
   }
 
   #mayWriteOn(server: ServerConnection): boolean {
@@ -134,8 +135,7 @@ export class SessionRouter {
     if (routes.isOnlyProxy || routes.isCutOff) return false
     if (routes.kind === 'reader') return !routes.isSecondary && !routes.isIsolated
     if (!this.followsDatabase) return this.#read !== undefined
-    if (!server.hasClaimed || server.isLeaving || routes.isIsolated) return true
-    return routes.writes.isShared(server.database, server.target.node)
+    return !server.isClaimFinal || server.isLeaving || routes.isIsolated
   }
 
   /** Analyzes the first message of a transaction, before a connection is borrowed for it. */
