@@ -124,9 +124,9 @@ try {
       for (const client of clients) client.longest = 0
       await delay(1_000)
       usual.push(Math.max(...clients.map(({ longest }) => longest)))
-      const { nodes, pinned } = await status()
-      // Target the single writer, or each node in turn.
-      const id = options.endpoint === 'pinned' ? pinned.node : nodes[trial % nodes.length].id
+      const { nodes, pinned, writeNodes } = await status()
+      // Target the node that runs the sessions, or each node in turn if they are balanced.
+      const id = options.endpoint === 'pinned' ? pinned.node : (writeNodes[0]?.node ?? nodes[trial % nodes.length].id)
       for (const client of clients) client.longest = 0
       await Promise.all([strikes[fault](nodes.find((node) => node.id === id)), delay(watchMs)])
       const now = performance.now()

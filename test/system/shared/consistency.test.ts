@@ -68,7 +68,10 @@ slowTest(
   async () => {
     const reader = new URL(cluster.url)
     reader.port = String(Number(reader.port) + 1)
-    const urls = [...Array.from({ length: 6 }, () => cluster.url), String(reader)]
+    const urls = [
+      ...Array.from({ length: 6 }, () => `${cluster.url}?options=-c%20allwrite.reads%3Dbalanced`),
+      String(reader),
+    ]
     const clients = await Promise.all(urls.map((url) => connectTo(url)))
     const [first, ...others] = clients
     await first!.query('create table told (id int primary key, n int not null default 0)')
