@@ -13,7 +13,7 @@ import { rmSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
 import type { Random } from '../core/testing/random.ts'
 import { applyWorkerLost, serverHung, serverLost } from './agent-errors.ts'
-import type { NodeStatus } from './cluster-client.ts'
+import { connectTo, type NodeStatus } from './cluster-client.ts'
 import type { Cluster } from './cluster.ts'
 import { tearJournal } from './journal-damage.ts'
 import { withDescendants, signal as sendSignal } from './processes.ts'
@@ -116,6 +116,35 @@ export const moveWriteNode: Fault = {
       () => `write node moves to ${id}`,
       () => undefined,
     )
+  },
+}
+
+/** Kills the agent that runs the transactions of the cluster endpoint, unless another node is still down. */
+export const killWriteNode: Fault = {
+  name: 'SIGKILL agent of the write node',
+  whole: true,
+  async run({ cluster }) {
+    const nodes = await cluster.status()
+    if (nodes.some(({ state }) => state !== 'serving')) return undefined
+    const client = await connectTo(cluster.url)
+    const { rows } = await client.query<{ node: number }>('select node from allwrite.node')
+    await client.end()
+    const node = nodes.find(({ id }) => id === `n${rows[0]?.node}`)
+    if (node?.agentPid == null) return undefined
+    kill([node.agentPid])
+    return `SIGKILL ${node.id} agent, the write node`
+  },
+}
+
+/** Makes every node apply the others' commits late, but not so late that it stops serving. */
+export const delayApply: Fault = {
+  name: 'SIGSTOP apply workers',
+  whole: true,
+  async run(context) {
+    const servers = (await context.cluster.status()).flatMap(({ postgresPid }) => postgresPid ?? [])
+    const pids = withDescendants(servers).flatMap(({ pid, command }) => (command.includes('apply worker') ? pid : []))
+    await suspend(pids, { ...context, holdMs: 400 })
+    return pids.length === 0 ? undefined : 'SIGSTOP apply workers'
   },
 }
 

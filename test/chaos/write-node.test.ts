@@ -1,9 +1,11 @@
 /** Runs workloads through the cluster endpoint while its write node moves and nodes are killed (ADR 88). */
+import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { targetOf } from '#testing/chaos/run.ts'
-import { suite } from '#testing/chaos/suite.ts'
+import { targetOf, type Target } from '#testing/chaos/run.ts'
+import { endpointReads, suite } from '#testing/chaos/suite.ts'
 import { needsCluster } from '#testing/cluster.ts'
-import { kills, moveWriteNode } from '#testing/faults.ts'
+import { delayApply, injectRandomFaults, kills, killWriteNode, moveWriteNode, type Fault } from '#testing/faults.ts'
+import { startProxy } from '#testing/proxy.ts'
 import { testSeconds } from '#testing/wait.ts'
 import { runOn, useCluster } from './chaos.ts'
 
@@ -14,4 +16,31 @@ for (const name of ['list-append', 'serializable', 'bank', 'long-fork', 'sequenc
     const faults = [...kills, ...kills.flatMap(() => [moveWriteNode, moveWriteNode])]
     const target = { ...targetOf(cluster(), faults), urls: cluster().nodes.map(() => cluster().url) }
     await runOn(context, target, suite[name](), { seconds: testSeconds(10), faultEveryMs: 1_500 })
+  })
+
+/** Without lag, a commit usually reaches all nodes before the next read does, and a missing wait would go unnoticed. */
+const laggingTarget = (fault: Fault): Target => ({
+  ...targetOf(cluster(), []),
+  async strike(random, signal, everyMs) {
+    const [strikes, delays] = await Promise.all([
+      injectRandomFaults(cluster(), random.fork(), signal, [fault], everyMs),
+      injectRandomFaults(cluster(), random.fork(), signal, [delayApply], 200),
+    ])
+    assert(strikes.length > 0 && delays.length > 0, 'the run had faults and lag')
+    return strikes
+  },
+})
+
+for (const [reads, settings] of Object.entries({ default: {}, balanced: { 'allwrite.reads': 'balanced' } }))
+  test(`a ${reads} read sees every commit that any proxy has acknowledged`, { skip: needsCluster }, async (context) => {
+    await using second = await startProxy(cluster(), 'cluster')
+    await using third = await startProxy(cluster(), 'cluster')
+    const urls = [cluster().url, second.url, third.url]
+    for (const fault of [moveWriteNode, killWriteNode]) {
+      const target = { ...laggingTarget(fault), urls }
+      await runOn(context, target, endpointReads(urls.length, settings), {
+        seconds: testSeconds(20),
+        faultEveryMs: 4_000,
+      })
+    }
   })

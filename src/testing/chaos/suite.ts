@@ -13,6 +13,7 @@ import { longFork } from '../workloads/long-fork.ts'
 import { monotonic } from '../workloads/monotonic.ts'
 import { schemaChanges } from '../workloads/schema-changes.ts'
 import { sequences } from '../workloads/sequences.ts'
+import type { Settings } from '../workloads/sessions.ts'
 import { set } from '../workloads/set.ts'
 import { unique } from '../workloads/unique.ts'
 
@@ -34,6 +35,22 @@ const clusterReads = (options: ListAppendOptions = {}): Workload =>
     name: 'cluster-reads',
     settings: { 'allwrite.consistency': 'cluster' },
     level: 'strong-snapshot-isolation',
+  })
+
+/**
+ * List-append in which no read may miss an acknowledged commit, whichever proxy it uses. Most transactions are one autocommit
+ * statement on one of two keys, so a read follows a write closely. It is not in {@link suite}, because node ports may be stale.
+ */
+export const endpointReads = (proxies: number, settings: Settings): Workload =>
+  listAppend({
+    name: 'endpoint-reads',
+    settings,
+    level: 'strong-snapshot-isolation',
+    liveKeys: 2,
+    operationsMax: 1,
+    aloneShare: 0.9,
+    // The proxies take turns of two seconds. A proxy's own commits would tell it how far its reads must catch up.
+    mayAppend: (endpoint) => endpoint === 1 + (Math.floor(performance.now() / 2_000) % proxies),
   })
 
 /** Maps each name to a function that creates a new instance of the workload. */

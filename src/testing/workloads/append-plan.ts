@@ -20,7 +20,7 @@ export interface AppendPlanOptions {
 
 export interface AppendPlan {
   /** Returns the operations of the next transaction. No (key, value) pair is appended twice. */
-  next(random: Random): readonly Operation[]
+  next(random: Random, mayAppend?: boolean): readonly Operation[]
   /** All keys so far. */
   keys(): readonly Key[]
 }
@@ -39,11 +39,11 @@ export const createAppendPlan = ({
     return ['append', key, value]
   }
   return {
-    next: (random) =>
+    next: (random, mayAppend = true) =>
       Array.from({ length: 1 + random.int(operationsMax) }, (): Operation => {
         // The square of a uniform number: the first of ten slots gets a third of all operations.
         const slot = Math.floor(random.next() ** 2 * liveKeys)
-        return random.chance(0.5) ? append(slot) : ['r', live[slot]!.key, null]
+        return mayAppend && random.chance(0.5) ? append(slot) : ['r', live[slot]!.key, null]
       }),
     keys: () => Array.from({ length: keyCount }, (_, key) => key),
   }

@@ -45,6 +45,8 @@ export interface ListAppendOptions extends AppendPlanOptions {
    * compatible with snapshot isolation, but is not serializable with other transactions.
    */
   readonly aloneShare?: number
+  /** Returns false if the sessions of this endpoint may only read at present. */
+  readonly mayAppend?: (endpoint: number) => boolean
 }
 
 const tableCount = 3
@@ -60,6 +62,7 @@ export const listAppend = ({
   level = 'prefix-snapshot',
   writersLevel,
   aloneShare = 0.5,
+  mayAppend,
   ...planOptions
 }: ListAppendOptions = {}): Workload => {
   const plan = createAppendPlan(planOptions)
@@ -69,7 +72,7 @@ export const listAppend = ({
     history.push({ process: session.process, node: session.node, type, value, time: performance.now() })
   }
   const turn = async (session: Session, random: Random): Promise<void> => {
-    const operations = plan.next(random)
+    const operations = plan.next(random, mayAppend?.(session.node))
     const variant = random.pick(variants)
     const alone = operations.length === 1 && random.chance(aloneShare)
     record(session, 'invoke', operations)
