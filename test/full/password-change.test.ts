@@ -84,6 +84,19 @@ for (const [role, password] of Object.entries({ plain: `'new'`, hashed: `'${hash
     await isRestored(role, verifier)
   })
 
+test('a temporary verifier fails no open transaction of its role on the write node', { skip }, async () => {
+  const [pooled] = await sessionsOf('busy', small.url, 1)
+  await admin.query(`alter role busy password 'new'`)
+  const verifier = await storedOf('busy')
+  await evict()
+  // No pool hides this session's conflicts.
+  const direct = await open(cluster.urlOf(1), 'busy', 'new')
+  await direct.query('begin; insert into visit default values')
+  await visit(pooled!)
+  await isRestored('busy', verifier)
+  assert.equal((await direct.query('commit')).command, 'COMMIT')
+})
+
 test('a temporary verifier admits only the real password, and does not stay if it is abandoned', { skip }, async () => {
   await admin.query(`create role abandoned login password 'real'`)
   const verifier = await storedOf('abandoned')
