@@ -59,6 +59,7 @@ export { runsOnlyBuiltins } from './statement/read-only-proof.ts'
 export type { StatementRule } from './statement/rules.ts'
 export { invalidValue, lambdaTimeoutDefaults, parseTimeoutMs } from './statement/settings/allwrite-settings.ts'
 export { targetsOf } from './statement/targets.ts'
+export { protectedSettings, unsafeEncoding } from './statement/settings/set-and-show.ts'
 export { refuse } from './statement/unsupported.ts'
 
 export type { Capture } from './capture/capture.ts'

@@ -25,6 +25,7 @@ import { replicaRole } from './features/replica-role/index.ts'
 import { rowTokens } from './features/row-tokens/index.ts'
 import { rowTypes } from './features/row-types/index.ts'
 import { sequences } from './features/sequences/index.ts'
+import { settingsView } from './features/settings-view/index.ts'
 import { sharedObjects } from './features/shared-objects/index.ts'
 import { subscriptions } from './features/subscriptions/index.ts'
 import { tableLocks } from './features/table-locks/index.ts'
@@ -59,6 +60,7 @@ export const features: readonly Feature[] = [
   maintenance,
   uniqueViolations,
   generatedValues,
+  settingsView,
   hotRows,
   verify,
 ]

@@ -323,7 +323,7 @@ function changesOfWrite(statement: WriteStatement): Changes | undefined {
     // Matches set_config, or function source that contains it. A change hidden inside a function is detected when the
     // session is next initialised.
     consistency: opaque && /allwrite\.consistency/i.test(text),
-    replicaRole: opaque && mentionsReplicaRole(text),
+    replicaRole: opaque && (mentionsReplicaRole(text) || (statement.tag === 'UPDATE' && /pg_settings/i.test(text))),
     outlasts: forgets || execute ? 'prepare' : leaves ? 'code' : 'incidental',
     ...(forgets ? { forgets } : {}),
   }

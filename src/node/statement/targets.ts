@@ -37,6 +37,8 @@ export function writesSystemTable(statement: Tree, names: SystemNames): boolean 
     writers.some((type) => {
       const body = node[type]
       if (!isTree(body) || (type === 'CopyStmt' && body['is_from'] !== true)) return false
+      // This view changes only the session (features/settings-view).
+      if (tree(body['relation'])['relname'] === 'pg_settings') return false
       const named = list(body['relations']).map((item) => tree(tree(item)['RangeVar']))
       return [tree(body['relation']), ...named].some((relation) => isOwn(relation, names))
     }),

@@ -39,10 +39,13 @@ const refusedSettings: Readonly<Record<string, string>> = {
   ignore_system_indexes: 'A damaged node must be rebuilt, not read.',
 }
 
+/** The settings that a session cannot change. */
+export const protectedSettings = Object.keys(refusedSettings).filter((name) => name !== 'session_replication_role')
+
 /**
  * Client-only encodings, in which one byte of a multibyte character may look like a backslash or a letter (utils/mb).
  */
-const unsafeEncoding =
+export const unsafeEncoding =
   /^(sjis|mskanji|shiftjis|win932|windows932|shiftjis2004|big5|win950|windows950|gbk|win936|windows936|uhc|win949|windows949|johab|gb18030)$/
 
 /**
