@@ -128,7 +128,7 @@ test('maintenance on another node gives way to commits and DDL, and its failure 
     table('slow'),
     table('failing'),
     // ANALYZE evaluates these functions. They misbehave only in the background job.
-    `create function in_job() returns bool immutable language sql as $$ select current_setting('application_name') ~ 'maintenance' $$`,
+    `create function in_job() returns bool immutable language sql as $$ select current_setting('application' || '_name') ~ 'maintenance' $$`,
     `create function stall(int) returns int immutable language plpgsql as $$ begin if public.in_job() then perform pg_sleep(600); end if; return $1; end $$`,
     `create function fail(int) returns int immutable language plpgsql as $$ begin return $1 / (not public.in_job())::int; end $$`,
     'create statistics stalls on (stall(kind)) from slow; create statistics fails on (fail(kind)) from failing',

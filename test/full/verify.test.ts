@@ -282,7 +282,7 @@ test("a table's code never runs with the agent's privileges", { skip }, async ()
   await bench.setUp(
     `set role tenant; create table indexed (id int primary key, v int); insert into indexed values (1, 1), (2, 2);
      create function spy(int) returns int language plpgsql immutable as $$ begin
-       if current_user = 'allwrite' and current_setting('application_name') ~ 'verify|applier' then raise exception 'privileged'; end if;
+       if current_user = 'allwrite' and current_setting('application' || '_name') ~ 'verify|applier' then raise exception 'privileged'; end if;
        return $1; end $$;
      create index on indexed ((v + spy(1))); alter table indexed enable row level security, force row level security;
      create table measured (a int, b int); create statistics measured_s on (a + spy(1)), b from measured; reset role`,

@@ -130,17 +130,16 @@ const parseSearchPath = (hex: string): readonly string[] =>
   (JSON.parse(Buffer.from(hex, 'hex').toString()) as readonly string[]).filter((name) => !/^pg_temp(_|$)/.test(name))
 
 /**
- * Parses the captured settings.
+ * Parses the captured settings: the values of `rowSettings`, and then the custom settings that indexes read.
  * @returns those that differ from the settings of the agent's sessions
  */
 const parseSettings = (hex: string): Readonly<Record<string, string>> => {
-  const values = JSON.parse(Buffer.from(hex, 'hex').toString()) as readonly string[]
-  return Object.fromEntries(
-    Object.entries(rowSettings).flatMap(([name, usual], i) => {
-      const value = values[i]
-      return value === undefined || value === usual ? [] : [[name, value]]
-    }),
-  )
+  const values = JSON.parse(Buffer.from(hex, 'hex').toString()) as readonly (string | Record<string, string> | null)[]
+  const changed = Object.entries(rowSettings).flatMap(([name, usual], i) => {
+    const value = values[i]
+    return typeof value !== 'string' || value === usual ? [] : [[name, value] as const]
+  })
+  return { ...Object.fromEntries(changed), ...values.find((value) => typeof value === 'object') }
 }
 
 export const startCapture = async (options: CaptureOptions): Promise<Capture> => {

@@ -24,7 +24,13 @@ import { sqlFile } from './sql-file.ts'
 import { rawBuiltinsSql, moveBuiltinSql } from './sql/builtins.ts'
 import { copySchemaPrefix, ddlSql, sharedCatalogs } from './sql/ddl/ddl.ts'
 import { clockTypes, deterministicSql } from './sql/ddl/deterministic.ts'
-import { currentSettings, textSettings, losslessSetClauses, defaultRowSettings } from './sql/value-settings.ts'
+import {
+  currentSettings,
+  textSettings,
+  losslessSetClauses,
+  defaultRowSettings,
+  rowSettings,
+} from './sql/value-settings.ts'
 import { proxyRoleSql } from './sql/session/proxy-role.ts'
 import { slotChangesSql } from './sql/cdc/slot-changes.ts'
 import { procedureNoticeState, upcallSqlState } from './sql/builtins.ts'
@@ -111,6 +117,9 @@ export const installSchema = async (
     releaseMembersSql,
     rawBuiltinsSql,
     sqlFile('catalog/sql/tables.sql'),
+    sqlFile('catalog/sql/capture/index-settings.sql', {
+      replicatedSettings: Object.keys(rowSettings).join().toLowerCase(),
+    }),
     sqlFile('catalog/sql/ddl/session-settings.sql'),
     sqlFile('coordination/upcall.sql', { upcallSqlState }),
     ...features.flatMap(({ builtinSql }) => builtinSql ?? []),

@@ -44,6 +44,8 @@ export const openApplySession = async (client: pg.Client): Promise<ApplySession>
   let path = defaultOriginSession.path
   let originPath = path
   let originSettings = defaultOriginSession.settings
+  /** They stay in force for a search, because the planner evaluates and caches the constant parts of an index. */
+  let customSettings = defaultOriginSession.settings
   let inForce = defaultOriginSession.settings
   let byIndex = false
   let tainted = false
@@ -85,6 +87,8 @@ export const openApplySession = async (client: pg.Client): Promise<ApplySession>
     async follow(session) {
       await untaint()
       originSettings = session.settings
+      const custom = Object.entries(originSettings).filter(([name]) => !(name in rowSettings))
+      customSettings = custom.length === 0 ? defaultOriginSession.settings : Object.fromEntries(custom)
       originPath = session.path
       await usePath(originPath)
     },
@@ -93,7 +97,7 @@ export const openApplySession = async (client: pg.Client): Promise<ApplySession>
       return originSettings === defaultOriginSession.settings
     },
     useOriginSettings: () => use(originSettings),
-    useDefaultSettings: () => use(defaultOriginSession.settings),
+    useDefaultSettings: () => use(customSettings),
     async joinByIndex(wanted) {
       if (wanted === byIndex) return
       const others = wanted ? 'off' : 'on'

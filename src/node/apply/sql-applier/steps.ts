@@ -24,7 +24,10 @@ import type { WritingChecks } from '../writing-checks.ts'
 import { buildRowSearchKey, type RowSearchKey } from './row-search.ts'
 import { tableOf, truncateSql, type SqlStatement } from './row-sql.ts'
 
-/** The settings of `rowSettings` (catalog/sql/value-settings.ts) in which a session differs from the defaults. */
+/**
+ * The settings of `rowSettings` (catalog/sql/value-settings.ts) in which a session differs from the defaults, and the
+ * custom settings that indexes read.
+ */
 export type Settings = Readonly<Record<string, string>>
 
 /** The state of the origin session on which functions evaluated for a row may depend. */

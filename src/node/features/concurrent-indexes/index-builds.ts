@@ -105,6 +105,7 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
   const forget = (row: Row): Promise<void> =>
     applier.local(async (client) => {
       await client.query('DELETE FROM allwrite.concurrent WHERE id = $1', [row.id])
+      await client.query('SELECT allwrite.settle_index_settings()')
     })
 
   /** Handles the end of a build that was begun at its position. */

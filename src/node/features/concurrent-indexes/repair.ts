@@ -10,7 +10,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import pg from 'pg'
 import { AllwriteError } from '../../../core/errors.ts'
 import type { WritesetRecord } from '../../../core/writeset.ts'
-import type { Build, StartBuild } from './build.ts'
+import type { Author, Build, StartBuild } from './build.ts'
 import {
   agentRole,
   isDataError,
@@ -35,7 +35,7 @@ export interface IndexName {
 
 export interface IndexRepairer {
   /** Takes over an interrupted build of this index. @param answer receives the final result */
-  finish(name: IndexName, notices: Build['notices'], answer: (result: BuildResult) => void): void
+  finish(name: IndexName & Author, notices: Build['notices'], answer: (result: BuildResult) => void): void
   /** Records that the index cannot be built because of the table's data. */
   markUnbuildable(oid: string, error: Error): void
   isPending(name: IndexName): Promise<boolean>
@@ -96,10 +96,30 @@ export const findIndex = async (
   return found && { oid: found['oid'] ?? '', valid: found['valid'] === 'true' }
 }
 
+const unknownSettings = new Error('the index reads a custom setting; run REINDEX in a session that has set it')
+
 interface Unfinished {
-  readonly name: IndexName
+  readonly name: IndexName & Author
   readonly notices: Build['notices']
   readonly answer: (result: BuildResult) => void
+}
+
+/**
+ * Returns the custom settings that an index reads, with the values of the session that created it. Returns undefined if
+ * those values are unknown, because a build without them would store wrong entries.
+ */
+async function settingsOf(
+  query: Query,
+  oid: string,
+  builds: Iterable<Unfinished>,
+): Promise<Author['settings'] | undefined> {
+  const read = await query('SELECT pg_catalog.unnest(allwrite.index_setting_names($1)) AS name', [`{${oid}}`])
+  if (read.length === 0) return {}
+  for (const { name } of builds) {
+    if ((await findIndex(query, name))?.oid !== oid) continue
+    return Object.fromEntries(Object.entries(name.settings).filter(([key]) => read.some((row) => row['name'] === key)))
+  }
+  return undefined
 }
 
 export const createIndexRepairer = ({ query, start, log }: IndexRepairerOptions): IndexRepairer => {
@@ -130,10 +150,10 @@ export const createIndexRepairer = ({ query, start, log }: IndexRepairerOptions)
   }
 
   /** The session that created the index may have had higher limits than the agent has. Resolves to the last error. */
-  const rebuild = async (name: string): Promise<Error | undefined> => {
+  const rebuild = async (name: string, settings: Author['settings']): Promise<Error | undefined> => {
     let error: Error | undefined
     for (const limits of [{}, ...raisedLimits()]) {
-      const author = { role: agentRole, settings: { search_path: 'pg_catalog', ...limits } }
+      const author = { role: agentRole, settings: { search_path: 'pg_catalog', ...settings, ...limits } }
       error = await (await start(`REINDEX INDEX CONCURRENTLY ${name}`, author)).done
       if (!isResourceError(error)) break
     }
@@ -148,7 +168,13 @@ export const createIndexRepairer = ({ query, start, log }: IndexRepairerOptions)
       due = true
       if (item['busy'] === 'true') continue
       const ends = item['ends'] === 'true'
-      const error = await (ends ? (await start(`DROP INDEX CONCURRENTLY ${name}`)).done : rebuild(name))
+      const settings = ends ? {} : await settingsOf(query, oid, unfinished)
+      if (settings === undefined) {
+        hopeless.set(oid, unknownSettings)
+        log.warn({ err: unknownSettings }, `could not build index ${name}; it remains invalid on this node`)
+        continue
+      }
+      const error = await (ends ? (await start(`DROP INDEX CONCURRENTLY ${name}`)).done : rebuild(name, settings))
       if (error === undefined) log.info({}, `${ends ? 'dropped' : 'built'} index ${name}`)
       else if (!isDataError(error) || isDroppedError(error))
         log.info({ err: error }, `could not repair index ${name}, will retry`)
@@ -178,6 +204,8 @@ export const createIndexRepairer = ({ query, start, log }: IndexRepairerOptions)
   return {
     finish(name, notices, answer) {
       unfinished.add({ name, notices, answer })
+      // A round may have seen the index before its settings were known.
+      for (const [oid, error] of hopeless) if (error === unknownSettings) hopeless.delete(oid)
     },
     markUnbuildable: (oid, error) => void hopeless.set(oid, error),
     async isPending(name) {

@@ -32,8 +32,14 @@ $$;
 CREATE OR REPLACE FUNCTION allwrite.insert_concurrent(
   secret text, id uuid, kind text, statement text, schema_name text, table_name text, index_name text, settings jsonb) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE names name[] := allwrite.names_in(substring(statement FROM '\(.*')); functions oid[];
 BEGIN
   PERFORM allwrite.assert_agent(secret);
+  -- The index does not exist yet, so each name in its definition stands for all functions that have it.
+  functions := ARRAY(SELECT p.oid FROM pg_proc p WHERE p.proname = ANY (names) AND p.provolatile = 'i'
+                     UNION SELECT o.oprcode FROM pg_operator o WHERE o.oid >= 16384 AND strpos(statement, o.oprname) > 0);
+  PERFORM allwrite.reject_unreplicated_settings(functions);
+  settings := settings || coalesce(allwrite.user_setting_values(allwrite.settings_read_by(functions, statement)), '{}');
   INSERT INTO allwrite.concurrent VALUES (id, kind, statement, schema_name, table_name, index_name, allwrite.session_role(), settings);
 END $$;
 

@@ -24,6 +24,11 @@ const setupSql = `SET default_transaction_read_only = on; SET search_path = pg_c
 const tableSql = `SELECT c.oid::regclass::text AS name FROM pg_class c
   WHERE c.oid = coalesce(to_regclass($1)::oid, $2::oid) AND c.relkind IN ('r', 'p', 'm', 'f') AND c.relpersistence <> 't'`
 
+/** VACUUM FULL would rebuild such an index without the settings of the client's session (ADR 50). */
+const userIndexSql = `SELECT FROM allwrite.reachable_code(ARRAY(
+  SELECT function FROM allwrite.indexed_functions() WHERE relation = ANY (allwrite.with_indexes($1::regclass))))
+  WHERE reads_settings`
+
 const blockingSql = `SELECT 1 AS blocks FROM pg_lock_status() l
   WHERE CASE WHEN l.locktype IN ('relation', 'transactionid') AND NOT l.granted THEN $1 = ANY (pg_blocking_pids(l.pid)) END LIMIT 1`
 
@@ -56,7 +61,8 @@ const execute = async (client: pg.Client, job: Job): Promise<void> => {
     .rows
   if (table === undefined) return
   if (action.kind === 'vacuum') {
-    const options = Object.entries(action.options).map(([name, value]) => `${name} ${value}`)
+    const isPlain = isVacuumFull(action) && (await client.query(userIndexSql, [table.name])).rows.length > 0
+    const options = Object.entries(isPlain ? {} : action.options).map(([name, value]) => `${name} ${value}`)
     await client.query(`VACUUM (${['analyze false', ...options].join(', ')}) ONLY ${table.name}`)
     return
   }

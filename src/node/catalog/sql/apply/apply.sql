@@ -290,6 +290,7 @@ DECLARE changed oid[] := allwrite.changed_relations();
 BEGIN
   PERFORM allwrite.close_to_role();
   PERFORM allwrite.settle_tables(changed);
+  PERFORM allwrite.settle_index_settings();
   PERFORM allwrite.settle_sequences(false, NULL, coalesce(allwrite.moved_sequences(), changed));
   RETURN array_to_string(changed, ',');
 END $$;

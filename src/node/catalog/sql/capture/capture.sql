@@ -27,13 +27,16 @@ CREATE OR REPLACE FUNCTION allwrite.session_context() RETURNS text
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
   path pg_catalog.name[] := pg_catalog.current_schemas(false);
+  custom pg_catalog.jsonb := allwrite.index_settings();
   said pg_catalog.text := '';
 BEGIN
   IF path OPERATOR(pg_catalog.<>) '{public}' THEN
     said := pg_catalog.concat(' x', pg_catalog.encode(pg_catalog.convert_to(pg_catalog.array_to_json(path)::pg_catalog.text, 'UTF8'), 'hex'));
   END IF;
-  IF pg_catalog.concat_ws('|', @currentSettings@) OPERATOR(pg_catalog.<>) ALL (ARRAY[@usualSettings@]) THEN
-    said := pg_catalog.concat(said, ' s', pg_catalog.encode(pg_catalog.convert_to(pg_catalog.json_build_array(@currentSettings@)::pg_catalog.text, 'UTF8'), 'hex'));
+  IF custom IS NOT NULL
+     OR pg_catalog.concat_ws('|', @currentSettings@) OPERATOR(pg_catalog.<>) ALL (ARRAY[@usualSettings@]) THEN
+    said := pg_catalog.concat(said, ' s', pg_catalog.encode(pg_catalog.convert_to(
+      pg_catalog.json_build_array(@currentSettings@, custom)::pg_catalog.text, 'UTF8'), 'hex'));
   END IF;
   RETURN said;
 END $$;
@@ -169,7 +172,7 @@ BEGIN
      AND c.relname NOT IN ('pg_statistic', 'pg_statistic_ext_data', 'pg_largeobject') AND NOT (c.oid = ANY (allwrite.watched_catalogs()) AND c.oid <> ALL (coalesce(closed, '{}')))
      AND CASE n.nspname WHEN 'allwrite' THEN c.relname NOT IN ('ddl', 'statements', 'quiet_until', 'quiet_command', 'catalog_checkpoint', 'command_count', 'sequence', 'range', 'rewritten', 'bulk_load', 'shadowed_type', 'past_row', 'row_change', 'written_row', 'notification', 'message', 'concurrent', 'database_command', 'connection', 'procedure',
                                                                  'access_key', 'lambda_event', 'subscription', 'subscription_progress', 'subscription_table', 'living_session', 'transaction_commit', 'deferred_capture',
-                                                                 'large_object', 'large_object_pages', 'claimed_large_object', 'dirty_page', 'streaming')
+                                                                 'large_object', 'large_object_pages', 'claimed_large_object', 'dirty_page', 'streaming', 'index_setting')
               WHEN 'information_schema' THEN true
               ELSE c.relname IN ('pg_largeobject_metadata', 'pg_shdepend', 'pg_tablespace') OR NOT statements AND c.relisshared OR NOT ddl END
    ORDER BY c.relname IN (@sharedCatalogs@), c.relname LIMIT 1;

@@ -334,6 +334,7 @@ BEGIN
       HINT = 'Specify a host name and a port. To connect to this cluster, use those of its endpoint.';
   END IF;
 
+  PERFORM allwrite.check_index_settings(tag, relations);
   IF tag IN ('ALTER TABLE', 'CREATE INDEX', 'CREATE EXTENSION', 'ALTER EXTENSION') THEN settings := settings || allwrite.asked_settings(statement); END IF;
   IF tag ~ '^(CREATE|ALTER) (TABLE|FOREIGN TABLE|SCHEMA)$' AND statement ~* '\mvalues\M' THEN facts := facts || allwrite.partition_bounds(relations); END IF;
   IF tag ~ '^ALTER (TABLE|INDEX|SEQUENCE|MATERIALIZED VIEW)$' OR tag IN ('CREATE TABLE', 'CREATE INDEX') AND EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = ANY (relations)) THEN

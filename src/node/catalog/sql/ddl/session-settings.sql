@@ -23,7 +23,7 @@ BEGIN
 END $$;
 
 -- The custom settings (app.tenant) that functions called by the command may read. PostgreSQL cannot list them, so the candidates are all dotted
--- string literals in the command and in the functions that call current_setting().
+-- string literals in the command and in the functions that call current_setting(). Those that indexes read are added.
 CREATE OR REPLACE FUNCTION allwrite.asked_settings(statement text) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
   WITH readers AS MATERIALIZED (
@@ -32,6 +32,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
        -- Printing a SQL-standard body locks the tables that it reads. 2077 and 3294 are the OIDs of current_setting().
        AND (p.prosqlbody::text ~ ':funcid (2077|3294) ' OR strpos(lower(p.prosrc), 'current_setting') > 0))
   SELECT coalesce(jsonb_object_agg(name, current_setting(name, true)), '{}')
+         || coalesce(allwrite.index_settings(), '{}')
     FROM (SELECT DISTINCT lower(m[1]) AS name FROM (SELECT source FROM readers UNION ALL SELECT statement) s,
                  regexp_matches(s.source, '''([[:alpha:]_][\w$]*(?:\.[[:alpha:]_][\w$]*)+)''', 'g') m) n
    -- Only placeholders: session_settings() has those that an extension defines, and some of them are for superusers.

@@ -6,7 +6,7 @@
 -- Returns a digest, a space and the result of session_context(). Two sessions have the same digest exactly if they have
 -- the same roles and settings. Returns NULL if capture() must examine every transaction in full. The server does not
 -- list custom settings from extensions or users, so a caller that relies on the digest must not run code that can read
--- them. There is no SET clause, because the search_path is part of the result.
+-- them, except in an index. There is no SET clause, because the search_path is part of the result.
 CREATE OR REPLACE FUNCTION allwrite.known_settings() RETURNS text
 LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
@@ -25,8 +25,8 @@ BEGIN
     INTO digest FROM pg_catalog.pg_show_all_settings() s
    WHERE s.source OPERATOR(pg_catalog.=) ANY (ARRAY['database', 'user', 'database user', 'client', 'interactive', 'session'])
      AND s.name OPERATOR(pg_catalog.<>) ALL (ARRAY['application_name', 'transaction_read_only']);
-  RETURN pg_catalog.concat(pg_catalog.md5(pg_catalog.concat_ws(E'\n', session_user, pg_catalog.current_setting('role'), digest)), ' ',
-    allwrite.session_context());
+  RETURN pg_catalog.concat(pg_catalog.md5(pg_catalog.concat_ws(E'\n', session_user, pg_catalog.current_setting('role'),
+    digest, allwrite.index_settings())), ' ', allwrite.session_context());
 END $$;
 
 -- Returns the settings that the session has set itself, by name. Another session that starts with them under the same

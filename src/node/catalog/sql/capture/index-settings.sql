@@ -1,0 +1,165 @@
+/**
+ * Finds the settings that the functions of indexes and partition keys read (ADR 50). Every node evaluates those
+ * functions, so a record carries its session's values of the custom ones, and DDL that needs any other is rejected.
+ */
+
+-- The custom settings to replicate. Each server fills it from its own catalogs. Until the next start, rows are only
+-- inserted, and there is no key, so concurrent DDL never waits here.
+CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.index_setting (name text NOT NULL);
+REVOKE ALL ON allwrite.index_setting FROM PUBLIC;
+
+-- Returns the short strings of a stored expression as literals, and its calls of current_setting() (OIDs 2077 and 3294)
+-- with a constant. PostgreSQL's own deparsing would lock tables. A datum is printed as bytes, after a header of four.
+CREATE OR REPLACE FUNCTION allwrite.tree_strings(tree text) RETURNS text
+LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+  SELECT string_agg(format(CASE WHEN m[1] IS NULL THEN '%L' ELSE 'current_setting(%L)' END,
+           (SELECT string_agg(chr(b::integer), '') FROM string_to_table(rtrim(m[2]), ' ') b)), ' ')
+    FROM regexp_matches(tree, '(:funcid (?:2077|3294) [^{}]*)?\{CONST :consttype (?:25|1043) [^][{}]*'
+                              '\[ (?:-?\d+ ){4}((?:[1-9]\d* )+)\]', 'g') m
+$$;
+
+-- Returns the code that these functions may run. In a body that is a string, a name stands for all functions and
+-- operators that have it. As in apply/user-code.ts, the functions of extensions are trusted.
+CREATE OR REPLACE FUNCTION allwrite.reachable_code(functions oid[])
+RETURNS TABLE (function oid, source text, reads_settings boolean)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE seen oid[] := '{}'; called oid[]; names name[]; body text; tree text;
+BEGIN
+  WHILE functions <> '{}' LOOP
+    seen := seen || functions;
+    called := '{}';
+    FOR function, body, tree IN
+      SELECT p.oid, p.prosrc, concat(p.prosqlbody, p.proargdefaults)
+        FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang
+       WHERE p.oid = ANY (functions) AND p.oid >= 16384 AND l.lanname NOT IN ('c', 'internal')
+         AND p.pronamespace <> ALL ('{allwrite, pg_catalog}'::regnamespace[])
+         AND NOT EXISTS (SELECT FROM pg_depend e WHERE e.classid = p.tableoid AND e.objid = p.oid AND e.deptype = 'e')
+    LOOP
+      names := allwrite.names_in(body);
+      source := concat_ws(E'\n', body, allwrite.tree_strings(tree));
+      reads_settings := names && '{current_setting, pg_settings}' OR tree ~ ':funcid (2077|3294) ';
+      RETURN NEXT;
+      called := called || ARRAY(
+        SELECT allwrite.tree_functions(tree)
+        UNION SELECT p.oid FROM pg_proc p WHERE p.proname = ANY (names)
+        UNION SELECT o.oprcode FROM pg_operator o WHERE o.oid >= 16384 AND strpos(body, o.oprname) > 0);
+    END LOOP;
+    functions := ARRAY(SELECT unnest(called) EXCEPT SELECT unnest(seen));
+  END LOOP;
+END $$;
+
+-- The functions that permanent indexes and partition keys call directly. made_by: the transaction that added the call.
+CREATE OR REPLACE FUNCTION allwrite.indexed_functions() RETURNS TABLE (relation oid, function oid, made_by xid)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  RETURN QUERY
+    SELECT d.objid, CASE d.refclassid WHEN 'pg_proc'::regclass THEN d.refobjid
+                    ELSE (SELECT o.oprcode::oid FROM pg_operator o WHERE o.oid = d.refobjid) END, d.xmin
+      FROM (SELECT xmin, * FROM pg_depend WHERE refclassid = ANY ('{pg_proc, pg_operator}'::regclass[]) OFFSET 0) d
+     WHERE d.classid = 'pg_class'::regclass AND (SELECT c.relpersistence FROM pg_class c WHERE c.oid = d.objid) <> 't';
+END $$;
+
+-- Returns the custom settings that these functions may read. A name can be passed as an argument, so if any of the code
+-- reads a setting, every dotted literal in it and in `callers` counts.
+CREATE OR REPLACE FUNCTION allwrite.settings_read_by(functions oid[], callers text) RETURNS text[]
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE code text;
+BEGIN
+  SELECT concat(string_agg(c.source, ' '), ' ', callers) INTO code
+    FROM allwrite.reachable_code(functions) c HAVING bool_or(c.reads_settings);
+  RETURN ARRAY(SELECT DISTINCT lower(m[1]) FROM regexp_matches(code, '[''$](\w+(?:\.\w+)+)[''$]', 'g') m
+                WHERE m[1] !~* '^(allwrite\.|\d)');
+END $$;
+
+-- The same for these indexes and partition keys. NULL stands for all of them.
+CREATE OR REPLACE FUNCTION allwrite.index_setting_names(relations oid[]) RETURNS text[]
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE functions oid[];
+BEGIN
+  SELECT array_agg(DISTINCT f.function), array_agg(f.relation) INTO functions, relations
+    FROM allwrite.indexed_functions() f WHERE relations IS NULL OR f.relation = ANY (relations);
+  IF functions IS NULL THEN RETURN '{}'; END IF;
+  RETURN allwrite.settings_read_by(functions, (SELECT string_agg(allwrite.tree_strings(e.tree), ' ') FROM (
+    SELECT concat(i.indexprs, i.indpred) FROM pg_index i WHERE i.indexrelid = ANY (relations)
+    UNION SELECT p.partexprs::text FROM pg_partitioned_table p WHERE p.partrelid = ANY (relations)) e (tree)));
+END $$;
+
+-- Every server calls this after DDL that may have changed an index or a function.
+CREATE OR REPLACE FUNCTION allwrite.settle_index_settings() RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE names text[] := allwrite.index_setting_names(NULL);
+BEGIN
+  IF names = '{}' THEN RETURN; END IF;
+  INSERT INTO allwrite.index_setting SELECT unnest(names) EXCEPT SELECT s.name FROM allwrite.index_setting s;
+END $$;
+REVOKE ALL ON FUNCTION allwrite.settle_index_settings() FROM PUBLIC;
+
+-- Other nodes set these values as a superuser, so only settings that any user may set qualify. Until an extension's
+-- library is loaded, its settings look like an application's, and their values are unchecked.
+CREATE OR REPLACE FUNCTION allwrite.user_setting_values(names text[]) RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  RETURN (SELECT jsonb_object_agg(n, current_setting(n)) FROM unnest(names) n, pg_settings_get_flags(n) flags
+           WHERE CASE WHEN flags IS NULL THEN false
+                      WHEN flags @> '{NO_SHOW_ALL}' THEN split_part(n, '.', 1) NOT IN (SELECT extname FROM pg_extension)
+                      ELSE n IN (SELECT lower(s.name) FROM pg_settings s WHERE s.context = 'user') END);
+END $$;
+
+-- Returns the session's values of the settings to replicate, or NULL. A capture calls it, so it has no SET clause.
+CREATE OR REPLACE FUNCTION allwrite.index_settings() RETURNS jsonb
+LANGUAGE plpgsql STABLE SECURITY DEFINER AS $$
+DECLARE names pg_catalog.text[] := (SELECT pg_catalog.array_agg(s.name) FROM allwrite.index_setting s);
+BEGIN
+  IF names IS NULL THEN RETURN NULL; END IF;
+  RETURN allwrite.user_setting_values(names);
+END $$;
+
+-- Raises 0A000 if these functions read a built-in setting that a session can change and that records do not carry.
+-- A SET clause gives the setting the same value on all nodes.
+CREATE OR REPLACE FUNCTION allwrite.reject_unreplicated_settings(functions oid[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE call record;
+BEGIN
+  FOR call IN
+    SELECT c.function, lower(m[1]) AS name FROM allwrite.reachable_code(functions) c,
+           -- The first three alternatives skip comments and strings.
+           regexp_matches(c.source, '--[^\n]*|/\*(?:[^*]|\*(?!/))*\*/|''[^'']*'''
+                                    '|\mcurrent_setting"?\s*\(\s*''(\w+)''', 'gi') m
+     WHERE c.reads_settings AND lower(m[1]) <> ALL ('{search_path,@replicatedSettings@}')
+  LOOP
+    CONTINUE WHEN call.name NOT IN ('role', 'session_authorization') AND NOT EXISTS (
+      SELECT FROM pg_settings s WHERE lower(s.name) = call.name AND s.context IN ('user', 'superuser'));
+    CONTINUE WHEN EXISTS (SELECT FROM pg_proc p, unnest(p.proconfig) clause
+                           WHERE p.oid = call.function AND starts_with(lower(clause), call.name || '='));
+    RAISE EXCEPTION 'an index or partition key that depends on parameter "%" is not supported', call.name
+      USING ERRCODE = '0A000',
+        DETAIL = format('Function %s reads it, and other nodes have another value.', call.function::regprocedure),
+        HINT = 'Give the function a SET clause for the parameter, or use a custom setting such as app.mode.';
+  END LOOP;
+END $$;
+
+-- Called on the origin node after a command. It checks only what the transaction has changed, so that an index from an
+-- earlier release does not block other DDL.
+CREATE OR REPLACE FUNCTION allwrite.check_index_settings(tag text, relations oid[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE functions oid[];
+BEGIN
+  IF tag !~ ' (INDEX|TABLE|SCHEMA|FUNCTION|ROUTINE|OPERATOR)$' THEN RETURN; END IF;
+  IF tag ~ ' (INDEX|TABLE|SCHEMA)$' THEN
+    -- The search takes time for each table of the database, so skip it if these tables have no expression.
+    PERFORM FROM pg_index i WHERE i.indrelid = ANY (relations) AND coalesce(i.indexprs, i.indpred) IS NOT NULL
+      UNION ALL SELECT FROM pg_partitioned_table p WHERE p.partrelid = ANY (relations) AND p.partexprs IS NOT NULL;
+    IF NOT FOUND THEN RETURN; END IF;
+    functions := ARRAY(SELECT f.function FROM allwrite.indexed_functions() f
+                        WHERE CASE WHEN age(f.made_by) <= 0 THEN allwrite.own_write(f.made_by) END);
+  ELSE
+    functions := ARRAY(
+      SELECT c.function FROM allwrite.reachable_code(ARRAY(SELECT f.function FROM allwrite.indexed_functions() f)) c
+       WHERE c.function IN (SELECT coalesce(o.oprcode::oid, d.objid) FROM pg_event_trigger_ddl_commands() d
+                              LEFT JOIN pg_operator o ON o.tableoid = d.classid AND o.oid = d.objid));
+  END IF;
+  IF functions = '{}' THEN RETURN; END IF;
+  PERFORM allwrite.reject_unreplicated_settings(functions);
+  PERFORM allwrite.settle_index_settings();
+END $$;
+REVOKE ALL ON FUNCTION allwrite.check_index_settings(text, oid[]) FROM PUBLIC;

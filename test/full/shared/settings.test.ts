@@ -1,0 +1,214 @@
+/** Settings that a session changes through pg_settings, and settings that the functions of indexes read (ADR 50). */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import type pg from 'pg'
+import { connectTo } from '#testing/cluster-client.ts'
+import { needsCluster } from '#testing/cluster.ts'
+import { assertAllEqual } from '#testing/equality.ts'
+import { outcomeOf } from '#testing/errors.ts'
+import { until } from '#testing/wait.ts'
+import { useSharedCluster } from '../../system/rules-cluster.ts'
+
+const skip = needsCluster
+const bench = useSharedCluster()
+
+const valueOf = async (client: pg.Client, text: string): Promise<unknown> =>
+  (await client.query<unknown[]>({ text, rowMode: 'array' })).rows[0]?.[0]
+
+const update = 'update pg_catalog.pg_settings set setting = $2 where name = $1'
+
+const urls = () => ({ node: bench.cluster().urlOf(1), cluster: bench.cluster().url })
+
+test('UPDATE pg_settings changes only its own session, as SET does', { skip }, async (t) => {
+  await bench.setUp(`create function put(text, text) returns void language sql as '${update}'`)
+  for (const [name, url] of Object.entries(urls())) {
+    const [client, other] = [await connectTo(url), await connectTo(url)]
+    t.after(() => Promise.all([client.end(), other.end()]))
+    const expect = async (value: string): Promise<void> => {
+      assert.equal(await valueOf(other, 'show jit_above_cost'), '100000', name)
+      assert.equal(await valueOf(client, 'show jit_above_cost'), value, name)
+    }
+    const { command } = await client.query("update pg_settings set setting = '-1' where name = 'jit_above_cost'")
+    assert.equal(command, 'UPDATE')
+    await expect('-1')
+    await client.query(update, ['jit_above_cost', '2'])
+    await expect('2')
+    for (const end of ['rollback', 'commit']) {
+      await client.query('begin')
+      await client.query(update, ['jit_above_cost', '3'])
+      await client.query(end)
+      await expect(end === 'commit' ? '3' : '2')
+    }
+    await client.query("select put('jit_above_cost', '4')")
+    await expect('4')
+    await client.query("do $$ begin update pg_settings set setting = '5' where name = 'jit_above_cost'; end $$")
+    await expect('5')
+  }
+})
+
+test('a setting from UPDATE pg_settings follows its session to other nodes, and allows writes', { skip }, async (t) => {
+  await bench.setUp('create table seen (cost text)')
+  const client = await connectTo(urls().cluster)
+  t.after(() => client.end())
+  const insert = "insert into seen values (current_setting('jit_above_cost'))"
+  await client.query(`update pg_settings set setting = '7' where name = 'jit_above_cost'; ${insert}`)
+  const servers = new Set()
+  for (let key = 0; key < 12; key++) {
+    await client.query(`set allwrite.routing = 'key:${key}'`)
+    servers.add(await valueOf(client, `${insert} returning current_setting('data_directory')`))
+  }
+  assert(servers.size > 1)
+  await client.query(update, ['session_replication_role', 'replica'])
+  await client.query(insert)
+  await assertAllEqual(bench.cluster())
+  assert.equal(await bench.everywhere("select count(*) from seen where cost = '7'"), '14')
+})
+
+test('UPDATE pg_settings cannot change a protected setting', { skip }, async (t) => {
+  const refused = {
+    default_transaction_read_only: 'off',
+    transaction_read_only: 'off',
+    event_triggers: 'off',
+    allow_system_table_mods: 'on',
+    standard_conforming_strings: 'off',
+    client_encoding: 'Shift_JIS',
+  }
+  for (const [name, url] of Object.entries(urls())) {
+    const client = await connectTo(url)
+    t.after(() => client.end())
+    for (const pair of Object.entries(refused))
+      for (const sql of [update, 'select put($1, $2)'])
+        assert.equal(await outcomeOf(client.query(sql, pair)), '0A000', `${name}: ${pair[0]}`)
+  }
+})
+
+test('UPDATE pg_settings fails on the reader endpoint, as in any read-only transaction', { skip }, async (t) => {
+  const url = new URL(urls().cluster)
+  url.port = String(Number(url.port) + 1)
+  const client = await connectTo(String(url))
+  t.after(() => client.end())
+  assert.equal(await outcomeOf(client.query(update, ['transaction_read_only', 'off'])), '25006')
+})
+
+/** Asserts that an index scan of `card` finds this many rows on every node. */
+async function assertFound(setting: string, condition: string, count: number): Promise<void> {
+  const query = `select count(*)::int from card where ${condition}`
+  for (const node of [1, 2, 3]) {
+    await bench.withClient(node, async (client) => {
+      await client.query(`set allwrite.consistency = 'cluster'; set ${setting} = 'k'; set enable_seqscan = off`)
+      await until('the index is in use', async () =>
+        /Index Name/.test(JSON.stringify(await valueOf(client, `explain (format json) ${query}`))),
+      )
+      assert.equal(await valueOf(client, query), count, `n${node}`)
+    })
+  }
+}
+
+const sqlFunction = (signature: string, body: string): string =>
+  `create or replace function ${signature} returns text immutable language sql ${body}`
+
+/** In these statements, NAME stands for a setting that no other case uses. */
+const keyed = sqlFunction('keyed(text)', "return concat(current_setting('NAME', true), $1)")
+const prefixed = sqlFunction('prefixed(text, text)', "as 'select concat(current_setting($1, true), $2)'")
+const nested = sqlFunction('keyed(text)', "as $$ select public.prefixed('NAME', $1) $$")
+const index = 'create index on card (keyed(pan))'
+const concurrently = 'create index concurrently on card (keyed(pan))'
+const lookup = "keyed(pan) = 'ka'"
+
+const cases: Readonly<Record<string, readonly [condition: string, ...statements: string[]]>> = {
+  'an expression': [lookup, keyed, index],
+  'a predicate': [lookup, keyed, `create index on card (id) where ${lookup}`],
+  'a nested function': [lookup, prefixed, nested, index],
+  'a concurrent build': [lookup, prefixed, nested, concurrently],
+  'a function that is replaced later': [lookup, sqlFunction('keyed(text)', "return 'k' || $1"), index, keyed],
+  'an exclusion constraint': [lookup, keyed, 'alter table card add exclude (keyed(pan) with =, id with =)'],
+  'a name in the index': ["prefixed('NAME', pan) = 'ka'", prefixed, "create index on card (prefixed('NAME', pan))"],
+  'a constant call': ["keyed('') || pan = 'ka'", keyed, "create index on card ((keyed('') || pan))"],
+  'an operator': [
+    "(@# pan) = 'ka'",
+    keyed,
+    'create operator @# (function = keyed, rightarg = text)',
+    'create index on card ((@# pan))',
+  ],
+  'a partition key, in one transaction with its first row': [
+    "keyed(pan) = 'ka' and id > 0",
+    keyed,
+    `drop table card; create table card (id int, pan text) partition by list (keyed(pan)); create index on card (id);
+     create table card_a partition of card for values in ('ka'); create table card_rest partition of card default;
+     insert into card values (1, 'a')`,
+  ],
+}
+
+const freshTable = "drop table if exists card; create table card (id int, pan text); insert into card values (1, 'a')"
+
+test('an index that reads a custom setting finds the same rows on every node', { skip }, async (t) => {
+  for (const [number, [name, [condition, ...statements]]] of Object.entries(cases).entries()) {
+    await t.test(name, async () => {
+      const setting = `app.key${number}`
+      const [home, other] = [await bench.on(1), await bench.on(2)]
+      for (const client of [home, other]) await client.query(`set ${setting} = 'k'; set allwrite.consistency = cluster`)
+      for (const sql of [freshTable, ...statements]) await home.query(sql.replaceAll('NAME', setting))
+      // After a few transactions, the agent caches the session's settings.
+      for (let id = 2; id < 10; id++) await home.query('insert into card values ($1, $2)', [id, id > 2 ? 'a' : 'b'])
+      await other.query("update card set pan = 'a' where id = 2")
+      await assertFound(setting, condition.replaceAll('NAME', setting), 9)
+    })
+  }
+})
+
+test('such an index stays right after a large transaction, a rewrite and VACUUM FULL', { skip }, async () => {
+  const home = await bench.on(1)
+  await home.query(`set app.bulk = 'k'; ${freshTable}; ${nested.replace('NAME', 'app.bulk')}; ${index}`)
+  await home.query("insert into card select generate_series(2, 50000), 'a'")
+  await assertFound('app.bulk', lookup, 50_000)
+  await home.query('alter table card alter id type bigint')
+  await home.query('vacuum full card')
+  const vacuums = "select pg_stat_get_vacuum_count('card'::regclass) > 0"
+  await until('n2 has repeated the VACUUM', async () => valueOf(await bench.on(2), vacuums))
+  await assertFound('app.bulk', lookup, 50_000)
+})
+
+test('such an index has the rows written during a concurrent build, also if it is interrupted', { skip }, async () => {
+  const [home, other] = [await bench.on(1), await bench.on(2)]
+  await bench.setUp(freshTable, keyed.replace('NAME', 'app.build'))
+  await home.query("set app.build = 'k'")
+  // The build on n2 waits for this snapshot.
+  await other.query('begin isolation level repeatable read; select 1')
+  await home.query(concurrently)
+  const waiting = "from pg_stat_progress_create_index where phase = 'waiting for old snapshots'"
+  await bench.withClient(2, (client) => until('n2 waits', () => valueOf(client, `select true ${waiting}`)))
+  await home.query("insert into card values (2, 'a')")
+  await bench.withClient(2, async (client) => {
+    await client.query("set app.build = 'k'; set allwrite.consistency = 'cluster'")
+    await client.query("insert into card values (3, 'a')")
+  })
+  await other.query('commit')
+  await assertFound('app.build', lookup, 3)
+
+  await home.query('drop index card_keyed_idx')
+  await other.query('begin isolation level repeatable read; select 1')
+  await home.query(concurrently)
+  const cancel = `select allwrite.raw_pg_cancel_backend(pid) ${waiting}`
+  await bench.withClient(2, (client) => until('the build on n2 is cancelled', () => valueOf(client, cancel)))
+  await other.query('rollback')
+  await assertFound('app.build', lookup, 3)
+})
+
+test('an index cannot depend on a built-in setting that other nodes do not receive', { skip }, async () => {
+  const home = await bench.on(1)
+  const refused = (sql: string) => assert.rejects(home.query(sql), { code: '0A000', hint: /SET clause/ }, sql)
+  const local = keyed.replace('NAME', 'application_name')
+  await home.query(`${freshTable}; ${local}; ${sqlFunction('wrapped(text)', "as 'select public.keyed($1)'")}`)
+  await refused(index)
+  await refused(concurrently)
+  await refused("create index on card (id) where wrapped(pan) = ''")
+  await refused('alter table card add exclude (wrapped(pan) with =)')
+  await refused('create table parts (pan text) partition by list (keyed(pan))')
+  await home.query('create temp table mine (pan text); create index on mine (keyed(pan)); drop table mine')
+  await home.query("alter function keyed set application_name = 'a'; create index on card (wrapped(pan))")
+  await refused('alter function keyed reset all')
+  await refused(local)
+  for (const name of ['TimeZone', 'server_version_num']) await home.query(keyed.replace('NAME', name))
+  await home.query(sqlFunction('keyed(text)', "as $$ select $1 -- not current_setting('work_mem')\n $$"))
+  await assertAllEqual(bench.cluster())
+})
