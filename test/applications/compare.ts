@@ -1,6 +1,6 @@
 /**
  * Runs a real, unmodified application on a bare PostgreSQL and through the cluster endpoint. Its users must see the
- * same results, even though a node is killed while the application's two processes use different nodes.
+ * same results, even though the write node is killed while the application's two processes use it.
  *
  * @module
  */

@@ -25,17 +25,9 @@ export interface Usage {
 
 /** A fault that is injected during the main workload. */
 export interface ApplicationFault {
-  /**
-   * Returns true if all sessions of both processes are on one node. This can happen because the endpoint assigns
-   * sessions round-robin, regardless of the client.
-   */
-  areTogether(database: string): Promise<boolean>
   /** @param lines returns the current number of transcript lines */
   run(database: string, lines: () => number): Promise<void>
 }
-
-/** The maximum number of times to start the second process, until it uses a different node from the first. */
-const startsMax = 6
 
 export const sessionNames = ['first', 'second'] as const
 
@@ -83,10 +75,6 @@ export const exerciseApplication = async (
     await start(0)
     const installMs = performance.now() - began
     await start(1)
-    for (let starts = 1; starts < startsMax && (await strike?.areTogether(database)); starts++) {
-      await instances.pop()?.[Symbol.asyncDispose]()
-      await start(1)
-    }
     const workBegan = performance.now()
     const struck = strike?.run(database, () => transcript.lines.length)
     await Promise.all([application.use(addresses, transcript, user.ask), struck])
