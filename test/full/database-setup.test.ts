@@ -5,6 +5,7 @@ import pg from 'pg'
 import { needsCluster } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
 import { outcomeOf } from '#testing/errors.ts'
+import { startProxy } from '#testing/proxy.ts'
 import { useCluster } from '../system/rules-cluster.ts'
 
 const skip = needsCluster
@@ -123,7 +124,9 @@ test('the defaults of a role override those of its database and of all roles', {
   assert.equal(await valueOf(writer, 'insert into t values (3) returning current_user'), 'limited')
   await writer.end()
   // SET ROLE NONE stays with its client, although both clients share a pooled connection.
-  const login = { username: 'writer', password: 'writer' }
+  const limits = ['nodeConnectionsMax=1', 'MaxIdleConnectionsPercent=100'].flatMap((limit) => ['--pool', limit])
+  await using narrow = await startProxy(bench.cluster(), 'cluster', limits)
+  const login = { username: 'writer', password: 'writer', port: new URL(narrow.url).port }
   const [one, other] = [await connect(endpoint, 'app', login), await connect(endpoint, 'app', login)]
   await one.query('set role none')
   for (let round = 0; round < 3; round++) {

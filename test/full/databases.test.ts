@@ -167,6 +167,7 @@ test(
     const at = async (url: string, database: string): Promise<Client> => {
       const target = new URL(url)
       target.pathname = database
+      target.search = 'options=-c%20allwrite.reads%3Dbalanced'
       const client = new Client({ connectionString: target.href })
       client.on('error', () => undefined)
       await client.connect()

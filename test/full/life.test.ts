@@ -81,8 +81,9 @@ test('a node added under load is built from a donor and remains a member', { ski
   const { rows } = await client.query<{ id: string }>('insert into pairs (half, client) values (0, 4) returning id')
   assert(rows[0], 'it writes, with a range of values of its own')
   await client.end()
-  await until('the endpoint sends clients there', async () => {
-    const clients = await Promise.all([1, 2, 3, 4].map(() => connect(cluster.url).client))
+  const balanced = `${cluster.url}?options=-c%20allwrite.reads%3Dbalanced`
+  await until('the endpoint sends balanced reads there', async () => {
+    const clients = await Promise.all([1, 2, 3, 4].map(() => connect(balanced).client))
     await Promise.all(clients.map((each) => each.query('select 1')))
     const { nodes }: { nodes: { id: string; sessions: number }[] } = JSON.parse(
       await cluster.command(['status', '--json']),

@@ -45,7 +45,9 @@ test(
   { skip },
   async () => {
     await bench.setUp('create table news (id int primary key)')
-    const clients = Array.from({ length: 9 }, () => new Client({ connectionString: bench.cluster().url }))
+    // A read on the write node could not miss the row.
+    const connectionString = `${bench.cluster().url}?options=-c%20allwrite.reads%3Dbalanced`
+    const clients = Array.from({ length: 9 }, () => new Client({ connectionString }))
     await Promise.all(clients.map((client) => client.connect()))
     const [listener, ...others] = clients
     assert.ok(listener)
