@@ -65,3 +65,18 @@ test('an endpoint that cannot use the write node moves it for nobody else', () =
   proxy.see(1, 2, 3)
   assert.deepEqual([proxy.of('a', 1), proxy.of('a')], [2, 1])
 })
+
+test('if two proxies cannot reach each other’s nodes, they settle on a third', () => {
+  const create = setUp()
+  const proxies = [
+    { ...create(), own: 1 },
+    { ...create(), own: 2 },
+  ]
+  const choices = [...proxies, ...proxies, ...proxies].map((proxy) => {
+    proxy.see(proxy.own, 3)
+    const node = proxy.of('a')
+    proxy.see(proxy.own, 3)
+    return node
+  })
+  assert.deepEqual(choices, [1, 2, 3, 3, 3, 3])
+})

@@ -39,6 +39,8 @@ export interface WriteNodeChoice {
 
 /** The least time between two requests for one database, in ms. It bounds the moves between proxies that see different nodes. */
 const takeEveryMs = 1_000
+/** If another proxy replaces this one's choice within this time, it probably cannot reach that node. In ms. */
+const disputeMs = 10_000
 
 /** A node that lags by more journal entries than this is chosen last. */
 const lagMax = 1_000
@@ -77,6 +79,9 @@ export function createWriteNodeChoice({ take, onChange, now, log }: WriteNodeCho
   /** The choices that are not in the journal yet, by database. */
   const proposed = new Map<string, { readonly node: number; askedMs: number; hasFailed: boolean }>()
 
+  /** The recent choices that the journal has decided on, by database. */
+  const settled = new Map<string, { readonly node: number; readonly askedMs: number }>()
+
   const learn = (other: WriteNodes): void => {
     known = newerWriteNodes(known, other)
     chosen.clear()
@@ -95,11 +100,15 @@ export function createWriteNodeChoice({ take, onChange, now, log }: WriteNodeCho
 
   const propose = (database: string, from: number): NodeView | undefined => {
     const earlier = proposed.get(database)
+    const last = settled.get(database)
+    const isCandidate = (one: NodeView): boolean => isEligible(one) && (one.region ?? region) === region
     const node =
-      eligible(earlier?.node) ?? replacement(database, (one) => isEligible(one) && (one.region ?? region) === region)
+      eligible(earlier?.node) ??
+      replacement(database, (one) => isCandidate(one) && one.id !== last?.node) ??
+      replacement(database, isCandidate)
     if (node === undefined) return undefined
-    const proposal =
-      earlier?.node === node.id ? earlier : { node: node.id, askedMs: earlier?.askedMs ?? -Infinity, hasFailed: false }
+    const askedMs = earlier?.askedMs ?? (node.id === last?.node ? last.askedMs : -Infinity)
+    const proposal = earlier?.node === node.id ? earlier : { node: node.id, askedMs, hasFailed: false }
     proposed.set(database, proposal)
     if (now() - proposal.askedMs < takeEveryMs) return node
     proposal.askedMs = now()
@@ -129,8 +138,10 @@ export function createWriteNodeChoice({ take, onChange, now, log }: WriteNodeCho
       view = next
       region = regionInUse(next)
       learn(next.writeNodes ?? noWriteNodes)
-      for (const [database, { askedMs }] of proposed) {
+      for (const [database, { askedMs }] of settled) if (now() - askedMs > disputeMs) settled.delete(database)
+      for (const [database, { node, askedMs }] of proposed) {
         const isSettled = eligible(writeNodeOf(known, database, region)) !== undefined
+        if (isSettled) settled.set(database, { node, askedMs })
         // The second condition forgets a database that has been dropped.
         if (isSettled || now() - askedMs > 60 * takeEveryMs) proposed.delete(database)
       }

@@ -40,7 +40,7 @@ for (const [reads, settings] of Object.entries({ default: {}, balanced: { 'allwr
       const target = { ...laggingTarget(fault), urls }
       await runOn(context, target, endpointReads(urls.length, settings), {
         seconds: testSeconds(20),
-        faultEveryMs: 4_000,
+        faultEveryMs: 1_000,
       })
     }
   })

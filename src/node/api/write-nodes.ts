@@ -46,10 +46,11 @@ const readSql = `SELECT jsonb_build_object('epoch', epoch, 'assignments', assign
 
 const entries = 'jsonb_to_recordset(w.assignments) AS a (database text, region text, node integer)'
 
-/** Also forgets the databases that have been dropped or renamed. */
+/** Also forgets the databases that have been dropped or renamed, and this node's assignment under a former region name. */
 const takeSql = `UPDATE ${writeNodesTable} w SET epoch = epoch + 1, assignments = (
     SELECT jsonb_agg(kept ORDER BY kept.database, kept.region) FROM (
-      SELECT a.* FROM ${entries} WHERE (a.database, a.region) <> ($1, $2) AND a.database IN (SELECT datname FROM pg_database)
+      SELECT a.* FROM ${entries} WHERE (a.database, a.region) <> ($1, $2) AND (a.database, a.node) <> ($1, $3)
+         AND a.database IN (SELECT datname FROM pg_database)
       UNION ALL SELECT $1::text, $2::text, $3::integer) kept)
   WHERE coalesce($4::integer = coalesce((SELECT a.node FROM ${entries} WHERE (a.database, a.region) = ($1, $2)), 0), true)`
 
