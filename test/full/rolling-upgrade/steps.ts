@@ -19,7 +19,7 @@ import { run } from '#testing/tools.ts'
 import { until } from '#testing/wait.ts'
 import { root, runSuccessfully } from '../../system/installed.ts'
 import { assertVerifies, schema, Workload } from './operations.ts'
-import type { Release } from './previous-release.ts'
+import { unversioned, type Release } from './previous-release.ts'
 
 const next = { release: JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')).version, version: 5 }
 
@@ -189,7 +189,13 @@ export const describeRollingUpgrade = (title: string, previous: Release): void =
         await machine(3).stop()
         const opened = await run(oldBin, ['up', '--data', machine(3).dir], { msMax: 60_000 })
         assert.equal(opened.code, 1)
-        assert.match(opened.stderr, /cluster\.json" has version 5/)
+        // Release 0.3.0 knows no cluster version, and rejects the format of the file instead.
+        assert.match(
+          opened.stderr,
+          previous === unversioned
+            ? /cluster\.json" has version 5/
+            : /the cluster version is 5, but this release supports versions up to 4/,
+        )
         await machine(3).restart()
         await assert.rejects(startCluster({ nodes: 1, joins: machine(1), bin: oldBin }), /too old to join/)
         assert.equal((await statusOf(1)).machines.length, 3)
