@@ -5,12 +5,11 @@
  * @module
  */
 import { isDeepStrictEqual } from 'node:util'
-import { withClient } from '#testing/client.ts'
 import { checksums, type Checksums } from '#testing/equality.ts'
 import type { Targets } from '../suites/targets.ts'
 import type { KnownDifference } from './differences.ts'
 import type { Spec } from './spec.ts'
-import { runSpec, type ContentOf } from './tester.ts'
+import { Connections, runSpec, type ContentOf } from './tester.ts'
 
 /**
  * The number of times that a differing permutation is rerun. A slow step can briefly look like one that waits for a
@@ -34,13 +33,6 @@ export interface Compared {
   readonly faults: readonly string[]
 }
 
-const tablesOf = (url: string): Promise<Checksums> =>
-  withClient(url, async (client) => {
-    // This is an Allwrite setting. A bare server accepts it as a custom one.
-    await client.query("set allwrite.consistency = 'cluster'")
-    return checksums(client)
-  })
-
 const linesOf = (tables: Checksums): readonly string[] =>
   Object.entries(tables).map(([name, content]) => `table ${name}: ${content}`)
 
@@ -50,6 +42,13 @@ export const compareSpec = async (
   { bare, cluster }: Targets,
 ): Promise<Compared> => {
   const faults: string[] = []
+  await using connections = new Connections()
+  const tablesOf = async (url: string): Promise<Checksums> => {
+    const client = await connections.get(url)
+    // This is an Allwrite setting. A bare server accepts it as a custom one.
+    await client.query("set allwrite.consistency = 'cluster'")
+    return checksums(client)
+  }
   const bareContent: ContentOf = async () => linesOf(await tablesOf(bare.url))
   const clusterContent: ContentOf = async () => {
     const [first = {}, ...others] = await Promise.all(cluster.nodes.map(({ url }) => tablesOf(url)))

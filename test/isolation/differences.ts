@@ -32,6 +32,11 @@ const temporary: KnownDifference = {
 /** Maps a spec's name to the reason why it differs. */
 export const differences: Readonly<Record<string, KnownDifference>> = {
   'alter-table-1': schemaChange,
+  'ddl-dependency-locking': {
+    reason:
+      'If an object is missing, the node catches up and repeats an autocommit statement. The error then names the object.',
+    shows: /does not exist/,
+  },
   'detach-partition-concurrently-1': detached,
   'detach-partition-concurrently-2': detached,
   'detach-partition-concurrently-3': detached,

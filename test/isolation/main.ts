@@ -37,9 +37,11 @@ const runOne = async (folder: string, name: string, targets: Targets, out: strin
   const { changes } = targets.cluster
   const changesBefore = changes.length
   const spec = parseSpec(readFileSync(join(folder, `${name}.spec`), 'utf8'))
+  let isSame = false
   try {
     const known = differences[name]
     const { different, faults } = await compareSpec(spec, known, targets)
+    isSame = different.length === 0
     const open = unexpected(different, known)
     const left = changes.slice(changesBefore).filter(({ state }) => failedNodeStates.has(state))
     const verdict = different.length === 0 ? 'same' : open.length === 0 ? 'known' : 'DIFFERS'
@@ -56,10 +58,13 @@ const runOne = async (folder: string, name: string, targets: Targets, out: strin
     )
   } catch (error) {
     say(`${name}: FAILED, ${fieldsOf(error).message}`)
-    // A node may still be recovering, and the spec's objects still exist.
+    // A node may still be recovering.
     await assertAllEqual(targets.cluster)
-    await Promise.all([targets.bare.url, targets.cluster.urlOf(1)].map((url) => cleanUp(url)))
     return false
+  } finally {
+    // A spec without a teardown leaves tables, whose differences would count for all later specs.
+    if (spec.tearDown === undefined || !isSame)
+      await Promise.all([targets.bare.url, targets.cluster.urlOf(1)].map((url) => cleanUp(url)))
   }
 }
 

@@ -72,11 +72,25 @@ const ask = async (client: Client, sql: string): Promise<string[]> => {
   }
 }
 
-const connect = async (url: string): Promise<Client> => {
-  const client = new Client(url)
-  client.on('error', () => undefined) // a spec may end a session's backend
-  await client.connect()
-  return client
+/** Named connections that last for all permutations of a spec, as in PostgreSQL's isolationtester. */
+export class Connections implements AsyncDisposable {
+  readonly #clients = new Map<string, Client>()
+
+  async get(url: string, name = ''): Promise<Client> {
+    const key = `${url} ${name}`
+    const known = this.#clients.get(key)
+    if (known) return known
+    const client = new Client(url)
+    client.on('error', () => undefined) // a spec may end a session's backend
+    client.on('end', () => this.#clients.delete(key))
+    await client.connect()
+    this.#clients.set(key, client)
+    return client
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.all([...this.#clients.values()].map((client) => client.end()))
+  }
 }
 
 const isBlocked = async ({ control, pid, pidsHere }: Place): Promise<boolean> => {
@@ -190,69 +204,59 @@ class Permutation {
 const runPermutation = async (
   spec: Spec,
   turns: readonly PermutationStep[],
-  urlOf: UrlOf,
+  open: (node: number, session?: string) => Promise<Client>,
   contentOf: ContentOf,
 ): Promise<string[]> => {
   const controls = new Map<number, Client>()
-  const clients: Client[] = []
-  const open = async (node: number): Promise<Client> => {
-    const client = await connect(urlOf(node))
-    clients.push(client)
-    return client
-  }
   const permutation = new Permutation()
-  try {
-    const main = await open(1)
-    controls.set(1, main)
-    for (const sql of spec.setUps) permutation.lines.push(...(await ask(main, sql)))
-    const places: Place[] = []
-    const pidsOf = new Map<number, number[]>()
-    for (const { name, node } of spec.sessions) {
-      const client = await open(node)
-      const control = controls.get(node) ?? (await open(node))
-      controls.set(node, control)
-      const { rows } = await client.query<{ pid: number }>(
-        `select pg_backend_pid() as pid, set_config('application_name', 'isolation/' || $1, false)`,
-        [name],
-      )
-      const pidsHere = pidsOf.get(node) ?? []
-      pidsOf.set(node, pidsHere)
-      const pid = rows[0]?.pid ?? 0
-      pidsHere.push(pid)
-      const place: Place = { client, name, pid, control, pidsHere, notices: 0, notifications: [], running: undefined }
-      client.on('notice', ({ severity, message }) => {
-        place.notices += 1
-        permutation.lines.push(`${name}: ${severity}:  ${message}`)
-      })
-      client.on('notification', ({ channel, payload, processId }: Notification) => {
-        const sender = places.find((each) => each.pid === processId)?.name ?? 'another'
-        place.notifications.push(`${name}: NOTIFY "${channel}" with payload "${payload}" from ${sender}`)
-      })
-      places.push(place)
-      permutation.add(place)
-    }
-    // Wait until every node has applied the set-up. Otherwise it could arrive during an open transaction, which the
-    // spec does not intend.
-    for (const control of controls.values())
-      for (const sql of ["set allwrite.consistency = 'cluster'", 'select 1', 'reset allwrite.consistency'])
-        await control.query(sql)
-    for (const [index, { setUp }] of spec.sessions.entries()) {
-      const client = places[index]?.client
-      if (setUp !== undefined && client) permutation.lines.push(...(await ask(client, setUp)))
-    }
-    await permutation.run(turns)
-    for (const [index, { tearDown }] of spec.sessions.entries()) {
-      const client = places[index]?.client
-      if (!client) continue
-      if (tearDown !== undefined) permutation.lines.push(...(await ask(client, tearDown)))
-      client.removeAllListeners('notice')
-      await ask(client, 'rollback')
-    }
-    permutation.lines.push(...(await contentOf()))
-    if (spec.tearDown !== undefined) permutation.lines.push(...(await ask(main, spec.tearDown)))
-  } finally {
-    await Promise.all(clients.map((client) => client.end()))
+  const main = await open(1)
+  controls.set(1, main)
+  for (const sql of spec.setUps) permutation.lines.push(...(await ask(main, sql)))
+  const places: Place[] = []
+  const pidsOf = new Map<number, number[]>()
+  for (const { name, node } of spec.sessions) {
+    const client = await open(node, name)
+    const control = controls.get(node) ?? (await open(node))
+    controls.set(node, control)
+    const { rows } = await client.query<{ pid: number }>(
+      `select pg_backend_pid() as pid, set_config('application_name', 'isolation/' || $1, false)`,
+      [name],
+    )
+    const pidsHere = pidsOf.get(node) ?? []
+    pidsOf.set(node, pidsHere)
+    const pid = rows[0]?.pid ?? 0
+    pidsHere.push(pid)
+    const place: Place = { client, name, pid, control, pidsHere, notices: 0, notifications: [], running: undefined }
+    client.on('notice', ({ severity, message }) => {
+      place.notices += 1
+      permutation.lines.push(`${name}: ${severity}:  ${message}`)
+    })
+    client.on('notification', ({ channel, payload, processId }: Notification) => {
+      const sender = places.find((each) => each.pid === processId)?.name ?? 'another'
+      place.notifications.push(`${name}: NOTIFY "${channel}" with payload "${payload}" from ${sender}`)
+    })
+    places.push(place)
+    permutation.add(place)
   }
+  // Wait until every node has applied the set-up. Otherwise it could arrive during an open transaction, which the
+  // spec does not intend.
+  for (const control of controls.values())
+    for (const sql of ["set allwrite.consistency = 'cluster'", 'select 1', 'reset allwrite.consistency'])
+      await control.query(sql)
+  for (const [index, { setUp }] of spec.sessions.entries()) {
+    const client = places[index]?.client
+    if (setUp !== undefined && client) permutation.lines.push(...(await ask(client, setUp)))
+  }
+  await permutation.run(turns)
+  for (const [index, { tearDown }] of spec.sessions.entries()) {
+    const client = places[index]?.client
+    if (!client) continue
+    if (tearDown !== undefined) permutation.lines.push(...(await ask(client, tearDown)))
+    client.removeAllListeners('notice').removeAllListeners('notification')
+    await ask(client, 'rollback')
+  }
+  permutation.lines.push(...(await contentOf()))
+  if (spec.tearDown !== undefined) permutation.lines.push(...(await ask(main, spec.tearDown)))
   return permutation.lines
 }
 
@@ -261,9 +265,11 @@ const nothing: ContentOf = () => Promise.resolve([])
 /** Runs a spec and returns the output of each permutation: a title with the step names, followed by its lines. */
 export const runSpec = async (spec: Spec, urlOf: UrlOf, contentOf: ContentOf = nothing): Promise<string[][]> => {
   const printed: string[][] = []
+  await using connections = new Connections()
+  const open = (node: number, session?: string): Promise<Client> => connections.get(urlOf(node), session)
   for (const turns of spec.permutations) {
     const title = `starting permutation: ${turns.map(({ step }) => step.name).join(' ')}`
-    printed.push([title, ...(await runPermutation(spec, turns, urlOf, contentOf))])
+    printed.push([title, ...(await runPermutation(spec, turns, open, contentOf))])
   }
   return printed
 }
