@@ -126,7 +126,7 @@ describe('a SERIALIZABLE transaction with an outdated read', { skip: needsCluste
 
   test('commits after an unrelated migration on its node', async () => {
     const pivot = await openPivot()
-    await (await open()).query('create table migrated (n int); insert into migrated values (1)')
+    await (await open()).query('create table migrated (n int); insert into report values (1)')
     assert.equal(await outcomeOf(pivot.query('commit')), 'ok')
   })
 

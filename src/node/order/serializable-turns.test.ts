@@ -1,0 +1,42 @@
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { position } from '../../core/ids.ts'
+import { SerializableTurns } from './serializable-turns.ts'
+
+/** Takes the turn of a transaction with an outdated read. `log` lists what the server was asked to do. */
+const takeOutdated = async (allowsOutdated: boolean) => {
+  const log: string[] = []
+  const turns = new SerializableTurns({
+    whileReading: (probe) => probe(),
+    allowsOutdated: () => allowsOutdated,
+    async finishPrepared(_pid, _xid, commits) {
+      log.push(commits ? 'commit' : 'rollback')
+      return commits
+    },
+  })
+  const participant = { backendPid: 9, commit: async () => true, abort: async () => undefined }
+  const runStep = async (step: string): Promise<boolean> => {
+    log.push(step)
+    return step === 'prepare'
+  }
+  const submission = { early: position(1), participant, runStep }
+  const take = () => turns.take({ submission, xid: 1n, notifies: false, isUncontested: () => true })
+  const [first, turn] = [take(), take()]
+  assert.equal(await first.verdict, 'current')
+  await first.end(position(2))
+  return { turns, turn, verdict: await turn.verdict, log }
+}
+
+test('before cluster version 5, no transaction is prepared', async () => {
+  const { verdict, log } = await takeOutdated(false)
+  assert.deepEqual([verdict, log], ['unknown', ['probe']])
+})
+
+test('if its database closes, a prepared transaction is rolled back once and does not commit locally', async () => {
+  const { turns, turn, verdict, log } = await takeOutdated(true)
+  assert.equal(verdict, 'outdated')
+  await turns.close()
+  assert.equal(await turn.finishPrepared(true), false)
+  await turn.end(position(3))
+  assert.deepEqual(log, ['probe', 'lock_if_temporary', 'prepare', 'rollback'])
+})
