@@ -14,11 +14,14 @@ import { databasesMax } from '../util/limits.ts'
 import type { Query } from '../util/query.ts'
 import { dependenciesOf, schemaNames } from './schema-names.ts'
 import type { CapturedStatement } from './statement-row.ts'
+import { clusterNames, type StoredNames } from './stored-names.ts'
 
 export interface Footprint {
   readonly effects: ReadonlySet<string>
   /** Maps each hazard to an LSN. The transaction has taken into account all effects that were visible by then. */
   readonly hazards: ReadonlyMap<string, number>
+  /** The roles whose objects the transaction drops or reassigns. */
+  readonly owners?: readonly string[]
   /** Present if the transaction creates a database: how many more the cluster could take before it. */
   readonly freeDatabases?: number | undefined
 }
@@ -27,6 +30,8 @@ export interface Footprint {
 export const onWriters = (database: number): string => `writers ${database}`
 /** The effect of renaming a partitioned table. It changes the keys of its partitions without locking them. */
 export const onPartitionKeys = (database: number): string => `partition-keys ${database}`
+/** The effect of creating a large object, which is no DDL. */
+export const onOwner = (role: string): string => `owner ${role}`
 
 export interface FootprintOptions {
   readonly database: DatabaseId
@@ -109,6 +114,19 @@ export class FootprintBuilder {
     this.#hazard('role', [role])
     this.#hazard('all-commands')
     this.#effect('role-used', [role])
+    this.#effects.add(onOwner(role))
+  }
+
+  /** Adds the names in a row. The stream prints them as they were at the row's LSN. */
+  stores(names: StoredNames, lsn: number): void {
+    this.#began = lsn
+    this.#hazard('removed', clusterNames(names, this.#options.database))
+    // DROP OWNED does not report its objects.
+    this.#hazard('all-ddl', [this.#options.database])
+  }
+
+  removes(names: StoredNames): void {
+    this.#effect('removed', clusterNames(names, this.#options.database))
   }
 
   /** Call it once, last. It queries the server only for commands on roles and databases. */
@@ -119,7 +137,7 @@ export class FootprintBuilder {
     if (this.#changedRoles.size > 0) await this.#members()
     const [databases] = this.#createsDatabase ? await query(databasesSql) : []
     const freeDatabases = databases && databasesMax - Number(databases['count'])
-    return { effects: this.#effects, hazards: this.#hazards, freeDatabases }
+    return { effects: this.#effects, hazards: this.#hazards, owners: [...this.#owners], freeDatabases }
   }
 
   #effect(kind: string, subjects: Iterable<string | number> = ['']): void {

@@ -34,6 +34,7 @@
  *    mode. It conflicts with nothing, and lets other nodes recognize the move (apply/moved-rows.ts).
  * 10. A bulk load by COPY: the keys of its inserts. If they would exceed the limit of rule 6 and the table has no foreign
  *    key, the rows are not read. A marker key, as in rule 9, tells other nodes to apply the record by SQL.
+ * 11. A name in a column such as `regclass`: a check-only key, which DDL holds if it drops or renames the object.
  *
  * All keys except those of roles belong to one database, so the same names in another database have different keys. A
  * coarse index has one key for all values. Keys of DEFERRABLE indexes have the `early` flag, because apply does not
@@ -55,6 +56,7 @@ import type { ConflictScope } from '../catalog/ddl-scopes.ts'
 import { KeySet, rowKeysMax } from './key-set.ts'
 import { createPlans, loadMarkerHash, nameHash } from './key-plan.ts'
 import { dependenciesOf, type SchemaNames } from './schema-names.ts'
+import { clusterNames, type StoredNames } from './stored-names.ts'
 import type { IndexPlan, Layout, Plans, TablePlan } from './key-plan.ts'
 import { hashIndex, hashRow } from './key-hash.ts'
 
@@ -76,6 +78,18 @@ export const readEveryTableKey = (database: DatabaseId = firstDatabase): Uint8Ar
  * key. DDL that changes shared objects, other than creating a role, locks it entirely.
  */
 const everySchema: TablePlan = { hash: nameHash(firstDatabase, 'schemas', nameless), display: 'schema' }
+
+/** The names of rule 11 share this many keys, which bounds the size of a record. */
+const storedNameKeysMax = 4096
+const storedNameKeys = new Map<number, TablePlan>()
+
+const storedNameKey = (name: string): TablePlan => {
+  const hashOf = (text: string): HashWords => nameHash(firstDatabase, 'schemas', { schema: 'stored', name: text })
+  const slot = hashOf(name)[0]! % storedNameKeysMax
+  const key = storedNameKeys.get(slot) ?? { hash: hashOf(String(slot)), display: 'schema' }
+  storedNameKeys.set(slot, key)
+  return key
+}
 
 /** Collects the keys of one record. Pass each change in order, then call `pack`. */
 export interface RecordKeys {
@@ -115,6 +129,8 @@ export interface RecordKeys {
   setConflictScope(scope: ConflictScope): void
   /** Adds the names that one DDL command changes and depends on. */
   schema(names: SchemaNames): void
+  /** Adds names that a row contains, or that DDL gives up. */
+  storedNames(names: StoredNames, action: 'stores' | 'removes'): void
   /** Returns the packed keys. Call it once, last. */
   pack(): Uint8Array
 }
@@ -154,6 +170,7 @@ export interface KeyDescription {
 export const createKeyExtractor = (catalog: RelationCatalog, database: DatabaseId = firstDatabase): KeyExtractor => {
   const plans = createPlans(catalog, database)
   const own: Own = {
+    database,
     plans,
     schema: schemaHash(database),
     everyTable: { hash: everyTableHash(database), display: 'schema' },
@@ -180,6 +197,7 @@ const scopeModes: Readonly<Record<ConflictScope, LockMode>> = {
 
 /** The plans and pseudo-tables from which one database's keys are built. */
 interface Own {
+  readonly database: DatabaseId
   readonly plans: Plans
   readonly schema: HashWords
   /**
@@ -333,6 +351,11 @@ class CollectedKeys implements RecordKeys {
 
   schema(names: SchemaNames): void {
     schemaKeys(this.#sink, this.#own, names)
+  }
+
+  storedNames(names: StoredNames, action: 'stores' | 'removes'): void {
+    const tag = KeyFlag.early | (action === 'stores' ? LockMode.noKeyUpdate | KeyFlag.checkOnly : LockMode.share)
+    for (const name of clusterNames(names, this.#own.database)) this.#sink.table(storedNameKey(name), tag)
   }
 
   pack(): Uint8Array {

@@ -57,7 +57,7 @@ const ofRows: ReadonlySet<string> = new Set(['value', 'rows', 'restart'])
 const numbered = /^(.*_(?:p?key|idx|excl|seq))(\d{1,3})$/
 
 /** Returns the name under which an object is certified. */
-const keyName = ({ schema, name }: ObjectName): string => (schema === undefined ? name : `${schema}.${name}`)
+export const keyName = ({ schema, name }: ObjectName): string => (schema === undefined ? name : `${schema}.${name}`)
 
 /** Returns the names whose change affects a command that refers to the object. */
 export const dependenciesOf = (object: ObjectName): string[] =>
@@ -76,7 +76,7 @@ const withElementType = (object: ObjectName): ObjectName[] =>
   object.name.startsWith('_') ? [object, { ...object, name: object.name.replace(/^_+/, '') }] : [object]
 
 /** Returns the names that a rename gives up. @param reported the changed objects, under their new names */
-const oldNames = ({ kind, from }: Rename, reported: readonly ObjectName[]): ObjectName[] => {
+export const oldNames = ({ kind, from }: Rename, reported: readonly ObjectName[]): ObjectName[] => {
   // The indexes and sequences of a table move with it.
   if (kind === 'move') return [from, ...reported.map(({ name }) => ({ ...from, name }))]
   // The object stays in its schema. The server reports it first.

@@ -67,6 +67,7 @@ const build = async (transaction: StreamedTransaction, onChunk?: (parsed: number
   const seen: string[] = []
   const chunks: { transaction: number; index: number; bytes: Uint8Array }[] = []
   const keys: RecordKeys = {
+    storedNames: () => undefined,
     row: (relation, change) => void seen.push(`${change.kind} ${relation.name}`),
     load: () => false,
     truncate: (relation) => void seen.push(`truncate ${relation.name}`),

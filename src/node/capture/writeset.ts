@@ -50,6 +50,7 @@ import type { FootprintBuilder } from './footprint.ts'
 import type { RecordKeys } from './keys.ts'
 import { roleNames, schemaNames } from './schema-names.ts'
 import type { CapturedStatement } from './statement-row.ts'
+import { namesInValue, removedNames } from './stored-names.ts'
 
 /** Writesets up to this size are stored inline in their group. Larger ones are appended as chunks. */
 const inlineBytesMax = 256 * 1024
@@ -227,6 +228,8 @@ class Translator implements FrameReader {
   /** Indexed by the relation's number in the record. */
   readonly #narrowed: (NarrowedRelation | undefined)[] = []
   readonly #identifierColumns: (readonly number[])[] = []
+  /** The latest value of such a column, which the next row often repeats. */
+  #identifier = ''
   readonly #narrow: ((relation: Relation) => NarrowedRelation | undefined) | undefined
   /** The bulk load that is being copied. `keyed` is its table, if each row needs keys. */
   #loading: { readonly messages: Iterator<Buffer, undefined>; readonly keyed: Relation | undefined } | undefined
@@ -329,6 +332,19 @@ class Translator implements FrameReader {
     this.#out.add(narrowed === undefined ? message : narrowDefinition(message, narrowed))
   }
 
+  /** Adds the objects that a row names in these columns. */
+  #identifiers(relation: Relation, columns: readonly number[], change: RowChange, at: number): void {
+    if (change.new !== undefined) rejectTemporaryNames(relation, columns, change.new)
+    for (const column of columns)
+      for (const row of [change.old, change.new]) {
+        const value = Buffer.from(row?.[column] ?? []).toString('utf8')
+        if (value === '' || value === this.#identifier) continue
+        const names = namesInValue((this.#identifier = value))
+        this.#options.keys.storedNames(names, 'stores')
+        this.#ensureFootprint()?.stores(names, at)
+      }
+  }
+
   #row(message: Buffer, at: number): void {
     const local = message.readUInt32BE(1)
     const relation = this.#relationAt(local)
@@ -338,7 +354,7 @@ class Translator implements FrameReader {
     const { replaced } = this.#statements
     if (replaced.size > 0 && at < (replaced.get(this.#relationIds[local] ?? 0) ?? 0)) return
     const change = parseRowChange(message)
-    if (change.new !== undefined) rejectTemporaryNames(relation, this.#identifierColumns[local] ?? [], change.new)
+    this.#identifiers(relation, this.#identifierColumns[local] ?? [], change, at)
     this.#keyed = true
     this.empty = false
     if (isConcurrentTable(relation)) {
@@ -448,6 +464,9 @@ class Translator implements FrameReader {
     // A concurrent write to these tables could make the statement fail or change its result.
     for (const table of tables) keys.truncate(table)
     keys.schema(schemaNames({ statement, kind, objects, tables }))
+    const removed = removedNames(captured)
+    keys.storedNames(removed, 'removes')
+    this.footprint?.removes(removed)
     if (exported !== undefined) this.#beginLoad(exported)
     else this.#out.add(statementMessage(statement))
     this.#placed += 1

@@ -281,6 +281,9 @@ export const createOrder = (options: OrderOptions): Order => {
             // A record with DDL is alone in its group.
             const own = certified.committed.length > 0 ? certified.own?.[0] : undefined
             if (own?.record.schemaChange === true) ownDdl.add(certified.position, own.footprint)
+            else if (own !== undefined)
+              for (const { footprint } of certified.own ?? [])
+                if (footprint) ownDdl.addRows(certified.position, footprint)
             for (const watcher of watchers) watcher(certified)
             return executor.push(certified)
           },

@@ -6,7 +6,7 @@
  */
 import type { DatabaseId, Position } from '../../core/ids.ts'
 import type { WritesetRecord } from '../../core/writeset.ts'
-import { onPartitionKeys, onWriters, type Footprint } from '../capture/footprint.ts'
+import { onOwner, onPartitionKeys, onWriters, type Footprint } from '../capture/footprint.ts'
 import { databasesMax } from '../util/limits.ts'
 
 /** The number of effects that are remembered. They take about 25 MB. */
@@ -43,6 +43,20 @@ export class OwnDdl {
     const commit: Commit = { position, visibleAt: Infinity }
     this.#unapplied.set(position, commit)
     if (footprint.freeDatabases !== undefined) this.#creations = [...this.#creations, position].slice(-databasesMax)
+    this.#remember(footprint, commit)
+  }
+
+  /** Adds a record without DDL. */
+  addRows(position: Position, footprint: Footprint): void {
+    this.#remember(footprint, { position, visibleAt: Infinity })
+  }
+
+  /** Returns true if a role whose objects the transaction drops or reassigns may have created a large object since `early`. */
+  mayMissObjects(early: Position, { owners = [] }: Footprint): boolean {
+    return owners.some((role) => this.#forgotten > early || this.#isUnseen(onOwner(role), early))
+  }
+
+  #remember(footprint: Footprint, commit: Commit): void {
     for (const effect of footprint.effects) {
       this.#effects.delete(effect)
       this.#effects.set(effect, commit)

@@ -60,7 +60,7 @@ const setUp = (locks?: string, requestSpeculativeApply?: SubmissionsOptions['req
     everyone: new Set(),
     exempt: (record) => record,
     node: nodeId(1),
-    ownDdl: { isIndependent: () => true },
+    ownDdl: { isIndependent: () => true, mayMissObjects: () => false },
     serializable: {
       whileReading: (probe) => probe(),
       allowsOutdated: () => false,

@@ -57,7 +57,7 @@ export interface SubmissionsOptions {
   readonly everyone: Set<Participant>
   readonly renew: Certifier['renew']
   readonly exempt: Certifier['exempt']
-  readonly ownDdl: Pick<OwnDdl, 'isIndependent'>
+  readonly ownDdl: Pick<OwnDdl, 'isIndependent' | 'mayMissObjects'>
   readonly applied: () => Position
   readonly build: (
     transaction: StreamedTransaction,
@@ -197,6 +197,9 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     )
   }
 
+  const mayMissObjects = ({ early }: WritesetRecord, footprint: Footprint | undefined): boolean =>
+    footprint !== undefined && options.ownDdl.mayMissObjects(early, footprint)
+
   /** Exempts a client's record from conflicts with the other transactions of this server (ADR 89). */
   const exempt = (
     record: WritesetRecord,
@@ -205,7 +208,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     { isSchemaStable, footprint }: Underway,
     verdict: Verdict,
   ): WritesetRecord =>
-    user !== undefined && orphans === 0 && orphanedAt <= record.early
+    user !== undefined && orphans === 0 && orphanedAt <= record.early && !mayMissObjects(record, footprint)
       ? options.exempt(record, {
           bytes: keys.length,
           includesReads: verdict !== 'unknown',

@@ -4,6 +4,7 @@ import { after, before, test } from 'node:test'
 import type pg from 'pg'
 import { needsCluster as skip } from '#testing/cluster.ts'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
+import { outcomeOf } from '#testing/errors.ts'
 import { openSharedCluster, type SharedCluster } from '#testing/shared-cluster.ts'
 import { until } from '#testing/wait.ts'
 
@@ -86,6 +87,43 @@ for (const [name, [setUp, open, concurrent]] of Object.entries(dependent))
     await b.query(concurrent)
     await assert.rejects(a.query('commit'), { code: '40001' })
   })
+
+test('REASSIGN OWNED fails if its role creates a large object meanwhile', { skip }, async () => {
+  await a.query('begin; reassign owned by od_x to od_y')
+  await b.query('begin; set local role od_x; select lo_create(7001); commit')
+  await assert.rejects(a.query('commit'), { code: '40001' })
+  await b.query('select lo_unlink(7001)')
+})
+
+test('a row that stores the name of an object fails only if the object loses that name', { skip }, async (t) => {
+  const remote = await cluster.connect(2)
+  t.after(() => remote.end())
+  for (const client of [a, remote]) await client.query(`set allwrite.consistency = 'cluster'`)
+  await b.query('create table audit (what regclass, many regclass[], who regrole)')
+  for (const other of [b, remote]) {
+    await other.query(`create role od_gone; create table "Old" (); create table first.lost ();
+      create table kept (); alter table kept owner to od_gone`)
+    for (const [row, command, expected] of [
+      [`'kept'`, 'alter table kept add n int; create table first.kept (); drop table first.kept', 'ok'],
+      [`null, array['"Old"']::regclass[]`, 'alter table "Old" rename to moved', '40001'],
+      [`'moved'`, 'alter table moved set schema first', '40001'],
+      [`'first.lost'`, 'drop table first.lost, first.moved', '40001'],
+      [`'kept'`, 'drop owned by od_gone', '40001'],
+      [`null, null, 'od_gone'`, 'drop role od_gone', '40001'],
+    ] as const) {
+      await a.query(`begin; insert into audit values (${row})`)
+      await other.query(command)
+      assert.equal(await outcomeOf(a.query('commit')), expected, command)
+      await a.query('delete from audit')
+    }
+  }
+  await b.query('create table swapped ()')
+  await a.query(`begin; insert into audit values ('audit'); select 'swapped'::regclass`)
+  await b.query(`insert into audit values ('swapped')`)
+  await b.query('alter table swapped rename to retired; create table swapped ()')
+  await a.query(`lock swapped in access share mode; insert into audit values ('swapped'), ('retired'); commit`)
+  await assertAllEqual(cluster)
+})
 
 test('a migration commits although other roles and databases change, also from another database', async () => {
   await b.query('grant all on schema guarded to od_top; alter role od_user createrole')
