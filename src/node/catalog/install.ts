@@ -94,6 +94,8 @@ const isDeadlock = (thrown: unknown): boolean => thrown instanceof Error && 'cod
 const quiet =
   'SET LOCAL session_replication_role = replica; SET LOCAL search_path = pg_catalog; SET LOCAL client_min_messages = warning'
 
+const replicatedSettings = Object.keys(rowSettings).join().toLowerCase()
+
 /** Returns the statements that leave the SHA-256 of `text` as the only row of `table`. */
 const storeHash = (table: string, text: string): readonly string[] => {
   const digest = createHash('sha256').update(text, 'utf8').digest('hex')
@@ -117,9 +119,8 @@ export const installSchema = async (
     releaseMembersSql,
     rawBuiltinsSql,
     sqlFile('catalog/sql/tables.sql'),
-    sqlFile('catalog/sql/capture/index-settings.sql', {
-      replicatedSettings: Object.keys(rowSettings).join().toLowerCase(),
-    }),
+    sqlFile('catalog/sql/capture/index-settings.sql', { replicatedSettings }),
+    sqlFile('catalog/sql/capture/index-writes.sql', { replicatedSettings }),
     sqlFile('catalog/sql/ddl/session-settings.sql'),
     sqlFile('coordination/upcall.sql', { upcallSqlState }),
     ...features.flatMap(({ builtinSql }) => builtinSql ?? []),

@@ -61,6 +61,8 @@ export const relationsSql = (running: string, hasCodedTypes: boolean, which: Rel
       WHERE t.oid >= 16384 AND t.typdefaultbin IS NOT NULL AND d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND ${which('a.attrelid')}),
   coded AS (
     SELECT t.tgrelid AS oid FROM pg_catalog.pg_trigger t WHERE NOT t.tgisinternal AND (t.tgfoid < 16384 OR t.tgdeferrable) AND ${which('t.tgrelid')}
+    -- The fast capture call would not check what this trigger has observed (catalog/sql/capture/index-writes.sql).
+    UNION SELECT t.tgrelid FROM pg_catalog.pg_trigger t WHERE t.tgname = '~allwrite_settings' AND ${which('t.tgrelid')}
     UNION SELECT w.ev_class FROM pg_catalog.pg_rewrite w WHERE ${which('w.ev_class')}
     UNION SELECT l.polrelid FROM pg_catalog.pg_policy l WHERE ${which('l.polrelid')}
     -- A column without a default has its domain's.

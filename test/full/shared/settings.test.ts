@@ -113,13 +113,15 @@ const prefixed = sqlFunction('prefixed(text, text)', "as 'select concat(current_
 const nested = sqlFunction('keyed(text)', "as $$ select public.prefixed('NAME', $1) $$")
 const index = 'create index on card (keyed(pan))'
 const concurrently = 'create index concurrently on card (keyed(pan))'
+/** A concurrent build needs an earlier index that reads the setting. No query can use this one. */
+const firstIndex = 'create index card_first on card (keyed(pan)) where false'
 const lookup = "keyed(pan) = 'ka'"
 
 const cases: Readonly<Record<string, readonly [condition: string, ...statements: string[]]>> = {
   'an expression': [lookup, keyed, index],
   'a predicate': [lookup, keyed, `create index on card (id) where ${lookup}`],
   'a nested function': [lookup, prefixed, nested, index],
-  'a concurrent build': [lookup, prefixed, nested, concurrently],
+  'a concurrent build': [lookup, prefixed, nested, firstIndex, concurrently],
   'a function that is replaced later': [lookup, sqlFunction('keyed(text)', "return 'k' || $1"), index, keyed],
   'an exclusion constraint': [lookup, keyed, 'alter table card add exclude (keyed(pan) with =, id with =)'],
   'a name in the index': ["prefixed('NAME', pan) = 'ka'", prefixed, "create index on card (prefixed('NAME', pan))"],
@@ -171,7 +173,8 @@ test('such an index stays right after a large transaction, a rewrite and VACUUM 
 test('such an index has the rows written during a concurrent build, also if it is interrupted', { skip }, async () => {
   const [home, other] = [await bench.on(1), await bench.on(2)]
   await bench.setUp(freshTable, keyed.replace('NAME', 'app.build'))
-  await home.query("set app.build = 'k'")
+  await home.query(`set app.build = 'k'; ${firstIndex}`)
+  await assertAllEqual(bench.cluster())
   // The build on n2 waits for this snapshot.
   await other.query('begin isolation level repeatable read; select 1')
   await home.query(concurrently)
@@ -211,4 +214,89 @@ test('an index cannot depend on a built-in setting that other nodes do not recei
   for (const name of ['TimeZone', 'server_version_num']) await home.query(keyed.replace('NAME', name))
   await home.query(sqlFunction('keyed(text)', "as $$ select $1 -- not current_setting('work_mem')\n $$"))
   await assertAllEqual(bench.cluster())
+})
+
+const assertRejected = async (client: pg.Client, sql: string, hint: RegExp): Promise<void> => {
+  await assert.rejects(client.query(sql), { code: '0A000', hint }, sql)
+  await client.query('rollback')
+}
+
+const insertCard = "insert into card values (2, 'a')"
+
+test('a setting that an index reads must keep its value from the write until COMMIT', { skip }, async () => {
+  await bench.setUp(
+    `${freshTable}; ${sqlFunction('keyed(text)', "return 'k' || $1")}; ${index}`,
+    `create function add_card() returns void language sql set app.kept = 'x' as $$ ${insertCard} $$`,
+    'create role cashier; grant all on card to cashier',
+    keyed.replace('NAME', 'app.kept'),
+  )
+  for (const node of [1, 2]) {
+    await bench.withClient(node, async (client) => {
+      await client.query("set role cashier; set app.kept = 'k'")
+      // After a few transactions, the agent caches the session's settings.
+      for (let count = 0; count < 8; count++) await client.query(insertCard)
+      for (const sql of [
+        'select add_card()',
+        `begin; ${insertCard}; reset app.kept; commit`,
+        `begin; ${insertCard}; reset all; commit`,
+        `begin; ${insertCard}; reset all; set app.kept = 'x'; ${insertCard}`,
+        `begin; ${insertCard}; set app.kept = 'x'; update card set pan = 'b'`,
+        "insert into card select 3, set_config('app.kept', v, true) from unnest('{x,k}'::text[]) v",
+      ])
+        await assertRejected(client, sql, /until COMMIT/)
+      await client.query(`begin; savepoint s; select add_card(); rollback to s; ${insertCard}; commit`)
+      await client.query(`begin; set local app.kept = 'x'; ${insertCard}; commit`)
+    })
+  }
+  await assertFound('app.kept', lookup, 19)
+  await bench.setUp('drop owned by cashier; drop role cashier', keyed.replace('NAME', 'TimeZone'))
+  await bench.setUp("set timezone = 'Europe/Paris'", index, insertCard)
+  await assertRejected(await bench.on(1), `${insertCard}; set timezone = 'Asia/Tokyo'`, /until COMMIT/)
+})
+
+test('a setting must be defined while an index or partition key reads it', { skip }, async () => {
+  const home = await bench.on(1)
+  const rejected = (sql: string) => assertRejected(home, sql, /Set the parameter/)
+  await home.query(`${freshTable}; ${keyed.replace('NAME', 'app.undefined')}`)
+  await rejected(index)
+  for (const drop of ['drop index', 'drop index concurrently']) {
+    await home.query(`truncate card; ${index}`)
+    await rejected(insertCard)
+    await home.query(`${drop} card_keyed_idx`)
+    await home.query(insertCard)
+  }
+  await home.query('create table split (pan text) partition by list (keyed(pan))')
+  await home.query('create table split_rest partition of split default')
+  await rejected("insert into split values ('a')")
+  await home.query('create materialized view cards as table card with no data; create index on cards (keyed(pan))')
+  await rejected('refresh materialized view cards')
+  const fixed = "set app.fixed = 'k' return current_setting('app.fixed') || $1 || 'example.com'"
+  await home.query(`${sqlFunction('keyed(text)', fixed)}; insert into split values ('a')`)
+  await bench.setUp('refresh materialized view cards', 'drop table split; drop materialized view cards')
+})
+
+test('a transaction that overlaps the first index on a setting is indexed correctly, or fails', { skip }, async () => {
+  const [home, other] = [await bench.on(1), await bench.on(2)]
+  await bench.setUp(freshTable, keyed.replace('NAME', 'app.first'))
+  await home.query("set app.first = 'k'")
+  await assertRejected(home, concurrently, /without CONCURRENTLY/)
+  await home.query('begin isolation level repeatable read; select 1')
+  await bench.setUp("set app.first = 'k'", index)
+  await home.query(`${insertCard}; commit`)
+  await assertFound('app.first', lookup, 2)
+
+  const constant = sqlFunction('keyed(text)', "return 'k' || $1")
+  const reading = keyed.replace('NAME', 'app.first')
+  for (const [before, change] of [
+    [reading, index],
+    [`${constant}; ${index}`, reading],
+  ] as const) {
+    await bench.setUp(freshTable, before)
+    await other.query(`begin; ${insertCard}`)
+    const changed = home.query(change)
+    await until('n2 has aborted the writer', async () => (await outcomeOf(other.query('select 1'))) === '40001')
+    await other.query('rollback')
+    await changed
+    await assertFound('app.first', lookup, 1)
+  }
 })

@@ -97,7 +97,7 @@ DECLARE on_insert CONSTANT smallint := 4;
 BEGIN
   RETURN EXISTS (SELECT FROM pg_class c WHERE c.oid = target AND allwrite.is_user_table(c) AND NOT c.relhasrules)
      AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = target AND g.tgtype & on_insert <> 0 AND g.tgenabled <> 'D'
-                        AND (NOT g.tgisinternal OR g.tgname = '~allwrite_row_types'));
+                        AND (NOT g.tgisinternal OR g.tgname IN ('~allwrite_row_types', '~allwrite_settings')));
 END $$;
 
 -- The part of load_threshold() that follows the lock.

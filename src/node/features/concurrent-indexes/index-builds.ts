@@ -86,6 +86,10 @@ const dropSql = `SELECT i.indisunique OR i.indisexclusion OR c.relispartition OR
    FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace JOIN pg_catalog.pg_index i ON i.indexrelid = c.oid
   WHERE n.nspname = $1 AND c.relname = $2 AND c.relkind = 'i'`
 
+/** Stops observing the settings that only a dropped index read (catalog/sql/capture/index-writes.sql). */
+const settleTriggersSql = `SELECT allwrite.settle_triggers(tgrelid) FROM pg_catalog.pg_trigger
+  WHERE tgrelid = $1 AND tgname = '~allwrite_settings'`
+
 export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
   const { query, applier, log } = options
   /** The results that local clients are waiting for, by row id. */
@@ -181,6 +185,7 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
       await client.query(whole ? `DROP INDEX ${name}` : `ALTER INDEX ${name} RENAME TO ${hidden}`)
       await client.query('RESET ROLE')
       if (whole) await client.query('SELECT allwrite.settle_tables()')
+      else if (row.table !== undefined) await client.query(settleTriggersSql, [row.table])
       return whole ? undefined : hidden
     })
 

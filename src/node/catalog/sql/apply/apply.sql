@@ -286,8 +286,10 @@ REVOKE ALL ON FUNCTION allwrite.apply_default(text, text, jsonb) FROM PUBLIC;
 DROP FUNCTION IF EXISTS allwrite.settle_changed();
 CREATE OR REPLACE FUNCTION allwrite.end_statements() RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE changed oid[] := allwrite.changed_relations();
+DECLARE changed oid[];
 BEGIN
+  PERFORM allwrite.settle_index_triggers();
+  changed := allwrite.changed_relations();
   PERFORM allwrite.close_to_role();
   PERFORM allwrite.settle_tables(changed);
   PERFORM allwrite.settle_index_settings();

@@ -65,6 +65,9 @@ BEGIN
     PERFORM allwrite.finish_sequences();
     PERFORM allwrite.write_statements();
   END IF;
+  IF pg_catalog.current_setting('allwrite.index_values', true) IS NOT NULL THEN
+    PERFORM allwrite.check_index_values(NULL);
+  END IF;
   -- Streaming may be paused, and a read-only transaction cannot resume it (streaming.sql).
   IF pg_catalog.current_setting('transaction_read_only') OPERATOR(pg_catalog.=) 'on' AND allwrite.holds_write_locks() THEN
     flushed := allwrite.raw_pg_logical_emit_message(true, 'allwrite_flush', nonce, false);

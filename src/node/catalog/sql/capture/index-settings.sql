@@ -110,6 +110,13 @@ CREATE OR REPLACE FUNCTION allwrite.index_settings() RETURNS jsonb
 LANGUAGE plpgsql STABLE SECURITY DEFINER AS $$
 DECLARE names pg_catalog.text[] := (SELECT pg_catalog.array_agg(s.name) FROM allwrite.index_setting s);
 BEGIN
+  -- The transaction's snapshot may be older than the index (index-writes.sql). Any role can change this setting.
+  IF pg_catalog.current_setting('allwrite.index_values', true) OPERATOR(pg_catalog.<>) '' THEN
+    names := pg_catalog.array_cat(names, ARRAY(
+      SELECT n
+        FROM pg_catalog.jsonb_object_keys(pg_catalog.current_setting('allwrite.index_values')::pg_catalog.jsonb) n
+       WHERE n OPERATOR(pg_catalog.~*) '^(?!allwrite\.)\w+\.'));
+  END IF;
   IF names IS NULL THEN RETURN NULL; END IF;
   RETURN allwrite.user_setting_values(names);
 END $$;
@@ -139,17 +146,21 @@ BEGIN
 END $$;
 
 -- Called on the origin node after a command. It checks only what the transaction has changed, so that an index from an
--- earlier release does not block other DDL.
-CREATE OR REPLACE FUNCTION allwrite.check_index_settings(tag text, relations oid[]) RETURNS void
+-- earlier release does not block other DDL. Returns whether it may have locked more tables.
+CREATE OR REPLACE FUNCTION allwrite.check_index_settings(tag text, relations oid[]) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE functions oid[];
 BEGIN
-  IF tag !~ ' (INDEX|TABLE|SCHEMA|FUNCTION|ROUTINE|OPERATOR)$' THEN RETURN; END IF;
+  IF tag !~ ' (INDEX|TABLE|SCHEMA|FUNCTION|ROUTINE|OPERATOR)$' THEN RETURN false; END IF;
   IF tag ~ ' (INDEX|TABLE|SCHEMA)$' THEN
     -- The search takes time for each table of the database, so skip it if these tables have no expression.
     PERFORM FROM pg_index i WHERE i.indrelid = ANY (relations) AND coalesce(i.indexprs, i.indpred) IS NOT NULL
       UNION ALL SELECT FROM pg_partitioned_table p WHERE p.partrelid = ANY (relations) AND p.partexprs IS NOT NULL;
-    IF NOT FOUND THEN RETURN; END IF;
+    IF NOT FOUND THEN RETURN false; END IF;
+    PERFORM allwrite.observe_index_build(i.indrelid)
+       FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid
+      WHERE i.indrelid = ANY (relations) AND coalesce(i.indexprs, i.indpred) IS NOT NULL AND c.relpersistence <> 't'
+        AND CASE WHEN age(c.xmin) <= 0 THEN allwrite.own_write(c.xmin) END;
     functions := ARRAY(SELECT f.function FROM allwrite.indexed_functions() f
                         WHERE CASE WHEN age(f.made_by) <= 0 THEN allwrite.own_write(f.made_by) END);
   ELSE
@@ -158,8 +169,9 @@ BEGIN
        WHERE c.function IN (SELECT coalesce(o.oprcode::oid, d.objid) FROM pg_event_trigger_ddl_commands() d
                               LEFT JOIN pg_operator o ON o.tableoid = d.classid AND o.oid = d.objid));
   END IF;
-  IF functions = '{}' THEN RETURN; END IF;
+  IF functions = '{}' THEN RETURN false; END IF;
   PERFORM allwrite.reject_unreplicated_settings(functions);
-  PERFORM allwrite.settle_index_settings();
+  PERFORM allwrite.settle_index_settings(), allwrite.settle_index_triggers();
+  RETURN true;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.check_index_settings(text, oid[]) FROM PUBLIC;

@@ -251,6 +251,7 @@ BEGIN
     statement := allwrite.materialized_view_text(made[1]);
     settings := settings || '{"search_path": "pg_catalog", "array_nulls": "on", "xmloption": "content"}';
   ELSIF tag = 'REFRESH MATERIALIZED VIEW' THEN
+    PERFORM allwrite.observe_index_build(made[1]);
     PERFORM allwrite.journal_refresh(made[1], settings);
     PERFORM allwrite.lock_elsewhere(NULL, false);
     RETURN;
@@ -334,7 +335,7 @@ BEGIN
       HINT = 'Specify a host name and a port. To connect to this cluster, use those of its endpoint.';
   END IF;
 
-  PERFORM allwrite.check_index_settings(tag, relations);
+  IF allwrite.check_index_settings(tag, relations) THEN tables := allwrite.locked_tables(); END IF;
   IF tag IN ('ALTER TABLE', 'CREATE INDEX', 'CREATE EXTENSION', 'ALTER EXTENSION') THEN settings := settings || allwrite.asked_settings(statement); END IF;
   IF tag ~ '^(CREATE|ALTER) (TABLE|FOREIGN TABLE|SCHEMA)$' AND statement ~* '\mvalues\M' THEN facts := facts || allwrite.partition_bounds(relations); END IF;
   IF tag ~ '^ALTER (TABLE|INDEX|SEQUENCE|MATERIALIZED VIEW)$' OR tag IN ('CREATE TABLE', 'CREATE INDEX') AND EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = ANY (relations)) THEN
