@@ -49,7 +49,10 @@ before(async () => {
   if (skip) return
   cluster = await startCluster({ nodes: 2 })
   second = await startProxy(cluster, 'cluster')
-  await (await open()).query('create table wallet (id int primary key, balance int); insert into wallet values (1, 0)')
+  await (
+    await open()
+  ).query(`create table wallet (id int primary key, balance int); insert into wallet values (1, 0);
+    create table ticket (id serial primary key)`)
 })
 afterEach(() => Promise.all(opened.splice(0).map((client) => client.end())))
 after(async () => {
@@ -120,6 +123,8 @@ async function assertKeepsState(move: (client: Client) => Promise<unknown>): Pro
   leader.on('notification', ({ payload }) => heard.push(Number(payload)))
   await leader.query(`listen "Größe"; prepare twice (int) as select 2 * $1; set lock_timeout = '1min';
       select pg_advisory_lock(-1), pg_advisory_lock(-1), pg_advisory_lock_shared(-1), pg_advisory_lock_shared(-2, -3)`)
+  await leader.query('create table gone (); prepare stale as table gone; drop table gone')
+  const ticket = await value(leader, 'insert into ticket default values returning id')
   await sharer.query('select pg_advisory_lock_shared(-2, -3)')
   let isPromoted = false
   const promoted = outcomeOf(standby.query('select pg_advisory_lock(-1)')).finally(() => (isPromoted = true))
@@ -134,6 +139,7 @@ async function assertKeepsState(move: (client: Client) => Promise<unknown>): Pro
   await until('all notifications have arrived', () => heard.at(-1) === sent.at(-1))
   assert.deepEqual(heard, sent)
   assert.equal(await value(leader, 'execute twice (21)'), 42)
+  assert.equal(await value(leader, `select currval('ticket_id_seq')::int`), ticket)
   assert.equal(await value(leader, 'show lock_timeout'), '1min')
   assert.equal(await value(leader, 'select count(*) from pg_listening_channels()'), '1')
   for (const call of ['unlock_shared(-2, -3)', 'unlock(-1)', 'unlock(-1)', 'unlock_shared(-1)']) {
@@ -214,6 +220,15 @@ slowTest('the other proxy sees the commit of a transaction that has outlasted a 
   await delay(500)
   assert.equal(await value(observer, 'table slow'), 1)
   await observer.query('drop table slow')
+})
+
+slowTest('the backend of a client that has left does not use up its role’s connection limit', { skip }, async () => {
+  await (await open()).query(`create role limited login password 'limited' connection limit 1`)
+  for (const base of [cluster.url, second.url, cluster.url]) {
+    const client = await connectTo(Object.assign(new URL(base), { username: 'limited', password: 'limited' }).href)
+    assert.equal(await value(client, 'select current_user'), 'limited')
+    await client.end()
+  }
 })
 
 slowTest('an idle timeout spares the clients that hold a lock or listen', { skip }, async () => {

@@ -13,7 +13,7 @@ import { openTlsSource, type TlsSource } from '../../login/tls.ts'
 import { requireClusterVersion } from '../../core/cluster-version.ts'
 import { newerWriteNodes, noWriteNodes, writeNodesVersion, type WriteNodes } from '../../core/write-nodes.ts'
 import { acceptedSecrets } from '../../core/secrets.ts'
-import { drainWithTerms, moveWriteNode, type MoveHost } from './write-node-move.ts'
+import { drainWithTerms, moveWriteNode, namingEnded, type MoveHost } from './write-node-move.ts'
 import { newerPin, type ClusterView, type Pin, type ProxyStatus } from '../../proxy/index.ts'
 import { createClusterBackups } from '../backups/index.ts'
 import type { Child } from './child.ts'
@@ -387,12 +387,13 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       return state
     },
     killNode: (id, onProgress) => operations.kill(id, onProgress),
-    stopNode: (id, onProgress) => operations.stop(id, onProgress),
+    stopNode: (id, onProgress) => namingEnded(moveHost(), [id], onProgress, () => operations.stop(id, onProgress)),
     startNode: (id, onProgress) => operations.start(id, onProgress),
     addNodes: (count, onProgress) => operations.add(count, onProgress),
-    removeNode: (id, onProgress) => operations.remove(id, onProgress),
+    removeNode: (id, onProgress) => namingEnded(moveHost(), [id], onProgress, () => operations.remove(id, onProgress)),
     removeMachine: (machine, onProgress) => machines.remove(machine, onProgress),
-    restartNodes: (ids, pgBin, onProgress) => operations.restart(ids, pgBin, onProgress),
+    restartNodes: (ids, pgBin, onProgress) =>
+      namingEnded(moveHost(), ids ?? [...slots.keys()], onProgress, () => operations.restart(ids, pgBin, onProgress)),
     drainNode: (id, onProgress) => operations.drain(id, onProgress),
     undrainNode: async (id) => operations.undrain(id),
     drainWithTerms: (id, terms) =>

@@ -70,17 +70,27 @@ export async function drainWithTerms(
   terms: MoveTerms,
   drain: () => Promise<void>,
 ): Promise<void> {
-  const list = () =>
-    blockersOn(
-      host,
-      host.view().nodes.filter((one) => one.id === id),
-      { ends: false },
-    )
-  if (terms.sessions === 'wait') await waitForBlockers(list, terms)
-  // An operator must be able to drain a node that does not respond.
-  const ended = await list().catch(() => [])
-  await drain()
-  reportEnded(ended, terms)
+  if (terms.sessions === 'wait') await waitForBlockers(() => drainBlockers(host, [id]), terms)
+  await namingEnded(host, [id], terms.onProgress, drain)
+}
+
+const drainBlockers = (host: MoveHost, ids: readonly number[]): Promise<Blocker[]> =>
+  blockersOn(
+    host,
+    host.view().nodes.filter(({ id }) => ids.includes(id)),
+    { ends: false },
+  )
+
+/** Runs an operation that drains these nodes, and then names the sessions that it has ended. */
+export async function namingEnded(
+  host: MoveHost,
+  ids: readonly number[],
+  onProgress: MoveTerms['onProgress'],
+  operation: () => Promise<void>,
+): Promise<void> {
+  // A node that does not respond must not hold up the operation.
+  const [blockers] = await Promise.all([drainBlockers(host, ids).catch(() => []), operation()])
+  for (const one of blockers) if (!one.isMovable) onProgress(`ended ${describe(one)}`)
 }
 
 /**

@@ -20,6 +20,8 @@ import { createSessionService, type ConnectionService } from './session-service.
 
 /** The interval between requests to pools to disconnect from a database, in ms. */
 const clearEveryMs = 50
+/** The least interval between two reports of a shortage of connections, in ms. */
+const shortageEveryMs = 500
 
 export class Connections {
   /** While true, every new connection is asked to leave. */
@@ -32,6 +34,7 @@ export class Connections {
   readonly #databases = new WeakMap<Database, Map<Link, ServedDatabase>>()
   #onEmpty: (() => void)[] = []
   #lastId = 0
+  #shortageMs = -Infinity
 
   constructor(running: RunningNode, pinned: SingleWriter, handover: WriteNodeHandover) {
     this.#handover = handover
@@ -65,6 +68,12 @@ export class Connections {
     const timer = setInterval(ask, clearEveryMs)
     if (!until.aborted) await once(until, 'abort')
     clearInterval(timer)
+  }
+
+  reportShortage(): void {
+    if (performance.now() - this.#shortageMs < shortageEveryMs) return
+    this.#shortageMs = performance.now()
+    this.command('reportShortage')
   }
 
   async enterPinned(binding: Binding & { readonly kind: 'pinned' }): Promise<number> {

@@ -108,6 +108,8 @@ export interface NodeService
   terminateBackend(pid: number): Promise<void>
   /** Makes pools close their idle connections to a database, until the signal aborts. */
   clearPools(database: string, until: AbortSignal): Promise<void>
+  /** Asks pools to close the connections that have no client, because a login has hit a connection limit. */
+  reportShortage(): void
   /** Returns undefined if the database has been closed since the login. */
   openSession(request: SessionRequest): OpenedSession | undefined
 }
@@ -192,7 +194,7 @@ export interface SessionService extends PoolServices {
 /** The commands that have no result. A replication connection ends on `drop`, `leave` and `end`, and ignores the others. */
 export type SessionCommand = keyof Pick<
   Session,
-  'drop' | 'abandon' | 'leave' | 'end' | 'blocksDatabaseCommand' | 'reportOldDefaults'
+  'drop' | 'abandon' | 'leave' | 'end' | 'blocksDatabaseCommand' | 'reportOldDefaults' | 'reportShortage'
 >
 
 export interface ClientControl {

@@ -152,6 +152,7 @@ const delegationsOf = ({ running, secrets, awsConfig }: SessionsOptions, connect
     enterPinned: (binding) => connections.enterPinned(binding),
     leavePinned: (stay) => connections.leavePinned(stay),
     clearPools: (database, until) => connections.clearPools(database, until),
+    reportShortage: () => connections.reportShortage(),
     cancelBackend: (pid) => inspector.cancel(pid),
     terminateBackend: (pid) => inspector.terminate(pid),
     committed: (xid) => inspector.committed(toXid(BigInt(xid))),

@@ -167,6 +167,8 @@ export interface Session {
    * clients in the database.
    */
   blocksDatabaseCommand(): void
+  /** If this is an idle pooled connection, tells the pool that a login has hit a connection limit. */
+  reportShortage(): void
   /** Tells a pool, as soon as no request is running, that new clients must not use its existing connections. */
   reportOldDefaults(): void
   /** Records that the running statement has changed session state that matters to a pool. */

@@ -229,6 +229,11 @@ export function runSession(
     if (!hasOldDefaults) out.pass(parameterStatus('allwrite.old_defaults', 'on'))
   }
 
+  const reportInTheWay = (value: string): void => {
+    if (start.pooled !== undefined && core.state === 'idle' && !core.channel.busy)
+      out.pass(parameterStatus('allwrite.in_the_way', value))
+  }
+
   const requestEnded = (): void => {
     core.endRequest()
     core.request.end()
@@ -353,10 +358,8 @@ export function runSession(
       leaving = true
       input.wake()
     },
-    blocksDatabaseCommand: () => {
-      if (start.pooled !== undefined && core.state === 'idle' && !core.channel.busy)
-        out.pass(parameterStatus('allwrite.in_the_way', 'on'))
-    },
+    blocksDatabaseCommand: () => reportInTheWay('on'),
+    reportShortage: () => reportInTheWay('limit'),
     reportOldDefaults,
     touched: () => core.reportSessionChange('code'),
     admitExternalCall: (call, repeatable) => core.admitExternalCall(call, repeatable),

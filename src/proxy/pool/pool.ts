@@ -507,6 +507,7 @@ class ThreadPool implements Pool {
       sight: this.#options.progress.trackConnection(login.parameters, target.node),
       onClosed: () => this.#connections.closed(connection),
       onBlockingDatabaseCommand: () => void this.#leave(database),
+      onShortage: () => this.#connections.yieldSlot(connection),
       onOldDefaults: () => {
         this.#kinds.retireAll()
         this.#siblings.notify('others', 'retireKeys')

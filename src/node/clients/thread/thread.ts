@@ -101,8 +101,11 @@ export const startSessionThread = async (
     ...(options.tls && {
       tls: await openTlsSource(options.tls, (error) => log.warn({ err: error }, 'could not reload TLS files')),
     }),
-    onRefused: ({ error, user, clientAddress }) =>
-      log.info({ user, clientAddress, sqlState: error.sqlState }, `client refused: ${error.message}`),
+    onRefused({ error, user, clientAddress }) {
+      log.info({ user, clientAddress, sqlState: error.sqlState }, `client refused: ${error.message}`)
+      // The server checks its limits only after the client has authenticated.
+      if (error.code === 'postgres' && error.sqlState === '53300') context.node.notify('reportShortage')
+    },
     onSession: (start) => runConnection(context, start),
   })
   sockets.receive(names.clients, logins.serve)

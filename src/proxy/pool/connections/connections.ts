@@ -244,6 +244,12 @@ export class Connections {
     connection.borrower?.wake()
   }
 
+  /** Closes a free connection that is not needed now, because the client of another proxy may be waiting for its slot. */
+  yieldSlot(connection: ServerConnection): void {
+    const isUnused = connection.owner === undefined && performance.now() - connection.usedAt > unusedMs
+    if (isUnused) this.#node(connection.target.node).closeOne((_, one) => one === connection)
+  }
+
   /** See {@link NodeConnections.disown}. */
   disown(owner: Borrower): void {
     for (const node of this.#nodes.values()) node.disown(owner)

@@ -206,6 +206,7 @@ export class ServerConnection {
   readonly #node: BackendStream
   readonly #onClosed: () => void
   readonly #onBlockingDatabaseCommand: () => void
+  readonly #onShortage: (() => void) | undefined
   readonly #onOldDefaults: (() => void) | undefined
   readonly #expected = new ExpectedResponses()
   /** True if the borrower has sent a part of a batch, but not its Sync. */
@@ -239,6 +240,8 @@ export class ServerConnection {
     readonly onBlockingDatabaseCommand?: () => void
     /** Called when the node reports that a new connection would get different defaults or be rejected. */
     readonly onOldDefaults?: () => void
+    /** Called when another login on the node has hit a connection limit. */
+    readonly onShortage?: () => void
   }) {
     const { socket } = options
     this.target = options.target
@@ -254,6 +257,7 @@ export class ServerConnection {
     this.#acceptsReplayMark = this.reported.delete(acceptsReplayMarkName)
     this.#onClosed = options.onClosed
     this.#onBlockingDatabaseCommand = options.onBlockingDatabaseCommand ?? (() => undefined)
+    this.#onShortage = options.onShortage
     this.#onOldDefaults = options.onOldDefaults
     // A borrower that releases the connection on its last message must still be woken to flush its output.
     let reader: Borrower | undefined
@@ -708,6 +712,7 @@ export class ServerConnection {
       const announced = parseAnnouncement(value)
       this.announced = announced && { ...announced, answer: this.#expected.shownPartOf(announced.answer) }
     } else if (name === terminatedName) this.terminated = true
+    else if (name === 'allwrite.in_the_way' && value === 'limit') this.#onShortage?.()
     else if (name === 'allwrite.in_the_way') this.#onBlockingDatabaseCommand()
     else if (name === 'allwrite.old_defaults') this.#onOldDefaults?.()
     else {

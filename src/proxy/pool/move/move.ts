@@ -3,7 +3,7 @@
  *
  * Contract
  * 1. Between two transactions, the session moves with its advisory locks, LISTEN and PREPARE. Its client notices only a delay.
- * 2. If any step fails, the session ends (57P01). It never continues with a part of its state.
+ * 2. If any step fails, the session ends (57P01). It loses only prepared statements that it could not execute anyway.
  * 3. A session with other state stays, until that state is gone or its node ends it.
  *
  * @module
@@ -20,7 +20,7 @@ import type { Pending, PooledSession } from '../session/session.ts'
 import { moveListens } from './listens.ts'
 import { moveLocks } from './locks.ts'
 import { pinsOf } from './mobility.ts'
-import { readMovableState, run } from './state.ts'
+import { readMovableState, run, type MovableState } from './state.ts'
 
 /** The session's timeouts are meant for its own statements. */
 const noTimeouts = ['statement_timeout', 'lock_timeout', 'transaction_timeout'].map((name) => [name, '0'] as const)
@@ -90,12 +90,35 @@ async function transferState(session: PooledSession, from: ServerConnection, to:
   const settings = new Map([...noTimeouts, ...session.state.settings, ...noTimeouts])
   await restoreSessionState(to, { last: undefined, state: { ...session.state, settings } }, true)
   for (const [name, value] of noTimeouts) await run(from, `SET ${name} TO ${value}`)
-  const { prepares, listens, locks, identity } = await readMovableState(from)
-  for (const command of prepares) await run(to, command)
+  const { prepares, listens, locks, identities } = await readMovableState(from)
+  const invalid = await prepareAgain(session, prepares, to)
   await moveListens(listens, from, to, (frame) => session.fact(frame))
   await moveLocks(locks, from, to)
-  if ((await readMovableState(to)).identity !== identity) throw restoreStateError('The state differs on the new node.')
+  const expected = identities.filter((identity) => !invalid.has(identity))
+  if ((await readMovableState(to)).identities.join() !== expected.join())
+    throw restoreStateError('The state differs on the new node.')
   await restoreSessionState(to, session, false)
+}
+
+/** The errors of a statement that names an object which no longer exists. */
+const undefinedObject = /^(?:42P01|42703|42704|42883|3F000)$/
+
+/** Returns the identities of the statements that are no longer valid. */
+async function prepareAgain(
+  session: PooledSession,
+  prepares: MovableState['prepares'],
+  to: ServerConnection,
+): Promise<Set<string>> {
+  const invalid = new Set<string>()
+  for (const { command, identity } of prepares) {
+    const { error } = await to.runSingle(command)
+    if (error === undefined) continue
+    if (!undefinedObject.test(error.sqlState)) throw restoreStateError(error.message)
+    invalid.add(identity)
+    const message = 'an invalid prepared statement was deallocated when the session moved to another node'
+    session.output.push(noticeResponse({ severity: 'WARNING', sqlState: '01000', message, detail: error.message }))
+  }
+  return invalid
 }
 
 /** This happens if a session resets `allwrite.routing` after it was pinned. */

@@ -16,10 +16,10 @@ export interface HeldLock {
 export interface MovableState {
   /** Commands, in the client's encoding. */
   readonly listens: readonly Buffer[]
-  readonly prepares: readonly Buffer[]
+  readonly prepares: readonly { readonly command: Buffer; readonly identity: string }[]
   readonly locks: readonly HeldLock[]
   /** Equal on two connections that have the same state. */
-  readonly identity: string
+  readonly identities: readonly string[]
 }
 
 /** Runs one of the pool's own statements. @throws ConnectionLost; AllwriteError if it fails */
@@ -29,20 +29,20 @@ export async function run(server: ServerConnection, sql: string | Buffer): Promi
   return rows
 }
 
+type Row = InternalResponse['rows'][number]
+const commandOf = ([, hex]: Row): Buffer => Buffer.from(hex ?? '', 'hex')
+const identityOf = ([kind, , identity]: Row): string => `${kind} ${identity}`
+
 export async function readMovableState(server: ServerConnection): Promise<MovableState> {
   const rows = await run(server, 'SELECT * FROM allwrite.movable_state()')
   const of = (wanted: string) => rows.filter(([kind]) => kind === wanted)
-  const commands = (kind: string): Buffer[] => of(kind).map(([, hex]) => Buffer.from(hex ?? '', 'hex'))
   return {
-    listens: commands('listen'),
-    prepares: commands('prepare'),
+    listens: of('listen').map(commandOf),
+    prepares: of('prepare').map((row) => ({ command: commandOf(row), identity: identityOf(row) })),
     locks: of('lock').map(([, id, identity]) => ({
       id: id ?? '',
       isShared: identity?.endsWith(' ShareLock') === true,
     })),
-    identity: rows
-      .map(([kind, , identity]) => `${kind} ${identity}`)
-      .toSorted()
-      .join(),
+    identities: rows.map(identityOf).toSorted(),
   }
 }

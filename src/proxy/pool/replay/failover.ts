@@ -66,6 +66,12 @@ const differsError = (): AllwriteError =>
     hint: 'Retry the transaction.',
   })
 
+const reroutedError = (): AllwriteError =>
+  new AllwriteError('conflict', 'could not continue the transaction on another node', {
+    detail: 'A statement needs the write node, and the earlier ones returned different results there.',
+    hint: 'Retry the transaction, or run it with the default of allwrite.reads.',
+  })
+
 const noReplayDetails: Readonly<Record<NoReplayReason | 'size', string>> = {
   size: 'the transaction is too large for the pool to replay',
   'external call': 'a replay would repeat a call to an external service',
@@ -392,7 +398,7 @@ async function replayTransaction(session: PooledSession): Promise<boolean> {
 export async function failMismatchedReplay(session: PooledSession): Promise<void> {
   if (session.comparison?.open === true && (await hasReplayCommitted(session)))
     throw new SessionEnd(errorFrame(committedDifferentlyError(), 'FATAL'))
-  if (!session.conflicts.any) return lose(session, differsError())
+  if (!session.conflicts.any) return lose(session, session.losses > 0 ? differsError() : reroutedError())
   session.steering.recordReportedConflict()
   session.context.failedReplays++
   return lose(session, session.conflicts.mismatchError())
