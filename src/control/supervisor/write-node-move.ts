@@ -57,6 +57,11 @@ function reportEnded(blockers: readonly Blocker[], { onProgress }: MoveTerms): v
   for (const one of blockers) if (!one.isMovable) onProgress(`ending ${describe(one)}`)
 }
 
+function reportRunning(blockers: readonly Blocker[], { onProgress }: MoveTerms): void {
+  for (const one of blockers)
+    if (one.isMovable) onProgress(`still running, and may conflict with the others: ${describe(one)}`)
+}
+
 /** Polls for at most the time of a handover. */
 async function waitBriefly(isDone: () => boolean | Promise<boolean>, everyMs: number): Promise<void> {
   const deadline = performance.now() + handoverMsMax
@@ -72,6 +77,7 @@ export async function drainWithTerms(
 ): Promise<void> {
   if (terms.sessions === 'wait') await waitForBlockers(() => drainBlockers(host, [id]), terms)
   await namingEnded(host, [id], terms.onProgress, drain)
+  reportRunning(await drainBlockers(host, [id]).catch(() => []), terms)
 }
 
 const drainBlockers = (host: MoveHost, ids: readonly number[]): Promise<Blocker[]> =>
@@ -125,8 +131,7 @@ export async function moveWriteNode(
   await waitBriefly(() => (host.view().writeNodes?.epoch ?? 0) >= epoch && previous().length === 0, 10)
   const late = await list().catch(() => [])
   reportEnded(late, terms)
-  for (const one of late)
-    if (one.isMovable) terms.onProgress(`still running, and may conflict with the others: ${describe(one)}`)
+  reportRunning(late, terms)
 }
 
 /** Records the move in the journal. Returns the epoch of the resulting assignments. */
