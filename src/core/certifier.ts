@@ -112,6 +112,8 @@ export interface CertifierOptions {
   readonly open?: () => readonly Position[]
   /** Returns true for an entry that this agent has appended. */
   readonly isOwn?: (entry: AppendId) => boolean
+  /** Receives each other record with DDL that `certify` commits. Returns true if {@link OrderedKeys.includesTracked} covers it. */
+  readonly track?: (position: Position, entry: GroupEntry, record: WritesetRecord) => boolean
   /**
    * Returns true if a large record's early position may advance past its first chunk. Release 0.3.0 assumes that it never does, and
    * so does not check the age of that chunk.
@@ -134,6 +136,8 @@ export interface OrderedKeys {
   readonly includesReads: boolean
   /** True if the record is known to be independent of the node's DDL. Its check-only schema keys then count too. */
   readonly includesDdl?: boolean
+  /** True if the record is known to be independent of the records that {@link CertifierOptions.track} has accepted. */
+  readonly includesTracked?: boolean
 }
 
 export interface Certifier {
@@ -207,9 +211,14 @@ export const createCertifier = (options: CertifierOptions = {}): Certifier => {
     return abort('certification', lost.keyIndex, winner, lost.position)
   }
 
+  const originOf = (record: WritesetRecord, entry: GroupEntry): Origin => {
+    if (options.isOwn?.(entry) === true) return record.schemaChange ? Origin.ownDdl : Origin.own
+    const isTracked = judging && record.schemaChange && options.track?.(current, entry, record) === true
+    return isTracked ? Origin.tracked : Origin.other
+  }
+
   const enter = (record: WritesetRecord, entry: GroupEntry): void => {
-    const own = record.schemaChange ? Origin.ownDdl : Origin.own
-    enterKeys(index, record, current, horizon.from, options.isOwn?.(entry) === true ? own : Origin.other)
+    enterKeys(index, record, current, horizon.from, originOf(record, entry))
     horizon.countKeys(record.keys.length / keyBytes)
   }
 
@@ -306,7 +315,7 @@ const noOrderedKeys: OrderedKeys = { bytes: 0, includesReads: false }
 const firstConflict = (
   index: KeyIndex,
   record: WritesetRecord,
-  { bytes, includesReads, includesDdl = false } = noOrderedKeys,
+  { bytes, includesReads, includesDdl = false, includesTracked = false } = noOrderedKeys,
 ): { keyIndex: number; position: Position } | undefined => {
   const { keys, early, late } = record
   const own = record.schemaChange ? Origin.own : Origin.own | Origin.ownDdl
@@ -314,7 +323,15 @@ const firstConflict = (
   for (let at = 0; at < keys.length; at += keyBytes) {
     const tag = keys[at + 8]!
     const isOrdered = at < bytes && ((tag & KeyFlag.checkOnly) === 0 || (tag === readTag ? includesReads : includesDdl))
-    const newest = index.conflict(halfAt(keys, at), halfAt(keys, at + 4), tag, early, late, isOrdered ? exempt : 0)
+    const newest = index.conflict(
+      halfAt(keys, at),
+      halfAt(keys, at + 4),
+      tag,
+      early,
+      late,
+      isOrdered ? exempt : 0,
+      isOrdered && includesTracked,
+    )
     if (newest !== 0) return { keyIndex: at / keyBytes, position: position(newest) }
   }
   return undefined

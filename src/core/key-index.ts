@@ -51,7 +51,7 @@ const slotWords = 4
 const used = 0x08
 
 /** Who has entered a key, as far as {@link KeyIndex.conflict} distinguishes it. */
-export const Origin = { other: 0x00, own: 0x10, ownDdl: 0x20 } as const
+export const Origin = { other: 0x00, own: 0x10, ownDdl: 0x20, tracked: 0x30 } as const
 export type Origin = (typeof Origin)[keyof typeof Origin]
 const originMask = Origin.own | Origin.ownDdl
 /** Makes {@link KeyIndex.conflict} ignore the entries of both own origins. */
@@ -82,8 +82,17 @@ export interface KeyIndex {
    * entry is early-flagged, or `keyClass` is early-flagged and not `locked`, positions above `early` count. Otherwise
    * positions above `late` count.
    * @param exempt a set of origins. `own` entries in it are ignored, and `ownDdl` entries in it count as not early-flagged.
+   * @param skipsTracked whether `tracked` entries are ignored. Otherwise they count like `other` ones.
    */
-  conflict(high: number, low: number, keyClass: KeyClass, early: number, late: number, exempt?: number): number
+  conflict(
+    high: number,
+    low: number,
+    keyClass: KeyClass,
+    early: number,
+    late: number,
+    exempt?: number,
+    skipsTracked?: boolean,
+  ): number
   /**
    * Records the key at `position`, which must not be lower than any position entered before. Slots at or below `floor`
    * may be evicted.
@@ -96,7 +105,7 @@ export interface KeyIndex {
 export const createKeyIndex = (): KeyIndex => {
   const shards: Shard[] = Array.from({ length: shardCount }, () => emptyShard(shardSlotsMin))
 
-  const conflict: KeyIndex['conflict'] = (high, low, keyClass, early, late, exempt = 0) => {
+  const conflict: KeyIndex['conflict'] = (high, low, keyClass, early, late, exempt = 0, skipsTracked = false) => {
     const { slots } = shards[high >>> 24]!
     const mask = slots.length - 1
     const conflicting = conflictsWith[keyClass & modeMask]!
@@ -105,7 +114,11 @@ export const createKeyIndex = (): KeyIndex => {
     let newest = 0
     for (let at = (low * slotWords) & mask; slots[at + 3] !== 0; at = (at + slotWords) & mask) {
       if (slots[at] !== (high | 0) || slots[at + 1] !== (low | 0)) continue
-      const tag = slots[at + 3]!
+      let tag = slots[at + 3]!
+      if ((tag & originMask) === Origin.tracked) {
+        if (skipsTracked) continue
+        tag &= ~originMask
+      }
       if (((conflicting >> (tag & modeMask)) & 1) === 0 || (tag & ignored) !== 0) continue
       const position = positionAt(slots, at)
       const isEarly = (tag & KeyFlag.early) !== 0 && (tag & exempt & originMask) === 0

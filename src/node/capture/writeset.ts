@@ -175,7 +175,7 @@ class Payload {
   }
 }
 
-const columnText = (relation: Relation, values: readonly Value[], name: string): string =>
+export const columnText = (relation: Relation, values: readonly Value[], name: string): string =>
   Buffer.from(values[relation.columns.findIndex((column) => column.name === name)] ?? []).toString('utf8')
 
 const statementMessage = (statement: Statement): Buffer =>

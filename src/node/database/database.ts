@@ -255,6 +255,9 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
   const applyBySql = async (position: Position, records: readonly WritesetRecord[]): Promise<void> => {
     try {
       applierPid = applier.backendPid
+      await order.remoteCommands
+        .describe(position, { database: id, name, query })
+        .catch((error: unknown) => log.warn({ err: error, position }, 'could not derive the footprint of a command'))
       for (const hook of hookLists.beforeSqlApply) await hook(records)
       const claimed = firstResult(hookLists.applyBySql, position, records)
       applierPid = claimed?.pid ?? applier.backendPid

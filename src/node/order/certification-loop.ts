@@ -47,7 +47,9 @@ export interface CertificationLoopOptions {
 }
 
 interface SeedOptions
-  extends Pick<CertificationLoopOptions, 'applied'>, Pick<CertifierOptions, 'open' | 'isOwn' | 'mayPassChunks'> {
+  extends
+    Pick<CertificationLoopOptions, 'applied'>,
+    Pick<CertifierOptions, 'open' | 'isOwn' | 'track' | 'mayPassChunks'> {
   readonly certificationLog: Pick<CertificationLog, 'remembered'>
   /** The first position that the journal still stores. */
   readonly first: Position

@@ -16,7 +16,7 @@
  */
 import { windowDefault } from '../../core/certifier.ts'
 import { clusterVersions } from '../../core/cluster-version.ts'
-import { decodeEntry } from '../../core/entry.ts'
+import { databaseOf, decodeEntry } from '../../core/entry.ts'
 import { AllwriteError, assert } from '../../core/errors.ts'
 import { nodeName, position as toPosition, type Incarnation, type NodeId, type Position } from '../../core/ids.ts'
 import type { ChunkedChanges, Entry } from '../../core/writeset.ts'
@@ -34,6 +34,7 @@ import { createKeyWatch, type KeyWatch } from './key-changes.ts'
 import { createOrderTracker, type OrderTracker } from './order-tracker.ts'
 import { createLocalRecords, type LocalRecords, type LocalRecordsOptions } from './local-records.ts'
 import { OwnDdl } from './own-ddl.ts'
+import { RemoteCommands } from './remote-commands.ts'
 import { createSubmissions, type Submissions, type SubmissionsOptions } from './submissions.ts'
 import { openCertificationLog, type StoredResults } from '../recovery/certification-log.ts'
 
@@ -82,6 +83,7 @@ export interface Order
   /** Returns the indexes of the entry's aborted records, provided that its results are still retained. */
   readonly abortedAt: (position: Position) => readonly number[]
   readonly ownDdl: Pick<OwnDdl, 'applied'>
+  readonly remoteCommands: Pick<RemoteCommands, 'describe'>
   /** Watches certification keys for changes. */
   readonly keys: Pick<KeyWatch, 'of' | 'forget'>
   /**
@@ -98,7 +100,7 @@ export interface Order
   openSubmissions(
     options: Omit<
       SubmissionsOptions,
-      'groups' | 'applied' | 'schemaSettled' | 'renew' | 'exempt' | 'everyone' | 'ownDdl' | 'node'
+      'groups' | 'applied' | 'schemaSettled' | 'renew' | 'exempt' | 'everyone' | 'ownDdl' | 'remoteCommands' | 'node'
     >,
   ): Submissions
   /** Returns the next sequence number for a large transaction in this incarnation. */
@@ -142,12 +144,14 @@ export const createOrder = (options: OrderOptions): Order => {
   )
   /** The participants of all databases. */
   const participants = new Set<Participant>()
+  const remoteCommands = new RemoteCommands((position) => tracker.whenApplied(position))
   const certifier = seedCertifier({
     applied: start,
     first: options.first,
     certificationLog,
     open: () => [...participants].flatMap(({ openSince }) => openSince ?? []),
     isOwn: (entry) => entry.node === node && entry.incarnation === incarnation,
+    track: (at, entry, record) => remoteCommands.track(at, databaseOf(entry), record),
     mayPassChunks: () => options.clusterVersion() >= clusterVersions['0.4.0'],
   })
   const groups = createGroupBuilder({
@@ -235,6 +239,7 @@ export const createOrder = (options: OrderOptions): Order => {
     abortedAt: (position) => certificationLog.remembered.aborted.get(position) ?? [],
     keys,
     ownDdl,
+    remoteCommands,
     appendAdvisory: (bytes) => groups.appendAdvisory(bytes),
     watch(see) {
       watchers.add(see)
@@ -246,6 +251,7 @@ export const createOrder = (options: OrderOptions): Order => {
         groups,
         node,
         ownDdl,
+        remoteCommands,
         everyone: participants,
         renew: (record) => certifier.renew(record),
         exempt: (record, ordered) => certifier.exempt(record, ordered),

@@ -61,6 +61,7 @@ const setUp = (locks?: string, requestSpeculativeApply?: SubmissionsOptions['req
     exempt: (record) => record,
     node: nodeId(1),
     ownDdl: { isIndependent: () => true, mayMissObjects: () => false },
+    remoteCommands: { isIndependent: () => true, undecided: () => undefined },
     serializable: {
       whileReading: (probe) => probe(),
       allowsOutdated: () => false,

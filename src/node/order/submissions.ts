@@ -7,6 +7,7 @@
  *
  * @module
  */
+import { setTimeout as sleep } from 'node:timers/promises'
 import type { AgentWait } from '../../core/activity/load.ts'
 import type { Certifier } from '../../core/certifier.ts'
 import { deferred, type Deferred } from '../../core/deferred.ts'
@@ -25,7 +26,11 @@ import { OutcomeCounters, type Counts } from './outcome-counters.ts'
 import { SerializableTurns, type SerializableServer, type Turn, type Verdict } from './serializable-turns.ts'
 import type { OwnDdl } from './own-ddl.ts'
 import type { Pending } from './pending.ts'
+import type { Candidate, RemoteCommands } from './remote-commands.ts'
 import type { Conflict, NodeApi, Outcome, Participant, Submission } from '../contract.ts'
+
+/** The longest wait for the apply of other nodes' commands, such as CREATE DATABASE, in ms. After it, the keys decide. */
+const remoteCommandsMsMax = 60_000
 
 /** The properties of a transaction that its session supplies. */
 type TransactionKind = Omit<RecordKind, 'schemaChange'>
@@ -58,6 +63,7 @@ export interface SubmissionsOptions {
   readonly renew: Certifier['renew']
   readonly exempt: Certifier['exempt']
   readonly ownDdl: Pick<OwnDdl, 'isIndependent' | 'mayMissObjects'>
+  readonly remoteCommands: Pick<RemoteCommands, 'isIndependent' | 'undecided'>
   readonly applied: () => Position
   readonly build: (
     transaction: StreamedTransaction,
@@ -135,6 +141,8 @@ interface Underway {
   /** Set if the transaction got all checks that it needs, and its keys were derived from the current catalog. */
   isSchemaStable?: boolean
   footprint?: Footprint
+  /** The performance.now() time at which the wait for other nodes' commands ends. */
+  waitsUntilMs?: number
   /** Ends a delay after a brute-force abort. */
   interrupt?: () => void
   /** Rejected to fail a submission whose changes may never arrive. */
@@ -200,11 +208,28 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
   const mayMissObjects = ({ early }: WritesetRecord, footprint: Footprint | undefined): boolean =>
     footprint !== undefined && options.ownDdl.mayMissObjects(early, footprint)
 
+  const candidateOf = (early: Position, late: Position, footprint: Footprint): Candidate => ({
+    database: options.database ?? firstDatabase,
+    early,
+    late,
+    footprint,
+  })
+
+  /** Delays a client's DDL until this node has applied the commands on roles and databases that precede it in the journal. */
+  const delayForCommands = ({ user, early }: Submission, state: Underway, late: Position): AppendDelay | undefined => {
+    if (state.footprint === undefined || user === undefined) return undefined
+    const progress = options.remoteCommands.undecided(candidateOf(early, late, state.footprint))
+    if (progress === undefined) return undefined
+    const leftMs = (state.waitsUntilMs ??= performance.now() + remoteCommandsMsMax) - performance.now()
+    if (leftMs <= 0) return undefined
+    return { done: Promise.race([progress, sleep(leftMs, undefined, { ref: false })]), forOthers: false }
+  }
+
   /** Exempts a client's record from conflicts with the other transactions of this server (ADR 89). */
   const exempt = (
     record: WritesetRecord,
     { user }: Submission,
-    { keys }: Writeset,
+    { writeset: { keys }, late }: Admitted,
     { isSchemaStable, footprint }: Underway,
     verdict: Verdict,
   ): WritesetRecord =>
@@ -215,6 +240,10 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
           includesDdl:
             isSchemaStable === true &&
             options.ownDdl.isIndependent(record, options.database ?? firstDatabase, footprint),
+          includesTracked:
+            isSchemaStable === true &&
+            footprint !== undefined &&
+            options.remoteCommands.isIndependent(candidateOf(record.early, late, footprint)),
         })
       : record
 
@@ -315,7 +344,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       writeset.changes.kind === 'inline' && !speculative ? submission.late : await renewLate(submission, captured)
     // Nothing is awaited between the last check and the turn or group, so `whenAdmittedEnd` misses no record.
     while (state.lost === undefined && late !== undefined) {
-      const delay = options.delayAppend?.(backendPid, writeset, changes)
+      const delay = delayForCommands(submission, state, late) ?? options.delayAppend?.(backendPid, writeset, changes)
       if (delay === undefined) break
       await waitOut(backendPid, state, delay)
       late = await renewLate(submission, captured)
@@ -338,7 +367,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
     const isUncontested = (): boolean => {
       const candidate = outdated()
       const record = recordOf(submission, candidate)
-      return exempt(record, submission, candidate.writeset, state, 'outdated') !== record
+      return exempt(record, submission, candidate, state, 'outdated') !== record
     }
     state.turn = turns.take({ submission, xid: captured.xid, notifies: writeset.notifies === true, isUncontested })
     const verdict = await state.turn.verdict
@@ -372,7 +401,7 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
       const condition = conditions.find(({ keys }) => (at -= keys.length) < 0)
       return condition && { table: condition.names, key: undefined }
     }
-    const finalRecord = (latest: WritesetRecord): WritesetRecord => exempt(latest, submission, writeset, state, verdict)
+    const finalRecord = (latest: WritesetRecord): WritesetRecord => exempt(latest, submission, admitted, state, verdict)
     let renewed = options.renew(record)
     if (renewed.kind === 'abort') renewed = options.renew(finalRecord(record))
     if (renewed.kind === 'abort') return { kind: 'aborted', conflict: toConflict({ describeKey }, renewed) }
