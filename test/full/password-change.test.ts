@@ -92,9 +92,12 @@ test('a temporary verifier fails no open transaction of its role on the write no
   // No pool hides this session's conflicts.
   const direct = await open(cluster.urlOf(1), 'busy', 'new')
   await direct.query('begin; insert into visit default values')
+  const migration = await cluster.connect(1)
+  opened.push(migration)
+  await migration.query('begin; create table unrelated ()')
   await visit(pooled!)
   await isRestored('busy', verifier)
-  assert.equal((await direct.query('commit')).command, 'COMMIT')
+  for (const client of [direct, migration]) assert.equal((await client.query('commit')).command, 'COMMIT')
 })
 
 test('a temporary verifier admits only the real password, and does not stay if it is abandoned', { skip }, async () => {

@@ -67,6 +67,8 @@ export interface BorrowRequest {
   readonly owner?: Borrower
   /** True if the session has had to leave another node, as many others probably have. */
   readonly isDisplaced?: boolean
+  /** True for a pinned session that would end without a connection. It goes first, and may exceed the pool's limit. */
+  readonly isMoving?: boolean
   /**
    * Called for each node that is tried, so that the session already counts as load there when the next request picks a
    * node.
@@ -188,8 +190,8 @@ export class Connections {
       if (request.isDisplaced === true) node.share()
       const free = node.take(target, kind, owner)
       if (free) return free
-      if (left <= 0 && !node.canGrow) throw timedOut()
-      const given = await node.waitFor(target, kind, left > 0 ? left : openMsMax, signal, owner)
+      if (left <= 0 && !node.canGrow && request.isMoving !== true) throw timedOut()
+      const given = await node.waitFor(target, kind, left > 0 ? left : openMsMax, signal, request)
       if (given === undefined) continue
       if (!(given instanceof OpenFailure)) return given
       this.#openFailed(given.thrown, target, kind)

@@ -250,3 +250,13 @@ test('after a failover, a session shares a connection while the pool opens anoth
   const spare = await open()
   equal(node.take(target, 'app', owner), spare)
 })
+
+test('a moving session gets a connection beyond the limit, which is closed when it is released', async () => {
+  const { node, open, owner } = await ownedNode(1)
+  node.take(target, 'app', owner)
+  const moving = node.waitFor(target, 'app', 10_000, nobodyGone, { isMoving: true })
+  const extra = await open()
+  equal(await moving, extra)
+  node.putBack(extra)
+  deepEqual([extra.lost, node.counts.open], [true, 1])
+})

@@ -2,7 +2,8 @@
  * Tracks the pool's connections to one node (open, free and being opened), and the clients waiting for one.
  *
  * Contract
- * 1. The number of connections, including those being opened, never exceeds the limit. To make room for another connection,
+ * 1. The number of connections, including those being opened, exceeds the limit only for a moving session.
+ *    To make room for another connection,
  *    open or free, the one that has been free longest is closed.
  * 2. A free connection is kept for its _owner_, the session that used it last. Other sessions get it only under pressure: at a
  *    connection limit, after a failover, or if new connections take too long. Waiters with the same pool key are served in
@@ -45,6 +46,7 @@ interface Waiter<Connection, PoolKey> {
   readonly target: Target
   readonly kind: PoolKey
   readonly owner: object | undefined
+  readonly isMoving: boolean
   readonly sinceMs: number
   readonly give: (given: WaitResult<Connection>) => void
 }
@@ -203,12 +205,13 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     kind: PoolKey,
     ms: number,
     signal: AbortSignal,
-    owner?: object,
+    { owner, isMoving = false }: { readonly owner?: object; readonly isMoving?: boolean } = {},
   ): Promise<WaitResult<Connection>> {
     return waitWithTimeout<WaitResult<Connection>>(ms, signal, (give) => {
-      const waiter = { target, kind, owner, give, sinceMs: performance.now() }
+      const waiter = { target, kind, owner, isMoving, give, sinceMs: performance.now() }
       const timer = setTimeout(() => this.share(), pressureMs)
-      this.#waiters.push(waiter)
+      if (isMoving) this.#waiters.unshift(waiter)
+      else this.#waiters.push(waiter)
       this.#grow()
       return () => {
         clearTimeout(timer)
@@ -225,7 +228,8 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
       connection.destroy()
       return
     }
-    if (this.#owesSlot) return this.#drop(connection)
+    const isExcess = this.#owesSlot || this.#quota.open > this.#options.max()
+    if (isExcess && this.#waiters[0]?.isMoving !== true) return this.#drop(connection)
     const free = this.#free.get(kind)
     if (free) free.push(connection)
     else this.#free.set(kind, [connection])
@@ -316,7 +320,8 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     while (this.#mayOpen) {
       const waiter = this.#unserved()
       if (waiter === undefined) break
-      if (!this.#takeSlot(waiter.sinceMs)) return this.#waitForSlot(waiter.sinceMs)
+      const hasSlot = this.#takeSlot(waiter.sinceMs) || (waiter.isMoving && this.#quota.reserve(Infinity))
+      if (!hasSlot) return this.#waitForSlot(waiter.sinceMs)
       void this.#openFor(waiter)
     }
     this.#quota.setWaiting(undefined)

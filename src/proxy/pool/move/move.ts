@@ -63,7 +63,7 @@ async function moveSession(session: PooledSession, from: ServerConnection, signa
   const { connections, routes } = session.context
   const assigned = () => destinationOf(session, from)
   const to = await connections.borrow(
-    { kind: session.kind, currentNode: undefined, owner: session, assigned, chosen: () => undefined },
+    { kind: session.kind, currentNode: undefined, owner: session, isMoving: true, assigned, chosen: () => undefined },
     signal,
   )
   if (to.target.node === from.target.node) return connections.release(to)
