@@ -125,6 +125,15 @@ test('a row that stores the name of an object fails only if the object loses tha
   await assertAllEqual(cluster)
 })
 
+test('a row that names an object inside a composite value loses to DROP OWNED', async () => {
+  await b.query(`create role od_leaving; create table leaving (); alter table leaving owner to od_leaving;
+    create type pointer as (target regclass); create table pointers (id int primary key, p pointer)`)
+  await a.query(`begin; insert into pointers values (1, row('leaving'))`)
+  await b.query('drop owned by od_leaving; drop role od_leaving')
+  assert.equal(await outcomeOf(a.query('commit')), '40001')
+  await assertAllEqual(cluster)
+})
+
 test('a migration commits although other roles and databases change, also from another database', async () => {
   await b.query('grant all on schema guarded to od_top; alter role od_user createrole')
   await a.query(`begin; ${asUser}; insert into guarded.t default values`)
