@@ -15,7 +15,7 @@ export type Routing =
   | { readonly by: 'database' }
   /** On a node that depends only on the key. */
   | { readonly by: 'key'; readonly key: string }
-  /** On the session's node, unless a table has an affinity node (ADR 44). */
+  /** On the session's node, unless it has lost a conflict recently (ADR 44). */
   | { readonly by: 'balanced' }
 
 export const routingValues = ['database', 'key:VALUE', 'balanced'] as const

@@ -78,11 +78,8 @@ export interface EndpointRoutes {
   keyNode(key: string): number | undefined
   /** Returns one step that evens out the load. Undefined if the load is even or this endpoint does not rebalance. */
   relief(): RebalanceStep | undefined
-  /**
-   * Returns the numbers of the eligible nodes in ascending order. Lagging nodes are omitted unless all are lagging.
-   * @param within if set, only the nodes of this machine's zone, provided that it has a zone with an eligible node
-   */
-  takers(within?: 'zone'): readonly number[]
+  /** Returns the numbers of the eligible nodes in ascending order. Lagging nodes are omitted unless all are lagging. */
+  takers(): readonly number[]
   /** Returns the cluster-wide conflict counts per table. */
   conflicts(): readonly TableConflicts[]
   /** Returns any serving node, regardless of the endpoint's kind and of a pause. Used for the proxy's own queries. */

@@ -258,16 +258,6 @@ test('an endpoint uses only the nodes of its region, except for the pinned write
   deepEqual(takersOf({ members: new Set([3]) }, inRegions('eu')), [3])
 })
 
-test('affinity nodes are in the zone of the machine, if it has one with an eligible node', () => {
-  const { routes } = routesOf()
-  routes.update(inRegions('us'))
-  deepEqual(routes.takers('zone'), [1, 3])
-  routes.update(inRegions('us', { hasZone: true }))
-  deepEqual(routes.takers('zone'), [1])
-  routes.update(viewOf([node(1, { serving: false }), node(3, { far: true })], { hasZone: true }))
-  deepEqual(routes.takers('zone'), [3])
-})
-
 test('a secondary region that is cut off keeps only its reader endpoint open, up to the staleness limit', () => {
   const closedWith = (options: Partial<RoutesOptions>, view: ClusterView): string => {
     const { routes } = routesOf(options)

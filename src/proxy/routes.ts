@@ -235,11 +235,10 @@ export function createRoutes(options: RoutesOptions): Routes {
       if (uneven <= Math.max(1, openedAt(from) * unevenBy)) return undefined
       return { from: from.id, to: targetOf(to, preambleOf()), sessions: Math.ceil((uneven / 2) * reliefShare) }
     },
-    takers(within) {
+    takers() {
       const all = view.paused ? [] : view.nodes.filter(mayTake)
       const current = preferring(all, ({ lag }) => lag <= lagMax)
-      const nodes = within === 'zone' && view.hasZone === true ? preferring(current, ({ far }) => !far) : current
-      return nodes.map(({ id }) => id).sort((a, b) => a - b)
+      return current.map(({ id }) => id).sort((a, b) => a - b)
     },
     conflicts: () => view.conflicts,
     any(avoid) {

@@ -35,6 +35,7 @@ export interface PoolStatus {
   readonly pins: readonly (readonly [reason: string, sessions: number])[]
   readonly balancing: {
     readonly atHome: number
+    /** Always 0. A supervisor of release 0.4.0 requires it. */
     readonly saved: number
     readonly homes: readonly { readonly database: string; readonly table: string; readonly node: number }[]
   }
@@ -52,6 +53,11 @@ const mergeActivity = (one: PoolActivity, other: PoolActivity): PoolActivity => 
   failedReplays: one.failedReplays + other.failedReplays,
 })
 
+const mergeBalancing = (one: PoolStatus['balancing'], other: PoolStatus['balancing']): PoolStatus['balancing'] => {
+  const homes = new Map([...one.homes, ...other.homes].map((home) => [`${home.database}\0${home.table}`, home]))
+  return { ...one, atHome: one.atHome + other.atHome, homes: [...homes.values()] }
+}
+
 const mergePools = (one: PoolStatus, other: PoolStatus): PoolStatus => ({
   ...(one.activity && other.activity && { activity: mergeActivity(one.activity, other.activity) }),
   failovers: {
@@ -59,8 +65,7 @@ const mergePools = (one: PoolStatus, other: PoolStatus): PoolStatus => ({
     ...Object.fromEntries(sumByKey<string>(Object.entries(one.failovers), Object.entries(other.failovers))),
   },
   pins: sumByKey(one.pins, other.pins),
-  // Each thread counts the contended transactions of all threads.
-  balancing: one.balancing,
+  balancing: mergeBalancing(one.balancing, other.balancing),
 })
 
 export const mergeStatus = (one: EndpointStatus, other: EndpointStatus): EndpointStatus => ({

@@ -72,8 +72,6 @@ const viewSchema = lenient.object({
   conflicts: lenient.listOf(conflictsSchema),
   /** The region of the machine that reports this view. Absent if its supervisor belongs to a release without regions. */
   region: lenient.optional(v.string()),
-  /** True if that machine has a zone. The nodes that are not `far` are then those of its zone. */
-  hasZone: lenient.optional(v.boolean()),
   /** The region that holds the journal. It is absent if `region` is. */
   primaryRegion: lenient.optional(v.string()),
 })

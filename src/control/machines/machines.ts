@@ -65,8 +65,6 @@ export interface Machines extends AsyncDisposable {
   readonly shared: SharedState
   /** The state of the RDS API, which all machines share. */
   readonly rds: RdsStore
-  /** True if this machine has a zone and is not the only one. */
-  readonly hasZone: boolean
   readonly regions: OpenRegions
   readonly version: ClusterVersion
   readonly swapRegistry: RegistryCache['swap']
@@ -513,9 +511,6 @@ export const openMachines = (options: MachinesOptions): Machines => {
     },
     get status() {
       return status()
-    },
-    get hasZone() {
-      return others.size > 0 && !registry.isRemoved && self().zone !== undefined
     },
     get etcdLeader() {
       return etcd.leader()

@@ -215,7 +215,6 @@ export function createLiveCluster(parts: LiveClusterParts): LiveCluster {
       basePort: cluster.file.basePort,
       regions,
       staleMsOf,
-      hasZone: machines.hasZone,
       hasOneProxy: machines.others.length === 0,
       pin: pin(),
       writeNodes: writeNodes(),

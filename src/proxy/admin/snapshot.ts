@@ -101,22 +101,16 @@ export interface SettingEntry {
   readonly changeable: boolean
 }
 
-/** A contended table (pool/affinity/table-affinity.ts). */
+/** A table with recent conflicts (pool/routing/contention.ts). */
 export interface HotTableEntry {
   readonly database: string
   readonly table: string
-  /** The affinity node. Undefined while the table is only being monitored. */
+  /** The write node to which its conflicts have sent `balanced` sessions. Undefined if they have sent none. */
   readonly node: number | undefined
-  /** This pool's transactions that wrote the table since it got an affinity node, and during monitoring before that. */
-  readonly transactions: number
-  readonly transactionsBefore: number
-  /** How many of these transactions ran on the affinity node. */
-  readonly atHome: number
+  /** The transactions that those sessions have run there. */
+  readonly redirected: number
   /** Conflicts of all clients in the cluster. */
   readonly conflicts: number
-  readonly conflictsBefore: number
-  /** The conflicts expected for this many transactions at the earlier conflict rate, minus the actual conflicts. */
-  readonly saved: number
 }
 
 export interface Snapshot {

@@ -315,20 +315,10 @@ const conflictsTable: Table = {
     ...columns('bigint', 'saved'),
   ],
   rows: ({ hotTables }) =>
-    hotTables.map((hot) => {
-      const hasAffinityNode = hot.node !== undefined
-      const rate = rateOf(hot.conflicts, hot.transactions)
-      return [
-        hot.database,
-        hot.table,
-        hasAffinityNode ? `n${hot.node}` : null,
-        hot.transactions,
-        hot.atHome,
-        hot.conflicts,
-        hasAffinityNode ? rate : null,
-        hasAffinityNode ? rateOf(hot.conflictsBefore, hot.transactionsBefore) : rate,
-        hasAffinityNode ? hot.saved : null,
-      ]
+    hotTables.map(({ database, table, node, redirected, conflicts }) => {
+      const home = node === undefined ? null : `n${node}`
+      // The last two columns remain for the scripts that read them from release 0.4.0.
+      return [database, table, home, redirected, redirected, conflicts, rateOf(conflicts, redirected), null, null]
     }),
 }
 

@@ -17,7 +17,7 @@ import {
   type Snapshot,
 } from '../admin/index.ts'
 import type { EndpointRoutes } from '../contract.ts'
-import type { ConflictBalancing } from './affinity/conflict-balancing.ts'
+import type { Contention } from './routing/contention.ts'
 import type { Connections, PoolKey } from './connections/connections.ts'
 import type { ServerConnection } from './connections/server-connection.ts'
 import type { PooledSession } from './session/session.ts'
@@ -37,7 +37,7 @@ export interface AdministrationOptions {
   readonly connections: Connections
   readonly sessions: ReadonlyMap<PooledSession, string>
   readonly traffics: TrafficRegistry
-  readonly balancing: ConflictBalancing
+  readonly contention: Contention
   readonly settings: RunningSettings
   readonly siblings: ThreadPlace
   readonly host: string
@@ -92,7 +92,7 @@ export class Administration implements Omit<Controls, 'reload'> {
       logins: Math.max(0, sockets.size - sessions.size - consoles.size),
       settings: this.#settings(),
       connectionsMax: connectionsMax(settings),
-      hotTables: this.#options.balancing.status.tables,
+      hotTables: this.#options.contention.status.tables,
       memory: process.memoryUsage(),
     }
   }

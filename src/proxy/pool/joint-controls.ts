@@ -4,6 +4,7 @@
  * @module
  */
 import { addTotals, type Controls, type PoolEntry, type Snapshot } from '../admin/snapshot.ts'
+import { mergeHotTables } from './routing/contention.ts'
 import type { Siblings } from './siblings.ts'
 
 const mergePools = (entries: readonly PoolEntry[]): PoolEntry[] => {
@@ -30,6 +31,7 @@ const mergeSnapshots = (one: Snapshot, other: Snapshot): Snapshot => ({
   pools: mergePools([...one.pools, ...other.pools]),
   clients: [...one.clients, ...other.clients],
   servers: [...one.servers, ...other.servers],
+  hotTables: mergeHotTables([...one.hotTables, ...other.hotTables]),
   consoles: one.consoles + other.consoles,
   logins: one.logins + other.logins,
   memory: {

@@ -29,7 +29,7 @@ import { adminName, Console, consoleParameters } from '../admin/index.ts'
 import type { EndpointRoutes, Target } from '../contract.ts'
 import { Administration, clientsMaxDefault } from './administration.ts'
 import { Rebalancer } from './rebalancer.ts'
-import { ConflictBalancing, type BalancingStatus } from './affinity/conflict-balancing.ts'
+import { Contention, type BalancingStatus } from './routing/contention.ts'
 import { CancelRegistry, type CancelKey } from './cancels.ts'
 import { Connections, NoNodeError, requireOpen, type PoolKey, type NodeCounts } from './connections/connections.ts'
 import { Credentials } from './credentials.ts'
@@ -137,7 +137,7 @@ class ThreadPool implements Pool {
   readonly #stewards = new Map<string, ControlConnection>()
   readonly #connections: Connections
   readonly #context: SessionContext
-  readonly #balancing: ConflictBalancing
+  readonly #contention: Contention
   readonly #cancels = new CancelRegistry()
   readonly #kinds: PoolKeys
   /** The parameters that clients receive at login, by pool key. */
@@ -178,7 +178,6 @@ class ThreadPool implements Pool {
       const parameters = kind && this.#parameters.get(kind)
       return parameters && { parameters, defaults: kind.defaults }
     },
-    learnAffinity: (news) => this.#balancing.affinities.learn(news),
     lookupRole: (name) => this.#controlConnectionOf(this.#options.database).lookupRole(name),
     lookup: (sql) => this.#controlConnectionOf(this.#options.database).lookup(sql),
     outcome: (database, id) => this.#controlConnectionOf(database).outcome(id, outcomeMsMax),
@@ -228,14 +227,14 @@ class ThreadPool implements Pool {
       connections: this.#connections,
       sessions: () => this.#sessions.keys(),
     })
-    this.#balancing = new ConflictBalancing({ routes: options.routes, settings: this.#settings, siblings })
+    this.#contention = new Contention(siblings.count)
     this.#context = {
       routes: options.routes,
       progress: options.progress,
       connections: this.#connections,
       siblings,
       settings: this.#settings,
-      balancing: this.#balancing,
+      contention: this.#contention,
       outcome: (connection) => {
         const { id, database } = connection
         if (id === undefined) return Promise.resolve(0)
@@ -250,7 +249,7 @@ class ThreadPool implements Pool {
       connections: this.#connections,
       sessions: this.#sessions,
       traffics: this.#traffics,
-      balancing: this.#balancing,
+      contention: this.#contention,
       settings: this.#settings,
       siblings,
       clientsMax: options.clientsMax ?? clientsMaxDefault,
@@ -301,7 +300,7 @@ class ThreadPool implements Pool {
   }
 
   get balancing(): BalancingStatus {
-    return this.#balancing.status
+    return this.#contention.status
   }
 
   activity(): PoolActivity {
@@ -332,7 +331,7 @@ class ThreadPool implements Pool {
   }
 
   #lookAround(): void {
-    this.#balancing.poll()
+    this.#contention.poll(this.#options.routes.conflicts(), performance.now())
     this.#traffics.tick(performance.now())
     this.#closeControlConnections()
     this.#kinds.sweep(performance.now())

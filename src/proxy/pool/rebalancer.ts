@@ -43,7 +43,7 @@ export class Rebalancer {
     let left = relief.sessions
     for (const session of sessions()) {
       if (left === 0 || this.#closed) break
-      if (session.currentNode?.node !== relief.from || session.pinned || session.steering.isRouted) continue
+      if (session.currentNode?.node !== relief.from || session.pinned || session.router.isRedirected) continue
       if (!(await connections.prepare(relief.to, session.kind))) break
       // Other threads move their sessions too.
       if (routes.relief()?.from !== relief.from) break

@@ -41,9 +41,9 @@ export interface PoolSettings {
   readonly routing: string
   /** The same for `allwrite.reads`. */
   readonly reads: string
-  /** If true, `balanced` transactions that write a contended table are routed to its affinity node (ADR 44). */
+  /** If true, a `balanced` session that loses a conflict continues on the write node for a while (ADR 44). */
   readonly conflictBalancing: boolean
-  /** The percentage by which conflict balancing may raise a node's load above its fair share of transactions. */
+  /** Has no effect. Configurations of release 0.4.0 may contain it. */
   readonly conflictBalancingExcess: number
 }
 

@@ -9,7 +9,6 @@ import type { ThreadPlace } from '../../threads/group.ts'
 import type { RoleKeys } from './credentials.ts'
 import type { Controls } from '../admin/index.ts'
 import type { Target } from '../contract.ts'
-import type { AffinityNews } from './affinity/table-affinity.ts'
 
 export interface LoginNames {
   readonly user: string
@@ -40,7 +39,6 @@ export interface Member {
   renewOneOf(node: number, holder: keyof LoginNames, name: string): void
   /** Returns what a login with this pool key has found out from a server. */
   loginFacts(key: string): LoginFacts | undefined
-  learnAffinity(news: AffinityNews): void
   // Only the first thread has control connections.
   lookupRole(name: string): Promise<RoleRecord | undefined>
   lookup(sql: string): Promise<string | null | undefined>

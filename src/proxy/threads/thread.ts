@@ -74,13 +74,13 @@ const siblingsOf = (service: Remote<EndpointService>, { index, count }: ThreadPl
 })
 
 function poolStatus(pool: Pool): PoolStatus {
-  const { atHome, saved, tables } = pool.balancing
+  const { redirected, tables } = pool.balancing
   const homes = tables.flatMap(({ database, table, node }) => (node === undefined ? [] : [{ database, table, node }]))
   return {
     failovers: { ...pool.failovers },
     pins: [...pool.pins()],
     activity: pool.activity(),
-    balancing: { atHome, saved, homes },
+    balancing: { atHome: redirected, saved: 0, homes },
   }
 }
 

@@ -36,7 +36,7 @@ interface Owner {
   readonly mayHaveCommitted: boolean
   mustReportConflict(isFromServer: boolean): boolean
   readonly output: { push(frame: Buffer): void }
-  readonly router: { follows(sqlState: string): boolean }
+  readonly router: { follows(sqlState: string): boolean; lostConflict(table?: string): void }
 }
 
 /**
@@ -87,6 +87,7 @@ export class ConflictMasker {
     const fields = parseErrorFields(frame.subarray(5))
     // The router must also learn of a request that cannot be replayed, so that the client's retry is not declined again.
     const isDeclined = session.router.follows(fields.sqlState)
+    if (fields.sqlState === '40001' && !isFromServer(fields)) session.router.lostConflict(fields.table)
     if (recording.lost) {
       if (fields.sqlState !== declinedStates.mayWrite) return false
       session.output.push(errorFrame(cannotMoveError(), 'ERROR'))

@@ -30,7 +30,7 @@ import { sequenceValuesName } from '../../../wire/pgwire/login-messages.ts'
 import { framesOf } from '../connections/responses.ts'
 import { commitPattern } from '../session/transaction-end.ts'
 import { borrowConnection, whileWaiting } from '../session/borrow.ts'
-import { sqlOfFrame } from '../affinity/conflict-balancing.ts'
+import { sqlOfFrame } from '../routing/frame-sql.ts'
 import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
 import { endsRequest, frontend, isCopy } from '../session/forward.ts'
 import { ReplayComparison, summaryOf, type NoReplayReason, type RecordedRequest } from './recording.ts'
@@ -269,8 +269,8 @@ export function answersOfCommit({ frames }: RecordedRequest, session: PooledSess
 }
 
 /**
- * Handles a hidden conflict by replaying the transaction on the same connection. @throws ConnectionLost, NoNode,
- * AllwriteError, SessionEnd
+ * Handles a hidden conflict by replaying the transaction on the same connection, or on the write node (ADR 44).
+ * @throws ConnectionLost, NoNode, AllwriteError, SessionEnd
  */
 export async function replayAfterConflict(session: PooledSession): Promise<void> {
   const { server, conflicts } = session
@@ -289,6 +289,12 @@ export async function replayAfterConflict(session: PooledSession): Promise<void>
   if (cancel) return lose(session, cancel)
   session.comparison = undefined
   session.context.counts.masked++
+  const { router } = session
+  if (router.isRedirected && (conflicts.exporter ?? router.node ?? server.target.node) !== server.target.node) {
+    // The statements may have left state that survives a rollback, such as currval(), so the connection is not reused.
+    session.dropServer()
+    return replayOnNextConnection(session)
+  }
   const { sequences } = session.state
   if (sequences.changed) {
     sequences.rewind()
@@ -311,27 +317,20 @@ const beginningMax = 8
 const beginText = /^\s*(?:begin|start\s+transaction|savepoint|set(?!\s+transaction\s+snapshot))\b[^;]*;?\s*$/i
 
 /**
- * If a transaction has run only set-up statements, moves it to the node that its next statement needs: a write
- * node (ADR 88), or the affinity node of its table (ADR 44). A READ ONLY transaction can also move later. Returns undefined if the
- * transaction stays.
+ * If a transaction has run only set-up statements, moves it to the write node that its next statement needs (ADR 88). A READ ONLY
+ * transaction can also move later. Returns undefined if the transaction stays.
  * @throws ConnectionLost, NoNode, AllwriteError, SessionEnd
  */
 export function moveTransactionStart(session: PooledSession, next: ClientFrame): Promise<void> | undefined {
-  const { recording, server, context, kind, router } = session
+  const { recording, server, kind, router } = session
   const { units } = recording
   // Cooperating sessions stay on one node.
   if (server === undefined || !session.movable || kind.together !== undefined) return undefined
   // Search from the end, because the last request usually decides.
   recording.hasRunStatement ||=
     units.length > beginningMax || units.findLast((unit) => !isOnly(beginText, unit, session)) !== undefined
-  if (recording.hasRunStatement) {
-    if (!router.reroutesLate(next, server.target.node)) return undefined
-  } else if (!router.reroutes(next, server.target.node)) {
-    if (!router.isBalanced) return undefined
-    const node = session.steering.routeNextStatement(next, session.state, server.target.node)
-    if (node === undefined || context.routes.at(node) === undefined) return undefined
-    session.currentNode = context.connections.currentNodeFor({ node })
-  }
+  const { node } = server.target
+  if (!(recording.hasRunStatement ? router.reroutesLate(next, node) : router.reroutes(next, node))) return undefined
   return moveTransaction(session, server).finally(() => {
     // The message is read and counted again.
     session.kind.traffic.received -= next.bytes.length
@@ -346,8 +345,6 @@ async function moveTransaction(session: PooledSession, server: ServerConnection)
   // The rollback has undone settings, but not PREPARE, for example. No other client may find such state.
   const mayHaveLeftState = isInBlock && [...session.touches].some((what) => !what.startsWith('setting '))
   session.server = undefined
-  session.touches.clear()
-  session.state.sequences.rewind()
   if (session.pinned && session.parked === undefined) {
     session.parked = { server, pins: session.state.pins }
     session.state.pins = new Set()
@@ -355,6 +352,12 @@ async function moveTransaction(session: PooledSession, server: ServerConnection)
     server.borrower = undefined
     server.destroy()
   } else session.context.connections.release(server)
+  return replayOnNextConnection(session)
+}
+
+async function replayOnNextConnection(session: PooledSession): Promise<void> {
+  session.touches.clear()
+  session.state.sequences.rewind()
   const failure = await cancellable(session, () => borrowConnection(session) ?? Promise.resolve())
   if (failure) await lose(session, failure)
   else await replayTransaction(session)
@@ -399,7 +402,6 @@ export async function failMismatchedReplay(session: PooledSession): Promise<void
   if (session.comparison?.open === true && (await hasReplayCommitted(session)))
     throw new SessionEnd(errorFrame(committedDifferentlyError(), 'FATAL'))
   if (!session.conflicts.any) return lose(session, session.losses > 0 ? differsError() : reroutedError())
-  session.steering.recordReportedConflict()
   session.context.failedReplays++
   return lose(session, session.conflicts.mismatchError())
 }

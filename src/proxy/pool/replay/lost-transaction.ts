@@ -6,7 +6,7 @@
 import type { AllwriteError } from '../../../core/errors.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { commandComplete, readParse, readyForQuery, Status } from '../../../wire/pgwire/messages.ts'
-import { sqlOfFrame } from '../affinity/conflict-balancing.ts'
+import { sqlOfFrame } from '../routing/frame-sql.ts'
 import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
 import { errorFrame, pinnedLostError, restoreStateError, stateLostError } from '../errors.ts'
 import { borrowConnection } from '../session/borrow.ts'

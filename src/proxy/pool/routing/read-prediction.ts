@@ -5,7 +5,6 @@
  * @module
  */
 import type { ClientFrame, ClientInput } from '../../../login/client-input.ts'
-import { shapeOf } from '../affinity/written-tables.ts'
 import { frontend } from '../session/forward.ts'
 
 /** `query`: one statement that probably only reads. `block`: the start of a READ ONLY transaction. */
@@ -76,3 +75,15 @@ const keyOf = (sql: string): string => {
   const from = sql.length > 256 ? sql.search(/\sfrom\s/i) : -1
   return from < 0 ? shapeOf(sql) : `${shapeOf(sql.slice(0, from))}\0${shapeOf(sql.slice(from))}`
 }
+
+/** Normalizes a statement by removing the literals that change between calls. */
+const shapeOf = (text: string): string =>
+  text
+    .slice(0, shapeMax)
+    .replaceAll(/'(?:[^']|'')*'|\b\d+(?:\.\d+)?\b/g, '?')
+    .replaceAll(/\s+/g, ' ')
+    .trim()
+    .toLowerCase()
+
+/** Statements count as the same if this many leading characters match. */
+const shapeMax = 256

@@ -6,6 +6,8 @@
  *    routing key. If its reads are `balanced`, what an agent accepts as a read runs on the session's own node.
  * 2. A request that an agent declines is sent to one more node for each of the two reasons.
  * 3. A request sees everything that its session has seen on other nodes, and every commit of the database's write node.
+ * 4. A `balanced` session that loses a conflict continues on the database's write node for {@link contendedMs} (ADR 44). It makes no
+ *    claim there, and a pinned session stays on its connection.
  *
  * @module
  */
@@ -13,12 +15,13 @@ import { parseRouting, readsName, routingName, type Routing } from '../../../cor
 import type { ClientFrame, ClientInput } from '../../../login/client-input.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 import { declinedStates, PlacementFlag } from '../../../wire/pgwire/placement.ts'
-import { sqlOfFrame } from '../affinity/conflict-balancing.ts'
 import type { PoolKey } from '../connections/connections.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
 import { importBytesMax, recordedBytesMax } from '../replay/recording.ts'
 import type { SessionContext } from '../session/context.ts'
 import type { SessionState } from '../session/state.ts'
+import { contendedMs } from './contention.ts'
+import { sqlOfFrame } from './frame-sql.ts'
 import { executedBy, dependsOnNode, predict, type Prediction } from './read-prediction.ts'
 
 const balanced: Routing = { by: 'balanced' }
@@ -37,7 +40,7 @@ interface RoutedSession {
   readonly kind: PoolKey
   readonly state: SessionState
   readonly input: ClientInput
-  readonly steering: { readonly isRouted: boolean }
+  readonly pinned: boolean
   readonly status: number
   /** The node that the session used last. */
   readonly node: number | undefined
@@ -68,6 +71,8 @@ export class SessionRouter {
   #carried = this.#seen
   /** False if the session may have seen more than `#seen`, because an agent has not reported it. */
   #isSeenKnown = true
+  /** The last conflict that the session has lost while it was `balanced`. It expires only between transactions. */
+  #conflict: { readonly table: string; readonly untilMs: number } | undefined
 
   constructor(session: RoutedSession) {
     this.#session = session
@@ -90,7 +95,7 @@ export class SessionRouter {
     const { routes } = this.#session.context
     const { database } = this.#session.kind
     const routing = this.#routing
-    if (routing.by === 'database') return routes.writeNode(database)
+    if (routing.by === 'database' || this.isRedirected) return routes.writeNode(database)
     if (routing.by === 'balanced') return undefined
     return routes.keyNode(`${database}\0${routing.key}`)
   }
@@ -98,6 +103,34 @@ export class SessionRouter {
   /** True if the session's writes are spread over the nodes. */
   get isBalanced(): boolean {
     return this.#routing.by === 'balanced'
+  }
+
+  get #mayRedirect(): boolean {
+    const { context, kind, pinned } = this.#session
+    const isEnabled = context.settings.conflictBalancing && context.routes.hasWriteNodes
+    return isEnabled && !pinned && kind.together === undefined && this.isBalanced
+  }
+
+  /** True if the session is `balanced`, but runs on the write node because of a conflict. */
+  get isRedirected(): boolean {
+    return this.#conflict !== undefined && this.#mayRedirect
+  }
+
+  /** Records that the session has lost a conflict with a transaction on another node. */
+  lostConflict(table = ''): void {
+    if (!this.#mayRedirect) return
+    this.#conflict = { table, untilMs: performance.now() + contendedMs }
+    this.#toWriteNode()
+  }
+
+  /** Counts a transaction that has ended. In a contended database, a write counts as a conflict that the agent has retried. */
+  countTransaction(node: number, hasWritten: boolean): void {
+    if (!this.#mayRedirect) return
+    const { context, kind } = this.#session
+    if (this.#conflict && node === this.#writeNode)
+      context.contention.recordRedirect(kind.database, this.#conflict.table, node)
+    const table = hasWritten ? context.contention.recordCommit(kind.database) : undefined
+    if (table !== undefined) this.lostConflict(table)
   }
 
   /** True if the session's transactions run on its database's write node. */
@@ -142,6 +175,7 @@ export class SessionRouter {
   begin(first: ClientFrame): void {
     const { context, kind, state, input } = this.#session
     if (context.routes.kind === 'pinned') return
+    if (this.#conflict && this.#conflict.untilMs <= performance.now()) this.#conflict = undefined
     const executes = executedBy(first, input, context.settings.replay ? recordedBytesMax : importBytesMax)
     this.#mayMove = executes !== undefined
     if (kind.defaults === undefined) return
@@ -213,7 +247,7 @@ export class SessionRouter {
     let flags: number = this.#needsLatest(server) ? PlacementFlag.latest : 0
     if (server.status === Status.idle) {
       if (this.#read !== undefined && !this.#mayWriteOn(server)) flags |= PlacementFlag.onlyReads
-      const ahead = this.#mayMove && !this.#session.steering.isRouted ? this.#nodeAhead(node) : undefined
+      const ahead = this.#mayMove && !this.isRedirected ? this.#nodeAhead(node) : undefined
       if (ahead !== undefined && ahead !== node && this.#session.context.routes.at(ahead))
         flags |= PlacementFlag.mayMove
       this.#sent = flags

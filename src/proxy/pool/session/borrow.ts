@@ -20,7 +20,7 @@ import { nodeLagTimeoutError, parameterFrame } from '../errors.ts'
  */
 export function borrowConnection(session: PooledSession, first?: ClientFrame): Promise<void> | undefined {
   if (first) session.router.begin(first)
-  const request = requestOf(session, first)
+  const request = requestOf(session)
   const server = session.context.connections.take(request)
   if (server === undefined) return whileWaiting(session, (signal) => waitForOne(session, request, signal))
   const furnishing = restoreStateFor(session, server)
@@ -68,11 +68,6 @@ export async function whileWaiting<T>(session: PooledSession, run: (signal: Abor
  * up can take minutes.
  */
 const behindMsMax = 200
-/**
- * The same limit for a session that moves to a table's affinity node. It is longer because the session would lose
- * conflicts if it stayed.
- */
-const laggingNodeMsMax = 1_000
 
 async function waitForOne(
   session: PooledSession,
@@ -135,9 +130,7 @@ async function unlessBehind(
   // A writer must stay with the others, and an exported snapshot exists on one node only.
   if (assignedNode(session) !== undefined) return furnishing
   const late = new AbortController()
-  const tooLate = delay(session.steering.isRouted ? laggingNodeMsMax : behindMsMax, undefined, {
-    signal: late.signal,
-  }).then(() => {
+  const tooLate = delay(behindMsMax, undefined, { signal: late.signal }).then(() => {
     throw new NodeLaggingError()
   })
   return Promise.race([furnishing, tooLate]).finally(() => late.abort())
@@ -149,29 +142,20 @@ const countsNothing = (): undefined => undefined
 const assignedNode = ({ conflicts: { exporter }, router, context }: PooledSession): number | undefined =>
   exporter !== undefined && context.routes.at(exporter, true) ? exporter : router.node
 
-const requestOf = (session: PooledSession, first: ClientFrame | undefined): BorrowRequest => {
+const requestOf = (session: PooledSession): BorrowRequest => {
   const { kind, currentNode, last, context } = session
   const node = assignedNode(session)
   const isDisplaced = session.losses > 0 || (last?.lost === true && last.target.node !== node)
   const request = { kind, owner: session, isDisplaced, assigned: () => assignedNode(session) }
   if (node !== undefined)
     return { ...request, currentNode: context.connections.currentNodeFor({ node }), chosen: countsNothing }
-  const instead = first && session.router.isBalanced ? steered(session, first) : undefined
   const shared = kind.together && context.routes.at(kind.together.node)
   const joined = shared && context.connections.currentNodeFor(shared)
   return {
     ...request,
-    currentNode: joined ?? instead ?? currentNode,
+    currentNode: joined ?? currentNode,
     chosen: (target) => session.countLoadOn(target),
   }
-}
-
-/** Returns the node on which the transaction should run, if that is not the session's current node. */
-function steered(session: PooledSession, first: ClientFrame): CurrentNode | undefined {
-  const { steering, state, currentNode, context } = session
-  const node = steering.routeFirstStatement(first, state, currentNode?.node)
-  if (node === undefined || node === currentNode?.node || context.routes.at(node) === undefined) return undefined
-  return context.connections.currentNodeFor({ node })
 }
 
 async function timed<T>(session: PooledSession, wait: () => Promise<T>): Promise<T> {

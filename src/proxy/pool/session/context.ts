@@ -6,7 +6,7 @@
 import { AllwriteError } from '../../../core/errors.ts'
 import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
 import type { EndpointRoutes } from '../../contract.ts'
-import type { ConflictBalancing } from '../affinity/conflict-balancing.ts'
+import type { Contention } from '../routing/contention.ts'
 import { NoNodeError, type Connections, type PoolKey } from '../connections/connections.ts'
 import type { CommitProgress } from '../connections/commit-progress.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
@@ -26,7 +26,7 @@ export interface SessionContext {
   readonly connections: Connections
   readonly siblings: Siblings
   readonly settings: PoolSettings
-  readonly balancing: ConflictBalancing
+  readonly contention: Contention
   /**
    * Fences a connection, so that it can commit nothing more, and returns the number of write transactions that it
    * committed. Returns undefined if no node could answer in time (ADR 29). A repeated call gives the same result.

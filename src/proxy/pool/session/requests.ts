@@ -160,7 +160,6 @@ function pass(session: PooledSession, frame: ClientFrame): Pending {
   // An Execute can read from a cursor without the agent reporting it.
   if (frame.type === frontend.execute && frame.bytes[5] !== 0 && session.state.pins.has('a WITH HOLD cursor'))
     session.touched('cursor')
-  session.steering.sent(frame, session.state)
   return before ? before.then(() => session.send(frame)) : session.send(frame)
 }
 

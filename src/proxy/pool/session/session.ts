@@ -19,7 +19,7 @@ import { ClientOutput } from '../../../login/client-output.ts'
 import type { CurrentNode, PoolKey } from '../connections/connections.ts'
 import { pinsOf } from '../move/mobility.ts'
 import { ConflictMasker } from '../replay/conflict.ts'
-import { AffinityRouter, sqlOfFrame } from '../affinity/conflict-balancing.ts'
+import { sqlOfFrame } from '../routing/frame-sql.ts'
 import { SessionRouter } from '../routing/router.ts'
 import { errorFrame, readyFrame, restoreStateError, stateLostError, terminatedError } from '../errors.ts'
 import { endsRequest, forward, forwardCall, frontend, type Forwarded } from './forward.ts'
@@ -96,7 +96,6 @@ export class PooledSession implements Borrower {
   /** The effects that agents have reported in this transaction. See {@link Borrower.touched}. */
   readonly touches = new Set<string>()
   readonly conflicts = new ConflictMasker()
-  readonly steering: AffinityRouter
   readonly router: SessionRouter = new SessionRouter(this)
   /** The `performance.now()` times at which the session opened, last became idle, and started its last request. */
   readonly openedAt = performance.now()
@@ -152,7 +151,6 @@ export class PooledSession implements Borrower {
     this.context = options.context
     this.abandon = (server) => void options.abandon(this, server)
     this.reportedParameters = new Map(options.parameters)
-    this.steering = new AffinityRouter(this.context.balancing, this.kind)
     this.client.on('error', () => undefined)
     // As in PostgreSQL, requests that the client has already sent still run.
     this.client.on('close', () => this.wake())
@@ -258,15 +256,11 @@ export class PooledSession implements Borrower {
   // --- messages from the server connection ---
 
   visible(type: number, buffer: Buffer, start: number, end: number, part: number): void {
-    if (type === backendType.error) {
-      this.#sawError = true
-      this.steering.failed(buffer.subarray(start, end))
-    }
+    if (type === backendType.error) this.#sawError = true
     // The client now relies on the lock. A replay would acquire it twice, or after another session has held it.
     if (this.hasChangedLocks && resultTypes.has(type)) this.recording.forbid('advisory lock')
     if (this.conflicts.intercept(this, type, buffer, start, end)) return
     if (type === backendType.error) {
-      this.steering.recordReportedConflict()
       const { sqlState } = part === Part.whole ? parseErrorFields(buffer.subarray(start + 5, end)) : { sqlState: '' }
       if (sqlState === '57014') this.recording.forbid('cancel')
       else if (this.server?.copyIn) this.recording.forbid('failed copy')
@@ -525,8 +519,8 @@ export class PooledSession implements Borrower {
   closeTransaction(): void {
     const { server } = this
     if (server) {
-      this.steering.ended(server.target.node)
       const wrote = server.counted !== this.countedBefore || !this.context.settings.replay
+      this.router.countTransaction(server.target.node, wrote)
       if (wrote || this.#sawError || this.touches.size > 0 || this.recording.lost || this.recording.units.length > 1)
         server.sequencesUsed = true
       this.countedBefore = server.counted
