@@ -44,6 +44,7 @@ if (options.help) {
   [--systems plain,baseline,allwrite,galera,standbys] [--nodes 4] [--ports cluster|nodes] [--tables 4] [--table-size 25000]
   [--write] [--chart docs/throughput.svg]
 ALLWRITE_BASELINE names the bin/allwrite of another checkout, which is measured as "baseline".
+The systems "no-batching" and "no-forwarding" are this build without that optimization.
 Galera needs the Debian packages mariadb-server, galera-4, rsync and lsof. The standbys need pgbouncer.`)
   process.exit(0)
 }

@@ -14,6 +14,7 @@ import { missing } from '../dist/testing/tools.js'
 import { galeraMissing, startGalera } from './galera.mjs'
 import { startStandbys } from './standbys.mjs'
 import { measure, prepare, targetOf } from './sysbench.mjs'
+import { buildWithout } from './variants.mjs'
 
 const warmupClients = 8
 /** The `bin/allwrite` of the baseline checkout. */
@@ -63,6 +64,12 @@ const allwrite = (bin) => async (nodes, ports) => {
   }
 }
 
+const without = (optimization) => ({
+  title: `no ${optimization}`,
+  start: (nodes, ports) => allwrite(buildWithout(optimization))(nodes, ports),
+  missing: () => false,
+})
+
 /**
  * The systems by name. `missing` returns the reason why a system cannot be measured on this machine, or false if it
  * can.
@@ -80,6 +87,8 @@ export const systems = {
     start: allwrite(baselineBin),
     missing: () => (existsSync(baselineBin ?? '') ? false : 'ALLWRITE_BASELINE does not name a bin/allwrite'),
   },
+  'no-forwarding': without('forwarding'),
+  'no-batching': without('batching'),
   standbys: { title: 'Standbys', start: startStandbys, missing: () => missing('pgbouncer') },
   galera: { title: 'Galera', start: startGalera, missing: galeraMissing },
 }
