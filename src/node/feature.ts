@@ -22,6 +22,7 @@ import type { AllwriteError } from '../core/errors.ts'
 import type { EventQueueCounts } from '../core/event-queue.ts'
 import type { DatabaseId, Incarnation, NodeId, Position } from '../core/ids.ts'
 import type { Topology } from '../core/topology.ts'
+import type { WriteNodes } from '../core/write-nodes.ts'
 import type { WritesetRecord } from '../core/writeset.ts'
 import type { ClusterSecrets } from '../core/secrets.ts'
 import type { Journal } from '../journal/contract.ts'
@@ -125,6 +126,8 @@ export interface NodeServices {
   readonly pidOffset: number
   /** The client of each session, by the backend's PID. The server itself sees the agent as every session's client. */
   readonly clients: ReadonlyMap<number, SessionClient>
+  /** Empty until the node accepts clients. */
+  readonly writeNodes: () => WriteNodes
   /** The sources of lock reports. A feature adds its own, and removes it when its database closes. */
   readonly lockReporters: Set<LockReporter>
   /** Returns true if the node has caught up and accepts clients. */

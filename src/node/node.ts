@@ -29,6 +29,7 @@ import {
 import { createProgressReporter } from '../core/progress.ts'
 import { topologyOf, type Placement, type Topology } from '../core/topology.ts'
 import type { ClusterSecrets } from '../core/secrets.ts'
+import { noWriteNodes, type WriteNodes } from '../core/write-nodes.ts'
 import type { Journal } from '../journal/contract.ts'
 import type { NodeAddress } from '../login/node-login.ts'
 import { createBlockerWatch } from './apply/blockers.ts'
@@ -157,6 +158,8 @@ export interface RunningNode {
   readonly pidOffset: number
   /** See {@link NodeServices.clients}. The code that accepts clients maintains it. */
   readonly clients: Map<number, SessionClient>
+  /** Sets the source of {@link NodeServices.writeNodes}. */
+  followWriteNodes(registry: { readonly current: WriteNodes }): void
   readonly status: () => NodeStatus
   /** Starts serving. Call it once everything that sessions need is in place. */
   open(): void
@@ -331,6 +334,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     onFatal: fatal,
     signal: closing.signal,
   })
+  let writeNodes = { current: noWriteNodes }
   const clients = new Map<number, SessionClient>()
   const peers = createPeerRequests({ ...options, after: callLater })
   const services: NodeServices = {
@@ -353,6 +357,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     peers,
     pidOffset,
     clients,
+    writeNodes: () => writeNodes.current,
     lockReporters: new Set(),
     serving: isServing,
     listening: () => isServing() && !nodeApi.paused,
@@ -472,6 +477,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     peers,
     pidOffset,
     clients,
+    followWriteNodes: (registry) => void (writeNodes = registry),
     status: () => ({
       state: quarantine.reason === undefined ? (isServing() && nodeApi.paused ? 'catching_up' : state) : 'inconsistent',
       position: order.applied,

@@ -466,70 +466,52 @@ slowTest(
   },
 )
 
-slowTest('a contended table gets an affinity node, to which its transactions are routed', { skip }, async (context) => {
-  await using balanced = await startProxy(cluster, 'cluster', ['--pool', 'maskConflicts='])
+const serverOf = (client: Client): Promise<unknown> => valueOf(client, "SELECT current_setting('data_directory')")
+
+for (const [table, statements] of Object.entries({
+  explicit: ['BEGIN', 'UPDATE explicit SET n = n + 1', 'COMMIT'],
+  autocommit: ['UPDATE autocommit SET n = n + 1'],
+}))
+  slowTest(`balanced sessions whose ${table} transactions conflict move to the write node`, { skip }, async () => {
+    await using balanced = await startProxy(cluster, 'cluster', [])
+    const clients = await connectApart(balanced.url)
+    const maker = await connect()
+    await maker.query(`CREATE TABLE ${table} (n int NOT NULL); INSERT INTO ${table} VALUES (0)`)
+    await assertAllEqual(cluster)
+    const console = new Client({ connectionString: balanced.url.replace(/[^/]*$/, 'pgbouncer') })
+    await console.connect()
+    const writeNode = await serverOf(maker)
+    let committed = 0
+    const increment = async (client: Client): Promise<unknown> => {
+      for (let i = 0; i < 10; i++, committed++) for (const sql of statements) await client.query(sql)
+      return serverOf(client)
+    }
+    await until('all sessions run on the write node, and the table is listed', async () => {
+      const servers = await Promise.all(clients.map(increment))
+      const { rows } = await console.query<Record<string, string | null>>('SHOW CONFLICTS')
+      const isListed = rows.some((row) => row['table'] === table && row['home'] !== null && Number(row['at_home']) > 0)
+      return isListed && servers.every((server) => server === writeNode)
+    })
+    await assertAllEqual(cluster)
+    assert.equal(await valueOf(maker, `SELECT n FROM ${table}`), committed)
+    await Promise.all([maker, console, ...clients].map((client) => client.end()))
+  })
+
+slowTest('a pinned balanced session that loses a conflict keeps its node and its state', { skip }, async () => {
+  await using balanced = await startProxy(cluster, 'cluster', [])
   const clients = await connectApart(balanced.url)
   const maker = await connect()
-  await maker.query('CREATE TABLE met (n int NOT NULL)')
-  await maker.query('INSERT INTO met VALUES (0)')
+  await maker.query('CREATE TABLE met (n int NOT NULL); INSERT INTO met VALUES (0)')
   await assertAllEqual(cluster)
-  const console = new Client({ connectionString: balanced.url.replace(/[^/]*$/, 'pgbouncer') })
-  console.on('error', () => undefined)
-  await console.connect()
-  const shown = async (): Promise<{ home: string | null; transactions: number; atHome: number }> => {
-    const { rows } = await console.query<Record<string, string | null>>('SHOW CONFLICTS')
-    const row = rows.find(({ table }) => table === 'met')
-    return {
-      home: row?.['home'] ?? null,
-      transactions: Number(row?.['transactions']),
-      atHome: Number(row?.['at_home']),
-    }
-  }
-  let committed = 0
-  let conflicts = 0
-  let over = false
-  const running = clients.map(async (client) => {
-    while (!over) {
-      const told = await insist(async () => {
-        await client.query('BEGIN')
-        try {
-          await client.query('UPDATE met SET n = n + 1')
-          await client.query('COMMIT')
-        } catch (thrown) {
-          await client.query('ROLLBACK')
-          throw thrown
-        }
-      })
-      conflicts += told
-      committed++
-    }
-  })
-  try {
-    const first = await until('the table has a home', async () => {
-      const now = await shown()
-      return now.home === null ? undefined : now
-    })
-    // By then, the transactions that began before the affinity node was assigned have ended.
-    const settled = await until('its transactions run there', async () => {
-      const now = await shown()
-      return now.atHome > first.atHome + 20 ? now : undefined
-    })
-    const later = await until('more of them do', async () => {
-      const now = await shown()
-      return now.transactions > settled.transactions + 50 ? now : undefined
-    })
-    const share = (later.atHome - settled.atHome) / (later.transactions - settled.transactions)
-    // Normally all transactions run there, unless a busy machine makes the affinity node unresponsive for a while.
-    assert(share > 0.8, `${share} ran at home`)
-    assert(conflicts > 0)
-    context.diagnostic(`${conflicts} conflicts, ${committed} committed`)
-  } finally {
-    over = true
-    await Promise.all(running)
-  }
-  await assertAllEqual(cluster)
-  assert.equal(await valueOf(maker, 'SELECT n FROM met'), committed)
-  await Promise.all([maker, console, ...clients].map((client) => client.end()))
+  const loser = (await serverOf(clients[0])) === (await serverOf(maker)) ? clients[1] : clients[0]
+  await loser.query('CREATE TEMP TABLE mine AS SELECT 7 AS n')
+  const server = await serverOf(loser)
+  await loser.query('BEGIN')
+  await loser.query('UPDATE met SET n = n + (SELECT n FROM mine)')
+  await maker.query('UPDATE met SET n = n + 1')
+  await loser.query('COMMIT')
+  assert.deepEqual([await serverOf(loser), await valueOf(loser, 'SELECT n FROM met')], [server, 8])
+  await Promise.all([maker, ...clients].map((client) => client.end()))
 })
 
 slowTest('a role that is dropped and recreated does not reuse the old role’s connections', { skip }, async () => {

@@ -417,7 +417,7 @@ export function proxyMetrics({ endpoints, pinnedMoves }: ProxyStatus): string {
     family(
       'allwrite_proxy_table_home',
       'gauge',
-      'The affinity node of the table, as a label; always 1.',
+      'The write node to which conflicts on the table have moved sessions, as a label; always 1.',
       pooled(endpoints).flatMap(({ name, pool }) =>
         pool.balancing.homes.map(({ database, table, node }): Sample => [
           { endpoint: name, database, table, node: `n${node}` },
@@ -428,13 +428,13 @@ export function proxyMetrics({ endpoints, pinnedMoves }: ProxyStatus): string {
     family(
       'allwrite_proxy_home_transactions_total',
       'counter',
-      'Transactions that wrote a table on its affinity node.',
+      'Transactions of balanced sessions that ran on the write node because of a conflict.',
       pooled(endpoints).map(({ name, pool }) => [{ endpoint: name }, pool.balancing.atHome]),
     ),
     family(
       'allwrite_proxy_conflicts_saved',
       'gauge',
-      'Estimated conflicts avoided by affinity routing: those expected at the earlier conflict rate, minus those that occurred.',
+      'Deprecated; always 0.',
       pooled(endpoints).map(({ name, pool }) => [{ endpoint: name }, pool.balancing.saved]),
     ),
     family(

@@ -126,6 +126,7 @@ const openRouting = async (options: SessionsOptions, roles: Query) => {
     changes: running.writeNodeChanges,
     clusterVersion: running.clusterVersion,
   })
+  running.followWriteNodes(writeNodes)
   return { pinned, writeNodes, handover: new WriteNodeHandover({ ...options, writeNodes, query: roles }) }
 }
 

@@ -88,12 +88,15 @@ export class Affinity {
   }
 
   #affinityNodeOf(table: string, nowMs: number): number | undefined {
-    const { node, name, addresses, topology, nodeApi } = this.#host
+    const { node, name, addresses, topology, nodeApi, writeNodes } = this.#host
     if (nowMs - this.#askedMs > othersMs) {
       this.#others = addresses().filter((other) => topology().isInPrimary(other.node))
       this.#askedMs = nowMs
     }
     const others = this.#others.map((other) => other.node)
-    return chooseAffinityNode(`${name}\0${table}`, nodeApi.isSecondary ? others : [node, ...others])
+    const nodes = nodeApi.isSecondary ? others : [node, ...others]
+    // On any other node, the statements would conflict with the transactions that proxies send to the write node.
+    const assigned = writeNodes().assignments.find((one) => one.database === name && nodes.includes(one.node))
+    return assigned?.node ?? chooseAffinityNode(`${name}\0${table}`, nodes)
   }
 }
