@@ -36,10 +36,15 @@ export const surplus = (lines: readonly string[], others: readonly string[]): st
 }
 
 /** Describes how two multisets of lines differ. Returns '' if they are equal. */
-export const describeDifference = (expected: readonly string[], actual: readonly string[], name: string): string => {
+export const describeDifference = (
+  expected: readonly string[],
+  actual: readonly string[],
+  name: string,
+  expectedName = 'the plain server',
+): string => {
   const show = (side: string, lines: readonly string[]): string[] => [
     ...lines.slice(0, shownMax).map((line) => `only on ${side}: ${line.slice(0, lineLengthMax)}`),
     ...(lines.length > shownMax ? [`and ${lines.length - shownMax} more`] : []),
   ]
-  return [...show('the plain server', surplus(expected, actual)), ...show(name, surplus(actual, expected))].join('\n')
+  return [...show(expectedName, surplus(expected, actual)), ...show(name, surplus(actual, expected))].join('\n')
 }

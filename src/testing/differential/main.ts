@@ -5,19 +5,15 @@
  * @module
  */
 import { randomInt } from 'node:crypto'
-import { fieldsOf } from '../errors.ts'
+import { log, runCommand } from './command.ts'
 import { parseOptions, usage, type DifferentialOptions } from './options.ts'
 import { formatFinding, formatSummary, runDifferential } from './run.ts'
 
 /** The interval between progress messages, ms. */
 const progressEveryMs = 30_000
 
-const log = (text: string): void => void process.stderr.write(`${new Date().toISOString().slice(11, 19)} ${text}\n`)
-
-const run = async (options: DifferentialOptions): Promise<number> => {
+const run = async (options: DifferentialOptions, stop: AbortController): Promise<boolean> => {
   const seed = options.seed ?? randomInt(2 ** 31)
-  const stop = new AbortController()
-  for (const name of ['SIGINT', 'SIGTERM'] as const) process.once(name, () => stop.abort())
   const deadline = performance.now() + options.minutes * 60_000
   let loggedMs = performance.now()
   log(`the first seed is ${seed}`)
@@ -34,28 +30,7 @@ const run = async (options: DifferentialOptions): Promise<number> => {
     },
   })
   process.stdout.write(`${formatSummary(report)}\n`)
-  return report.failed === 0 ? 0 : 1
+  return report.failed === 0
 }
 
-const main = async (args: readonly string[]): Promise<number> => {
-  let options: DifferentialOptions
-  try {
-    options = parseOptions(args)
-  } catch (thrown) {
-    process.stderr.write(`differential: ${fieldsOf(thrown).message}\n\n${usage}`)
-    return 2
-  }
-  if (options.print === undefined) return run(options)
-  process.stdout.write(options.print)
-  return 0
-}
-
-main(process.argv.slice(2)).then(
-  (code) => (process.exitCode = code),
-  (thrown: unknown) => {
-    process.stderr.write(
-      `differential: ${thrown instanceof Error ? (thrown.stack ?? thrown.message) : String(thrown)}\n`,
-    )
-    process.exitCode = 2
-  },
-)
+await runCommand('differential', usage, parseOptions, run)

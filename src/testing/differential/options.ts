@@ -31,16 +31,16 @@ export interface DifferentialOptions {
   readonly print: string | undefined
 }
 
-const integerOf = (option: string, text: string | undefined, least: number): number | undefined => {
+export const integerOf = (option: string, text: string | undefined, least: number): number | undefined => {
   if (text === undefined) return undefined
   if (!/^\d{1,15}$/.test(text) || Number(text) < least)
     throw new RangeError(`--${option}: "${text}" is not an integer of at least ${least}`)
   return Number(text)
 }
 
-const namesOf = (option: string, text: string | undefined): readonly string[] => {
+export const namesOf = (option: string, text: string | undefined, known = generatorNames): readonly string[] => {
   const names = text?.split(',') ?? []
-  const unknown = names.find((name) => !generatorNames.includes(name))
+  const unknown = names.find((name) => !known.includes(name))
   if (unknown !== undefined)
     throw new RangeError(`--${option}: there is no generator "${unknown}"; --list prints the names`)
   return names

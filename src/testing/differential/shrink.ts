@@ -15,7 +15,7 @@ export interface ShrinkOptions {
 }
 
 /** Returns the items that can be removed. It tries halves, then quarters, and so on down to single items. */
-const removable = async <T>(
+export const removable = async <T>(
   items: readonly T[],
   failsWithout: (removed: readonly T[]) => Promise<boolean>,
 ): Promise<readonly T[]> => {

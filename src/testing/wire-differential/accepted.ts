@@ -1,0 +1,68 @@
+/**
+ * The only accepted differences. Each is an error that the manual documents, so a wrong result or a hang is never accepted.
+ * After such an error, the rest of the script must equal a run in which PostgreSQL fails at the same place (outcomes.ts).
+ *
+ * @module
+ */
+import type { FaultKind, Profile } from './profiles.ts'
+
+export interface Circumstances {
+  readonly profile: Profile
+  /** The fault, if it has started. */
+  readonly fault: FaultKind | undefined
+  /** The statement that failed. It is empty at a Sync. */
+  readonly sql: string
+  /** The statements that the connection has sent, one on each line. */
+  readonly history: string
+}
+
+export interface AcceptedDifference {
+  readonly name: string
+  /** A page in docs, a heading on that page, and the text under it that states the difference. */
+  readonly manual: readonly [page: string, heading: string, text: string]
+  readonly error: RegExp
+  readonly applies: (circumstances: Circumstances) => boolean
+}
+
+const immovableState = /^create temp|with hold|^set (local )?role/m
+const movableState = /advisory_(lock|unlock_all)|^listen|^prepare/m
+/** Functions, triggers, DDL and COPY. */
+const mayChangeState = /@\.\w+\(|set_config|@\.audited|^(do|copy|create|alter|drop|truncate) /m
+
+export const acceptedDifferences: readonly AcceptedDifference[] = [
+  {
+    name: 'NOTIFY in a read-only transaction',
+    manual: ['sql-reference.md', 'NOTIFY and LISTEN', 'it fails in a READ ONLY transaction (25006)'],
+    error: /^E 25006 # cannot execute NOTIFY/,
+    applies: ({ sql, history }) => sql.includes('notify') && /read.only/.test(history),
+  },
+  {
+    name: 'a transaction becomes read-only after a write',
+    manual: ['sql-reference.md', 'Unsupported features', 'Becoming READ ONLY after'],
+    error: /^E 0A000 # cannot commit .* became read-only after it wrote/,
+    applies: ({ history }) => /^(begin|start transaction|set transaction) read only/m.test(history),
+  },
+  {
+    name: 'a transaction cannot be replayed',
+    manual: ['sql.md', 'A failover can fail a transaction', 'could not be replayed with the same results'],
+    error: /^E 40001 #/,
+    applies: ({ fault }) => fault === 'kill',
+  },
+  {
+    name: 'a failover loses the result of a commit',
+    manual: ['sql.md', 'A failover can fail a transaction', 'The outcome or the result of a commit was lost'],
+    error: /^E 08007/,
+    applies: ({ fault }) => fault === 'kill',
+  },
+  {
+    name: 'the state of a session cannot leave its node',
+    manual: ['connect.md', 'Session state', 'If a pinned session loses its connection, it ends with `admin_shutdown`'],
+    error: /^E 57P01 FATAL/,
+    applies: ({ fault, history }) =>
+      (fault !== undefined && immovableState.test(history)) ||
+      (fault === 'kill' && (movableState.test(history) || mayChangeState.test(history))),
+  },
+]
+
+export const acceptedAs = (event: string, circumstances: Circumstances): AcceptedDifference | undefined =>
+  acceptedDifferences.find(({ error, applies }) => error.test(event) && applies(circumstances))

@@ -1,0 +1,211 @@
+/**
+ * Checks a sequential script: the responses, the notifications and the tables of every node must equal those of the plain
+ * server.
+ *
+ * @module
+ */
+import { describeDifference, Failure } from '../differential/failure.ts'
+import { until } from '../wait.ts'
+import { acceptedAs, type Circumstances } from './accepted.ts'
+import type { Responses } from './client.ts'
+import { hang, isCompletion, isError, isFatal } from './codec.ts'
+import { compareResponses } from './compare.ts'
+import type { Lane, Side } from './environment.ts'
+import { expectedResponses, outcomesOf, withoutPartialResults, type Interruption, type Outcome } from './outcomes.ts'
+import { isBlocked, Player, type FaultGate } from './player.ts'
+import { selectContents } from './schema.ts'
+import { inline, query, sync, type Message, type Script, type Step } from './script.ts'
+import { plainSpelling, selectSettings } from './statements.ts'
+
+/**
+ * Completes a check once all nodes are serving. Returns remarks for the summary, such as the accepted differences.
+ * @throws Failure
+ */
+export type Verdict = () => Promise<readonly string[]>
+
+export const inconclusive = 'not compared, because a step waits for another session'
+
+/** A step as the cluster has answered it. */
+interface Played {
+  readonly step: Step
+  readonly responses: Responses
+  readonly interruptions: readonly (Interruption & { readonly name: string })[]
+  readonly outcomes: readonly Outcome[]
+}
+
+interface Transcript {
+  readonly responses: readonly Responses[]
+  /** The notifications of each session that is still open at the end. */
+  readonly notifications: ReadonlyMap<number, string>
+  readonly rows: readonly string[]
+}
+
+/** Tracks the statements to which the messages of one connection refer. */
+class StatementLog {
+  history = ''
+  readonly #sqlByName = new Map<string, string>()
+
+  add(message: Message): string[] {
+    const statements = this.#resolve(message).filter((sql) => plainSpelling(sql) !== '')
+    this.history += statements.map((sql) => `${plainSpelling(sql)}\n`).join('')
+    return statements
+  }
+
+  #resolve(message: Message): readonly string[] {
+    const get = (name: string): string => this.#sqlByName.get(name) ?? ''
+    if (message[0] === 'P') this.#sqlByName.set(`S${message[1]}`, message[2])
+    if (message[0] === 'B') this.#sqlByName.set(`P${message[1]}`, inline(get(`S${message[2]}`), message[3]))
+    if (message[0] === 'E') return [get(`P${message[1]}`)]
+    return message[0] === 'Q' ? message[1] : []
+  }
+}
+
+/** Adds steps that end each session's transaction and show its settings. */
+const withClosingSteps = ({ steps }: Script): Step[] => [
+  ...steps,
+  ...[...new Set(steps.map(({ session }) => session))].map((session) => ({
+    session,
+    messages: [sync, query('rollback'), query(selectSettings)],
+  })),
+]
+
+const notificationsOf = ({ sessions }: Player): ReadonlyMap<number, string> =>
+  new Map([...sessions].flatMap(([number, client]) => (client.isClosed ? [] : [[number, client.notifications.join()]])))
+
+const compareNotifications = (expected: Transcript, actual: Transcript['notifications']): Failure | undefined => {
+  const [session, payloads] = [...actual].find(([number, all]) => all !== expected.notifications.get(number)) ?? []
+  if (session === undefined) return undefined
+  return new Failure(
+    'the notifications differ',
+    `session ${session}\nplain:   ${expected.notifications.get(session)}\ncluster: ${payloads}`,
+  )
+}
+
+type PlainStep = Pick<Played, 'step' | 'interruptions'> & { readonly outcome: Outcome }
+
+/** Returns undefined if a step waits for another session. */
+const playPlain = async (
+  side: Side,
+  encoding: string,
+  steps: readonly PlainStep[],
+): Promise<Transcript | undefined> => {
+  await using player = await Player.start(side, encoding)
+  const responses: Responses[] = []
+  for (const { step, outcome, interruptions } of steps) {
+    const select = (all: Responses): Responses => expectedResponses(step.messages, outcome, all, interruptions)
+    const received = await player.play({ ...step, messages: outcome.flat() }, select)
+    if (isBlocked(received)) return undefined
+    responses.push(received)
+    if (interruptions.some(({ error }) => isFatal(error))) await player.sessions.get(step.session)?.end()
+  }
+  const notifications = notificationsOf(player)
+  await player[Symbol.asyncDispose]()
+  return { responses, notifications, rows: player.normalizeRows(await side.readEverywhere(selectContents)) }
+}
+
+const playStep = async (
+  player: Player,
+  step: Step,
+  log: StatementLog,
+  state: () => Pick<Circumstances, 'profile' | 'fault'>,
+): Promise<Played> => {
+  const statements = step.messages.map((message) => log.add(message))
+  let interruptions: Played['interruptions'] = []
+  const responses = await player.play(step, (all) => {
+    interruptions = all.flatMap((events, at) => {
+      const error = events.findLast(isError)
+      if (error === undefined) return []
+      const before = events.slice(0, events.indexOf(error))
+      const sql = plainSpelling(statements[at]?.[before.filter(isCompletion).length] ?? '')
+      const accepted = acceptedAs(error, { ...state(), sql, history: log.history })
+      return accepted === undefined ? [] : [{ at, error, before, name: accepted.name }]
+    })
+    return withoutPartialResults(all, interruptions)
+  })
+  return { step, responses, interruptions, outcomes: outcomesOf(step.messages, statements, interruptions) }
+}
+
+const compareTranscripts = (
+  played: readonly Played[],
+  expected: Transcript,
+  actual: Transcript,
+): Failure | undefined => {
+  const inResponses = (isExact: boolean): Failure | undefined =>
+    played
+      .map(({ step, responses }, at) => compareResponses(step, expected.responses[at] ?? [], responses, isExact))
+      .find(Boolean)
+  const rows = describeDifference(expected.rows, actual.rows, 'the cluster')
+  const inTables = rows === '' ? undefined : new Failure('the tables differ', rows)
+  return inResponses(false) ?? inTables ?? compareNotifications(expected, actual.notifications) ?? inResponses(true)
+}
+
+/** Yields every combination of the steps' outcomes. */
+function* combinations([first, ...rest]: readonly Played[]): Generator<PlainStep[]> {
+  if (first === undefined) yield []
+  else
+    for (const others of combinations(rest))
+      for (const outcome of first.outcomes) yield [{ ...first, outcome }, ...others]
+}
+
+/** Looks for outcomes of the accepted errors that explain everything else that the cluster has done. */
+const explain = async (
+  lane: Lane,
+  { encoding }: Script,
+  played: readonly Played[],
+  actual: Transcript,
+): Promise<string[]> => {
+  const interruptions = played.flatMap((one) => one.interruptions)
+  let first: Failure | undefined
+  for (const steps of combinations(played)) {
+    const expected = await playPlain(lane.plain, encoding, steps)
+    if (expected === undefined) return [inconclusive]
+    const failure = compareTranscripts(played, expected, actual)
+    if (failure === undefined) return interruptions.map(({ name }) => `accepted: ${name}`)
+    first ??= failure
+  }
+  const errors = played.flatMap((one, index) =>
+    one.interruptions.map(({ at, error }) => `accepted in step ${index + 1}, message ${at + 1}: ${error}`),
+  )
+  throw new Failure(first?.signature ?? '', [...errors, first?.message].join('\n'))
+}
+
+/** @throws Failure */
+export const playSequential = async (lane: Lane, script: Script, gate?: FaultGate): Promise<Verdict> => {
+  const { profile, plain, cluster } = lane
+  const steps = withClosingSteps(script)
+  const unchanged = steps.map((step) => ({ step, interruptions: [], outcome: step.messages.map((one) => [one]) }))
+  const expected = await playPlain(plain, script.encoding, unchanged)
+  if (expected === undefined) return () => Promise.resolve([inconclusive])
+  await using player = await Player.start(cluster, script.encoding, gate)
+  const logs = new Map<number, StatementLog>()
+  const played: Played[] = []
+  let isInterrupted = false
+  for (const [at, step] of steps.entries()) {
+    const log = (step.reconnects ? undefined : logs.get(step.session)) ?? new StatementLog()
+    logs.set(step.session, log)
+    const one = await playStep(player, step, log, () => ({
+      profile,
+      fault: gate?.hasStarted ? profile.fault : undefined,
+    }))
+    played.push(one)
+    isInterrupted ||= one.interruptions.length > 0
+    // The steps after a difference would show nothing new, and might block.
+    const failure = isInterrupted
+      ? undefined
+      : compareResponses(step, expected.responses[at] ?? [], one.responses, false)
+    if (failure !== undefined) throw new Failure(failure.signature, `step ${at + 1}, ${failure.message}`)
+    if (one.responses.flat().includes(hang)) break
+  }
+  // After an accepted error, the tester does not know yet which notifications to wait for.
+  const hasAll = (): boolean => isInterrupted || compareNotifications(expected, notificationsOf(player)) === undefined
+  await until('the notifications have arrived', hasAll, { msMax: cluster.hangMs }).catch(() => undefined)
+  const notifications = isInterrupted ? new Map<number, string>() : notificationsOf(player)
+  return async () => {
+    const rows = player.normalizeRows(await cluster.readEverywhere(selectContents))
+    const actual = { responses: played.map(({ responses }) => responses), notifications, rows }
+    if (isInterrupted) return explain(lane, script, played, actual)
+    const failure = compareTranscripts(played, expected, actual)
+    if (failure !== undefined) throw failure
+    return []
+  }
+}
