@@ -12,7 +12,7 @@ import { commandOf, describeStatement, type DdlDescription } from '../catalog/de
 import { readMembers, readOwnedReach, sharedEffectsOf, type SharedEffects } from './shared-commands.ts'
 import { databasesMax } from '../util/limits.ts'
 import type { Query } from '../util/query.ts'
-import { dependenciesOf, schemaNames } from './schema-names.ts'
+import { dependenciesOf, generatedNames, schemaNames } from './schema-names.ts'
 import type { CapturedStatement } from './statement-row.ts'
 import { clusterNames, type StoredNames } from './stored-names.ts'
 
@@ -193,7 +193,8 @@ export class FootprintBuilder {
   #objects(captured: CapturedStatement): void {
     const { database, isPartitioned } = this.#options
     const { kind, tables, objects, statement, began } = captured
-    const { changes, names, former } = schemaNames({ ...captured, tables: [] })
+    const implied = generatedNames(captured)
+    const { changes, names, former } = schemaNames({ ...captured, tables: [] }, { ...implied, taken: [], generated: [] })
     const locked = new Set(tables.map(({ schema, name }) => `${schema}.${name}`))
     const used = [...names, ...tables.flatMap(dependenciesOf)]
     const unlocked = (all: readonly string[]): string[] => all.filter((name) => !locked.has(name))
@@ -205,7 +206,11 @@ export class FootprintBuilder {
     this.#effect(`changed ${database}`, tableCommand.test(kind) ? unlocked(changes) : changes)
     this.#effect(`locked ${database}`, locked)
     this.#effect(`used ${database}`, unlocked(used))
-    this.#hazard(`changed ${database}`, used)
+    this.#effect(`constraint ${database}`, implied.taken)
+    this.#hazard(`constraint ${database}`, implied.generated)
+    if (!implied.isComplete) this.#databaseWide()
+    // Renaming an index renames its constraint.
+    this.#hazard(`changed ${database}`, [...used, ...implied.generated])
     this.#hazard(`locked ${database}`, hasWaited ? unlocked(used) : used)
     this.#hazard(`used ${database}`, [...changes, ...locked])
     if (former.some(({ name }) => name !== undefined && isPartitioned(name)))

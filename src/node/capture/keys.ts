@@ -56,7 +56,7 @@ import type { ConflictScope } from '../catalog/ddl-scopes.ts'
 import { KeySet, rowKeysMax } from './key-set.ts'
 import { createPlans, loadMarkerHash, nameHash } from './key-plan.ts'
 import { dependenciesOf, type SchemaNames } from './schema-names.ts'
-import { clusterNames, type StoredNames } from './stored-names.ts'
+import { clusterNames, wildcard, type StoredNames } from './stored-names.ts'
 import type { IndexPlan, Layout, Plans, TablePlan } from './key-plan.ts'
 import { hashIndex, hashRow } from './key-hash.ts'
 
@@ -85,7 +85,8 @@ const storedNameKeys = new Map<number, TablePlan>()
 
 const storedNameKey = (name: string): TablePlan => {
   const hashOf = (text: string): HashWords => nameHash(firstDatabase, 'schemas', { schema: 'stored', name: text })
-  const slot = hashOf(name)[0]! % storedNameKeysMax
+  // Every removal holds the key of the wildcard, so no name may share it.
+  const slot = (hashOf(name)[0]! % storedNameKeysMax) + (name.endsWith(wildcard) ? storedNameKeysMax : 0)
   const key = storedNameKeys.get(slot) ?? { hash: hashOf(String(slot)), display: 'schema' }
   storedNameKeys.set(slot, key)
   return key
@@ -131,6 +132,8 @@ export interface RecordKeys {
   schema(names: SchemaNames): void
   /** Adds names that a row contains, or that DDL gives up. */
   storedNames(names: StoredNames, action: 'stores' | 'removes'): void
+  /** Returns whether the committed schema has a column of this type, with a type such as `regclass` inside. */
+  containsNames(type: number): boolean
   /** Returns the packed keys. Call it once, last. */
   pack(): Uint8Array
 }
@@ -169,7 +172,9 @@ export interface KeyDescription {
  */
 export const createKeyExtractor = (catalog: RelationCatalog, database: DatabaseId = firstDatabase): KeyExtractor => {
   const plans = createPlans(catalog, database)
+  let namingTypes: ReadonlySet<number> | undefined
   const own: Own = {
+    namingTypes: () => (namingTypes ??= new Set(catalog.relations.flatMap((relation) => relation.namingTypes))),
     database,
     plans,
     schema: schemaHash(database),
@@ -199,6 +204,7 @@ const scopeModes: Readonly<Record<ConflictScope, LockMode>> = {
 interface Own {
   readonly database: DatabaseId
   readonly plans: Plans
+  readonly namingTypes: () => ReadonlySet<number>
   readonly schema: HashWords
   /**
    * Represents all rows of all user tables. Their writers hold its key, and so do SERIALIZABLE readers. DDL whose rows cannot be
@@ -356,6 +362,10 @@ class CollectedKeys implements RecordKeys {
   storedNames(names: StoredNames, action: 'stores' | 'removes'): void {
     const tag = KeyFlag.early | (action === 'stores' ? LockMode.noKeyUpdate | KeyFlag.checkOnly : LockMode.share)
     for (const name of clusterNames(names, this.#own.database)) this.#sink.table(storedNameKey(name), tag)
+  }
+
+  containsNames(type: number): boolean {
+    return this.#own.namingTypes().has(type)
   }
 
   pack(): Uint8Array {

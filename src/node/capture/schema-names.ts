@@ -13,10 +13,13 @@
  */
 import type { Statement } from '../../core/writeset.ts'
 import type { DdlScopes } from '../catalog/ddl-scopes.ts'
-import { describeStatement } from '../catalog/describe-ddl.ts'
+import type { JournaledStatement } from '../catalog/ddl.ts'
+import { commandOf, describeStatement } from '../catalog/describe-ddl.ts'
 import { namesIn } from '../catalog/mentioned-names.ts'
 import type { QualifiedName } from '../catalog/relations.ts'
 import { objectName, type ObjectName, type Rename } from '../catalog/renames.ts'
+import { truncatedBytesMin } from '../catalog/sql/ddl/ddl.ts'
+import { some } from '../parser/parser.ts'
 
 /** Selects the tables with this schema and name. A missing part matches all. */
 export interface TablePattern {
@@ -41,7 +44,7 @@ export interface SchemaNames extends Pick<DdlScopes, 'beyond' | 'ofCode'> {
   readonly ofRole: boolean
 }
 
-export interface JournaledChange {
+export interface JournaledChange extends Pick<JournaledStatement, 'constraints'> {
   readonly statement: Statement
   /** A lower-case command tag, or another kind defined in catalog/ddl.ts. */
   readonly kind: string
@@ -101,7 +104,48 @@ export const roleNames = (role: string): SchemaNames => ({
   ofCode: false,
 })
 
-export const schemaNames = ({ statement, kind, objects, tables }: JournaledChange): SchemaNames => {
+/** PostgreSQL generates a constraint name that is unique in its schema, but neither a lock nor an index keeps it so. */
+export interface GeneratedNames {
+  /** The constraint names that the command takes. */
+  readonly taken: readonly string[]
+  /** Those that PostgreSQL may have generated. They must still be free when another node runs the command. */
+  readonly generated: readonly string[]
+  /** The tables and domains whose constraints must keep their names until then. */
+  readonly owners: readonly ObjectName[]
+  /** False if a generated name depends on unknown objects. */
+  readonly isComplete: boolean
+}
+
+/** Returns the names that a command spells out for its constraints and relations. */
+const explicitNames = (statement: Statement): ReadonlySet<unknown> => {
+  const names = new Set<unknown>()
+  some(commandOf(statement)?.node, ({ conname, idxname, newname, relname, subtype, name }) => {
+    names.add(subtype === 'AT_ValidateConstraint' ? name : (conname ?? idxname ?? newname ?? relname))
+    return false
+  })
+  return names
+}
+
+export const generatedNames = ({ statement, kind, objects, constraints = [] }: JournaledChange): GeneratedNames => {
+  // A number shortens the rest of a long name, so `takenBefore` cannot derive the earlier ones.
+  const truncated = (/^(?:create|alter) /.test(kind) ? objects : [])
+    .map((object) => objectName(namesIn(object)).name)
+    .filter((name) => numbered.test(name) && Buffer.byteLength(name) >= truncatedBytesMin)
+  const explicit = constraints.length + truncated.length === 0 ? new Set() : explicitNames(statement)
+  const generated = constraints.filter(({ name, numberedAfter }) => numberedAfter !== null && !explicit.has(name))
+  const owners = generated.flatMap(
+    ({ schema, numberedAfter }) => numberedAfter?.map((name) => (name === null ? null : { schema, name })) ?? [],
+  )
+  return {
+    taken: constraints.map(keyName),
+    generated: generated.map(keyName),
+    owners: owners.filter((owner) => owner !== null),
+    isComplete: !owners.includes(null) && truncated.every((name) => explicit.has(name)),
+  }
+}
+
+export const schemaNames = (change: JournaledChange, implied = generatedNames(change)): SchemaNames => {
+  const { statement, kind, objects, tables } = change
   const { role, settings } = statement
   const searchPath = namesIn(settings['search_path'] ?? '')
   const session: SchemaNames = {
@@ -118,20 +162,20 @@ export const schemaNames = ({ statement, kind, objects, tables }: JournaledChang
   const reported = objects.map((object) => objectName(namesIn(object)))
   const old = rename === undefined ? [] : oldNames(rename, reported)
   const former = formerTables(rename, old)
-  if (beyond === 'database' || hasEscapes) return { ...session, roles, former, beyond: 'database' }
+  if (beyond === 'database' || hasEscapes || !implied.isComplete) return { ...session, roles, former, beyond: 'database' }
 
   // `$user` may stand for the role. Some commands resolve names in the schema of their object.
   const schemas = unique(['pg_catalog', role, ...searchPath, ...reported.flatMap(({ schema }) => schema ?? [])])
   const inPath = (object: ObjectName): ObjectName[] =>
     object.schema === undefined ? schemas.map((schema) => ({ schema, name: object.name })) : [object]
   const changed = [...reported, ...tables, ...old, ...granted]
-  const needed = [...mentioned.flatMap(withElementType).flatMap(inPath), ...changed.flatMap(takenBefore)]
+  const needed = [...mentioned.flatMap(withElementType).flatMap(inPath), ...changed.flatMap(takenBefore), ...implied.owners]
   return {
     ...session,
     roles,
     former,
-    changes: unique(changed.map(keyName)),
-    names: unique([...needed, ...changed, ...schemas.map(inAnySchema)].flatMap(dependenciesOf)),
+    changes: unique([...changed.map(keyName), ...implied.generated]),
+    names: unique([...needed, ...changed, ...schemas.map(inAnySchema)].flatMap(dependenciesOf).concat(implied.taken)),
     ofCode,
   }
 }

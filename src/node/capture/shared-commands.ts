@@ -143,8 +143,6 @@ const ownedSql = `
       WHEN d.oid IS NOT NULL AND s.deptype = 'a'
        AND NOT EXISTS (SELECT FROM pg_catalog.aclexplode(d.datacl) a WHERE a.grantor = r.oid) THEN 'nothing'
       WHEN s.dbid = 0 THEN 'cluster'
-      -- A row may name the object inside a domain or composite value, which stored-names.ts does not see.
-      WHEN s.deptype = 'o' THEN 'writers'
       WHEN s.classid = ANY ('{pg_class,pg_type,pg_proc,pg_namespace,pg_policy}'::pg_catalog.regclass[]) THEN 'ddl'
       ELSE 'writers' END AS reach
     FROM pg_catalog.pg_authid r JOIN pg_catalog.pg_shdepend s ON s.refclassid = r.tableoid AND s.refobjid = r.oid

@@ -68,6 +68,7 @@ const build = async (transaction: StreamedTransaction, onChunk?: (parsed: number
   const chunks: { transaction: number; index: number; bytes: Uint8Array }[] = []
   const keys: RecordKeys = {
     storedNames: () => undefined,
+    containsNames: () => false,
     row: (relation, change) => void seen.push(`${change.kind} ${relation.name}`),
     load: () => false,
     truncate: (relation) => void seen.push(`truncate ${relation.name}`),

@@ -50,7 +50,7 @@ import type { FootprintBuilder } from './footprint.ts'
 import type { RecordKeys } from './keys.ts'
 import { roleNames, schemaNames } from './schema-names.ts'
 import type { CapturedStatement } from './statement-row.ts'
-import { namesInValue, removedNames } from './stored-names.ts'
+import { anyNames, namesInValue, removedNames, type StoredNames } from './stored-names.ts'
 
 /** Writesets up to this size are stored inline in their group. Larger ones are appended as chunks. */
 const inlineBytesMax = 256 * 1024
@@ -79,6 +79,9 @@ const rowsPerRunMin = 64
 const slowStatementsMin = 32
 /** The same for rows beside DDL, if each needs a statement of its own. */
 const slowRowsMin = 1_024
+
+/** If the distinct values of columns such as `regclass` have more characters, the record depends on all names. */
+const examinedLengthMax = 128 * 1024
 
 export interface Writeset {
   readonly changes: InlineChanges | ChunkedChanges
@@ -228,8 +231,11 @@ class Translator implements FrameReader {
   /** Indexed by the relation's number in the record. */
   readonly #narrowed: (NarrowedRelation | undefined)[] = []
   readonly #identifierColumns: (readonly number[])[] = []
-  /** The latest value of such a column, which the next row often repeats. */
-  #identifier = ''
+  /** The values of such columns whose names have been added, and their total length. */
+  #examined: Set<string> | undefined
+  #examinedLength = 0
+  /** Whether the transaction's own DDL may have put names into a type, which the cached catalog does not show. */
+  #hasNewNamingTypes = false
   readonly #narrow: ((relation: Relation) => NarrowedRelation | undefined) | undefined
   /** The bulk load that is being copied. `keyed` is its table, if each row needs keys. */
   #loading: { readonly messages: Iterator<Buffer, undefined>; readonly keyed: Relation | undefined } | undefined
@@ -327,21 +333,30 @@ class Translator implements FrameReader {
 
   #define(message: Buffer): void {
     const local = message.readUInt32BE(1)
-    this.#identifierColumns[local] = identifierColumns(this.#relationAt(local))
     const narrowed = (this.#narrowed[local] = this.#narrow?.(this.#relationAt(local)))
     this.#out.add(narrowed === undefined ? message : narrowDefinition(message, narrowed))
   }
 
-  /** Adds the objects that a row names in these columns. */
-  #identifiers(relation: Relation, columns: readonly number[], change: RowChange, at: number): void {
+  #stores(names: StoredNames, at: number): void {
+    this.#options.keys.storedNames(names, 'stores')
+    this.#ensureFootprint()?.stores(names, at)
+  }
+
+  /** Adds the objects that a row names. */
+  #identifiers(local: number, relation: Relation, change: RowChange, at: number): void {
+    const columns = (this.#identifierColumns[local] ??= identifierColumns(
+      relation,
+      (type) => this.#hasNewNamingTypes || this.#options.keys.containsNames(type),
+    ))
     if (change.new !== undefined) rejectTemporaryNames(relation, columns, change.new)
     for (const column of columns)
       for (const row of [change.old, change.new]) {
+        if (this.#examinedLength > examinedLengthMax) return
         const value = Buffer.from(row?.[column] ?? []).toString('utf8')
-        if (value === '' || value === this.#identifier) continue
-        const names = namesInValue((this.#identifier = value))
-        this.#options.keys.storedNames(names, 'stores')
-        this.#ensureFootprint()?.stores(names, at)
+        if (value === '' || (this.#examined ??= new Set()).has(value)) continue
+        this.#examined.add(value)
+        this.#examinedLength += value.length
+        this.#stores(this.#examinedLength > examinedLengthMax ? anyNames : namesInValue(value), at)
       }
   }
 
@@ -354,7 +369,7 @@ class Translator implements FrameReader {
     const { replaced } = this.#statements
     if (replaced.size > 0 && at < (replaced.get(this.#relationIds[local] ?? 0) ?? 0)) return
     const change = parseRowChange(message)
-    this.#identifiers(relation, this.#identifierColumns[local] ?? [], change, at)
+    this.#identifiers(local, relation, change, at)
     this.#keyed = true
     this.empty = false
     if (isConcurrentTable(relation)) {
@@ -447,7 +462,7 @@ class Translator implements FrameReader {
   }
 
   #journaled(captured: CapturedStatement): void {
-    const { statement, tables, kind, objects, exported, scans } = captured
+    const { statement, tables, kind, exported, scans } = captured
     this.#ensureFootprint()?.statement(captured)
     this.#scans ||= scans === true
     this.#keyed = true
@@ -463,10 +478,15 @@ class Translator implements FrameReader {
     const { keys } = this.#options
     // A concurrent write to these tables could make the statement fail or change its result.
     for (const table of tables) keys.truncate(table)
-    keys.schema(schemaNames({ statement, kind, objects, tables }))
+    keys.schema(schemaNames(captured))
     const removed = removedNames(captured)
     keys.storedNames(removed, 'removes')
     this.footprint?.removes(removed)
+    if (captured.storesNames) {
+      this.#hasNewNamingTypes = true
+      this.#identifierColumns.length = 0
+      if (kind === 'rows' || kind === 'value') this.#stores(anyNames, captured.began ?? 0)
+    }
     if (exported !== undefined) this.#beginLoad(exported)
     else this.#out.add(statementMessage(statement))
     this.#placed += 1

@@ -15,6 +15,17 @@ import { parseJournaled } from './describe-ddl.ts'
 import { keepingIamRole } from './iam-role.ts'
 import { resolveStatement } from './resolve.ts'
 
+/** A constraint whose name has the form of those that PostgreSQL generates. */
+export interface WrittenConstraint {
+  readonly schema: string
+  readonly name: string
+  /**
+   * The tables and domains whose constraints have this name with a lower number, with null for an unknown one. The list is null if
+   * PostgreSQL cannot have generated the name for this constraint.
+   */
+  readonly numberedAfter: readonly (string | null)[] | null
+}
+
 /** One row of `allwrite.ddl`. */
 export interface JournaledStatement {
   /** The WAL position after the command. The transaction's earlier writes have lower positions. */
@@ -34,6 +45,9 @@ export interface JournaledStatement {
   readonly scans?: true
   /** An LSN at which the command had not begun. Absent if it is unknown, or if the transaction has a fixed snapshot. */
   readonly began?: number
+  readonly constraints?: readonly WrittenConstraint[]
+  /** Present if the rows of its relations can contain the names of objects (object-identifiers.ts). */
+  readonly storesNames?: true
 }
 
 /**
@@ -113,11 +127,13 @@ const entryOf = (entry: Readonly<Record<string, unknown>>): JournaledStatement =
     isTexts(tables) &&
     isTexts(objects)
   ) {
-    const { exported, replaces, scans, began } = (facts ?? {}) as Partial<JournaledStatement>
+    const { exported, replaces, scans, began, constraints, storesNames } = (facts ?? {}) as Partial<JournaledStatement>
     const named = {
       tables: Object.values(tables),
       objects: Object.values(objects),
       ...(typeof began === 'number' && { began }),
+      ...(constraints && { constraints }),
+      ...(storesNames && { storesNames }),
     }
     if (exported !== undefined) return { at, statement: { text: statement, role, settings }, kind, ...named, exported }
     const text = resolveStatement(statement, kind, facts ?? {})

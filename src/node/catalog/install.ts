@@ -22,7 +22,7 @@ import { releaseMembersSql } from './extension-members.ts'
 import { applyMark, hiddenWriteState } from './hidden-writes.ts'
 import { sqlFile } from './sql-file.ts'
 import { rawBuiltinsSql, moveBuiltinSql } from './sql/builtins.ts'
-import { copySchemaPrefix, ddlSql, sharedCatalogs } from './sql/ddl/ddl.ts'
+import { copySchemaPrefix, ddlSql, impliedNamesSql, sharedCatalogs } from './sql/ddl/ddl.ts'
 import { clockTypes, deterministicSql } from './sql/ddl/deterministic.ts'
 import {
   currentSettings,
@@ -122,6 +122,7 @@ export const installSchema = async (
     sqlFile('catalog/sql/capture/index-settings.sql', { replicatedSettings }),
     sqlFile('catalog/sql/capture/index-writes.sql', { replicatedSettings }),
     sqlFile('catalog/sql/ddl/session-settings.sql'),
+    impliedNamesSql,
     sqlFile('coordination/upcall.sql', { upcallSqlState }),
     ...features.flatMap(({ builtinSql }) => builtinSql ?? []),
     notifySql,

@@ -20,3 +20,14 @@ export const dependents = (catalog: string, oid: string): string =>
 /** Selects the objects on which this one depends. */
 export const dependencies = (catalog: string, oid: string): string =>
   `LATERAL (SELECT * FROM pg_catalog.pg_depend WHERE classid = ${catalog} AND objid = ${oid} OFFSET 0)`
+
+/** An array of these type OIDs, and of all types inside their arrays, domains, ranges and rows. */
+export const containedTypes = (types: string): string => `ARRAY(
+  WITH RECURSIVE contained (oid) AS (
+    SELECT pg_catalog.unnest(${types})
+    UNION SELECT pg_catalog.unnest(ARRAY[whole.typbasetype, whole.typelem] || CASE whole.typtype
+        WHEN 'c' THEN ARRAY(SELECT atttypid FROM pg_catalog.pg_attribute WHERE attrelid = whole.typrelid AND attnum > 0)
+        WHEN 'r' THEN ARRAY(SELECT rngsubtype FROM pg_catalog.pg_range WHERE rngtypid = whole.oid)
+        WHEN 'm' THEN ARRAY(SELECT rngsubtype FROM pg_catalog.pg_range WHERE rngmultitypid = whole.oid) END)
+      FROM contained, ${rowOf('pg_type', 'contained.oid')} whole)
+  SELECT oid FROM contained WHERE oid <> 0)`

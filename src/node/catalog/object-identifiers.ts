@@ -8,17 +8,26 @@ import type { Relation, Value } from '../../wire/pgoutput/messages.ts'
 
 /** The OIDs of regproc, regprocedure, regoper, regoperator, regclass, regtype, regconfig, regdictionary, regnamespace, regrole and regcollation. */
 export const identifierTypes: readonly number[] = [24, 2202, 2203, 2204, 2205, 2206, 3734, 3769, 4089, 4096, 4191]
-const arrayTypes: readonly number[] = [1008, 2207, 2208, 2209, 2210, 2211, 3735, 3770, 4090, 4097, 4192]
-const allTypes: ReadonlySet<number> = new Set([...identifierTypes, ...arrayTypes])
+/** The types whose text contains names: those above, and aclitem. */
+export const namingTypes: readonly number[] = [...identifierTypes, 1033]
+const arrayTypes: readonly number[] = [1008, 2207, 2208, 2209, 2210, 2211, 3735, 3770, 4090, 4097, 4192, 1034]
+const builtInTypes: ReadonlySet<number> = new Set([...namingTypes, ...arrayTypes])
 
-const isIdentifier = ({ typeOid }: Relation['columns'][number]): boolean => allTypes.has(typeOid)
+/** Types from this OID on are not predefined. They include the row types of system views. */
+export const firstDerivedType = 10_000
 
-/** Returns the positions of the columns that have such a type or an array of one. */
-export const identifierColumns = ({ columns }: Relation): readonly number[] =>
-  columns.some(isIdentifier) ? columns.flatMap((column, columnIndex) => (isIdentifier(column) ? columnIndex : [])) : []
+/**
+ * Returns the positions of the columns whose values can contain names.
+ * @param containsNames decides for a type that is not predefined
+ */
+export const identifierColumns = ({ columns }: Relation, containsNames: (type: number) => boolean): number[] => {
+  const isIdentifier = ({ typeOid }: Relation['columns'][number]): boolean =>
+    typeOid < firstDerivedType ? builtInTypes.has(typeOid) : containsNames(typeOid)
+  return columns.some(isIdentifier) ? columns.flatMap((column, at) => (isIdentifier(column) ? at : [])) : []
+}
 
 /** A WAL sender has no temporary schema, so it qualifies the name of every temporary object. */
-const temporarySchema = /(?:^|[{(,"])pg_(?:toast_)?temp_\d+\b/
+const temporarySchema = /(?:^|[{([,"])pg_(?:toast_)?temp_\d+\b/
 
 /**
  * @param columnIndexes the result of {@link identifierColumns}

@@ -3,7 +3,7 @@
  * compare. It is read in one statement from the origin node's catalogs.
  *
  * Contract
- * 1. Nothing here depends on OIDs, which differ between nodes. Tables and indexes are identified by schema and name. A
+ * 1. No key depends on OIDs, which differ between nodes. Tables and indexes are identified by schema and name. A
  *    partition uses the names of its topmost ancestor, because a foreign key names the root while a write names the
  *    leaf (RULES 6).
  * 2. A coarser result is always safe, and a finer one never is. An index whose equality cannot be computed from column
@@ -78,6 +78,8 @@ export interface Relation extends QualifiedName {
   /** The primary key's columns, if other nodes need no other old values to apply a change. */
   readonly applyKey: ReadonlySet<string> | undefined
   readonly columns: readonly CatalogColumn[]
+  /** This node's OIDs of the column types that have a type such as `regclass` inside. */
+  readonly namingTypes: readonly number[]
   /** Names of stored generated columns. */
   readonly generated: ReadonlySet<string>
   readonly indexes: readonly UniqueIndex[]
@@ -147,6 +149,7 @@ interface RawRelation extends QualifiedName {
   /** True if the table inherits from a table that is not partitioned. */
   readonly inherits: boolean
   readonly columns: readonly RawColumn[]
+  readonly namingTypes?: readonly number[] | null
 }
 
 interface RawColumn {
@@ -304,6 +307,7 @@ const relationOf = (
   onlyKey: indexes.length === 1 ? applyKey(raw, indexes) : undefined,
   applyKey: applyKey(raw, indexes),
   columns: [...columns.values()],
+  namingTypes: raw.namingTypes ?? [],
   generated: new Set(raw.columns.flatMap(({ name, generated }) => (generated === 's' ? name : []))),
   indexes: indexes.map((index) => known.indexes.get(index.oid)!.index!),
   foreignKeys: distinctForeignKeys(foreignKeys, known),

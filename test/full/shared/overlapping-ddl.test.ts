@@ -125,6 +125,73 @@ test('a row that stores the name of an object fails only if the object loses tha
   await assertAllEqual(cluster)
 })
 
+/** Runs each case in a new schema, with the concurrent command on the same node and on another one. */
+const assertOutcomes = async (setUp: string, cases: readonly (readonly [string, string, string])[]): Promise<void> => {
+  const clients = [await cluster.connect(1), await cluster.connect(1), await cluster.connect(2)] as const
+  const [own, ...others] = clients
+  try {
+    for (const client of clients) await client.query(`set allwrite.consistency = 'cluster'; set search_path = cases`)
+    for (const other of others)
+      for (const [open, concurrent, expected] of cases) {
+        await own.query(`drop schema if exists cases cascade; create schema cases; ${setUp}`)
+        await own.query(`begin; ${open}`)
+        await other.query(concurrent)
+        assert.equal(await outcomeOf(own.query('commit')), expected, `${open} | ${concurrent}`)
+      }
+  } finally {
+    await Promise.all(clients.map((client) => client.end()))
+  }
+  await assertSameCatalogs(cluster)
+}
+
+test('a migration fails only if a constraint would get another generated name on the other nodes', { skip }, () => {
+  const check = 'alter table c_a add check (b > 0)'
+  const long = 'l'.repeat(60)
+  return assertOutcomes(
+    `create table c_a (b int, n int); create table c (a_b int, a_n int check (a_n > 0));
+     create table ${long}1 (n int); create index on ${long}1 (n)`,
+    [
+      [check, 'alter table c add check (a_b > 0)', '40001'],
+      [check, 'alter table c rename constraint c_a_n_check to c_a_b_check', '40001'],
+      [check, 'create domain c_a_b int check (value > 0)', '40001'],
+      ['alter table c_a alter b set not null', 'alter table c alter a_b set not null', '40001'],
+      ['alter table c_a add unique (b)', 'alter table c add constraint c_a_b_key check (true)', '40001'],
+      ['alter table c_a add check (n > 0)', 'alter table c drop a_n', '40001'],
+      [`create table ${long}2 (n int not null)`, `create table ${long}3 (n int not null)`, '40001'],
+      [`create table ${long}2 (n int); create index on ${long}2 (n)`, `drop table ${long}1`, '40001'],
+      ['alter table c_a add check (n > 0)', 'create table d (id int primary key)', 'ok'],
+      ['alter table c_a add constraint c_a_check7 check (true)', 'alter table c add constraint c_a_check7 check (true)', 'ok'],
+      ['create table d (like c including all)', 'create table e (like c including all)', 'ok'],
+    ],
+  )
+})
+
+test('a name inside a domain, row, range or bulk load conflicts with the removal of that name', { skip }, () => {
+  const rename = 'alter table "A b" rename to other'
+  const computed = `('"A' || ' b"')::regclass`
+  return assertOutcomes(
+    `create table "A b" (); create table unrelated (); create domain link regclass; create type pair as (n text, l link);
+     create type span as range (subtype = regclass); create table t (l link, p pair[], s span_multirange)`,
+    [
+      [`insert into t (l) values ('"A b"')`, rename, '40001'],
+      [`insert into t (p) values (array[('x"', '"A b"')::pair])`, 'drop table "A b"', '40001'],
+      [`insert into t (s) values (span_multirange(span('"A b"', null)))`, rename, '40001'],
+      [`insert into t (p) values (array[(repeat('x', 200000), '"A b"')::pair])`, rename, '40001'],
+      [`create domain fresh regclass; create table u (f fresh); insert into u values ('"A b"')`, rename, '40001'],
+      [`create table u as select ${computed} as r`, rename, '40001'],
+      [`alter table t add r regclass default ${computed}`, rename, '40001'],
+      [`insert into t values ('"A b"', array[('x', '"A b"')::pair])`, 'drop table unrelated', 'ok'],
+    ],
+  )
+})
+
+test('a writer commits although DROP OWNED drops other tables', { skip }, async () => {
+  await b.query('create table owned (); alter table owned owner to od_x')
+  await a.query('begin; insert into public.plain values (1)')
+  await b.query('drop owned by od_x')
+  assert.equal(await outcomeOf(a.query('commit')), 'ok')
+})
+
 test('a row that names an object inside a composite value loses to DROP OWNED', async () => {
   await b.query(`create role od_leaving; create table leaving (); alter table leaving owner to od_leaving;
     create type pointer as (target regclass); create table pointers (id int primary key, p pointer)`)

@@ -128,7 +128,8 @@ REVOKE ALL ON FUNCTION allwrite.export_rows(oid, text, text, jsonb) FROM PUBLIC;
 -- Journals all rows of a table or materialized view that the running command has locked. path, load: as for export_rows().
 CREATE OR REPLACE FUNCTION allwrite.journal_rows(target oid, path text, load jsonb DEFAULT '{"existing": true}') RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-  SELECT allwrite.journal('', 'allwrite', '{}', ARRAY[concat(n.nspname, '.', c.relname)], 'rows', '{}', jsonb_build_object('exported', exported))
+  SELECT allwrite.journal('', 'allwrite', '{}', ARRAY[concat(n.nspname, '.', c.relname)], 'rows', '{}',
+                          jsonb_build_object('exported', exported, 'storesNames', allwrite.stores_names(ARRAY[target])))
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, allwrite.export_rows(target, 'true', path, load) AS exported
    WHERE c.oid = target AND (exported -> 'rows')::bigint > 0
 $$;

@@ -351,6 +351,10 @@ BEGIN
     settings := settings || labels.settings;
     objects := objects || labels.objects;
   END LOOP;
+  IF tag ~ ' (TABLE|TABLE AS|INTO|VIEW|TYPE|DOMAIN|SCHEMA|TRIGGER|EXTENSION)$' THEN
+    facts := facts || jsonb_build_object(
+      'constraints', allwrite.written_constraints(relations), 'storesNames', allwrite.stores_names(relations));
+  END IF;
   origin_only := allwrite.plan_origin_only(tag, statement, made, relations);
   -- The other nodes skip the scans that only validate.
   IF tag IN ('CREATE INDEX', 'ALTER TABLE') AND (origin_only IS DISTINCT FROM '{"suspended": true}' OR settings ? 'allwrite.indexed') AND allwrite.has_scanned(relations) THEN
@@ -390,11 +394,12 @@ CREATE OR REPLACE FUNCTION allwrite.journal_missing(relations oid[]) RETURNS voi
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp @setExact@ AS $$
 DECLARE added record; since bigint := allwrite.last_checkpoint();
 BEGIN
-  FOR added IN SELECT format('%I.%I', n.nspname, c.relname) AS name, a.attname, a.attmissingval::text AS value
+  FOR added IN SELECT format('%I.%I', n.nspname, c.relname) AS name, c.oid, a.attname, a.attmissingval::text AS value
                  FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid JOIN pg_namespace n ON n.oid = c.relnamespace
                 WHERE a.attrelid = ANY (relations) AND a.atthasmissing AND allwrite.written_after(a.xmin, a.cmin, since) AND c.relpersistence <> 't' AND allwrite.plain_type(a.atttypid) IS NOT NULL LOOP
     PERFORM allwrite.journal(format('SELECT allwrite.set_missing(%L, %L, %L)', added.name, added.attname, added.value), 'allwrite',
-      jsonb_build_object('search_path', 'pg_catalog', 'lc_monetary', current_setting('lc_monetary')), ARRAY[added.name], 'value');
+      jsonb_build_object('search_path', 'pg_catalog', 'lc_monetary', current_setting('lc_monetary')), ARRAY[added.name], 'value',
+      '{}', jsonb_build_object('storesNames', allwrite.stores_names(ARRAY[added.oid])));
   END LOOP;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.journal_missing(oid[]) FROM PUBLIC;

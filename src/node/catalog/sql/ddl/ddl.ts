@@ -1,4 +1,5 @@
 /** The commands that other nodes can replay (ddl.sql). */
+import { namingTypes } from '../../object-identifiers.ts'
 import { sqlFile } from '../../sql-file.ts'
 import { losslessSetClauses } from '../value-settings.ts'
 
@@ -29,5 +30,13 @@ export const sharedCatalogNames = [
 ]
 /** The same names as SQL literals. */
 export const sharedCatalogs = sharedCatalogNames.map((name) => `'${name}'`).join(', ')
+
+/** If PostgreSQL has truncated the parts of a generated name, the name has at least this many bytes. */
+export const truncatedBytesMin = 57
+
+export const impliedNamesSql = sqlFile('catalog/sql/ddl/implied-names.sql', {
+  namingTypes: namingTypes.join(),
+  truncatedBytesMin,
+})
 
 export const ddlSql = sqlFile('catalog/sql/ddl/ddl.sql', { setExact: losslessSetClauses, tagList, copySchemaPrefix })

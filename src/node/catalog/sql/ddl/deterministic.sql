@@ -33,14 +33,7 @@ $$;
 -- The given types and all types that their values contain.
 CREATE OR REPLACE FUNCTION allwrite.contained_types(types oid[]) RETURNS oid[]
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  WITH RECURSIVE contained (type) AS (
-    SELECT unnest(types)
-    UNION SELECT part FROM contained c JOIN pg_type t ON t.oid = c.type, LATERAL (
-      SELECT t.typbasetype UNION ALL SELECT t.typelem
-      UNION ALL SELECT a.atttypid FROM pg_attribute a WHERE a.attrelid = t.typrelid AND a.attnum > 0
-      UNION ALL SELECT r.rngsubtype FROM pg_range r WHERE t.typtype IN ('r', 'm') AND t.oid IN (r.rngtypid, r.rngmultitypid)) p (part)
-     WHERE part <> 0)
-  SELECT ARRAY(SELECT type FROM contained)
+  SELECT @containedTypes@
 $$;
 
 -- Returns whether every node converts a value to these types in the same way. depth ends the recursion if a domain's CHECK casts to the domain.

@@ -1,4 +1,5 @@
 /** The allowlists of deterministic.sql. */
+import { containedTypes } from '../../lookups.ts'
 import { sqlFile } from '../../sql-file.ts'
 
 /** Date and time types with their arrays, ranges and multiranges. Their input functions accept 'now' and 'today'. */
@@ -25,7 +26,7 @@ const sessionKeywords = `current_catalog current_date current_role current_schem
 
 const joined = (words: string, separator: string): string => words.split(/\s+/).join(separator)
 
-export const deterministicSql = sqlFile('catalog/sql/ddl/deterministic.sql', {
+export const deterministicSql = sqlFile('catalog/sql/ddl/deterministic.sql', { containedTypes: containedTypes('types'),
   clockTypes,
   objectIdTypes,
   pureNodes: joined(pureNodes, '|'),
