@@ -128,7 +128,9 @@ test('maintenance on another node gives way to commits and DDL, and its failure 
     table('slow'),
     table('failing'),
     // ANALYZE evaluates these functions. They misbehave only in the background job.
-    `create function in_job() returns bool immutable language sql as $$ select current_setting('application' || '_name') ~ 'maintenance' $$`,
+    // An index may not call current_setting() for this parameter, but it may call a function in C.
+    `create function setting_of(text) returns text stable strict language internal as 'show_config_by_name'`,
+    `create function in_job() returns bool immutable language sql as $$ select public.setting_of('application_name') ~ 'maintenance' $$`,
     `create function stall(int) returns int immutable language plpgsql as $$ begin if public.in_job() then perform pg_sleep(600); end if; return $1; end $$`,
     `create function fail(int) returns int immutable language plpgsql as $$ begin return $1 / (not public.in_job())::int; end $$`,
     'create statistics stalls on (stall(kind)) from slow; create statistics fails on (fail(kind)) from failing',

@@ -194,7 +194,10 @@ export class FootprintBuilder {
     const { database, isPartitioned } = this.#options
     const { kind, tables, objects, statement, began } = captured
     const implied = generatedNames(captured)
-    const { changes, names, former } = schemaNames({ ...captured, tables: [] }, { ...implied, taken: [], generated: [] })
+    const { changes, names, former } = schemaNames(
+      { ...captured, tables: [] },
+      { ...implied, taken: [], generated: [] },
+    )
     const locked = new Set(tables.map(({ schema, name }) => `${schema}.${name}`))
     const used = [...names, ...tables.flatMap(dependenciesOf)]
     const unlocked = (all: readonly string[]): string[] => all.filter((name) => !locked.has(name))

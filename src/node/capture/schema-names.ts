@@ -162,14 +162,19 @@ export const schemaNames = (change: JournaledChange, implied = generatedNames(ch
   const reported = objects.map((object) => objectName(namesIn(object)))
   const old = rename === undefined ? [] : oldNames(rename, reported)
   const former = formerTables(rename, old)
-  if (beyond === 'database' || hasEscapes || !implied.isComplete) return { ...session, roles, former, beyond: 'database' }
+  if (beyond === 'database' || hasEscapes || !implied.isComplete)
+    return { ...session, roles, former, beyond: 'database' }
 
   // `$user` may stand for the role. Some commands resolve names in the schema of their object.
   const schemas = unique(['pg_catalog', role, ...searchPath, ...reported.flatMap(({ schema }) => schema ?? [])])
   const inPath = (object: ObjectName): ObjectName[] =>
     object.schema === undefined ? schemas.map((schema) => ({ schema, name: object.name })) : [object]
   const changed = [...reported, ...tables, ...old, ...granted]
-  const needed = [...mentioned.flatMap(withElementType).flatMap(inPath), ...changed.flatMap(takenBefore), ...implied.owners]
+  const needed = [
+    ...mentioned.flatMap(withElementType).flatMap(inPath),
+    ...changed.flatMap(takenBefore),
+    ...implied.owners,
+  ]
   return {
     ...session,
     roles,

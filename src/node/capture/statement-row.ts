@@ -11,7 +11,8 @@ import { readEntries, type JournaledStatement } from '../catalog/ddl.ts'
 import type { QualifiedName } from '../catalog/relations.ts'
 import type { JournaledChange } from './schema-names.ts'
 
-export interface CapturedStatement extends JournaledChange, Pick<JournaledStatement, 'replaces' | 'scans' | 'began' | 'storesNames'> {
+export interface CapturedStatement
+  extends JournaledChange, Pick<JournaledStatement, 'replaces' | 'scans' | 'began' | 'storesNames'> {
   /** The statement's LSN. Changes at or after it follow the statement. */
   readonly at: number
   /** Present if this is a bulk load instead of a statement. */

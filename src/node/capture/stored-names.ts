@@ -52,7 +52,10 @@ export const namesInValue = (value: string): StoredNames => {
   const named = paths.map((path) => objectName(namesIn(path))).filter(({ name }) => name !== '')
   return {
     objects: named.flatMap(({ schema = 'public', name }) => dependenciesOf({ schema, name })),
-    roles: [...named.flatMap(({ schema, name }) => (schema === undefined ? name : [])), ...scalars.flatMap(rolesInAclItem)],
+    roles: [
+      ...named.flatMap(({ schema, name }) => (schema === undefined ? name : [])),
+      ...scalars.flatMap(rolesInAclItem),
+    ],
   }
 }
 

@@ -160,7 +160,11 @@ test('a migration fails only if a constraint would get another generated name on
       [`create table ${long}2 (n int not null)`, `create table ${long}3 (n int not null)`, '40001'],
       [`create table ${long}2 (n int); create index on ${long}2 (n)`, `drop table ${long}1`, '40001'],
       ['alter table c_a add check (n > 0)', 'create table d (id int primary key)', 'ok'],
-      ['alter table c_a add constraint c_a_check7 check (true)', 'alter table c add constraint c_a_check7 check (true)', 'ok'],
+      [
+        'alter table c_a add constraint c_a_check7 check (true)',
+        'alter table c add constraint c_a_check7 check (true)',
+        'ok',
+      ],
       ['create table d (like c including all)', 'create table e (like c including all)', 'ok'],
     ],
   )

@@ -109,8 +109,8 @@ const sqlFunction = (signature: string, body: string): string =>
 
 /** In these statements, NAME stands for a setting that no other case uses. */
 const keyed = sqlFunction('keyed(text)', "return concat(current_setting('NAME', true), $1)")
-const prefixed = sqlFunction('prefixed(text, text)', "as 'select concat(current_setting($1, true), $2)'")
-const nested = sqlFunction('keyed(text)', "as $$ select public.prefixed('NAME', $1) $$")
+const prefixed = sqlFunction('prefixed(text)', "as $$ select concat(current_setting('NAME', true), $1) $$")
+const nested = `${prefixed}; ${sqlFunction('keyed(text)', "as 'select public.prefixed($1)'")}`
 const index = 'create index on card (keyed(pan))'
 const concurrently = 'create index concurrently on card (keyed(pan))'
 /** A concurrent build needs an earlier index that reads the setting. No query can use this one. */
@@ -120,11 +120,10 @@ const lookup = "keyed(pan) = 'ka'"
 const cases: Readonly<Record<string, readonly [condition: string, ...statements: string[]]>> = {
   'an expression': [lookup, keyed, index],
   'a predicate': [lookup, keyed, `create index on card (id) where ${lookup}`],
-  'a nested function': [lookup, prefixed, nested, index],
-  'a concurrent build': [lookup, prefixed, nested, firstIndex, concurrently],
+  'a nested function': [lookup, nested, index],
+  'a concurrent build': [lookup, nested, firstIndex, concurrently],
   'a function that is replaced later': [lookup, sqlFunction('keyed(text)', "return 'k' || $1"), index, keyed],
   'an exclusion constraint': [lookup, keyed, 'alter table card add exclude (keyed(pan) with =, id with =)'],
-  'a name in the index': ["prefixed('NAME', pan) = 'ka'", prefixed, "create index on card (prefixed('NAME', pan))"],
   'a constant call': ["keyed('') || pan = 'ka'", keyed, "create index on card ((keyed('') || pan))"],
   'an operator': [
     "(@# pan) = 'ka'",
@@ -252,6 +251,55 @@ test('a setting that an index reads must keep its value from the write until COM
   await bench.setUp('drop owned by cashier; drop role cashier', keyed.replace('NAME', 'TimeZone'))
   await bench.setUp("set timezone = 'Europe/Paris'", index, insertCard)
   await assertRejected(await bench.on(1), `${insertCard}; set timezone = 'Asia/Tokyo'`, /until COMMIT/)
+})
+
+test('an index cannot read a setting whose name is not a literal', { skip }, async () => {
+  const home = await bench.on(1)
+  for (const body of [
+    "return current_setting('app.' || 'key')",
+    "as $$ select current_setting('app.k' || 'ey') $$",
+    "as $$ select '--' || current_setting($1) $$",
+    'return (select setting from pg_settings where name = $1)',
+    "as 'select setting from pg_settings where name = $1'",
+  ]) {
+    const computing = sqlFunction('keyed(text)', body)
+    await home.query(`${freshTable}; truncate card; ${computing}`)
+    for (const sql of [index, concurrently]) await assertRejected(home, sql, /literal name/)
+    await home.query(`${sqlFunction('keyed(text)', 'return $1')}; ${index}`)
+    await assertRejected(home, computing, /literal name/)
+  }
+})
+
+test('a setting that an index reads implicitly must keep its value until COMMIT', { skip }, async () => {
+  await bench.setUp(
+    'create schema east; create schema west',
+    ...['east', 'west'].map((name) => sqlFunction(`${name}.side()`, `return '${name}'`)),
+    sqlFunction('day_of(timestamptz)', "as 'select $1::date::text'"),
+    sqlFunction('hour_of(timestamptz)', "return date_part('hour', $1)"),
+    sqlFunction('shown(anyelement)', "as 'select $1::text'"),
+    "create function sided(int) returns text immutable language plpgsql as 'begin return side(); end'",
+  )
+  const insert = "insert into public.visit values (1, '2030-01-01 23:00Z', 'a')"
+  for (const [expression, setting, value, how] of [
+    ['public.day_of(at)', 'timezone', "'Asia/Tokyo'", ''],
+    ['public.hour_of(at)', 'timezone', "'Asia/Tokyo'", 'concurrently'],
+    ['public.shown(at)', 'datestyle', 'German', ''],
+    ['raw::text', 'bytea_output', 'escape', ''],
+    ['public.sided(id)', 'search_path', 'east', ''],
+  ]) {
+    await bench.setUp(
+      'drop table if exists visit; create table visit (id int, at timestamptz, raw bytea)',
+      `create index ${how} on visit ((${expression}))`,
+    )
+    for (const node of [1, 2])
+      await bench.withClient(node, async (client) => {
+        await client.query(`set ${setting} = ${value}; set allwrite.consistency = cluster; set enable_seqscan = off`)
+        await assertRejected(client, `begin; ${insert}; reset ${setting}; commit`, /until COMMIT/)
+        await client.query(`begin; ${insert}; set local intervalstyle = iso_8601; commit`)
+        const found = `select count(*)::int from public.visit where ${expression} = (select ${expression} from public.visit limit 1)`
+        assert.equal(await valueOf(client, found), node, expression)
+      })
+  }
 })
 
 test('a setting must be defined while an index or partition key reads it', { skip }, async () => {

@@ -86,9 +86,8 @@ const dropSql = `SELECT i.indisunique OR i.indisexclusion OR c.relispartition OR
    FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace JOIN pg_catalog.pg_index i ON i.indexrelid = c.oid
   WHERE n.nspname = $1 AND c.relname = $2 AND c.relkind = 'i'`
 
-/** Stops observing the settings that only a dropped index read (catalog/sql/capture/index-writes.sql). */
-const settleTriggersSql = `SELECT allwrite.settle_triggers(tgrelid) FROM pg_catalog.pg_trigger
-  WHERE tgrelid = $1 AND tgname = '~allwrite_settings'`
+/** Updates the trigger that observes the settings of the table's indexes (catalog/sql/capture/index-writes.sql). */
+const settleTriggersSql = `SELECT allwrite.settle_triggers(oid) FROM pg_catalog.pg_class WHERE oid = $1 AND relkind = 'r'`
 
 export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
   const { query, applier, log } = options
@@ -110,6 +109,7 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
     applier.local(async (client) => {
       await client.query('DELETE FROM allwrite.concurrent WHERE id = $1', [row.id])
       await client.query('SELECT allwrite.settle_index_settings()')
+      if (row.table !== undefined) await client.query(settleTriggersSql, [row.table])
     })
 
   /** Handles the end of a build that was begun at its position. */

@@ -39,9 +39,9 @@ BEGIN
   functions := ARRAY(SELECT p.oid FROM pg_proc p WHERE p.proname = ANY (names) AND p.provolatile = 'i'
                      UNION SELECT o.oprcode FROM pg_operator o WHERE o.oid >= 16384 AND strpos(statement, o.oprname) > 0);
   PERFORM allwrite.reject_unreplicated_settings(functions);
-  PERFORM allwrite.check_concurrent_settings(allwrite.observed_settings(functions, statement),
+  PERFORM allwrite.check_concurrent_settings(allwrite.named_settings(functions),
     to_regclass(quote_ident(schema_name) || '.' || quote_ident(table_name)));
-  settings := settings || coalesce(allwrite.user_setting_values(allwrite.settings_read_by(functions, statement)), '{}');
+  settings := settings || coalesce(allwrite.user_setting_values(allwrite.settings_read_by(functions)), '{}');
   INSERT INTO allwrite.concurrent VALUES (id, kind, statement, schema_name, table_name, index_name, allwrite.session_role(), settings);
 END $$;
 

@@ -27,7 +27,8 @@ const tableSql = `SELECT c.oid::regclass::text AS name FROM pg_class c
 /** VACUUM FULL would rebuild such an index without the settings of the client's session (ADR 50). */
 const userIndexSql = `SELECT FROM allwrite.reachable_code(ARRAY(
   SELECT function FROM allwrite.indexed_functions() WHERE relation = ANY (allwrite.with_indexes($1::regclass))))
-  WHERE reads_settings`
+  WHERE reads <> '{}'
+  UNION SELECT WHERE allwrite.observed_settings($1::regclass) <> '{}'`
 
 const blockingSql = `SELECT 1 AS blocks FROM pg_lock_status() l
   WHERE CASE WHEN l.locktype IN ('relation', 'transactionid') AND NOT l.granted THEN $1 = ANY (pg_blocking_pids(l.pid)) END LIMIT 1`

@@ -288,7 +288,7 @@ CREATE OR REPLACE FUNCTION allwrite.end_statements() RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE changed oid[];
 BEGIN
-  PERFORM allwrite.settle_index_triggers();
+  IF allwrite.has_changed_indexed_code() THEN PERFORM allwrite.settle_index_triggers(NULL); END IF;
   changed := allwrite.changed_relations();
   PERFORM allwrite.close_to_role();
   PERFORM allwrite.settle_tables(changed);

@@ -66,7 +66,7 @@ BEGIN
     PERFORM allwrite.write_statements();
   END IF;
   IF pg_catalog.current_setting('allwrite.index_values', true) IS NOT NULL THEN
-    PERFORM allwrite.check_index_values(NULL);
+    PERFORM allwrite.check_index_values(NULL, pg_catalog.current_schemas(false));
   END IF;
   -- Streaming may be paused, and a read-only transaction cannot resume it (streaming.sql).
   IF pg_catalog.current_setting('transaction_read_only') OPERATOR(pg_catalog.=) 'on' AND allwrite.holds_write_locks() THEN

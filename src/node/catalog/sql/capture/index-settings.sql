@@ -8,36 +8,45 @@
 CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.index_setting (name text NOT NULL);
 REVOKE ALL ON allwrite.index_setting FROM PUBLIC;
 
--- Returns the short strings of a stored expression as literals, and its calls of current_setting() (OIDs 2077 and 3294)
--- with a constant. PostgreSQL's own deparsing would lock tables. A datum is printed as bytes, after a header of four.
-CREATE OR REPLACE FUNCTION allwrite.tree_strings(tree text) RETURNS text
-LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-  SELECT string_agg(format(CASE WHEN m[1] IS NULL THEN '%L' ELSE 'current_setting(%L)' END,
-           (SELECT string_agg(chr(b::integer), '') FROM string_to_table(rtrim(m[2]), ' ') b)), ' ')
-    FROM regexp_matches(tree, '(:funcid (?:2077|3294) [^{}]*)?\{CONST :consttype (?:25|1043) [^][{}]*'
-                              '\[ (?:-?\d+ ){4}((?:[1-9]\d* )+)\]', 'g') m
+-- Returns the names of the settings that a function's body and stored expressions read, with NULL for each read whose
+-- name is not a literal. The OIDs of current_setting() are 2077 and 3294.
+CREATE OR REPLACE FUNCTION allwrite.setting_reads(body text, tree text) RETURNS SETOF text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT lower(m[1]) FROM regexp_matches(body, '\mcurrent_setting\M(?:"?\s*\(\s*''([\w.]+)''\s*(?:::\s*text\s*)?[,)])?'
+                                               '|\mpg_(?:show_all_)?settings\M|(?:^|;|\mbegin)\s*show\s+["\w]', 'gi') m
+  -- PostgreSQL's own deparsing would lock tables. A datum is printed as bytes, after a header of four.
+  UNION SELECT (SELECT lower(string_agg(chr(b::integer), '')) FROM string_to_table(rtrim(m[1]), ' ') b)
+    FROM regexp_matches(tree, format(':relid %s |:funcid %s |', 'pg_settings'::regclass::oid,
+                                     'pg_show_all_settings'::regproc::oid) ||
+      ':funcid (?:2077|3294) (?:[^{}]*\{CONST :consttype 25 [^][{}]*\[ (?:-?\d+ ){4}((?:[1-9]\d* )+)\])?', 'g') m
 $$;
 
 -- Returns the code that these functions may run. In a body that is a string, a name stands for all functions and
 -- operators that have it. As in apply/user-code.ts, the functions of extensions are trusted.
-CREATE OR REPLACE FUNCTION allwrite.reachable_code(functions oid[])
-RETURNS TABLE (function oid, source text, reads_settings boolean)
+-- fixed: the settings of the function's SET clauses. reads: the others among its setting_reads().
+DROP FUNCTION IF EXISTS allwrite.reachable_code(oid[]);
+CREATE FUNCTION allwrite.reachable_code(functions oid[])
+RETURNS TABLE (function oid, body text, tree text, fixed text[], reads text[])
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE seen oid[] := '{}'; called oid[]; names name[]; body text; tree text;
+DECLARE seen oid[] := '{}'; called oid[]; names name[];
 BEGIN
   WHILE functions <> '{}' LOOP
     seen := seen || functions;
     called := '{}';
-    FOR function, body, tree IN
-      SELECT p.oid, p.prosrc, concat(p.prosqlbody, p.proargdefaults)
+    FOR function, body, tree, fixed IN
+      SELECT p.oid, p.prosrc, concat(p.prosqlbody, p.proargdefaults),
+             ARRAY(SELECT lower(split_part(clause, '=', 1)) FROM unnest(p.proconfig) clause)
         FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang
        WHERE p.oid = ANY (functions) AND p.oid >= 16384 AND l.lanname NOT IN ('c', 'internal')
          AND p.pronamespace <> ALL ('{allwrite, pg_catalog}'::regnamespace[])
          AND NOT EXISTS (SELECT FROM pg_depend e WHERE e.classid = p.tableoid AND e.objid = p.oid AND e.deptype = 'e')
     LOOP
       names := allwrite.names_in(body);
-      source := concat_ws(E'\n', body, allwrite.tree_strings(tree));
-      reads_settings := names && '{current_setting, pg_settings}' OR tree ~ ':funcid (2077|3294) ';
+      -- Removes the comments, unless other kinds of quotes make them ambiguous. Strings may be dynamic SQL.
+      IF body !~ '\$\w*\$|\\''' THEN
+        body := regexp_replace(body, '(''[^'']*''|"[^"]*")|--[^\n]*|/\*(?:[^*]|\*(?!/))*\*/', '\1 ', 'g');
+      END IF;
+      reads := ARRAY(SELECT allwrite.setting_reads(body, tree) EXCEPT SELECT unnest(fixed));
       RETURN NEXT;
       called := called || ARRAY(
         SELECT allwrite.tree_functions(tree)
@@ -59,30 +68,19 @@ BEGIN
      WHERE d.classid = 'pg_class'::regclass AND (SELECT c.relpersistence FROM pg_class c WHERE c.oid = d.objid) <> 't';
 END $$;
 
--- Returns the custom settings that these functions may read. A name can be passed as an argument, so if any of the code
--- reads a setting, every dotted literal in it and in `callers` counts.
-CREATE OR REPLACE FUNCTION allwrite.settings_read_by(functions oid[], callers text) RETURNS text[]
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE code text;
-BEGIN
-  SELECT concat(string_agg(c.source, ' '), ' ', callers) INTO code
-    FROM allwrite.reachable_code(functions) c HAVING bool_or(c.reads_settings);
-  RETURN ARRAY(SELECT DISTINCT lower(m[1]) FROM regexp_matches(code, '[''$](\w+(?:\.\w+)+)[''$]', 'g') m
-                WHERE m[1] !~* '^(allwrite\.|\d)');
-END $$;
+-- Returns the custom settings that these functions read.
+CREATE OR REPLACE FUNCTION allwrite.settings_read_by(functions oid[]) RETURNS text[]
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT ARRAY(SELECT DISTINCT n FROM allwrite.reachable_code(functions) c, unnest(c.reads) n
+                WHERE n ~ '^(?!allwrite\.)\w+\.')
+$$;
 
 -- The same for these indexes and partition keys. NULL stands for all of them.
 CREATE OR REPLACE FUNCTION allwrite.index_setting_names(relations oid[]) RETURNS text[]
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE functions oid[];
-BEGIN
-  SELECT array_agg(DISTINCT f.function), array_agg(f.relation) INTO functions, relations
-    FROM allwrite.indexed_functions() f WHERE relations IS NULL OR f.relation = ANY (relations);
-  IF functions IS NULL THEN RETURN '{}'; END IF;
-  RETURN allwrite.settings_read_by(functions, (SELECT string_agg(allwrite.tree_strings(e.tree), ' ') FROM (
-    SELECT concat(i.indexprs, i.indpred) FROM pg_index i WHERE i.indexrelid = ANY (relations)
-    UNION SELECT p.partexprs::text FROM pg_partitioned_table p WHERE p.partrelid = ANY (relations)) e (tree)));
-END $$;
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT allwrite.settings_read_by(ARRAY(
+    SELECT DISTINCT f.function FROM allwrite.indexed_functions() f WHERE $1 IS NULL OR f.relation = ANY ($1)))
+$$;
 
 -- Every server calls this after DDL that may have changed an index or a function.
 CREATE OR REPLACE FUNCTION allwrite.settle_index_settings() RETURNS void
@@ -122,22 +120,23 @@ BEGIN
 END $$;
 
 -- Raises 0A000 if these functions read a built-in setting that a session can change and that records do not carry.
--- A SET clause gives the setting the same value on all nodes.
+-- The same applies if a name is not a literal. A SET clause gives the setting the same value on all nodes.
 CREATE OR REPLACE FUNCTION allwrite.reject_unreplicated_settings(functions oid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE call record;
 BEGIN
   FOR call IN
-    SELECT c.function, lower(m[1]) AS name FROM allwrite.reachable_code(functions) c,
-           -- The first three alternatives skip comments and strings.
-           regexp_matches(c.source, '--[^\n]*|/\*(?:[^*]|\*(?!/))*\*/|''[^'']*'''
-                                    '|\mcurrent_setting"?\s*\(\s*''(\w+)''', 'gi') m
-     WHERE c.reads_settings AND lower(m[1]) <> ALL ('{search_path,@replicatedSettings@}')
+    SELECT c.function, name FROM allwrite.reachable_code(functions) c, unnest(c.reads) name
+     WHERE name IS NULL OR name <> ALL ('{@replicatedSettings@}')
   LOOP
+    IF call.name IS NULL THEN
+      RAISE EXCEPTION 'an index or partition key that computes the name of a parameter is not supported'
+        USING ERRCODE = '0A000',
+          DETAIL = format('Other nodes need the parameter that function %s reads.', call.function::regprocedure),
+          HINT = 'Call current_setting() with a literal name, as in current_setting(''app.mode'').';
+    END IF;
     CONTINUE WHEN call.name NOT IN ('role', 'session_authorization') AND NOT EXISTS (
       SELECT FROM pg_settings s WHERE lower(s.name) = call.name AND s.context IN ('user', 'superuser'));
-    CONTINUE WHEN EXISTS (SELECT FROM pg_proc p, unnest(p.proconfig) clause
-                           WHERE p.oid = call.function AND starts_with(lower(clause), call.name || '='));
     RAISE EXCEPTION 'an index or partition key that depends on parameter "%" is not supported', call.name
       USING ERRCODE = '0A000',
         DETAIL = format('Function %s reads it, and other nodes have another value.', call.function::regprocedure),
@@ -168,10 +167,11 @@ BEGIN
       SELECT c.function FROM allwrite.reachable_code(ARRAY(SELECT f.function FROM allwrite.indexed_functions() f)) c
        WHERE c.function IN (SELECT coalesce(o.oprcode::oid, d.objid) FROM pg_event_trigger_ddl_commands() d
                               LEFT JOIN pg_operator o ON o.tableoid = d.classid AND o.oid = d.objid));
+    IF functions = '{}' THEN RETURN false; END IF;
+    relations := NULL;
   END IF;
-  IF functions = '{}' THEN RETURN false; END IF;
   PERFORM allwrite.reject_unreplicated_settings(functions);
-  PERFORM allwrite.settle_index_settings(), allwrite.settle_index_triggers();
-  RETURN true;
+  IF functions <> '{}' THEN PERFORM allwrite.settle_index_settings(); END IF;
+  RETURN allwrite.settle_index_triggers(relations);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.check_index_settings(text, oid[]) FROM PUBLIC;

@@ -13,32 +13,64 @@ CREATE OR REPLACE FUNCTION allwrite.mark_index_write() RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 AS 'LOCK allwrite.index_write_marker IN ACCESS SHARE MODE';
 
--- Returns the replicated settings that these functions take from the session. Unlike settings_read_by(), it counts
--- other literals than the arguments of current_setting() only if some read has no literal name.
-CREATE OR REPLACE FUNCTION allwrite.observed_settings(functions oid[], callers text) RETURNS text[]
+-- Returns the replicated settings that these functions read by name.
+CREATE OR REPLACE FUNCTION allwrite.named_settings(functions oid[]) RETURNS text[]
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT ARRAY(SELECT DISTINCT n FROM allwrite.reachable_code(functions) c, unnest(c.reads) n
+                WHERE n ~ '^(?!allwrite\.)\w+\.' OR n = ANY ('{@replicatedSettings@}'))
+$$;
+
+-- Returns the names of the types that a function may convert, and of the built-ins in its stored expressions that are
+-- not immutable. callers: the expressions that determine its polymorphic arguments.
+CREATE OR REPLACE FUNCTION allwrite.conversion_names(function oid, tree text, callers text) RETURNS text
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  literal_call CONSTANT text := '\mcurrent_setting"?\s*\(\s*''([\w.]+)''\s*(?:::\s*text\s*)?[,)]';
-  code record; names text[] := '{}'; indirect boolean := false;
+  mutable text := (SELECT string_agg(p.proname || '()', ' ') FROM pg_proc p
+                    WHERE p.oid = ANY (ARRAY(SELECT allwrite.tree_functions(tree))) AND p.provolatile <> 'i');
+  types oid[];
 BEGIN
-  FOR code IN
-    SELECT c.source, p.proconfig, concat(p.prosrc, p.prosqlbody, p.proargdefaults) AS stored
-      FROM allwrite.reachable_code(functions) c JOIN pg_proc p ON p.oid = c.function WHERE c.reads_settings
-  LOOP
-    names := names || ARRAY(SELECT lower(m[1]) FROM regexp_matches(code.source, literal_call, 'gi') m
-                            EXCEPT SELECT lower(split_part(clause, '=', 1)) FROM unnest(code.proconfig) clause);
-    indirect := indirect OR regexp_count(code.source, literal_call, 1, 'i')
-                          < regexp_count(code.stored, 'current_setting|pg_settings|:funcid (2077|3294) ', 1, 'i');
-  END LOOP;
-  IF indirect THEN names := names || allwrite.settings_read_by(functions, callers); END IF;
-  RETURN ARRAY(SELECT DISTINCT n FROM unnest(names) n
-                WHERE n ~ '^(?!allwrite\.)\w+\.' OR n = ANY ('{@replicatedSettings@}') ORDER BY n);
+  SELECT p.proargtypes::oid[] || p.prorettype INTO types FROM pg_proc p
+   WHERE p.oid = function AND (p.prosqlbody IS NULL OR mutable IS NOT NULL OR tree ~ '\{COERCEVIAIO ');
+  IF NOT FOUND THEN RETURN NULL; END IF;
+  IF EXISTS (SELECT FROM pg_type t WHERE t.oid = ANY (types) AND t.typtype = 'p') THEN tree := tree || callers; END IF;
+  types := allwrite.contained_types(
+    types || ARRAY(SELECT m[1]::oid FROM regexp_matches(tree, '(?:var|const|result)type (\d+)', 'g') m));
+  RETURN concat_ws(' ', mutable, (SELECT string_agg(t.typname, ' ') FROM pg_type t WHERE t.oid = ANY (types)));
 END $$;
 
--- The same for a table's indexes and for the partition keys above it. It omits an index that is being dropped.
+-- Returns the built-in settings that these expressions may read without naming them, as a cast reads TimeZone.
+CREATE OR REPLACE FUNCTION allwrite.implicit_settings(functions oid[], trees text) RETURNS SETOF text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE code record; source text;
+BEGIN
+  -- PostgreSQL declares the cast from bytea to text immutable.
+  IF trees ~ '\{COERCEVIAIO :arg \{[^{}]*type 17 ' THEN RETURN NEXT 'bytea_output'; END IF;
+  FOR code IN SELECT * FROM allwrite.reachable_code(functions) LOOP
+    source := concat_ws(' ', code.body, allwrite.conversion_names(code.function, code.tree, trees));
+    RETURN QUERY
+      SELECT unnest(s.names) FROM (VALUES
+        ('{timezone, datestyle}'::text[], '\m(\w*timestamptz|timetz|tstz\w+|time\s+zone|timezone|to_timestamp)\M'),
+        ('{datestyle}', '\m(\w*_date|date|\w*timestamp|(date|ts)(multi)?range)\M'),
+        ('{intervalstyle}', '\m(\w*interval|age)\M'),
+        ('{bytea_output}', '\m(bytea|decode|convert_to|digest|hmac|sha\d+)\M'),
+        ('{lc_numeric, lc_time}', '\mto_(char|number|date|timestamp)\M'),
+        ('{default_text_search_config}', '(to_tsvector|to_tsquery|ts_headline)"?\s*\((?!\s*''[\w.]+''\s*(,|::))'),
+        ('{search_path}', '\m(current_schemas?|(to_)?reg(class|type|proc|procedure))\M')) s (names, pattern)
+       WHERE source ~* s.pattern
+      -- If only one schema has the function, another search_path cannot give another result.
+      UNION SELECT 'search_path' FROM pg_proc p
+       WHERE p.oid >= 16384 AND p.proname = ANY (allwrite.names_in(array_to_string(ARRAY(
+               SELECT m[1] FROM regexp_matches(code.body, '(?<![.\w])(\w+|"[^"]+")\s*\(', 'g') m), ' ')))
+         AND p.pronamespace::regnamespace::text !~ '^(pg_|allwrite$)'
+       GROUP BY p.proname HAVING count(DISTINCT p.pronamespace) > 1
+      EXCEPT SELECT unnest(code.fixed);
+  END LOOP;
+END $$;
+
+-- Returns both kinds for a table's indexes and the partition keys above it. It omits an index that is being dropped.
 CREATE OR REPLACE FUNCTION allwrite.observed_settings(relation oid) RETURNS text[]
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
-DECLARE trees text;
+DECLARE trees text; functions oid[];
 BEGIN
   SELECT string_agg(e.tree, ' ') INTO trees FROM (
     SELECT concat(i.indexprs, i.indpred) FROM pg_index i
@@ -47,7 +79,9 @@ BEGIN
     UNION ALL SELECT p.partexprs::text FROM pg_partitioned_table p
      WHERE p.partrelid = ANY (ARRAY(SELECT pg_partition_ancestors(relation)::oid))) e (tree);
   IF trees IS NULL THEN RETURN '{}'; END IF;
-  RETURN allwrite.observed_settings(ARRAY(SELECT allwrite.tree_functions(trees)), allwrite.tree_strings(trees));
+  functions := ARRAY(SELECT f FROM allwrite.tree_functions(trees) f WHERE f >= 16384);
+  RETURN ARRAY(SELECT unnest(allwrite.named_settings(functions))
+               UNION SELECT allwrite.implicit_settings(functions, trees) ORDER BY 1);
 END $$;
 
 -- Returns the argument of the table's trigger in the form of pg_trigger.tgargs, or NULL if it needs no trigger.
@@ -67,9 +101,14 @@ BEGIN
       HINT = 'Set the parameter in the session or with ALTER DATABASE. An empty string is allowed.';
 END $$;
 
+-- schemas: the caller's current_schemas(), which a record carries instead of search_path.
+CREATE OR REPLACE FUNCTION allwrite.setting_digest(setting text, schemas name[]) RETURNS text
+LANGUAGE sql STABLE
+RETURN md5(CASE WHEN setting = 'search_path' THEN schemas::text ELSE current_setting(setting, true) END);
+
 -- Returns the digests of the values under which the transaction has written, by name.
 -- Raises 0A000 if one of `names` has changed since. NULL stands for all names.
-CREATE OR REPLACE FUNCTION allwrite.check_index_values(names text[]) RETURNS jsonb
+CREATE OR REPLACE FUNCTION allwrite.check_index_values(names text[], schemas name[]) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE digests jsonb := nullif(current_setting('allwrite.index_values', true), ''); change text;
 BEGIN
@@ -78,7 +117,7 @@ BEGIN
      WHERE l.relation = 'allwrite.index_write_marker'::regclass AND l.pid = allwrite.raw_pg_backend_pid();
   ELSE
     SELECT format('change parameter "%s"', d.key) INTO change FROM jsonb_each_text(digests) d
-     WHERE (names IS NULL OR d.key = ANY (names)) AND d.value IS DISTINCT FROM md5(current_setting(d.key, true));
+     WHERE (names IS NULL OR d.key = ANY (names)) AND d.value IS DISTINCT FROM allwrite.setting_digest(d.key, schemas);
   END IF;
   IF change IS NULL THEN RETURN coalesce(digests, '{}'); END IF;
   RAISE EXCEPTION 'cannot % after a write to a table whose index or partition key reads settings', change
@@ -87,24 +126,25 @@ BEGIN
 END $$;
 
 -- Checks and remembers the current values of these settings.
-CREATE OR REPLACE FUNCTION allwrite.observe_index_values(names text[], relation oid) RETURNS void
+CREATE OR REPLACE FUNCTION allwrite.observe_index_values(names text[], relation oid, schemas name[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE setting text; digests jsonb := '{}';
 BEGIN
   IF session_user = 'allwrite' THEN RETURN; END IF;
   FOREACH setting IN ARRAY names LOOP
-    digests := digests || jsonb_build_object(setting, md5(current_setting(setting, true)));
+    digests := digests || jsonb_build_object(setting, allwrite.setting_digest(setting, schemas));
   END LOOP;
   IF nullif(current_setting('allwrite.index_values', true), '')::jsonb @> digests THEN RETURN; END IF;
   PERFORM allwrite.require_settings(names, relation);
-  PERFORM set_config('allwrite.index_values', (allwrite.check_index_values(names) || digests)::text, true);
+  PERFORM set_config('allwrite.index_values', (allwrite.check_index_values(names, schemas) || digests)::text, true);
   PERFORM allwrite.mark_index_write();
 END $$;
 
--- DDL that indexes rows fires no trigger, but counts as a write.
+-- DDL that indexes rows fires no trigger, but counts as a write. PostgreSQL fixes its search_path.
 CREATE OR REPLACE FUNCTION allwrite.observe_index_build(relation oid) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-  SELECT allwrite.observe_index_values(names, relation) FROM allwrite.observed_settings(relation) names
+  SELECT allwrite.observe_index_values(names, relation, NULL)
+    FROM array_remove(allwrite.observed_settings(relation), 'search_path') names
    WHERE names <> '{}' AND pg_relation_size(relation) > 0
 $$;
 
@@ -112,34 +152,44 @@ $$;
 CREATE OR REPLACE FUNCTION allwrite.before_indexed_row() RETURNS trigger
 LANGUAGE plpgsql AS $$
 BEGIN
-  PERFORM allwrite.observe_index_values(tg_argv[0]::pg_catalog.text[], tg_relid);
+  PERFORM allwrite.observe_index_values(tg_argv[0]::pg_catalog.text[], tg_relid, pg_catalog.current_schemas(false));
   RETURN NEW;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.before_indexed_row() FROM PUBLIC;
 
 -- Updates the triggers after DDL. A command on a function locks no table, so this function does. The lock orders the
 -- command with the table's writers, and makes the agent reload the table's definition.
-CREATE OR REPLACE FUNCTION allwrite.settle_index_triggers() RETURNS void
+-- relations: NULL stands for all. Returns whether a trigger has changed.
+CREATE OR REPLACE FUNCTION allwrite.settle_index_triggers(relations oid[]) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE target regclass;
 BEGIN
-  PERFORM FROM allwrite.reachable_code(ARRAY(SELECT f.function FROM allwrite.indexed_functions() f)) c
-    WHERE c.reads_settings
-    UNION ALL SELECT FROM pg_depend d
-    WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = 'allwrite.before_indexed_row()'::regprocedure;
-  IF NOT FOUND THEN RETURN; END IF;
   FOR target IN
     SELECT c.oid FROM pg_class c LEFT JOIN pg_trigger g ON g.tgrelid = c.oid AND g.tgname = '~allwrite_settings'
      WHERE c.relkind = 'r' AND c.relpersistence = 'p' AND c.oid >= 16384
+       AND (relations IS NULL OR c.oid = ANY (relations))
        AND g.tgargs IS DISTINCT FROM allwrite.index_trigger_argument(c.oid) ORDER BY c.oid
   LOOP
     EXECUTE format('LOCK ONLY %s IN SHARE MODE', target);
     PERFORM allwrite.settle_triggers(target);
   END LOOP;
+  RETURN FOUND;
 END $$;
-REVOKE ALL ON FUNCTION allwrite.settle_index_triggers() FROM PUBLIC;
+REVOKE ALL ON FUNCTION allwrite.settle_index_triggers(oid[]) FROM PUBLIC;
 
--- A concurrent build is not ordered with the table's writers, so the trigger must already observe its settings.
+-- Returns whether the transaction has changed a function or operator that an index or partition key may call.
+CREATE OR REPLACE FUNCTION allwrite.has_changed_indexed_code() RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  functions oid[] := ARRAY(
+    SELECT c.function FROM allwrite.reachable_code(ARRAY(SELECT f.function FROM allwrite.indexed_functions() f)) c);
+BEGIN
+  IF functions = '{}' THEN RETURN false; END IF;
+  RETURN EXISTS (SELECT FROM pg_proc p WHERE p.oid = ANY (functions) AND allwrite.own_write(p.xmin))
+      OR EXISTS (SELECT FROM pg_operator o WHERE o.oprcode::oid = ANY (functions) AND allwrite.own_write(o.xmin));
+END $$;
+
+-- A concurrent build is not ordered with the table's writers, so the trigger must already observe its named_settings().
 CREATE OR REPLACE FUNCTION allwrite.check_concurrent_settings(names text[], relation regclass) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

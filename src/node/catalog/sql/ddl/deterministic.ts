@@ -26,7 +26,8 @@ const sessionKeywords = `current_catalog current_date current_role current_schem
 
 const joined = (words: string, separator: string): string => words.split(/\s+/).join(separator)
 
-export const deterministicSql = sqlFile('catalog/sql/ddl/deterministic.sql', { containedTypes: containedTypes('types'),
+export const deterministicSql = sqlFile('catalog/sql/ddl/deterministic.sql', {
+  containedTypes: containedTypes('types'),
   clockTypes,
   objectIdTypes,
   pureNodes: joined(pureNodes, '|'),
