@@ -70,7 +70,7 @@ import { installTemplateLoginTriggers } from './database/templates.ts'
 import { callLater } from './util/timers.ts'
 import { features } from './features.ts'
 import { openNodeNumbers, type NodeNumbers } from './util/shared-state.ts'
-import type { NodeServices, SessionClient } from './feature.ts'
+import type { Feature, NodeMonitor, NodeServices, SessionClient } from './feature.ts'
 import { createPeerRequests, type PeerRequests } from './coordination/peer-requests.ts'
 import { watchRemoteWrites } from './coordination/remote-writes.ts'
 import { pidOffsetOf } from './util/process-ids.ts'
@@ -173,14 +173,90 @@ export interface RunningNode {
  * @throws AllwriteError position_trimmed if the node's data must be replaced
  */
 export const startAndCatchUp = async (options: NodeOptions, begun: { server?: LocalServer }): Promise<RunningNode> => {
-  const { node, journal, log, runtimeDir, nodeDir } = options
+  const later: LaterParts = { order: () => services.order, databases: () => databases, nodeApi: () => nodeApi }
+  const core = createCore(options, later)
+  const local = await startLocalServer(core, begun)
+  const recovery = await readRecoveryPoint(core, local)
+  await loadParser()
+  const inspector = createInspector(queryOf(await local.server.connect('inspector')))
+  const blockers = watchBlockers(core, inspector)
+  const quarantine = openQuarantine(core, local)
+  const base: BaseParts = { ...core, ...local, ...recovery, inspector, blockers, quarantine }
+
+  let writeNodes = { current: noWriteNodes }
+  const clients = new Map<number, SessionClient>()
+  const services = createServices(base, { clients, writeNodes: () => writeNodes.current })
+  const { node, incarnation, order, peers } = services
+  const started = features.map((feature) => ({ ...feature, ...feature.start?.(services) }))
+  const databases = await openNodeDatabases(base, services, started)
+  const lineage = await continueLineage(local.adminQuery, { node, incarnation }, order.fences, recovery.start)
+  await databases.first.sessions()
+  const watchTable = (name: string): KeyChanges => {
+    const hash = databases.first.schema.tableHash(name)
+    assert(hash !== undefined, "the agents' tables exist after installation")
+    return order.keys.of(hash)
+  }
+  const pinChanges = watchTable(pinnedTable)
+  const writeNodeChanges = watchTable(writeNodesTable)
+
+  const slots = createSlotWatch({ query: local.adminQuery, walBytesMax: options.slotWalBytesMax, log: options.log })
+  const monitors = started.flatMap(({ monitor }) => monitor?.(services) ?? [])
+  const housekeeping = await startNodeHousekeeping(base, slots, monitors)
+  await catchUp(base, lineage)
+  const nodeApi = createNodeApi(base, services, await openProbes(base))
+
+  return {
+    nodeApi,
+    server: local.server,
+    databases,
+    inspector,
+    pinChanges,
+    writeNodeChanges,
+    clusterVersion: services.clusterVersion,
+    numbers: local.numbers,
+    keepsHistory: core.keepsHistory,
+    slots,
+    peers,
+    pidOffset: local.pidOffset,
+    clients,
+    followWriteNodes: (registry) => void (writeNodes = registry),
+    status: () => statusOf(base, monitors),
+    open() {
+      if (core.health.state === 'catching_up') core.health.state = 'serving'
+    },
+    stop: () => stopNode(base, housekeeping),
+  }
+}
+
+/** The parts that the callbacks of earlier parts use. Each function throws until its part exists. */
+interface LaterParts {
+  readonly order: () => NodeServices['order']
+  readonly databases: () => Databases
+  readonly nodeApi: () => SharedNodeApi
+}
+
+type Core = ReturnType<typeof createCore>
+type StartedServer = Awaited<ReturnType<typeof startLocalServer>>
+type RecoveryPoint = Awaited<ReturnType<typeof readRecoveryPoint>>
+type Housekeeping = Awaited<ReturnType<typeof startHousekeeping>>
+type Probes = Awaited<ReturnType<typeof createServerProbes>>
+
+/** The parts that exist before the commit order does. */
+interface BaseParts extends Core, StartedServer, RecoveryPoint {
+  readonly inspector: Inspector
+  readonly blockers: ReturnType<typeof createBlockerWatch>
+  readonly quarantine: ReturnType<typeof createQuarantine>
+}
+
+/** Creates the node's state and its handlers for failures. */
+function createCore(options: NodeOptions, later: LaterParts) {
+  const { node, log, nodeDir } = options
   const name = nodeName(node)
   const closing = new AbortController()
   // Each database and each journal call in progress listens to it.
   setMaxListeners(0, closing.signal)
-  let state: NodeStatus['state'] = 'starting'
-  let note: string | undefined
-  const voucher = createDonorLock()
+  const health: { state: NodeStatus['state']; note?: string } = { state: 'starting' }
+  const donorLock = createDonorLock()
 
   let cached: { readonly topology: Topology<NodeId>; readonly ms: number } | undefined
   const topology = (): Topology<NodeId> => {
@@ -188,10 +264,11 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
       cached = { topology: topologyOf(options.placement()), ms: options.now() }
     return cached.topology
   }
+  const keepsHistory = (): boolean => options.keepsPast === true || topology().hasRegions
 
   let failed = false
   const fatal = (error: Error): void => {
-    if (state === 'stopping') return
+    if (health.state === 'stopping') return
     if (error instanceof AllwriteError && error.code === 'position_trimmed')
       markForRebuild(nodeDir, 'too_old', error.message)
     // Report only the first failure. One causes others: when the server exits, all connections to it close.
@@ -201,23 +278,28 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     options.onFatal(error)
   }
   const inconsistent = (what: string, fields: object, position?: Position): void => {
-    if (state === 'inconsistent' || state === 'stopping') return
-    state = 'inconsistent'
-    note = what
+    if (health.state === 'inconsistent' || health.state === 'stopping') return
+    health.state = 'inconsistent'
+    health.note = what
     log.error(fields, `node ${name} is inconsistent: ${what}`)
-    voucher.end()
+    donorLock.end()
     options.onInconsistent({ note: what, position })
     // A single node has no donor, so it waits for an operator.
     if (options.peers().length === 0) return
     markForRebuild(nodeDir, 'diverged', what)
-    const delayMs = recordDivergence(nodeDir, position ?? order.applied, options.wallClock())
+    const delayMs = recordDivergence(nodeDir, position ?? later.order().applied, options.wallClock())
     if (delayMs > 0) log.warn({ delayMs }, 'the rebuild is delayed, because the node was rebuilt recently')
     setTimeout(
       () => fatal(new AllwriteError('unavailable', `the node was inconsistent: ${what}`)),
       inconsistentMs,
     ).unref()
   }
+  return { options, later, name, closing, health, donorLock, topology, keepsHistory, fatal, inconsistent }
+}
 
+/** Prepares the node's directories, starts PostgreSQL and opens the control connection. */
+async function startLocalServer({ options, name, fatal }: Core, begun: { server?: LocalServer }) {
+  const { node, runtimeDir, nodeDir } = options
   options.onProgress('starting PostgreSQL')
   const spoolDir = join(nodeDir, 'spool')
   mkdirSync(spoolDir, { recursive: true, mode: 0o700 })
@@ -256,7 +338,12 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   await admin.query('SET default_transaction_read_only = off; SET session_replication_role = replica')
   await admin.query(appRoleSql(options.appRole.name, options.appRole.verifier))
   await installTemplateLoginTriggers(server, adminQuery)
+  return { server, adminQuery, numbers, pidOffset, spoolDir, publisherDir }
+}
 
+/** Finds the position from which the node continues. @throws AllwriteError if the journal does not continue from there */
+async function readRecoveryPoint({ options, name, closing, health }: Core, { adminQuery }: StartedServer) {
+  const { node, journal, log } = options
   // Read the server's position. No backend of a previous agent is alive, so only this agent now affects its xids and
   // origins.
   const start = await originPosition(adminQuery)
@@ -264,31 +351,48 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   const refusal = findDiscontinuity(name, start, tail)
   if (refusal !== undefined) {
     // The server is stopped next. That must not be reported as a failure.
-    state = 'stopping'
+    health.state = 'stopping'
     throw refusal
   }
   const incarnation = toIncarnation((tail.nodes.get(node)?.incarnation ?? 0) + 1)
   log.info({ position: start, journal: tail.last, incarnation }, 'server is up')
+  return { start, tail, incarnation }
+}
 
-  await loadParser()
-  const inspectorClient = await server.connect('inspector')
-  const inspector = createInspector(queryOf(inspectorClient))
-
-  const blockers = createBlockerWatch({
-    applyingPids: () => databases.all.flatMap(({ applyingPids }) => applyingPids),
+function watchBlockers({ options, later }: Core, inspector: Inspector): BaseParts['blockers'] {
+  return createBlockerWatch({
+    applyingPids: () => later.databases().all.flatMap(({ applyingPids }) => applyingPids),
     pulse: processRunMarker,
     isRunnable: (pid) => processActivity(pid)?.runnable === true,
     blockersOf: (pids) => inspector.blockersOf(pids),
-    abortSession: (pid, waited, askedMs) => databases.abort(pid, waited, askedMs),
+    abortSession: (pid, waited, askedMs) => later.databases().abort(pid, waited, askedMs),
     waitedFor: (pids) => inspector.waitedFor(pids),
     cancel: (pid) => inspector.cancel(pid),
     terminate: (pid) => inspector.terminate(pid),
     now: options.now,
-    onError: (error) => log.warn({ err: error }, 'could not check for blocking transactions'),
+    onError: (error) => options.log.warn({ err: error }, 'could not check for blocking transactions'),
   })
-  const onBusy = (busy: boolean): void => (busy ? blockers.begin() : blockers.end())
+}
 
-  const keepsHistory = (): boolean => options.keepsPast === true || topology().hasRegions
+function openQuarantine(core: Core, { adminQuery }: StartedServer): BaseParts['quarantine'] {
+  const { options, later, health, donorLock, inconsistent } = core
+  return createQuarantine({
+    nodeDir: options.nodeDir,
+    isRunning: () => health.state === 'serving',
+    suspendDonor: () => donorLock.suspend(),
+    resumeDonor: () => donorLock.begin(adminQuery),
+    dropSessions: () => later.nodeApi().dropSessions(),
+    rebuild: (what) => inconsistent(what, {}),
+  })
+}
+
+const isServing = ({ health, quarantine }: BaseParts): boolean =>
+  health.state === 'serving' && quarantine.reason === undefined
+
+function openOrder(base: BaseParts, onBusy: NodeServices['onBusy']): NodeServices['order'] {
+  const { options, later, closing, keepsHistory, fatal, inconsistent } = base
+  const { numbers, inspector, start, tail, incarnation } = base
+  const { node, journal, nodeDir } = options
   /** The journal's first position, as of the last poll. */
   let { first } = tail
   /** Backtrack needs the results of all retained entries, and so does the report of a failover's lost transactions. */
@@ -299,17 +403,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     return first
   }
 
-  const quarantine = createQuarantine({
-    nodeDir,
-    isRunning: () => state === 'serving',
-    suspendDonor: () => voucher.suspend(),
-    resumeDonor: () => voucher.begin(adminQuery),
-    dropSessions: () => nodeApi.dropSessions(),
-    rebuild: (what) => inconsistent(what, {}),
-  })
-  const isServing = (): boolean => state === 'serving' && quarantine.reason === undefined
-
-  const order = createOrder({
+  return createOrder({
     keepResultsFrom,
     numbers,
     clusterVersion: options.clusterVersion,
@@ -322,7 +416,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     durable: options.server.fsync,
     diagnosticApply: options.diagnosticApply,
     targetOf(database) {
-      const target = databases.targetOf(database)
+      const target = later.databases().targetOf(database)
       if (target !== undefined) return target
       // Its CREATE DATABASE failed only on this node. A rebuild from another node restores it.
       const what = `database ${database} is in the journal but does not exist on this node`
@@ -334,10 +428,16 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     onFatal: fatal,
     signal: closing.signal,
   })
-  let writeNodes = { current: noWriteNodes }
-  const clients = new Map<number, SessionClient>()
+}
+
+function createServices(base: BaseParts, ofSessions: Pick<NodeServices, 'clients' | 'writeNodes'>): NodeServices {
+  const { options, later, closing, topology, server, adminQuery, pidOffset } = base
+  const { incarnation, inspector, blockers, quarantine } = base
+  const { node, nodeDir, journal, log } = options
+  const onBusy = (busy: boolean): void => (busy ? blockers.begin() : blockers.end())
+  const order = openOrder(base, onBusy)
   const peers = createPeerRequests({ ...options, after: callLater })
-  const services: NodeServices = {
+  return {
     node,
     incarnation,
     nodeDir,
@@ -356,11 +456,10 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     awsConfig: options.awsConfig,
     peers,
     pidOffset,
-    clients,
-    writeNodes: () => writeNodes.current,
+    ...ofSessions,
     lockReporters: new Set(),
-    serving: isServing,
-    listening: () => isServing() && !nodeApi.paused,
+    serving: () => isServing(base),
+    listening: () => isServing(base) && !later.nodeApi().paused,
     quarantine,
     nodesHere: options.server.nodesHere,
     verifyEveryMs: options.verifyEveryMs,
@@ -370,8 +469,11 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     closing: closing.signal,
     log,
   }
-  const started = features.map((feature) => ({ ...feature, ...feature.start?.(services) }))
-  const databases = await openDatabases(
+}
+
+function openNodeDatabases(base: BaseParts, services: NodeServices, started: readonly Feature[]): Promise<Databases> {
+  const { options, later, publisherDir, spoolDir, keepsHistory, inconsistent, fatal, start } = base
+  return openDatabases(
     {
       ...services,
       features: started,
@@ -379,7 +481,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
       publisherDir,
       spoolDir,
       keepsHistory,
-      nodeApi: () => nodeApi,
+      nodeApi: later.nodeApi,
       inconsistent,
       onProgress: (text) => options.onProgress(text, true),
       onFatal: fatal,
@@ -389,19 +491,17 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     },
     { name: options.server.database, dataDir: options.server.dataDir },
   )
-  const lineage = await continueLineage(adminQuery, { node, incarnation }, order.fences, start)
-  await databases.first.sessions()
-  const watchTable = (name: string): KeyChanges => {
-    const hash = databases.first.schema.tableHash(name)
-    assert(hash !== undefined, "the agents' tables exist after installation")
-    return order.keys.of(hash)
-  }
-  const pinChanges = watchTable(pinnedTable)
-  const writeNodeChanges = watchTable(writeNodesTable)
+}
 
-  const slots = createSlotWatch({ query: adminQuery, walBytesMax: options.slotWalBytesMax, log })
-  const monitors = started.flatMap(({ monitor }) => monitor?.(services) ?? [])
-  const housekeeping = await startHousekeeping({
+function startNodeHousekeeping(
+  base: BaseParts,
+  slots: SlotWatch,
+  monitors: readonly NodeMonitor[],
+): Promise<Housekeeping> {
+  const { options, later, adminQuery, inspector, fatal, inconsistent } = base
+  const { node, journal, log } = options
+  const [order, databases] = [later.order(), later.databases()]
+  return startHousekeeping({
     node,
     journal,
     origin: () => originPosition(adminQuery),
@@ -420,8 +520,13 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     onConflicts: (conflicts) => inconsistent('the apply worker found diverged rows', { conflicts }),
     log,
   })
+}
 
-  state = 'catching_up'
+/** Appends the node's fence, and applies the journal up to it. */
+async function catchUp(base: BaseParts, lineage: Awaited<ReturnType<typeof continueLineage>>): Promise<void> {
+  const { options, later, closing, health, donorLock, adminQuery, start, tail } = base
+  const [order, databases] = [later.order(), later.databases()]
+  health.state = 'catching_up'
   const behind = tail.last - start
   const read = behind > farBehind ? `reading ${behind} entries of the journal` : 'reading the journal'
   options.onProgress(read, behind > farBehind)
@@ -430,7 +535,7 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
     (done, total) => `reading the journal: ${done} of ${total} entries`,
   )
   const reporting = setInterval(
-    () => state === 'catching_up' && report(order.applied - start, behind),
+    () => health.state === 'catching_up' && report(order.applied - start, behind),
     catchUpPollMs,
   ).unref()
   const fenced = order.startCertifying(lineage)
@@ -441,71 +546,58 @@ export const startAndCatchUp = async (options: NodeOptions, begun: { server?: Lo
   await order.whenApplied(fence, closing.signal)
   clearInterval(reporting)
   await databases.live()
-  await voucher.begin(adminQuery)
-  log.info({ position: fence }, 'caught up')
+  await donorLock.begin(adminQuery)
+  options.log.info({ position: fence }, 'caught up')
+}
 
-  const nodeApi: SharedNodeApi = createSharedNodeApi({
-    numbers,
-    order,
-    journal,
-    isServing,
-    topology,
-    isCutOff: options.isCutOff,
-    probes: await createServerProbes({
-      server,
-      dataDir: options.server.dataDir,
-      now: options.now,
-      databases: () => databases.all,
-      onDataDirRemoved: () => fatal(new AllwriteError('unavailable', 'the data directory was removed')),
-    }),
-    closing: closing.signal,
-    log,
-  })
-  const { serverWatch } = nodeApi
-
-  return {
-    nodeApi,
+function openProbes({ options, later, server, fatal }: BaseParts): Promise<Probes> {
+  return createServerProbes({
     server,
-    databases,
-    inspector,
-    pinChanges,
-    writeNodeChanges,
-    clusterVersion: services.clusterVersion,
-    numbers,
-    keepsHistory,
-    slots,
-    peers,
-    pidOffset,
-    clients,
-    followWriteNodes: (registry) => void (writeNodes = registry),
-    status: () => ({
-      state: quarantine.reason === undefined ? (isServing() && nodeApi.paused ? 'catching_up' : state) : 'inconsistent',
-      position: order.applied,
-      journalPosition: order.read,
-      lagBytes: order.unappliedBytes,
-      postgresPid: server.postgres.pid,
-      serverSilentMs: Math.round(serverWatch.silentMs),
-      earliest: undefined,
-      note:
-        note ??
-        quarantine.reason ??
-        (serverWatch.silentPart && `PostgreSQL is not responding (${serverWatch.silentPart})`),
-      ...monitors.reduce((fields, monitor) => ({ ...fields, ...monitor.status() }), {}),
-    }),
-    open() {
-      if (state === 'catching_up') state = 'serving'
-    },
-    async stop() {
-      const wasServing = state === 'serving'
-      state = 'stopping'
-      housekeeping.close()
-      if (wasServing) await housekeeping.flushOrigin()
-      nodeApi.close()
-      blockers.close()
-      closing.abort()
-      order.close()
-      await databases.end()
-      await server.postgres.stop('fast')
-    },
+    dataDir: options.server.dataDir,
+    now: options.now,
+    databases: () => later.databases().all,
+    onDataDirRemoved: () => fatal(new AllwriteError('unavailable', 'the data directory was removed')),
+  })
+}
+
+function createNodeApi({ options, numbers }: BaseParts, services: NodeServices, probes: Probes): SharedNodeApi {
+  const { order, topology, serving, closing } = services
+  const { journal, isCutOff, log } = options
+  return createSharedNodeApi({ numbers, order, journal, isServing: serving, topology, isCutOff, probes, closing, log })
+}
+
+function statusOf(base: BaseParts, monitors: readonly NodeMonitor[]): NodeStatus {
+  const { later, server, quarantine } = base
+  const { state, note } = base.health
+  const [order, nodeApi] = [later.order(), later.nodeApi()]
+  const { serverWatch } = nodeApi
+  return {
+    state:
+      quarantine.reason === undefined ? (isServing(base) && nodeApi.paused ? 'catching_up' : state) : 'inconsistent',
+    position: order.applied,
+    journalPosition: order.read,
+    lagBytes: order.unappliedBytes,
+    postgresPid: server.postgres.pid,
+    serverSilentMs: Math.round(serverWatch.silentMs),
+    earliest: undefined,
+    note:
+      note ??
+      quarantine.reason ??
+      (serverWatch.silentPart && `PostgreSQL is not responding (${serverWatch.silentPart})`),
+    ...monitors.reduce((fields, monitor) => ({ ...fields, ...monitor.status() }), {}),
   }
+}
+
+async function stopNode(base: BaseParts, housekeeping: Housekeeping): Promise<void> {
+  const { later, health, blockers, closing, server } = base
+  const wasServing = health.state === 'serving'
+  health.state = 'stopping'
+  housekeeping.close()
+  if (wasServing) await housekeeping.flushOrigin()
+  later.nodeApi().close()
+  blockers.close()
+  closing.abort()
+  later.order().close()
+  await later.databases().end()
+  await server.postgres.stop('fast')
 }

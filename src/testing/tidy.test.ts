@@ -262,7 +262,7 @@ const renamers: Readonly<Record<string, string>> = {
   'control/data-dir/cluster-dir.ts': "moves a removed node's directory",
   'control/data-dir/new-cluster.ts': 'moves complete files out of the staging directory',
   'control/data-dir/template.ts': 'publishes a directory',
-  'control/machines/machines.ts': "moves etcd's directory",
+  'control/machines/journal-etcd.ts': "moves etcd's directory",
   'control/machines/recovery.ts': "moves etcd's directory",
   'control/regions/enter-epoch.ts': 'moves directories',
   'control/supervisor/child.ts': 'rotates a log',

@@ -117,16 +117,49 @@ export interface Database extends DatabaseIdentity {
 }
 
 export const openDatabase = async (context: DatabaseContext, identity: DatabaseIdentity): Promise<Database> => {
-  const { node, features, server, inspector, order, log, onFatal } = context
-  const { id, oid, name, port } = identity
-  const isFirst = id === firstDatabase
-  const user = isFirst ? nodeName(node) : `${nodeName(node)}_${oid}`
-  let closed = false
-  const onLost = (error?: Error): void => {
-    if (!closed) onFatal(error ?? new AllwriteError('unavailable', `a connection to database "${name}" was lost`))
+  const core = await openCore(context, identity)
+  const appliers = await openAppliers(core)
+  const sessions: LazySessions = createLazySessions(core, () => features)
+  const features = openFeatures(core, appliers, sessions)
+  const sqlApply = createSqlApply(core, appliers.applier, features.hookLists)
+  const worker = await openApplyWorker(core, sqlApply)
+  return assembleDatabase({ core, appliers, sessions, features, sqlApply, worker })
+}
+
+/** The control connection and the state that all parts of a database share. */
+interface Core extends Pick<Database, 'query' | 'schema' | 'numbers' | 'localSessions'> {
+  readonly context: DatabaseContext
+  readonly identity: DatabaseIdentity
+  /** The user name with which the apply worker connects to the publisher. */
+  readonly user: string
+  readonly admin: pg.Client
+  readonly onLost: (error?: Error) => void
+  readonly followClusterVersion: () => Promise<void>
+  readonly state: {
+    closed: boolean
+    /** The schema changes since the catalogs were last read. Undefined if none was reported. */
+    changes: SchemaChanges | undefined
   }
-  const onClientLost = (): void => onLost()
-  const admin = await server.connect('control', name, onClientLost)
+}
+
+interface Parts {
+  readonly core: Core
+  readonly appliers: Appliers
+  readonly sessions: LazySessions
+  readonly features: OpenFeatures
+  readonly sqlApply: SqlApply
+  readonly worker: ApplyWorker
+}
+
+async function openCore(context: DatabaseContext, identity: DatabaseIdentity): Promise<Core> {
+  const { node, features, server, log, onFatal } = context
+  const { id, oid, name, port } = identity
+  const user = id === firstDatabase ? nodeName(node) : `${nodeName(node)}_${oid}`
+  const state: Core['state'] = { closed: false, changes: undefined }
+  const onLost = (error?: Error): void => {
+    if (!state.closed) onFatal(error ?? new AllwriteError('unavailable', `a connection to database "${name}" was lost`))
+  }
+  const admin = await server.connect('control', name, () => onLost())
   const query = queryOf(admin)
   let clusterVersion = context.clusterVersion()
   await prepareDatabase(admin, {
@@ -145,50 +178,54 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
   const numbers = openDatabaseNumbers()
   const localSessions = new Map<number, LocalSession>()
   const schema = await createSchemaCache(query, id, (epoch) => numbers.set('schemaEpoch', epoch))
-  let workerPid: number | undefined
-  /** The backend that is currently applying through SQL. */
-  let applierPid: number | undefined
-  let enabling: Promise<void> | undefined
-  let making: Promise<DatabaseSessions> | undefined
-  let sessions: DatabaseSessions | undefined
-
-  /** The schema changes since the catalogs were last read. Undefined if none was reported. */
-  let changes: SchemaChanges | undefined
-
-  const changing = async (records: readonly WritesetRecord[], pids: readonly number[]): Promise<void> => {
-    schema.changing()
-    for (const pid of pids)
-      changes = mergeSchemaChanges(changes ?? nothingChanged, await readSchemaChanges(records, query, pid))
+  const followClusterVersion = async (): Promise<void> => {
+    const current = context.clusterVersion()
+    if (current === clusterVersion) return
+    await enableFormats(admin, current)
+    clusterVersion = current
   }
+  return { context, identity, user, admin, query, numbers, localSessions, schema, state, onLost, followClusterVersion }
+}
 
-  const openApplier = async (client: pg.Client, origin: string): Promise<SqlApplier> => {
-    const backendPid = Number((await queryOf(client)('SELECT pg_backend_pid()::text AS pid'))[0]?.['pid'])
-    return createSqlApplier({
-      client,
-      origin,
-      backendPid,
-      readChunks: order.readChunks,
-      onSchemaChanging: () => schema.changing(),
-      onSchemaChanged(records, relations) {
-        changes = mergeSchemaChanges(changes ?? nothingChanged, schemaChangesFromLocks(records, relations))
-      },
-      rootOf: schema.rootOf,
-      writingChecks: schema.writingChecks,
-      schemaVersion: () => schema.version,
-      onRetry: (position, error) =>
-        log.warn(
-          { err: error, position },
-          'could not apply a record by SQL; retrying with fewer checks or higher limits',
-        ),
-    })
-  }
+async function openApplier({ context, schema, state }: Core, client: pg.Client, origin: string): Promise<SqlApplier> {
+  const { order, log } = context
+  const backendPid = Number((await queryOf(client)('SELECT pg_backend_pid()::text AS pid'))[0]?.['pid'])
+  return createSqlApplier({
+    client,
+    origin,
+    backendPid,
+    readChunks: order.readChunks,
+    onSchemaChanging: () => schema.changing(),
+    onSchemaChanged(records, relations) {
+      state.changes = mergeSchemaChanges(state.changes ?? nothingChanged, schemaChangesFromLocks(records, relations))
+    },
+    rootOf: schema.rootOf,
+    writingChecks: schema.writingChecks,
+    schemaVersion: () => schema.version,
+    onRetry: (position, error) =>
+      log.warn(
+        { err: error, position },
+        'could not apply a record by SQL; retrying with fewer checks or higher limits',
+      ),
+  })
+}
+
+/** The connections that apply changes through SQL. */
+interface Appliers extends Pick<DatabaseHost, 'applier' | 'helpers' | 'connect'> {
+  readonly clients: () => readonly pg.Client[]
+}
+
+async function openAppliers(core: Core): Promise<Appliers> {
+  const { context, onLost } = core
+  const { server, inspector } = context
+  const { id, oid, name } = core.identity
   // Set the role at connection start: changing it later makes the session discard its cached plans.
   const connectApplier = (purpose: string): Promise<pg.Client> =>
-    server.connect(purpose, name, onClientLost, { session_replication_role: 'replica' })
+    server.connect(purpose, name, () => onLost(), { session_replication_role: 'replica' })
   const applierClient = await connectApplier('applier')
   // The padding distinguishes template1, whose OID is 1, from the helper connection with that number.
-  const origin = isFirst ? sqlOriginName : `${sqlOriginName}_${String(oid).padStart(10, '0')}`
-  const applier = await openApplier(applierClient, origin)
+  const origin = id === firstDatabase ? sqlOriginName : `${sqlOriginName}_${String(oid).padStart(10, '0')}`
+  const applier = await openApplier(core, applierClient, origin)
   const clients = new Set<pg.Client>()
   const connect = async (purpose: string): Promise<pg.Client> => {
     const client = await connectApplier(purpose)
@@ -203,10 +240,23 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
         clients.delete(client)
         await client.end()
       }
-      return { applier: await openApplier(client, `${sqlOriginName}_${number}`), close }
+      return { applier: await openApplier(core, client, `${sqlOriginName}_${number}`), close }
     },
     cancel: (pid) => inspector.cancel(pid),
   })
+  return { applier, helpers, connect, clients: () => [applierClient, ...clients] }
+}
+
+interface OpenFeatures {
+  readonly hooks: readonly DatabaseHooks[]
+  readonly hookLists: HookLists<DatabaseHooks>
+  readonly reservations: ReturnType<typeof openReservations>
+  readonly closers: readonly (() => void)[]
+}
+
+function openFeatures(core: Core, { applier, helpers, connect }: Appliers, sessions: LazySessions): OpenFeatures {
+  const { context, query, schema, numbers, localSessions, state, onLost } = core
+  const { id, name } = core.identity
   const closers: (() => void)[] = []
   const host: DatabaseHost = {
     ...context,
@@ -222,17 +272,17 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     onCatalogChanged(table) {
       const reported: SchemaChanges =
         table === undefined ? allChanged : { relations: new Set([table]), surroundings: false, commands: true }
-      changes = mergeSchemaChanges(changes ?? nothingChanged, reported)
+      state.changes = mergeSchemaChanges(state.changes ?? nothingChanged, reported)
     },
     connect,
     onLost,
-    submissions: () => sessions?.submissions,
-    openNodeApi: async () => (await (await getSessions()).serve()).nodeApi,
+    submissions: () => sessions.current?.submissions,
+    openNodeApi: async () => (await (await sessions.open()).serve()).nodeApi,
     onClose: (close) => void closers.push(close),
   }
   const reservations = openReservations(host, numbers, (pid) => firstResult(hookLists.holdsRemoteLocks, pid) === true)
   const hooks = [
-    ...features.flatMap(({ open, serve }): DatabaseHooks | [] => open?.(host) ?? (serve ? { serve } : [])),
+    ...context.features.flatMap(({ open, serve }): DatabaseHooks | [] => open?.(host) ?? (serve ? { serve } : [])),
     reservations.hooks,
   ]
   const hookLists: HookLists<DatabaseHooks> = groupHooks(hooks, {
@@ -251,7 +301,20 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     poll: [],
     serve: [],
   })
+  return { hooks, hookLists, reservations, closers }
+}
 
+interface SqlApply {
+  readonly applyBySql: (position: Position, records: readonly WritesetRecord[]) => Promise<void>
+  /** The backend that is currently applying through SQL. */
+  readonly pid: number | undefined
+}
+
+function createSqlApply(core: Core, applier: SqlApplier, hookLists: HookLists<DatabaseHooks>): SqlApply {
+  const { context, query } = core
+  const { order, log, onFatal } = context
+  const { id, name } = core.identity
+  let applierPid: number | undefined
   const applyBySql = async (position: Position, records: readonly WritesetRecord[]): Promise<void> => {
     try {
       applierPid = applier.backendPid
@@ -275,24 +338,40 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
       applierPid = undefined
     }
   }
+  return {
+    applyBySql,
+    get pid() {
+      return applierPid
+    },
+  }
+}
+
+/** PostgreSQL's apply worker, and the publisher that feeds it. */
+interface ApplyWorker {
+  readonly publisher: Publisher
+  readonly pid: number | undefined
+  /** True once `enable` has been called. */
+  readonly isEnabled: boolean
+  readonly enable: () => Promise<void>
+}
+
+async function openApplyWorker(core: Core, { applyBySql }: SqlApply): Promise<ApplyWorker> {
+  const { context, user, admin, schema, state } = core
+  const { inspector, order, log, onFatal } = context
+  const { oid, name, port } = core.identity
+  let workerPid: number | undefined
+  let enabling: Promise<void> | undefined
 
   const onPoison = (batch: ApplyBatch): void => {
     log.warn({ position: batch.position }, 'the apply worker failed repeatedly: applying by SQL')
     void applyBySql(batch.position, batch.records).then(() => publisher.skip(batch.position))
   }
 
-  const followClusterVersion = async (): Promise<void> => {
-    const current = context.clusterVersion()
-    if (current === clusterVersion) return
-    await enableFormats(admin, current)
-    clusterVersion = current
-  }
-
   /** Polls for the worker's pid, which is needed to find the sessions that block it. */
   const findWorker = (): void => {
     inspector.workerPid(oid).then((pid) => {
       workerPid = pid
-      if (pid === undefined && !closed && !context.closing.aborted) setTimeout(findWorker, findWorkerMs)
+      if (pid === undefined && !state.closed && !context.closing.aborted) setTimeout(findWorker, findWorkerMs)
     }, onFatal)
   }
 
@@ -314,12 +393,28 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     enabling ??= admin.query('ALTER SUBSCRIPTION allwrite ENABLE').then(() => undefined)
     return enabling
   }
+  return {
+    publisher,
+    enable,
+    get pid() {
+      return workerPid
+    },
+    get isEnabled() {
+      return enabling !== undefined
+    },
+  }
+}
 
-  const target: ApplyTarget = {
+function createApplyTarget({ core, features, sqlApply, worker }: Parts, database: () => Database): ApplyTarget {
+  const { context, query, schema, state } = core
+  const { order, onFatal } = context
+  const { hookLists } = features
+  const { publisher } = worker
+  return {
     publisher: {
       send(batch) {
         publisher.send(batch)
-        if (enabling === undefined) enable().catch(onFatal)
+        if (!worker.isEnabled) worker.enable().catch(onFatal)
       },
       get applied() {
         return publisher.applied
@@ -340,21 +435,42 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
       }
       return false
     },
-    applyBySql,
-    onSchemaChanging: changing,
+    applyBySql: sqlApply.applyBySql,
+    async onSchemaChanging(records, pids) {
+      schema.changing()
+      for (const pid of pids)
+        state.changes = mergeSchemaChanges(
+          state.changes ?? nothingChanged,
+          await readSchemaChanges(records, query, pid),
+        )
+    },
     async onSchemaChange() {
-      if (changes === undefined || changes.relations === 'all' || changes.commands) {
-        await database.startCommands(false)
-        await context.onCommands(database)
+      if (state.changes === undefined || state.changes.relations === 'all' || state.changes.commands) {
+        await database().startCommands(false)
+        await context.onCommands(database())
       }
       await order.ownDdl.applied(order.committing, async () => Number((await query(advanceWalSql))[0]?.['lsn']))
-      const toRead = changes ?? nothingChanged
-      changes = undefined
+      const toRead = state.changes ?? nothingChanged
+      state.changes = undefined
       await schema.reload(toRead)
     },
   }
+}
+
+/** The session services, which the first call of `open` creates. */
+interface LazySessions {
+  readonly open: () => Promise<DatabaseSessions>
+  readonly current: DatabaseSessions | undefined
+}
+
+function createLazySessions(core: Core, features: () => OpenFeatures): LazySessions {
+  const { context, schema, query, numbers, state, onLost } = core
+  const { id, oid, name } = core.identity
+  let opening: Promise<DatabaseSessions> | undefined
+  let sessions: DatabaseSessions | undefined
 
   const openSessions = async (): Promise<DatabaseSessions> => {
+    const { hooks, reservations } = features()
     const opened = await openDatabaseSessions(context, {
       id,
       oid,
@@ -366,7 +482,7 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
       reservations,
       onLost,
     })
-    if (closed) {
+    if (state.closed) {
       opened.end()
       throw new AllwriteError('unavailable', `database "${name}" is being changed`)
     }
@@ -374,23 +490,54 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     return opened
   }
 
-  const getSessions = (): Promise<DatabaseSessions> => {
-    making ??= openSessions().catch((error: unknown) => {
-      making = undefined
+  const open = (): Promise<DatabaseSessions> => {
+    opening ??= openSessions().catch((error: unknown) => {
+      opening = undefined
       throw error
     })
-    return making
+    return opening
   }
+  return {
+    open,
+    get current() {
+      return sessions
+    },
+  }
+}
 
+function createShutdown({ core, appliers, sessions, features, worker }: Parts): Pick<Database, 'end' | 'close'> {
+  const { admin, state } = core
   const stopWork = (): void => {
-    closed = true
-    for (const close of closers) close()
-    sessions?.end()
+    state.closed = true
+    for (const close of features.closers) close()
+    sessions.current?.end()
   }
+  return {
+    async end() {
+      stopWork()
+      await worker.publisher[Symbol.asyncDispose]()
+    },
+    async close() {
+      await sessions.current?.submissions.close()
+      stopWork()
+      if (worker.isEnabled) await admin.query('ALTER SUBSCRIPTION allwrite DISABLE')
+      await worker.publisher[Symbol.asyncDispose]()
+      await Promise.all([admin, ...appliers.clients()].map((client) => client.end()))
+    },
+  }
+}
 
+function assembleDatabase(parts: Parts): Database {
+  const { sessions, sqlApply, worker } = parts
+  const { context, identity, schema, numbers, localSessions, query, state, followClusterVersion } = parts.core
+  const { applier, helpers } = parts.appliers
+  const { hookLists } = parts.features
+  const { node, order } = context
+  const { publisher, enable } = worker
   const database: Database = {
     ...identity,
-    target,
+    ...createShutdown(parts),
+    target: createApplyTarget(parts, () => database),
     schema,
     numbers,
     localSessions,
@@ -400,20 +547,20 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     },
     query,
     get workerPid() {
-      return publisher.connected ? workerPid : undefined
+      return publisher.connected ? worker.pid : undefined
     },
     get connected() {
-      return enabling === undefined || publisher.connected
+      return !worker.isEnabled || publisher.connected
     },
     get applyingPids() {
-      const working = publisher.outstanding > 0 ? workerPid : undefined
-      return [firstResult(hookLists.applyingPid, undefined) ?? applierPid ?? working ?? []].flat()
+      const working = publisher.outstanding > 0 ? worker.pid : undefined
+      return [firstResult(hookLists.applyingPid, undefined) ?? sqlApply.pid ?? working ?? []].flat()
     },
     async sweep() {
       if (context.serving()) for (const hook of hookLists.poll) hook()
       const work = [applier.sweep(), query('SELECT allwrite.scan_reused_xids()'), followClusterVersion()]
       await Promise.all(work).catch((error: unknown) => {
-        if (!closed) throw error
+        if (!state.closed) throw error
       })
     },
     ping: () => publisher.ping(),
@@ -421,9 +568,9 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
     async live() {
       await query('SELECT allwrite.set_node($1, $2)', [node, context.nodes])
     },
-    sessions: getSessions,
+    sessions: sessions.open,
     get openSessions() {
-      return sessions
+      return sessions.current
     },
     abort(pid, waited, askedMs) {
       return (
@@ -431,19 +578,12 @@ export const openDatabase = async (context: DatabaseContext, identity: DatabaseI
         // A helper connection that has finished releases its locks itself. Treated as an unknown backend, it would be
         // terminated, which would stop the node.
         (helpers.of(pid) && Promise.resolve()) ??
-        sessions?.submissions.abort(pid, describeBruteForceAbort(order.applying, waited, schema.keyNamesOf), askedMs)
+        sessions.current?.submissions.abort(
+          pid,
+          describeBruteForceAbort(order.applying, waited, schema.keyNamesOf),
+          askedMs,
+        )
       )
-    },
-    async end() {
-      stopWork()
-      await publisher[Symbol.asyncDispose]()
-    },
-    async close() {
-      await sessions?.submissions.close()
-      stopWork()
-      if (enabling !== undefined) await admin.query('ALTER SUBSCRIPTION allwrite DISABLE')
-      await publisher[Symbol.asyncDispose]()
-      await Promise.all([admin, applierClient, ...clients].map((client) => client.end()))
     },
   }
   return database

@@ -1,0 +1,232 @@
+/**
+ * Describes the running cluster: its status for operators, its view for proxies, its metrics, and the report for other machines.
+ *
+ * @module
+ */
+import { createCpuMeter } from '../http/cpu-meter.ts'
+import { newerWriteNodes, noWriteNodes, writeNodesVersion, type WriteNodes } from '../../core/write-nodes.ts'
+import { newerPin, type ClusterView, type Pin } from '../../proxy/index.ts'
+import type { createClusterBackups } from '../backups/index.ts'
+import { urlsOf } from '../data-dir/cluster-dir.ts'
+import { clusterView } from '../http/cluster-view.ts'
+import type { ControlTarget } from '../ipc/control-server.ts'
+import { isReady } from '../http/health.ts'
+import { readMachineFiles, sampleMachine } from '../http/machine-sample.ts'
+import {
+  backupMetrics,
+  clusterMetrics,
+  machineMetrics,
+  nodeMetrics,
+  proxyMetrics,
+  quorumMetrics,
+  regionMetrics,
+  verificationMetrics,
+  versionMetrics,
+} from '../http/metrics.ts'
+import { machineName } from '../machines/credentials.ts'
+import { backtrackOf, lastPosition, verificationOf, type MachineDetails, type NodeReport } from './node-report.ts'
+import { instanceOfNode, runtimeConfigOf } from '../rds/state.ts'
+import type { createClusterSettings } from '../settings/index.ts'
+import type { ClusterStatus, NodeStatus } from '../status.ts'
+import { Staleness } from './staleness.ts'
+import { allNodes, ownNodes, type LiveClusterParts } from './cluster-parts.ts'
+
+/** How long the state of this machine's files is reused, in ms. */
+const filesReuseMs = 2_000
+const noPin: Pin = { epoch: 0, node: 0 }
+
+interface Sources {
+  readonly state: () => ClusterStatus['state']
+  readonly isPaused: () => boolean
+  readonly backups: ReturnType<typeof createClusterBackups>
+  readonly settings: () => ReturnType<typeof createClusterSettings>
+}
+
+export class ClusterReports {
+  readonly urls: ReturnType<typeof urlsOf>
+  readonly #parts: LiveClusterParts
+  readonly #sources: Sources
+  readonly #staleness = new Staleness()
+  readonly #readCpu = createCpuMeter()
+  #files: { readonly state: MachineDetails['files']; readonly readMs: number } | undefined
+
+  constructor(parts: LiveClusterParts, sources: Sources) {
+    this.#parts = parts
+    this.#sources = sources
+    this.urls = urlsOf(parts.cluster, parts.options.listen)
+  }
+
+  /** Samples the journal's last position, from which the nodes' staleness is derived. */
+  observeJournalEnd(): void {
+    const { regions } = this.#parts.machines
+    const primary = regions.status().find(({ role }) => role === 'primary')
+    // A primary region without quorum cannot know whether other machines are committing.
+    if (primary?.contactAgeMs == null || (regions.own === primary.name && this.#parts.journalWatch.isAway)) return
+    this.#staleness.observe(
+      Math.max(primary.position, lastPosition(allNodes(this.#parts))),
+      performance.now() - primary.contactAgeMs,
+    )
+  }
+
+  #staleMsOf(position: number): number | undefined {
+    return this.#staleness.of(position, performance.now())
+  }
+
+  #pin(): Pin {
+    return allNodes(this.#parts).reduce(
+      (newest, { agentStatus }) => newerPin(newest, agentStatus?.pinned ?? newest),
+      noPin,
+    )
+  }
+
+  /** Undefined while some machine may run a release without write nodes. */
+  #writeNodes(): WriteNodes | undefined {
+    return this.#parts.machines.version.status.current < writeNodesVersion
+      ? undefined
+      : allNodes(this.#parts).reduce(
+          (newest, { agentStatus }) => newerWriteNodes(newest, agentStatus?.writeNodes ?? newest),
+          noWriteNodes,
+        )
+  }
+
+  status(): ClusterStatus {
+    const { urls } = this
+    const { cluster, options, machines } = this.#parts
+    const { state, isPaused, backups, settings } = this.#sources
+    const { regions } = machines
+    const nodes = allNodes(this.#parts)
+    const journalPosition = lastPosition(nodes)
+    const { epoch, node } = this.#pin()
+    const created = runtimeConfigOf(machines.rds.stored, cluster.file.basePort)?.endpoints ?? []
+    const regionStatus = regions.status()
+    const hasRegions = regionStatus.length > 1
+    const statusOf = (one: NodeReport): NodeStatus => {
+      const reported = one.status(journalPosition)
+      const staleMs = one.agentStatus && this.#staleMsOf(one.agentStatus.position)
+      const instance = instanceOfNode(machines.rds.stored, one.id)?.id
+      return {
+        ...reported,
+        ...machines.locationOf(one.id),
+        ...(instance !== undefined && { instance }),
+        ...(staleMs !== undefined && reported.lag > 0 && { lagMs: staleMs }),
+        ...(hasRegions && { region: regions.regionOfNode(one.id), ...(staleMs !== undefined && { staleMs }) }),
+      }
+    }
+    // A removed node stays assigned until the database's next write.
+    const assignments = (this.#writeNodes()?.assignments ?? []).filter((one) => nodes.some(({ id }) => id === one.node))
+    const trouble = regions.trouble ?? this.#parts.journalWatch.trouble
+    return {
+      state: state(),
+      dir: cluster.dir,
+      pid: process.pid,
+      release: this.#parts.programs.release,
+      clusterVersion: machines.version.status,
+      cluster: urls.cluster,
+      reader: urls.reader,
+      proxy: urls.proxy,
+      http: urls.http,
+      endpoints: [...options.endpoints, ...created].map(({ name, kind, port }) => ({ name, kind, url: urls.at(port) })),
+      paused: isPaused(),
+      pinned: epoch === 0 ? null : { epoch, node: `n${node}` },
+      writeNodes: assignments.map((one) => ({
+        database: one.database,
+        node: `n${one.node}`,
+        ...(hasRegions && { region: one.region }),
+      })),
+      journalPosition,
+      ...backtrackOf(ownNodes(this.#parts)),
+      ...verificationOf(nodes),
+      configuration: settings().status,
+      ...backups.status(),
+      nodes: nodes.map(statusOf),
+      ...(trouble !== undefined && { trouble }),
+      ...(this.#parts.rotation.status && { rotation: this.#parts.rotation.status }),
+      ...(machines.status && { machines: machines.status }),
+      ...(hasRegions && { region: regions.own, regions: regionStatus }),
+      ...(regions.rpoMs !== undefined && { rpoMs: regions.rpoMs }),
+      ...(regions.rpoMs !== undefined && regions.isRpoSuspended && { rpoSuspended: true }),
+    }
+  }
+
+  view(): ClusterView {
+    const { cluster, options, machines } = this.#parts
+    return clusterView(allNodes(this.#parts), {
+      basePort: cluster.file.basePort,
+      regions: machines.regions,
+      staleMsOf: (position) => this.#staleMsOf(position),
+      hasOneProxy: machines.others.length === 0,
+      pin: this.#pin(),
+      writeNodes: this.#writeNodes(),
+      paused: this.#sources.isPaused(),
+      tls: options.tlsCert !== null,
+    })
+  }
+
+  metrics(): string {
+    const { cluster, options, machines } = this.#parts
+    const { isPaused, backups } = this.#sources
+    const { journalPosition, nodes, regions: regionStatus = [], verification } = this.status()
+    const samples = allNodes(this.#parts).map((slot, index) => ({
+      name: slot.name,
+      state: slot.state,
+      draining: slot.draining,
+      position: nodes[index]?.position ?? 0,
+      lag: nodes[index]?.lag ?? 0,
+      sessions: nodes[index]?.sessions ?? 0,
+      rebuildAt: nodes[index]?.rebuildAt,
+      counts: slot.agentStatus?.counts ?? [],
+    }))
+    const proxyStatus = this.#parts.proxyStatus()
+    return [
+      clusterMetrics({ journalPosition, paused: isPaused(), pinned: this.#pin(), writeNodes: this.#writeNodes() }),
+      machineMetrics(sampleMachine(cluster, options, Date.now())),
+      backupMetrics(backups.report()),
+      quorumMetrics(machines.status ?? []),
+      versionMetrics(
+        machines.version.status,
+        machines.status ?? [{ id: machineName(cluster.file.machine ?? 1), release: this.#parts.programs.release }],
+      ),
+      regionMetrics(regionStatus),
+      verificationMetrics(verification),
+      nodeMetrics(samples),
+      proxyStatus === undefined ? '' : proxyMetrics(proxyStatus),
+    ].join('')
+  }
+
+  whyNotReady(): string | undefined {
+    const { slots, machines } = this.#parts
+    const state = this.#sources.state()
+    if (state !== 'up') return `the machine is ${state}`
+    // A witness only routes sessions.
+    if (!(slots.size > 0 ? ownNodes(this.#parts) : allNodes(this.#parts)).some(isReady))
+      return 'no node of this machine is serving'
+    return machines.whyNotReady
+  }
+
+  details(): MachineDetails {
+    const { cluster, options } = this.#parts
+    if (this.#files === undefined || performance.now() - this.#files.readMs > filesReuseMs)
+      this.#files = { state: readMachineFiles(cluster, options), readMs: performance.now() }
+    return {
+      files: this.#files.state,
+      cpu: this.#readCpu(),
+      proxy: this.#parts.proxyStatus(),
+      backups: this.#sources.backups.report(),
+    }
+  }
+
+  machineReport(): ReturnType<ControlTarget['report']> {
+    const { machines } = this.#parts
+    return {
+      region: machines.regions.controller.report(),
+      details: this.details(),
+      peers: machines.peers,
+      software: machines.version.software,
+      settings: this.#sources.settings().report,
+      nodes: ownNodes(this.#parts).map((slot) => {
+        const { id, state, draining, agentStatus = null } = slot
+        return { id, state, draining, word: agentStatus, status: slot.status(lastPosition(allNodes(this.#parts))) }
+      }),
+    }
+  }
+}
