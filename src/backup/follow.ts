@@ -68,7 +68,7 @@ export const followJournal = async (requested: BackupOptions): Promise<void> => 
     })
     recording.catch(failure.reject)
   })
-  const report = createTeller(options, writer, backlog)
+  const report = createStatusReporter(options, writer, backlog)
   const timer = setInterval(() => {
     writer.flush().catch(failure.reject)
     report().catch(failure.reject)
@@ -187,7 +187,11 @@ const copyEntries = async (
 }
 
 /** Reports the archive's progress to the journal, the archive and monitoring, and warns if the journal does not respond. */
-const createTeller = (options: BackupOptions, writer: ArchiveWriter, backlog: Backlog): (() => Promise<void>) => {
+const createStatusReporter = (
+  options: BackupOptions,
+  writer: ArchiveWriter,
+  backlog: Backlog,
+): (() => Promise<void>) => {
   const { destination, journal, wallClock, onProgress } = options
   /** The Unix time at which the pending request to the journal was sent. */
   let asked: number | undefined

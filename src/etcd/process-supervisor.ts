@@ -138,7 +138,7 @@ export class ProcessSupervisor {
     const timer = setTimeout(() => {
       this.#polling = this.#poll()
         .catch((error: unknown) => {
-          this.#tellOnce(AllwriteError.from(error).message)
+          this.#reportOnce(AllwriteError.from(error).message)
           return pollMs
         })
         .then((waitMs) => {
@@ -154,7 +154,7 @@ export class ProcessSupervisor {
     const news = this.#log.readNewLines()
     await this.#log.rotate()
     this.#output = (this.#output + news).slice(-saidCharsMax)
-    for (const { message, text } of findLogWarnings(news)) this.#tellOnce(message, text)
+    for (const { message, text } of findLogWarnings(news)) this.#reportOnce(message, text)
     if (this.#process === undefined) await this.#restart()
     else if (!isRunning(this.#process)) {
       this.#process = undefined
@@ -176,14 +176,14 @@ export class ProcessSupervisor {
     // Before the member is ready, the caller that waits for it gets the last reason. On a full disk, the log contains
     // only the first.
     if (this.#wasReady && (isKnown || waitMs === pauseMs.first)) {
-      this.#tellOnce(`restarting etcd: ${error.message}. ${error.detail}`)
+      this.#reportOnce(`restarting etcd: ${error.message}. ${error.detail}`)
     }
     this.#pauseMs = Math.min(waitMs * 2, pauseMs.max)
     return waitMs
   }
 
   /** Reports a message at most once per interval. A member that cannot start would otherwise repeat it every 30 s. */
-  #tellOnce(kind: string, text = kind): void {
+  #reportOnce(kind: string, text = kind): void {
     const now = performance.now()
     if (now - (this.#reported.get(kind) ?? -Infinity) < repeatWarningMs) return
     this.#reported.set(kind, now)

@@ -3,11 +3,12 @@
  *
  * @module
  */
-import { deepEqual } from 'node:assert/strict'
+import { deepEqual, equal } from 'node:assert/strict'
 import { existsSync, readFileSync, readdirSync } from 'node:fs'
 import { isBuiltin } from 'node:module'
 import { dirname, join, relative, resolve } from 'node:path'
 import { test } from 'node:test'
+import { parseAst } from 'rolldown/parseAst'
 import { entryPoints, type EntryPoint } from '../installation/entry-points.ts'
 import { entryPointPath, packageRoot } from '../installation/paths.ts'
 
@@ -178,7 +179,7 @@ const sqlDependencies: Readonly<Record<string, Readonly<Record<string, string>>>
     'row-types': 'before_row_values journal_row_type_change prepare_row_types restore_row_types row_type_arguments',
     sequences: `declare_copied_bounds drawn_by every_sequence finish_sequences forget_node moved_sequences open_sequences
       place_sequences row_draws set_node settle_sequences truncate_restarted`,
-    'shared-objects': 'shared_write_count untold',
+    'shared-objects': 'flag_shared_write shared_write_count',
     'table-locks': 'lock_elsewhere lock_for_other',
   },
   activity: { 'advisory-locks': 'advisory_lock', 'pid-registry': 'cluster_pid living_session' },
@@ -300,22 +301,58 @@ test('no directory has more than 25 product files', () => {
   )
 })
 
+/** Returns the lengths of a file's functions that have more than `linesMax` lines, including nested functions and methods. */
+function functionLengths({ path, text }: Pick<Source, 'path' | 'text'>, linesMax: number): number[] {
+  const lengths: number[] = []
+  const visit = (node: unknown): void => {
+    if (typeof node !== 'object' || node === null) return
+    const { type, start, end } = node as { type?: string; start?: number; end?: number }
+    const lines = type === undefined ? Infinity : text.slice(start, end).split('\n').length
+    if (lines <= linesMax) return
+    if (type === 'FunctionDeclaration' || type === 'FunctionExpression' || type === 'ArrowFunctionExpression')
+      lengths.push(lines)
+    for (const child of Object.values(node)) visit(child)
+  }
+  visit(parseAst(text, { lang: path.endsWith('.tsx') ? 'tsx' : 'ts' }))
+  return lengths
+}
+
+/** The known violations of two rules. Lower a number when you remove some, and never raise it. */
+const ratchets = { longFunctions: 107, wideSqlLines: 1728 }
+
+function checkRatchet(name: keyof typeof ratchets, count: number, remedy: string): void {
+  const advice = count > ratchets[name] ? remedy : `Lower ratchets.${name} to ${count}.`
+  equal(count, ratchets[name], `${name}: found ${count}, expected ${ratchets[name]}. ${advice}`)
+}
+
+test('the number of functions over 70 lines only falls', () => {
+  const sample = '// → → → →\nclass A { m() {\nreturn () => `}\n`\n} }\nfunction f() {}\n'
+  deepEqual(functionLengths({ path: 'sample.ts', text: sample }, 1), [4, 2])
+  const lengths = sources.filter(isProduct).flatMap((source) => functionLengths(source, 70))
+  checkRatchet('longFunctions', lengths.length, 'Split the function that has grown.')
+})
+
+test('the number of SQL lines over 120 columns only falls', () => {
+  const lines = scripts.filter(isProduct).flatMap(({ text }) => text.split('\n'))
+  checkRatchet('wideSqlLines', lines.filter(({ length }) => length > 120).length, 'Wrap the lines that you have added.')
+})
+
 /** Returns the import cycles, each as the path from a file back to itself. */
-const circlesIn = (imports: ReadonlyMap<string, readonly string[]>): string[] => {
+const cyclesIn = (imports: ReadonlyMap<string, readonly string[]>): string[] => {
   const read = new Set<string>()
-  const circles: string[] = []
+  const cycles: string[] = []
   const visit = (path: string, way: readonly string[]): void => {
-    if (way.includes(path)) circles.push([...way.slice(way.indexOf(path)), path].join(' → '))
+    if (way.includes(path)) cycles.push([...way.slice(way.indexOf(path)), path].join(' → '))
     if (way.includes(path) || read.has(path)) return
     for (const next of imports.get(path) ?? []) visit(next, [...way, path])
     read.add(path)
   }
   for (const path of imports.keys()) visit(path, [])
-  return circles
+  return cycles
 }
 
 test('there are no import cycles, including type-only imports', () => {
-  deepEqual(circlesIn(new Map(sources.map((source) => [source.path, targetsOf(source)]))), [])
+  deepEqual(cyclesIn(new Map(sources.map((source) => [source.path, targetsOf(source)]))), [])
 })
 
 test('every relative import includes the file extension and names an existing file', () => {

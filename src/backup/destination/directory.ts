@@ -14,7 +14,7 @@ import type { Destination, StoredObject } from './destination.ts'
 /** The subdirectory for files that are being written, and for partial files left by killed writers. */
 const unfinished = 'unfinished'
 /** The entries that a directory may contain and still count as empty, including the file system's own. */
-const ofNobody: readonly string[] = [unfinished, 'lost+found']
+const ignoredNames: readonly string[] = [unfinished, 'lost+found']
 /** The age at which a partial file is considered abandoned, ms. No write takes this long. */
 const unfinishedMsMax = 3_600_000
 
@@ -66,7 +66,7 @@ export const directoryDestination = (directory: string): Destination => {
     isEmpty: () =>
       withContext(
         'read',
-        readdir(directory).then((names) => names.every((name) => ofNobody.includes(name)), orAbsent(true)),
+        readdir(directory).then((names) => names.every((name) => ignoredNames.includes(name)), orAbsent(true)),
       ),
     list: (below) => withContext('read', filesBelow(directory, join(directory, below))),
     read: (name) => withContext('read', readFile(join(directory, name)).catch(orAbsent(undefined))),

@@ -38,12 +38,12 @@ export const s3Destination = async (where: string): Promise<Destination> => {
   const prefix = path.map((part) => `${part}/`).join('')
   const sdk = await loadSdk()
   let client = await connect(sdk, firstAttemptsMax)
-  const patient = await connect(sdk, attemptsMax)
+  const retryingClient = await connect(sdk, attemptsMax)
 
   const withContext = async <T>(what: string, work: Promise<T>): Promise<T> => {
     try {
       const value = await work
-      client = patient
+      client = retryingClient
       return value
     } catch (thrown) {
       throw refusal(`could not ${what} "${where}"`, bucket, thrown)

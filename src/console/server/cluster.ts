@@ -25,7 +25,7 @@ export interface Cluster {
   /** Returns the current state of all machines. It is called once a second and on each state change. */
   snapshot(): ClusterSnapshot
   /** Runs a node action to its end. @throws AllwriteError */
-  act(request: NodeActionRequest, tell: (progress: string) => void): Promise<void>
+  act(request: NodeActionRequest, onProgress: (progress: string) => void): Promise<void>
   /** Returns the journal's last position. Every acknowledged commit is at or before it. */
   journalEnd(signal: AbortSignal): Promise<number>
   /** Returns the pg_hba.conf rules as of the last reload. */

@@ -55,7 +55,7 @@ export interface ClusterApi extends AsyncDisposable {
 }
 
 /** How often the stream reports the nodes' lag, in ms. */
-const tellEveryMs = 250
+const publishEveryMs = 250
 /** The maximum number of proxies that can watch at once. */
 const watchersMax = 256
 /** A watcher with more unread bytes than this is disconnected. It then reconnects. */
@@ -102,7 +102,7 @@ export async function serveClusterApi(options: ClusterApiOptions): Promise<Clust
   })
   const closeHandshakes = options.tls && acceptTls(server, options.tls)
   await listenOn(server, host, port)
-  const timer = setInterval(changed, tellEveryMs)
+  const timer = setInterval(changed, publishEveryMs)
   return {
     changed,
     [Symbol.asyncDispose]: () => {

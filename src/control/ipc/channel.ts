@@ -57,7 +57,7 @@ export const openChannel = async ({ path, dir, onMessage }: ChannelOptions): Pro
   if (path === undefined) return { sendMessage: send, sendFinalMessage: () => Promise.resolve() }
 
   const end = (): void => void process.kill(process.pid, 'SIGTERM')
-  let heard: () => void = () => undefined
+  let onReceived: () => void = () => undefined
   const server = createServer((socket) => {
     let endsWithIt = false
     listeners.add(socket)
@@ -73,7 +73,7 @@ export const openChannel = async ({ path, dir, onMessage }: ChannelOptions): Pro
     })
     for (const line of latest.values()) socket.write(line)
     socket.write(lineOf({ type: 'here' }))
-    heard()
+    onReceived()
   })
   // Remove the socket that a killed predecessor may have left.
   rmSync(path, { force: true })
@@ -88,7 +88,7 @@ export const openChannel = async ({ path, dir, onMessage }: ChannelOptions): Pro
       send(message)
       if (listeners.size === 0) {
         await new Promise<void>((resolve) => {
-          heard = resolve
+          onReceived = resolve
           setTimeout(resolve, finalMessageMsMax)
         })
       }

@@ -125,7 +125,7 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
   }
 
   /** Returns the registry with this start's address and options applied. */
-  const withWishes = (before: Registry): Registry => {
+  const withLocalSettings = (before: Registry): Registry => {
     const { preferZone } = options
     const machines = before.machines.map((entry) =>
       entry.machine === cluster.file.machine ? withStartOptions(entry) : entry,
@@ -238,7 +238,7 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
   let isSaid = false
   const send = async (): Promise<boolean> => {
     const known = now()
-    if (JSON.stringify(withWishes(known)) !== JSON.stringify(known)) await change(withWishes)
+    if (JSON.stringify(withLocalSettings(known)) !== JSON.stringify(known)) await change(withLocalSettings)
     return true
   }
 
@@ -252,7 +252,7 @@ export const createRegistryCache = (options: RegistryCacheOptions): RegistryCach
       return hasBeenRemoved()
     },
     // With regions, only a holder may change the registry, so `watch` publishes the options.
-    write(next = hasRegions() ? now() : withWishes(now())) {
+    write(next = hasRegions() ? now() : withLocalSettings(now())) {
       registry = next
       writeRegistry(dir, next)
     },

@@ -205,8 +205,8 @@ const failOver = async (
   const { region } = change
   const candidates = machinesWithNodes(registry.now(), region)
   // The other machines need a moment to respond to a supervisor that has just started.
-  const hasHeardAll = (): boolean => context.reports().length === registry.now().machines.length
-  await waitFor(context, () => hasHeardAll() || performance.now() - controller.startedMs > settleMs, 2 * settleMs)
+  const hasAllReports = (): boolean => context.reports().length === registry.now().machines.length
+  await waitFor(context, () => hasAllReports() || performance.now() - controller.startedMs > settleMs, 2 * settleMs)
   if (!candidates.includes(cluster.file.machine ?? 1)) {
     const target = context.others().find(({ entry, isLive }) => isLive && candidates.includes(entry.machine))
     if (target !== undefined) return target.sendRequest({ command: 'region', change }, onProgress)

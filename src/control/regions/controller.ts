@@ -205,8 +205,10 @@ export class RegionController {
     const mustAsk = (): boolean => {
       const { processes, others, cluster } = this.#options
       const remote = others().filter(({ entry }) => regionOf(entry) !== regionOf(cluster.file))
-      const heard = new Set(remote.flatMap(({ entry, region }) => (region === undefined ? [] : regionOf(entry))))
-      const isAnySilent = remote.some(({ entry }) => !heard.has(regionOf(entry)))
+      const reportingRegions = new Set(
+        remote.flatMap(({ entry, region }) => (region === undefined ? [] : regionOf(entry))),
+      )
+      const isAnySilent = remote.some(({ entry }) => !reportingRegions.has(regionOf(entry)))
       return isAnySilent && this.role === 'holder' && processes.journal.pid === undefined
     }
     if (mustAsk()) this.#options.onProgress('asking the other regions whether this one is still the primary')

@@ -31,8 +31,8 @@ export const openRegions = (
   const reports = (): readonly TimedReport[] => {
     const report = controller.report()
     if (report === undefined) return []
-    const heard = others().flatMap(({ entry, region }) => (region ? [{ machine: entry.machine, ...region }] : []))
-    return [{ machine: cluster.file.machine ?? 1, report, ageMs: 0 }, ...heard]
+    const received = others().flatMap(({ entry, region }) => (region ? [{ machine: entry.machine, ...region }] : []))
+    return [{ machine: cluster.file.machine ?? 1, report, ageMs: 0 }, ...received]
   }
   const nodes = (): readonly NodeReport[] => [...options.processes.nodes(), ...options.remoteNodes()]
   return {

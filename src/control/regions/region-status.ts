@@ -55,18 +55,18 @@ export class RegionMonitor {
     const primary = currentEpoch(registry).region
     return regionNames(registry).map((name) => {
       const machines = registry.machines.flatMap((entry) => (regionOf(entry) === name ? entry.machine : []))
-      const heard = reports.filter(({ machine }) => machines.includes(machine))
+      const received = reports.filter(({ machine }) => machines.includes(machine))
       const journals = machines.flatMap((machine) => this.#journals.get(machine) ?? [])
       const position = Math.max(0, ...journals.map((journal) => journal.position))
-      const ageMs = Math.round(Math.min(...heard.map((one) => one.ageMs)))
+      const ageMs = Math.round(Math.min(...received.map((one) => one.ageMs)))
       const lagMs = journals.length === 0 ? null : this.lagOf(position, nowMs - Math.min(ageMs, currentMs))
       return {
         name,
         role: name === primary ? 'primary' : 'secondary',
-        epoch: Math.max(0, ...heard.map(({ report }) => report.local.epochs.at(-1)?.number ?? 0)),
+        epoch: Math.max(0, ...received.map(({ report }) => report.local.epochs.at(-1)?.number ?? 0)),
         position,
         lagMs: name === primary ? 0 : lagMs,
-        contactAgeMs: heard.length === 0 ? null : ageMs,
+        contactAgeMs: received.length === 0 ? null : ageMs,
         receivedBytes: journals.reduce((sum, { receivedBytes }) => sum + receivedBytes, 0),
         rpoBlocked: name === primary && journals.some(({ isRpoBlocked }) => isRpoBlocked),
       }

@@ -39,7 +39,7 @@ export interface ChildOptions {
   /** How the process is asked to stop: by a message or by SIGTERM. */
   readonly stopBy: 'message' | 'signal'
   /** If this returns true, start-up failures that the process reports as transient are retried without limit. */
-  readonly isPatient?: () => boolean
+  readonly retriesForever?: () => boolean
   readonly onMessage?: (message: ChildMessage) => void
   /** Called before each start to create the process's prerequisites. If it throws, the start has failed. */
   readonly onLaunch?: () => void
@@ -143,8 +143,8 @@ export function createChild(options: ChildOptions): Child {
     }
   }
 
-  /** @param onHeard called once the process has reported its current state */
-  const follow = (started: Running, onHeard?: () => void) => {
+  /** @param onResponse called once the process has reported its current state */
+  const follow = (started: Running, onResponse?: () => void) => {
     running = started
     isReady = false
     let readyAt: number | undefined
@@ -153,7 +153,7 @@ export function createChild(options: ChildOptions): Child {
     const followed = connectToProcess(socketPath, (message) => {
       if (message.type === 'fatal') {
         fatal = message.message
-        mayPass = message.mayPass && options.isPatient?.() === true
+        mayPass = message.mayPass && options.retriesForever?.() === true
       }
       if (message.type === 'ready') {
         isReady = true
@@ -163,7 +163,7 @@ export function createChild(options: ChildOptions): Child {
         waiter = undefined
       }
       options.onMessage?.(message)
-      if (message.type === 'here') onHeard?.()
+      if (message.type === 'here') onResponse?.()
     })
     follower = followed
     ended = started.ended.then(async (how) => {
@@ -246,9 +246,11 @@ export function createChild(options: ChildOptions): Child {
         command.join('\0') !== argumentsOf(options).join('\0') ||
         JSON.stringify(readJson(configPath)) !== JSON.stringify(JSON.parse(JSON.stringify(options.config())))
       wanted = true
-      const heard = new Promise<boolean>((resolve) => follow({ ...found, ended: endOf(found) }, () => resolve(true)))
+      const responded = new Promise<boolean>((resolve) =>
+        follow({ ...found, ended: endOf(found) }, () => resolve(true)),
+      )
       const tooLate = delay(hungMsMax, false, { ref: false })
-      if (!(await Promise.race([heard, tooLate, ended.then(() => false)]))) await kill()
+      if (!(await Promise.race([responded, tooLate, ended.then(() => false)]))) await kill()
       return running !== undefined
     },
     start() {

@@ -37,7 +37,7 @@ export function helperProcess(options: HelperOptions): Child {
     logFile: `${cluster.dir}/${name}.log`,
     stopBy: 'signal',
     // This machine may be the first to come back, and the journal cannot start without a quorum.
-    isPatient: () => name === 'journal' && cluster.file.machine !== undefined,
+    retriesForever: () => name === 'journal' && cluster.file.machine !== undefined,
     onMessage: (message) => {
       options.onMessage?.(message)
       if (message.type === 'fatal') report({ event: 'progress', text: `${name}: ${message.message}` })

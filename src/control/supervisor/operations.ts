@@ -133,7 +133,11 @@ export function createOperations(options: OperationsOptions): Operations {
   }
 
   /** Runs `work` while forwarding the progress messages of the node's agent. */
-  const heard = async (slot: NodeSlot, onProgress: ProgressCallback, work: () => Promise<void>): Promise<void> => {
+  const withProgress = async (
+    slot: NodeSlot,
+    onProgress: ProgressCallback,
+    work: () => Promise<void>,
+  ): Promise<void> => {
     const forget = options.listen(slot.name, onProgress)
     try {
       await work()
@@ -153,7 +157,7 @@ export function createOperations(options: OperationsOptions): Operations {
     membersChanged()
     onProgress(`${slot.name}: joining`)
     try {
-      await heard(slot, onProgress, () => slot.start())
+      await withProgress(slot, onProgress, () => slot.start())
     } catch (thrown) {
       if (isUp()) {
         await slot.kill()
@@ -216,7 +220,7 @@ export function createOperations(options: OperationsOptions): Operations {
       }
       const begun = performance.now()
       onProgress(`${slot.name}: restarting`)
-      await heard(slot, onProgress, () => slot.restart(options.stopWithinMs, drainMs, pgBin))
+      await withProgress(slot, onProgress, () => slot.restart(options.stopWithinMs, drainMs, pgBin))
       onProgress(`${slot.name} is serving again (${secondsSince(begun)} s)`)
     }
     programs = pgBin ?? programs
@@ -245,7 +249,7 @@ export function createOperations(options: OperationsOptions): Operations {
     const slot = slotOf(slots, id)
     if (slot.child.wanted) return onProgress(`${slot.name} is already running: ${formatNodeState(slot)}`)
     const begun = performance.now()
-    await heard(slot, onProgress, () => slot.start())
+    await withProgress(slot, onProgress, () => slot.start())
     onProgress(`${slot.name} is serving (${secondsSince(begun)} s)`)
   }
 

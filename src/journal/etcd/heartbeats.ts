@@ -28,12 +28,12 @@ interface Heartbeat {
  * A machine that reads no heartbeats for longer than this was partitioned, and cannot tell which others were down. In
  * ms.
  */
-const deafMsMax = liveMsMax / 2
+const receiveGapMsMax = liveMsMax / 2
 
 export class MachineHeartbeats {
   readonly #me: number
   #heartbeats: ReadonlyMap<number, Heartbeat> = new Map()
-  #heardMs = -Infinity
+  #receivedMs = -Infinity
 
   constructor(me: number) {
     this.#me = me
@@ -44,7 +44,7 @@ export class MachineHeartbeats {
    * heartbeats. Returns false if other machines may have considered this one dead since the last call.
    */
   recordHeartbeats(alive: readonly KeyValue[], ours: LogPoint, nowMs: number): boolean {
-    const isClose = nowMs - this.#heardMs <= deafMsMax
+    const isClose = nowMs - this.#receivedMs <= receiveGapMsMax
     const heartbeats = alive.map(({ key, modified, value }): [number, Heartbeat] => {
       const machine = Number(key.slice(key.lastIndexOf('/') + 1))
       if (machine === this.#me) return [machine, { synced: ours, modified, sinceMs: nowMs }]
@@ -54,7 +54,7 @@ export class MachineHeartbeats {
       return [machine, { synced, modified, sinceMs }]
     })
     this.#heartbeats = new Map(heartbeats)
-    this.#heardMs = nowMs
+    this.#receivedMs = nowMs
     return isClose
   }
 
@@ -73,6 +73,6 @@ export class MachineHeartbeats {
   }
 
   #live(): (readonly [number, Heartbeat])[] {
-    return [...this.#heartbeats].filter(([, { sinceMs }]) => this.#heardMs - sinceMs <= liveMsMax)
+    return [...this.#heartbeats].filter(([, { sinceMs }]) => this.#receivedMs - sinceMs <= liveMsMax)
   }
 }

@@ -92,7 +92,7 @@ export class EtcdLog {
   #last = 0
   #appends = 0
   /** The end of the log as of the last heartbeat. */
-  #heard: LogPoint = { version: 0, revision: 0 }
+  #lastSeen: LogPoint = { version: 0, revision: 0 }
   #watch = new AbortController()
 
   constructor(members: Members, machine: number, claimed: number, signal: AbortSignal) {
@@ -155,8 +155,8 @@ export class EtcdLog {
     )
     if (!held) throw lostClaim()
     const [[log] = [], alive = []] = found
-    this.#heard = { version: log?.version ?? 0, revision }
-    return { end: this.#heard, alive }
+    this.#lastSeen = { version: log?.version ?? 0, revision }
+    return { end: this.#lastSeen, alive }
   }
 
   /** Returns the current end of the log. It includes every append that was acknowledged before the call. */
@@ -184,8 +184,8 @@ export class EtcdLog {
       // it does (etcd#22264).
       if (end.version > place.version) {
         // If nothing was appended for a long time, etcd may have compacted the revision of the last batch.
-        const heard = this.#heard.version === place.version ? this.#heard.revision : 0
-        const since = Math.max(place.revision, heard)
+        const lastSeen = this.#lastSeen.version === place.version ? this.#lastSeen.revision : 0
+        const since = Math.max(place.revision, lastSeen)
         for await (const found of this.#history(since, end)) {
           if (found.version !== place.version + 1) break
           yield (place = await this.#batch(found))

@@ -121,12 +121,12 @@ export class Member {
     const stream = this.#open(method)
     let status: number = statusUnavailable
     let message = `${this.name} did not respond`
-    const heard = ({ 'grpc-status': code, 'grpc-message': text }: IncomingHttpHeaders): void => {
+    const readStatus = ({ 'grpc-status': code, 'grpc-message': text }: IncomingHttpHeaders): void => {
       if (code !== undefined) status = Number(code)
       if (typeof text === 'string') message = text
     }
-    stream.on('response', heard)
-    stream.on('trailers', heard)
+    stream.on('response', readStatus)
+    stream.on('trailers', readStatus)
     stream.on('error', (error) => (message = `${this.name}: ${wordsOf(error)}`))
     // close() waits for the TLS handshake, which a hung member never completes.
     const give = (): void => (stream.pending ? void stream.destroy() : stream.close(constants.NGHTTP2_CANCEL))

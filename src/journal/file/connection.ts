@@ -144,7 +144,7 @@ export class Connection {
       case 'confirm':
         return this.#confirm(request.request)
       case 'origin':
-        return void this.#tellOrigin(request.request)
+        return void this.#sendOrigin(request.request)
     }
   }
 
@@ -178,7 +178,7 @@ export class Connection {
     this.#send(refusedFrame(request, new AllwriteError('unavailable', 'this journal is not following a primary')))
   }
 
-  async #tellOrigin(request: number): Promise<void> {
+  async #sendOrigin(request: number): Promise<void> {
     const { place } = this.#appender
     try {
       if (place === undefined) throw new AllwriteError('protocol', 'this journal is not a copy of one in etcd')

@@ -63,7 +63,7 @@ interface Session {
   /** Ends the session. An error is the reason for the log. */
   readonly end: (error?: unknown) => void
   readonly signal: AbortSignal
-  heardMs: number
+  receivedMs: number
 }
 
 export class Follower implements Appender, AsyncDisposable {
@@ -183,7 +183,7 @@ export class Follower implements Appender, AsyncDisposable {
     const stop = (): void => end()
     stopping.addEventListener('abort', stop, { once: true })
     if (stopping.aborted) stop()
-    const session: Session = { client, end, signal: ending.signal, heardMs: performance.now() }
+    const session: Session = { client, end, signal: ending.signal, receivedMs: performance.now() }
     const isForwarding = last !== Infinity
     if (isForwarding) {
       this.#session = session
@@ -208,9 +208,9 @@ export class Follower implements Appender, AsyncDisposable {
     let unsentBytes = 0
     for (const { payload } of this.#appends) unsentBytes += payload.length
     // A heartbeat waits for the appends that were sent before it.
-    if (performance.now() - session.heardMs > upstreamSilentMs + unsentBytes / slowestBytesPerMs)
+    if (performance.now() - session.receivedMs > upstreamSilentMs + unsentBytes / slowestBytesPerMs)
       return session.end(new AllwriteError('unavailable', 'the upstream machine stopped responding'))
-    if (isForwarding) session.client.tail().then(() => (session.heardMs = performance.now()), session.end)
+    if (isForwarding) session.client.tail().then(() => (session.receivedMs = performance.now()), session.end)
   }
 
   /** Copies entries until the session ends. It settles only when the store has no write in flight. */
@@ -221,7 +221,7 @@ export class Follower implements Appender, AsyncDisposable {
       for await (const entries of session.client.read(asPosition(this.#store.tail().last + 1))) {
         // After a rejected entry, the next one would get its position.
         if (session.signal.aborted) return
-        session.heardMs = performance.now()
+        session.receivedMs = performance.now()
         for (const { id, position, payload } of entries) {
           const copy = Buffer.from(payload)
           unwrittenBytes += copy.length

@@ -181,7 +181,7 @@ export const createKeyExtractor = (catalog: RelationCatalog, database: DatabaseI
     everyTable: { hash: everyTableHash(database), display: 'schema' },
     names: { hash: nameHash(database, 'schemas', { schema: 'names', name: '' }), display: 'schema' },
     code: { hash: nameHash(database, 'schemas', { schema: 'code', name: '' }), display: 'schema' },
-    coming: { hash: nameHash(database, 'schemas', { schema: 'coming', name: '' }), display: 'schema' },
+    pendingDdl: { hash: nameHash(database, 'schemas', { schema: 'coming', name: '' }), display: 'schema' },
     loadMarker: { hash: loadMarkerHash(database), display: 'schema' },
   }
   return {
@@ -223,7 +223,7 @@ interface Own {
    * that have read them. It is certified against the late position, because a transaction that has survived the apply
    * holds no lock that the DDL needs.
    */
-  readonly coming: TablePlan
+  readonly pendingDdl: TablePlan
   readonly loadMarker: TablePlan
 }
 
@@ -373,11 +373,11 @@ class CollectedKeys implements RecordKeys {
     if (this.#schemaChange) {
       this.#sink.table(everySchema, LockMode.keyShare | KeyFlag.early)
       this.#sink.table(this.#own.names, LockMode.keyShare | KeyFlag.early)
-      if (this.#scope !== 'none') this.#sink.table(this.#own.coming, LockMode.share)
+      if (this.#scope !== 'none') this.#sink.table(this.#own.pendingDdl, LockMode.share)
       // Its row statements may have been classified against an older version of user-defined code.
       if (!this.#isSchemaStable && this.#usesRows)
         this.#sink.table(this.#own.code, LockMode.noKeyUpdate | KeyFlag.early | KeyFlag.checkOnly)
-    } else if (this.#keepsState) this.#sink.table(this.#own.coming, LockMode.noKeyUpdate | KeyFlag.checkOnly)
+    } else if (this.#keepsState) this.#sink.table(this.#own.pendingDdl, LockMode.noKeyUpdate | KeyFlag.checkOnly)
     // The schema key goes after the table keys, because the first conflicting key is the one reported.
     return this.#sink.pack({
       hash: this.#own.schema,
@@ -552,7 +552,7 @@ const describeKey = (own: Own, key: Uint8Array, feed: (keys: RecordKeys) => void
   const view = new DataView(key.buffer, key.byteOffset, keyBytes)
   const [high, low] = [view.getUint32(0), view.getUint32(4)]
   const wanted = (hash: HashWords): boolean => hash[0] === high && hash[1] === low
-  if ([own.schema, everySchema.hash, own.names.hash, own.code.hash, own.coming.hash].some(wanted))
+  if ([own.schema, everySchema.hash, own.names.hash, own.code.hash, own.pendingDdl.hash].some(wanted))
     return { table: 'schema', key: undefined }
   let found: KeyDescription | undefined
   const table: Sink['table'] = (named) => {

@@ -27,7 +27,7 @@ const serviceOf = ({ database, sessions }: EnteredDatabase): DatabaseService => 
   return {
     memory: () => database.numbers.memory,
     catalog: () => summaryOf(schema),
-    lookUp: (fact, names) => (schema.facts[fact] as (...args: typeof names) => boolean)(...names),
+    lookUp: (lookup, names) => (schema.facts[lookup] as (...args: typeof names) => boolean)(...names),
     effectsOf(query) {
       try {
         return schema.facts.effectsOf?.(JSON.parse(query) as Tree)

@@ -133,7 +133,7 @@ export interface DatabaseService extends Pick<NodeApi, 'discardNonce' | 'countRe
   /** Returns the memory of the DatabaseNumbers. */
   memory(): SharedArrayBuffer
   catalog(): CatalogSummary
-  lookUp(fact: CatalogLookup, names: readonly (string | undefined)[]): boolean
+  lookUp(lookup: CatalogLookup, names: readonly (string | undefined)[]): boolean
   /** @param query a parse tree as JSON, which may be too deep to be copied otherwise */
   effectsOf(query: string): QueryEffects | undefined
   readonly functionOid: FunctionOids

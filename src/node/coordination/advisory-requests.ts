@@ -46,7 +46,7 @@ export class Responders {
   }
 
   /** Marks a node as responsive after any entry from it. */
-  heard(node: NodeId): void {
+  markResponsive(node: NodeId): void {
     this.#unresponsive.delete(node)
   }
 

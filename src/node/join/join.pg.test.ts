@@ -36,14 +36,14 @@ chmodSync(folder, 0o711)
 const runtime = runtimeDir(folder)
 let home: TestServer
 let admin: pg.Client
-let voucher: DonorLock
+let donorLock: DonorLock
 
 before(async () => {
   home = await startTestServer()
   admin = await home.connect()
   await admin.query('SET session_replication_role = replica')
   await admin.query('CREATE TABLE t (id int PRIMARY KEY)')
-  voucher = createDonorLock()
+  donorLock = createDonorLock()
 })
 
 after(async () => {
@@ -111,7 +111,7 @@ test('a server whose agent does not vouch for it is not a donor', async () => {
 
 test('a copy identifies by xid which of its donor’s transactions it contains, and excludes later ones (RULES 3)', async () => {
   const query = queryOf(admin)
-  await voucher.begin(query)
+  await donorLock.begin(query)
   const five = incarnation(5)
   await continueLineage(query, { node: n1, incarnation: five }, new Map(), position(0))
   const committed = await begin(admin, 1)
@@ -206,7 +206,7 @@ test('a copy fails if the donor becomes inconsistent during it, and the old dire
   await using donor = await connect()
   ok(donor)
   const options = copying(paths)
-  const copied = copyDonor({ ...options, onProgress: () => voucher.end() }, donor)
+  const copied = copyDonor({ ...options, onProgress: () => donorLock.end() }, donor)
   await rejects(copied, { code: 'unavailable', message: /inconsistent/ })
   options.retentionPin[Symbol.dispose]()
   deepEqual(readdirSync(paths.dataDir), ['old'])

@@ -66,11 +66,11 @@ export const createRequests = (options: RequestsOptions): Requests => {
       }
     },
     handleResponse(node, number, say) {
-      responders.heard(node)
+      responders.markResponsive(node)
       const one = active.get(number)
       if (one !== undefined && responders.responded(one.missing, node, say)) one.acknowledged.resolve()
     },
-    markResponsive: (node) => responders.heard(node),
+    markResponsive: (node) => responders.markResponsive(node),
     close() {
       for (const one of active.values()) one.stopRenewing()
       active.clear()

@@ -13,15 +13,15 @@ import { createTally } from './tally.ts'
 const insert = 'insert into sequence_rows (who) values ($1) returning id'
 const draw = `select nextval('sequence_plain')::int as id`
 /** The SQL does not reveal which sequence this uses, so each node allocates from the values that it already holds. */
-const drawUntold = `select draw_untold() as id`
-const untold = `create function draw_untold() returns int language plpgsql as
-  $$ declare drawn int; begin execute 'select nextval(''sequence_' || 'untold'')' into drawn; return drawn; end $$`
+const drawDynamic = `select draw_dynamic() as id`
+const createDynamic = `create function draw_dynamic() returns int language plpgsql as
+  $$ declare drawn int; begin execute 'select nextval(''sequence_' || 'dynamic'')' into drawn; return drawn; end $$`
 
 export const sequences = (): Workload => {
   const tally = createTally('sequences', ['22012'])
   const rows = new Map<number, string>()
   const drawn = new Map<number, string>()
-  const drawnUntold = new Map<number, string>()
+  const drawnDynamic = new Map<number, string>()
   const acknowledged = new Set<number>()
 
   const give = (values: Map<number, string>, session: Session, id: number): void => {
@@ -43,9 +43,9 @@ export const sequences = (): Workload => {
       give(rows, session, outcome.value[0]!.id)
       acknowledged.add(outcome.value[0]!.id)
     } else if (what < 0.7) {
-      const isTold = random.chance(0.5)
-      const outcome = countDrawn(await session.statement<{ id: number }>(isTold ? draw : drawUntold))
-      if (outcome.kind === 'ok') give(isTold ? drawn : drawnUntold, session, outcome.value[0]!.id)
+      const isStatic = random.chance(0.5)
+      const outcome = countDrawn(await session.statement<{ id: number }>(isStatic ? draw : drawDynamic))
+      if (outcome.kind === 'ok') give(isStatic ? drawn : drawnDynamic, session, outcome.value[0]!.id)
     } else {
       // Once the client has seen a value, it may have used it, whatever the outcome of the transaction.
       countDrawn(
@@ -61,8 +61,8 @@ export const sequences = (): Workload => {
     name: 'sequences',
     setUp: async (client) => {
       await client.query('create sequence sequence_plain')
-      await client.query('create sequence sequence_untold')
-      await client.query(untold)
+      await client.query('create sequence sequence_dynamic')
+      await client.query(createDynamic)
       await client.query('create table sequence_rows (id int generated always as identity primary key, who int)')
     },
     run: (context) => runSessions(context, turn),

@@ -121,9 +121,9 @@ test('unsupported role changes in a function are rejected and rolled back', asyn
   assert.equal((await told()).includes('rt_renamed'), false)
 })
 
-test('a session that sets allwrite.untold itself loses no writes', async () => {
+test('a session that sets allwrite.unjournaled itself loses no writes', async () => {
   await client.query('create table spoken (id int)')
-  await client.query("set allwrite.untold = 'on'")
+  await client.query("set allwrite.unjournaled = 'on'")
   await client.query('insert into spoken select 1 from pg_class limit 1')
   await client.query('do $$ begin insert into spoken values (2); end $$')
   const other = await cluster.connect(3)

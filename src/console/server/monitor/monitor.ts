@@ -34,7 +34,7 @@ export class Monitor {
     this.#cluster = cluster
     this.#onChange = onChange
     this.#snapshot = cluster.snapshot()
-    this.operations = new Operations((request, tell) => cluster.act(request, tell), onChange)
+    this.operations = new Operations((request, onProgress) => cluster.act(request, onProgress), onChange)
   }
 
   /** Takes a snapshot, and records its differences from the previous one as events. */

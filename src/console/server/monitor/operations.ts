@@ -50,9 +50,9 @@ export class Operations {
       this.#operations = this.#operations.map((one) => (one.id === started.id ? { ...one, ...change(one) } : one))
       this.#onChange()
     }
-    const tell = (line: string): void =>
+    const onProgress = (line: string): void =>
       update(({ progress }) => ({ progress: [...progress, line].slice(-progressLinesMax) }))
-    this.#act(request, tell).then(
+    this.#act(request, onProgress).then(
       () => update(() => ({ state: 'done', endedAt: Date.now() })),
       (thrown: unknown) => update(() => ({ state: 'failed', endedAt: Date.now(), error: toApiError(thrown) })),
     )

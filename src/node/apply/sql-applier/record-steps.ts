@@ -193,8 +193,8 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
     let statements = false
     const search = rows.newSearch()
     const read = createStepReader(options)
-    const drain = async (goesOn = false): Promise<void> => {
-      const steps = read.take(goesOn)
+    const drain = async (hasMore = false): Promise<void> => {
+      const steps = read.take(hasMore)
       bytes = 0
       for (let index = 0; index < steps.length;) {
         const step = steps[index] as Step

@@ -32,7 +32,7 @@ const element = (value: Value): string => {
 }
 
 /** The columns that identify the rows of one table. */
-interface Telling {
+interface RowIdentity {
   readonly kind: string
   readonly table: string
   readonly columns: readonly string[]
@@ -40,7 +40,7 @@ interface Telling {
   readonly columnIndexes: readonly number[]
 }
 
-const tellingBy = (relation: Relation, columnIndexes: readonly number[]): Telling => {
+const identityFrom = (relation: Relation, columnIndexes: readonly number[]): RowIdentity => {
   const table = tableOf(relation)
   const columns = columnIndexes.map((columnIndex) => relation.columns[columnIndex]?.name ?? '')
   return { kind: JSON.stringify([table, columns]), table, columns, columnIndexes }
@@ -52,26 +52,26 @@ const known = new WeakMap<
   {
     readonly keyNames: ReadonlySet<string> | undefined
     readonly generated: ReadonlySet<string>
-    readonly telling: Telling | undefined
+    readonly rowIdentity: RowIdentity | undefined
   }
 >()
 
 /** Returns the identifying columns, or undefined if an index can find the rows. */
-const tellingOf = (
+const rowIdentityOf = (
   relation: Relation,
   keyNames: ReadonlySet<string> | undefined,
   generated: ReadonlySet<string>,
-): Telling | undefined => {
+): RowIdentity | undefined => {
   const last = known.get(relation)
-  if (last !== undefined && last.keyNames === keyNames && last.generated === generated) return last.telling
+  if (last !== undefined && last.keyNames === keyNames && last.generated === generated) return last.rowIdentity
   const keys = keyColumns(relation, keyNames)
   const all = relation.columns.flatMap(({ name }, index) => (generated.has(name) ? [] : [index]))
-  const telling =
+  const rowIdentity =
     keys.length > 0 && keys.every(({ column }) => hasBuiltInEquality(column))
       ? undefined
-      : tellingBy(relation, keys.length > 0 ? keys.map(({ index }) => index) : all)
-  known.set(relation, { keyNames, generated, telling })
-  return telling
+      : identityFrom(relation, keys.length > 0 ? keys.map(({ index }) => index) : all)
+  known.set(relation, { keyNames, generated, rowIdentity })
+  return rowIdentity
 }
 
 /**
@@ -87,13 +87,13 @@ export const buildRowSearchKey = (
 ): RowSearchKey | undefined => {
   if (change.kind === 'insert') return undefined
   const tuple = change.kind === 'delete' ? change.old : (change.old ?? change.new)
-  const all = tellingOf(relation, keyNames, generated)
+  const all = rowIdentityOf(relation, keyNames, generated)
   if (all === undefined) return undefined
   // Unchanged TOAST values are not sent, so the other columns must suffice.
   const there = all.columnIndexes.filter((columnIndex) => tuple[columnIndex] !== undefined)
   if (there.length === 0) return undefined
-  const telling = there.length === all.columnIndexes.length ? all : tellingBy(relation, there)
-  const { kind, table, columns } = telling
+  const rowIdentity = there.length === all.columnIndexes.length ? all : identityFrom(relation, there)
+  const { kind, table, columns } = rowIdentity
   return { kind, table, columns, key: `{${there.map((columnIndex) => element(tuple[columnIndex])).join(',')}}` }
 }
 

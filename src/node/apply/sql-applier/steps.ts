@@ -131,10 +131,10 @@ export interface StepReader {
   readonly message: (message: Buffer) => void
   /**
    * Returns the steps read since the last call.
-   * @param goesOn true if more of the record follows. A final delete from a partition is then held back, because the
+   * @param hasMore true if more of the record follows. A final delete from a partition is then held back, because the
    * next step may insert the row into another partition.
    */
-  take(goesOn?: boolean): readonly Step[]
+  take(hasMore?: boolean): readonly Step[]
   readonly length: number
 }
 
@@ -275,8 +275,8 @@ export const createStepReader = ({ rootOf }: TableMetadata): StepReader => {
         }
       }
     },
-    take(goesOn = false) {
-      const kept = goesOn && leftTable() !== undefined ? steps.splice(-1) : []
+    take(hasMore = false) {
+      const kept = hasMore && leftTable() !== undefined ? steps.splice(-1) : []
       const taken = steps
       steps = kept
       return taken

@@ -20,10 +20,10 @@ export const createCatalogFacts = (
   summary: CatalogSummary,
 ): Required<CatalogFacts> => {
   const known = new LRUCache<string, boolean>({ maxSize: cachedCharactersMax, sizeCalculation: (_, key) => key.length })
-  const lookUp = (fact: CatalogLookup, ...names: (string | undefined)[]): boolean => {
-    const key = JSON.stringify([fact, names])
+  const lookUp = (lookup: CatalogLookup, ...names: (string | undefined)[]): boolean => {
+    const key = JSON.stringify([lookup, names])
     let answer = known.get(key)
-    if (answer === undefined) known.set(key, (answer = service.callSync('lookUp', fact, names)))
+    if (answer === undefined) known.set(key, (answer = service.callSync('lookUp', lookup, names)))
     return answer
   }
   return {

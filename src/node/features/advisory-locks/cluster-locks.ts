@@ -96,7 +96,8 @@ export const createClusterLocks = (options: ClusterLocksOptions): ClusterLocks =
     isUsed = [...locks.all.values()].some((lock) => lock.wantedSince !== undefined)
     const waits = [...locks.all.values()].some((lock) => lock.requests.size > 0 || lock.probing)
     pollMs = isUsed ? Math.min(pollMs * 1.5, pollMsMax) : pollMsMin
-    if (locks.all.size > 0) cancelPoll = after(isUsed ? pollMs : waits ? monitor.lookMs : unusedLockRetentionMs, kick)
+    if (locks.all.size > 0)
+      cancelPoll = after(isUsed ? pollMs : waits ? monitor.pollEveryMs : unusedLockRetentionMs, kick)
   }
 
   const run = async (): Promise<void> => {

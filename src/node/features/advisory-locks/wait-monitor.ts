@@ -26,7 +26,7 @@ export interface LockWaitMonitorOptions {
 }
 
 export interface LockWaitMonitor {
-  readonly lookMs: number
+  readonly pollEveryMs: number
   /** Runs the checks if the polling interval has elapsed. Call it frequently. */
   poll(rows: LockRows): Promise<void>
 }
@@ -71,7 +71,7 @@ export const createLockWaitMonitor = ({ node, locks, now, ...options }: LockWait
   }
 
   return {
-    lookMs: pollMs,
+    pollEveryMs: pollMs,
     async poll(rows) {
       if (now() - polledAt < pollMs) return
       polledAt = now()

@@ -29,7 +29,7 @@ export interface EarliestPointWatch {
 
 export const createEarliestPointWatch = (options: EarliestPointWatchOptions): EarliestPointWatch => {
   let current: BacktrackRange | undefined
-  let lookedFrom: Position | undefined
+  let scannedFrom: Position | undefined
   let polledAt = -Infinity
   return {
     async poll() {
@@ -38,9 +38,9 @@ export const createEarliestPointWatch = (options: EarliestPointWatchOptions): Ea
       const since = await options.since()
       if (since === undefined) return
       const { first } = await options.journal.tail(options.signal)
-      if (current !== undefined && first === lookedFrom) return
+      if (current !== undefined && first === scannedFrom) return
       current = await findBacktrackRange(options, { since, first, applied: options.applied() })
-      lookedFrom = first
+      scannedFrom = first
     },
     get current() {
       return current

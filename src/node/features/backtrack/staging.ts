@@ -72,14 +72,21 @@ export const stageCompensatingChanges = (
       const id = `${undo.kind} ${given.join(' ')}`
       let one = known.get(id)
       if (one === undefined) {
-        const telling = undo.kind === 'insert' ? [] : columns.filter((_, i) => keys === undefined || isKey[i])
+        const keyColumns = undo.kind === 'insert' ? [] : columns.filter((_, i) => keys === undefined || isKey[i])
         const columnIndexes = given.flatMap((is, i) => (is ? i : []))
         const number = shapes.length
         const names = columnIndexes.map((i) => columns[i]!.name)
         one = { number, columnIndexes, isGiven: given }
         known.set(id, one)
         if (undo.kind !== 'update' || columnIndexes.length > 0)
-          shapes.push({ number, schema, table, kind: undo.kind, keys: telling.map(({ name }) => name), columns: names })
+          shapes.push({
+            number,
+            schema,
+            table,
+            kind: undo.kind,
+            keys: keyColumns.map(({ name }) => name),
+            columns: names,
+          })
       }
       last[undo.kind] = one
       return one

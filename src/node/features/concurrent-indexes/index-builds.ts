@@ -96,7 +96,7 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
   const startFor = (row: Row): StartBuild =>
     createStartBuild('command', query, options.connect, () => options.onChanged(row.table))
   const startRepair = createStartBuild('repair', query, options.connect, () => options.onChanged())
-  const mending = createIndexRepairer({ query, start: startRepair, log })
+  const repairer = createIndexRepairer({ query, start: startRepair, log })
   let beginningPid: number | undefined
   let closed = false
 
@@ -114,16 +114,16 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
 
   /** Handles the end of a build that was begun at its position. */
   const ended = async (row: Row, { notices }: Pick<Build, 'notices'>, error: Error | undefined): Promise<void> => {
-    mending.schedule()
+    repairer.schedule()
     if (error === undefined) return answer(row, { notices })
     log.info({ err: error }, `build of index "${row.index}" did not complete`)
     // On the origin the client gets a resource error, as in PostgreSQL. The other nodes retry with higher limits.
     if (!isDataError(error) || isDroppedError(error) || (isResourceError(error) && !asked.has(row.id))) {
-      mending.finish(row, notices, (result) => answer(row, result))
+      repairer.finish(row, notices, (result) => answer(row, result))
       return undefined
     }
     const found = await findIndex(query, row)
-    if (found !== undefined) mending.markUnbuildable(found.oid, error)
+    if (found !== undefined) repairer.markUnbuildable(found.oid, error)
     return answer(row, { notices, error: postgresError(error), left: quoteQualifiedName(row.schema, row.index) })
   }
 
@@ -143,7 +143,7 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
   const create = async (row: Row, resumed: boolean): Promise<void> => {
     const before = await findIndex(query, row)
     if (resumed && before !== undefined) {
-      mending.finish(row, [], (result) => answer(row, result))
+      repairer.finish(row, [], (result) => answer(row, result))
       return forget(row)
     }
     for (;;) {
@@ -198,7 +198,7 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
         const build = await startFor(row)(`DROP INDEX CONCURRENTLY ${quoteQualifiedName(row.schema, hidden)}`)
         // The index is gone when the statement ends. If the statement was interrupted, the repair drops it.
         void build.done.then(() => {
-          mending.schedule()
+          repairer.schedule()
           answer(row, { notices: [] })
         })
         return undefined
@@ -237,15 +237,15 @@ export const createIndexBuilds = (options: IndexBuildsOptions): IndexBuilds => {
       }
     },
     result: (id, signal) => awaitResult(asked, id, signal),
-    isBuilding: (name) => mending.isPending(name),
-    ready: (records) => mending.ready(records),
-    scheduleRepair: () => mending.schedule(),
+    isBuilding: (name) => repairer.isPending(name),
+    ready: (records) => repairer.ready(records),
+    scheduleRepair: () => repairer.schedule(),
     get beginningPid() {
       return beginningPid
     },
     close() {
       closed = true
-      mending.close()
+      repairer.close()
     },
   }
 }

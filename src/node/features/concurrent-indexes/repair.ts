@@ -127,7 +127,7 @@ export const createIndexRepairer = ({ query, start, log }: IndexRepairerOptions)
   /** The errors of indexes that cannot be built because of their table's data, by OID. */
   const hopeless = new Map<string, Error>()
   let closed = false
-  let mending = false
+  let isRepairing = false
   let due = true
   let polledAt = 0
 
@@ -188,8 +188,8 @@ export const createIndexRepairer = ({ query, start, log }: IndexRepairerOptions)
 
   const timer = setInterval(() => {
     const now = performance.now()
-    if (mending || (!due && unfinished.size === 0 && now - polledAt < repairIdleMs)) return
-    mending = true
+    if (isRepairing || (!due && unfinished.size === 0 && now - polledAt < repairIdleMs)) return
+    isRepairing = true
     polledAt = now
     round()
       .catch((error: unknown) => {
@@ -197,7 +197,7 @@ export const createIndexRepairer = ({ query, start, log }: IndexRepairerOptions)
         if (!closed) log.warn({ err: error }, 'could not repair indexes')
       })
       .finally(() => {
-        mending = false
+        isRepairing = false
       })
   }, repairEveryMs)
 

@@ -37,7 +37,7 @@ export class HotTables {
   /** The outcomes of forwarded statements, per table. */
   readonly #stats = new Map<string, { answered: number; refused: number }>()
   readonly #coldUntil = new Map<string, number>()
-  #lookedMs = -Infinity
+  #polledMs = -Infinity
 
   /** Records that a statement that writes this table is about to run locally. */
   recordLocalRun(table: string): void {
@@ -80,9 +80,9 @@ export class HotTables {
    * @param counts called only if a poll is due
    */
   poll(counts: () => Pick<Counts, 'conflicts'>, nowMs: number): readonly string[] {
-    if (nowMs - this.#lookedMs < pollMs) return []
-    const isFirst = this.#lookedMs === -Infinity
-    this.#lookedMs = nowMs
+    if (nowMs - this.#polledMs < pollMs) return []
+    const isFirst = this.#polledMs === -Infinity
+    this.#polledMs = nowMs
     const seen = new Map<string, number>()
     for (const { table, count } of counts().conflicts)
       seen.set(unqualifiedName(table), (seen.get(unqualifiedName(table)) ?? 0) + count)

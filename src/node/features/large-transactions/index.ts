@@ -87,7 +87,7 @@ const inThread = ({ remote, walPassed, onClose }: ThreadHost): ThreadHooks => {
   const writers = createLongWriters({
     passed: walPassed,
     isRunning,
-    look: () => throttle.notify('check'),
+    poll: () => throttle.notify('check'),
     after: callLater,
   })
   onClose(() => writers.close())

@@ -19,7 +19,7 @@ import { decodeMessage, encodeMessage, type LocalLargeTransactionMessage } from 
 import type { CertifiedEntry, SpeculativeApplyRequest, Writeset } from '../../feature-api.ts'
 
 export interface LargeTransactionsOptions
-  extends Omit<SpeculativeRequestsOptions, 'tell'>, Omit<SpeculativeApplierOptions, 'answer' | 'now' | 'after'> {
+  extends Omit<SpeculativeRequestsOptions, 'send'>, Omit<SpeculativeApplierOptions, 'answer' | 'now' | 'after'> {
   readonly node: NodeId
   readonly incarnation: Incarnation
   readonly database: DatabaseId
@@ -45,7 +45,7 @@ export const createLargeTransactions = (options: LargeTransactionsOptions): Larg
     // A full journal rejects the message. The wait for the other nodes then times out.
     options.appendAdvisory(encodeMessage({ ...message, database })).catch(() => undefined)
   }
-  const waiting = createSpeculativeRequests({ ...options, tell: send })
+  const waiting = createSpeculativeRequests({ ...options, send })
   const applier = createSpeculativeApplier({ ...options, answer: (of, say) => send({ say, of }) })
 
   return {

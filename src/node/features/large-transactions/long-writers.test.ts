@@ -23,7 +23,7 @@ beforeEach(() => {
   writers = createLongWriters({
     passed: () => passed,
     isRunning: () => running,
-    look: () => void (looks += 1),
+    poll: () => void (looks += 1),
     after(_ms, run) {
       next = run
       return () => (next = undefined)

@@ -22,7 +22,7 @@ export interface LongWritersOptions {
   readonly passed: () => bigint
   /** Whether the process is running or runnable. */
   readonly isRunning: (pid: number) => boolean
-  readonly look: () => void
+  readonly poll: () => void
   readonly after: (ms: number, run: () => void) => () => void
 }
 
@@ -38,7 +38,7 @@ export interface LongWriters {
   close(): void
 }
 
-export const createLongWriters = ({ passed, isRunning, look: poll, after }: LongWritersOptions): LongWriters => {
+export const createLongWriters = ({ passed, isRunning, poll, after }: LongWritersOptions): LongWriters => {
   /** For each session, the number of the last poll before its statement began. */
   const sessions = new Map<Session, number>()
   let polls = 0

@@ -19,7 +19,7 @@ import {
 const positionsMax = windowDefault / 4
 
 export interface SpeculativeRequestsOptions extends RespondersOptions {
-  readonly tell: (message: LocalLargeTransactionMessage) => void
+  readonly send: (message: LocalLargeTransactionMessage) => void
   /** Returns the last journal position that this node has read. */
   readonly read: () => Position
   readonly after: (ms: number, run: () => void) => () => void
@@ -57,7 +57,7 @@ export const createSpeculativeRequests = (options: SpeculativeRequestsOptions): 
   }
 
   const sendRequest = (one: OwnRequest): void => {
-    options.tell({ say: 'want', ...one.offer })
+    options.send({ say: 'want', ...one.offer })
     one.stopClock = options.after(renewMs, () => {
       if (responders.expire(one.missing) || options.read() > one.deadline) settle(one)
       else sendRequest(one)
@@ -85,16 +85,16 @@ export const createSpeculativeRequests = (options: SpeculativeRequestsOptions): 
           if (over) return
           over = true
           settle(one)
-          if (!isAlone) options.tell({ say: 'over', transaction: changes.transaction })
+          if (!isAlone) options.send({ say: 'over', transaction: changes.transaction })
         },
       }
     },
     handleResponse(node, transaction, say) {
-      responders.heard(node)
+      responders.markResponsive(node)
       const one = all.get(transaction)
       if (one !== undefined && responders.responded(one.missing, node, say)) settle(one)
     },
-    markResponsive: (node) => responders.heard(node),
+    markResponsive: (node) => responders.markResponsive(node),
     close() {
       for (const one of all.values()) one.stopClock()
       all.clear()

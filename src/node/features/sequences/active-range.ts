@@ -128,11 +128,11 @@ const readUnprepared =
 export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges => {
   const { query, sequences, claims } = options
   /** Sequences whose active range has been requested but has not arrived. */
-  const coming = new Map<string, Promise<void>>()
+  const pendingRanges = new Map<string, Promise<void>>()
   /** The requested sequences without which a caller fails. */
   const needed = new Set<string>()
   let waiting: Set<string> | undefined
-  let asking: Promise<void> = Promise.resolve()
+  let rangeRequest: Promise<void> = Promise.resolve()
   let asked: Asked | undefined
   const handovers = new Map<string, number[]>()
   /** The sequences whose active range this node has handed over, and not requested since. */
@@ -217,24 +217,24 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
 
   /** Requests a sequence's active range. If a request is already in flight, the sequence is added to the next one. */
   const comes = (name: string): Promise<void> => {
-    const known = coming.get(name)
+    const known = pendingRanges.get(name)
     if (known !== undefined) return known
     if (waiting === undefined) {
       const names = (waiting = new Set())
-      asking = asking.then(async () => {
+      rangeRequest = rangeRequest.then(async () => {
         waiting = undefined
         try {
           if (!closed) await ask([...names])
         } catch (error) {
           onError(error)
         } finally {
-          for (const one of names) coming.delete(one)
+          for (const one of names) pendingRanges.delete(one)
         }
       })
     }
     waiting.add(name)
-    coming.set(name, asking)
-    return asking
+    pendingRanges.set(name, rangeRequest)
+    return rangeRequest
   }
 
   const bringNames: ActiveRanges['bring'] = async (names, path, retryable) => {
@@ -310,7 +310,7 @@ export const createActiveRanges = (options: ActiveRangesOptions): ActiveRanges =
       needed.add(name)
       return comes(name).finally(() => needed.delete(name))
     },
-    settled: () => asking,
+    settled: () => rangeRequest,
     async bring(names, path, retryable) {
       if (names.length === 0 || closed) return undefined
       const enough = new AbortController()

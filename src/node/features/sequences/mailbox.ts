@@ -69,7 +69,7 @@ export const openMailbox = <Request, Response>(
   /** The ID of the latest request seen from each node. */
   const seen = new Map<string, string>()
   /** The ID of the latest response seen from each node. */
-  const heard = new Map<string, string>()
+  const seenResponses = new Map<string, string>()
   let reading = false
   let again = false
   let closed = false
@@ -104,7 +104,7 @@ export const openMailbox = <Request, Response>(
     const rows = await query(readOthers, [own])
     // Responses come first, because the values in them count as this node's when it responds to a request.
     for (const { node, answer } of rows) {
-      const response = unread(heard, node ?? '', answer) as (Response & Identified) | undefined
+      const response = unread(seenResponses, node ?? '', answer) as (Response & Identified) | undefined
       if (response?.id.startsWith(prefix) !== true) continue
       await handlers.receive(Math.abs(Number(node)), response, response.id === `${prefix} ${sent}`).catch(onError)
     }

@@ -6,12 +6,14 @@
  * those commands.
  */
 
+DROP FUNCTION IF EXISTS allwrite.untold(text);
+
 -- Returns the write that unseen_writes() found. If journal_shared() can replicate it, sets a flag so that the
 -- transaction is not captured before that.
-CREATE OR REPLACE FUNCTION allwrite.untold(what text) RETURNS text
+CREATE OR REPLACE FUNCTION allwrite.flag_shared_write(what text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  IF split_part(what, ' ', 2) IN (@sharedCatalogs@) THEN PERFORM set_config('allwrite.untold', 'on', true); END IF;
+  IF split_part(what, ' ', 2) IN (@sharedCatalogs@) THEN PERFORM set_config('allwrite.unjournaled', 'on', true); END IF;
   RETURN what;
 END $$;
 
@@ -108,7 +110,7 @@ DECLARE
     AND NOT EXISTS (SELECT FROM allwrite.claimed_large_object c WHERE c.xid = own AND c.created IS NOT NULL);
   made text[]; undone text[]; renamed boolean; remade boolean; told text[]; command text; number integer := 0;
 BEGIN
-  PERFORM set_config('allwrite.untold', '', true);
+  PERFORM set_config('allwrite.unjournaled', '', true);
   PERFORM allwrite.assert_agent(secret);
   -- The transaction's snapshot is older than the committed facts, so it would mistake other sessions' additions for its
   -- own removals.

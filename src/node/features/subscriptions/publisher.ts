@@ -234,7 +234,7 @@ const publisherOf = (client: pg.Client): Publisher => {
   const onEnded = new Set<() => void>()
   const end = (error: AllwriteError): void => {
     ended ??= error
-    for (const tell of onEnded) tell()
+    for (const listener of onEnded) listener()
   }
   client.on('error', (error: Error) => end(fromPublisher(error)))
   client.on('end', () => end(lost('publisher closed the connection')))
@@ -304,13 +304,13 @@ const publisherOf = (client: pg.Client): Publisher => {
     },
     async stream(command) {
       const queue = queueOf()
-      let heardMs = performance.now()
+      let receivedMs = performance.now()
       let confirmed = 0n
       const sendStatus = (reply: boolean): void =>
         // pg frames the chunk itself.
         wire.sendCopyFromChunk(standbyStatusUpdate(confirmed, Date.now(), reply).subarray(5))
       wire.on('copyData', ({ chunk }) => {
-        heardMs = performance.now()
+        receivedMs = performance.now()
         // The keepalive requests a reply.
         if (chunk[0] === 0x6b && chunk[17] === 1) sendStatus(false)
         queue.push(Buffer.from(chunk))
@@ -325,7 +325,7 @@ const publisherOf = (client: pg.Client): Publisher => {
       const timer = setInterval(() => {
         if (ended !== undefined) return clearInterval(timer)
         sendStatus(true)
-        if (performance.now() - heardMs > silentMsMax) {
+        if (performance.now() - receivedMs > silentMsMax) {
           end(lost('publisher did not respond'))
           wire.stream.destroy()
         }

@@ -29,7 +29,7 @@ import {
 } from '../../feature-api.ts'
 
 /** After this many ms without a response, the backend blocks on a lock, so that its timeouts apply as usual. */
-const patientMs = 10
+const deferAfterMs = 10
 
 export interface TableLockRequest {
   readonly locker: LockerId
@@ -233,7 +233,7 @@ export const createLockRequests = (options: LockRequestsOptions): LockRequests =
       request.had = deferred()
       for (const table of tables) request.tables.add(table)
       for (const [node, since] of others) request.missing.set(node, since)
-      after(patientMs, () => upcall.deferResponse())
+      after(deferAfterMs, () => upcall.deferResponse())
       sendRequest(request)
       renew(request)
     },
@@ -248,7 +248,7 @@ export const createLockRequests = (options: LockRequestsOptions): LockRequests =
       send({ say: 'over', locker, round: 0 })
     },
     answered(node, { say, locker, round }, at) {
-      responders.heard(node)
+      responders.markResponsive(node)
       for (const request of requests.values()) {
         if (request.locker !== locker || request.round !== round || !request.missing.has(node)) continue
         if (say === 'have') request.answeredAt = at
@@ -256,7 +256,7 @@ export const createLockRequests = (options: LockRequestsOptions): LockRequests =
         else if (responders.responded(request.missing, node, say)) settle(request, true)
       }
     },
-    markResponsive: (node) => responders.heard(node),
+    markResponsive: (node) => responders.markResponsive(node),
     committed(xid) {
       for (const request of requests.values()) {
         if (request.xid !== xid) continue

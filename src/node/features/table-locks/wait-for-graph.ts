@@ -7,8 +7,8 @@ import type { LockerId } from './messages.ts'
 
 /** The wait-for graph, built from each node's latest report. */
 export interface WaitForGraph {
-  /** Records that `locker` waits for these lockers on node `teller`. */
-  recordWaits(teller: number, locker: LockerId, waitsFor: readonly LockerId[]): void
+  /** Records that `locker` waits for these lockers on node `reporter`. */
+  recordWaits(reporter: number, locker: LockerId, waitsFor: readonly LockerId[]): void
   forget(locker: LockerId): void
   /** Returns the lockers that are in a deadlock cycle with this one. Empty if there is no cycle. */
   findCycle(locker: LockerId): ReadonlySet<LockerId>
@@ -31,10 +31,10 @@ export const createWaitForGraph = (): WaitForGraph => {
   }
 
   return {
-    recordWaits(teller, locker, waitsFor) {
+    recordWaits(reporter, locker, waitsFor) {
       const known = waits.get(locker) ?? new Map<number, readonly LockerId[]>()
-      if (waitsFor.length > 0) known.set(teller, waitsFor)
-      else known.delete(teller)
+      if (waitsFor.length > 0) known.set(reporter, waitsFor)
+      else known.delete(reporter)
       if (known.size > 0) waits.set(locker, known)
       else waits.delete(locker)
     },

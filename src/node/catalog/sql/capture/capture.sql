@@ -86,7 +86,7 @@ BEGIN
   IF allwrite.raw_pg_current_xact_id_if_assigned() IS NULL THEN RETURN NULL; END IF;
   -- The agent must journal the transaction's changes to roles and databases before it captures. Any role can change
   -- this setting, so it is only a hint to check.
-  IF pg_catalog.current_setting('allwrite.untold', true) OPERATOR(pg_catalog.=) 'on' THEN
+  IF pg_catalog.current_setting('allwrite.unjournaled', true) OPERATOR(pg_catalog.=) 'on' THEN
     IF allwrite.unseen_writes() IS NOT NULL THEN RETURN NULL; END IF;
   END IF;
   RETURN allwrite.capture_plain(nonce);
@@ -179,11 +179,11 @@ BEGIN
               WHEN 'information_schema' THEN true
               ELSE c.relname IN ('pg_largeobject_metadata', 'pg_shdepend', 'pg_tablespace') OR NOT statements AND c.relisshared OR NOT ddl END
    ORDER BY c.relname IN (@sharedCatalogs@), c.relname LIMIT 1;
-  IF found_name IS NOT NULL THEN RETURN allwrite.untold(found_name); END IF;
+  IF found_name IS NOT NULL THEN RETURN allwrite.flag_shared_write(found_name); END IF;
   IF allwrite.unseen_event_trigger(own_xid, event_triggers) THEN RETURN 'an event trigger'; END IF;
   IF NOT statements THEN
     IF EXISTS (SELECT FROM pg_tablespace t WHERE age(t.xmin) <= 0 AND allwrite.own_write(t.xmin)) THEN RETURN 'privileges on a tablespace'; END IF;
-    IF EXISTS (SELECT FROM pg_database d WHERE age(d.xmin) <= 0 AND allwrite.own_write(d.xmin)) THEN RETURN allwrite.untold('catalog pg_database'); END IF;
+    IF EXISTS (SELECT FROM pg_database d WHERE age(d.xmin) <= 0 AND allwrite.own_write(d.xmin)) THEN RETURN allwrite.flag_shared_write('catalog pg_database'); END IF;
   END IF;
   -- The rest runs once, after the transaction's last write. If COMMIT runs cursors, a trigger calls this function again.
   IF pg_trigger_depth() = 0 AND allwrite.must_defer_capture() THEN RETURN NULL; END IF;

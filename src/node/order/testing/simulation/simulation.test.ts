@@ -165,11 +165,11 @@ const check = async (seed: number, folder: string) => {
     const written = server.commits.flatMap(({ writes }) => [...writes].map(([row, value]) => `${row} = ${value}`))
     deepEqual([...new Set(written)], written, `n${number} has applied nothing twice`)
   }
-  const outcomes = { committed: 0, remote: 0, aborted: 0, refused: 0, untold: 0, delayed }
+  const outcomes = { committed: 0, remote: 0, aborted: 0, refused: 0, unreported: 0, delayed }
   for (const one of told) {
     const position = positions.get(nameOf(one))
     const { outcome } = one
-    if (outcome === undefined) outcomes.untold += 1
+    if (outcome === undefined) outcomes.unreported += 1
     else if (outcome.kind === 'committed') {
       equal(outcome.position, position, `${nameOf(one)} was told committed`)
       outcomes[outcome.local ? 'committed' : 'remote'] += 1
@@ -183,7 +183,7 @@ const check = async (seed: number, folder: string) => {
 
 test('every schedule ends with identical nodes, correct outcomes for all clients and no lost updates', async () => {
   const folder = mkdtempSync(join(tmpdir(), 'simulation-'))
-  const sum = { committed: 0, remote: 0, aborted: 0, refused: 0, untold: 0, delayed: 0 }
+  const sum = { committed: 0, remote: 0, aborted: 0, refused: 0, unreported: 0, delayed: 0 }
   try {
     for (const seed of testSeeds(250)) {
       try {
