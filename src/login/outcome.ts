@@ -1,38 +1,11 @@
 /**
- * Determines the outcome of a statement whose node fails before responding (ADR 29). This module has the announcement
- * that the node sends in advance, and the error to report if the response is lost.
+ * Determines the outcome of a statement whose node fails before responding (ADR 29). This module has the IDs under which
+ * commits are counted, and the error to report if the response is lost.
  *
  * @module
  */
 import { randomBytes } from 'node:crypto'
 import { AllwriteError } from '../core/errors.ts'
-import { parameterStatus } from '../wire/pgwire/login-messages.ts'
-
-/** The announcement that an agent sends before it submits a transaction. */
-export interface CommitAnnouncement {
-  /** The connection's number of committed transactions once this one has committed. */
-  readonly count: number
-  readonly answer: Buffer
-}
-
-/** The ParameterStatus name that carries the announcement. */
-export const announcementParameter = 'allwrite.answer'
-
-/**
- * Builds the announcement's ParameterStatus message.
- * @param count the connection's number of committed transactions, including this one
- */
-export const encodeAnnouncement = (count: string, answer: readonly Buffer[]): Buffer =>
-  parameterStatus(announcementParameter, `${count} ${Buffer.concat(answer).toString('base64')}`)
-
-/**
- * Parses an announcement.
- * @param value the value of its ParameterStatus message
- */
-export const parseAnnouncement = (value: string): CommitAnnouncement => {
-  const [count, answer = ''] = value.split(' ')
-  return { count: Number(count), answer: Buffer.from(answer, 'base64') }
-}
 
 /** How long to wait for the response to a statement that is known to have committed, in ms. */
 export const committedResponseMsMax = 1_000

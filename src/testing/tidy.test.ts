@@ -216,7 +216,12 @@ test('the SQL of a feature is used elsewhere only as listed', () => {
   deepEqual([...new Set(used)].toSorted(), listed.toSorted())
 })
 
-test('only an agent loads the SQL parser, which reserves 128 MiB', () => {
+test('only an agent and a pool with clients load the SQL parser, which reserves 128 MiB', () => {
+  const loaders = sources.filter((source) => isProduct(source) && source.text.includes("import('libpg-query')"))
+  deepEqual(loaders.map(({ path }) => path).toSorted(), [
+    'node/parser/parser.ts',
+    'proxy/pool/statements/parse-tree.ts',
+  ])
   const byPath = new Map(sources.map((source) => [source.path, source]))
   const loaded = new Set(['control/supervisor/supervisor.ts', 'main/proxy.ts', 'main/journal.ts', 'main/link.ts'])
   for (const path of loaded) {

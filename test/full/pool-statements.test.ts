@@ -152,6 +152,25 @@ const scripts: Readonly<Record<string, Script>> = {
     for (const name of ['drop', 'p', 'q', 's']) await a(call(name))
     await b(call('p', 2))
   },
+  'SQL finds a statement that was prepared through the protocol, also on a new backend': async (a, b) => {
+    await a(...['p', 'q', 'r', 's'].map((name) => parse(name, insert)))
+    await a('SELECT name FROM pg_prepared_statements ORDER BY 1')
+    await b('SELECT name FROM pg_prepared_statements')
+    await b('EXECUTE p (1)')
+    await a('EXECUTE p (2); /* both */ DEALLOCATE p; DEALLOCATE q')
+    await a('PREPARE r AS SELECT')
+    await a(run('EXECUTE r (3)'))
+    await a(parse('s', 'SELECT'))
+    await b('SELECT')
+    for (const [at, name] of ['p', 'q', 'r', 's'].entries()) await a(call(name, 10 + at))
+  },
+  'a statement whose table is gone can be deallocated on a new backend': async (a, b) => {
+    await a('CREATE TABLE one.gone ()')
+    await a(parse('s', 'TABLE one.gone'))
+    await b('DROP TABLE one.gone')
+    await a('BEGIN; DEALLOCATE s; COMMIT')
+    await a(call('s'))
+  },
   'DEALLOCATE ALL spares the unnamed statement and those that follow it in its batch': async (a) => {
     await a(parse('old', insert), parse('s', insert))
     await a(run('DEALLOCATE ALL'), parse('s', 'SELECT 7'), parse('new', insert))

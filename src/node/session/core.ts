@@ -17,7 +17,7 @@ import type { AgentWait } from '../../core/activity/load.ts'
 import { AllwriteError, assert } from '../../core/errors.ts'
 import type { Position } from '../../core/ids.ts'
 import { isCancel } from '../../wire/pgwire/errors.ts'
-import { parameterStatus } from '../../wire/pgwire/login-messages.ts'
+import type { SessionChange } from '../../wire/pgwire/report.ts'
 import {
   clientOnlyEncodings,
   functionCall,
@@ -136,9 +136,7 @@ export class Core implements Participant, SessionHandle {
   readonly schemaCheck: SchemaVersionCheck
   readonly provenCode: ProvenCode = new ProvenCode(this)
   /** The report overtakes buffered output, because the pool needs it even if this node dies during the commit. */
-  readonly sessionLocks: SessionLockChanges = new SessionLockChanges((report) => {
-    if (this.pooled !== undefined) this.out.pass(parameterStatus('allwrite.session', report))
-  })
+  readonly sessionLocks: SessionLockChanges = new SessionLockChanges((effect) => this.out.reportNow({ effect }))
   readonly placement: RequestPlacement = new RequestPlacement(this)
   /** The agent's own prepared statements on the backend. */
   readonly prepared: AgentPreparedStatements
@@ -459,10 +457,10 @@ export class Core implements Participant, SessionHandle {
   }
 
   /** Records that the next statement may change session state, and reports that to the pool if the client is one. */
-  reportSessionChange(what: string): void {
+  reportSessionChange(change: SessionChange): void {
     this.settings.invalidate()
     this.prepared.forget()
-    if (this.pooled !== undefined) this.out.pushFact(parameterStatus('allwrite.session', what))
+    this.out.report({ change })
   }
 
   admitExternalCall(call: string, repeatable: boolean): AllwriteError | undefined {

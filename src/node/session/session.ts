@@ -38,7 +38,8 @@ import { poolRules, typeByte } from '../../wire/pgwire/frames.ts'
 import { readMinPosition } from '../../wire/pgwire/messages.ts'
 import { noPins, readPins, readPlacement } from '../../wire/pgwire/placement.ts'
 import { clientAddressOf, readClientAddress } from '../../wire/pgwire/client-address.ts'
-import { parameterStatus, terminatedName } from '../../wire/pgwire/login-messages.ts'
+import { oldReportMessages } from '../../wire/pgwire/old-reports.ts'
+import { reportMessage, type ConnectionEvent } from '../../wire/pgwire/report.ts'
 import {
   noQuorumError,
   errorFrame,
@@ -91,6 +92,7 @@ const type = {
   replayMark: typeByte('r'),
   placement: typeByte('o'),
   pins: typeByte('m'),
+  useReports: typeByte('v'),
 } as const
 
 /** How long a draining node waits for a pool to close a connection that is in no transaction, in ms. */
@@ -124,6 +126,7 @@ export function runSession(
     (blocked) => core.channel.setPaused(blocked),
     () => release(),
   )
+  if (start.pooled !== undefined) out.encodeReport = oldReportMessages
   const input: ClientInput = new ClientInput(client, start.clientLeftover, {
     rules: start.pooled === undefined ? undefined : poolRules,
     offer: (chunk) => fastPath.offer(chunk),
@@ -226,12 +229,11 @@ export function runSession(
   const reportOldDefaults = (): void => {
     if (start.pooled === undefined) return
     hasOldDefaults = core.state !== 'idle' || core.channel.busy
-    if (!hasOldDefaults) out.pass(parameterStatus('allwrite.old_defaults', 'on'))
+    if (!hasOldDefaults) out.reportNow({ event: 'oldDefaults' })
   }
 
-  const reportInTheWay = (value: string): void => {
-    if (start.pooled !== undefined && core.state === 'idle' && !core.channel.busy)
-      out.pass(parameterStatus('allwrite.in_the_way', value))
+  const reportIfIdle = (event: ConnectionEvent): void => {
+    if (core.state === 'idle' && !core.channel.busy) out.reportNow({ event })
   }
 
   const requestEnded = (): void => {
@@ -274,6 +276,10 @@ export function runSession(
         options.pool?.setPins(pins)
         clearTimeout(poolTimer)
         poolTimer = undefined
+        continue
+      }
+      if (frame.type === type.useReports) {
+        out.encodeReport = reportMessage
         continue
       }
       if (frame.type === type.replayMark) {
@@ -325,8 +331,7 @@ export function runSession(
       logEnd(undefined, 'loss of the backend connection in the middle of a row; no error can be sent to the client')
     if (core.channel.midFrame) out.drop()
     out.release()
-    if (last && !cut && start.pooled !== undefined && options.status?.isTerminated)
-      out.push(parameterStatus(terminatedName, 'on'))
+    if (last && !cut && options.status?.isTerminated) out.report({ event: 'terminated' })
     if (last && !cut) out.push(last)
     out.flush()
     core.onAnswered?.()
@@ -358,8 +363,8 @@ export function runSession(
       leaving = true
       input.wake()
     },
-    blocksDatabaseCommand: () => reportInTheWay('on'),
-    reportShortage: () => reportInTheWay('limit'),
+    blocksDatabaseCommand: () => reportIfIdle('blocksDatabaseCommand'),
+    reportShortage: () => reportIfIdle('shortage'),
     reportOldDefaults,
     touched: () => core.reportSessionChange('code'),
     admitExternalCall: (call, repeatable) => core.admitExternalCall(call, repeatable),

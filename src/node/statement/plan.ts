@@ -5,6 +5,7 @@
  * @module
  */
 import { AllwriteError, unreachable } from '../../core/errors.ts'
+import type { SessionChange } from '../../wire/pgwire/report.ts'
 import type {
   BeginStatement,
   ClassifiedStatement,
@@ -45,9 +46,8 @@ export interface Changes {
   readonly forgets?: { readonly name?: string }
   /**
    * The session state that may outlast the transaction. A pool is told, because it lends the connection to other clients.
-   * `incidental`: the statement does not call user code, but the server may run some for it (event triggers, expressions in DDL).
    */
-  readonly outlasts?: string | undefined
+  readonly outlasts?: SessionChange | undefined
 }
 
 /**
@@ -348,7 +348,7 @@ const changesOfLocal = ({ discard }: LocalStatement): Changes => ({
 function planOfGuard(statement: GuardSettingStatement): Plan {
   const { action, name, local } = statement
   const value = requestedGuardValue(statement)
-  const outlasts = action === 'show' || local ? undefined : `setting ${name}`
+  const outlasts: SessionChange | undefined = action === 'show' || local ? undefined : `setting ${name}`
   const changes: Changes = { sessionState: true, outlasts }
   if (action === 'show') return run(statement, once, changes, { kind: 'show', always: name === guardName })
   if (action === 'reset') return run(statement, once, changes, { kind: 'set', value: undefined, local })

@@ -20,6 +20,7 @@ import type { EndpointRoutes } from '../contract.ts'
 import type { Contention } from './routing/contention.ts'
 import type { Connections, PoolKey } from './connections/connections.ts'
 import type { ServerConnection } from './connections/server-connection.ts'
+import { namedCount } from './statements/statements.ts'
 import type { PooledSession } from './session/session.ts'
 import {
   connectionsMax,
@@ -149,7 +150,7 @@ export class Administration implements Omit<Controls, 'reload'> {
       link: server && this.#idOf(server),
       tls: tlsOf(client),
       applicationName: session.reportedParameters.get('application_name') ?? '',
-      preparedStatements: state.statements.size,
+      preparedStatements: namedCount(state.statements.all),
       unread: session.input.bytes,
       waitUs: waitingSince === undefined ? undefined : Math.round((clock.monotonic - waitingSince) * 1000),
       node: server?.target.node,
@@ -179,7 +180,7 @@ export class Administration implements Omit<Controls, 'reload'> {
       link: user && this.#idOf(user),
       tls: '',
       applicationName: connection.reported.get('application_name') ?? '',
-      preparedStatements: connection.statements.size,
+      preparedStatements: namedCount(connection.backend.statements.copies),
       unread: 0,
       node: connection.target.node,
       pid: connection.pid,

@@ -577,8 +577,8 @@ test('an idle client is disconnected, but not in a transaction or while it waits
   deepEqual(told.filter(Boolean), ['57P05', '57P05'])
   const expected = { user: 'app', sqlState: '57P05', message: 'terminating connection due to idle client timeout' }
   deepEqual(logged, [
-    { ...expected, untold: false },
-    { ...expected, untold: false },
+    { ...expected, undelivered: false },
+    { ...expected, undelivered: false },
   ])
 })
 

@@ -35,6 +35,8 @@ import { Connections, NoNodeError, requireOpen, type PoolKey, type NodeCounts } 
 import { Credentials } from './credentials.ts'
 import { newConnectionId } from '../../login/outcome.ts'
 import type { CommitProgress } from './connections/commit-progress.ts'
+import { loadParser } from './statements/parse-tree.ts'
+import { encodingName, isAscii } from './session/encoding.ts'
 import { isReliedOn } from './session/state.ts'
 import { recordInitialSettings } from './session/read-state.ts'
 import { ConnectionLost, ServerConnection } from './connections/server-connection.ts'
@@ -134,7 +136,7 @@ class ThreadPool implements Pool {
   /** Counts the clients of all threads. */
   readonly #shared: SharedNumbers<'clients'>
   /** Control connections by database. A connection's commits are counted in its own database. */
-  readonly #stewards = new Map<string, ControlConnection>()
+  readonly #controlConnections = new Map<string, ControlConnection>()
   readonly #connections: Connections
   readonly #context: SessionContext
   readonly #contention: Contention
@@ -173,7 +175,7 @@ class ThreadPool implements Pool {
         connections.closeOne(node, (kind) => holder === 'node' || kind[holder] === login[holder]),
       ),
     renewOneOf: (node, holder, name) => this.#connections.renewOne(node, (kind) => kind[holder] === name),
-    loginFacts: (key) => {
+    loginDefaults: (key) => {
       const kind = this.#kinds.find(key)
       const parameters = kind && this.#parameters.get(kind)
       return parameters && { parameters, defaults: kind.defaults }
@@ -256,7 +258,7 @@ class ThreadPool implements Pool {
       sockets: this.#sockets,
       consoles: this.#consoles,
     })
-    this.#sweep = setInterval(() => this.#lookAround(), options.sweepMs ?? sweepMs)
+    this.#sweep = setInterval(() => this.#maintain(), options.sweepMs ?? sweepMs)
     this.#sweep.unref()
   }
 
@@ -277,7 +279,7 @@ class ThreadPool implements Pool {
       user: session.kind.user,
       database: session.kind.database,
       address,
-      state: session.unit ? 'active' : session.idle ? 'idle' : 'idle in transaction',
+      state: session.transaction.request ? 'active' : session.idle ? 'idle' : 'idle in transaction',
       node: session.server?.target.node,
       pins: [...session.state.pins],
     }))
@@ -322,7 +324,7 @@ class ThreadPool implements Pool {
     await Promise.all(sessions.map((session) => session.closed))
     this.#connections.close()
     this.#options.threadConnections?.delete(this.#connections)
-    for (const control of this.#stewards.values()) control.close()
+    for (const control of this.#controlConnections.values()) control.close()
   }
 
   /** Returns the pool key of every client, one entry per client. */
@@ -330,7 +332,7 @@ class ThreadPool implements Pool {
     return Array.from(this.#sessions.keys(), ({ kind }) => kind)
   }
 
-  #lookAround(): void {
+  #maintain(): void {
     this.#contention.poll(this.#options.routes.conflicts(), performance.now())
     this.#traffics.tick(performance.now())
     this.#closeControlConnections()
@@ -382,6 +384,7 @@ class ThreadPool implements Pool {
         sqlState: '28000',
         hint: 'Connect with sslmode=require or stronger.',
       })
+    await loadParser()
     const admission = { ...this.#admission, tokenRequired: this.#config.requiresToken === true }
     const { keys, role } = await identifyClient(channel, startup, accepted.remoteAddress ?? '', false, admission)
     if (startup.database === adminName) {
@@ -421,7 +424,7 @@ class ThreadPool implements Pool {
 
   /** Gets the parameters to report at login for the first client of a pool key, from another thread or a connection. */
   async #firstOf(kind: PoolKey, channel: Channel): Promise<ReadonlyMap<string, string>> {
-    const known = (await this.#siblings.call('others', 'loginFacts', textOfKey(kind))).find(Boolean)
+    const known = (await this.#siblings.call('others', 'loginDefaults', textOfKey(kind))).find(Boolean)
     if (known) {
       channel.reader.gone.throwIfAborted()
       if (known.defaults) kind.defaults ??= known.defaults
@@ -466,17 +469,18 @@ class ThreadPool implements Pool {
 
   #controlConnectionOf(database: string): ControlConnection {
     const { routes, keys } = this.#options
-    let found = this.#stewards.get(database)
-    if (found === undefined) this.#stewards.set(database, (found = new ControlConnection({ routes, keys, database })))
+    let found = this.#controlConnections.get(database)
+    if (found === undefined)
+      this.#controlConnections.set(database, (found = new ControlConnection({ routes, keys, database })))
     return found
   }
 
-  /** Closes idle per-database stewards, because databases can be dropped. */
+  /** Closes idle per-database control connections, because databases can be dropped. */
   #closeControlConnections(): void {
-    for (const [database, control] of this.#stewards) {
+    for (const [database, control] of this.#controlConnections) {
       if (database === this.#options.database || !control.idle) continue
       control.close()
-      this.#stewards.delete(database)
+      this.#controlConnections.delete(database)
     }
   }
 
@@ -503,13 +507,17 @@ class ThreadPool implements Pool {
       target,
       id,
       database: kind.database,
-      sight: this.#options.progress.trackConnection(login.parameters, target.node),
+      progress: this.#options.progress,
       onClosed: () => this.#connections.closed(connection),
-      onBlockingDatabaseCommand: () => void this.#leave(database),
-      onShortage: () => this.#connections.yieldSlot(connection),
-      onOldDefaults: () => {
-        this.#kinds.retireAll()
-        this.#siblings.notify('others', 'retireKeys')
+      onViolation: (error) =>
+        this.#options.log.warn({ node: target.node, error: error.message }, 'a node violated the protocol'),
+      onEvent: (event) => {
+        if (event === 'blocksDatabaseCommand') void this.#leave(database)
+        else if (event === 'shortage') this.#connections.yieldSlot(connection)
+        else if (event === 'oldDefaults') {
+          this.#kinds.retireAll()
+          this.#siblings.notify('others', 'retireKeys')
+        }
       },
     })
     connection.onceClosed(() => {
@@ -552,6 +560,8 @@ class ThreadPool implements Pool {
     // A session that is read-only by default can still write later, so its commits are counted too.
     const isReadOnly = reported.get('default_transaction_read_only') === 'on'
     const statements = id === undefined ? [] : isReadOnly ? ['BEGIN READ WRITE', open, 'COMMIT'] : [open]
+    if (!isAscii(InitQuery) && reported.get(encodingName) !== 'UTF8')
+      return [...statements, `BEGIN; SET LOCAL ${encodingName} TO 'UTF8'`, InitQuery, 'COMMIT']
     return InitQuery === '' ? statements : [...statements, InitQuery]
   }
 }

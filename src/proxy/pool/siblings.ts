@@ -38,7 +38,7 @@ export interface Member {
   /** Closes a busy connection of a role or database when its transaction ends. */
   renewOneOf(node: number, holder: keyof LoginNames, name: string): void
   /** Returns what a login with this pool key has found out from a server. */
-  loginFacts(key: string): LoginFacts | undefined
+  loginDefaults(key: string): LoginFacts | undefined
   // Only the first thread has control connections.
   lookupRole(name: string): Promise<RoleRecord | undefined>
   lookup(sql: string): Promise<string | null | undefined>

@@ -54,6 +54,13 @@ const model = (says: RegExp): CaughtByTest => ({
   says,
 })
 
+const poolTest = (file: string, test: string): CaughtByTest => ({
+  kind: 'test',
+  file: `proxy/pool/${file}.test.js`,
+  test,
+  says: /ERR_ASSERTION/,
+})
+
 const brokenModel = model(/Property failed/)
 
 const unprovenCode: CaughtByTest = {
@@ -458,5 +465,83 @@ export const mutants: readonly Mutant[] = [
       test: 'DDL aborts every concurrent later record, even if that record’s node applied the DDL in the meantime',
       says: /ERR_ASSERTION/,
     },
+  },
+  {
+    name: 'the pool replays a transaction that has committed',
+    file: 'proxy/pool/replay/failover.js',
+    original: 'count > session.transaction.countedBefore',
+    replacement: 'count < 0',
+    caughtBy: poolTest('pool', 'a COMMIT whose node dies (die after) is committed exactly once, and answered'),
+  },
+  {
+    name: 'the pool acknowledges a transaction that has not committed',
+    file: 'proxy/pool/replay/failover.js',
+    original: 'count > session.transaction.countedBefore',
+    replacement: 'count >= 0',
+    caughtBy: poolTest('pool', 'a COMMIT whose node dies (die) is committed exactly once, and answered'),
+  },
+  {
+    name: 'a replay continues although its results differ',
+    file: 'proxy/pool/replay/failover.js',
+    original: '!comparison.equal &&',
+    replacement: 'false &&',
+    caughtBy: poolTest(
+      'pool',
+      'a transaction whose replay differs on another node fails with 40001 and can be rolled back',
+    ),
+  },
+  {
+    name: 'a replay repeats the commit of a chained transaction',
+    file: 'proxy/pool/session/session.js',
+    original: "recording.forbid('commit')",
+    replacement: 'void 0',
+    caughtBy: poolTest(
+      'replay/several-transactions',
+      'if a node dies at INSERT second of a chained transaction, that one fails and the earlier one is not repeated',
+    ),
+  },
+  {
+    name: 'a session continues without its advisory lock',
+    file: 'proxy/pool/session/transaction.js',
+    original: "return this.changes.has('locksChanged')",
+    replacement: 'return false',
+    caughtBy: poolTest(
+      'replay/several-transactions',
+      'a session ends if it loses a session-level advisory lock that its transaction has acquired',
+    ),
+  },
+  {
+    name: 'a session gets the settings of the previous one',
+    file: 'proxy/pool/session/state.js',
+    original: "name !== 'role' && !wants.has(name)",
+    replacement: 'false',
+    caughtBy: poolTest('pool', 'settings follow their session and do not leak to other sessions'),
+  },
+  {
+    name: 'a session gets the sequence values of the previous one',
+    file: 'proxy/pool/session/restore-state.js',
+    original: "['DISCARD SEQUENCES']",
+    replacement: '[]',
+    caughtBy: poolTest('pool', 'a session’s sequence values are discarded before another session uses the connection'),
+  },
+  {
+    name: 'a session runs another session’s statement of the same name',
+    file: 'proxy/pool/statements/statements.js',
+    original: 'wanted.body.equals(copy.body)',
+    replacement: 'true',
+    caughtBy: poolTest(
+      'statements/statements',
+      'the next session of a backend keeps only the copies that equal its own statements',
+    ),
+  },
+  {
+    name: 'an announced response repeats rows that the client has',
+    file: 'proxy/pool/connections/server-connection.js',
+    original: 'last.received === this.exchange.received',
+    replacement: 'true',
+    caughtBy: poolTest(
+      'replay/abandon',
+      'if a node hangs in the middle of an announced response, no row is sent twice',
+    ),
   },
 ]

@@ -7,9 +7,6 @@ import { isIP } from 'node:net'
 import { AllwriteError } from '../../core/errors.ts'
 import { frame } from './messages.ts'
 
-/** The login parameter with which an agent tells a pool that it accepts the message. Earlier releases reject it. */
-export const acceptsClientAddressName = 'allwrite.accepts_client_address'
-
 export interface ClientAddress {
   readonly host: string
   readonly port: number

@@ -53,6 +53,8 @@ export const backendType = {
   empty: typeByte('I'),
   notice: typeByte('N'),
   noData: typeByte('n'),
+  /** Allwrite's own (report.ts). */
+  report: typeByte('r'),
   parameter: typeByte('S'),
   suspended: typeByte('s'),
   description: typeByte('T'),
@@ -77,9 +79,9 @@ export const frontendRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEH
 
 /**
  * The rules for messages from a pool to an agent: those of a client, plus Allwrite's own for a position (messages.ts), a
- * client's address (client-address.ts), a replay (external-calls.ts) and placements and pins (placement.ts).
+ * client's address (client-address.ts), replays and reports (report.ts, old-reports.ts), and placements and pins (placement.ts).
  */
-export const poolRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEHSXacfmorw: frontendSmallMax }, 'd')
+export const poolRules: FrameRules = rulesOf({ QPBFd: frontendLargeMax, CDEHSXacfmorvw: frontendSmallMax }, 'd')
 
 /**
  * The rules for backend messages. Rows, row and parameter descriptions, and copy data are streamed; all others are

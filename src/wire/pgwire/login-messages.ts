@@ -22,8 +22,9 @@ const int32 = (value: number): Buffer => {
   bytes.writeInt32BE(value, 0)
   return bytes
 }
-const cString = (text: string): Buffer => {
-  const bytes = Buffer.from(`${text}\0`, 'utf8')
+const cString = (text: string): Buffer => terminated(text, 'utf8')
+const terminated = (text: string, encoding: BufferEncoding): Buffer => {
+  const bytes = Buffer.from(`${text}\0`, encoding)
   if (bytes.indexOf(0) !== bytes.length - 1) throw new AllwriteError('protocol', 'protocol string contains a zero byte')
   return bytes
 }
@@ -38,14 +39,11 @@ export const authenticationSasl = (mechanisms: readonly string[]): Buffer =>
   typed('R', int32(AuthCode.sasl), ...mechanisms.map(cString), Buffer.of(0))
 export const authenticationSaslContinue = (data: Buffer): Buffer => typed('R', int32(AuthCode.saslContinue), data)
 export const authenticationSaslFinal = (data: Buffer): Buffer => typed('R', int32(AuthCode.saslFinal), data)
-export const parameterStatus = (name: string, value: string): Buffer => typed('S', cString(name), cString(value))
-/** The ParameterStatus name with which an agent reports to a pool the journal position that a connection has seen. */
-export const positionName = 'allwrite.position'
-
-/** The parameter with which an agent reports a session's sequence values to the pool, and the pool restores them. */
+/** @param value its bytes, decoded as latin1, because they are in the client's encoding */
+export const parameterStatus = (name: string, value: string): Buffer =>
+  typed('S', cString(name), terminated(value, 'latin1'))
+/** The setting with which the pool restores a session's sequence values. */
 export const sequenceValuesName = 'allwrite.sequence_values'
-/** The ParameterStatus name with which an agent tells a pool that a user has terminated the session. The FATAL error follows. */
-export const terminatedName = 'allwrite.terminated'
 export const backendKeyData = (pid: number, secret: Buffer): Buffer => typed('K', int32(pid), secret)
 export const readyForQueryIdle = (): Buffer => typed('Z', Buffer.from('I', 'latin1'))
 
@@ -96,10 +94,10 @@ export const parseSaslMechanisms = (body: Buffer): string[] =>
     .split('\0')
     .filter((name) => name !== '')
 
-/** Reads the body of a ParameterStatus. */
+/** Reads the body of a ParameterStatus. The value is decoded as latin1. */
 export const parseParameterStatus = (body: Buffer): [name: string, value: string] => {
   const end = body.indexOf(0)
   const valueEnd = end < 0 ? -1 : body.indexOf(0, end + 1)
   if (valueEnd < 0) throw new AllwriteError('protocol', 'malformed ParameterStatus message')
-  return [body.toString('utf8', 0, end), body.toString('utf8', end + 1, valueEnd)]
+  return [body.toString('utf8', 0, end), body.toString('latin1', end + 1, valueEnd)]
 }

@@ -88,8 +88,8 @@ export const execute = (portal: string, rowsMax = 0): Buffer => {
   return frame('E', Buffer.concat([text(portal), count]))
 }
 
-export const describe = (kind: 'S' | 'P', name: string): Buffer =>
-  frame('D', Buffer.concat([Buffer.from(kind), text(name)]))
+export const describe = (kind: 'S' | 'P', name: string, encoding: TextEncoding = 'utf8'): Buffer =>
+  frame('D', Buffer.concat([Buffer.from(kind), text(name, encoding)]))
 export const close = (kind: 'S' | 'P', name: string, encoding: TextEncoding = 'utf8'): Buffer =>
   frame('C', Buffer.concat([Buffer.from(kind), text(name, encoding)]))
 export const sync = frame('S', none)
@@ -236,8 +236,8 @@ export const readFunctionValue = (whole: Buffer): string | null => {
   return length < 0 ? null : whole.toString('utf8', 9, 9 + length)
 }
 
-/** Returns the name and value of a ParameterStatus message. */
+/** Returns the name and value of a ParameterStatus message. The value is decoded as latin1. */
 export const readParameter = (whole: Buffer): readonly [name: string, value: string] => {
   const name = nameAt(whole, 5)
-  return [name, cString(whole, 6 + name.length).bytes.toString('utf8')]
+  return [name, cString(whole, 6 + name.length).bytes.toString('latin1')]
 }

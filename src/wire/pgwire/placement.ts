@@ -7,17 +7,6 @@
 import { AllwriteError } from '../../core/errors.ts'
 import { frame } from './messages.ts'
 
-/** The login parameter with which an agent tells a pool that it accepts {@link placementMessage}. */
-export const acceptsPlacementName = 'allwrite.accepts_placement'
-/** Its value if the agent also accepts the flags `latest` and `claims`, and {@link pinsMessage}. Release 0.4.0 does not. */
-export const acceptsClaimsValue = 'claims'
-
-/**
- * The ParameterStatus with the newest position whose changes the session may have seen. After the first placement, the agent sends
- * it at the end of each transaction in which it has changed.
- */
-export const visibleName = 'allwrite.visible'
-
 export const PlacementFlag = {
   /** Decline the request unless it provably only reads. */
   onlyReads: 0x01,

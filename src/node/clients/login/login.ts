@@ -19,14 +19,11 @@ import type { TLSSocket } from 'node:tls'
 import { AllwriteError, assert, InvariantError } from '../../../core/errors.ts'
 import type { Binding } from '../../../core/preamble.ts'
 import { errorResponse, fieldsOfError } from '../../../wire/pgwire/errors.ts'
-import { acceptsClaimsValue, acceptsPlacementName } from '../../../wire/pgwire/placement.ts'
-import { acceptsReplayMarkName } from '../../../wire/pgwire/external-calls.ts'
-import { acceptsClientAddressName } from '../../../wire/pgwire/client-address.ts'
+import { agentGreeting } from '../../../wire/pgwire/old-reports.ts'
 import {
   backendKeyData,
   negotiateProtocolVersion,
   parameterStatus,
-  positionName,
   readyForQueryIdle,
 } from '../../../wire/pgwire/login-messages.ts'
 import type { ScramKeys } from '../../../wire/pgwire/scram.ts'
@@ -258,11 +255,7 @@ const startSession = async (
 
     const parameters = reported(backend, requestedReadOnly)
     if (pooled !== undefined)
-      parameters
-        .set(positionName, String(context.nodeApi.applied()))
-        .set(acceptsClientAddressName, 'on')
-        .set(acceptsReplayMarkName, 'on')
-        .set(acceptsPlacementName, acceptsClaimsValue)
+      for (const [name, value] of agentGreeting(context.nodeApi.applied())) parameters.set(name, value)
     channel.socket.write(
       Buffer.concat([
         backend.notices,

@@ -13,17 +13,13 @@ import type { Socket } from 'node:net'
 import { AllwriteError } from '../../../core/errors.ts'
 import { position, type Position } from '../../../core/ids.ts'
 import { loginToNode, type NodeAddress } from '../../../login/node-login.ts'
-import {
-  newConnectionId,
-  announcementParameter,
-  parseAnnouncement,
-  type CommitAnnouncement,
-} from '../../../login/outcome.ts'
+import { newConnectionId } from '../../../login/outcome.ts'
 import { signProxyToken, proxyTokenParameter } from '../../../login/proxy-token.ts'
 import { describeUnnamed, executeUnnamed, bindUnnamed } from '../../../wire/pgwire/batches.ts'
 import { BackendStream } from '../../../wire/pgwire/backend-stream.ts'
 import { backendRules, backendType } from '../../../wire/pgwire/frames.ts'
-import { positionName } from '../../../wire/pgwire/login-messages.ts'
+import { readOldReport, takeAgentGreeting, useReportsMessage } from '../../../wire/pgwire/old-reports.ts'
+import { readReport, type CommitAnnouncement, type Report } from '../../../wire/pgwire/report.ts'
 import { minPositionMessage, parse, query, readParameter, sync } from '../../../wire/pgwire/messages.ts'
 import type { ScramKeys } from '../../../wire/pgwire/scram.ts'
 import { FirstColumns, forwardingParameter, poolParameter, type BatchedStatement } from '../../feature-api.ts'
@@ -101,6 +97,7 @@ export class ForwardingConnection {
       { kind: 'keys', ...keys },
     )
     const connection = new ForwardingConnection(id, login.socket, login.leftover)
+    if (takeAgentGreeting(login.parameters).isCurrent) connection.#node.add(useReportsMessage)
     if ((await connection.#ask('SELECT allwrite.known_settings()')) !== message) {
       connection.close()
       return undefined
@@ -153,7 +150,7 @@ export class ForwardingConnection {
    * not announced.
    */
   announced(transaction: number): Buffer | undefined {
-    return this.#announced?.count === transaction ? this.#announced.answer : undefined
+    return this.#announced?.count === transaction ? Buffer.from(this.#announced.response, 'base64') : undefined
   }
 
   async #ask(sql: string): Promise<string | undefined> {
@@ -179,18 +176,20 @@ export class ForwardingConnection {
 
   #frame(kind: number, buffer: Buffer, start: number, end: number): void {
     const asked = this.#asked
-    if (kind === backendType.parameter) this.#onParameterStatus(...readParameter(buffer.subarray(start, end)))
+    if (kind === backendType.report) this.#onReport(readReport(buffer, start, end))
+    else if (kind === backendType.parameter)
+      this.#onReport(readOldReport(...readParameter(buffer.subarray(start, end))) ?? {})
     else if (kind === backendType.error) {
       if (asked) asked.failed = true
     } else if (kind === backendType.ready) this.#end(asked?.failed ? 'refused' : 'answered')
     else if (kind !== backendType.notification) asked?.take(kind, buffer, start, end)
   }
 
-  #onParameterStatus(name: string, value: string): void {
-    if (name === positionName) this.#position = position(Number(value))
-    else if (name === 'allwrite.transactions') this.#counted = Number(value)
-    else if (name === 'allwrite.in_the_way') this.onBlockingDatabaseCommand()
-    else if (name === announcementParameter) this.#announced = parseAnnouncement(value)
+  #onReport(report: Report): void {
+    if (report.position !== undefined) this.#position = position(report.position)
+    this.#counted = report.commits ?? this.#counted
+    this.#announced = report.announcement ?? this.#announced
+    if (report.event === 'blocksDatabaseCommand' || report.event === 'shortage') this.onBlockingDatabaseCommand()
   }
 
   #end(result: ForwardingResult): void {

@@ -40,7 +40,10 @@ export function sequenceHooks(session: SessionHandle, ranges: SessionSequences):
   const hasOldBounds = ({ state, work }: SessionHandle): boolean =>
     state !== 'idle' && work.early !== undefined && (work.boundsMs ?? work.beganMs) < ranges.switchedMs()
 
-  const searchPath = (): string => session.settings.reported.get('search_path') ?? ''
+  const searchPath = (): string => {
+    const bytes = session.settings.reported.get('search_path') ?? ''
+    return /[\x80-\xff]/.test(bytes) ? Buffer.from(bytes, 'latin1').toString() : bytes
+  }
 
   /** Requests a new range for the sequence that an error names. Returns false if there is none. */
   const leaseRange = async ({ message, detail }: ErrorFields): Promise<boolean> => {

@@ -10,10 +10,9 @@ import { parseComplete, readBind, readExecute, readParse, readTarget } from '../
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { batchTypes } from '../protocol/batch.ts'
 import type { Core } from '../core.ts'
-import { encodeAnnouncement } from '../../../login/outcome.ts'
 import { announcedBytesMax } from '../transaction/commit.ts'
 import type { ClassifiedStatement, WriteStatement } from '../../statement/contract.ts'
-import { reportCommit } from '../protocol/pool-reports.ts'
+import { announceCommit, reportCommit } from '../protocol/pool-reports.ts'
 import { decodeAndClassify } from '../protocol/decode-sql.ts'
 
 /**
@@ -93,7 +92,7 @@ export class BatchedStatement {
    */
   announce(count: string): void {
     this.#count = count
-    if (this.#bytes <= announcedBytesMax) this.core.out.pass(encodeAnnouncement(count, this.#answer))
+    if (this.#bytes <= announcedBytesMax) announceCommit(this.core, count, this.#answer)
   }
 
   /** Sends the client the whole response except ReadyForQuery. */

@@ -20,7 +20,6 @@ import { AllwriteError } from '../../../core/errors.ts'
 import { reportCommit } from '../protocol/pool-reports.ts'
 import type { Position } from '../../../core/ids.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
-import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
 import { isCancel, type ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { conflictError, errorFrame } from '../protocol/errors.ts'
 import type { RoundTripResult, RoundTripOptions } from '../backend/channel.ts'
@@ -69,7 +68,7 @@ export async function runProcedure(
   const registration = await services.register(core.backendPid, core.pooled ?? '')
   const procedure = new Procedure(session, registration, tag, wantsUnbegun)
   // If this node fails, the pool must know that the command may not be safe to replay.
-  if (core.pooled !== undefined) core.out.pass(parameterStatus('allwrite.session', 'procedure'))
+  core.out.reportNow({ effect: 'procedure' })
   core.procedure = procedure
   core.onCommitStep = (words) => procedure.handleCommitStep(words)
   try {

@@ -5,6 +5,7 @@
  */
 import { ClientOutput } from '../../../login/client-output.ts'
 import { backendType } from '../../../wire/pgwire/frames.ts'
+import type { Report } from '../../../wire/pgwire/report.ts'
 
 /**
  * The maximum size of buffered results, in bytes. Beyond it they are sent, and the request is not retried (RULES 13).
@@ -23,6 +24,9 @@ export class BufferedOutput extends ClientOutput {
   mayBuffer = true
   /** True if the response to the current request contains an error. A client cannot handle a second one. */
   hasError = false
+
+  /** Undefined unless the client is a pool. */
+  encodeReport: ((report: Report) => Buffer) | undefined
 
   /** The messages that wait for the next output. */
   #postponed: readonly Buffer[] | undefined
@@ -87,6 +91,16 @@ export class BufferedOutput extends ClientOutput {
   pushFact(message: Buffer): void {
     this.push(message)
     if (this.#held) this.#facts.push(message)
+  }
+
+  /** If the client is a pool, adds a report in order with the responses. */
+  report(report: Report): void {
+    if (this.encodeReport) this.pushFact(this.encodeReport(report))
+  }
+
+  /** If the client is a pool, sends a report ahead of the buffered output. */
+  reportNow(report: Report): void {
+    if (this.encodeReport) this.pass(this.encodeReport(report))
   }
 
   /** Adds messages that are not worth a write of their own. They are sent with the next output, ahead of it. */

@@ -1,11 +1,9 @@
 /**
- * Information for the pool that is not meant for its client (ADR 28, 29). It is sent as ParameterStatus reports for
- * parameters that do not exist on the server.
+ * Reports commits and positions to a pool (wire/pgwire/report.ts).
  *
  * @module
  */
 import type { Position } from '../../../core/ids.ts'
-import { parameterStatus, positionName, sequenceValuesName } from '../../../wire/pgwire/login-messages.ts'
 import type { SessionOptions } from '../session-options.ts'
 import type { BufferedOutput } from './output-buffer.ts'
 
@@ -24,14 +22,11 @@ export interface ReportingSession {
  */
 export function reportCommit(core: ReportingSession, count: string | undefined): void {
   if (core.pooled === undefined) return
-  if (count !== undefined) {
-    core.row?.counted()
-    core.out.pushFact(parameterStatus('allwrite.transactions', count))
-  }
+  if (count !== undefined) core.row?.counted()
   const { nodeApi } = core.options
   const committing = nodeApi.committing()
   const applied = nodeApi.applied()
-  reportPosition(core, committing > applied ? committing : applied)
+  reportPosition(core, committing > applied ? committing : applied, count === undefined ? undefined : Number(count))
 }
 
 /**
@@ -39,7 +34,11 @@ export function reportCommit(core: ReportingSession, count: string | undefined):
  * @param values an empty string if the next statement may change them
  */
 export const reportSequenceValues = (core: ReportingSession, values: string): void =>
-  core.out.pushFact(parameterStatus(sequenceValuesName, values))
+  core.out.report({ sequenceValues: values })
+
+/** Sends the rest of a response in advance, with the count that will prove its commit (ADR 29). */
+export const announceCommit = ({ out }: ReportingSession, count: string, response: readonly Buffer[]): void =>
+  out.reportNow({ announcement: { count: Number(count), response: Buffer.concat(response).toString('base64') } })
 
 /**
  * Reports the visible position before a notification, because the client may look for the notified change on any node.
@@ -49,7 +48,7 @@ export function reportNotifyPosition(core: ReportingSession): void {
 }
 
 /** Reports the journal position that the connection has seen. */
-export function reportPosition(core: ReportingSession, position: Position): void {
+export function reportPosition(core: ReportingSession, position: Position, commits?: number): void {
   core.placement.reported(position)
-  core.out.pushFact(parameterStatus(positionName, String(position)))
+  core.out.report({ commits, position })
 }

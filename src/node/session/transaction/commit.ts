@@ -15,7 +15,6 @@
 import { AllwriteError, assert } from '../../../core/errors.ts'
 import type { Position } from '../../../core/ids.ts'
 import { fieldsOfError } from '../../../wire/pgwire/errors.ts'
-import { encodeAnnouncement } from '../../../login/outcome.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 import { terminateMsMax } from './abort.ts'
 import { errorFrame, outcomeUnknownError, settingsKeptError, undecodableWriteError } from '../protocol/errors.ts'
@@ -33,7 +32,7 @@ import {
   type Submission,
 } from '../../contract.ts'
 import { encodeAgentStatement } from '../backend/agent-statements.ts'
-import { reportCommit, reportSequenceValues } from '../protocol/pool-reports.ts'
+import { announceCommit, reportCommit, reportSequenceValues } from '../protocol/pool-reports.ts'
 import type { Core } from '../core.ts'
 import type { TransactionModes } from '../../statement/contract.ts'
 import { beginText } from '../../statement/transaction.ts'
@@ -197,7 +196,7 @@ export class TransactionCommitter {
     const parts = [...out.held, ...last]
     const bytes = parts.reduce((sum, { length }) => sum + length, 0)
     if (bytes > announcedBytesMax) return
-    out.pass(encodeAnnouncement(this.#count, parts))
+    announceCommit(this.#core, this.#count, parts)
   }
 
   #submit(work: TransactionEffects, batch?: Batch): Promise<Outcome> {

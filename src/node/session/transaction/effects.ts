@@ -24,6 +24,9 @@ export function recordEffects(core: Core, plan: Plan): void {
   // A failed statement may have paused the transaction's streaming, which `unseen_writes()` resumes.
   if (statement?.kind === 'rollback_to') core.work.mayHaveUndecodedWrites = true
   if (changes?.outlasts !== undefined) core.reportSessionChange(changes.outlasts)
+  const deallocates = statement?.kind === 'write' ? statement.deallocate?.name : undefined
+  if (deallocates !== undefined)
+    core.out.report({ deallocates: Buffer.from(deallocates, core.encoding).toString('latin1') })
   // This includes settings that last only for the transaction.
   if (statement?.kind === 'setting') core.settings.invalidate()
   if (statement?.kind === 'setting' && statement.name === 'seed') core.settings.seeded = true

@@ -5,8 +5,6 @@
  * @module
  */
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
-import { externalCallReport } from '../../../wire/pgwire/external-calls.ts'
-import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
 import type { BufferedOutput } from '../protocol/output-buffer.ts'
 import type { TransactionEffects, TransactionState } from './state.ts'
 
@@ -16,7 +14,6 @@ interface Caller {
   readonly work: TransactionEffects
   readonly out: BufferedOutput
   readonly channel: { readonly midFrame: boolean }
-  readonly pooled: string | undefined
   readonly aborting: boolean
   readonly isReplay: boolean
 }
@@ -39,7 +36,7 @@ export function admitExternalCall(core: Caller, call: string, repeatable: boolea
   if (repeatable) return undefined
   // The agent retries a request only while all of its output is buffered (retry.ts).
   core.out.stopBuffering()
-  if (core.pooled !== undefined) core.out.pass(parameterStatus('allwrite.session', externalCallReport))
+  core.out.reportNow({ effect: 'externalCall' })
   core.work.externalCall = call
   if (!core.isReplay) return undefined
   return rejection(

@@ -12,8 +12,7 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import type { Position } from '../../../core/ids.ts'
-import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
-import { declinedStates, PlacementFlag, visibleName } from '../../../wire/pgwire/placement.ts'
+import { declinedStates, PlacementFlag } from '../../../wire/pgwire/placement.ts'
 import type { ClassifiedStatement, TransactionModes } from '../../statement/contract.ts'
 import { hasCodedParameters, isStillReadOnly } from '../protocol/bound-statement.ts'
 import { reclassify, type ClassifyingSession } from '../protocol/decode-sql.ts'
@@ -160,7 +159,7 @@ export class RequestPlacement {
     const visible = this.#core.options.nodeApi.visible()
     if (visible <= this.#reported) return
     this.#reported = visible
-    this.#core.out.pushFact(parameterStatus(visibleName, String(visible)))
+    this.#core.out.report({ visible })
   }
 
   /** Records a position that the pool has been sent with a commit. */

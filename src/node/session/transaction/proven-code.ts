@@ -13,7 +13,7 @@ import type { TransactionEffects } from './state.ts'
 /** The parts of a session's core that this module uses. */
 interface ProvingSession extends ReportingSession {
   readonly work: TransactionEffects
-  reportSessionChange(what: string): void
+  reportSessionChange(change: 'incidental'): void
 }
 
 export class ProvenCode {

@@ -24,7 +24,7 @@ test('locks are unchanged only if the calls on each of them cancel out', () => {
   assert(!locks.isUnchanged)
   call(locks, 1, -1)
   call(locks, 2, 1)
-  assert.deepEqual(reports, ['advisory locks changed', 'advisory locks restored'])
+  assert.deepEqual(reports, ['locksChanged', 'locksRestored'])
   call(locks, 3, 0)
   assert(locks.isUnchanged)
 })

@@ -8,7 +8,6 @@
  * @module
  */
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
-import { locksChangedReport, locksRestoredReport } from '../../../wire/pgwire/session-locks.ts'
 import { upcallSqlState } from '../../catalog/sql/builtins.ts'
 
 /** Once a request has changed this many locks, it counts as a change even if it restores all of them. */
@@ -16,14 +15,16 @@ export const trackedLocksMax = 1_000
 
 const noticeContext = 'PL/pgSQL function allwrite.lock_taken('
 
+type Reporter = (effect: 'locksChanged' | 'locksRestored') => void
+
 export class SessionLockChanges {
-  readonly #report: (report: string) => void
+  readonly #report: Reporter
   /** The net change of each lock's count, unless it is zero. */
   readonly #changes = new Map<string, number>()
   #callsWithoutResult = 0
 
   /** @param report called whenever a notice changes {@link isUnchanged} */
-  constructor(report: (report: string) => void) {
+  constructor(report: Reporter) {
     this.#report = report
   }
 
@@ -40,7 +41,7 @@ export class SessionLockChanges {
     const wasUnchanged = this.isUnchanged
     if (change === undefined) this.#callsWithoutResult++
     else if (this.#changes.size < trackedLocksMax) this.#recordResult(lock, Number(change))
-    if (this.isUnchanged !== wasUnchanged) this.#report(wasUnchanged ? locksChangedReport : locksRestoredReport)
+    if (this.isUnchanged !== wasUnchanged) this.#report(wasUnchanged ? 'locksChanged' : 'locksRestored')
     return true
   }
 

@@ -5,7 +5,6 @@
  * @module
  */
 import { SharedNumbers } from '../../../threads/shared-numbers.ts'
-import { positionName } from '../../../wire/pgwire/login-messages.ts'
 import { minPositionMessage } from '../../../wire/pgwire/messages.ts'
 
 export class CommitProgress {
@@ -32,16 +31,6 @@ export class CommitProgress {
   /** Call it before the client can see the acknowledgement. */
   acknowledge(position: number, node: number): void {
     if (this.#shared.raise('position', position)) this.#shared.set('node', node)
-  }
-
-  /**
-   * Removes the agent's initial position from a new connection's parameters and returns a `VisiblePosition` for it. Returns
-   * undefined if the agent reports no position, and so does not support this feature.
-   */
-  trackConnection(parameters: Map<string, string>, node: number): VisiblePosition | undefined {
-    const first = parameters.get(positionName)
-    parameters.delete(positionName)
-    return first === undefined ? undefined : new VisiblePosition(this, node, Number(first))
   }
 }
 

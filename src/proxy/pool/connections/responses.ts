@@ -7,19 +7,12 @@ import { createHash } from 'node:crypto'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { backendCollectedMax, backendRules, backendType, type FrameRules } from '../../../wire/pgwire/frames.ts'
 
-/**
- * The kind of response that a message expects. `sync` gets only a ReadyForQuery; `query` and `call` get any messages up
- * to one.
- */
-export type ResponseKind = 'parse' | 'bind' | 'describe' | 'close' | 'execute' | 'sync' | 'query' | 'call'
-
 /** The description of a statement, in a form that is the same on every node. */
 export interface Description {
   /** A digest of the parameters and columns. */
   readonly digest: string
   /** The count and the OIDs of the parameter types, as in a Parse message. A user-defined type is zero. */
   readonly parameters: Buffer
-  readonly hasUserDefinedType: boolean
 }
 
 /** The result of an internal exchange that the client does not see. */
@@ -34,8 +27,6 @@ export interface InternalResponse {
   status: number
 }
 
-export const endsWithReady = (kind: ResponseKind): boolean => kind === 'sync' || kind === 'query' || kind === 'call'
-
 export const emptyResponse = (): InternalResponse => ({
   error: undefined,
   errorFrame: undefined,
@@ -43,18 +34,6 @@ export const emptyResponse = (): InternalResponse => ({
   description: undefined,
   status: 0,
 })
-
-/** Maps a backend message type to the kind of response that it completes. */
-export const responseKindCompletedBy = new Map<number, ResponseKind>([
-  [backendType.parseComplete, 'parse'],
-  [backendType.bindComplete, 'bind'],
-  [backendType.closeComplete, 'close'],
-  [backendType.complete, 'execute'],
-  [backendType.empty, 'execute'],
-  [backendType.suspended, 'execute'],
-  [backendType.description, 'describe'],
-  [backendType.noData, 'describe'],
-])
 
 /** The backend framing rules, except that descriptions are buffered whole so that they can be compared. */
 export const responseFrameRules: FrameRules = {
@@ -115,22 +94,18 @@ function comparableParameters(frame: Buffer): Buffer {
 /** @param result a RowDescription or NoData */
 export function descriptionOf(parameterDescription: Buffer, result: Buffer): Description {
   const parameters = comparableParameters(parameterDescription).subarray(5)
-  let hasUserDefinedType = !parameters.equals(parameterDescription.subarray(5))
   const hash = createHash('sha256').update(parameters)
   if (result[0] === backendType.description) {
     const columns = comparableDescription(result)
-    forEachColumn(columns, 0, (at) => {
-      // PostgreSQL does not compare the column numbers either.
-      columns.writeUInt16BE(0, at + 4)
-      hasUserDefinedType ||= columns.readUInt32BE(at + 6) === 0
-    })
+    // PostgreSQL does not compare the column numbers either.
+    forEachColumn(columns, 0, (at) => columns.writeUInt16BE(0, at + 4))
     hash.update(columns)
   }
-  return { digest: hash.digest('base64'), parameters, hasUserDefinedType }
+  return { digest: hash.digest('base64'), parameters }
 }
 
 /** A statement name that is never prepared. */
-export const unusedStatementName = 'allwrite_none'
+export const unusedStatementName = 'allwrite.none'
 
 /** Builds a Parse message from a statement name and the original bytes that follow the name. */
 export function buildParseMessage(name: string, body: Buffer): Buffer {

@@ -3,21 +3,17 @@ import type { Socket } from 'node:net'
 import { Duplex } from 'node:stream'
 import { test } from 'node:test'
 import { setImmediate as nextTurn } from 'node:timers/promises'
-import { encodeAnnouncement } from '../../../login/outcome.ts'
+import { announcement } from '../testing/fake-node.ts'
 import {
   bindComplete,
-  bindPlain,
   closeComplete,
   commandComplete,
-  execute,
   frame,
   noData,
-  parse,
   parseComplete,
-  sync,
 } from '../../../wire/pgwire/messages.ts'
 import type { Target } from '../../contract.ts'
-import { ServerConnection } from './server-connection.ts'
+import { ServerConnection, type Borrower } from './server-connection.ts'
 
 test('an announced response omits the responses to the pool’s own messages', async () => {
   const socket = new Duplex({ read: () => undefined, write: (_bytes, _encoding, done) => done() })
@@ -32,15 +28,14 @@ test('an announced response omits the responses to the pool’s own messages', a
     parameters: new Map(),
     onClosed: () => undefined,
   })
-  connection.replaceInternal('s')
-  connection.forward('parse', parse('s', 'INSERT'))
-  connection.describeInternal('s', undefined)
-  connection.forward('bind', bindPlain('', 's'))
-  connection.forward('execute', execute(''))
-  connection.forward('sync', sync)
+  for (const kind of ['close', 'parse', 'describe', 'bind', 'execute', 'sync'] as const)
+    connection.exchange.send(kind, undefined, kind === 'close' || kind === 'describe' ? 'errors' : 'client')
   const inserted = commandComplete('INSERT 0 1')
   const description = [frame('t', Buffer.alloc(2)), noData]
-  socket.push(encodeAnnouncement('1', [closeComplete, parseComplete, ...description, bindComplete, inserted]))
+  socket.push(announcement(1, [closeComplete, parseComplete, ...description, bindComplete, inserted]))
   await nextTurn()
-  deepEqual(connection.announced?.answer, Buffer.concat([parseComplete, bindComplete, inserted]))
+  const shown: Buffer[] = []
+  const borrower: Partial<Borrower> = { onResponse: (_, buffer, start, end) => shown.push(buffer.subarray(start, end)) }
+  connection.deliver(connection.announced(1)!, borrower as Borrower)
+  deepEqual(shown, [parseComplete, bindComplete, inserted])
 })

@@ -80,7 +80,7 @@ async function moveSession(session: PooledSession, from: ServerConnection, signa
   }
   session.dropServer()
   session.last = to
-  session.touches.clear()
+  session.transaction.changes.clear()
   to.reportPins(pinsOf(session.state, to, routes.kind))
   adopt(session, to)
 }
@@ -92,7 +92,7 @@ async function transferState(session: PooledSession, from: ServerConnection, to:
   for (const [name, value] of noTimeouts) await run(from, `SET ${name} TO ${value}`)
   const { prepares, listens, locks, identities } = await readMovableState(from)
   const invalid = await prepareAgain(session, prepares, to)
-  await moveListens(listens, from, to, (frame) => session.fact(frame))
+  await moveListens(listens, from, to, (frame) => session.onAsynchronous(frame))
   await moveLocks(locks, from, to)
   const expected = identities.filter((identity) => !invalid.has(identity))
   if ((await readMovableState(to)).identities.join() !== expected.join())

@@ -1,11 +1,10 @@
 import { deepEqual, equal, rejects } from 'node:assert/strict'
 import { test } from 'node:test'
 import { Client } from 'pg'
-import { encodeAnnouncement } from '../../../login/outcome.ts'
 import { commandComplete, dataRow } from '../../../wire/pgwire/messages.ts'
 import type { EndpointRoutes, RouteEvent } from '../../contract.ts'
 import { openPool } from '../../testing/standalone.ts'
-import { fakeCluster, fakePool, password, type FakeSession, type Script } from '../testing/fake-node.ts'
+import { announcement, fakeCluster, fakePool, password, type FakeSession, type Script } from '../testing/fake-node.ts'
 
 /** Connects a client to node 1. When that node receives `text`, the pool gets `event`, and `script` runs. */
 async function leaveDuring(text: string, event: RouteEvent, script: Script = () => undefined) {
@@ -70,7 +69,7 @@ test('a write that an unresponsive node has not committed runs on another node',
 
 test('if a node announces a response, commits and then hangs, the client gets the announced response', async () => {
   await using run = await leaveDuring('INSERT x', silent, (_text, session) => {
-    session.send(encodeAnnouncement('1', [commandComplete('INSERT 0 7')]))
+    session.send(announcement(1, [commandComplete('INSERT 0 7')]))
     commit(session)
     return 'hang'
   })
@@ -99,7 +98,7 @@ test('if a node commits and never responds, the client is told that the write ha
 test('if a node hangs in the middle of an announced response, no row is sent twice', async () => {
   await using run = await leaveDuring('INSERT x', silent, (_text, session) => {
     const start = [session.description, dataRow(['1'])]
-    session.send(encodeAnnouncement('1', [...start, commandComplete('INSERT 0 1')]), ...start)
+    session.send(announcement(1, [...start, commandComplete('INSERT 0 1')]), ...start)
     commit(session)
     return 'hang'
   })

@@ -9,19 +9,19 @@
 import { committedResponseMsMax } from '../../../login/outcome.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
 import type { PooledSession } from '../session/session.ts'
-import { answersOfCommit } from './failover.ts'
+import { isOnlyCommit } from './committed.ts'
 
 /** Closes the connection as soon as no response can be lost. The session then recovers as from any lost connection. */
 export async function abandonConnection(session: PooledSession, server: ServerConnection): Promise<void> {
-  const { unit } = session
-  if (unit === undefined || session.ended || session.pinned || !server.busy) return server.destroy()
+  const { request } = session.transaction
+  if (request === undefined || session.transaction.ended || session.pinned || !server.busy) return server.destroy()
   // The pool can build the response to a COMMIT itself, so waiting for it would only delay the failover.
-  if (answersOfCommit(unit, session) !== undefined) return server.destroy()
+  if (isOnlyCommit(request, session)) return server.destroy()
   // If the session continued now, it could create state that cannot be moved to another node.
   server.setFencing(true)
   const count = await session.context.outcome(server)
-  const hasCommitted = count !== undefined && count > session.countedBefore
-  if (!hasCommitted || server.announced?.count === count) return server.destroy()
+  const hasCommitted = count !== undefined && count > session.transaction.countedBefore
+  if (!hasCommitted || server.announced(count)) return server.destroy()
   // If the response arrives, the session releases the connection, and the pool closes it.
   server.setFencing(false)
   setTimeout(() => server.destroy(), committedResponseMsMax).unref()

@@ -1,7 +1,7 @@
 import { deepEqual, equal, rejects, throws } from 'node:assert/strict'
 import { test } from 'node:test'
 import { Client } from 'pg'
-import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
+import { reportMessage } from '../../../wire/pgwire/report.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
 import { fakeCluster, fakePool, password, type Script } from '../testing/fake-node.ts'
 import { openPool, type PoolOptions } from '../../testing/standalone.ts'
@@ -65,7 +65,7 @@ test('a request is not replayed if one of its transactions has committed', async
   const several = 'INSERT a; COMMIT; INSERT b'
   await using bench = await begin((text, session) => {
     if (text !== several) return undefined
-    session.send(parameterStatus('allwrite.transactions', '1'))
+    session.send(reportMessage({ commits: 1 }))
     return 'conflict'
   })
   await rejects(bench.client.query(several), { code: '40001' })
@@ -154,7 +154,7 @@ test('if a replay commits with other results than the client has received, the c
     session.send(commandComplete(`UPDATE ${++attempts}`))
     if (attempts === 1) return 'conflict'
     bench.fakes.cluster.connections.set(session.parameters.get('allwrite.connection') ?? '', 1)
-    return Buffer.concat([parameterStatus('allwrite.transactions', '1'), commandComplete('COMMIT')])
+    return Buffer.concat([reportMessage({ commits: 1 }), commandComplete('COMMIT')])
   })
   bench.client.on('error', () => undefined)
   await rejects(bench.client.query(request), { code: '08007', detail: 'The transaction is committed.' })

@@ -7,9 +7,8 @@
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
-import { parseErrorFields, type ErrorFields } from '../../../wire/pgwire/errors.ts'
+import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
-import { backendType } from '../../../wire/pgwire/frames.ts'
 import { declinedStates } from '../../../wire/pgwire/placement.ts'
 import { errorFrame } from '../errors.ts'
 import { exporterOf } from './snapshot-import.ts'
@@ -29,10 +28,8 @@ interface Owner {
     readonly settings: { readonly replay: boolean; readonly maskConflicts: readonly string[] }
     readonly routes: { at(node: number): unknown }
   }
-  readonly recording: { readonly lost: boolean }
+  readonly transaction: { readonly recording: { readonly lost: boolean }; readonly changes: ReadonlySet<string> }
   readonly state: { readonly pins: ReadonlySet<string> }
-  /** The effects that the agent has reported for the transaction. */
-  readonly touches: ReadonlySet<string>
   readonly mayHaveCommitted: boolean
   mustReportConflict(isFromServer: boolean): boolean
   readonly output: { push(frame: Buffer): void }
@@ -72,19 +69,17 @@ export class ConflictMasker {
   isDeclined = false
   /** The status with which the running request would have ended, if the client had received its last conflict. */
   statusIfReported: number | undefined
-  #frame: Buffer | undefined
+  #isHiding = false
   #count = 0
   #hint: string | undefined
 
   /**
-   * Returns true if the message is a conflict error to hide from the client, or has been replaced. An error ends its request, so only a
+   * Returns true if the error is a conflict to hide from the client, or has been replaced. An error ends its request, so only a
    * ReadyForQuery follows.
    */
-  intercept(session: Owner, type: number, buffer: Buffer, start: number, end: number): boolean {
-    const { context, kind, recording, touches, state } = session
-    if (type !== backendType.error) return false
-    const frame = buffer.subarray(start, end)
-    const fields = parseErrorFields(frame.subarray(5))
+  intercept(session: Owner, fields: ErrorFields): boolean {
+    const { context, kind, state } = session
+    const { recording, changes } = session.transaction
     // The router must also learn of a request that cannot be replayed, so that the client's retry is not declined again.
     const isDeclined = session.router.follows(fields.sqlState)
     if (fields.sqlState === '40001' && !isFromServer(fields)) session.router.lostConflict(fields.table)
@@ -95,19 +90,19 @@ export class ConflictMasker {
     }
     if (isDeclined) {
       this.isDeclined = true
-      this.#frame = Buffer.from(frame)
+      this.#isHiding = true
       return true
     }
     if (this.#count >= conflictsMax || session.mayHaveCommitted) return false
     // A rollback does not return a cursor of an earlier transaction to its previous position.
-    if (touches.has('cursor') && state.pins.has('a WITH HOLD cursor')) return false
+    if (changes.has('cursor') && state.pins.has('a WITH HOLD cursor')) return false
     const { replay, maskConflicts } = context.settings
     const exporter = this.exporter === undefined ? exporterOf(fields, state.pins) : undefined
     if (exporter !== undefined && context.routes.at(exporter) !== undefined) this.exporter = exporter
     else if (fields.sqlState !== '40001' || !replay || !masksConflicts(maskConflicts, kind.user, kind.database))
       return false
     else if (session.mustReportConflict(isFromServer(fields))) return false
-    this.#frame = Buffer.from(frame)
+    this.#isHiding = true
     if (fields.sqlState === '40001') this.#hint = fields.hint
     this.#count++
     return true
@@ -115,8 +110,8 @@ export class ConflictMasker {
 
   /** Returns true if this ReadyForQuery ends a request with a hidden conflict. */
   isEnd(status: number): boolean {
-    if (this.#frame === undefined) return false
-    this.#frame = undefined
+    if (!this.#isHiding) return false
+    this.#isHiding = false
     this.ended = status
     return true
   }
@@ -130,7 +125,7 @@ export class ConflictMasker {
 
   /** True if an error is hidden, and the ReadyForQuery of its request has not arrived yet. */
   get isHiding(): boolean {
-    return this.#frame !== undefined
+    return this.#isHiding
   }
 
   /** True if at least one conflict of this transaction has been hidden. */
@@ -145,15 +140,5 @@ export class ConflictMasker {
       detail: 'The transaction was replayed, and its statements returned different results.',
       hint: this.#hint?.startsWith(hint) === true ? this.#hint : hint,
     })
-  }
-
-  clear(): void {
-    this.ended = undefined
-    this.statusIfReported = undefined
-    this.exporter = undefined
-    this.isDeclined = false
-    this.#frame = undefined
-    this.#count = 0
-    this.#hint = undefined
   }
 }

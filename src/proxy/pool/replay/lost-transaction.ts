@@ -5,16 +5,17 @@
  */
 import type { AllwriteError } from '../../../core/errors.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
-import { commandComplete, readParse, readyForQuery, Status } from '../../../wire/pgwire/messages.ts'
+import { commandComplete, Status } from '../../../wire/pgwire/messages.ts'
 import { sqlOfFrame } from '../routing/frame-sql.ts'
 import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
 import { errorFrame, pinnedLostError, restoreStateError, stateLostError } from '../errors.ts'
 import { borrowConnection } from '../session/borrow.ts'
 import { SessionEnd } from '../session/context.ts'
-import { endsRequest, frontend, isRollback, lastTypeOf } from '../session/forward.ts'
+import { endsRequest, frontend, lastTypeOf } from '../session/frames.ts'
 import type { PooledSession } from '../session/session.ts'
-import { chainPattern, rollbackOrChainPattern, transactionEndPattern } from '../session/transaction-end.ts'
-import { summaryOf, type RecordedRequest } from './recording.ts'
+import { commandsOf } from '../statements/parse-tree.ts'
+import { endsTransaction } from './request-summary.ts'
+import { summaryOf } from './recording.ts'
 
 /** Ends a session whose locks are not as its client knows them. After a mere error, the client would still rely on them. */
 export const locksLost = (): SessionEnd =>
@@ -26,44 +27,50 @@ export const locksLost = (): SessionEnd =>
  * @throws ConnectionLost, NoNode, AllwriteError, SessionEnd
  */
 export async function lose(session: PooledSession, error: AllwriteError): Promise<void> {
-  const { unit, lastTaken, state, server } = session
+  const { lastTaken, state, server } = session
+  const { request, beganAt } = session.transaction
   session.context.counts.differed++
-  session.comparison = undefined
-  if (session.hasChangedLocks) throw locksLost()
-  const isReady = server?.lost === false && !server.busy && unit !== undefined && endsRequest(lastTaken)
-  const asksForRollback = unit?.frames.some(isRollback) === true && unit.delivered.bytes === 0
+  session.transaction.comparison = undefined
+  if (session.transaction.hasChangedLocks) throw locksLost()
+  const isReady = server?.lost === false && !server.busy && request !== undefined && endsRequest(lastTaken)
+  const asksForRollback =
+    request?.frames[0]?.type === frontend.query &&
+    request.delivered.bytes === 0 &&
+    summaryOf(request, state).only === 'rollback'
   const keepsServer = isReady && !asksForRollback && !session.partOpen && session.hasStateOnServer
   if (!keepsServer) {
     session.dropServer()
     if (state.pins.size > 0) throw new SessionEnd(errorFrame(pinnedLostError(state.pins), 'FATAL'))
   }
-  // Prepared statements survive their transaction, whatever its outcome.
-  Object.assign(state, session.statementsKnown)
+  state.statements.endTransaction()
   const inBlock = isInBlockAfterError(session)
-  if (unit?.delivered.bytes === 0) forgetPrepared(unit, session)
-  const touches = keepsServer ? [...session.touches] : []
-  const { hasSavepoint } = session.recording
+  const changes = keepsServer ? [...session.transaction.changes] : []
+  const { hasSavepoint } = session.transaction.recording
   session.closeTransaction()
-  for (const what of touches) session.touches.add(what)
+  session.transaction.beganAt = beganAt
+  for (const what of changes) session.transaction.changes.add(what)
   // The client asked for a rollback, so its request has succeeded.
-  if (asksForRollback) return session.finishWithResponses([commandComplete('ROLLBACK'), readyForQuery(Status.idle)])
+  if (asksForRollback) {
+    session.output.push(commandComplete('ROLLBACK'))
+    return session.finishLost()
+  }
   const rollback = keepsServer && server.status !== Status.idle ? rollBack(server) : undefined
   if (keepsServer && !inBlock) {
     // The session's state must be read before the ReadyForQuery.
     session.output.push(errorFrame(error, 'ERROR'))
-    session.ended = true
+    session.transaction.ended = true
     return rollback
   }
   const status = inBlock ? Status.failed : Status.idle
-  if (unit) session.respondWithError(error, status, lastTaken)
-  else session.pendingError = error
+  if (request) session.respondWithError(error, status, lastTaken)
+  else session.transaction.pendingError = error
   if (!inBlock) return
   // Set this before any await. The next connection may be lost too, and later statements must not run outside the
   // transaction block.
   session.status = status
-  session.recording.lost = true
-  session.recording.hasSavepoint = hasSavepoint
-  session.lostError = error
+  session.transaction.recording.lost = true
+  session.transaction.recording.hasSavepoint = hasSavepoint
+  session.transaction.lostError = error
   await rollback
   await openFailed(session)
 }
@@ -76,10 +83,10 @@ async function rollBack(server: ServerConnection): Promise<void> {
 }
 
 /** Returns true if an error in the running request leaves the client in a failed transaction block. */
-function isInBlockAfterError({ conflicts, status, unit, state }: PooledSession): boolean {
+function isInBlockAfterError({ transaction: { conflicts, request }, status, state }: PooledSession): boolean {
   if (conflicts.statusIfReported !== undefined) return conflicts.statusIfReported !== Status.idle
-  if (unit === undefined) return status !== Status.idle
-  return (status !== Status.idle || unit.hasBegun) && !transactionEndPattern.test(summaryOf(unit, state).onlySql ?? '')
+  if (request === undefined) return status !== Status.idle
+  return (status !== Status.idle || request.hasBegun) && !endsTransaction(summaryOf(request, state).only)
 }
 
 /**
@@ -87,28 +94,19 @@ function isInBlockAfterError({ conflicts, status, unit, state }: PooledSession):
  * that transaction's error, which the client has not received yet or must receive again.
  */
 export function reportLostTransaction(session: PooledSession, frame: ClientFrame): boolean {
-  const { pendingError, lostError, recording } = session
-  session.pendingError = undefined
-  const sql = sqlOfFrame(frame, session.state)
-  const ends = transactionEndPattern.test(sql)
+  const { pendingError, lostError, recording } = session.transaction
+  session.transaction.pendingError = undefined
+  const [command] = commandsOf(sqlOfFrame(frame, session.state))
+  const ends = endsTransaction(command)
   // After an error within a savepoint, AND CHAIN passes on the isolation level, which the replacement does not have.
-  if (lostError && recording.hasSavepoint && ends && chainPattern.test(sql))
+  if (lostError && recording.hasSavepoint && command?.endsWith('chain'))
     session.respondWithError(lostError, Status.failed, lastTypeOf(frame))
-  else if (pendingError === undefined || rollbackOrChainPattern.test(sql)) return false
+  else if (pendingError === undefined || command?.startsWith('rollback')) return false
   else {
     if (ends) session.dropServer()
     session.respondWithError(pendingError, ends ? Status.idle : session.status, lastTypeOf(frame))
   }
   return true
-}
-
-/** Forgets the statements that an unanswered request prepared, because the client will prepare them again. */
-function forgetPrepared({ frames }: RecordedRequest, { state, statementsBefore }: PooledSession): void {
-  for (const { type, bytes } of frames) {
-    if (type !== frontend.parse) continue
-    const name = readParse(bytes).name
-    if (statementsBefore?.has(name) !== true) state.statements.delete(name)
-  }
 }
 
 /** Opens a failed transaction to replace the one that was lost. @throws ConnectionLost, NoNode, AllwriteError */

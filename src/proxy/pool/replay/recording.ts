@@ -7,7 +7,7 @@ import { createHash, type Hash } from 'node:crypto'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { maskDescription } from '../connections/responses.ts'
 import type { SessionState } from '../session/state.ts'
-import { RequestSummary } from '../session/transaction-end.ts'
+import { RequestSummary } from './request-summary.ts'
 
 /**
  * The maximum size of the recorded client messages of one transaction, in bytes. A larger transaction is not replayed.
@@ -110,6 +110,10 @@ export interface RecordedRequest {
   hasBegun: boolean
   /** True if the response so far has the tag of a ROLLBACK. */
   hasRolledBack: boolean
+  /** True if the response so far has the tag of a COMMIT. */
+  hasCommitted: boolean
+  /** True if the client lacks only the ReadyForQuery, which reports no open transaction. */
+  isComplete: boolean
   /** Replaces `frames` if the request is too large. */
   summary: RequestSummary | undefined
 }
@@ -117,7 +121,7 @@ export interface RecordedRequest {
 export function summaryOf({ frames, summary }: RecordedRequest, state: SessionState): RequestSummary {
   if (summary) return summary
   const made = new RequestSummary()
-  for (const frame of frames) made.add(frame, state)
+  for (const frame of frames) made.add(frame, state.statements)
   return made
 }
 
@@ -128,6 +132,8 @@ const newRecordedRequest = (): RecordedRequest => ({
   hasRows: false,
   hasBegun: false,
   hasRolledBack: false,
+  hasCommitted: false,
+  isComplete: false,
   summary: undefined,
 })
 
@@ -144,7 +150,7 @@ export type NoReplayReason = 'external call' | 'commit' | 'cancel' | 'failed req
 
 /** The requests of one transaction. The running request is the last. */
 export class Recording {
-  units: RecordedRequest[] = []
+  requests: RecordedRequest[] = []
   /**
    * True if the transaction cannot be replayed. Only the running request is then kept, unless it is too large itself,
    * because it may end the transaction block.
@@ -162,45 +168,35 @@ export class Recording {
 
   /** True if a short response has reported a statement that changed many rows. */
   get changedManyRows(): boolean {
-    return this.units.some(({ delivered }) => manyRowsTag.test(delivered.answer?.toString('latin1') ?? ''))
+    return this.requests.some(({ delivered }) => manyRowsTag.test(delivered.answer?.toString('latin1') ?? ''))
   }
 
   begin(): RecordedRequest {
-    const unit = newRecordedRequest()
+    const request = newRecordedRequest()
     if (this.lost) {
-      this.units = []
+      this.requests = []
       this.#bytes = 0
     }
-    this.units.push(unit)
-    return unit
+    this.requests.push(request)
+    return request
   }
 
-  add(unit: RecordedRequest, frame: ClientFrame, state: SessionState, bytesMax: number): void {
+  add(request: RecordedRequest, frame: ClientFrame, state: SessionState, bytesMax: number): void {
     this.#bytes += frame.bytes.length
     if (this.#bytes <= bytesMax) {
-      unit.frames.push(frame)
+      request.frames.push(frame)
       return
     }
     this.lost = true
-    unit.summary = summaryOf(unit, state)
-    unit.summary.add(frame, state)
-    for (const one of this.units) one.frames.length = 0
+    request.summary = summaryOf(request, state)
+    request.summary.add(frame, state.statements)
+    for (const one of this.requests) one.frames.length = 0
   }
 
   /** Records that the transaction cannot be replayed. */
   forbid(reason: NoReplayReason): void {
     this.lost = true
     if (this.noReplayReason !== 'commit') this.noReplayReason = reason
-  }
-
-  clear(): void {
-    this.units = []
-    this.#bytes = 0
-    this.lost = false
-    this.hasRunStatement = false
-    this.noReplayReason = undefined
-    this.hasSavepoint = false
-    this.hasCommitTag = false
   }
 }
 
@@ -216,8 +212,8 @@ export class ReplayComparison {
   readonly #expected: DeliveredResponse
   readonly #seen = new DeliveredResponse()
   /** The replayed response of a request that had completed. */
-  readonly #came: Buffer[] = []
-  #cameBytes = 0
+  readonly #replayed: Buffer[] = []
+  #replayedBytes = 0
   #more = false
 
   constructor(expected: DeliveredResponse, open: boolean) {
@@ -227,7 +223,7 @@ export class ReplayComparison {
 
   /** The replayed response, or undefined if it is too long. */
   get answer(): Buffer | undefined {
-    return this.#cameBytes <= settledBytesMax ? Buffer.concat(this.#came) : undefined
+    return this.#replayedBytes <= settledBytesMax ? Buffer.concat(this.#replayed) : undefined
   }
 
   /** True if the replay has produced as many bytes as the client had received. */
@@ -247,8 +243,8 @@ export class ReplayComparison {
 
   /** Consumes the bytes that correspond to the part already delivered, and returns the offset of the rest. */
   take(buffer: Buffer, start: number, end: number, isDescription: boolean): number {
-    if (!this.open && (this.#cameBytes += end - start) <= settledBytesMax)
-      this.#came.push(Buffer.from(buffer.subarray(start, end)))
+    if (!this.open && (this.#replayedBytes += end - start) <= settledBytesMax)
+      this.#replayed.push(Buffer.from(buffer.subarray(start, end)))
     const taken = Math.min(end - start, this.#expected.bytes - this.#seen.bytes)
     if (taken > 0) this.#seen.add(buffer, start, start + taken, isDescription && start + taken === end)
     if (!this.open && start + taken < end) this.#more = true

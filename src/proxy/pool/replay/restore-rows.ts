@@ -42,7 +42,7 @@ const type = {
   uuid: 2950,
 }
 /** The column types whose values are used to identify a row. */
-const telling: ReadonlySet<number> = new Set(Object.values(type))
+const identifyingTypes: ReadonlySet<number> = new Set(Object.values(type))
 
 /** What the agent has proved about a column of the table. */
 interface TableColumn {
@@ -160,7 +160,7 @@ function restoring(
       if (found?.isRestorable !== true || value === undefined) return undefined
       changes.add(`${found.name} = ${value}`)
     }
-    const value = after !== null && telling.has(column.type) ? literalOf(after, column) : undefined
+    const value = after !== null && identifyingTypes.has(column.type) ? literalOf(after, column) : undefined
     if (found === undefined || value === undefined) continue
     conditions.push(`${found.name} OPERATOR(pg_catalog.=) ${value}`)
     // Without a new value, the conditions could match only an older row, if row security hides the inserted one.

@@ -7,7 +7,7 @@
 import { mayBindClockInput } from '../../../wire/pgwire/clock-input.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
-import { frontend } from '../session/forward.ts'
+import { frontend } from '../session/frames.ts'
 import { sequenceChanges } from '../session/restore-state.ts'
 import type { RestoredSequences, SequenceValues } from '../session/sequence-values.ts'
 import type { PooledSession } from '../session/session.ts'
@@ -93,9 +93,9 @@ async function restoreCurrentValues(
   const [report] = (await server.runInternal(values.query)).rows[0] ?? []
   if (!report) return false
   values.recordRestored(report, restored)
-  server.sequencesUsed = true
+  server.backend.sequencesUsed = true
   const answers = await Promise.all(sequenceChanges(server, values).map((sql) => server.runInternal(sql)))
   // A rollback would undo the setting.
-  server.sequenceValues = undefined
+  server.backend.sequenceValues = undefined
   return answers.every(({ error }) => !error)
 }

@@ -3,15 +3,14 @@ import { deepEqual, equal, rejects } from 'node:assert/strict'
 import { test } from 'node:test'
 import { Client } from 'pg'
 import { errorResponse } from '../../../wire/pgwire/errors.ts'
-import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
+import { reportMessage, type Report } from '../../../wire/pgwire/report.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
-import { locksChangedReport, locksRestoredReport } from '../../../wire/pgwire/session-locks.ts'
 import { fakeCluster, fakePool, password } from '../testing/fake-node.ts'
 import { openPool } from '../../testing/standalone.ts'
 
-const lockReports: Record<string, string[]> = {
-  'CALL lock()': [locksChangedReport],
-  'CALL lock_and_unlock()': [locksChangedReport, locksRestoredReport],
+const lockReports: Record<string, NonNullable<Report['effect']>[]> = {
+  'CALL lock()': ['locksChanged'],
+  'CALL lock_and_unlock()': ['locksChanged', 'locksRestored'],
 }
 
 /** Starts two nodes, a pool and a client. The client's node dies at the statement `fatal`, once. */
@@ -22,7 +21,7 @@ async function begin(fatal: string, when: 'before it' | 'after its commit' = 'be
     fakes.node(number).script = (text, session) => {
       if (text === 'ROLLBACK TO s')
         return errorResponse({ severity: 'ERROR', sqlState: '3B001', message: 'no savepoint' })
-      const reports = lockReports[text]?.map((report) => parameterStatus('allwrite.session', report))
+      const reports = lockReports[text]?.map((effect) => reportMessage({ effect }))
       if (reports) return Buffer.concat([...reports, commandComplete('CALL')])
       if (text === 'SLOW') return errorResponse({ severity: 'ERROR', sqlState: '57014', message: 'cancelled' })
       const dies = text === fatal && !hasDied
@@ -34,10 +33,7 @@ async function begin(fatal: string, when: 'before it' | 'after its commit' = 'be
       connections.set(id, (connections.get(id) ?? 0) + 1)
       ledger.push('first')
       if (dies) return 'die'
-      return Buffer.concat([
-        parameterStatus('allwrite.transactions', String(connections.get(id))),
-        commandComplete('COMMIT'),
-      ])
+      return Buffer.concat([reportMessage({ commits: connections.get(id) }), commandComplete('COMMIT')])
     }
   }
   const log = { info: () => undefined, warn: () => undefined }
@@ -70,7 +66,7 @@ for (const fatal of ['INSERT second', 'COMMIT']) {
   })
 }
 
-for (const request of ['COMMIT AND CHAIN', 'INSERT a; COMMIT; BEGIN; INSERT b; COMMIT']) {
+for (const request of ['COMMIT AND CHAIN', 'DELETE FROM a; COMMIT; BEGIN; DELETE FROM b; COMMIT']) {
   test(`if a node dies after a commit within ${request}, the client is not told that all of it has committed`, async () => {
     await using bench = await begin(request, 'after its commit')
     await bench.client.query('BEGIN')
@@ -80,9 +76,12 @@ for (const request of ['COMMIT AND CHAIN', 'INSERT a; COMMIT; BEGIN; INSERT b; C
 }
 
 test('if a node dies after the only commit of a request, the client is told so and continues', async () => {
-  await using bench = await begin('INSERT a; COMMIT;', 'after its commit')
+  await using bench = await begin('DELETE FROM a; COMMIT;', 'after its commit')
   await bench.client.query('BEGIN')
-  await rejects(bench.client.query('INSERT a; COMMIT;'), { code: '08007', detail: 'The transaction is committed.' })
+  await rejects(bench.client.query('DELETE FROM a; COMMIT;'), {
+    code: '08007',
+    detail: 'The transaction is committed.',
+  })
   equal((await bench.client.query('INSERT b')).rowCount, 1)
 })
 

@@ -5,7 +5,7 @@
  * @module
  */
 import type { ClientFrame, ClientInput } from '../../../login/client-input.ts'
-import { frontend } from '../session/forward.ts'
+import { frontend } from '../session/frames.ts'
 
 /** `query`: one statement that probably only reads. `block`: the start of a READ ONLY transaction. */
 export type Prediction = 'query' | 'block' | 'other'

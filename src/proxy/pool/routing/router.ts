@@ -51,20 +51,29 @@ interface Seen {
   readonly node: number
 }
 
+/** Where one transaction runs. At first, that is on the write node. */
+class Route {
+  /** The routing that the open transaction has set for itself. */
+  own: Routing | undefined
+  /** How the open transaction was predicted to begin, for as long as it runs as a read. */
+  read: Exclude<Prediction, 'other'> | undefined
+  /** The SQL of the first request, if that was predicted to be a query. */
+  sql = ''
+  /** True if the first request may move to another node once more because its node lags. */
+  mayMove = false
+  /** The node to which the transaction has moved for that reason. */
+  ahead: number | undefined
+  /** The placement flags that the transaction has sent to its current node. */
+  sent = 0
+
+  constructor(own?: Routing) {
+    this.own = own
+  }
+}
+
 export class SessionRouter {
   readonly #session: RoutedSession
-  /** The routing that the open transaction has set for itself. */
-  #own: Routing | undefined
-  /** How the open transaction was predicted to begin, for as long as it runs as a read. */
-  #read: Exclude<Prediction, 'other'> | undefined
-  /** The SQL of the first request, if that was predicted to be a query. */
-  #sql = ''
-  /** True if the first request may move to another node once more because its node lags. */
-  #mayMove = false
-  /** The node to which the transaction has moved for that reason. */
-  #ahead: number | undefined
-  /** The placement flags that the transaction has sent to its current node. */
-  #sent = 0
+  #route = new Route()
   /** The newest position that the session may have seen, and the node of its last transaction. */
   #seen: Seen = { position: 0, node: 0 }
   /** The same when the session last changed its node. */
@@ -83,7 +92,7 @@ export class SessionRouter {
     if (kind.defaults === undefined || !context.routes.hasWriteNodes) return balanced
     const value = state.settings.get(routingName) || kind.defaults.routing
     return (
-      this.#own ??
+      this.#route.own ??
       (value === '' ? undefined : parseRouting(value)) ??
       parseRouting(context.settings.routing) ??
       balanced
@@ -147,8 +156,8 @@ export class SessionRouter {
 
   /** The node on which the open transaction must run. Undefined if it runs on the session's own node. */
   get node(): number | undefined {
-    if (this.#ahead !== undefined && this.#session.context.routes.at(this.#ahead)) return this.#ahead
-    return this.#read === undefined ? this.#writeNode : undefined
+    if (this.#route.ahead !== undefined && this.#session.context.routes.at(this.#route.ahead)) return this.#route.ahead
+    return this.#route.read === undefined ? this.#writeNode : undefined
   }
 
   /** Returns true if the connection must be claimed before the transaction runs on it (claim.ts). */
@@ -167,7 +176,7 @@ export class SessionRouter {
     const { routes } = this.#session.context
     if (routes.isOnlyProxy || routes.isCutOff) return false
     if (routes.kind === 'reader') return !routes.isSecondary && !routes.isIsolated
-    if (!this.followsDatabase) return this.#read !== undefined
+    if (!this.followsDatabase) return this.#route.read !== undefined
     return !server.isClaimFinal || server.isLeaving || routes.isIsolated
   }
 
@@ -177,7 +186,7 @@ export class SessionRouter {
     if (context.routes.kind === 'pinned') return
     if (this.#conflict && this.#conflict.untilMs <= performance.now()) this.#conflict = undefined
     const executes = executedBy(first, input, context.settings.replay ? recordedBytesMax : importBytesMax)
-    this.#mayMove = executes !== undefined
+    this.#route.mayMove = executes !== undefined
     if (kind.defaults === undefined) return
     const sql = sqlOfFrame(first, state)
     this.#recordRouting(sql)
@@ -190,9 +199,9 @@ export class SessionRouter {
     // The connections of one pg_dump or pg_restore share snapshots and locks.
     const isTied =
       kind.together !== undefined || (state.settings.get(isolationName) ?? kind.defaults.isolation) === 'serializable'
-    this.#read = isRead && !isTied && prediction !== 'other' ? prediction : undefined
-    this.#sql = sql
-    this.#mayMove &&= this.#read !== undefined
+    this.#route.read = isRead && !isTied && prediction !== 'other' ? prediction : undefined
+    this.#route.sql = sql
+    this.#route.mayMove &&= this.#route.read !== undefined
   }
 
   /**
@@ -202,14 +211,14 @@ export class SessionRouter {
   reroutes(next: ClientFrame, current: number): boolean {
     const sql = sqlOfFrame(next, this.#session.state)
     const isRerouted = this.#recordRouting(sql)
-    if (this.#read === undefined ? !isRerouted : !dependsOnNode(sql)) return false
+    if (this.#route.read === undefined ? !isRerouted : !dependsOnNode(sql)) return false
     this.#toWriteNode()
     return (this.node ?? current) !== current
   }
 
   /** The same for a later request of a transaction. Its replay may fail, so later blocks of this pool key do not risk one. */
   reroutesLate(next: ClientFrame, current: number): boolean {
-    if (this.#read !== 'block' || !dependsOnNode(sqlOfFrame(next, this.#session.state))) return false
+    if (this.#route.read !== 'block' || !dependsOnNode(sqlOfFrame(next, this.#session.state))) return false
     this.#session.kind.readsBlocksOnWriteNode = true
     this.#toWriteNode()
     return (this.node ?? current) !== current
@@ -219,20 +228,17 @@ export class SessionRouter {
     if (!/^\s*(?:set|begin|start)\b/i.test(sql) || this.#session.kind.defaults === undefined) return false
     const [, literal, word] = setsRouting.exec(sql) ?? []
     const routing = parseRouting(literal?.replaceAll("''", "'") ?? word ?? '')
-    this.#own = routing ?? this.#own
+    this.#route.own = routing ?? this.#route.own
     return routing !== undefined
   }
 
   #toWriteNode(): void {
-    this.#read = undefined
-    this.#ahead = undefined
-    this.#mayMove = false
-    this.#sent = 0
+    this.#route = new Route(this.#route.own)
   }
 
   /** Returns true if the transaction is one query, and the agent of this connection runs it only if it is provably read-only. */
   isProvenOn({ target }: ServerConnection): boolean {
-    return this.#read === 'query' && target.node !== this.#writeNode
+    return this.#route.read === 'query' && target.node !== this.#writeNode
   }
 
   /** Returns true if the connection's node must first catch up with the whole cluster. Call it before the session uses the connection. */
@@ -246,11 +252,11 @@ export class SessionRouter {
     const { node } = server.target
     let flags: number = this.#needsLatest(server) ? PlacementFlag.latest : 0
     if (server.status === Status.idle) {
-      if (this.#read !== undefined && !this.#mayWriteOn(server)) flags |= PlacementFlag.onlyReads
-      const ahead = this.#mayMove && !this.isRedirected ? this.#nodeAhead(node) : undefined
+      if (this.#route.read !== undefined && !this.#mayWriteOn(server)) flags |= PlacementFlag.onlyReads
+      const ahead = this.#route.mayMove && !this.isRedirected ? this.#nodeAhead(node) : undefined
       if (ahead !== undefined && ahead !== node && this.#session.context.routes.at(ahead))
         flags |= PlacementFlag.mayMove
-      this.#sent = flags
+      this.#route.sent = flags
     }
     server.place(flags, this.#seenBefore(node).position)
   }
@@ -271,17 +277,17 @@ export class SessionRouter {
 
   /** Returns true if an error is an agent's declining of the transaction, which must then move to {@link node}. */
   follows(sqlState: string): boolean {
-    if (sqlState === declinedStates.mayWrite && (this.#sent & PlacementFlag.onlyReads) !== 0) {
+    if (sqlState === declinedStates.mayWrite && (this.#route.sent & PlacementFlag.onlyReads) !== 0) {
       const { kind, status } = this.#session
-      if (this.#read === 'query') kind.declined.add(this.#sql, performance.now())
+      if (this.#route.read === 'query') kind.declined.add(this.#route.sql, performance.now())
       else if (status !== Status.idle) kind.readsBlocksOnWriteNode = true
       this.#toWriteNode()
       return true
     }
-    if (sqlState !== declinedStates.behind || (this.#sent & PlacementFlag.mayMove) === 0) return false
-    this.#ahead = this.#nodeAhead(this.#session.node ?? 0)
-    this.#mayMove = false
-    this.#sent = 0
+    if (sqlState !== declinedStates.behind || (this.#route.sent & PlacementFlag.mayMove) === 0) return false
+    this.#route.ahead = this.#nodeAhead(this.#session.node ?? 0)
+    this.#route.mayMove = false
+    this.#route.sent = 0
     return true
   }
 
@@ -293,8 +299,7 @@ export class SessionRouter {
 
   /** Clears the state of a transaction. @param server its connection, unless that has been lost */
   ended(server: ServerConnection | undefined): void {
-    this.#toWriteNode()
-    this.#own = undefined
+    this.#route = new Route()
     if (server === undefined) return
     this.#isSeenKnown = server.acceptsPlacement
     const { visible, target } = server

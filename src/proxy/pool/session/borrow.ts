@@ -11,7 +11,8 @@ import { ConnectionLost, type ServerConnection } from '../connections/server-con
 import { claimConnection } from '../routing/claim.ts'
 import { SessionEnd } from './context.ts'
 import type { ParkedConnection, PooledSession } from './session.ts'
-import { nodeLagTimeoutError, parameterFrame } from '../errors.ts'
+import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
+import { nodeLagTimeoutError } from '../errors.ts'
 
 /**
  * @param first the transaction's first message, if nothing has run yet. It is used to choose the node.
@@ -23,9 +24,9 @@ export function borrowConnection(session: PooledSession, first?: ClientFrame): P
   const request = requestOf(session)
   const server = session.context.connections.take(request)
   if (server === undefined) return whileWaiting(session, (signal) => waitForOne(session, request, signal))
-  const furnishing = restoreStateFor(session, server)
-  if (furnishing || session.router.needsClaim(server))
-    return whileWaiting(session, (signal) => waitForOne(session, request, signal, server, furnishing))
+  const restoring = restoreStateFor(session, server)
+  if (restoring || session.router.needsClaim(server))
+    return whileWaiting(session, (signal) => waitForOne(session, request, signal, server, restoring))
   adopt(session, server)
   return undefined
 }
@@ -41,7 +42,7 @@ export async function resumeParkedConnection(
   session.parked = undefined
   session.state.pins = pins
   session.server = session.last = server
-  server.sequenceValues = undefined
+  server.backend.sequenceValues = undefined
   await restoreStateFor(session, server)
   adopt(session, server)
 }
@@ -80,15 +81,15 @@ async function waitForOne(
   const giveUp = performance.now() + settings.ConnectionBorrowTimeout * 1000
   let request = first
   let server = taken
-  let furnishing = begun
+  let restoring = begun
   for (;;) {
     if (server === undefined) {
       const wanted = request
       server = await timed(session, () => connections.borrow(wanted, signal))
-      furnishing = restoreStateFor(session, server)
+      restoring = restoreStateFor(session, server)
     }
     try {
-      await (furnishing && unlessBehind(session, server, furnishing))
+      await (restoring && unlessBehind(session, server, restoring))
       await claimConnection(session, server, signal)
     } catch (thrown) {
       server.borrower = undefined
@@ -119,33 +120,35 @@ const previousNode = ({ node, context }: PooledSession): CurrentNode | undefined
 /**
  * Waits until the session's state is restored on the connection. If the session can return to its previous node, the
  * wait for a lagging node has a timeout.
- * @throws Behind on that timeout, or the rejection of `furnishing`
+ * @throws Behind on that timeout, or the rejection of `restoring`
  */
-async function unlessBehind(
-  session: PooledSession,
-  server: ServerConnection,
-  furnishing: Promise<void>,
-): Promise<void> {
-  if (session.node === server.target.node || previousNode(session) === undefined) return furnishing
+async function unlessBehind(session: PooledSession, server: ServerConnection, restoring: Promise<void>): Promise<void> {
+  if (session.node === server.target.node || previousNode(session) === undefined) return restoring
   // A writer must stay with the others, and an exported snapshot exists on one node only.
-  if (assignedNode(session) !== undefined) return furnishing
+  if (assignedNode(session) !== undefined) return restoring
   const late = new AbortController()
   const tooLate = delay(behindMsMax, undefined, { signal: late.signal }).then(() => {
     throw new NodeLaggingError()
   })
-  return Promise.race([furnishing, tooLate]).finally(() => late.abort())
+  return Promise.race([restoring, tooLate]).finally(() => late.abort())
 }
 
 const countsNothing = (): undefined => undefined
 
 /** Returns the node on which the transaction must run instead of the session's own. */
-const assignedNode = ({ conflicts: { exporter }, router, context }: PooledSession): number | undefined =>
+const assignedNode = ({
+  transaction: {
+    conflicts: { exporter },
+  },
+  router,
+  context,
+}: PooledSession): number | undefined =>
   exporter !== undefined && context.routes.at(exporter, true) ? exporter : router.node
 
 const requestOf = (session: PooledSession): BorrowRequest => {
   const { kind, currentNode, last, context } = session
   const node = assignedNode(session)
-  const isDisplaced = session.losses > 0 || (last?.lost === true && last.target.node !== node)
+  const isDisplaced = session.transaction.losses > 0 || (last?.lost === true && last.target.node !== node)
   const request = { kind, owner: session, isDisplaced, assigned: () => assignedNode(session) }
   if (node !== undefined)
     return { ...request, currentNode: context.connections.currentNodeFor({ node }), chosen: countsNothing }
@@ -179,13 +182,16 @@ function restoreStateFor(session: PooledSession, server: ServerConnection): Prom
 /** Makes the connection the session's own, once it has the session's state. */
 export function adopt(session: PooledSession, server: ServerConnection): void {
   for (const [name, value] of server.reported)
-    if (session.reportedParameters.get(name) !== value) session.fact(parameterFrame(name, value))
+    if (session.reportedParameters.get(name) !== value) session.onAsynchronous(parameterStatus(name, value))
   session.server = server
   session.node = server.target.node
-  if (assignedNode(session) === undefined || (session.router.isBalanced && session.conflicts.exporter !== undefined)) {
+  if (
+    assignedNode(session) === undefined ||
+    (session.router.isBalanced && session.transaction.conflicts.exporter !== undefined)
+  ) {
     session.moveTo(server.target)
     if (session.kind.together) session.kind.together.node = server.target.node
   } else if (session.currentNode === undefined) session.countLoadOn(server.target, 0)
-  session.countedBefore = server.counted
+  session.transaction.countedBefore = server.counted
   server.setPaused(session.output.blocked)
 }

@@ -57,20 +57,20 @@ export interface FailoverCounts {
   unknown: number
 }
 
-/** Thrown to end a session. `words` is the final message for the client, if any. */
+/** Thrown to end a session. `finalMessage` is the final message for the client, if any. */
 export class SessionEnd extends Error {
-  readonly words: Buffer | undefined
+  readonly finalMessage: Buffer | undefined
 
-  constructor(words: Buffer | undefined) {
+  constructor(finalMessage: Buffer | undefined) {
     super('session terminated')
     this.name = 'SessionEnd'
-    this.words = words
+    this.finalMessage = finalMessage
   }
 }
 
 /** Returns the final message for the client of a session that ends for this reason. */
 export function finalMessageFor(reason: unknown): Buffer | undefined {
-  if (reason instanceof SessionEnd) return reason.words
+  if (reason instanceof SessionEnd) return reason.finalMessage
   return reason instanceof NoNodeError ? reason.refusal : errorFrame(AllwriteError.from(reason), 'FATAL')
 }
 
@@ -79,10 +79,10 @@ export function finalMessageFor(reason: unknown): Buffer | undefined {
  */
 export function logSessionEnd(
   { context, kind, partOpen }: { context: SessionContext; kind: PoolKey; partOpen: boolean },
-  words: Buffer | undefined,
+  finalMessage: Buffer | undefined,
   thrown: unknown,
 ): void {
-  const { sqlState, message, detail } = words ? parseErrorFields(words.subarray(5)) : {}
+  const { sqlState, message, detail } = finalMessage ? parseErrorFields(finalMessage.subarray(5)) : {}
   const isExpected = thrown instanceof SessionEnd || thrown instanceof NoNodeError || thrown instanceof AllwriteError
   context.log[isExpected ? 'info' : 'warn'](
     {
@@ -90,7 +90,7 @@ export function logSessionEnd(
       sqlState,
       message,
       ...(detail === undefined ? {} : { detail }),
-      untold: partOpen || words === undefined,
+      undelivered: partOpen || finalMessage === undefined,
       ...(isExpected ? {} : { error: String(thrown) }),
     },
     'terminated a client session',

@@ -64,14 +64,14 @@ async function readState(
 }
 
 function setApplied(server: ServerConnection, settings: ReadonlyMap<string, string>): void {
-  server.applied.clear()
-  for (const [name, value] of settings) server.applied.set(name, value)
+  server.backend.applied.clear()
+  for (const [name, value] of settings) server.backend.applied.set(name, value)
 }
 
 /** Records the settings that `InitQuery` has made on a new connection. @throws as {@link refreshSessionState} */
 export async function recordInitialSettings(server: ServerConnection, initQuery: string): Promise<void> {
-  server.initial = settingsOf(await readState(server, new Set(), [initQuery]))
-  setApplied(server, server.initial)
+  server.backend.initial = settingsOf(await readState(server, new Set(), [initQuery]))
+  setApplied(server, server.backend.initial)
 }
 
 /** Reads the session's sequence values after a transaction for which the agent has not reported them. @throws ConnectionLost */
@@ -86,31 +86,29 @@ export async function refreshSessionState(
   session: {
     readonly state: SessionState
     /** What the agent has reported about the transaction. */
-    readonly touches: ReadonlySet<string>
+    readonly changes: ReadonlySet<string>
     /** Texts that may contain the name of a custom setting. */
     readonly texts: Iterable<string>
     readonly kind: Pick<PoolKey, 'user' | 'codeChangesSessions'>
     readonly settings: PoolSettings
   },
 ): Promise<void> {
-  const { state, touches, kind } = session
-  const named = [...touches].flatMap((what) => /^setting (.*)$/.exec(what)?.[1] ?? [])
-  for (const name of [...named, ...server.initial.keys()]) if (name.includes('.')) state.customNames.add(name)
+  const { state, changes, kind } = session
+  const named = [...changes].flatMap((what) => (what.startsWith('setting ') ? [what.slice('setting '.length)] : []))
+  for (const name of [...named, ...server.backend.initial.keys()]) if (name.includes('.')) state.customNames.add(name)
   state.seeded ||= named.includes('seed')
   // A search that has failed is not repeated after every transaction.
   const rows = await readState(server, state.customNames, state.hasUnknownSettings ? undefined : session.texts)
-  const before = [new Map(server.applied), state.pins]
+  const before = [new Map(server.backend.applied), state.pins]
   const readOnly = server.reported.get(readOnlyName)
   updateSessionState(state, rows, {
     user: kind.user,
     readOnly: named.includes(readOnlyName) || state.settings.has(readOnlyName) ? readOnly : undefined,
     filters: session.settings.SessionPinningFilters,
   })
-  if (touches.has('code') || touches.has('incidental'))
+  if (changes.has('code') || changes.has('incidental'))
     kind.codeChangesSessions ||= !isDeepStrictEqual(before, [state.settings, state.pins])
   setApplied(server, state.settings)
   restoreApplicationName(state)
-  server.hasUnknownSettings = state.hasUnknownSettings
-  const prepared = rows.find(([rowKind]) => rowKind === 'prepared')?.[1]
-  if (prepared != null && Number(prepared) < server.statementCount) await server.forgetAll()
+  server.backend.hasUnknownSettings = state.hasUnknownSettings
 }

@@ -23,8 +23,9 @@ import { borrowConnection, resumeParkedConnection } from './borrow.ts'
 import { failMismatchedReplay, replayAfterConflict, moveTransactionStart, recoverSession } from '../replay/failover.ts'
 import { followWriteNode } from '../move/move.ts'
 import { reportLostTransaction } from '../replay/lost-transaction.ts'
-import { frontend, isCopy, lastTypeOf } from './forward.ts'
-import { recordFrameEffects } from './record-effects.ts'
+import { frontend, isCopy, lastTypeOf } from './frames.ts'
+import { maySetCustom } from './state.ts'
+import { isDatabaseDdl } from '../connections/database-presence.ts'
 import { ConnectionLost } from '../connections/server-connection.ts'
 import { finalMessageFor, logSessionEnd } from './context.ts'
 import type { Pending, PooledSession } from './session.ts'
@@ -40,10 +41,10 @@ export async function serveRequests(session: PooledSession): Promise<void> {
     reason = thrown
   }
   reason = session.killed ?? reason
-  const words = reason === undefined ? undefined : finalMessageFor(reason)
-  if (reason !== undefined && !session.client.closed) logSessionEnd(session, words, reason)
+  const finalMessage = reason === undefined ? undefined : finalMessageFor(reason)
+  if (reason !== undefined && !session.client.closed) logSessionEnd(session, finalMessage, reason)
   session.leave()
-  if (words && !session.partOpen) session.output.push(words)
+  if (finalMessage && !session.partOpen) session.output.push(finalMessage)
   session.output.flush()
   session.client.end()
   await waitForClientClose(session.client)
@@ -81,22 +82,22 @@ function takeSteps(session: PooledSession): Promise<void> {
  */
 function step(session: PooledSession): Pending | 'idle' | 'end' {
   const { server } = session
-  if (session.conflicts.ended !== undefined && !server?.lost) return replayAfterConflict(session)
-  if (session.comparison?.failed) return failMismatchedReplay(session)
-  if (session.ended) return session.endTransaction()
+  if (session.transaction.conflicts.ended !== undefined && !server?.lost) return replayAfterConflict(session)
+  if (session.transaction.comparison?.failed) return failMismatchedReplay(session)
+  if (session.transaction.ended) return session.endTransaction()
   if (server?.lost) return recoverSession(session)
   if (server === undefined && session.parked) return resumeParkedConnection(session, session.parked)
-  if (server && (server.blocked || (server.readyDue > 0 && !server.copyIn))) return 'idle'
-  if (server && session.conflicts.isHiding) {
+  if (server && (server.blocked || server.exchange.awaitsReady)) return 'idle'
+  if (server && session.transaction.conflicts.isHiding) {
     // The replay starts at ReadyForQuery. A client sends no Sync while it waits after a Flush, or sends COPY data.
     const next = session.input.peek(0)
     if (next === undefined || isCopy(next.type)) {
-      server.forward('sync', sync)
+      server.exchange.send('sync', sync)
       return 'idle'
     }
   }
   // The replay of an unfinished batch has returned less than the client has received.
-  else if (session.comparison && server?.busy === false) return failMismatchedReplay(session)
+  else if (session.transaction.comparison && server?.busy === false) return failMismatchedReplay(session)
   const moving = server && session.idle ? followWriteNode(session, server) : undefined
   if (moving) return moving
   const frame = session.input.take()
@@ -118,13 +119,14 @@ function handle(session: PooledSession, frame: ClientFrame): Pending {
   }
   if (isCopy(frame.type)) {
     // A client may send its data without waiting for the COPY to start.
-    if (session.unit && session.server?.busy && !session.server.copyIn)
-      return session.server.settled().then(() => handle(session, frame))
+    if (session.transaction.request && session.server?.busy && !session.server.exchange.isCopying)
+      return session.server.exchange.settled().then(() => handle(session, frame))
     // Drop messages left over from a failed COPY, as PostgreSQL does.
-    if (session.server?.copyIn !== true || session.unit === undefined) return undefined
-  } else if (session.unit === undefined) {
+    if (session.server?.exchange.isCopying !== true || session.transaction.request === undefined) return undefined
+  } else if (session.transaction.request === undefined) {
     if (frame.type === frontend.flush) return undefined
-    if ((session.pendingError ?? session.lostError) && reportLostTransaction(session, frame)) return undefined
+    if ((session.transaction.pendingError ?? session.transaction.lostError) && reportLostTransaction(session, frame))
+      return undefined
     if (session.server === undefined) {
       const borrowing = borrowConnection(session, frame)
       if (borrowing) return handleLater(session, frame, borrowing)
@@ -155,17 +157,27 @@ async function handleLater(session: PooledSession, frame: ClientFrame, borrowing
 function pass(session: PooledSession, frame: ClientFrame): Pending {
   session.lastTaken = lastTypeOf(frame)
   const bytesMax = session.context.settings.replay ? recordedBytesMax : importBytesMax
-  if (session.unit) session.recording.add(session.unit, frame, session.state, bytesMax)
-  const before = recordFrameEffects(session, frame)
+  if (session.transaction.request)
+    session.transaction.recording.add(session.transaction.request, frame, session.state, bytesMax)
+  const before = takeHints(session, frame)
   // An Execute can read from a cursor without the agent reporting it.
   if (frame.type === frontend.execute && frame.bytes[5] !== 0 && session.state.pins.has('a WITH HOLD cursor'))
-    session.touched('cursor')
+    session.transaction.changes.add('cursor')
   return before ? before.then(() => session.send(frame)) : session.send(frame)
+}
+
+/** Looks for the names of custom settings and databases in SQL. Returns a promise if the message must wait. */
+function takeHints({ transaction, server, context, kind }: PooledSession, { type, bytes }: ClientFrame): Pending {
+  if (type !== frontend.query && type !== frontend.parse) return undefined
+  const text = bytes.toString('latin1', type === frontend.parse ? bytes.indexOf(0, 5) + 1 : 5)
+  if (maySetCustom(text)) transaction.texts.add(text)
+  if (server === undefined || !isDatabaseDdl(text)) return undefined
+  return context.siblings.call('all', 'connectToNamed', text, server.target, kind.database).then(() => undefined)
 }
 
 /** Starts a request with its first message. */
 function begin(session: PooledSession, frame: ClientFrame): Pending {
   session.beginRequest()
-  if (session.server) session.router.place(session.server)
+  session.introduce(frame, false)
   return pass(session, frame)
 }

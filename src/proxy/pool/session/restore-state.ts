@@ -34,18 +34,18 @@ export function restoreSessionState(
   moved: boolean,
   isProvenRead = false,
 ): Promise<void> | undefined {
-  const { applied, initial } = connection
+  const { applied, initial } = connection.backend
   const { settings: own } = session.state
   const sequences = isProvenRead ? noSequenceValues : session.state.sequences
   const settings = initial.size === 0 ? own : new Map([...initial, ...own])
   // If the session has used another connection in between, its own state here is stale.
-  const continues = !isProvenRead && connection.lastUser === session && session.last === connection
-  connection.lastUser = isProvenRead ? undefined : session
-  const resets = !continues && connection.hasUnknownSettings
+  const continues = !isProvenRead && connection.backend.lastUser === session && session.last === connection
+  connection.backend.lastUser = isProvenRead ? undefined : session
+  const resets = !continues && connection.backend.hasUnknownSettings
   if (resets) {
-    connection.hasUnknownSettings = false
+    connection.backend.hasUnknownSettings = false
     // RESET ALL also clears the sequence values.
-    connection.sequenceValues = ''
+    connection.backend.sequenceValues = ''
   }
   const changes = resets
     ? ['RESET ROLE', 'RESET ALL', ...settingChanges(new Map(), settings)]
@@ -54,7 +54,7 @@ export function restoreSessionState(
       : settingChanges(applied, settings)
   const changing = changes.length === 0 && !moved ? undefined : change(connection, changes, settings, moved)
   if (!continues) reseed(connection)
-  if (!continues || connection.sequenceValues === undefined) restoreSequenceValues(connection, sequences)
+  if (!continues || connection.backend.sequenceValues === undefined) restoreSequenceValues(connection, sequences)
   return changing
 }
 
@@ -65,28 +65,23 @@ export function restoreSequenceValues(connection: ServerConnection, values: Sequ
 
 /** Returns the statements that replace the connection's values of currval() and lastval(). The caller must run them. */
 export function sequenceChanges(connection: ServerConnection, { setting }: SequenceValues): string[] {
-  const changes = connection.sequencesUsed ? ['DISCARD SEQUENCES'] : []
-  if (connection.sequenceValues !== setting) changes.push(`SET ${sequenceValuesName} TO ${quoteString(setting)}`)
-  connection.sequencesUsed = false
-  connection.sequenceValues = setting
+  const changes = connection.backend.sequencesUsed ? ['DISCARD SEQUENCES'] : []
+  if (connection.backend.sequenceValues !== setting)
+    changes.push(`SET ${sequenceValuesName} TO ${quoteString(setting)}`)
+  connection.backend.sequencesUsed = false
+  connection.backend.sequenceValues = setting
   return changes
 }
 
 /** Replaces the seed, which no query can report. The borrower's statements are pipelined after this. */
 function reseed(connection: ServerConnection): void {
-  if (connection.mayBeSeeded) sendPipelined(connection, `SET seed TO '${randomSeed()}'`)
-  connection.mayBeSeeded = false
+  if (connection.backend.mayBeSeeded) sendPipelined(connection, `SET seed TO '${randomSeed()}'`)
+  connection.backend.mayBeSeeded = false
 }
 
 /** @param sql a statement that cannot fail outside a transaction */
-function sendPipelined(connection: ServerConnection, sql: string): void {
-  connection.queueInternal(sql).then(
-    ({ error }) => {
-      if (error) connection.destroy()
-    },
-    () => undefined,
-  )
-}
+const sendPipelined = (connection: ServerConnection, sql: string): void =>
+  connection.require(connection.queueInternal(sql))
 
 /** Between -1 and 1, with the 53 bits that PostgreSQL uses of a seed. */
 const randomSeed = (): number => Number(randomBytes(8).readBigInt64BE() >> 11n) / 2 ** 52
@@ -104,8 +99,8 @@ async function change(
   for (const { error } of changed) if (error) throw restoreStateError(error.message)
   for (const { error } of waited)
     if (error) throw error.sqlState === '40001' ? new NodeLaggingError() : restoreStateError(error.message)
-  connection.applied.clear()
-  for (const [name, value] of settings) connection.applied.set(name, value)
+  connection.backend.applied.clear()
+  for (const [name, value] of settings) connection.backend.applied.set(name, value)
 }
 
 /**

@@ -5,25 +5,26 @@
  * @module
  */
 import type { Socket } from 'node:net'
-import { AllwriteError, cancelledError } from '../../../core/errors.ts'
+import { AllwriteError, assert, cancelledError } from '../../../core/errors.ts'
 import { clientAddressMessage, clientAddressOf } from '../../../wire/pgwire/client-address.ts'
-import { externalCallReport } from '../../../wire/pgwire/external-calls.ts'
-import { locksChangedReport, locksRestoredReport } from '../../../wire/pgwire/session-locks.ts'
+import type { Report } from '../../../wire/pgwire/report.ts'
 import { backendType, Part } from '../../../wire/pgwire/frames.ts'
 import { parseErrorFields } from '../../../wire/pgwire/errors.ts'
 import { readParameter, readTag, Status } from '../../../wire/pgwire/messages.ts'
 import type { Target } from '../../contract.ts'
 import { sendCancelRequest } from '../cancels.ts'
-import { ClientInput, singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
+import { ClientInput, type ClientFrame } from '../../../login/client-input.ts'
 import { ClientOutput } from '../../../login/client-output.ts'
 import type { CurrentNode, PoolKey } from '../connections/connections.ts'
 import { pinsOf } from '../move/mobility.ts'
-import { ConflictMasker } from '../replay/conflict.ts'
-import { sqlOfFrame } from '../routing/frame-sql.ts'
 import { SessionRouter } from '../routing/router.ts'
 import { errorFrame, readyFrame, restoreStateError, stateLostError, terminatedError } from '../errors.ts'
-import { endsRequest, forward, forwardCall, frontend, type Forwarded } from './forward.ts'
-import { Recording, summaryOf, type ReplayComparison, type RecordedRequest } from '../replay/recording.ts'
+import { RequestForwarder } from './forward.ts'
+import { endsRequest } from './frames.ts'
+import { Transaction } from './transaction.ts'
+import { summaryOf } from '../replay/recording.ts'
+import { prepareBackend } from '../statements/restore.ts'
+import { keyOf } from '../statements/statements.ts'
 import { ConnectionLost, type Borrower, type ServerConnection } from '../connections/server-connection.ts'
 import { readSequenceValues, refreshSessionState } from './read-state.ts'
 import { sequenceChanges } from './restore-state.ts'
@@ -45,10 +46,8 @@ export interface ParkedConnection {
  */
 const longTransactionMs = 2_500
 
-/** The sizes of the CommandComplete messages that {@link PooledSession} looks for. */
-const controlTagSizes: ReadonlySet<number> = new Set(
-  ['BEGIN', 'START TRANSACTION', 'COMMIT', 'ROLLBACK', 'SAVEPOINT'].map(({ length }) => length + 6),
-)
+/** The tags of the frequent commands end with a row count, and need not be decoded. */
+const hasRowCount = (buffer: Buffer, end: number): boolean => (buffer[end - 2] ?? 0) <= '9'.charCodeAt(0)
 
 /** The messages from which a client learns that a function call has returned or failed. */
 const resultTypes: ReadonlySet<number> = new Set([
@@ -66,7 +65,9 @@ export class PooledSession implements Borrower {
   readonly state: SessionState
   /** The parameter values last reported to the client, by name. */
   readonly reportedParameters: Map<string, string>
-  readonly recording = new Recording()
+  transaction = new Transaction(0)
+  /** Sends the request that is running or being replayed. */
+  #forwarder: RequestForwarder | undefined
   readonly input: ClientInput
   readonly output: ClientOutput
   /** Resolves when the client's connection is closed. Never rejects. */
@@ -78,24 +79,8 @@ export class PooledSession implements Borrower {
   node: number | undefined
   /** The transaction status that the client last received in ReadyForQuery. */
   status: number = Status.idle
-  /** The running request. */
-  unit: RecordedRequest | undefined
-  /** The prepared statements at the start of the transaction, if the transaction has changed them. */
-  statementsBefore: SessionState['statements'] | undefined
-  unnamedBefore: SessionState['unnamed']
-  /** The prepared statements that the client knows of, saved when a replay starts. */
-  statementsKnown: Pick<SessionState, 'statements' | 'unnamed'> | undefined
-  /** The pending error of a transaction that was lost between requests. The next request receives it. */
-  pendingError: AllwriteError | undefined
-  /** The error of a lost transaction, while a failed transaction replaces it. */
-  lostError: AllwriteError | undefined
-  /** During a replay, the comparison with the request's original response. */
-  comparison: ReplayComparison | undefined
   /** True if the client has received only part of a message. */
   partOpen = false
-  /** The effects that agents have reported in this transaction. See {@link Borrower.touched}. */
-  readonly touches = new Set<string>()
-  readonly conflicts = new ConflictMasker()
   readonly router: SessionRouter = new SessionRouter(this)
   /** The `performance.now()` times at which the session opened, last became idle, and started its last request. */
   readonly openedAt = performance.now()
@@ -108,21 +93,11 @@ export class PooledSession implements Borrower {
    * no longer needed.
    */
   waiting: AbortController | undefined
-  #transactionBegan = 0
   /** The connection that the session used last. */
   last: ServerConnection | undefined
   #settled: { readonly node: number; readonly load: number; readonly leave: () => void } | undefined
-  /** The statements of this transaction that may name a custom setting. */
-  readonly texts = new Set<string>()
-  #sawError = false
-  /** The connection's commit count before the current transaction. */
-  countedBefore = 0
   /** The type of the last message read from the client. A replay does not change it. */
   lastTaken = 0
-  /** The number of connections that this transaction has lost. */
-  losses = 0
-  /** True if the transaction has ended and its last ReadyForQuery is withheld until the session state has been read. */
-  ended = false
   /** True while messages are dropped up to the next Sync, because their request has already been answered. */
   dropping = false
   /** True once the client has been warned that its session is pinned away from the write node. */
@@ -169,34 +144,27 @@ export class PooledSession implements Borrower {
 
   /** True if the session's connection may have state that a rollback does not remove. */
   get hasStateOnServer(): boolean {
-    return this.state.pins.size > 0 || this.touches.size > 0
-  }
-
-  /** True if the transaction may have changed the session-level advisory locks, which a rollback does not undo. */
-  get hasChangedLocks(): boolean {
-    return this.touches.has(locksChangedReport)
+    return this.state.pins.size > 0 || this.transaction.changes.size > 0
   }
 
   get movable(): boolean {
     // Once the transaction has ended, the session state must still be read from this connection.
-    return this.context.settings.replay && !this.pinned && !this.recording.lost && !this.ended
+    return this.context.settings.replay && !this.pinned && !this.transaction.recording.lost && !this.transaction.ended
   }
 
   get failsOverEarly(): boolean {
     // A long or large transaction may itself have stalled the node. Its replay would be expensive, would stall the next
     // node too, and might fail.
-    const isLong = !this.idle && performance.now() - this.#transactionBegan > longTransactionMs
-    return this.movable && !isLong && !this.recording.changedManyRows
+    const isLong = !this.idle && performance.now() - this.transaction.beganAt > longTransactionMs
+    return this.movable && !isLong && !this.transaction.recording.changedManyRows
   }
 
   /** True if the recorded requests may already have committed a transaction, as a procedure or a long SQL string can. */
   get mayHaveCommitted(): boolean {
-    if (this.touches.has('procedure') || this.server?.counted !== this.countedBefore) return true
+    if (this.transaction.changes.has('procedure') || this.server?.counted !== this.transaction.countedBefore)
+      return true
     // A commit without replicated writes is not counted, but its replay could write.
-    if (this.recording.hasCommitTag) return true
-    // If replay is off, commits are not counted.
-    const mayEnd = (frame: ClientFrame): boolean => /\b(?:commit|end)\b/i.test(sqlOfFrame(frame, this.state))
-    return !this.context.settings.replay && this.recording.units.some(({ frames }) => frames.some(mayEnd))
+    return this.transaction.recording.hasCommitTag
   }
 
   /**
@@ -204,31 +172,31 @@ export class PooledSession implements Borrower {
    * @param isFromServer true if one PostgreSQL would report it too
    */
   mustReportConflict(isFromServer: boolean): boolean {
-    const { unit, state } = this
-    if (unit === undefined) return false
+    const { request } = this.transaction
+    if (request === undefined) return false
     // The client can still roll back to a savepoint, which a failed replay would remove.
-    if (isFromServer && this.recording.hasSavepoint) return true
+    if (isFromServer && this.transaction.recording.hasSavepoint) return true
     // A replay that fails in the middle of a batch closes the connection.
     if (!endsRequest(this.lastTaken) && this.hasStateOnServer) return true
-    if (!isFromServer && !unit.hasRows) return false
+    if (!isFromServer && !request.hasRows) return false
     // The replay would commit before the pool has compared the results that the client has.
-    const { mayCommit, mayHaveSeveral } = summaryOf(unit, state)
-    return mayHaveSeveral && (mayCommit || unit.hasRolledBack || (this.status === Status.idle && !unit.hasBegun))
+    const { mayCommit, mayHaveSeveral } = summaryOf(request, this.state)
+    return mayHaveSeveral && (mayCommit || request.hasRolledBack || (this.status === Status.idle && !request.hasBegun))
   }
 
   /** True if the transaction may have changed the session's state. */
   get mayHaveChangedState(): boolean {
-    return [...this.touches].some((what) => what !== 'incidental' || this.kind.codeChangesSessions)
+    return [...this.transaction.changes].some((what) => what !== 'incidental' || this.kind.codeChangesSessions)
   }
 
   /** True if the session is waiting for a client request outside a transaction. */
   get idle(): boolean {
-    return this.unit === undefined && this.status === Status.idle
+    return this.transaction.request === undefined && this.status === Status.idle
   }
 
   /** True if the session is waiting for a client request, inside or outside a transaction. */
   get silent(): boolean {
-    return this.unit === undefined && this.waiting === undefined
+    return this.transaction.request === undefined && this.waiting === undefined
   }
 
   /**
@@ -237,10 +205,10 @@ export class PooledSession implements Borrower {
    */
   async cancel(): Promise<void> {
     // As in PostgreSQL, a cancel applies to the running statement. A session that is idle in a transaction has none.
-    const isSilent = this.unit === undefined && this.status !== Status.idle
+    const isSilent = this.transaction.request === undefined && this.status !== Status.idle
     if (this.waiting && !isSilent) this.waiting.abort(cancelledError())
     // After the transaction has ended, only the pool's own queries run.
-    else if (this.server?.busy && !this.ended) await sendCancelRequest(this.server)
+    else if (this.server?.busy && !this.transaction.ended) await sendCancelRequest(this.server)
   }
 
   /** Ends the session immediately. Its transaction is rolled back unless its COMMIT is already in progress. */
@@ -255,80 +223,81 @@ export class PooledSession implements Borrower {
 
   // --- messages from the server connection ---
 
-  visible(type: number, buffer: Buffer, start: number, end: number, part: number): void {
-    if (type === backendType.error) this.#sawError = true
+  onResponse(type: number, buffer: Buffer, start: number, end: number, part: number): void {
+    if (type === backendType.ready) return this.#ready(buffer[end - 1] ?? 0, buffer, start, end)
+    const { transaction } = this
     // The client now relies on the lock. A replay would acquire it twice, or after another session has held it.
-    if (this.hasChangedLocks && resultTypes.has(type)) this.recording.forbid('advisory lock')
-    if (this.conflicts.intercept(this, type, buffer, start, end)) return
-    if (type === backendType.error) {
-      const { sqlState } = part === Part.whole ? parseErrorFields(buffer.subarray(start + 5, end)) : { sqlState: '' }
-      if (sqlState === '57014') this.recording.forbid('cancel')
-      else if (this.server?.copyIn) this.recording.forbid('failed copy')
-      // The savepoints were lost with their transaction. The client must see the reason, so that it retries.
-      if (this.lostError && sqlState === '3B001') return this.output.push(errorFrame(this.lostError, 'ERROR'))
-    } else if (this.unit && !this.comparison) this.#recordResult(this.unit, type, buffer, start, end)
+    if (transaction.hasChangedLocks && resultTypes.has(type)) transaction.recording.forbid('advisory lock')
+    if (type === backendType.error) return this.onError(buffer.subarray(start, end))
+    const request = transaction.comparison ? undefined : transaction.request
+    if (type === backendType.row && request) request.hasRows = true
+    else if (type === backendType.complete && !hasRowCount(buffer, end)) {
+      const tag = readTag(buffer, start, end)
+      if (request) transaction.recordTag(request, tag)
+      this.#recordTag(tag)
+    }
     this.kind.traffic.sent += end - start
     this.partOpen = (part & Part.last) === 0
-    this.show(type, buffer, start, end)
+    this.#emit(buffer, start, end, type === backendType.description)
   }
 
-  #recordResult(unit: RecordedRequest, type: number, buffer: Buffer, start: number, end: number): void {
-    if (type === backendType.row) unit.hasRows = true
-    if (type !== backendType.complete || !controlTagSizes.has(end - start)) return
-    const tag = readTag(buffer, start, end)
-    if (tag === 'COMMIT') this.recording.hasCommitTag = true
-    else if (tag === 'SAVEPOINT') this.recording.hasSavepoint = true
-    else if (tag === 'ROLLBACK') unit.hasRolledBack = true
-    else if (tag === 'BEGIN' || tag === 'START TRANSACTION') unit.hasBegun = true
+  onError(frame: Buffer): void {
+    const { conflicts, recording, lostError } = this.transaction
+    const fields = parseErrorFields(frame.subarray(5))
+    this.transaction.hasFailedRequest = true
+    if (conflicts.intercept(this, fields)) return
+    if (fields.sqlState === '57014') recording.forbid('cancel')
+    else if (this.server?.exchange.isCopying) recording.forbid('failed copy')
+    this.kind.traffic.sent += frame.length
+    // The savepoints were lost with their transaction. The client must see the reason, so that it retries.
+    if (lostError && fields.sqlState === '3B001') this.output.push(errorFrame(lostError, 'ERROR'))
+    else this.#emit(frame, 0, frame.length)
   }
 
-  /** Sends all or part of a message to the client. */
-  show(type: number, buffer: Buffer, start: number, end: number): void {
-    this.emit(buffer, start, end, type === backendType.description)
+  #recordTag(tag: string): void {
+    const { statements } = this.state
+    if (tag === 'SET' || tag === 'RESET') statements.backend?.settingsMayChange()
+    else if (tag === 'DEALLOCATE ALL') statements.deallocateAll()
+    else if (tag === 'DEALLOCATE') {
+      // An agent of release 0.4.0 reports no name.
+      const name = this.#forwarder?.deallocations.shift()
+      if (name !== undefined) statements.set(keyOf(name), undefined)
+    } else if (tag === 'DISCARD ALL') {
+      discardSessionState(this.state)
+      this.server?.backend.applied.clear()
+      if (this.server) this.server.backend.sequenceValues = ''
+    }
   }
 
-  fact(frame: Buffer): void {
+  onAsynchronous(frame: Buffer): void {
     if (frame[0] === backendType.parameter) {
       const [name, value] = readParameter(frame)
       if (this.reportedParameters.get(name) === value) return
       this.reportedParameters.set(name, value)
     }
     // During a replay, the client has already received the notices.
-    else if (this.comparison && frame[0] === backendType.notice) return
+    else if (this.transaction.comparison && frame[0] === backendType.notice) return
     this.output.push(frame)
   }
 
-  touched(what: string): void {
-    if (what === externalCallReport) this.recording.forbid('external call')
-    else if (what !== locksRestoredReport) this.touches.add(what)
-    // If an earlier request has changed a lock, the recording is lost, and that change remains.
-    else if (!this.recording.lost) this.touches.delete(locksChangedReport)
-    if (what === 'discard sequences') this.state.sequences.forget()
+  onReport(report: Report): void {
+    this.transaction.recordReport(report)
+    if (report.change === 'discard sequences') this.state.sequences.forget()
+    if (report.sequenceValues !== undefined) this.state.sequences.record(report.sequenceValues)
+    if (report.deallocates !== undefined) this.#forwarder?.deallocations.push(report.deallocates)
   }
 
-  allocated(report: string): void {
-    this.state.sequences.record(report)
-  }
-
-  discarded(tag: string): void {
-    this.statementsBefore ??= this.state.statements
-    discardSessionState(this.state, tag)
-  }
-
-  deallocated(name: string): void {
-    this.statementsBefore ??= new Map(this.state.statements)
-    this.state.statements.delete(name)
-  }
-
-  ready(status: number, buffer: Buffer, start: number, end: number): void {
-    const { server } = this
-    if (this.conflicts.isEnd(status)) {
-      if (!this.comparison && !this.conflicts.isDeclined) this.conflicts.statusIfReported = status
+  #ready(status: number, buffer: Buffer, start: number, end: number): void {
+    const { server, transaction } = this
+    const { conflicts, recording, comparison, request } = transaction
+    this.#forwarder = undefined
+    if (conflicts.isEnd(status)) {
+      if (!comparison && !conflicts.isDeclined) conflicts.statusIfReported = status
       return
     }
-    if (this.comparison) {
-      this.emit(buffer, start, end)
-      if (this.comparison) this.comparison.ready = status
+    if (comparison) {
+      this.#emit(buffer, start, end)
+      comparison.ready = status
       return
     }
     const { traffic } = this.kind
@@ -338,22 +307,23 @@ export class PooledSession implements Borrower {
     traffic.queryUs += (now - this.requestedAt) * 1000
     if (status !== Status.idle) {
       this.status = status
-      this.emit(buffer, start, end)
-      if (status === Status.failed && this.unit && summaryOf(this.unit, this.state).mayCommit)
-        this.recording.forbid('failed request')
-      this.unit?.delivered.settle()
-      this.unit = undefined
-      this.conflicts.statusIfReported = undefined
-      if (status === Status.open) this.lostError = undefined
+      this.#emit(buffer, start, end)
+      if (status === Status.failed && request && summaryOf(request, this.state).mayCommit)
+        recording.forbid('failed request')
+      request?.delivered.settle()
+      transaction.request = conflicts.statusIfReported = undefined
+      if (status === Status.open) transaction.lostError = undefined
       // The request has committed one transaction and begun another, as COMMIT AND CHAIN does.
-      if (server && (this.recording.hasCommitTag || server.counted !== this.countedBefore)) {
-        this.recording.forbid('commit')
-        this.countedBefore = server.counted
+      if (server && (recording.hasCommitTag || server.counted !== transaction.countedBefore)) {
+        recording.forbid('commit')
+        transaction.countedBefore = server.counted
       }
-    } else if (this.touches.size > 0 || this.state.sequences.unreported || server === undefined) this.ended = true
-    else {
+    } else if (transaction.changes.size > 0 || this.state.sequences.unreported || server === undefined) {
+      transaction.ended = true
+      if (request) request.isComplete = true
+    } else {
       this.output.append(buffer, start, end)
-      this.#over(server, now)
+      this.#release(server, now)
     }
   }
 
@@ -398,35 +368,29 @@ export class PooledSession implements Borrower {
   }
 
   beginRequest(): void {
+    const { transaction } = this
+    assert(transaction.request === undefined, 'a session runs one request at a time')
     this.requestedAt = performance.now()
-    if (this.status === Status.idle) {
-      this.#transactionBegan = this.requestedAt
-      this.unnamedBefore = this.state.unnamed
-      this.statementsBefore = undefined
-    }
-    this.unit = this.recording.begin()
+    if (this.status === Status.idle) transaction.beganAt = this.requestedAt
+    transaction.request = transaction.recording.begin()
+  }
+
+  /** Sends what must precede the first message of a request. @param isRepeated true if a lost connection may have run it */
+  introduce(first: ClientFrame, isRepeated: boolean): void {
+    const { server } = this
+    if (server === undefined) return
+    assert(server.borrower === this || server.lost, 'only the borrower uses a connection')
+    prepareBackend(server, this.state, first)
+    // The report of an external call may have been lost with the connection.
+    if (isRepeated) server.markReplay()
+    this.router.place(server)
+    this.#forwarder = new RequestForwarder(server, this)
   }
 
   /** Sends one of the client's messages to the connection. @throws ConnectionLost */
   send(frame: ClientFrame): Pending {
-    const server = this.server
-    if (server === undefined || server.lost) throw new ConnectionLost()
-    if (frame.isCall) return forwardCall(frame.bytes, this.state, server) ? undefined : this.#sendSingly(frame)
-    const forwarded = forward(frame, this.state, server)
-    if (forwarded instanceof Promise) return forwarded.then((later) => this.#sent(frame, server, later))
-    this.#sent(frame, server, forwarded)
-    return undefined
-  }
-
-  async #sendSingly(call: ClientFrame): Promise<void> {
-    for (const frame of singleFramesOf(call)) await this.send(frame)
-  }
-
-  #sent({ type }: ClientFrame, server: ServerConnection, forwarded: Forwarded): void {
-    if (type === frontend.copyDone || type === frontend.copyFail) server.copyEnded()
-    if (forwarded === 'sent') return
-    const { errorFrame: error } = forwarded
-    if (!this.conflicts.intercept(this, backendType.error, error, 0, error.length)) this.emit(error, 0, error.length)
+    if (this.server === undefined || this.server.lost) throw new ConnectionLost()
+    return (this.#forwarder ??= new RequestForwarder(this.server, this)).forward(frame)
   }
 
   /** Sets the node for the next transaction. */
@@ -443,56 +407,59 @@ export class PooledSession implements Borrower {
   }
 
   /** Sends bytes to the client. During a replay, sends only those that it has not received yet. */
-  emit(buffer: Buffer, from: number, end: number, isDescription = false): void {
-    const { comparison } = this
+  #emit(buffer: Buffer, from: number, end: number, isDescription = false): void {
+    const { comparison } = this.transaction
     let start = from
     if (comparison) {
       start = comparison.take(buffer, from, end, isDescription)
       if (!comparison.open || !comparison.equal) return
-      this.comparison = this.statementsKnown = undefined
+      this.transaction.comparison = undefined
+      this.state.statements.caughtUp()
       if (start === end) return
     }
-    this.unit?.delivered.add(buffer, start, end, isDescription && start === from)
+    this.transaction.request?.delivered.add(buffer, start, end, isDescription && start === from)
     this.output.append(buffer, start, end)
   }
 
   /** Finishes a transaction once the client has its response and no session state remains to be read. */
-  #over(server: ServerConnection, now: number): void {
+  #release(server: ServerConnection, now: number): void {
+    assert(server.status === Status.idle, 'a connection is released outside a transaction')
+    const { beganAt } = this.transaction
     this.status = Status.idle
     this.closeTransaction()
     const { traffic } = this.kind
     traffic.transactions++
-    traffic.transactionUs += (now - this.#transactionBegan) * 1000
+    traffic.transactionUs += (now - beganAt) * 1000
     server.reportPins(pinsOf(this.state, server, this.context.routes.kind))
     if (this.state.pins.size === 0) {
       this.server = undefined
-      if (server.lastUser === this) this.last = server
+      if (server.backend.lastUser === this) this.last = server
       this.context.connections.release(server)
     }
   }
 
   /** Reads the session state that the transaction left, and then sends the final ReadyForQuery. */
   async endTransaction(): Promise<void> {
-    const { server, touches, state } = this
+    const { server, state } = this
     if (server === undefined) throw new ConnectionLost()
     try {
       if (state.sequences.unreported) await readSequenceValues(server, state)
-      if (touches.size > 0) await this.#readState(server)
+      if (this.transaction.changes.size > 0) await this.#readState(server)
     } catch (thrown) {
       // The client has not been told that the transaction ended, so treat it as still open.
-      if (thrown instanceof ConnectionLost) this.ended = false
+      if (thrown instanceof ConnectionLost) this.transaction.ended = false
       throw thrown
     }
-    this.ended = false
     this.output.push(readyFrame(Status.idle))
-    this.#over(server, performance.now())
+    this.#release(server, performance.now())
   }
 
   async #readState(server: ServerConnection): Promise<void> {
-    const { state, touches, kind } = this
+    const { state, kind } = this
+    const { changes } = this.transaction
     await refreshSessionState(server, {
       state,
-      touches,
+      changes,
       texts: this.#sentTexts(),
       kind,
       settings: this.context.settings,
@@ -502,52 +469,48 @@ export class PooledSession implements Borrower {
       throw new SessionEnd(errorFrame(error, 'FATAL'))
     }
     // RESET ALL clears the stored sequence values, which must survive it. DISCARD SEQUENCES keeps them, but must not.
-    if (server.sequenceValues !== '' && (touches.has('setting all') || touches.has('discard sequences'))) {
-      server.sequenceValues = undefined
+    if (server.backend.sequenceValues !== '' && (changes.has('setting all') || changes.has('discard sequences'))) {
+      server.backend.sequenceValues = undefined
       await Promise.all(sequenceChanges(server, state.sequences).map((sql) => server.runInternal(sql)))
     }
   }
 
   /** The SQL and the parameters that the transaction may have run, as far as they were kept. Decoded only if they are read. */
   *#sentTexts(): Generator<string> {
-    yield* this.texts
-    for (const { frames } of this.recording.units) for (const { bytes } of frames) yield bytes.toString('latin1', 5)
-    for (const { body } of this.state.statements.values()) yield body.toString('latin1')
+    yield* this.transaction.texts
+    for (const { frames } of this.transaction.recording.requests)
+      for (const { bytes } of frames) yield bytes.toString('latin1', 5)
+    for (const { body } of this.state.statements.all.values()) yield body.toString('latin1')
   }
 
-  /** Clears the per-transaction state. */
+  /** Replaces the transaction's state with that for the next one. */
   closeTransaction(): void {
     const { server } = this
+    const { countedBefore, hasFailedRequest, changes, recording } = this.transaction
     if (server) {
-      const wrote = server.counted !== this.countedBefore || !this.context.settings.replay
+      const wrote = server.counted !== countedBefore || !this.context.settings.replay
       this.router.countTransaction(server.target.node, wrote)
-      if (wrote || this.#sawError || this.touches.size > 0 || this.recording.lost || this.recording.units.length > 1)
-        server.sequencesUsed = true
-      this.countedBefore = server.counted
+      if (wrote || hasFailedRequest || changes.size > 0 || recording.lost || recording.requests.length > 1)
+        server.backend.sequencesUsed = true
     }
     this.router.ended(server)
     this.state.sequences.endTransaction()
-    this.#sawError = false
-    this.touches.clear()
-    this.texts.clear()
-    this.recording.clear()
-    this.statementsBefore = undefined
-    this.statementsKnown = undefined
-    this.lostError = undefined
-    this.unit = undefined
-    this.comparison = undefined
-    this.losses = 0
-    this.conflicts.clear()
-    this.ended = false
+    this.state.statements.endTransaction()
+    this.transaction = new Transaction(server?.counted ?? 0)
   }
 
-  /** Ends the transaction after a COMMIT or ROLLBACK whose response was lost, and sends `answers` instead. */
-  finishWithResponses(answers: readonly Buffer[]): void {
-    for (const answer of answers) this.output.push(answer)
-    this.status = Status.idle
-    const changed = this.mayHaveChangedState
-    this.closeTransaction()
-    if (changed)
+  /**
+   * Ends the request and its transaction in place of a lost connection. @param error the reason if its response is incomplete
+   * @throws SessionEnd if the transaction may have changed the session's state, which is lost too
+   */
+  finishLost(error?: AllwriteError): void {
+    const isStateLost = this.mayHaveChangedState
+    if (error) this.respondWithError(error, Status.idle, this.lastTaken)
+    else {
+      this.output.push(readyFrame((this.status = Status.idle)))
+      this.closeTransaction()
+    }
+    if (isStateLost)
       throw new SessionEnd(errorFrame(stateLostError('the transaction that changed it has committed'), 'FATAL'))
   }
 
@@ -561,7 +524,7 @@ export class PooledSession implements Borrower {
     if (this.partOpen) throw new SessionEnd(undefined)
     this.output.push(errorFrame(error, 'ERROR'))
     this.status = status
-    this.unit = undefined
+    this.transaction.request = undefined
     if (status === Status.idle) this.closeTransaction()
     if (endsRequest(frame)) this.output.push(readyFrame(status))
     else this.dropping = true

@@ -8,7 +8,7 @@ import { quoteIdentifier, quoteString } from '../../../core/quote.ts'
 import { excludeVariableSets } from '../settings.ts'
 import { encodingName, isAscii, textArray } from './encoding.ts'
 import { SequenceValues } from './sequence-values.ts'
-import type { Statement } from './statement.ts'
+import { SessionStatements } from '../statements/statements.ts'
 
 /** A reason why a session is pinned to its connection. */
 export type PinReason =
@@ -33,8 +33,7 @@ const reportedPins = [
 export interface SessionState {
   /** The settings that differ from the connection's initial values, by name. */
   settings: Map<string, string>
-  statements: Map<string, Statement>
-  unnamed: Statement | undefined
+  readonly statements: SessionStatements
   /** The reasons why the session is pinned. Empty if it is not. */
   pins: ReadonlySet<PinReason>
   /** The names of custom (dotted) settings, which no system view lists. */
@@ -51,8 +50,7 @@ export interface SessionState {
 export const freshState = (applicationName?: string): SessionState => ({
   applicationName,
   settings: new Map(applicationName === undefined ? [] : [['application_name', applicationName]]),
-  statements: new Map(),
-  unnamed: undefined,
+  statements: new SessionStatements(),
   pins: new Set(),
   customNames: new Set(),
   hasUnknownSettings: false,
@@ -69,9 +67,6 @@ export function restoreApplicationName({ settings, applicationName }: SessionSta
 /** Returns true if an idle session holds a lock or listens, so that its client relies on it without sending requests. */
 export const isReliedOn = ({ pins }: SessionState): boolean =>
   pins.has('a session-level advisory lock') || pins.has('LISTEN')
-
-/** A single prefilter. If it returns false, the checks below can be skipped. */
-export const mayAffectSession = (text: string): boolean => /set_config|^\s*do\b|database/i.test(text)
 
 /** Returns true if the SQL may contain the name of a custom setting that it sets. */
 export const maySetCustom = (text: string): boolean => /set_config|^\s*do\b/i.test(text)
@@ -150,12 +145,9 @@ function changedBesides(before: ReadonlyMap<string, string>, after: ReadonlyMap<
   return false
 }
 
-/**
- * Applies a successful DISCARD ALL, which clears all state, or DEALLOCATE ALL, which clears the named prepared statements.
- */
-export function discardSessionState(state: SessionState, tag: string): void {
-  state.statements = new Map()
-  if (tag !== 'DISCARD ALL') return
+/** Applies a successful DISCARD ALL. */
+export function discardSessionState(state: SessionState): void {
+  state.statements.deallocateAll()
   state.settings = new Map()
   state.pins = new Set()
   state.customNames.clear()

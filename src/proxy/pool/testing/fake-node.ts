@@ -29,6 +29,7 @@ import {
   readyForQuery,
   rowDescription,
 } from '../../../wire/pgwire/messages.ts'
+import { reportMessage, type SessionChange } from '../../../wire/pgwire/report.ts'
 import { createThrottle } from '../../../login/throttle.ts'
 import { defaultRules } from '../../../wire/hba/rules.ts'
 import { keysOfPassword, verifierOfPassword } from '../../../wire/pgwire/scram-client.ts'
@@ -85,6 +86,9 @@ export const fakePool = () => ({
   throttle: createThrottle(),
   progress: new CommitProgress(),
 })
+
+export const announcement = (count: number, response: readonly Buffer[]): Buffer =>
+  reportMessage({ announcement: { count, response: Buffer.concat(response).toString('base64') } })
 
 /** The state that all nodes share. */
 class FakeCluster {
@@ -269,7 +273,7 @@ export class FakeSession {
   #announce(answer: Buffer): void {
     const count = this.node.cluster.connections.get(this.#id)
     if (this.#writes.length === 0 || count === undefined) return
-    this.send(parameterStatus('allwrite.answer', `${count + 1} ${answer.toString('base64')}`))
+    this.send(announcement(count + 1, [answer]))
   }
 
   #commit(): void {
@@ -282,7 +286,7 @@ export class FakeSession {
       throw new Error('an abandoned connection must not commit')
     if (count !== undefined) {
       cluster.connections.set(this.#id, count + 1)
-      this.send(parameterStatus('allwrite.transactions', String(count + 1)))
+      this.send(reportMessage({ commits: count + 1 }))
     }
     cluster.ledger.push(...writes)
   }
@@ -422,8 +426,8 @@ export class FakeSession {
     }
   }
 
-  #touched(what: string, answer: Buffer): Buffer {
-    return this.#touches ? Buffer.concat([parameterStatus('allwrite.session', what), answer]) : answer
+  #touched(change: SessionChange, answer: Buffer): Buffer {
+    return this.#touches ? Buffer.concat([reportMessage({ change }), answer]) : answer
   }
 
   #stateRows(): Buffer {

@@ -12,7 +12,7 @@ DROP FUNCTION IF EXISTS allwrite.hides_setting();
 --   role      the current role and the session user. 'none' is the default role, and '' is SET ROLE NONE in spite of a default
 --   p         a reason why the session cannot leave its connection
 --   hidden    the session has a setting that is not among the rows
---   prepared  how many of the pool's prepared statements exist: a function can deallocate them
+--   prepared  for a pool of release 0.4.0: how many of its prepared statements exist
 CREATE OR REPLACE FUNCTION allwrite.left_in_session(custom text[] DEFAULT '{}') RETURNS TABLE (kind text, what text, value text)
 LANGUAGE plpgsql VOLATILE AS $$
 DECLARE

@@ -1,0 +1,63 @@
+/**
+ * The state of a pooled session that ends with its transaction. If a request ends one transaction and begins another, both share it.
+ *
+ * @module
+ */
+import type { AllwriteError } from '../../../core/errors.ts'
+import type { Report, SessionChange } from '../../../wire/pgwire/report.ts'
+import { ConflictMasker } from '../replay/conflict.ts'
+import { Recording, type RecordedRequest, type ReplayComparison } from '../replay/recording.ts'
+
+export type Change = SessionChange | 'procedure' | 'locksChanged'
+
+export class Transaction {
+  /** The `performance.now()` time of its first request. */
+  beganAt = 0
+  /** The connection's commit count before it. */
+  countedBefore: number
+  /** The running request. */
+  request: RecordedRequest | undefined
+  readonly recording = new Recording()
+  readonly conflicts = new ConflictMasker()
+  /** During a replay, the comparison with the request's original response. */
+  comparison: ReplayComparison | undefined
+  /** How it may have changed the session, as agents have reported. */
+  readonly changes = new Set<Change>()
+  /** Its statements that may name a custom setting. */
+  readonly texts = new Set<string>()
+  hasFailedRequest = false
+  /** The number of connections that it has lost. */
+  losses = 0
+  /** True if it has ended, and its last ReadyForQuery is withheld until the session's state has been read. */
+  ended = false
+  /** If it is the failed replacement of a lost transaction, that one's error. */
+  lostError: AllwriteError | undefined
+  /** The same error, until the client has received it. */
+  pendingError: AllwriteError | undefined
+
+  constructor(countedBefore: number) {
+    this.countedBefore = countedBefore
+  }
+
+  /** True if it may have changed the session-level advisory locks, which a rollback does not undo. */
+  get hasChangedLocks(): boolean {
+    return this.changes.has('locksChanged')
+  }
+
+  recordReport({ change, effect }: Report): void {
+    if (change) this.changes.add(change)
+    if (effect === undefined) return
+    if (effect === 'externalCall') this.recording.forbid('external call')
+    else if (effect !== 'locksRestored') this.changes.add(effect)
+    // If an earlier request has changed a lock, the recording is lost, and that change remains.
+    else if (!this.recording.lost) this.changes.delete('locksChanged')
+  }
+
+  /** Records the tag of a command that the running request has completed for the first time. */
+  recordTag(request: RecordedRequest, tag: string): void {
+    if (tag === 'COMMIT') this.recording.hasCommitTag = request.hasCommitted = true
+    else if (tag === 'SAVEPOINT') this.recording.hasSavepoint = true
+    else if (tag === 'ROLLBACK') request.hasRolledBack = true
+    else if (tag === 'BEGIN' || tag === 'START TRANSACTION') request.hasBegun = true
+  }
+}

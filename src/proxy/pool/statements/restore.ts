@@ -1,0 +1,185 @@
+/**
+ * Gives a backend the prepared statements of a session that has come from another one. Each is prepared when it is first used.
+ *
+ * @module
+ */
+import { AllwriteError } from '../../../core/errors.ts'
+import type { ClientFrame } from '../../../login/client-input.ts'
+import { errorResponse } from '../../../wire/pgwire/errors.ts'
+import {
+  close,
+  describe,
+  flush,
+  readBind,
+  readParse,
+  readQuery,
+  readTarget,
+  sync,
+} from '../../../wire/pgwire/messages.ts'
+import type { Receiver } from '../connections/exchange.ts'
+import { buildParseMessage, emptyResponse } from '../connections/responses.ts'
+import type { ServerConnection } from '../connections/server-connection.ts'
+import { errorFrame } from '../errors.ts'
+import { encodingName, isAscii } from '../session/encoding.ts'
+import { frontend } from '../session/frames.ts'
+import type { SessionState } from '../session/state.ts'
+import { hasVariableResult, referencesOf, type Reference } from './parse-tree.ts'
+import { bodyOfCopy, keyOf, sqlOf, type SessionStatements, type Statement } from './statements.ts'
+
+/** An empty statement without parameters. The server accepts it even in a failed transaction. */
+const placeholder = Buffer.alloc(3)
+
+/** Call it before a request and its placement. Closes the statements of other sessions, and supplies those that a Query names. */
+export function prepareBackend(
+  server: ServerConnection,
+  { statements, settings }: SessionState,
+  first: ClientFrame,
+): void {
+  const { exchange } = server
+  const backend = server.backend.statements
+  const isOwn = backend.session === statements
+  const foreign = isOwn && statements.backend === backend ? [] : backend.assignTo(statements, settings.size === 0)
+  if (!isOwn && !foreign.every(isAscii)) {
+    // The other session's names may be in another encoding.
+    server.require(server.queueInternal('DEALLOCATE ALL'))
+    backend.copies.clear()
+    backend.mayLackSome = true
+  } else if (foreign.length > 0) {
+    const response = emptyResponse()
+    for (const name of foreign) exchange.send('close', close('S', name, 'latin1'), response)
+    server.require(exchange.request('sync', sync, response))
+  }
+  if (first.type !== frontend.query || !backend.mayLackSome) return
+  for (const reference of referencesOf(readQuery(first.bytes).toString('latin1')))
+    if (supply(server, statements, reference, emptyResponse())) exchange.send('sync', sync, emptyResponse())
+}
+
+/** The statements that the backend lacks for a message. */
+export interface Needs {
+  /** The statement that the message binds or describes. */
+  readonly used: string | undefined
+  readonly references: readonly Reference[]
+}
+
+/** @param replaced the names that earlier messages of the request have parsed or closed */
+export function needsOf(
+  { type, bytes }: ClientFrame,
+  server: ServerConnection,
+  statements: SessionStatements,
+  replaced: ReadonlyMap<string, Statement | undefined> | undefined,
+): Needs | undefined {
+  const { copies, mayLackSome } = server.backend.statements
+  const lacks = (name: string): boolean =>
+    replaced?.has(name) !== true && (statements.all.has(name) ? copies.get(name) !== statements.get(name) : name === '')
+  const name = usedName(type, bytes)
+  const used = name !== undefined && lacks(name) ? name : undefined
+  let references: Reference[] = []
+  if (mayLackSome) {
+    const statement = name === undefined ? undefined : (replaced?.get(name) ?? statements.get(name))
+    if (statement) references = referencesOf(sqlOf(statement))
+    else if (type === frontend.parse) references = referencesOfParse(bytes)
+    else if (type === frontend.query && server.exchange.protocol.phase === 'batch')
+      references = referencesOf(readQuery(bytes).toString('latin1'))
+    references = references.filter((one) => lacks(one.name))
+  }
+  return used === undefined && references.length === 0 ? undefined : { used, references }
+}
+
+/** The server must report a duplicate name. */
+function referencesOfParse(bytes: Buffer): Reference[] {
+  const { name, sql } = readParse(bytes)
+  return [...(name === '' ? [] : [{ name: keyOf(name), isExecuted: false }]), ...referencesOf(sql.toString('latin1'))]
+}
+
+function usedName(type: number, bytes: Buffer): string | undefined {
+  if (type === frontend.bind) return keyOf(readBind(bytes).statement)
+  const target = type === frontend.describe ? readTarget(bytes) : undefined
+  return target?.kind === 'S' ? keyOf(target.name) : undefined
+}
+
+/**
+ * Prepares the statements as part of the client's batch. If that fails, the server skips the rest of the batch.
+ * @returns the error for the client, if any
+ * @throws ConnectionLost
+ */
+export async function restoreStatements(
+  server: ServerConnection,
+  statements: SessionStatements,
+  { used, references }: Needs,
+): Promise<Buffer | undefined> {
+  const { exchange } = server
+  for (const reference of references) supply(server, statements, reference, 'errors')
+  if (used === undefined) return undefined
+  const statement = statements.get(used)
+  if (statement === undefined) {
+    // The backend may have another session's unnamed statement.
+    server.backend.statements.copies.delete('')
+    return void exchange.send('close', close('S', ''), 'errors')
+  }
+  const isReadable = isInCurrentEncoding(statement, server)
+  const response = emptyResponse()
+  replace(server, used, statement, isReadable ? bodyOfCopy(statement) : placeholder, response)
+  const answer = exchange.request('describe', describe('S', used, 'latin1'), response)
+  exchange.send('flush', flush)
+  server.flush()
+  const { errorFrame: error, description } = await answer
+  if (description === undefined) return error
+  // PostgreSQL requires the same of its own cached plans. Otherwise the client would misread the columns.
+  const isSame = (statement.description ?? description).digest === description.digest
+  if (isReadable && (isSame || hasVariableResult(sqlOf(statement))))
+    return void server.backend.statements.restored(used, statement)
+  exchange.failBatch()
+  return isReadable ? resultChanged : errorFrame(encodingChanged, 'ERROR')
+}
+
+const isInCurrentEncoding = (statement: Statement, { reported }: ServerConnection): boolean =>
+  statement.encoding === reported.get(encodingName) || isAscii(sqlOf(statement))
+
+/** Prepares a statement for SQL that names it. Returns false if nothing was sent. */
+function supply(
+  server: ServerConnection,
+  statements: SessionStatements,
+  { name, isExecuted }: Reference,
+  receiver: Receiver,
+): boolean {
+  const statement = statements.get(name)
+  const { copies } = server.backend.statements
+  if (statement === undefined || copies.get(name) === statement) return false
+  if (!isExecuted) replace(server, name, statement, placeholder, receiver)
+  else
+    replace(
+      server,
+      name,
+      statement,
+      isInCurrentEncoding(statement, server) ? bodyOfCopy(statement) : undefined,
+      receiver,
+    )
+  return true
+}
+
+/** The new copy is not the session's own object, because nobody has checked its description. Without a body, only closes the old one. */
+function replace(
+  { exchange, backend }: ServerConnection,
+  name: string,
+  statement: Statement,
+  body: Buffer | undefined,
+  receiver: Receiver,
+): void {
+  const { copies } = backend.statements
+  if (copies.has(name)) exchange.send('close', close('S', name, 'latin1'), receiver)
+  copies.set(name, { ...statement, description: undefined })
+  if (body) exchange.send('parse', buildParseMessage(name, body), receiver)
+}
+
+/** Drivers recognize this error by its routine, and then prepare the statement again. */
+const resultChanged = errorResponse({
+  severity: 'ERROR',
+  sqlState: '0A000',
+  message: 'cached plan must not change result type',
+  routine: 'RevalidateCachedQuery',
+})
+
+const encodingChanged = new AllwriteError('unsupported', 'cannot prepare the statement again on another connection', {
+  detail: 'It has characters outside ASCII, and the session has changed client_encoding since it was prepared.',
+  hint: 'Set client_encoding before you prepare statements.',
+})

@@ -1,0 +1,69 @@
+/**
+ * The one message with which an agent tells a pool what its client must not see (ADR 98). A report keeps its place among the responses,
+ * so the pool has it before the client can act on them. Fields that are marked as urgent overtake buffered responses, because the pool
+ * needs them even if the node dies during the request.
+ *
+ * @module
+ */
+import { AllwriteError } from '../../core/errors.ts'
+import { frame } from './messages.ts'
+
+/**
+ * How a statement may change its session. The pool then reads the state before it releases the backend.
+ * - `code`: it calls code that the agent cannot analyze.
+ * - `incidental`: it calls none, but the server may run some for it, such as an event trigger.
+ * - `cursor`: it moves or closes a cursor.
+ */
+export type SessionChange = 'code' | 'incidental' | 'cursor' | 'prepare' | `setting ${string}` | `discard ${string}`
+
+/**
+ * - `terminated`: a user has terminated the backend. The FATAL error follows.
+ * - `oldDefaults`: a new connection would get other defaults, or be rejected.
+ * - `blocksDatabaseCommand`: the database is about to be dropped or copied.
+ * - `shortage`: another login has hit a connection limit.
+ */
+export type ConnectionEvent = 'terminated' | 'oldDefaults' | 'blocksDatabaseCommand' | 'shortage'
+
+/** What a request will return if its transaction commits (ADR 29). */
+export interface CommitAnnouncement {
+  /** The connection's number of committed write transactions, including this one. */
+  readonly count: number
+  /** The rest of the response up to its ReadyForQuery, in base64. */
+  readonly response: string
+}
+
+export interface Report {
+  readonly change?: SessionChange | undefined
+  /** The next DEALLOCATE drops this prepared statement if it succeeds. The name's bytes are decoded as latin1. */
+  readonly deallocates?: string
+  /** The result of `allwrite.sequence_values()`, or an empty string if the next statement may allocate values. */
+  readonly sequenceValues?: string
+  /**
+   * Urgent. An effect that a rollback does not undo, and that a replay would repeat: a call to an external service (ADR 80), a procedure
+   * that commits, or a change to the session-level advisory locks (ADR 49). `locksRestored` revokes the request's `locksChanged`.
+   */
+  readonly effect?: 'externalCall' | 'procedure' | 'locksChanged' | 'locksRestored'
+  /** Urgent. */
+  readonly announcement?: CommitAnnouncement
+  /** The connection's number of committed write transactions. */
+  readonly commits?: number | undefined
+  /** The position that other nodes need for the client's commit or notification. After a failed wait, the node's own position. */
+  readonly position?: number
+  /** The newest position whose changes the session may have seen. */
+  readonly visible?: number
+  readonly event?: ConnectionEvent
+}
+
+export const reportMessage = (report: Report): Buffer => frame('r', Buffer.from(JSON.stringify(report)))
+
+/** @throws AllwriteError protocol */
+export function readReport(buffer: Buffer, start: number, end: number): Report {
+  try {
+    return JSON.parse(buffer.toString('utf8', start + 5, end)) as Report
+  } catch (cause) {
+    throw new AllwriteError('protocol', 'invalid report from a node', { cause })
+  }
+}
+
+/** Tells an agent that the next request has already been sent on a connection that was lost, so it may have made external calls. */
+export const replayMarkMessage: Buffer = frame('r', Buffer.alloc(0))
