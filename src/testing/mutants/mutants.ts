@@ -471,14 +471,20 @@ export const mutants: readonly Mutant[] = [
     file: 'proxy/pool/replay/failover.js',
     original: 'count > session.transaction.countedBefore',
     replacement: 'count < 0',
-    caughtBy: poolTest('pool', 'a COMMIT whose node dies (die after) is committed exactly once, and answered'),
+    caughtBy: poolTest(
+      'replay/abandon',
+      'if a node commits and never responds, the client is told that the write has committed',
+    ),
   },
   {
     name: 'the pool acknowledges a transaction that has not committed',
     file: 'proxy/pool/replay/failover.js',
     original: 'count > session.transaction.countedBefore',
     replacement: 'count >= 0',
-    caughtBy: poolTest('pool', 'a COMMIT whose node dies (die) is committed exactly once, and answered'),
+    caughtBy: poolTest(
+      'pool',
+      'an interrupted COMMIT whose replay differs fails with 40001 and leaves no open transaction',
+    ),
   },
   {
     name: 'a replay continues although its results differ',
@@ -491,13 +497,13 @@ export const mutants: readonly Mutant[] = [
     ),
   },
   {
-    name: 'a replay repeats the commit of a chained transaction',
+    name: 'a replay repeats a cancelled statement',
     file: 'proxy/pool/session/session.js',
-    original: "recording.forbid('commit')",
+    original: "recording.forbid('cancel')",
     replacement: 'void 0',
     caughtBy: poolTest(
       'replay/several-transactions',
-      'if a node dies at INSERT second of a chained transaction, that one fails and the earlier one is not repeated',
+      'a transaction with a cancelled statement is not replayed, and its lost savepoint repeats the error',
     ),
   },
   {
