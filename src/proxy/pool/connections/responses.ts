@@ -13,6 +13,7 @@ export interface Description {
   readonly digest: string
   /** The count and the OIDs of the parameter types, as in a Parse message. A user-defined type is zero. */
   readonly parameters: Buffer
+  readonly hasRows: boolean
 }
 
 /** The result of an internal exchange that the client does not see. */
@@ -101,7 +102,7 @@ export function descriptionOf(parameterDescription: Buffer, result: Buffer): Des
     forEachColumn(columns, 0, (at) => columns.writeUInt16BE(0, at + 4))
     hash.update(columns)
   }
-  return { digest: hash.digest('base64'), parameters }
+  return { digest: hash.digest('base64'), parameters, hasRows: result[0] === backendType.description }
 }
 
 /** A statement name that is never prepared. */

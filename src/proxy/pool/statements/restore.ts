@@ -14,6 +14,7 @@ import {
   readParse,
   readQuery,
   readTarget,
+  Status,
   sync,
 } from '../../../wire/pgwire/messages.ts'
 import type { Receiver } from '../connections/exchange.ts'
@@ -58,6 +59,7 @@ export function prepareBackend(
 export interface Needs {
   /** The statement that the message binds or describes. */
   readonly used: string | undefined
+  readonly isDescribed: boolean
   readonly references: readonly Reference[]
 }
 
@@ -82,7 +84,9 @@ export function needsOf(
       references = referencesOf(readQuery(bytes).toString('latin1'))
     references = references.filter((one) => lacks(one.name))
   }
-  return used === undefined && references.length === 0 ? undefined : { used, references }
+  return used === undefined && references.length === 0
+    ? undefined
+    : { used, isDescribed: type === frontend.describe, references }
 }
 
 /** The server must report a duplicate name. */
@@ -105,7 +109,7 @@ function usedName(type: number, bytes: Buffer): string | undefined {
 export async function restoreStatements(
   server: ServerConnection,
   statements: SessionStatements,
-  { used, references }: Needs,
+  { used, isDescribed, references }: Needs,
 ): Promise<Buffer | undefined> {
   const { exchange } = server
   for (const reference of references) supply(server, statements, reference, 'errors')
@@ -114,8 +118,16 @@ export async function restoreStatements(
   if (statement === undefined) {
     // The backend may have another session's unnamed statement.
     server.backend.statements.copies.delete('')
-    return void exchange.send('close', close('S', ''), 'errors')
-  }
+    exchange.send('close', close('S', ''), 'errors')
+  } else if (isDescribed && server.status === Status.failed && statement.description?.hasRows === false) {
+    // In a failed transaction, the server describes such a statement, but parses only an empty one.
+    replace(server, used, statement, bodyOfCopy(statement).subarray(statement.body.indexOf(0)), 'errors')
+  } else return prepareAgain(server, used, statement)
+  return undefined
+}
+
+async function prepareAgain(server: ServerConnection, used: string, statement: Statement): Promise<Buffer | undefined> {
+  const { exchange } = server
   const isReadable = isInCurrentEncoding(statement, server)
   const response = emptyResponse()
   replace(server, used, statement, isReadable ? bodyOfCopy(statement) : placeholder, response)
@@ -126,8 +138,10 @@ export async function restoreStatements(
   if (description === undefined) return error
   // PostgreSQL requires the same of its own cached plans. Otherwise the client would misread the columns.
   const isSame = (statement.description ?? description).digest === description.digest
-  if (isReadable && (isSame || hasVariableResult(sqlOf(statement))))
-    return void server.backend.statements.restored(used, statement)
+  if (isReadable && (isSame || hasVariableResult(sqlOf(statement)))) {
+    server.backend.statements.restored(used, statement)
+    return undefined
+  }
   exchange.failBatch()
   return isReadable ? resultChanged : errorFrame(encodingChanged, 'ERROR')
 }

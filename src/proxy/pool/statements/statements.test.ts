@@ -18,7 +18,7 @@ const statementOf = (sql: string, { tenure } = new BackendStatements()): Stateme
   body: bodyOf(sql),
   encoding: 'UTF8',
   tenure,
-  description: { digest: '', parameters: typesOf() },
+  description: { digest: '', parameters: typesOf(), hasRows: true },
 })
 
 function sessionOn(backend: BackendStatements, statements: Record<string, string>): SessionStatements {
@@ -33,7 +33,7 @@ const listOf = ({ all }: SessionStatements) => Object.fromEntries([...all].map((
 
 test('a copy declares the inferred built-in types, and keeps the types that the client declared', () => {
   const sql = 'select $1, $2, $3, $4'
-  const description = { digest: '', parameters: typesOf(23, 0, 25, 0) }
+  const description = { digest: '', parameters: typesOf(23, 0, 25, 0), hasRows: true }
   deepEqual(
     bodyOfCopy({ ...statementOf(sql), body: bodyOf(sql, 0, 20_000), description }),
     bodyOf(sql, 23, 20_000, 25, 0),
