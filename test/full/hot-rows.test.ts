@@ -121,3 +121,23 @@ test('if the affinity node hangs or dies, clients get no error and no update is 
   equal(await total(), before + acknowledged)
   await assertAllEqual(cluster)
 })
+
+test('if the database has a write node, statements are forwarded to it, also after it has moved', async () => {
+  let over = false
+  const counting = countUp(() => over)
+  try {
+    for (const writeNode of [1, 2]) {
+      await cluster.command(['write-node', `n${writeNode}`])
+      let baseline = await visits()
+      const onlyOthersForward = async (): Promise<boolean> => {
+        const counts = await visits()
+        if (counts[writeNode - 1] !== baseline[writeNode - 1]) baseline = counts
+        return counts.filter((count, i) => count > (baseline[i] ?? 0) + 20).length === nodes - 1
+      }
+      await until(`all nodes but n${writeNode} forward their statements`, onlyOthersForward, { msMax: 60_000 })
+    }
+  } finally {
+    over = true
+    await counting
+  }
+})
