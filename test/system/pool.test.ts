@@ -497,6 +497,21 @@ for (const [table, statements] of Object.entries({
     await Promise.all([maker, console, ...clients].map((client) => client.end()))
   })
 
+slowTest('balanced sessions that lock a row first wait for each other, and get no conflict', { skip }, async () => {
+  await using balanced = await startProxy(cluster, 'cluster', ['--pool', 'maskConflicts='])
+  const clients = await connectApart(balanced.url)
+  await clients[0].query('CREATE TABLE locked_first (n int NOT NULL); INSERT INTO locked_first VALUES (0)')
+  const increment = async (client: Client): Promise<void> => {
+    await client.query('BEGIN')
+    const n = Number(await valueOf(client, 'SELECT n FROM locked_first FOR UPDATE'))
+    await client.query('UPDATE locked_first SET n = $1', [n + 1])
+    await client.query('COMMIT')
+  }
+  for (let i = 0; i < 5; i++) await Promise.all(clients.map(increment))
+  assert.equal(await valueOf(clients[0], 'SELECT n FROM locked_first'), 5 * clients.length)
+  await Promise.all(clients.map((client) => client.end()))
+})
+
 slowTest('a pinned balanced session that loses a conflict keeps its node and its state', { skip }, async () => {
   await using balanced = await startProxy(cluster, 'cluster', [])
   const clients = await connectApart(balanced.url)

@@ -20,6 +20,10 @@ export const predict = (sql: string): Prediction => {
   return blockStart.test(sql) ? 'block' : 'other'
 }
 
+/** Returns true if the SQL probably locks rows or a table in order to write them. pg_dump locks in ACCESS SHARE mode. */
+export const locksForWrite = (sql: string): boolean =>
+  /\bfor\s+(?:no\s+key\s+)?update\b|^\s*lock\b(?!.*\baccess\s+share\b)/is.test(sql)
+
 const staysOnNode = new RegExp(
   String.raw`(?:^|;)${comments}(?:listen|prepare|lock)\b|\bwith\s+hold\b|` +
     String.raw`\b(?:pg_backend_pid|pg_(?:try_)?advisory_lock\w*|setseed|pg_export_snapshot|pg_sequences|is_called)\b|\blast_value\b(?!\s*\()`,

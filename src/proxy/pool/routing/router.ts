@@ -22,7 +22,7 @@ import type { SessionContext } from '../session/context.ts'
 import type { SessionState } from '../session/state.ts'
 import { contendedMs } from './contention.ts'
 import { sqlOfFrame } from './frame-sql.ts'
-import { executedBy, dependsOnNode, predict, type Prediction } from './read-prediction.ts'
+import { executedBy, dependsOnNode, locksForWrite, predict, type Prediction } from './read-prediction.ts'
 
 const balanced: Routing = { by: 'balanced' }
 const isolationName = 'default_transaction_isolation'
@@ -132,6 +132,13 @@ export class SessionRouter {
     this.#toWriteNode()
   }
 
+  /** Counts an explicit lock as a conflict: its client expects to wait, and a replay would read other values. Returns true if it did. */
+  #recordLock(sql: string): boolean {
+    if (!this.#mayRedirect || !locksForWrite(sql)) return false
+    this.lostConflict(this.#conflict?.table)
+    return true
+  }
+
   /** Counts a transaction that has ended. In a contended database, a write counts as a conflict that the agent has retried. */
   countTransaction(node: number, hasWritten: boolean): void {
     if (!this.#mayRedirect) return
@@ -190,6 +197,7 @@ export class SessionRouter {
     if (kind.defaults === undefined) return
     const sql = sqlOfFrame(first, state)
     this.#recordRouting(sql)
+    this.#recordLock(sql)
     if (this.isBalanced) return
     const prediction = !this.#spreadsReads || executes === undefined || executes === 0 ? 'other' : predict(sql)
     const isRead =
@@ -210,7 +218,7 @@ export class SessionRouter {
    */
   reroutes(next: ClientFrame, current: number): boolean {
     const sql = sqlOfFrame(next, this.#session.state)
-    const isRerouted = this.#recordRouting(sql)
+    const isRerouted = this.#recordRouting(sql) || this.#recordLock(sql)
     if (this.#route.read === undefined ? !isRerouted : !dependsOnNode(sql)) return false
     this.#toWriteNode()
     return (this.node ?? current) !== current
