@@ -133,6 +133,76 @@ test(
   },
 )
 
+/** Sends the statements as one batch, and returns their tags or the error. With `flushes`, each waits for the previous result. */
+const runBatch = (client: pg.Client, texts: readonly string[], flushes: boolean): Promise<string[]> =>
+  new Promise((resolve) => {
+    const wire = client.connection
+    const results: string[] = []
+    const send = (text: string | undefined): void => {
+      if (text === undefined) return wire.sync()
+      wire.parse({ name: '', text, types: [] }, false)
+      wire.bind({}, false)
+      if (flushes) wire.flush()
+      wire.execute({}, false)
+      if (flushes) wire.flush()
+    }
+    client.query({
+      submit: () => (flushes ? send(texts[0]) : [...texts, undefined].forEach(send)),
+      handleDataRow: () => undefined,
+      handleCommandComplete({ text }: { text: string }) {
+        results.push(text)
+        if (flushes) send(texts[results.length])
+      },
+      handleError({ code }: { code: string }) {
+        if (flushes) wire.sync()
+        resolve([...results, code])
+      },
+      handleReadyForQuery: () => resolve(results),
+    })
+  })
+
+test('a procedure’s last transaction ends with its batch, and a Flush returns its result', { skip }, async () => {
+  await using plain = await startPlainServer()
+  const bare = new pg.Client(plain.url)
+  await bare.connect()
+  const node = await bench.on(1)
+  const call = 'call load_twice()'
+  const batches = [
+    ['create table loaded (what text)'],
+    [`create function load(text) returns text language sql as 'insert into loaded values ($1) returning what'`],
+    [
+      `create procedure load_twice() language plpgsql as $$ begin perform load('early'); commit; perform load('late'); end $$`,
+    ],
+    [call],
+    [call, 'select 1/0'],
+    [call, "select load('next')"],
+    [call, call],
+    [call, 'rollback', call, 'commit', call, 'vacuum loaded'],
+    [call, 'begin', 'set constraints all immediate', 'commit'],
+    ['do $$ begin commit; end $$', 'select 1'],
+    ['do $$ begin rollback; create table loaded_too (); end $$', 'drop table loaded_too'],
+    [`do $$ begin commit; execute 'declare c cursor with hold for select load(''held'')'; end $$`, 'select 1'],
+    ['close c'],
+    ['create index concurrently loaded_what on loaded (what)', "select load('indexed')", 'select 1/0'],
+    ['drop index concurrently loaded_what', 'lock table loaded'],
+    ['do $$ begin set default_transaction_read_only = on; commit; end $$'],
+    ["select load('read-only')"],
+    ['reset all'],
+  ]
+  const content = "select string_agg(what, ' ' order by what) as all from loaded"
+  try {
+    for (const flushes of [false, true]) {
+      for (const batch of batches) {
+        assert.deepEqual(await runBatch(node, batch, flushes), await runBatch(bare, batch, flushes), batch.join('; '))
+        assert.deepEqual(await seen(node, content), await seen(bare, content), batch.join('; '))
+      }
+    }
+  } finally {
+    await bare.end()
+  }
+  await assertAllEqual(bench.cluster())
+})
+
 test(
   'committing procedures on four nodes lose no increment, and a conflict before the first commit is retried transparently',
   { skip },

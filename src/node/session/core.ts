@@ -41,7 +41,6 @@ import type { Conflict, Participant, TableReservation } from '../contract.ts'
 import { encodeAgentStatement, failTransaction } from './backend/agent-statements.ts'
 import type { ClientInput } from '../../login/client-input.ts'
 import type { BufferedOutput } from './protocol/output-buffer.ts'
-import { showSetting } from './backend/show-setting.ts'
 import { SettingsCache } from './backend/settings-cache.ts'
 import { StatementNames } from './protocol/names.ts'
 import { AgentPreparedStatements } from './backend/prepared.ts'
@@ -68,15 +67,21 @@ import {
 } from './transaction/state.ts'
 import type { SessionHandle } from './handle.ts'
 import { admitExternalCall } from './transaction/external-calls.ts'
-import { RequestedReadOnly } from './transaction/read-only-setting.ts'
+import { RequestedReadOnly, restoreGuardSql } from './transaction/read-only-setting.ts'
 import { type HookLists } from '../util/hooks.ts'
 import { groupSessionHooks, type SessionHooks } from './hooks.ts'
+import { IdleTimeouts } from './backend/idle-timeouts.ts'
+import { noTransaction, step, type ImplicitEvent } from './transaction/implicit.ts'
+import { backendType, type FrameSink } from '../../wire/pgwire/frames.ts'
 
 /** The maximum number of attempts for an agent statement that must succeed. Each late cancel can fail one attempt. */
 const triesMax = 10
 
 /** The agent may send ROLLBACK when no transaction is open. The client must not see the resulting warning. */
 const rollbackRoundTrip: RoundTripOptions = { ...essentialRoundTrip, notice: withoutNotice('25P01') }
+
+/** The bytes of a DataRow before its first value: the type, the length, the column count and the value's length. */
+const rowHeaderBytes = 11
 
 const readyFrames = {
   idle: readyForQuery(Status.idle),
@@ -98,6 +103,9 @@ export class Core implements Participant, SessionHandle {
   #state: TransactionState = 'idle'
   readonly #status: SharedStatus
   work: TransactionEffects = initialEffects()
+  /** The client's implicit transaction. Only {@link step} changes it. */
+  implicit = noTransaction
+  readonly idleTimeouts: IdleTimeouts
   /** A conflict that has not been reported to the client yet. Its transaction has already failed. */
   pendingConflict: Conflict | undefined
   /** An error that prevents the next request from running. It is reported to the client once. */
@@ -124,8 +132,8 @@ export class Core implements Participant, SessionHandle {
   ended = false
   /** The reason for ending the session, if the client should receive it. */
   endedFor: AllwriteError | undefined
-  /** True if the backend's read-only guard has been turned off. */
-  #guardBroken = false
+  /** The clean-up after the last transaction, which the next statement must wait for. */
+  #cleanUp: Promise<void> | undefined
   /**
    * True after failed DDL, when the backend's later writes may still be excluded from decoding (catalog/sql/ddl/decoding-exclusion.sql).
    */
@@ -154,6 +162,8 @@ export class Core implements Participant, SessionHandle {
   /** `schemaChange`: the current request contains DDL. `hasLost`: it is being retried after a lost conflict. */
   schemaChange = false
   hasLost = false
+  /** The number of transactions that the request's procedure has committed. */
+  procedureCommits = 0
   /** True if a pool is replaying the current request after it lost a connection. */
   isReplay = false
   /** Resolves when the backend connection has closed. */
@@ -196,6 +206,7 @@ export class Core implements Participant, SessionHandle {
       this.#resolveGone = resolve
     })
     this.channel = start.openChannel(this)
+    this.idleTimeouts = new IdleTimeouts(this.channel)
     this.hooks = groupSessionHooks(start.openHooks(this))
   }
 
@@ -209,8 +220,7 @@ export class Core implements Participant, SessionHandle {
   async exchange(bytes: Buffer | readonly Buffer[], options: RoundTripOptions): Promise<RoundTripResult> {
     if (this.bruteForce.active) throw new TransactionAborted()
     const answer = await this.raw(bytes, options)
-    // If the client already has the statement's full response, the next statement reports the abort.
-    if (this.bruteForce.active && !answer.readyShown) throw new TransactionAborted()
+    if (this.bruteForce.active) throw new TransactionAborted()
     return answer
   }
 
@@ -249,10 +259,11 @@ export class Core implements Participant, SessionHandle {
   async #outside(bytes: Buffer | readonly Buffer[], options: RoundTripOptions): Promise<RoundTripResult> {
     this.channel.cork()
     const rolledBack = this.raw(encodeAgentStatement('ROLLBACK', this.names.unnamedLive), rollbackRoundTrip)
+    const guarded = this.readOnlySetting.onBackend ? undefined : this.queryValue(restoreGuardSql, essentialRoundTrip)
     const answer = this.raw(bytes, options)
     const failed = this.openFailed()
     this.channel.uncork()
-    const [, result] = await Promise.all([rolledBack, answer, failed])
+    const [, result] = await Promise.all([rolledBack, answer, failed, guarded])
     return result
   }
 
@@ -305,7 +316,20 @@ export class Core implements Participant, SessionHandle {
 
   /** Reads a setting into the answer's `value`. Unlike a function call, this takes no snapshot. @throws as exchange */
   show(name: string): Promise<RoundTripResult> {
-    return showSetting(this, name)
+    return this.queryValue(`SHOW ${name}`, hiddenRoundTrip, 'exchange')
+  }
+
+  /** Runs a hidden statement that returns at most one row with one column, which becomes the answer's `value`. */
+  async queryValue(sql: string, options = hiddenRoundTrip, via: 'raw' | 'exchange' = 'raw'): Promise<RoundTripResult> {
+    const parts: Buffer[] = []
+    const sink: FrameSink = (type, buffer, start, end) => {
+      if (type === backendType.row) parts.push(Buffer.from(buffer.subarray(start, end)))
+    }
+    const answer = await this[via](encodeAgentStatement(sql, this.names.unnamedLive || options.isEssential === true), {
+      ...options,
+      sink,
+    })
+    return { ...answer, value: Buffer.concat(parts).toString(this.encoding, rowHeaderBytes) }
   }
 
   /** Calls an Allwrite SQL function in the client's transaction. @throws as exchange */
@@ -345,11 +369,36 @@ export class Core implements Participant, SessionHandle {
       this.pendingConflict = undefined
       this.names.transactionEnded()
       this.reservation.release()
+      this.#startCleanUp()
     }
-    // Without a savepoint, the error has released the transaction's locks.
-    if (next === 'failed' && this.work.savepoints.length === 0) this.reservation.release()
+    if (next === 'failed') this.work.savepoints.at(-1)?.restoreSetting()
+    // Without a savepoint, the error has released the transaction's locks and undone its settings.
+    if (next === 'failed' && this.work.savepoints.length === 0) {
+      this.reservation.release()
+      this.readOnlySetting.ended(false)
+    }
     if (next === 'idle' || next === 'failed') this.options.upcalls.transactionEnded?.()
     this.state = next
+  }
+
+  #startCleanUp(): void {
+    this.#cleanUp ??= this.work.cleanUp?.()
+    this.#cleanUp?.catch(() => undefined)
+    this.work.cleanUp = undefined
+  }
+
+  /** Advances the implicit transaction. An explicit transaction has none. */
+  step(event: ImplicitEvent): void {
+    this.implicit = this.inExplicit ? noTransaction : step(this.implicit, event)
+  }
+
+  get inExplicit(): boolean {
+    return this.state === 'explicit' || this.state === 'failed'
+  }
+
+  /** True if the next statement runs in a transaction that the agent opens or has opened. */
+  get inImplicit(): boolean {
+    return this.state === 'implicit' || (this.state === 'idle' && this.implicit.needsBegin)
   }
 
   /** Updates the transaction state from the ReadyForQuery after a client statement. */
@@ -449,10 +498,11 @@ export class Core implements Participant, SessionHandle {
   /** Sends an agent-generated ReadyForQuery, preceded by any pending ParameterStatus. */
   ready(): void {
     this.channel.undefer()
-    this.reportReadOnlySetting()
+    const report = this.readOnlySetting.report()
+    if (report) this.out.pushFact(report)
     if (this.state === 'idle') this.placement.reportVisible()
     // Until the conflict is reported, the client must see its transaction as open.
-    this.out.push(readyFrames[this.pendingConflict ? 'explicit' : this.state])
+    this.out.push(readyFrames[this.pendingConflict || this.implicit.needsBegin ? 'explicit' : this.state])
     this.out.flush()
   }
 
@@ -467,18 +517,12 @@ export class Core implements Participant, SessionHandle {
     return admitExternalCall(this, call, repeatable)
   }
 
-  /** Sends a ParameterStatus for the requested read-only setting if the client does not have its current value. */
-  reportReadOnlySetting(): void {
-    const report = this.readOnlySetting.report()
-    if (report) this.out.pushFact(report)
-  }
-
   // --- parameters ---
 
   /** Handles a ParameterStatus from the backend. Returns the frame to forward, or undefined to hide it. */
   parameter(name: string, value: string, frame: Buffer): Buffer | undefined {
     if (name === guardName) {
-      this.#guardBroken = value !== 'on'
+      this.readOnlySetting.onBackend = value === 'on'
       return undefined
     }
     if (name === 'standard_conforming_strings') this.standardStrings = value === 'on'
@@ -509,48 +553,46 @@ export class Core implements Participant, SessionHandle {
    */
   async restoreGuard(): Promise<void> {
     if (this.state === 'failed') return
-    if (this.#mayBeQuiet) {
-      await this.#restoreSafeguard(
-        'SELECT allwrite.end_quiet()',
-        'could not re-enable logical decoding for the session',
-      )
-      this.#mayBeQuiet = false
-    }
-    if (this.#guardBroken)
-      await this.#restoreSafeguard('SET default_transaction_read_only = on', 'could not restore the read-only guard')
+    if (this.#cleanUp) await this.#cleanUp
+    this.#cleanUp = undefined
+    if (this.#mayBeQuiet) await this.#restoreSafeguard('SELECT allwrite.end_quiet()')
+    this.#mayBeQuiet = false
+    if (this.state !== 'idle' || !this.readOnlySetting.isUnsettled) return
+    if (await this.readOnlySetting.settle((sql) => this.#restoreSafeguard(sql)))
+      this.reportSessionChange(`setting ${guardName}`)
   }
 
   /**
    * Runs a statement that restores a safeguard. @throws AllwriteError internal, which ends the session, since nothing
    * may run without the safeguard
    */
-  async #restoreSafeguard(sql: string, failure: string): Promise<void> {
+  async #restoreSafeguard(sql: string): Promise<unknown> {
     for (let tries = 0; tries < triesMax; tries++) {
-      const { error, status } = await this.runEssential(sql, true)
-      if (!error) return
+      await this.bruteForce.passing
+      const { error, status, value } = await this.queryValue(sql, essentialRoundTrip, 'exchange')
+      if (!error) return value
       if (!isCancel(error) || status !== Status.idle) break
     }
-    throw new AllwriteError('internal', failure)
+    throw new AllwriteError('internal', 'could not restore the safeguards of the session', { detail: `${sql} failed.` })
   }
 
-  /**
-   * Turns `default_transaction_read_only` off with SET LOCAL, so that a client that queries it sees its own value. This
-   * lasts until the transaction ends or the guard is restored. It is safe because the setting affects only new
-   * transactions, and none can begin here. The caller sends the client's query in the same tick.
-   */
-  liftGuard(): Promise<RoundTripResult> | undefined {
-    if (this.readOnlySetting.value || (this.state !== 'implicit' && this.state !== 'explicit')) return undefined
-    return this.runHidden('SET LOCAL default_transaction_read_only = off', true)
-  }
-
+  /** True if {@link restoreGuard} has work to do. */
   get guardBroken(): boolean {
-    return this.#guardBroken || this.#mayBeQuiet
+    if (this.state === 'failed') return false
+    return (
+      this.#mayBeQuiet || this.#cleanUp !== undefined || (this.state === 'idle' && this.readOnlySetting.isUnsettled)
+    )
   }
 
   // --- abort and end ---
 
   get aborting(): boolean {
     return this.bruteForce.active
+  }
+
+  /** True if an abort has hit the client's implicit transaction. No failed transaction replaces that, so a request must report it. */
+  get hasLostImplicit(): boolean {
+    return this.aborting && this.implicit.needsBegin
   }
 
   /** Waits for the active abort to finish. Returns its conflict, only once. @throws BackendLost */
@@ -595,6 +637,7 @@ export class Core implements Participant, SessionHandle {
     this.#resolveGone()
     this.options.upcalls.closed()
     this.bruteForce.closed()
+    this.#startCleanUp()
     this.reservation.release()
     this.onCancel?.()
   }
@@ -616,14 +659,15 @@ export class Core implements Participant, SessionHandle {
     throw new BackendLost()
   }
 
-  /** Fails the explicit transaction, as any error would, after a statement failed without reaching the server. */
+  /** Fails the open transaction, as any error would, after a statement failed without reaching the server. */
   async failClient(): Promise<void> {
     if (this.state === 'explicit') this.followStatus(await this.runHidden(failTransaction))
+    else if (this.state === 'implicit') await this.rollbackImplicit()
   }
 
   /** Rolls back the implicit transaction. */
   async rollbackImplicit(): Promise<void> {
-    assert(this.state === 'implicit', 'an implicit transaction must be open')
+    assert(this.state === 'implicit' || this.aborting, 'an implicit transaction must be open')
     this.provenCode.recheck()
     if (this.aborting) throw new TransactionAborted()
     await this.rollback()

@@ -1,10 +1,10 @@
 // test:full only: too slow for every commit.
 import assert from 'node:assert/strict'
 import { after, before, describe, test } from 'node:test'
-import { parse, query, sync } from '../../wire/pgwire/messages.ts'
+import { flush, parse, query, sync } from '../../wire/pgwire/messages.ts'
 import { connectDirectly, FakeNodeApi } from './testing/fixtures.ts'
 import { play, run, scripts } from './testing/scripts.ts'
-import { sessionServer, type SessionServer } from './testing/server.ts'
+import { sessionServer, valueOf, type SessionServer } from './testing/server.ts'
 
 let cluster: SessionServer
 
@@ -45,30 +45,28 @@ describe('a session responds like plain PostgreSQL', () => {
   }
 })
 
-test('outside a transaction block, a Query in a batch that may write is rejected, the batch is rolled back, and later messages run', async () => {
-  const [, name] = await cluster.createDatabasePair('refused')
+test('an abort between a Flush and the end of its batch is reported, whatever the client sends next', async () => {
+  const [, name] = await cluster.createDatabasePair('aborted')
   const nodeApi = new FakeNodeApi()
   await using through = await cluster.connectSession(name, nodeApi)
-  const send = [
-    ...run('insert into t values (400)'),
-    query('select 1'),
-    ...run('select count(*) from t where id = 400'),
-    sync,
-  ]
-  const [answer = []] = await play(through.client, [{ send, until: 'Z', count: 2 }])
-  assert.deepEqual(
-    answer.map((line) => line[0]),
-    ['1', '2', 'n', 'C', 'E', 'Z', '1', '2', 'T', 'D', 'C', 'Z'],
-  )
-  assert.match(answer[4] ?? '', /C0A000;.*a Query message in an extended-protocol batch that may write/)
-  assert.match(answer[9] ?? '', /0"$/)
-  assert.equal(nodeApi.nonces.size, 0)
-  const reads = [...run('select 1'), query('select 2'), sync]
-  const [read = []] = await play(through.client, [{ send: reads, until: 'Z', count: 2 }])
-  assert.deepEqual(
-    read.map((line) => line[0]),
-    ['1', '2', 'T', 'D', 'C', 'T', 'D', 'C', 'Z', 'Z'],
-  )
+  const { client } = through
+  const conflict = {
+    table: 't',
+    key: undefined,
+    winner: undefined,
+    position: undefined,
+    reason: 'brute_force',
+  } as const
+  for (const pause of [flush, query('select 1')]) {
+    for (const send of [[sync], [...run('commit'), sync], [...run('select 1'), sync], [query('commit')]]) {
+      client.send(...run('insert into t values (400)'), pause)
+      await client.until(pause === flush ? 'C' : 'Z')
+      await through.participant.abort(conflict)
+      const [answer = []] = await play(client, [{ send, until: 'Z', count: 1 }])
+      assert.match(answer.join('\n'), /^E C40001.*\nZ "I"$/)
+      assert.equal(await valueOf(client, 'select count(*) from t where id = 400'), '0')
+    }
+  }
 })
 
 test('SQL cannot run a prepared COMMIT, which would commit without the node', async () => {

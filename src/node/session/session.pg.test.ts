@@ -431,8 +431,10 @@ describe('a transaction that loses a conflict', () => {
     await using through = await open(nodeApi)
     const shown = await through.client.query('select sneaky()')
     assert.ok(!shown.some((line) => line.startsWith('S')), 'the client keeps its own view')
+    // The escape hides the name from the agent, so the query runs outside a transaction and reads the guard itself.
+    const sql = 'select U&"current\\005fsetting"($$transaction_read_only$$)'
     const setting = async (): Promise<string[]> =>
-      (await through.client.query('select guard()')).filter((line) => line.startsWith('D'))
+      (await through.client.query(sql)).filter((line) => line.startsWith('D'))
     assert.deepEqual(await setting(), ['D "\\u0000\\u0001\\u0000\\u0000\\u0000\\u0002on"'])
   })
   test('a brute-force abort drains the backend’s output if the client does not read', async () => {

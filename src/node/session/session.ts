@@ -49,14 +49,13 @@ import {
   stateLostError,
 } from './protocol/errors.ts'
 import { BackendLost, Channel } from './backend/channel.ts'
-import { runFunctionCall } from './protocol/function-call.ts'
 import { Consistency } from './transaction/consistency.ts'
 import { ClientGone } from './protocol/copy.ts'
 import { activityOf } from './activity.ts'
 import { Core } from './core.ts'
 import { ConnectionRow } from './transaction/connection-row.ts'
 import { TransactionCommitter, OutcomeUnknown } from './transaction/commit.ts'
-import { TransactionAborted } from './transaction/state.ts'
+import { ignoreAbort } from './transaction/state.ts'
 import { ClientInput, waitForClientClose, type ClientFrame } from '../../login/client-input.ts'
 import { BufferedOutput } from './protocol/output-buffer.ts'
 import { isExtended } from './protocol/batch.ts'
@@ -65,7 +64,7 @@ import { FastPath } from './protocol/fast-path.ts'
 import type { Handover, Session, SessionOptions } from './session-options.ts'
 import { SessionBatching, type BatchingServices } from './batching/session.ts'
 import { reportNotifyPosition } from './protocol/pool-reports.ts'
-import { runSimpleQuery } from './protocol/simple-query.ts'
+import { runFunctionCall, runSimpleQuery } from './protocol/simple-query.ts'
 import { TemporaryObjects } from './backend/temporary-objects.ts'
 import type { SessionHandle } from './handle.ts'
 import type { SessionHooks } from './hooks.ts'
@@ -241,6 +240,7 @@ export function runSession(
     core.request.end()
     options.nodeApi.wrote(core)
     if (hasOldDefaults) reportOldDefaults()
+    core.idleTimeouts.resume()
   }
 
   async function serve(): Promise<void> {
@@ -291,14 +291,15 @@ export function runSession(
         continue
       }
       core.request.begin(frame)
+      core.idleTimeouts.suspend()
       if (core.bruteForce.passing) await core.bruteForce.passing
-      if (core.aborting) await core.aborted()
+      if (core.aborting && !core.hasLostImplicit) await core.aborted()
       if (consistency.due && !shared.willForward(frame)) await consistency.beforeRequest(frame)
       if (core.guardBroken) await core.restoreGuard().catch(ignoreAbort)
       if (temporary.due) await temporary.refresh()
       if (core.state === 'explicit' && core.schemaCheck.reloading) await core.schemaCheck.settled()
       // An abort can arrive during any of these waits. The request then reports it as a pending conflict.
-      if (core.aborting) await core.aborted()
+      if (core.aborting && !core.hasLostImplicit) await core.aborted()
       core.beginRequest()
       const forwarded = shared.hasUnparsed ? undefined : fastPath.runQueued(frame)
       if (forwarded) {
@@ -380,11 +381,6 @@ export function runSession(
   }
 }
 
-/** Handles an abort between two requests, where no statement can fail yet. @throws any other error unchanged */
-function ignoreAbort(thrown: unknown): void {
-  if (!(thrown instanceof TransactionAborted)) throw thrown
-}
-
 async function unit(
   core: Core,
   frame: ClientFrame,
@@ -396,7 +392,7 @@ async function unit(
     case type.query:
       return runSimpleQuery(core, frame, shared, procedures)
     case type.call:
-      return runFunctionCall(core, frame)
+      return runFunctionCall(core, frame, procedures)
     case type.copyData:
     case type.copyDone:
     case type.copyFail:

@@ -4,7 +4,7 @@
 // test:full only: too slow for every commit.
 import assert from 'node:assert/strict'
 import { after, before, describe, test } from 'node:test'
-import { parse, query, sync } from '../../wire/pgwire/messages.ts'
+import { flush, parse, query, sync } from '../../wire/pgwire/messages.ts'
 import { connectDirectly, eventually, show, FakeNodeApi, type RawClient } from './testing/fixtures.ts'
 import { run } from './testing/scripts.ts'
 import { sessionServer, valueOf, type SessionServer } from './testing/server.ts'
@@ -198,4 +198,27 @@ test('lock_timeout ends a lock wait as in PostgreSQL', async () => {
   }
   assert.deepEqual(answers[1], answers[0])
   assert.ok(answers[0]?.some((line) => line.includes('55P03') || line.includes('C55P03')))
+})
+
+test('the idle timeouts do not apply in the middle of a batch, and apply again after it', async () => {
+  const [, name] = await cluster.createDatabasePair('paused')
+  const pauses = [
+    { send: run('select 1'), until: 'C', sqlState: '57P05' },
+    { send: run('begin'), until: 'C', sqlState: '25P03' },
+    { send: [parse('', 'select 1')], until: '1', sqlState: '57P05' },
+  ]
+  const timeouts = "set idle_in_transaction_session_timeout = '1s'; set idle_session_timeout = '1s'"
+  for (const { send, until, sqlState } of pauses) {
+    await using through = await cluster.connectSession(name, new FakeNodeApi())
+    const { client } = through
+    client.send(query(timeouts), ...send, flush)
+    await client.until('Z')
+    await client.until(until)
+    // Another session's timeout starts later, and so proves that the time has passed.
+    const witness = await connectDirectly(cluster.server, name)
+    await witness.query(timeouts)
+    await witness.until('never')
+    client.send(sync)
+    assert.match((await client.until('never')).map(show).join('\n'), new RegExp(`^Z .*\\nE C${sqlState}`))
+  }
 })

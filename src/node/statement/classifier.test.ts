@@ -343,16 +343,13 @@ test('UNLOGGED is removed with a notice, and character positions are preserved',
   assert.match(altered.notice ?? '', /UNLOGGED/)
 })
 
-test('setting the read-only guard records the requested value and does not send it', () => {
+test('setting the read-only guard records the requested value', () => {
   const off = one('set default_transaction_read_only = off')
-  assert.ok(
-    off.kind === 'guard_setting' && off.readOnly === false && off.text === '' && !off.local && off.action === 'set',
-  )
+  assert.ok(off.kind === 'guard_setting' && off.readOnly === false && !off.local && off.action === 'set')
   const odd = one("set default_transaction_read_only = 'maybe'")
   assert.ok(odd.kind === 'guard_setting' && odd.readOnly === undefined && odd.value === 'maybe')
   const both = one('set session characteristics as transaction isolation level repeatable read, read write')
   assert.ok(both.kind === 'guard_setting' && both.readOnly === false)
-  assert.equal(both.text, 'SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL REPEATABLE READ')
 })
 
 test('a setting statement has a name, a value and a scope', () => {
@@ -360,6 +357,8 @@ test('a setting statement has a name, a value and a scope', () => {
   assert.ok(
     set.kind === 'setting' && set.name === 'work_mem' && set.value === '64' && set.local && set.scope === 'transaction',
   )
+  const timeout = one('set transaction_timeout = 100')
+  assert.ok(timeout.kind === 'setting' && timeout.scope === 'session')
   const path = one("set search_path = a, 'B'")
   assert.ok(path.kind === 'setting' && path.value === 'a, B' && path.scope === 'session')
 })

@@ -53,8 +53,9 @@ const outsideTransaction =
 
 /** Classifies one statement. Its text is the piece's source unless a rewrite is needed. */
 export function classifyStatement(piece: ParsedStatement, deps: ClassifyDeps): ClassifiedStatement {
-  const statement = classifySource(piece, deps)
-  if (statement.kind !== 'readOnly' && statement.kind !== 'write') return statement
+  const classified = classifySource(piece, deps)
+  if (classified.kind !== 'readOnly' && classified.kind !== 'write') return classified
+  const statement = mayReadSettings(piece.source) ? { ...classified, asksSettings: true as const } : classified
   const text = deps.rules.reduce((sql, { rewrite }) => rewrite?.(piece, sql, deps.catalogFacts) ?? sql, piece.source)
   if (text === piece.source) return statement
   if (statement.kind === 'readOnly') return { ...statement, text }
@@ -103,7 +104,8 @@ function classifySource(piece: ParsedStatement, deps: ClassifyDeps): ClassifiedS
       return body['is_vacuumcmd'] === true ? { ...local, commits: 'internally' } : local
     case 'ReindexStmt':
     case 'ClusterStmt':
-      return body['relation'] === undefined ? { ...local, commits: 'internally' } : local
+      // Only the server knows whether a named table is partitioned.
+      return { ...local, commits: 'internally' }
     case 'CheckPointStmt':
     case 'ListenStmt':
     case 'UnlistenStmt':
@@ -183,9 +185,7 @@ function classifyRole(piece: ParsedStatement, tag: string, deps: ClassifyDeps): 
 function classifyRead(piece: ParsedStatement, tag: string, deps: ClassifyDeps): ClassifiedStatement {
   const query = classifyQuery(piece, tag, deps)
   const ofNode = query.kind === 'readOnly' && readsNodeState(piece.node, deps.catalogFacts)
-  const statement = ofNode ? { ...query, readsNodeState: ofNode } : query
-  const asks = (statement.kind === 'readOnly' || statement.kind === 'write') && mayReadSettings(piece.source)
-  return asks ? { ...statement, asksSettings: true } : statement
+  return ofNode ? { ...query, readsNodeState: ofNode } : query
 }
 
 function classifyQuery(piece: ParsedStatement, tag: string, deps: ClassifyDeps): ClassifiedStatement {

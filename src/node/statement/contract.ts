@@ -177,8 +177,7 @@ export interface SettingStatement extends Common {
 
 /**
  * A statement that changes or shows the read-only guard (`default_transaction_read_only`), or shows
- * `transaction_read_only`. The session stores the client's requested value itself and responds with `tag`. It sends
- * `text` only if that is not empty (the remaining modes of a SET SESSION CHARACTERISTICS).
+ * `transaction_read_only`. The session tracks the client's requested value, and restores the guard afterwards.
  */
 export interface GuardSettingStatement extends Common {
   readonly kind: 'guard_setting'

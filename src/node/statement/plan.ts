@@ -18,7 +18,7 @@ import type {
   SettingStatement,
   WriteStatement,
 } from './contract.ts'
-import { readOnlySettingReadBy, guardName, requestedGuardValue } from './settings/read-only-guard.ts'
+import { mayReadAccessMode, guardName, requestedGuardValue } from './settings/read-only-guard.ts'
 import { consistencyName } from './settings/allwrite-settings.ts'
 
 /**
@@ -56,16 +56,8 @@ export interface Changes {
  */
 export type ReadOnlySettingEffect =
   | { readonly kind: 'set'; readonly value: boolean | undefined; readonly local: boolean }
-  /**
-   * `always`: emulate the result inside transactions too, not only outside them, where the server would report the
-   * guard.
-   */
-  | { readonly kind: 'show'; readonly always: boolean }
-  /**
-   * A query whose result may include the setting or the transaction's mode. It runs in a transaction in which both have
-   * the client's values.
-   */
-  | { readonly kind: 'ask'; readonly of: 'transaction' | 'session' }
+  /** The statement may read the setting, or run code that changes it. The backend must have the client's value meanwhile. */
+  | { readonly kind: 'use' }
 
 interface Common {
   /** Undefined for unknown code: a prepared statement or cursor that was created through SQL. */
@@ -139,10 +131,6 @@ export interface ParseOnlyPlan extends Common {
 export interface RejectPlan extends Common {
   readonly kind: 'refuse'
   readonly error: AllwriteError
-  /**
-   * In an aborted transaction, the SQL may safely be sent to the server, so that the server reports that state itself.
-   */
-  readonly isSafeToSend: boolean
 }
 
 export type Plan =
@@ -184,15 +172,21 @@ const once = { opensImplicit: false, repeatable: false } as const
 const wrapped = { opensImplicit: true, repeatable: true } as const
 const wrappedOnce = { opensImplicit: true, repeatable: false } as const
 const nothing = { changes: undefined, readOnlyEffect: undefined } as const
+const usesReadOnly: ReadOnlySettingEffect = { kind: 'use' }
 
 /** The plan for code that was not classified. */
-export const opaquePlan: Plan = run(undefined, wrappedOnce, {
-  mayHaveUndecodedWrites: true,
-  mayLock: true,
-  sessionState: true,
-  temporary: true,
-  outlasts: 'code',
-})
+export const opaquePlan: Plan = run(
+  undefined,
+  wrappedOnce,
+  {
+    mayHaveUndecodedWrites: true,
+    mayLock: true,
+    sessionState: true,
+    temporary: true,
+    outlasts: 'code',
+  },
+  usesReadOnly,
+)
 
 /** The plan for a function that may write catalogs, but locks no rows and leaves no session state. */
 export const catalogWritePlan: Plan = run(undefined, wrappedOnce, { mayHaveUndecodedWrites: true })
@@ -211,11 +205,13 @@ export function planOf(statement: ClassifiedStatement | undefined): Plan {
     case 'write':
       return planOfWrite(statement)
     case 'setting':
-      if (statement.action === 'show' && statement.name === 'all')
-        return run(statement, wrapped, changesOfSetting(statement), { kind: 'ask', of: 'session' })
+      // SHOW ALL, and SET … FROM CURRENT of the guard.
+      if ((statement.action === 'show' && statement.name === 'all') || statement.name === guardName)
+        return run(statement, wrapped, changesOfSetting(statement), usesReadOnly)
       return run(
         statement,
-        once,
+        // In the server's own transaction, READ WRITE would bypass the guard.
+        setsAccessMode({ statement }) ? wrappedOnce : once,
         changesOfSetting(statement),
         statement.action === 'reset_all' ? resetReadOnly : undefined,
       )
@@ -257,7 +253,7 @@ export function planOf(statement: ClassifiedStatement | undefined): Plan {
     case 'refused': {
       const { message, sqlState, detail, hint } = statement
       const error = new AllwriteError('unsupported', message, { sqlState, detail, hint })
-      return { kind: 'refuse', statement, ...wrappedOnce, ...nothing, error, isSafeToSend: false }
+      return { kind: 'refuse', statement, ...wrappedOnce, ...nothing, error }
     }
     default:
       return unreachable(statement)
@@ -271,6 +267,10 @@ export function planOf(statement: ClassifiedStatement | undefined): Plan {
 export const isMaintenance = (statement: ClassifiedStatement | undefined): boolean =>
   statement?.kind === 'local' && ['VACUUM', 'CLUSTER', 'ANALYZE'].includes(statement.tag)
 
+export const setsAccessMode = ({ statement }: Pick<Plan, 'statement'>): boolean =>
+  statement?.kind === 'setting' &&
+  (statement.modes?.readOnly !== undefined || statement.name === 'transaction_read_only')
+
 const savepointCommands = {
   savepoint: 'SAVEPOINT',
   release: 'RELEASE SAVEPOINT',
@@ -281,19 +281,16 @@ const mentionsReplicaRole = (text: string): boolean => /session_replication_role
 
 const resetReadOnly: ReadOnlySettingEffect = { kind: 'set', value: undefined, local: false }
 
-function readOnlyEffectOfQuery({
-  asksSettings,
-  text,
-}: ReadOnlyStatement | WriteStatement): ReadOnlySettingEffect | undefined {
-  const of = asksSettings && readOnlySettingReadBy(text)
-  return of && { kind: 'ask', of }
-}
+const readOnlyEffectOfQuery = (statement: ReadOnlyStatement | WriteStatement): ReadOnlySettingEffect | undefined =>
+  (statement.kind === 'write' && statement.opaque) || (statement.asksSettings && mayReadAccessMode(statement.text))
+    ? usesReadOnly
+    : undefined
 
 function planOfWrite(statement: WriteStatement): Plan {
   const { tag, retryable, endsTransactions, truncateRestart } = statement
   const needs = retryable ? wrapped : wrappedOnce
   const changes = changesOfWrite(statement)
-  if (endsTransactions) return { kind: 'procedure', statement, ...needs, changes, readOnlyEffect: undefined }
+  if (endsTransactions) return { kind: 'procedure', statement, ...needs, changes, readOnlyEffect: usesReadOnly }
   const needsBlock = tag === 'LOCK TABLE' || (tag === 'DECLARE CURSOR' && !statement.holdCursor)
   return run(
     statement,
@@ -347,24 +344,16 @@ const changesOfLocal = ({ discard }: LocalStatement): Changes => ({
 
 function planOfGuard(statement: GuardSettingStatement): Plan {
   const { action, name, local } = statement
-  const value = requestedGuardValue(statement)
-  const outlasts: SessionChange | undefined = action === 'show' || local ? undefined : `setting ${name}`
-  const changes: Changes = { sessionState: true, outlasts }
-  if (action === 'show') return run(statement, once, changes, { kind: 'show', always: name === guardName })
-  if (action === 'reset') return run(statement, once, changes, { kind: 'set', value: undefined, local })
-  if (value !== undefined) return run(statement, once, changes, { kind: 'set', value, local })
-  const message = `parameter "${guardName}" requires a Boolean value`
-  const error = new AllwriteError('protocol', message, { sqlState: '22023' })
-  return { kind: 'refuse', statement, ...once, changes, readOnlyEffect: undefined, error, isSafeToSend: true }
+  if (action === 'show') return run(statement, wrapped, undefined, usesReadOnly)
+  const changes: Changes = { sessionState: true, outlasts: local ? undefined : `setting ${name}` }
+  return run(statement, once, changes, { kind: 'set', value: requestedGuardValue(statement), local })
 }
 
-/** Returns true if the statement may read or change the client's `default_transaction_read_only`. */
-export const involvesReadOnlySetting = ({ readOnlyEffect, statement }: Plan): boolean =>
-  readOnlyEffect !== undefined || statement?.kind === 'rollback_to'
-
 /** Returns how the statement commits, if it cannot run in a transaction block and so does not wait for a batch's Sync. */
-export const ownCommitOf = ({ statement }: Plan): LocalStatement['commits'] =>
-  statement?.kind === 'local' ? statement.commits : undefined
+export function ownCommitOf({ statement }: Plan): LocalStatement['commits'] {
+  if (statement?.kind !== 'concurrently') return statement?.kind === 'local' ? statement.commits : undefined
+  return statement.request.kind === 'database' || statement.request.kind === 'subscription' ? 'atEnd' : 'internally'
+}
 
 /** Returns true if the agent journals the statement's SQL, because it fires no event trigger. */
 export const isJournaled = (plan: Plan | undefined): boolean => plan?.kind === 'run' && plan.followUp === 'journal'

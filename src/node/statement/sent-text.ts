@@ -5,7 +5,6 @@
  */
 import { unreachable } from '../../core/errors.ts'
 import type { ClassifiedStatement } from './contract.ts'
-import { guardText } from './settings/read-only-guard.ts'
 import { beginText } from './transaction.ts'
 
 /**
@@ -17,14 +16,13 @@ export function sentText(statement: ClassifiedStatement, whole: string, readOnly
   switch (statement.kind) {
     case 'begin':
       return beginText(readOnly === undefined ? statement.modes : { readOnly, ...statement.modes }, statement.tag)
-    case 'guard_setting':
-      return guardText(statement)
     case 'write':
     case 'readOnly':
     case 'journaled':
     case 'setting':
       return isWhole(statement.text, whole) ? whole : statement.text
     // Never rewritten.
+    case 'guard_setting':
     case 'invalid':
     case 'refused':
     case 'empty':

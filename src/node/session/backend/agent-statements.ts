@@ -46,7 +46,7 @@ const common = new Map<string, Forms>(
     'COMMIT AND CHAIN',
     'ROLLBACK',
     'SET CONSTRAINTS ALL IMMEDIATE',
-    'SET default_transaction_read_only = on',
+    'SET LOCAL default_transaction_read_only = off',
   ].map((sql) => [sql, forms(sql)]),
 )
 

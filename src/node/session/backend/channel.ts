@@ -39,8 +39,8 @@ export class BackendLost extends Error {
 export interface RoundTripOptions {
   /** Forward the cycle's messages to the client. */
   readonly show: boolean
-  /** Also forward its ReadyForQuery, unless the cycle was discarded. */
-  readonly ready: boolean
+  /** Also forward its ReadyForQuery, unless the cycle was discarded. Only the fast path does. */
+  readonly ready?: boolean
   /** True for an agent request that must succeed and waits for no lock. */
   readonly isEssential?: boolean
   /** Store CommandComplete (or the function's result) in the answer instead of forwarding it. */
@@ -77,7 +77,7 @@ export const withoutNotice =
     fields.sqlState === sqlState ? undefined : frame
 
 /** Options for an agent request whose response is hidden from the client. */
-export const hiddenRoundTrip: RoundTripOptions = { show: false, ready: false }
+export const hiddenRoundTrip: RoundTripOptions = { show: false }
 
 /** Options for a hidden request that the client must not cancel. */
 export const essentialRoundTrip: RoundTripOptions = { ...hiddenRoundTrip, isEssential: true }
@@ -143,6 +143,8 @@ export class Channel {
   readonly #out: BufferedOutput
   readonly #hooks: ChannelHooks
   #roundTrips: RoundTrip[] = []
+  /** The number of round trips that have been started. */
+  roundTripCount = 0
   #pauseWanted = false
   #attentive = false
   #corks = 0
@@ -235,6 +237,7 @@ export class Channel {
       readyShown: false,
       complete: undefined,
     }
+    this.roundTripCount++
     this.#roundTrips.push({ options, result, discarded: false, withheld: false, listener })
     if (this.#pauseWanted) this.#applyPause()
   }
@@ -382,7 +385,7 @@ export class Channel {
     roundTrip.result.error = fields
     roundTrip.result.errorFrame = frame
     this.#hooks.onBackendError()
-    roundTrip.options.track?.(backendType.error, false)
+    roundTrip.options.track?.(backendType.error, !roundTrip.discarded)
     roundTrip.options.failed?.()
     if (!roundTrip.options.show || roundTrip.discarded) return
     const shown = roundTrip.options.error ? roundTrip.options.error(fields, frame) : frame

@@ -44,7 +44,6 @@ async function provenByParse(core: Core, frame: Buffer, options: RoundTripOption
   const { error } = options
   const proof = await core.exchange([parseOfQuery(frame), sync], {
     show: true,
-    ready: false,
     track: () => nothing,
     // The Query will raise the same notices again.
     notice: () => undefined,

@@ -128,6 +128,7 @@ export class SessionBatching {
       return false
     if (
       core.pendingConflict !== undefined ||
+      core.implicit.block !== 'none' ||
       core.guardBroken ||
       core.aborting ||
       core.failure !== undefined ||
@@ -153,8 +154,13 @@ export class SessionBatching {
     if (core.settings.current === undefined) await core.settings.refresh()
     const settings = core.settings.current
     if (settings === undefined || this.#batching === undefined) return false
+    // A batched statement must not wake its own backend.
+    core.idleTimeouts.resume()
     const result = (await this.#forward(member, settings)) ?? (await this.#batching.batchQueues.join(member, settings))
-    if (result === 'alone') return false
+    if (result === 'alone') {
+      core.idleTimeouts.suspend()
+      return false
+    }
     if (result === 'answered') member.sendResponse()
     else {
       core.assertAlive()

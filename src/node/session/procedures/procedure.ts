@@ -9,6 +9,7 @@
  * 2. If a later transaction fails, earlier commits remain. As in PostgreSQL, the client gets an error, and nothing is
  *    retried. If nothing has committed yet, the command may be retried like any autocommit statement (retry.ts).
  * 3. A lost conflict ends the command, because PL/pgSQL cannot catch a failed COMMIT.
+ * 4. If the batch continues, the last transaction becomes an ordinary implicit one, and ends with the batch.
  *
  * Failure cases: a cancel or timeout while the journal decides ends the command. The transaction may still commit, and
  * is then applied from the journal. If the client disconnects, the command ends after the commit in progress.
@@ -19,7 +20,7 @@ import { deferred, type Deferred } from '../../../core/deferred.ts'
 import { AllwriteError } from '../../../core/errors.ts'
 import { reportCommit } from '../protocol/pool-reports.ts'
 import type { Position } from '../../../core/ids.ts'
-import { commandComplete } from '../../../wire/pgwire/messages.ts'
+import { commandComplete, Status } from '../../../wire/pgwire/messages.ts'
 import { isCancel, type ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { conflictError, errorFrame } from '../protocol/errors.ts'
 import type { RoundTripResult, RoundTripOptions } from '../backend/channel.ts'
@@ -30,7 +31,7 @@ import { askCommitted, submit } from '../transaction/commit.ts'
 import { closeCursors, PausedCommit } from '../transaction/paused-commit.ts'
 import { procedureNoticeState } from '../../catalog/sql/builtins.ts'
 import type { Registration } from './services.ts'
-import { unanswered, type RequestResult } from '../transaction/retry.ts'
+import { done, type RequestResult } from '../transaction/retry.ts'
 import { initialEffects, TransactionAborted, type ProcedureEnd } from '../transaction/state.ts'
 import { hideInstrumentedCopies, type ProcedureSession } from './instrumented-copies.ts'
 import { firstResult } from '../../util/hooks.ts'
@@ -51,22 +52,26 @@ export type ProcedureResult =
 type ProcedureOptions = Pick<RoundTripOptions, 'track' | 'error'>
 
 /**
+ * How the command is sent. `query`: the caller can rerun it as an ordinary statement, to get the server's error for the
+ * client's original SQL. `synced`: it ends its batch. `open`: the agent's BEGIN follows it.
+ */
+type Framing = 'query' | 'synced' | 'open'
+
+/**
  * Runs the command, and certifies each of its transactions.
  * @param tag the command tag for the client
- * @param wantsUnbegun true if the caller can rerun it as an ordinary statement, to get the server's error for the
- * client's original SQL
- * @throws as Core.exchange, but never TransactionAborted; OutcomeUnknown
+ * @throws as Core.exchange, with TransactionAborted only for an `open` transaction; OutcomeUnknown
  */
 export async function runProcedure(
   session: ProcedureSession,
   tag: string,
   bytes: Buffer | readonly Buffer[],
   options: ProcedureOptions,
-  wantsUnbegun: boolean,
+  framing: Framing,
 ): Promise<ProcedureResult> {
   const { core, services } = session
   const registration = await services.register(core.backendPid, core.pooled ?? '')
-  const procedure = new Procedure(session, registration, tag, wantsUnbegun)
+  const procedure = new Procedure(session, registration, tag, framing)
   // If this node fails, the pool must know that the command may not be safe to replay.
   core.out.reportNow({ effect: 'procedure' })
   core.procedure = procedure
@@ -75,7 +80,13 @@ export async function runProcedure(
     return await procedure.run(bytes, options)
   } finally {
     core.procedure = core.onCommitStep = undefined
-    await registration.close()
+    const cleanUp = async (): Promise<void> => {
+      if (core.channel.lost) await registration.end()
+      await registration.close()
+    }
+    // An open transaction has locked the registration's row.
+    if (core.state === 'implicit' && !core.channel.lost) core.work.cleanUp = cleanUp
+    else await cleanUp()
   }
 }
 
@@ -85,12 +96,12 @@ export async function sendProcedureResult(core: Core, result: ProcedureResult): 
   if (result.kind === 'lost') return { kind: 'conflict', conflict: result.conflict, retryable: core.out.holding }
   if (result.kind === 'done') {
     if (result.complete) core.out.push(result.complete)
-    return unanswered
+    return done
   }
   core.out.push(result.frame)
   // Part of the command may have committed, so do not retry. Apply any remedy for the client's next attempt.
   if (result.fields) await firstResult(core.hooks.remedyOf, result.fields)?.()
-  return unanswered
+  return done
 }
 
 /** The reason why the agent stops the command. */
@@ -119,7 +130,7 @@ class Procedure implements ProcedureEnd {
   readonly #shownSchemas: ReadonlyMap<string, string>
   readonly #registration: Registration
   readonly #tag: string
-  readonly #wantsUnbegun: boolean
+  readonly #framing: Framing
   /** Resolves when the command has ended and released its locks. */
   readonly #over = deferred<void>()
   #isOver = false
@@ -130,7 +141,6 @@ class Procedure implements ProcedureEnd {
   /** The number of the current transaction, or 0 before the first. */
   #number = 0
   #paused: PausedCommit | undefined
-  #committed = 0
   #nonce: string | undefined
   #submitted: { readonly number: number; readonly xid: string } | undefined
   /** The transaction whose commit is permitted. */
@@ -142,22 +152,18 @@ class Procedure implements ProcedureEnd {
   /** Identifies the WITH HOLD cursors of a transaction whose COMMIT has run them but has not succeeded. */
   #cursorsSince: string | undefined
 
-  constructor(
-    { core, shownSchemas }: ProcedureSession,
-    registration: Registration,
-    tag: string,
-    wantsUnbegun: boolean,
-  ) {
+  constructor({ core, shownSchemas }: ProcedureSession, registration: Registration, tag: string, framing: Framing) {
     this.#core = core
     this.#shownSchemas = shownSchemas
     this.#registration = registration
     this.#tag = tag
-    this.#wantsUnbegun = wantsUnbegun
+    this.#framing = framing
   }
 
   async run(bytes: Buffer | readonly Buffer[], options: ProcedureOptions): Promise<ProcedureResult> {
     const core = this.#core
-    this.#begin(core.options.nodeApi.applied())
+    this.#begin(core.options.nodeApi.applied(), core.options.nodeApi.walPassed())
+    core.readOnlySetting.mayChange()
     let answer: RoundTripResult
     try {
       const writable = await core.runHidden('SET default_transaction_read_only = off')
@@ -165,8 +171,7 @@ class Procedure implements ProcedureEnd {
       answer = await core.exchange(bytes, {
         ...options,
         show: true,
-        ready: false,
-        keepComplete: true,
+        keepComplete: this.#framing !== 'open',
         notice: (fields, frame) => this.#notice(fields, frame),
         // Withhold the error until the transaction's outcome is known.
         error: () => undefined,
@@ -181,6 +186,11 @@ class Procedure implements ProcedureEnd {
     }
     await this.#finish(answer)
     if (this.#broken !== undefined) throw this.#broken
+    if (answer.status === Status.idle) return this.#ended(this.#resultOf(answer, options))
+    await core.bruteForce.waitForCancels()
+    if (!answer.error) answer = await core.call('end_procedure', [this.#registration.token])
+    if (!answer.error) return { kind: 'done', complete: undefined }
+    await core.rollbackImplicit()
     return this.#ended(this.#resultOf(answer, options))
   }
 
@@ -189,13 +199,13 @@ class Procedure implements ProcedureEnd {
     if (this.#isComplete) return { kind: 'done', complete: commandComplete(this.#tag) }
     if (this.#cause && 'error' in this.#cause) return { kind: 'failed', frame: errorFrame(this.#cause.error) }
     if (this.#cause) return this.#lostTo(this.#cause.conflict)
-    if (this.#wantsUnbegun && this.#number === 0 && !isCancel(error)) return { kind: 'unbegun' }
+    if (this.#framing === 'query' && this.#number === 0 && !isCancel(error)) return { kind: 'unbegun' }
     return { kind: 'failed', frame: options.error?.(error, frame) ?? frame, fields: error }
   }
 
   #lostTo(conflict: Conflict): ProcedureResult {
-    if (this.#committed === 0) return { kind: 'lost', conflict }
-    return { kind: 'failed', frame: errorFrame(conflictError(conflict, this.#committed)) }
+    if (this.#core.procedureCommits === 0) return { kind: 'lost', conflict }
+    return { kind: 'failed', frame: errorFrame(conflictError(conflict, this.#core.procedureCommits)) }
   }
 
   /** Cleans up once the backend is idle and the command has ended. */
@@ -255,12 +265,12 @@ class Procedure implements ProcedureEnd {
   }
 
   /** Starts tracking the procedure's first or next transaction. */
-  #begin(early: Position): void {
+  #begin(early: Position, since: bigint): void {
     const core = this.#core
     core.work = {
       ...initialEffects(),
       early,
-      since: core.options.nodeApi.walPassed(),
+      since,
       mayHaveUndecodedWrites: true,
       mayLock: true,
       sessionState: true,
@@ -285,6 +295,7 @@ class Procedure implements ProcedureEnd {
     const { early = late } = core.work
     core.follow('submitted')
     const isSchemaStable = (): boolean | Promise<boolean> => core.schemaCheck.confirm(core.work)
+    const nextSince = core.options.nodeApi.walPassed()
     const outcome = await submit(core, { nonce, early, late, locks, isSchemaStable })
     const commit = this.#commit
     this.#submitted = undefined
@@ -292,13 +303,13 @@ class Procedure implements ProcedureEnd {
     core.channel.overrideBackPressure(false)
     core.follow('ended')
     if (outcome.kind === 'committed') {
-      this.#committed++
+      this.#core.procedureCommits++
       this.#cursorsSince = undefined
       this.#isComplete = isLast
       core.out.release()
       reportCommit(core, count)
     }
-    this.#begin(commit ? earlyAfter(commit, outcome) : late)
+    this.#begin(commit ? earlyAfter(commit, outcome) : late, nextSince)
     if (outcome.kind === 'aborted') this.#stop({ conflict: outcome.conflict })
     else if (outcome.kind === 'refused')
       this.#stop(outcome.isRolledBack ? undefined : { error: AllwriteError.from(outcome.error) })
@@ -339,9 +350,9 @@ class Procedure implements ProcedureEnd {
       return this.#over.promise
     }
     const { bruteForce, channel } = this.#core
-    const done = commit.done.promise.then(() => undefined)
-    bruteForce.cancelUntilDone(done, conflict, () => channel.busy, terminateMsMax)
-    return done
+    const ended = commit.done.promise.then(() => undefined)
+    bruteForce.cancelUntilDone(ended, conflict, () => channel.busy, terminateMsMax)
+    return ended
   }
 
   /** Defers a call until the commit in progress has finished. */

@@ -32,6 +32,8 @@ CREATE UNLOGGED TABLE IF NOT EXISTS allwrite.procedure (
   -- The name under which the pooled connection's transactions are counted (outcome.sql). Empty if they are not counted.
   pool text NOT NULL
 ) WITH (fillfactor = 50);
+-- A time between the session's previous statement and the command.
+ALTER TABLE allwrite.procedure ADD COLUMN IF NOT EXISTS registered timestamptz NOT NULL DEFAULT now();
 REVOKE ALL ON allwrite.procedure FROM PUBLIC;
 
 DROP FUNCTION IF EXISTS allwrite.gate_key(text, text), allwrite.shut_gates(text, integer), allwrite.permit_commit(text, integer),
@@ -59,7 +61,7 @@ BEGIN
   UPDATE allwrite.procedure p SET number = p.number + 1, xid = allwrite.raw_pg_current_xact_id(), since = start, checked = false
    WHERE p.pid = allwrite.raw_pg_backend_pid() AND p.xid IS DISTINCT FROM allwrite.raw_pg_current_xact_id() RETURNING * INTO opened;
   IF opened.pid IS NULL THEN RETURN; END IF;
-  PERFORM set_config('default_transaction_read_only', 'on', false);
+  IF current_setting('default_transaction_read_only') = 'off' THEN RESET default_transaction_read_only; END IF;
   PERFORM allwrite.tell_agent(concat_ws(' ', opened.token, 'begun', opened.number));
 END $$;
 
@@ -81,6 +83,9 @@ LANGUAGE plpgsql AS $$
 DECLARE
   context pg_catalog.text;
 BEGIN
+  IF pg_catalog.current_setting('allwrite.ended_procedure', true) OPERATOR(pg_catalog.=) NEW.token THEN
+    RETURN NULL;
+  END IF;
   -- The context line after this function's own must be the COMMIT, or absent if the end of the command commits.
   GET DIAGNOSTICS context = PG_CONTEXT;
   IF pg_catalog.split_part(context, E'\n', 2) OPERATOR(pg_catalog.!~) '^(PL/pgSQL function .* at COMMIT)?$' THEN
@@ -110,6 +115,16 @@ DO $$ BEGIN
     CREATE CONSTRAINT TRIGGER at_commit AFTER UPDATE ON allwrite.procedure DEFERRABLE INITIALLY DEFERRED
       FOR EACH ROW EXECUTE FUNCTION allwrite.allwrite_at_commit();
   END IF;
+END $$;
+
+-- Discards the pending commit trigger. The agent calls this after its BEGIN has taken over the command's last
+-- transaction, which it then captures like any other. Without the right token, the trigger raises an error.
+CREATE OR REPLACE FUNCTION allwrite.end_procedure(token text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  PERFORM set_config('allwrite.ended_procedure', token, true);
+  SET CONSTRAINTS allwrite.at_commit IMMEDIATE;
+  PERFORM set_config('allwrite.ended_procedure', '', true);
 END $$;
 
 -- Returns, as JSON, the procedures that CALL would find for these names (a JSON array, as written). An unqualified name

@@ -24,6 +24,8 @@ export interface BatchProcedure {
   readonly plan: ProcedurePlan
   /** True if the whole batch can be retried. */
   readonly mayHold: boolean
+  /** True unless a Sync follows. The procedure's last transaction then continues in the rest of the batch. */
+  readonly staysOpen: boolean
 }
 
 export class ProcedureRunner {
@@ -45,7 +47,7 @@ export class ProcedureRunner {
   async runQuery({ statement }: ProcedurePlan, sql: string): Promise<RequestResult | undefined> {
     const { core } = this.#session
     const options = { error: this.#error }
-    const result = await runProcedure(this.#session, statement.tag, query(sql, core.encoding), options, true)
+    const result = await runProcedure(this.#session, statement.tag, query(sql, core.encoding), options, 'query')
     return sendProcedureResult(core, result)
   }
 
@@ -53,13 +55,21 @@ export class ProcedureRunner {
    * Sends a batch's messages so far and the Execute. Returns a result if the procedure failed: either the client has
    * received the error, or the batch may be retried.
    */
-  async runBatch({ segment, execute, plan, mayHold }: BatchProcedure): Promise<RequestResult | undefined> {
+  async runBatch({ segment, execute, plan, mayHold, staysOpen }: BatchProcedure): Promise<RequestResult | undefined> {
     const { core } = this.#session
     if (mayHold) core.out.hold()
     segment.push(execute, { kind: 'execute', plan })
+    if (staysOpen) segment.executeOwn('BEGIN')
     recordEffects(core, plan)
     const options = { track: segment.track(core), error: this.#error }
-    const result = await runProcedure(this.#session, plan.statement.tag, segment.take(true), options, false)
+    const result = await runProcedure(
+      this.#session,
+      plan.statement.tag,
+      segment.take(true),
+      options,
+      staysOpen ? 'open' : 'synced',
+    )
+    if (core.state === 'implicit') recordEffects(core, plan)
     const answered = await sendProcedureResult(core, result)
     return result.kind === 'done' ? undefined : answered
   }

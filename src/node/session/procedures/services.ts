@@ -37,7 +37,8 @@ export interface Registration {
 
 const openSql = `INSERT INTO allwrite.procedure (pid, token, pool, backend_start)
   SELECT a.pid, $2, $3, a.backend_start FROM pg_stat_get_activity($1::int4) a
-  ON CONFLICT (pid) DO UPDATE SET token = excluded.token, pool = excluded.pool, backend_start = excluded.backend_start, number = 0, xid = NULL`
+  ON CONFLICT (pid) DO UPDATE SET token = excluded.token, pool = excluded.pool, backend_start = excluded.backend_start, number = 0, xid = NULL,
+    registered = excluded.registered`
 
 /** Terminates the backend. Returns no row if it has already exited, even if another backend now has its pid. */
 const endSql = `SELECT pg_terminate_backend(a.pid)::text AS sent FROM allwrite.procedure p, pg_stat_get_activity(p.pid) a

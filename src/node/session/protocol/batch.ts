@@ -23,6 +23,10 @@ export const batchTypes = {
   flush: typeByte('H'),
   sync: typeByte('S'),
   query: typeByte('Q'),
+  call: typeByte('F'),
+  copyData: typeByte('d'),
+  copyDone: typeByte('c'),
+  copyFail: typeByte('f'),
   bye: typeByte('X'),
 } as const
 
@@ -118,7 +122,8 @@ function fill(core: Core, batch: Collected, first: ClientFrame): boolean {
   for (let frame: ClientFrame | undefined = first; frame; frame = core.input.take()) {
     if (frame !== first) add(batch, frame)
     batch.complete = frame.type === type.sync
-    if (batch.complete || frame.type === type.flush || frame.type === type.query) return true
+    if (batch.complete || frame.type === type.flush || frame.type === type.query || frame.type === type.call)
+      return true
     if (batch.bytes > batchBytesMax) return true
   }
   return false
@@ -181,6 +186,10 @@ export class BatchReader {
     const frame = this.#frames[this.#at]
     if (frame) this.#at++
     return frame
+  }
+
+  get isAtSync(): boolean {
+    return (this.#frames[this.#at] ?? this.#core.input.peek(0))?.type === type.sync
   }
 
   /** True if the client has sent its Sync, and so waits only for the end of the batch. */

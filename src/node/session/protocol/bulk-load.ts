@@ -35,7 +35,7 @@ async function runAsLoad(core: Core, options: RoundTripOptions, load: BulkLoad, 
   const begun = await load.begin()
   if (begun.error) return report(core, options, begun)
   // The statement has not succeeded until its rows are exported.
-  const answer = await send({ ...options, ready: false, keepComplete: true })
+  const answer = await send({ ...options, keepComplete: true })
   if (answer.error || begun.value !== 'yes') return answer
   const ended = await load.end(answer.tag?.split(' ').at(-1) ?? '')
   return ended.error ? report(core, options, ended) : answer

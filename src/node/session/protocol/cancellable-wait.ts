@@ -40,9 +40,6 @@ const statementTimeout = {
   sqlState: '57014',
 }
 
-/** The server treats a backend as idle while its statement waits in the agent. */
-const idleTimeouts = ['idle_in_transaction_session_timeout', 'idle_session_timeout']
-
 /** Applies `statement_timeout` to a command of several steps, as a cancel of whichever wait is running or comes next. */
 export async function withStatementTimeout(
   session: SessionHandle,
@@ -71,28 +68,17 @@ export async function waitAsForLock(session: SessionHandle, waited: Promise<void
   const ends = [waited.then(() => undefined), whenCancelled(session).then(() => cancelledError())]
   session.waitsFor = 'Reservation'
   try {
-    let idleMsMax = Infinity
     if ((await Promise.race([...ends, after(briefMs, 'long')])) === 'long') {
-      const durations = new Map<string, number | undefined>()
-      for (const name of [lockTimeout.name, statementTimeout.name, ...idleTimeouts]) {
+      const timeouts: [ms: number, error: AllwriteError][] = []
+      for (const { name, message, sqlState } of [lockTimeout, statementTimeout]) {
         const { value, errorFrame: failure } = await session.show(name)
         if (failure) return await fail(session, failure)
-        durations.set(name, sumDurationTerms(value ?? ''))
+        const ms = sumDurationTerms(value ?? '')
+        if (ms) timeouts.push([ms, new AllwriteError('postgres', message, { sqlState })])
       }
-      for (const { name, message, sqlState } of [lockTimeout, statementTimeout]) {
-        const ms = durations.get(name)
-        if (ms) ends.push(after(ms - briefMs, new AllwriteError('postgres', message, { sqlState })))
-      }
-      idleMsMax = Math.min(...idleTimeouts.map((name) => durations.get(name) || Infinity))
+      for (const [ms, error] of timeouts) ends.push(after(ms - briefMs, error))
     }
-    const end = Promise.race(ends)
-    // It rejects when the wait is abandoned.
-    end.catch(() => undefined)
-    while (idleMsMax < Infinity && (await Promise.race([end, after(idleMsMax / 3, 'idle')])) === 'idle') {
-      const { errorFrame: failure } = await session.show(lockTimeout.name)
-      if (failure) return await fail(session, failure)
-    }
-    const error = await end
+    const error = await Promise.race(ends)
     session.onCancel = undefined
     return error !== undefined && (await fail(session, errorFrame(error)))
   } finally {
@@ -104,6 +90,6 @@ export async function waitAsForLock(session: SessionHandle, waited: Promise<void
 async function fail(session: SessionHandle, frame: Buffer): Promise<true> {
   session.assertAlive()
   session.out.push(frame)
-  await (session.state === 'implicit' ? session.rollbackImplicit() : session.failClient())
+  await session.failClient()
   return true
 }

@@ -157,18 +157,9 @@ export const undecodableWriteError = (what: string): AllwriteError =>
 export const noTransactionNotice = (): Buffer =>
   noticeResponse({ severity: 'WARNING', sqlState: '25P01', message: 'there is no transaction in progress' })
 
-/**
- * Returns the error for a Query that arrives before the Sync of a batch whose implicit transaction may write.
- * PostgreSQL would run the Query in that transaction.
- */
-export const queryInBatchError = (): AllwriteError =>
-  new AllwriteError(
-    'unsupported',
-    'a Query message in an extended-protocol batch that may write is only supported in a transaction block',
-    {
-      hint: 'Send BEGIN or Sync before the Query message.',
-    },
-  )
+/** PostgreSQL's own warning for SET LOCAL and similar commands outside a transaction block. */
+export const noBlockNotice = (command: string): Buffer =>
+  noticeResponse({ severity: 'WARNING', sqlState: '25P01', message: needsTransactionBlockError(command).message })
 
 /** Returns the error for an SQL EXECUTE of transaction control that was prepared with a Parse message. */
 export const executesControlError = (tag: string): AllwriteError =>

@@ -33,6 +33,7 @@ import { batchTypes as type } from './batch.ts'
 import { hasCodedParameters, isStillReadOnly, withParameterTypes } from './bound-statement.ts'
 import { decodeAndClassify } from './decode-sql.ts'
 import { errorForClient, withheldError } from './response-rewriting.ts'
+import { noTransaction, requiresBegin } from '../transaction/implicit.ts'
 
 const minPositionType = typeByte('w')
 const placementType = typeByte('o')
@@ -136,6 +137,8 @@ export class FastPath implements RoundTripListener {
       (core.state === 'idle' || core.state === 'explicit') &&
       core.pendingConflict === undefined &&
       core.failure === undefined &&
+      core.implicit === noTransaction &&
+      !core.readOnlySetting.isChanged &&
       !core.guardBroken &&
       !core.aborting &&
       !core.settings.mayBeReplica
@@ -214,12 +217,12 @@ export class FastPath implements RoundTripListener {
     if (placement.isConditional && placement.declines([statement])) return undefined
     if (statement?.kind === 'write') {
       const { locksOnly, schemaTables, shownTag, notice } = statement
-      if (state === 'idle' || locksOnly || schemaTables !== undefined || hasCodedParameters(this.#core, statement))
-        return undefined
+      if (locksOnly || schemaTables !== undefined || hasCodedParameters(this.#core, statement)) return undefined
       if (shownTag !== undefined || notice !== undefined) return undefined
     } else if (statement?.kind !== 'readOnly' || !isStillReadOnly(this.#core, statement)) return undefined
     if (state !== 'idle' && firstResult(hooks.delays, statement)) return undefined
     const plan = planOf(statement)
+    if (state === 'idle' && requiresBegin(noTransaction, plan)) return undefined
     return plan.kind === 'run' && !plan.changes && !plan.readOnlyEffect && !plan.followUp && !plan.needsBlock
       ? plan
       : undefined
@@ -235,7 +238,6 @@ export class FastPath implements RoundTripListener {
       for (const plan of plans) recordEffects(core, plan)
     }
     core.request.recordStatement(plans[0]?.statement)
-    core.reportReadOnlySetting()
     this.#running = true
     channel.startRoundTrip(options, this)
     channel.write(request)

@@ -20,7 +20,6 @@ import { bindsNothing } from '../../../wire/pgwire/calls.ts'
 import {
   bindComplete,
   close,
-  commandComplete,
   noData,
   parse,
   readBind,
@@ -29,13 +28,7 @@ import {
   readTarget,
   type TextEncoding,
 } from '../../../wire/pgwire/messages.ts'
-import {
-  conflictError,
-  errorFrame,
-  needsTransactionBlockError,
-  noTransactionNotice,
-  queryInBatchError,
-} from './errors.ts'
+import { conflictError, errorFrame } from './errors.ts'
 import { BatchReader, batchBytesMax, batchTypes, collectBatch, statementKindOf, type Batch } from './batch.ts'
 import { commitPlaceholder } from '../backend/agent-statements.ts'
 import { withoutNotice, type RoundTripResult, type RoundTripOptions } from '../backend/channel.ts'
@@ -51,37 +44,29 @@ import {
   type Steps,
 } from '../transaction/executor.ts'
 import { LeftoverStatements } from './leftover-statements.ts'
-import { waitForLockPosition } from '../transaction/locking-statements.ts'
 import { recordPlanningEffects } from '../transaction/effects.ts'
 import { statementOfPortal, withParameterTypes } from './bound-statement.ts'
 import { decodeAndClassify } from './decode-sql.ts'
-import { answered, runRequest, unanswered, type RequestResult } from '../transaction/retry.ts'
+import { runRequest, done, type RequestResult } from '../transaction/retry.ts'
 import { prepareWithPendingError, Segment } from './segment.ts'
-import { rewriteNoticeOf, errorForClient, sendRewriteNotice, wantsNotices } from './response-rewriting.ts'
+import { errorForClient } from './response-rewriting.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
-import {
-  involvesReadOnlySetting,
-  isJournaled,
-  ownCommitOf,
-  planOf,
-  type EndPlan,
-  type Plan,
-  type ProcedurePlan,
-} from '../../statement/plan.ts'
+import { isJournaled, ownCommitOf, planOf, type EndPlan, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
 import { sentText } from '../../statement/sent-text.ts'
 import { TransactionAborted } from '../transaction/state.ts'
 import type { ProcedureRunner } from '../procedures/runner.ts'
+import { forbidsBlock, ineffectiveCommandOf } from '../transaction/implicit.ts'
 
 const type = batchTypes
 
 /** Runs one batch, from its first message to the response to its Sync. */
 export async function runPipeline(core: Core, first: ClientFrame, procedures: ProcedureRunner): Promise<void> {
   const batch = collectBatch(core, first)
-  const unit = new BatchRequest(core, procedures, batch instanceof Promise ? await batch : batch)
+  const request = new BatchRequest(core, procedures, batch instanceof Promise ? await batch : batch)
   // If an abort arrived meanwhile, the batch's first executed statement must report it, not its first Parse.
-  if (core.aborting) await core.aborted()
-  await runRequest(core, () => unit.attempt())
-  if (unit.leftovers.any) await unit.leftovers.closeUnacknowledged()
+  if (core.aborting && !core.hasLostImplicit) await core.aborted()
+  await runRequest(core, () => request.attempt())
+  if (request.leftovers.any) await request.leftovers.closeUnacknowledged()
   core.names.settled()
   if (core.state === 'idle') core.names.transactionEnded()
 }
@@ -94,18 +79,12 @@ class BatchRequest extends Execution {
   #bytes: Buffer = nothing
   /** True if this attempt has sent a segment. */
   #sent = false
-  /** True if a statement has run in the open implicit transaction. */
-  #executed = false
-  /** True if the current statement is the first in its implicit transaction. */
-  #first = false
-  /** True if the batch ended with a Query instead of a Sync. Its portals then need not survive the agent's Sync. */
-  #queried = false
   readonly #reader: BatchReader
   #attempts = 0
   readonly leftovers: LeftoverStatements
 
   constructor(core: Core, procedures: ProcedureRunner, batch: Batch) {
-    super(core, batch.complete && core.state === 'idle')
+    super(core, batch.complete)
     this.#procedures = procedures
     this.#batch = batch
     this.#reader = new BatchReader(core)
@@ -136,38 +115,43 @@ class BatchRequest extends Execution {
     const { core } = this
     if (this.#attempts > 1) this.#segment = new Segment()
     this.#sent = false
-    this.#executed = false
-    this.#queried = false
     this.#reader.start(this.#batch)
-    if (core.guardBroken) await core.restoreGuard()
     if (this.leftovers.any) await this.leftovers.closeAll()
     for (;;) {
       const next = this.#reader.next()
-      const step = this.#frame(next instanceof Promise ? await next : next)
+      const frame = next instanceof Promise ? await next : next
+      this.#reader.synced = frame.type === type.sync
+      if (core.guardBroken) await core.restoreGuard()
+      // A Query must receive such an error itself, because its client waits for ReadyForQuery.
+      if (core.hasLostImplicit && frame.type !== type.query && frame.type !== type.call) throw new TransactionAborted()
+      const step = this.#frame(frame)
       const result = step && (await step)
       if (result) return result
+      const isFull = this.#segment.bytes > batchBytesMax && !this.#batch.complete
+      const stop = isFull && (await this.flush())
+      if (stop) return stop
     }
   }
 
   /** Reports a conflict to a client that is waiting in the middle of its batch, before it sends Sync. */
   #report(conflict: Conflict): Promise<RequestResult> {
-    this.core.out.push(errorFrame(conflictError(conflict)))
+    this.core.out.push(errorFrame(conflictError(conflict, this.core.procedureCommits)))
     return this.skip()
   }
 
   /** Reports a pending conflict or failure if this message executes something. Returns a result if it did. */
-  async #owing(frame: ClientFrame): Promise<Step> {
+  async #reportPending(frame: ClientFrame): Promise<Step> {
     const ran = statementKindOf(this.core, frame)
     if (ran === 'nothing' || (ran === 'setting' && isOnlyLagging(this.core))) return undefined
     // A ROLLBACK gets no error. Send the preceding Parse messages first, while they can still succeed.
-    if (ran === 'rollback') return this.#segment.empty || !this.#segment.onlyPrepares ? undefined : this.#send(false)
+    if (ran === 'rollback') return this.#segment.empty || !this.#segment.onlyPrepares ? undefined : this.#send()
     return (await reportPendingError(this.core, ran === 'commit' ? ran : undefined)) ? this.skip() : undefined
   }
 
   /** Handles one message. A defined result ends the batch. */
   #frame(frame: ClientFrame): Steps {
     if (this.core.pendingConflict ?? this.core.failure)
-      return this.#owing(frame).then((answered) => answered ?? this.#message(frame))
+      return this.#reportPending(frame).then((stop) => stop ?? this.#message(frame))
     return this.#message(frame)
   }
 
@@ -177,65 +161,78 @@ class BatchRequest extends Execution {
     switch (frame.type) {
       case type.parse:
         return this.#parse(bytes)
-      case type.bind: {
-        const { portal, statement } = readBind(bytes)
-        const prepared = this.core.names.statement(statement)
-        const declined = this.core.placement.declines([prepared])
-        if (declined) return this.refuse(declined)
-        for (const hook of this.core.hooks.onBind) hook(bytes)
-        this.#analyzes(prepared)
-        this.core.names.bind(portal, statementOfPortal(this.core, prepared))
-        const bindsCommit =
-          segment.empty &&
-          portal === '' &&
-          this.core.names.withoutParameters(statement)?.kind === 'commit' &&
-          bindsNothing(bytes, 0)
-        segment.usesPortal = true
-        segment.push(bytes, { kind: 'bind' })
-        if (bindsCommit) segment.knownResponses = [bindComplete]
-        break
-      }
-      case type.describe: {
-        const { kind, name } = readTarget(bytes)
-        const known = segment.knownResponses
-        if (kind === 'S') {
-          const described = this.core.names.statement(name)
-          const declined = this.core.placement.declines([described])
-          if (declined) return this.refuse(declined)
-          this.#analyzes(described)
-        }
-        segment.usesPortal ||= kind === 'P'
-        segment.push(bytes)
-        if (known && kind === 'P' && name === '') segment.knownResponses = [...known, noData]
-        break
-      }
+      case type.bind:
+        return this.#bind(bytes)
+      case type.describe:
+        return this.#describe(bytes)
       case type.close: {
         const { kind, name } = readTarget(bytes)
         segment.usesPortal ||= kind === 'P'
         segment.push(bytes, { kind: 'close', statementName: kind === 'S' ? name : undefined })
-        break
+        return undefined
       }
       case type.execute:
         return this.#execute(bytes)
       case type.flush:
-        return this.flush()
+        return this.#clientFlush()
       case type.sync:
-        this.#reader.synced = true
-        return this.#finish(bytes)
+        return this.#finish()
       case type.query:
+      case type.call:
         return this.#query(frame)
+      case type.copyData:
+      case type.copyDone:
+      case type.copyFail:
+        return undefined
       default:
-        // PostgreSQL also accepts a FunctionCall here. Clients do not send one, and its effect on a batch is unclear.
         throw new AllwriteError('protocol', `unexpected message type ${frame.type} in an extended query`)
     }
-    if (segment.bytes > batchBytesMax && !this.#batch.complete) return this.#send(false)
+  }
+
+  #bind(bytes: Buffer): Steps {
+    const { core } = this
+    const segment = this.#segment
+    const { portal, statement } = readBind(bytes)
+    const prepared = core.names.statement(statement)
+    const declined = core.placement.declines([prepared])
+    if (declined) return this.refuse(declined)
+    for (const hook of core.hooks.onBind) hook(bytes)
+    const isFirst = core.state === 'idle' && core.implicit.block === 'none' && !core.implicit.hasPortal
+    this.#analyzes(prepared, 'bind')
+    core.names.bind(portal, statementOfPortal(core, prepared))
+    const bindsCommit =
+      core.state === 'explicit' &&
+      segment.empty &&
+      portal === '' &&
+      core.names.withoutParameters(statement)?.kind === 'commit' &&
+      bindsNothing(bytes, 0)
+    segment.usesPortal = true
+    segment.push(bytes, { kind: 'bind' })
+    if (bindsCommit) segment.knownResponses = [bindComplete]
+    if (isFirst && !this.#batch.complete && forbidsBlock(planOf(prepared))) segment.repeatableBind = bytes
+    return undefined
+  }
+
+  #describe(bytes: Buffer): Steps {
+    const segment = this.#segment
+    const { kind, name } = readTarget(bytes)
+    const known = segment.knownResponses
+    if (kind === 'S') {
+      const described = this.core.names.statement(name)
+      const declined = this.core.placement.declines([described])
+      if (declined) return this.refuse(declined)
+      this.#analyzes(described)
+    }
+    segment.usesPortal ||= kind === 'P'
+    segment.push(bytes)
+    if (known && kind === 'P' && name === '') segment.knownResponses = [...known, noData]
     return undefined
   }
 
   /** Records that the server will analyze or plan the statement, which may take the snapshot and run user code. */
-  #analyzes(statement: ClassifiedStatement | undefined): void {
+  #analyzes(statement: ClassifiedStatement | undefined, kind: 'analyze' | 'bind' = 'analyze'): void {
     recordPlanningEffects(this.core, statement)
-    this.#segment.analyzes(statement)
+    this.core.step({ kind, statement })
   }
 
   #parse(bytes: Buffer): Steps {
@@ -249,7 +246,7 @@ class BatchRequest extends Execution {
     const declined = core.placement.declines([withParameterTypes(classified, types)])
     if (declined) return this.refuse(declined)
     const mayAsk = core.state !== 'failed' || core.pendingConflict !== undefined || core.failure !== undefined
-    const refused = mayAsk && isRefusable(classified) ? planOf(classified) : undefined
+    const refused = mayAsk && classified.kind === 'refused' ? planOf(classified) : undefined
     if (refused?.kind === 'refuse') return this.#refuseParse(refused.error)
     const parsed = (statement: ClassifiedStatement, sent: string): undefined => {
       const kept = withParameterTypes(statement.kind === 'begin' ? { ...statement, text: sent } : statement, types)
@@ -279,72 +276,40 @@ class BatchRequest extends Execution {
 
   #execute(bytes: Buffer): Steps {
     const { core } = this
-    // The guard may need restoring after a ROLLBACK in this same batch.
-    if (core.guardBroken && core.state !== 'failed') return core.restoreGuard().then(() => this.#executeNow(bytes))
-    return this.#executeNow(bytes)
-  }
-
-  #executeNow(bytes: Buffer): Steps {
-    const { core } = this
+    const segment = this.#segment
     const plan = planOf(core.names.portal(readExecute(bytes)))
     // Each statement may need a different session_replication_role. Before a journaled one, the agent checks what the
     // earlier ones have written.
-    if ((core.settings.mayBeReplica || isJournaled(plan)) && this.#segment.runs.length > 0)
-      return this.#send(false).then((stop) => stop ?? this.#executeNow(bytes))
-    this.#segment.usesPortal = true
-    // The earlier messages share a transaction with this statement. On its own, the server would start that transaction
-    // under the read-only guard.
-    this.#segment.needsImplicit ||= actsOnTransaction(plan) && this.#segment.hasOtherStatementThan(plan)
+    if (segment.runs.length > 0 && (core.settings.mayBeReplica || isJournaled(plan) || segment.excludes(plan)))
+      return Promise.resolve(this.flush()).then((stop) => stop ?? this.#execute(bytes))
     this.#bytes = bytes
     if (!plan.repeatable) this.#neverRepeat()
-    this.#first = !this.#executed
-    // After a statement that ends the implicit transaction, the next one starts a new one.
-    this.#executed = plan.kind !== 'end' && plan.kind !== 'outside' && ownCommitOf(plan) !== 'atEnd'
-    return this.execute(plan)
-  }
-
-  protected get inImplicit(): boolean {
-    return this.core.state === 'implicit' || (this.core.state === 'idle' && this.#segment.needsImplicit)
-  }
-
-  protected get alone(): boolean {
-    return this.#first
+    const executed = (stop: Step): Step => {
+      if (!stop) core.step({ kind: 'executed', plan })
+      return stop
+    }
+    const step = this.execute(plan)
+    return step instanceof Promise ? step.then(executed) : executed(step)
   }
 
   /**
    * Adds the plan's Execute to the segment. Sends the segment if the agent has work to do before the batch can
    * continue.
    */
-  protected run(plan: Plan): Steps {
+  protected run(plan: Plan, notice?: Buffer): Steps {
     const { core } = this
-    const segment = this.#segment
     // The server skips the rest of the batch, unless this statement ends the transaction.
     if (core.state === 'failed') {
-      segment.push(this.#bytes, { kind: 'execute', plan })
-      return this.#send(false)
+      this.#segment.usesPortal = true
+      this.#segment.push(this.#bytes, { kind: 'execute', plan })
+      return this.#send()
     }
-    const needsBlock = plan.kind === 'run' && plan.needsBlock && this.#first && core.state !== 'explicit'
-    if (needsBlock) return this.refuse(needsTransactionBlockError(plan.statement?.tag ?? ''))
-    const rewriting = rewriteNoticeOf(core, plan)
-    if (rewriting === undefined) return this.#add(plan)
-    return wantsNotices(core).then((wanted) => {
-      if (wanted) sendRewriteNotice(core, rewriting)
-      return this.#add(plan)
-    })
-  }
-
-  #add(plan: Plan): Steps {
-    const segment = this.#segment
-    segment.needsImplicit ||= plan.opensImplicit
-    segment.execute(this.#bytes, plan)
-    if (plan.kind === 'copy') return this.#send(false, new CopyWatch(this.core))
-    if (ownCommitOf(plan)) {
-      // The server must reject it after another statement. Otherwise, send it before a later one needs a transaction.
-      segment.needsImplicit ||= !this.#first
-      return this.#send(false)
-    }
+    this.#segment.execute(this.#bytes, plan, { notice, ineffective: ineffectiveCommandOf(core.implicit, plan) })
+    if (plan.kind === 'copy') return this.#send(new CopyWatch(core))
+    // Send it before a later statement needs a transaction.
+    if (ownCommitOf(plan)) return this.#send()
     if (plan.kind !== 'run' || plan.followUp === undefined) return undefined
-    return this.#send(false).then((failed) => failed ?? this.followUp(plan))
+    return this.#send().then((failed) => failed ?? this.followUp(plan))
   }
 
   protected runNow(plan: Plan): Promise<Step> {
@@ -353,8 +318,8 @@ class BatchRequest extends Execution {
     if (sql !== undefined && this.core.state === 'failed')
       this.#segment.push(close('P', readExecute(this.#bytes), 'latin1'), { kind: 'hidden' })
     if (sql === undefined) this.#segment.execute(this.#bytes, plan)
-    else this.#segment.executeInstead(sql, plan)
-    return this.#send(false)
+    else this.#segment.executeOwn(sql, plan)
+    return this.#send()
   }
 
   /** Returns the SQL that must run in place of the plan's portal, if any. */
@@ -367,7 +332,22 @@ class BatchRequest extends Execution {
   }
 
   protected flush(): Steps {
-    return this.#segment.empty ? undefined : this.#send(false)
+    if (this.#segment.empty) return undefined
+    this.core.step({ kind: 'flush' })
+    return this.#send()
+  }
+
+  /** A portal survives the agent's Sync only in a transaction block. If its statement cannot run in one, it is bound again. */
+  async #clientFlush(): Promise<Step> {
+    const { repeatableBind } = this.#segment
+    const stop = await (repeatableBind ? this.#send() : this.flush())
+    if (repeatableBind) {
+      this.#segment.push(repeatableBind, { kind: 'hidden' })
+      this.#segment.usesPortal = true
+      this.#segment.repeatableBind = repeatableBind
+    }
+    this.core.out.flush()
+    return stop
   }
 
   #neverRepeat(): void {
@@ -377,46 +357,35 @@ class BatchRequest extends Execution {
   }
 
   /**
-   * Sends the segment and waits for its response. If `last`, the segment ends with the client's own Sync, whose
-   * ReadyForQuery is forwarded. Returns a result if the batch is over, for example because the segment failed and the
-   * client has received the error.
+   * Sends the segment and waits for its response. Returns a result if the batch is over, for example because the segment
+   * failed and the client has received the error.
    */
-  async #send(last: boolean, copy?: CopyWatch, ends = false): Promise<Step> {
+  async #send(copy?: CopyWatch): Promise<Step> {
     const { core } = this
     const segment = this.#segment
     this.#segment = new Segment()
     if (core.pendingConflict && segment.onlyPrepares)
       return (await prepareWithPendingError(core, segment)) ? undefined : this.skip()
-    // If the batch continues, its portals need a transaction that survives the agent's Sync.
-    const opensImplicit =
-      core.state === 'idle' &&
-      (segment.needsImplicit || (!last && !this.#queried && segment.usesPortal && !segment.controls))
-    let locks: (() => void) | undefined
     try {
-      const sending = { opensImplicit, holds: this.repeatable && !this.#sent, goesOn: false }
+      const sending = { holds: this.repeatable && !this.#sent, hasMore: false }
       const answer = await sendPlans(core, segment.runs, sending, (locking) => {
-        locks = locking
         this.#sent = true
-        if (last) core.reportReadOnlySetting()
         const options: RoundTripOptions = {
           show: true,
-          ready: last && !segment.runs.some(involvesReadOnlySetting),
           track: segment.track(core, locking),
           error: (fields, frame) => errorForClient(core, 0, fields, frame),
           // The client's BEGIN runs inside the agent's implicit transaction. Hide the resulting warning.
           ...(core.state === 'implicit' ? hidesBegin : {}),
         }
-        const answer = this.#exchange(segment, options, segment.take(!last && !copy), copy)
-        if (ends && this.repeatable && this.#attempts === 1) core.ending.pipelineCapture(segment.runs)
+        const answer = this.#exchange(segment, options, segment.take(!copy), copy)
+        const precedesCommit = this.#reader.synced && core.state === 'implicit'
+        if (precedesCommit && this.repeatable && this.#attempts === 1) core.ending.pipelineCapture(segment.runs)
         return answer
       })
       if (!answer) return await this.skip()
-      const failed = answer.error ? await this.failed(answer) : undefined
-      if (!failed) core.followStatus(answer)
-      // Wait only after following the status: an abort during the wait leaves a state that is newer than this answer.
-      if (locks) await waitForLockPosition(core)
-      if (failed || !last) return failed
-      return answer.readyShown ? answered : unanswered
+      if (answer.error) return await this.failed(answer)
+      core.followStatus(answer)
+      return undefined
     } finally {
       this.leftovers.add(segment)
     }
@@ -434,52 +403,34 @@ class BatchRequest extends Execution {
     return copy.during(core.exchange(bytes, copy.options(options)), () => this.#reader.take())
   }
 
-  /**
-   * Handles a Query before the Sync, which JDBC's autosave sends after BEGIN. It becomes the next request. PostgreSQL
-   * would continue an open implicit transaction in it.
-   */
+  /** Handles a Query or FunctionCall before the Sync, as JDBC's autosave sends it. It becomes the next request. */
   async #query(frame: ClientFrame): Promise<RequestResult> {
     const { core } = this
-    const opensImplicit = this.inImplicit
-    this.#queried = true
-    const failed = await this.flush()
-    if (failed) return failed
-    if (!opensImplicit) {
-      core.input.putBack(frame)
-      return answered
-    }
-    await core.rollbackImplicit()
-    core.out.push(errorFrame(queryInBatchError()))
-    return unanswered
+    core.step({ kind: 'query', hasSeveral: false })
+    const stop = this.#segment.empty ? undefined : await this.#send()
+    if (stop) return stop
+    if (!core.inImplicit && core.implicit.block === 'none') core.step({ kind: 'end' })
+    core.input.putBack(frame)
+    return { kind: 'done', continues: 'inQuery' }
   }
 
   /** Handles the client's Sync, which ends an implicit transaction. */
-  async #finish(bytes: Buffer): Promise<RequestResult> {
-    const { core } = this
-    const segment = this.#segment
-    if (this.inImplicit) {
-      const failed = segment.empty ? undefined : await this.#send(false, undefined, true)
-      if (failed) return failed
-      const failure = await core.end(false, [])
-      return failure ? this.failure(failure) : unanswered
-    }
-    if (segment.empty) return unanswered
-    if (core.pendingConflict && segment.onlyPrepares) return (await this.#send(false)) ?? unanswered
-    segment.push(bytes)
-    return (await this.#send(true)) ?? answered
+  async #finish(): Promise<RequestResult> {
+    const stop = this.#segment.empty ? undefined : await this.#send()
+    if (stop || !this.core.inImplicit) return stop ?? done
+    const failure = await this.core.end(false, [])
+    return failure ? this.failure(failure) : done
   }
 
-  protected override async commit(chain: boolean): Promise<Step> {
+  protected override flushBeforeCommit(): Steps {
     const { knownResponses } = this.#segment
-    if (knownResponses) {
-      this.core.out.postpone(knownResponses)
-      this.#segment = new Segment()
-      return super.commit(chain)
-    }
-    return (await this.#flushBeforeEnd()) ?? super.commit(chain)
+    if (!knownResponses) return this.#flushUnlessAborted()
+    this.core.out.postpone(knownResponses)
+    this.#segment = new Segment()
+    return undefined
   }
 
-  async #flushBeforeEnd(): Promise<Step> {
+  async #flushUnlessAborted(): Promise<Step> {
     const alone = this.#segment.runs.length === 0
     try {
       return await this.flush()
@@ -492,28 +443,8 @@ class BatchRequest extends Execution {
 
   protected override async leave(plan: EndPlan): Promise<Step> {
     // Send earlier statements first: their effect on the transaction determines how the rest is handled.
-    const failed = this.#segment.runs.length > 0 ? await this.#send(false) : undefined
+    const failed = this.#segment.runs.length > 0 ? await this.#send() : undefined
     return failed ?? super.leave(plan)
-  }
-
-  /**
-   * Sends the "no transaction in progress" warning from the agent. The server cannot produce it, because the portal
-   * ends with the transaction.
-   */
-  protected async endImplicit({ statement: { kind, chain } }: EndPlan): Promise<Step> {
-    const { core } = this
-    const tag = kind === 'commit' ? 'COMMIT' : 'ROLLBACK'
-    if (chain) return this.refuse(needsTransactionBlockError(`${tag} AND CHAIN`))
-    const failed = await (kind === 'commit' ? this.#flushBeforeEnd() : this.flush())
-    if (failed) return failed
-    if (kind === 'commit') {
-      const failure = await core.end()
-      if (failure) return this.failure(failure)
-    } else await core.rollbackImplicit()
-    core.out.push(noTransactionNotice())
-    core.out.push(commandComplete(tag))
-    core.channel.undefer()
-    return undefined
   }
 
   protected async procedure(plan: ProcedurePlan): Promise<Step> {
@@ -523,11 +454,11 @@ class BatchRequest extends Execution {
     if (renewed instanceof AllwriteError) return this.refuse(renewed)
     const segment = this.#segment
     this.#segment = new Segment()
-    this.#executed = false
-    const batch = { segment, execute: this.#bytes, plan, mayHold: this.repeatable }
+    const batch = { segment, execute: this.#bytes, plan, mayHold: this.repeatable, staysOpen: !this.#reader.isAtSync }
     const result = await this.#procedures.runBatch(batch)
     this.leftovers.add(segment)
     if (!result) this.#neverRepeat()
+    if (!batch.staysOpen) this.core.step({ kind: 'end' })
     return result?.kind === 'done' ? this.skip() : result
   }
 
@@ -537,7 +468,7 @@ class BatchRequest extends Execution {
   }
 
   protected skip(): Promise<RequestResult> {
-    return this.#reader.skip().then(() => unanswered)
+    return this.#reader.skip().then(() => done)
   }
 }
 
@@ -550,15 +481,5 @@ function parseOf(name: string, sql: string, types: Buffer, encoding: TextEncodin
   whole.writeUInt32BE(whole.length - 1, 1)
   return whole
 }
-
-/** Returns true if the statement's plan may be a rejection. */
-const isRefusable = ({ kind }: ClassifiedStatement): boolean => kind === 'refused' || kind === 'guard_setting'
-
-/** Returns true if the statement begins or ends a transaction, or sets or shows its access mode. */
-const actsOnTransaction = ({ kind, statement, readOnlyEffect }: Plan): boolean =>
-  kind === 'begin' ||
-  kind === 'end' ||
-  (statement?.kind === 'setting' && statement.modes?.readOnly !== undefined) ||
-  (readOnlyEffect?.kind === 'show' && !readOnlyEffect.always)
 
 const hidesBegin = { notice: withoutNotice('25001') }

@@ -54,15 +54,3 @@ test('after an error, a Query is skipped like all other messages up to the Sync'
   )
   assert(!fake.backend.requests.includes('SAVEPOINT s'))
 })
-
-test('if the batch’s implicit transaction may write, the Query is rejected and the transaction is rolled back', async () => {
-  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
-  follows(fake)
-  const answers = await answersTo(fake, 2, ...run('update t set v = 1'), query('select 1'), sync)
-  assert.match(
-    answers.join('\n'),
-    /^1\n2\nC "DONE\\u0000"\nE C0A000; HSend BEGIN or Sync before the Query message\..*\nZ "I"\nZ "I"$/,
-  )
-  assert(fake.backend.requests.some((request) => /^parse \w+ ROLLBACK/.test(request)))
-  assert(!fake.backend.requests.includes('select 1'))
-})

@@ -1,32 +1,19 @@
 /**
- * Replaces server messages before they reach the client: the value of an emulated setting, the tag of a rewritten
- * statement, and errors.
+ * Replaces server messages before they reach the client: the tag of a rewritten statement, and errors.
  *
  * @module
  */
-import { commandComplete, dataRowOfText } from '../../../wire/pgwire/messages.ts'
-import { noticeResponse, type ErrorFields } from '../../../wire/pgwire/errors.ts'
-import { backendType } from '../../../wire/pgwire/frames.ts'
+import { commandComplete } from '../../../wire/pgwire/messages.ts'
+import { type ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { conflictError, errorFrame, shiftPosition, withoutOwnContext } from './errors.ts'
 import type { Core } from '../core.ts'
 import type { SessionHandle } from '../handle.ts'
 import type { Plan } from '../../statement/plan.ts'
 import { firstResult } from '../../util/hooks.ts'
 
-/** Returns true if {@link rewriteResponse} applies to the plan. Only then is it called for each row. */
-export const rewritesResponse = ({ readOnlyEffect, statement }: Plan): boolean =>
-  readOnlyEffect?.kind === 'show' || (statement?.kind === 'write' && statement.shownTag !== undefined)
-
-/**
- * Returns the replacement for a backend message, if any: the requested read-only setting, or a rewritten statement's
- * original tag.
- */
-export function rewriteResponse(core: Core, { readOnlyEffect, statement }: Plan, type: number): Buffer | undefined {
-  if (type === backendType.complete && statement?.kind === 'write' && statement.shownTag !== undefined)
-    return commandComplete(statement.shownTag)
-  if (type !== backendType.row || readOnlyEffect?.kind !== 'show') return undefined
-  return readOnlyEffect.always || core.state === 'idle' ? dataRowOfText(core.readOnlySetting.text) : undefined
-}
+/** Returns the CommandComplete with the original tag, if the statement was rewritten to another command. */
+export const originalCompletionOf = ({ statement }: Plan): Buffer | undefined =>
+  statement?.kind === 'write' && statement.shownTag !== undefined ? commandComplete(statement.shownTag) : undefined
 
 /**
  * Returns true if client_min_messages allows the agent's notices. The server does not report that setting, so it is
@@ -36,14 +23,6 @@ export async function wantsNotices(session: SessionHandle): Promise<boolean> {
   const { value } = await session.call('current_setting', ['client_min_messages', 't'])
   return value !== 'warning' && value !== 'error'
 }
-
-/** Returns the notice that describes how the statement was rewritten, if there is one to send. */
-export function rewriteNoticeOf(core: Core, { statement }: Plan): string | undefined {
-  return statement?.kind === 'write' && core.state !== 'failed' ? statement.notice : undefined
-}
-
-export const sendRewriteNotice = (core: Core, message: string): void =>
-  core.out.push(noticeResponse({ severity: 'NOTICE', sqlState: '00000', message }))
 
 /**
  * Returns true for an error in an explicit transaction that must be examined before it is sent. {@link withheldError}

@@ -11,9 +11,10 @@ import { agentStatementMessages } from '../backend/agent-statements.ts'
 import type { Core } from '../core.ts'
 import { recordSuccess } from '../transaction/effects.ts'
 import { reportPendingError } from '../transaction/executor.ts'
-import { rewriteResponse } from './response-rewriting.ts'
+import { originalCompletionOf } from './response-rewriting.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
-import { ownCommitOf, type Plan } from '../../statement/plan.ts'
+import { type Plan } from '../../statement/plan.ts'
+import { noBlockNotice } from './errors.ts'
 
 /** One expected completion, in order. */
 export type Expected =
@@ -22,7 +23,18 @@ export type Expected =
   /** The response to one of the agent's messages. */
   | { readonly kind: 'hidden' }
   | { readonly kind: 'close'; readonly statementName: string | undefined }
-  | { readonly kind: 'execute'; readonly plan: Plan }
+  | ({ readonly kind: 'execute'; readonly plan: Plan } & Notices)
+
+/** The agent's notices that precede a statement's completion or error. */
+interface Notices {
+  readonly notice?: Buffer | undefined
+  /** The command about which the server warns, unless it runs after the agent's BEGIN. */
+  readonly ineffective?: string | undefined
+}
+
+/** The agent observes how code changes the read-only setting, and computes how SET and savepoints do. */
+const trackingOf = ({ kind, readOnlyEffect }: Plan): 'use' | 'set' | undefined =>
+  kind === 'savepoint' ? 'set' : readOnlyEffect?.kind
 
 const executeType = typeByte('E')
 const nothing = Buffer.alloc(0)
@@ -31,12 +43,11 @@ export class Segment {
   readonly #slices: Buffer[] = []
   readonly #expected: Expected[] = []
   bytes = 0
-  /** True if a statement in the segment must run inside an implicit or explicit transaction. */
-  needsImplicit = false
-  /** True if the segment creates or uses a portal. If the batch continues, the transaction must survive the Sync. */
+  /** True if the segment creates or uses a portal. */
   usesPortal = false
-  /** The statement that the segment parses, binds or describes. `several` also stands for unknown code. */
-  #analyzed: ClassifiedStatement | 'several' | undefined
+  /** The Bind of a statement that cannot run in a transaction block, if the segment has no other portal and can repeat it. */
+  repeatableBind: Buffer | undefined
+  #tracking: ReturnType<typeof trackingOf>
   /** The named statements that the server has parsed. They must be closed before a retry. */
   readonly parsed: string[] = []
   /** The parsed statements whose ParseComplete an abort withheld. The client does not know that they exist. */
@@ -54,31 +65,21 @@ export class Segment {
     return this.#slices.length === 0
   }
 
-  /** True if the segment begins or ends a transaction. Such a statement is always its last. */
-  get controls(): boolean {
-    const last = this.runs.at(-1)
-    return last !== undefined && (last.kind === 'begin' || last.kind === 'end' || ownCommitOf(last) !== undefined)
+  /** Returns true if the plan needs another round trip, because the server reports the read-only setting only once in each. */
+  excludes(plan: Plan): boolean {
+    return this.#tracking !== undefined && (trackingOf(plan) ?? this.#tracking) !== this.#tracking
   }
 
-  /** Records that the server will analyze or plan the statement, which may take the transaction's snapshot. */
-  analyzes(statement: ClassifiedStatement | undefined): void {
-    this.#analyzed = statement && (this.#analyzed ?? statement) === statement ? statement : 'several'
-  }
-
-  /** Returns true if the segment has messages for a statement other than the plan's. */
-  hasOtherStatementThan({ statement }: Plan): boolean {
-    return this.#analyzed !== undefined && this.#analyzed !== statement
-  }
-
-  execute(bytes: Buffer, plan: Plan): void {
+  execute(bytes: Buffer, plan: Plan, notices?: Notices): void {
     this.runs.push(plan)
-    this.push(bytes, { kind: 'execute', plan })
+    this.#tracking ??= trackingOf(plan)
+    this.push(bytes, { kind: 'execute', plan, ...notices })
   }
 
-  /** Runs `sql` in place of the plan's portal. The client receives only the response to the Execute. */
-  executeInstead(sql: string, plan: Plan): void {
+  /** Runs the agent's own SQL. If it replaces a plan's portal, the client receives the response to the Execute. */
+  executeOwn(sql: string, plan?: Plan): void {
     for (const message of agentStatementMessages(sql)) {
-      if (message[0] === executeType) this.execute(message, plan)
+      if (plan && message[0] === executeType) this.execute(message, plan)
       else this.push(message, { kind: 'hidden' })
     }
   }
@@ -87,7 +88,10 @@ export class Segment {
     const last = this.#slices.at(-1)
     this.knownResponses = undefined
     this.bytes += bytes.length
-    if (expected) this.#expected.push(expected)
+    if (expected) {
+      this.#expected.push(expected)
+      this.repeatableBind = undefined
+    }
     if (last && last.buffer === bytes.buffer && last.byteOffset + last.length === bytes.byteOffset) {
       this.#slices[this.#slices.length - 1] = Buffer.from(last.buffer, last.byteOffset, last.length + bytes.length)
     } else this.#slices.push(bytes)
@@ -111,24 +115,24 @@ export class Segment {
 
   /**
    * Returns a callback that follows the backend's responses. It records names as they are parsed, and replaces the
-   * result of a SHOW of the read-only guard with the client's requested value.
+   * tags of rewritten statements.
    * @param onRow called for each row and at each statement's end, before the client sees it
    */
   track(core: Core, onRow?: () => void): (kind: number, shown: boolean) => Buffer | undefined {
     const expected = this.#expected
     let next = 0
     return (kind, shown) => {
-      if (kind === backendType.error) {
-        next = expected.length
-        return undefined
-      }
-      const item = expected[next]
       if (kind === backendType.row || kind === backendType.complete) onRow?.()
-      const instead = item?.kind === 'execute' ? rewriteResponse(core, item.plan, kind) : undefined
-      if (kind === backendType.row) return instead
-      next++
-      if (item) this.#completed(core, item, shown)
-      return item?.kind === 'hidden' ? nothing : instead
+      if (kind === backendType.row) return undefined
+      const item = expected[next++]
+      if (item?.kind === 'execute' && shown) {
+        if (item.notice) core.out.push(item.notice)
+        if (item.ineffective && core.state === 'implicit') core.out.push(noBlockNotice(item.ineffective))
+      }
+      if (item === undefined || kind === backendType.error) return undefined
+      this.#completed(core, item, shown)
+      if (item.kind === 'hidden') return nothing
+      return item.kind === 'execute' && kind === backendType.complete ? originalCompletionOf(item.plan) : undefined
     }
   }
 
@@ -150,7 +154,7 @@ export class Segment {
  * @throws as Core.exchange
  */
 export async function prepareWithPendingError(core: Core, segment: Segment): Promise<boolean> {
-  const options = { show: true, ready: false, track: segment.track(core), error: () => undefined }
+  const options = { show: true, track: segment.track(core), error: () => undefined }
   const answer = await core.prepare(segment.take(true), options)
   if (answer.error) await reportPendingError(core, undefined)
   return !answer.error

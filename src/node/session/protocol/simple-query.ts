@@ -1,5 +1,6 @@
 /**
- * The simple-protocol framing of plans (executor.ts): one Query message, one or more statements, one ReadyForQuery.
+ * The simple-protocol framing of plans (executor.ts): one Query message, one or more statements, one ReadyForQuery. A
+ * FunctionCall message runs like a Query with one statement.
  *
  * PostgreSQL runs the statements of one Query as one implicit transaction, delimited by any BEGIN, COMMIT or ROLLBACK
  * among them (PostgreSQL manual, "Multiple Statements in a Simple Query"). Here the agent opens that transaction and
@@ -7,43 +8,28 @@
  *
  * @module
  */
-import { AllwriteError, assert } from '../../../core/errors.ts'
+import { AllwriteError } from '../../../core/errors.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { backendType } from '../../../wire/pgwire/frames.ts'
 import { parse, query, readQuery, sync } from '../../../wire/pgwire/messages.ts'
 import { withoutNotice, type RoundTripResult, type RoundTripOptions } from '../backend/channel.ts'
 import { firstResult } from '../../util/hooks.ts'
 import { runBulkLoad } from './bulk-load.ts'
-import { errorFrame } from './errors.ts'
+import { errorFrame, noBlockNotice } from './errors.ts'
 import { runCopy } from './copy.ts'
 import type { Core } from '../core.ts'
-import {
-  sendPlans,
-  Execution,
-  isOnlyLagging,
-  reportPendingError,
-  type Step,
-  type Steps,
-} from '../transaction/executor.ts'
-import { waitForLockPosition } from '../transaction/locking-statements.ts'
+import { sendPlans, Execution, isOnlyLagging, reportPendingError, type Step } from '../transaction/executor.ts'
 import { recordEffects, recordSuccess } from '../transaction/effects.ts'
 import { decodeAndClassify } from './decode-sql.ts'
-import { answered, runRequest, unanswered, requestBytesMax, type RequestResult } from '../transaction/retry.ts'
-import {
-  errorForClient,
-  rewriteResponse,
-  rewritesResponse,
-  rewriteNoticeOf,
-  sendRewriteNotice,
-  wantsNotices,
-} from './response-rewriting.ts'
+import { runRequest, done, requestBytesMax, type RequestResult } from '../transaction/retry.ts'
+import { errorForClient, originalCompletionOf } from './response-rewriting.ts'
 import type { SessionBatching } from '../batching/session.ts'
 import { exchangeSingle } from '../backend/single-statement.ts'
-import type { ClassifiedStatement } from '../../statement/contract.ts'
-import { involvesReadOnlySetting, planOf, type EndPlan, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
+import { opaquePlan, planOf, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
 import { isPoolQuery } from '../../statement/read-only-proof.ts'
 import { sentText } from '../../statement/sent-text.ts'
 import type { ProcedureRunner } from '../procedures/runner.ts'
+import { endsWithQuery, ineffectiveCommandOf } from '../transaction/implicit.ts'
 
 /** Runs one Query, up to its ReadyForQuery. */
 export async function runSimpleQuery(
@@ -55,16 +41,33 @@ export async function runSimpleQuery(
   const sql = readQuery(frame.bytes)
   const { text, statements } = decodeAndClassify(core, sql)
   const declined = core.placement.declines(statements)
-  if (declined) {
-    core.out.push(errorFrame(declined))
-    return runRequest(core, () => core.failClient().then(() => unanswered))
-  }
+  if (declined) return decline(core, declined)
   core.names.queried()
   const [only] = statements
   if (only?.kind === 'write' && only.sharedTargets && statements.length === 1 && (await shared.query(only, sql)))
     return core.ready()
-  const unit = new QueryRequest(core, procedures, frame, text, statements)
-  return runRequest(core, () => unit.attempt())
+  const request = new QueryRequest(core, procedures, frame, text, statements.map(planOf))
+  return runRequest(core, () => request.attempt())
+}
+
+/** The offset of a FunctionCall's OID, after the message's type and length. */
+const oidAt = 5
+
+/** Runs one FunctionCall, up to its ReadyForQuery. Unless a feature knows the function, it is opaque code. */
+export function runFunctionCall(core: Core, frame: ClientFrame, procedures: ProcedureRunner): Promise<void> {
+  const declined = core.placement.declines([undefined])
+  if (declined) return decline(core, declined)
+  const oid = frame.bytes.length >= oidAt + 4 ? frame.bytes.readUInt32BE(oidAt) : 0
+  const request = new QueryRequest(core, procedures, frame, '', [firstResult(core.hooks.planOfCall, oid) ?? opaquePlan])
+  return runRequest(core, () => request.attempt())
+}
+
+function decline(core: Core, error: AllwriteError): Promise<void> {
+  return runRequest(core, async () => {
+    core.out.push(errorFrame(error))
+    await core.failClient()
+    return done
+  })
 }
 
 type Changeable<Type> = { -readonly [Field in keyof Type]: Type[Field] }
@@ -74,24 +77,17 @@ class QueryRequest extends Execution {
   readonly #frame: ClientFrame
   readonly #whole: string
   readonly #plans: readonly Plan[]
-  /** The index of the running plan. */
-  #index = 0
+  readonly #hasSeveral: boolean
   /** The last statement's CommandComplete, withheld until the outcome is known. */
   #complete: Buffer | undefined
 
-  constructor(
-    core: Core,
-    procedures: ProcedureRunner,
-    frame: ClientFrame,
-    whole: string,
-    statements: readonly ClassifiedStatement[],
-  ) {
-    const plans = statements.map(planOf)
-    super(core, core.state === 'idle' && frame.bytes.length <= requestBytesMax && plans.every(isRepeatable))
+  constructor(core: Core, procedures: ProcedureRunner, frame: ClientFrame, whole: string, plans: readonly Plan[]) {
+    super(core, frame.bytes.length <= requestBytesMax && plans.every(isRepeatable))
     this.#procedures = procedures
     this.#frame = frame
     this.#whole = whole
     this.#plans = plans
+    this.#hasSeveral = plans.length > 1
   }
 
   /** Makes one attempt at the whole Query. */
@@ -99,30 +95,22 @@ class QueryRequest extends Execution {
     const { core } = this
     this.#complete = undefined
     if (isOnlyLagging(core) && this.#plans.every(readsNoData)) core.failure = undefined
-    if ((core.pendingConflict ?? core.failure) && (await reportPendingError(core, ends(this.#plans[0]))))
-      return unanswered
-    for (this.#index = 0; this.#index < this.#plans.length; this.#index++) {
-      const plan = this.#plans[this.#index]
-      assert(plan, 'the index must refer to a plan of this request')
+    if ((core.pendingConflict ?? core.failure) && (await reportPendingError(core, ends(this.#plans[0])))) return done
+    for (const plan of this.#plans) {
       if (core.guardBroken) await core.restoreGuard()
+      core.step({ kind: 'query', hasSeveral: this.#hasSeveral })
       const step = this.execute(plan)
       const stop = step && (await step)
       if (stop) return stop
+      if (plan.kind === 'begin' || plan.kind === 'end') core.step({ kind: 'end' })
     }
-    if (core.state === 'implicit') {
+    const commits = endsWithQuery(core.implicit, this.#hasSeveral)
+    if (commits && core.state === 'implicit') {
       const failure = await core.end(false, this.#complete ? [this.#complete] : [])
       if (failure) return this.failure(failure)
     }
     if (this.#complete) core.out.push(this.#complete)
-    return unanswered
-  }
-
-  protected get inImplicit(): boolean {
-    return this.core.state === 'implicit'
-  }
-
-  protected get alone(): boolean {
-    return this.#plans.length === 1
+    return commits ? done : { kind: 'done', continues: 'afterReady' }
   }
 
   protected flush(): undefined {
@@ -130,127 +118,64 @@ class QueryRequest extends Execution {
   }
 
   protected skip(): RequestResult {
-    return unanswered
+    return done
   }
 
   protected runNow(plan: Plan): Promise<Step> {
     return this.run(plan)
   }
 
-  /**
-   * Sends a statement, in an implicit transaction if it needs one. If the agent has nothing to add, the server's
-   * response completes the request.
-   */
-  protected async run(plan: Plan): Promise<Step> {
-    const { core, alone } = this
-    const opensImplicit = core.state === 'idle' && this.#needsImplicit(plan)
-    const last = this.#index === this.#plans.length - 1
-    const followUp = plan.kind === 'run' && plan.followUp !== undefined && core.state !== 'failed'
-    const ready = alone && !opensImplicit && !followUp && answersItself(plan)
-    const notice = rewriteNoticeOf(core, plan)
-    const rewriting = notice !== undefined && (await wantsNotices(core)) ? notice : undefined
-    let locks: (() => void) | undefined
-    const sending = {
-      opensImplicit,
-      holds: this.repeatable,
-      goesOn: !alone,
-      ...(opensImplicit ? { wrapped: this.#plans } : {}),
-    }
+  protected async run(plan: Plan, notice?: Buffer): Promise<Step> {
+    const { core } = this
+    const precedesCommit = plan === this.#plans.at(-1) && core.inImplicit
+    const hasFollowUp = plan.kind === 'run' && plan.followUp !== undefined
+    const ineffective = core.inImplicit ? ineffectiveCommandOf(core.implicit, plan) : undefined
+    const sending = { holds: this.repeatable, hasMore: this.#hasSeveral, wrapped: this.#plans }
     const answer = await sendPlans(core, [plan], sending, (locking) => {
-      locks = locking
-      if (rewriting !== undefined) sendRewriteNotice(core, rewriting)
-      if (ready) core.reportReadOnlySetting()
-      return this.#exchange(plan, ready, followUp || (last && core.state === 'implicit'), locking)
+      if (notice) core.out.push(notice)
+      if (ineffective) core.out.push(noBlockNotice(ineffective))
+      return this.#exchange(plan, hasFollowUp || precedesCommit, locking)
     })
-    if (!answer) return unanswered
-    const step = answer.error ? this.failed(answer) : this.#succeeded(plan, answer, last)
-    const stop = step && (await step)
-    // Wait only after following the status: an abort during the wait leaves a state that is newer than this answer.
-    if (locks) await waitForLockPosition(core)
+    if (!answer) return done
+    if (answer.error) return this.failed(answer)
+    recordSuccess(core, plan)
+    core.followStatus(answer)
+    const stop = hasFollowUp ? await this.followUp(plan) : undefined
+    if (precedesCommit) this.#complete = answer.complete
+    else if (answer.complete && !stop) core.out.push(answer.complete)
     return stop
   }
 
-  #succeeded(plan: Plan, answer: RoundTripResult, last: boolean): Steps {
+  #exchange(plan: Plan, keepComplete: boolean, locking: (() => void) | undefined): Promise<RoundTripResult> {
     const { core } = this
-    recordSuccess(core, plan)
-    core.followStatus(answer)
-    if (answer.readyShown) return answered
-    const complete = (): undefined => {
-      if (last && core.state === 'implicit') this.#complete = answer.complete
-      else if (answer.complete) core.out.push(answer.complete)
-    }
-    if (plan.kind !== 'run' || !plan.followUp || core.state === 'failed') return complete()
-    return this.followUp(plan).then((stop) => stop ?? complete())
-  }
-
-  #exchange(
-    plan: Plan,
-    ready: boolean,
-    keepComplete: boolean,
-    locking: (() => void) | undefined,
-  ): Promise<RoundTripResult> {
-    const { core, alone } = this
     const { statement } = plan
-    assert(statement, 'the plan must have a classified statement')
-    const text = sentText(statement, this.#textOf(statement), this.defaultReadOnly)
-    const asItCame = alone && text === this.#whole
+    if (statement === undefined)
+      return core.exchange(this.#frame.bytes, {
+        show: true,
+        keepComplete,
+        error: (fields, frame) => errorForClient(core, 0, fields, frame),
+      })
+    const text = sentText(statement, this.#hasSeveral ? statement.text : this.#whole, this.defaultReadOnly)
+    const asItCame = !this.#hasSeveral && text === this.#whole
     const bytes = asItCame ? this.#frame.bytes : query(text, core.encoding)
     const offset = asItCame ? 0 : statement.offset
     const options: Changeable<RoundTripOptions> = {
       show: true,
-      ready,
       keepComplete,
       error: (fields, frame) => errorForClient(core, offset, fields, frame),
     }
     // The server is already in the agent's transaction, but for the client this is the first BEGIN. Hide the warning.
     if (plan.kind === 'begin' && core.state === 'implicit') options.notice = withoutNotice('25001')
-    const shows = rewritesResponse(plan)
-    if (shows || locking)
+    const completion = originalCompletionOf(plan)
+    if (completion || locking)
       options.track = (kind) => {
         if (kind === backendType.row || kind === backendType.complete) locking?.()
-        return shows ? rewriteResponse(core, plan, kind) : undefined
+        return kind === backendType.complete ? completion : undefined
       }
     const load = firstResult(core.hooks.planLoad, statement)
     if (load) return runBulkLoad(core, bytes, options, load)
     if (plan.kind === 'copy') return runCopy(core, bytes, options, (watch) => watch.relay())
     return exchangeSingle(core, bytes, options)
-  }
-
-  #textOf(statement: ClassifiedStatement): string {
-    return this.alone ? this.#whole : statement.text
-  }
-
-  /**
-   * Returns true if the statements from here to the next BEGIN, COMMIT or ROLLBACK need an implicit transaction.
-   * PostgreSQL runs the statements of one Query as a transaction, so their settings are rolled back together and SET
-   * TRANSACTION applies to it.
-   */
-  #needsImplicit(first: Plan): boolean {
-    if (this.alone)
-      return (
-        first.opensImplicit && !ends(first) && first.kind !== 'begin' && !(first.kind === 'run' && first.needsBlock)
-      )
-    let onlyReads = true
-    for (let index = this.#index; index < this.#plans.length; index++) {
-      const plan = this.#plans[index]
-      // A BEGIN adopts the earlier statements' transaction, including its snapshot.
-      if (plan?.kind === 'begin') return index > this.#index
-      if (!plan || plan.kind === 'end') break
-      if (plan.opensImplicit) return true
-      onlyReads &&= plan.statement?.kind === 'readOnly' || plan.statement?.kind === 'empty'
-    }
-    return !onlyReads
-  }
-
-  protected async endImplicit(plan: EndPlan): Promise<Step> {
-    const { core } = this
-    const { kind, chain } = plan.statement
-    // PostgreSQL also ends the implicit transaction, with a warning. AND CHAIN is an error in it.
-    if (kind === 'commit' && !chain) {
-      const failure = await core.end()
-      if (failure) return this.failure(failure)
-    } else await core.rollbackImplicit()
-    return this.leave(plan)
   }
 
   protected async procedure(plan: ProcedurePlan): Promise<Step> {
@@ -270,7 +195,7 @@ class QueryRequest extends Execution {
     const raw = this.#whole === text ? this.#frame.bytes.subarray(5, -1) : Buffer.from(text, core.encoding)
     const message = Buffer.concat([parse('', '', Buffer.alloc(0), 'latin1').subarray(0, 6), raw, Buffer.alloc(3)])
     message.writeUInt32BE(message.length - 1, 1)
-    const answer = await core.exchange([message, sync], { show: true, ready: false, track: () => Buffer.alloc(0) })
+    const answer = await core.exchange([message, sync], { show: true, track: () => Buffer.alloc(0) })
     if (answer.error) return this.failed(answer)
     core.followStatus(answer)
     return this.refuse(
@@ -280,9 +205,6 @@ class QueryRequest extends Execution {
     )
   }
 }
-
-const answersItself = (plan: Plan): boolean =>
-  (plan.kind === 'run' || plan.kind === 'savepoint' || plan.kind === 'procedure') && !involvesReadOnlySetting(plan)
 
 const isRepeatable = ({ repeatable }: Plan): boolean => repeatable
 

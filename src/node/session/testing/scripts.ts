@@ -40,6 +40,10 @@ const longName = 'n'.repeat(63)
 
 const modes = "select current_setting('transaction_read_only'), current_setting('transaction_isolation')"
 
+const setReadOnly = (value: string, local = false): string =>
+  `select set_config('default_transaction_read_only', ${value}, ${local})`
+const showReadOnly = 'show default_transaction_read_only'
+
 /**
  * Returns one script for each way of sending the statements: separately or together, in either protocol. An empty string
  * ends a request. A COMMIT follows each case.
@@ -462,6 +466,70 @@ export const scripts: Readonly<Record<string, Step[]>> = {
     ['begin', 'savepoint s', 'set default_transaction_read_only = on', 'release s', 'commit', '', modes],
     ['set local default_transaction_read_only = off', '', modes],
     ['begin', 'savepoint s', 'reset default_transaction_read_only', 'rollback to s', 'commit', '', modes],
+  ]),
+  ...inEveryFraming('code can read and change the default access mode', [
+    [setReadOnly("'on'"), showReadOnly, 'insert into t values (600)', '', 'insert into t values (601)'],
+    ['select sneaky()', 'select guard()', '', 'insert into t values (602)'],
+    [setReadOnly("'on'", true), 'select guard()', '', 'insert into t values (603)'],
+    ['begin', setReadOnly("'on'"), '', 'select 1/0', '', 'rollback', '', modes],
+    ['begin', 'savepoint s', setReadOnly("'on'"), 'rollback to s', 'select guard()', 'commit', '', modes],
+    ['begin', setReadOnly("'on'"), 'savepoint s', 'select sneaky()', '', 'select 1/0', '', 'rollback to s'],
+    [modes, `${setReadOnly('null')} is null`, '', modes],
+    ['begin', setReadOnly("'on'"), 'commit and chain', modes, showReadOnly, 'rollback', modes],
+    ['reset all', 'select guard()', setReadOnly("'on'"), 'reset all', showReadOnly],
+    ['begin', 'set default_transaction_read_only = on', '', 'select 1/0', '', 'rollback'],
+    ['begin', 'reset default_transaction_read_only', 'set local default_transaction_read_only = off'],
+    [setReadOnly("'on'", true), '', modes],
+    ['set default_transaction_read_only from current', '', modes],
+    ["select current_setting('default_transaction_' || 'read_only')"],
+    ["insert into t values (604, current_setting('default_transaction_read_only'))"],
+  ]),
+  ...inEveryFraming('a local setting outside a transaction block causes a warning', [
+    ['set local work_mem = 1234', 'insert into t values (610)', 'set local work_mem = 1235'],
+    ['set transaction read only', 'insert into t values (611)'],
+    ['set constraints all immediate', 'insert into t values (612)'],
+    ['set local work_mem = nope', 'insert into t values (613)'],
+    ['vacuum t', 'set local work_mem = 1234', 'show work_mem'],
+  ]),
+  'the reads of one query share a transaction': q(
+    "select count(*) from t; select count(*) from pg_locks where relation = 't'::regclass",
+    'select count(*) from t; select 1; set transaction isolation level serializable',
+  ),
+  'extended: a Flush returns the result of every command': [
+    ...['begin', 'insert into t values (620)', 'commit', 'select 1', 'rollback', 'discard all'].flatMap((sql) =>
+      raw('C', 1, ...run(sql), flush),
+    ),
+    ...['vacuum t', 'reindex table concurrently t', 'discard all'].flatMap((sql) => [
+      ...x(sync),
+      ...raw('n', 1, ...run(sql).slice(0, -1), flush, flush),
+      ...raw('C', 1, execute(''), flush),
+    ]),
+    ...x(sync),
+  ],
+  'extended: a Query or FunctionCall continues the implicit transaction': [
+    ...[
+      'select 1',
+      'select 1; select 2',
+      'select 1/0',
+      'commit',
+      'rollback',
+      'begin',
+      'vacuum t',
+      'lock table t',
+      '',
+    ].map((sql) => query(sql)),
+    functionCall(870, ['ABC']),
+  ].flatMap((message, index) => [
+    ...x(...run(`insert into t values (${630 + index})`), message),
+    ...x(...run('select 1/0'), sync),
+    ...q('rollback'),
+    ...x(...run('select 1'), message),
+    ...q(`insert into t values (${650 + index})`),
+    // After a Sync that directly follows such a Query, PostgreSQL 18 fails with an internal error.
+    ...x(...run('select 1'), sync),
+    ...q('rollback'),
+    ...x(parse('', 'select 1'), bindPlain('', ''), message),
+    ...q('rollback'),
   ]),
   'a prepared BEGIN follows the default access mode at the time of its execution': [
     ...x(parse('b', 'begin'), sync),

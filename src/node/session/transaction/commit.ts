@@ -497,7 +497,9 @@ export class TransactionCommitter {
   /** Opens the transaction that AND CHAIN requests. @param here true if the server has already opened it */
   async #openChained(modes: TransactionModes, here: boolean): Promise<void> {
     const core = this.#core
-    if (!here) {
+    if (!here || core.guardBroken) {
+      if (here) await core.rollback()
+      await core.restoreGuard()
       const { status } = await core.runEssential(beginText(modes))
       if (status !== Status.open) throw new AllwriteError('internal', 'could not open the chained transaction')
     }

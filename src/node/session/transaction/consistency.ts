@@ -28,7 +28,6 @@ import { reportPosition } from '../protocol/pool-reports.ts'
 import { position, type Position } from '../../../core/ids.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { declinedStates, PlacementFlag, type Placement } from '../../../wire/pgwire/placement.ts'
-import { showSetting } from '../backend/show-setting.ts'
 import { onlyStatementOf } from '../protocol/batch.ts'
 
 /** How long a statement waits for its node to reach the end of the journal, ms. */
@@ -186,7 +185,7 @@ export class Consistency {
     const core = this.#core
     // A function call would take the transaction's snapshot before the node has caught up.
     const answer = await (core.state === 'explicit'
-      ? show(core, consistencyName)
+      ? core.queryValue(`SHOW ${consistencyName}`)
       : core.raw(core.callMessage('current_setting', [consistencyName, 't']), hiddenRoundTrip))
     // The client gets the conflict, not the error of the cancel that aborted its transaction.
     if (core.aborting && core.state !== 'idle') return
@@ -204,19 +203,13 @@ export class Consistency {
   }
 }
 
-const show = (core: Core, name: string): ReturnType<typeof showSetting> =>
-  showSetting(
-    { encoding: core.encoding, names: core.names, exchange: (bytes, options) => core.raw(bytes, options) },
-    name,
-  )
-
 /** Returns true if the request only ends its transaction, or runs under a snapshot that the transaction has already taken. */
 async function readsNothingNew(core: Core, first: ClientFrame): Promise<boolean> {
   const kind = core.state === 'explicit' ? onlyStatementOf(core, first)?.kind : undefined
   if (kind === undefined) return false
   if (kind === 'commit' || kind === 'rollback') return true
   if (core.work.early === undefined) return false
-  const answer = await show(core, 'transaction_isolation')
+  const answer = await core.queryValue('SHOW transaction_isolation')
   if (core.aborting) return false
   if (answer.error) {
     // The client's cancel hit this query, but was meant for the client's statement.

@@ -25,7 +25,7 @@ export class DdlReservation {
 
   /** Returns true if {@link acquireOrCancel} may need to request a reservation. */
   isNeededFor(plans: readonly Plan[]): boolean {
-    if (this.#session.state !== 'explicit') return false
+    if (this.#session.state !== 'explicit' || this.#session.work.modes.readOnly) return false
     return plans.some(({ statement }) => statement?.kind === 'write' && statement.schemaTables !== undefined)
   }
 

@@ -3,27 +3,34 @@
  * statements affect a session. The simple and extended protocols are *framings* of it. A framing defines how a plan's
  * SQL reaches the server, when its response is awaited, and which part of a request is skipped after an error.
  *
- * A plan runs in the client's explicit transaction, or in an implicit transaction (a *wrap*) that ends with the
- * request. A provably read-only statement needs neither.
+ * A plan runs in the client's explicit transaction, or in its implicit one (implicit.ts).
  *
  * @module
  */
 import { AllwriteError, assert, unreachable } from '../../../core/errors.ts'
 import { commandComplete } from '../../../wire/pgwire/messages.ts'
-import { conflictError, errorFrame, executesControlError, needsTransactionBlockError } from '../protocol/errors.ts'
-import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
+import {
+  conflictError,
+  errorFrame,
+  executesControlError,
+  needsTransactionBlockError,
+  noTransactionNotice,
+} from '../protocol/errors.ts'
+import { noticeResponse, type ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { waitOrCancel } from '../protocol/cancellable-wait.ts'
 import type { RoundTripResult } from '../backend/channel.ts'
 import type { Conflict } from '../../contract.ts'
 import type { Core } from '../core.ts'
 import { lockTablesInAdvance, needsLocksInAdvance } from './lock-first.ts'
-import { recordLockingPosition } from './locking-statements.ts'
+import { awaitsLockPosition, recordLockingPosition, waitForLockPosition } from './locking-statements.ts'
 import { recordEffects } from './effects.ts'
-import { answered, catchUpBriefly, retriesMax, mayBeStaleReadError, type RequestResult } from './retry.ts'
-import { isWithheld, withheldError } from '../protocol/response-rewriting.ts'
+import { catchUpBriefly, retriesMax, mayBeStaleReadError, type RequestResult } from './retry.ts'
+import { isWithheld, wantsNotices, withheldError } from '../protocol/response-rewriting.ts'
 import {
   isJournaled,
   isMaintenance,
+  setsAccessMode,
+  ownCommitOf,
   planOf,
   type BeginPlan,
   type EndPlan,
@@ -34,7 +41,7 @@ import {
 } from '../../statement/plan.ts'
 import type { ClassifiedStatement, TransactionModes } from '../../statement/contract.ts'
 import { beginText, modesText } from '../../statement/transaction.ts'
-import type { EndResult } from './state.ts'
+import { TransactionAborted, type EndResult } from './state.ts'
 import { firstResult } from '../../util/hooks.ts'
 
 /** The outcome of one step of a request. A defined result ends the request. */
@@ -44,12 +51,10 @@ export type Steps = Step | Promise<Step>
 
 /** How plans are sent together. */
 export interface SendOptions {
-  /** Open an implicit transaction if no transaction is open. */
-  readonly opensImplicit: boolean
   /** Buffer the response, so that it can be discarded for a retry. */
   readonly holds: boolean
   /** True if the request has further statements that are sent separately. */
-  readonly goesOn: boolean
+  readonly hasMore: boolean
   /** All plans known to run in the implicit transaction. */
   readonly wrapped?: readonly Plan[]
 }
@@ -66,23 +71,21 @@ export abstract class Execution {
 
   constructor(core: Core, repeatable: boolean) {
     this.core = core
-    this.repeatable = repeatable
+    this.repeatable = repeatable && core.state === 'idle' && core.implicit.block === 'none' && !core.inImplicit
   }
 
   // --- the framing ---
 
-  /** True if the next statement runs in an implicit transaction. */
-  protected abstract get inImplicit(): boolean
-  /** True if no other statement is known to run in the same implicit transaction. */
-  protected abstract get alone(): boolean
-  /** Runs the plan on the server, either now or together with the following plans. */
-  protected abstract run(plan: Plan): Steps
+  /** Runs the plan on the server, either now or together with the following plans. @param notice precedes its response */
+  protected abstract run(plan: Plan, notice?: Buffer): Steps
   /** Runs the plan now and waits for its response. */
   protected abstract runNow(plan: Plan): Promise<Step>
   /** Sends the plans collected so far. */
   protected abstract flush(): Steps
-  /** Handles COMMIT or ROLLBACK in an implicit transaction. There is no transaction block, so PostgreSQL would warn. */
-  protected abstract endImplicit(plan: EndPlan): Promise<Step>
+  /** Like `flush`, before a COMMIT that the agent runs. */
+  protected flushBeforeCommit(): Steps {
+    return this.flush()
+  }
   /** Runs a procedure as the first statement, outside any transaction. */
   protected abstract procedure(plan: ProcedurePlan): Promise<Step>
   /** Gets the server's own error for SQL that the agent could not parse. */
@@ -94,18 +97,21 @@ export abstract class Execution {
 
   /** The access mode to add to a BEGIN that runs now. Undefined if a transaction is open, which must keep its mode. */
   protected get defaultReadOnly(): boolean | undefined {
-    return this.core.state === 'idle' && !this.inImplicit ? this.core.readOnlySetting.value : undefined
+    return this.core.state === 'idle' && !this.core.inImplicit ? this.core.readOnlySetting.value : undefined
   }
 
   /** Executes a plan. A defined result ends the request. */
   protected execute(plan: Plan): Steps {
-    this.core.request.recordStatement(plan.statement)
-    const { state } = this.core
+    const { core } = this
+    const { state, inImplicit } = core
+    const isInBlock = core.inExplicit || core.implicit.block !== 'none'
+    if (core.hasLostImplicit) throw new TransactionAborted()
+    core.request.recordStatement(plan.statement)
+    core.step({ kind: 'statement', plan })
     switch (plan.kind) {
-      case 'run': {
-        const control = state === 'failed' ? undefined : executedControlOf(this.core, plan)
-        return control ? this.refuse(executesControlError(control.tag)) : this.run(plan)
-      }
+      case 'run':
+        if (plan.needsBlock && !isInBlock) return this.refuse(needsTransactionBlockError(plan.statement?.tag ?? ''))
+        return state === 'failed' ? this.run(plan) : this.#run(plan)
       case 'copy':
         return this.run(plan)
       case 'begin':
@@ -113,28 +119,33 @@ export abstract class Execution {
       case 'end':
         return this.#end(plan)
       case 'savepoint':
-        return state === 'explicit' || state === 'failed'
-          ? this.run(plan)
-          : this.refuse(needsTransactionBlockError(plan.command))
+        return core.inExplicit ? this.run(plan) : this.refuse(needsTransactionBlockError(plan.command))
       case 'procedure':
         // In any other context, its COMMIT fails with PostgreSQL's own error (2D000).
-        return state === 'idle' && this.alone && !this.core.readOnlySetting.value
-          ? this.procedure(plan)
-          : this.run(plan)
+        return !isInBlock && !inImplicit && !core.readOnlySetting.value ? this.procedure(plan) : this.run(plan)
       case 'outside':
-        return state === 'failed' ? this.run(plan) : this.#outside(plan)
+        return state === 'failed' ? this.run(plan) : this.#outside(plan, isInBlock)
       case 'prove':
         return this.prove(plan)
       case 'refuse':
-        return state === 'failed' && plan.isSafeToSend ? this.run(plan) : this.refuse(plan.error)
+        return this.refuse(plan.error)
       default:
         return unreachable(plan)
     }
   }
 
+  #run(plan: RunPlan): Steps {
+    const control = executedControlOf(this.core, plan)
+    if (control) return this.refuse(executesControlError(control.tag))
+    const message = plan.statement?.kind === 'write' ? plan.statement.notice : undefined
+    if (message === undefined) return this.run(plan)
+    const notice = noticeResponse({ severity: 'NOTICE', sqlState: '00000', message })
+    return wantsNotices(this.core).then((isWanted) => this.run(plan, isWanted ? notice : undefined))
+  }
+
   async #begin(plan: BeginPlan): Promise<Step> {
     const { core } = this
-    const before = this.inImplicit ? 'implicit' : core.state
+    const before = core.inImplicit ? 'implicit' : core.state
     const stop = await this.runNow(plan)
     if (stop) return stop
     if (before === 'implicit') core.follow('adopted')
@@ -144,21 +155,21 @@ export abstract class Execution {
     return undefined
   }
 
-  #end(plan: EndPlan): Promise<Step> {
-    if (this.inImplicit) return this.endImplicit(plan)
-    const { kind, chain } = plan.statement
-    return kind === 'commit' && this.core.state === 'explicit' ? this.commit(chain) : this.leave(plan)
-  }
-
-  /** Commits a transaction that may have written. */
-  protected async commit(chain: boolean): Promise<Step> {
+  /** In an implicit transaction, PostgreSQL warns about COMMIT and ROLLBACK, but ends it. */
+  async #end(plan: EndPlan): Promise<Step> {
     const { core } = this
-    const pending = this.flush()
+    const { inImplicit } = core
+    const { kind, chain, tag } = plan.statement
+    if (!inImplicit && (kind === 'rollback' || core.state !== 'explicit')) return this.leave(plan)
+    if (inImplicit && chain) return this.refuse(needsTransactionBlockError(`${tag} AND CHAIN`))
+    const pending = kind === 'commit' ? this.flushBeforeCommit() : this.flush()
     const stop = pending && (await pending)
     if (stop) return stop
-    const failure = await core.end(chain)
+    if (inImplicit) core.out.push(noTransactionNotice())
+    if (kind === 'rollback') await core.rollbackImplicit()
+    const failure = kind === 'commit' && (await core.end(chain))
     if (failure) return this.failure(failure)
-    core.out.push(commandComplete('COMMIT'))
+    core.out.push(commandComplete(tag))
     core.channel.undefer()
     return undefined
   }
@@ -177,14 +188,13 @@ export abstract class Execution {
     return undefined
   }
 
-  async #outside({ statement }: NonTransactionalPlan): Promise<Step> {
-    const { alone } = this
+  async #outside(plan: NonTransactionalPlan, isInBlock: boolean): Promise<Step> {
+    const { statement } = plan
     const pending = this.flush()
     const stop = pending && (await pending)
     if (stop) return stop
-    if (!alone || this.core.state === 'explicit') {
-      const { kind } = statement.request
-      const concurrently = kind === 'database' || kind === 'subscription' ? '' : ' CONCURRENTLY'
+    if (isInBlock) {
+      const concurrently = ownCommitOf(plan) === 'atEnd' ? '' : ' CONCURRENTLY'
       const text = `${statement.tag}${concurrently} cannot run inside a transaction block`
       return this.refuse(new AllwriteError('protocol', text, { sqlState: '25001' }))
     }
@@ -228,7 +238,7 @@ export abstract class Execution {
     const withheld = isWithheld(core, error)
     core.followStatus(answer)
     if (withheld) core.out.push(await withheldError(core, error, frame))
-    return answer.readyShown ? answered : this.skip()
+    return this.skip()
   }
 
   /**
@@ -257,8 +267,7 @@ export abstract class Execution {
     const stop = pending && (await pending)
     if (stop) return stop
     core.out.push(errorFrame(error))
-    if (core.state === 'implicit') await core.rollbackImplicit()
-    else await core.failClient()
+    await core.failClient()
     return this.skip()
   }
 }
@@ -323,10 +332,13 @@ export function sendPlans(
   const waits =
     catchesUp(core, plans) ||
     isDelayed(core, plans) ||
-    (sending.opensImplicit && core.hasLost) ||
+    awaitsLockPosition(core) ||
+    (mustBegin(core) && (core.hasLost || plans.some(setsAccessMode))) ||
     core.ddlReservation.isNeededFor(plans)
   return waits ? waitAndSend(core, plans, sending, send) : sendNow(core, plans, sending, send)
 }
+
+const mustBegin = ({ state, implicit }: Core): boolean => state === 'idle' && implicit.needsBegin
 
 const catchesUp = ({ state, work }: Core, plans: readonly Plan[]): boolean =>
   (state === 'idle' || (state !== 'failed' && !work.ddl)) && plans.some(asksForNames)
@@ -351,7 +363,9 @@ async function waitAndSend(
   sending: SendOptions,
   send: Send,
 ): Promise<RoundTripResult | undefined> {
-  const { opensImplicit, holds, wrapped = plans } = sending
+  const opensImplicit = mustBegin(core)
+  const wrapped = (opensImplicit && sending.wrapped) || plans
+  await waitForLockPosition(core)
   if (catchesUp(core, plans) && (await waitOrCancel(core, 'CatchUp', catchUpBriefly(core.options.nodeApi))))
     return undefined
   if (isDelayed(core, plans)) {
@@ -363,14 +377,16 @@ async function waitAndSend(
   const isRetry = opensImplicit && core.hasLost
   const reserves = !isRetry && core.ddlReservation.isNeededFor(plans)
   if (reserves && (await core.ddlReservation.acquireOrCancel(plans))) return undefined
-  if (!(isRetry || reserves) || !needsLocksInAdvance(wrapped)) return sendNow(core, plans, sending, send)
-  if (opensImplicit && holds) core.out.hold()
-  if (opensImplicit) await core.openImplicit()
-  return (await lockTablesInAdvance(core, wrapped)) ?? sendNow(core, plans, { ...sending, opensImplicit: false }, send)
+  const locks = (isRetry || reserves) && needsLocksInAdvance(wrapped)
+  // If a cancel hit a pipelined BEGIN, READ WRITE would apply to the server's own transaction.
+  if (opensImplicit && (locks || plans.some(setsAccessMode))) {
+    if (sending.holds) core.out.hold()
+    await core.openImplicit()
+  }
+  return (locks && (await lockTablesInAdvance(core, wrapped))) || sendNow(core, plans, sending, send)
 }
 
-const asksForGuard = ({ readOnlyEffect }: Plan): boolean =>
-  readOnlyEffect?.kind === 'ask' && readOnlyEffect.of === 'session'
+const usesReadOnlySetting = ({ readOnlyEffect }: Plan): boolean => readOnlyEffect?.kind === 'use'
 
 /**
  * Writes the plans to the backend in the current tick. It must call `locking` at the first row and at each statement's
@@ -389,14 +405,18 @@ const findEarlierWrites = (core: Core, plans: readonly Plan[]): Promise<unknown>
 function sendNow(
   core: Core,
   plans: readonly Plan[],
-  { opensImplicit, holds, goesOn }: SendOptions,
+  { holds, hasMore }: SendOptions,
   send: Send,
 ): Promise<RoundTripResult> {
-  const locking = core.state === 'explicit' && plans.length > 0 ? recordLockingPosition(core, plans, goesOn) : undefined
+  const locking =
+    core.state === 'explicit' && plans.length > 0 ? recordLockingPosition(core, plans, hasMore) : undefined
+  const opensImplicit = mustBegin(core)
   core.channel.cork()
   if (holds && (opensImplicit || plans.some(({ statement }) => isMaintenance(statement)))) core.out.hold()
   const begun = opensImplicit ? core.sendImplicitBegin() : undefined
-  const lifted = plans.some(asksForGuard) ? core.liftGuard() : undefined
+  const isObserved = (core.state === 'implicit' || core.state === 'explicit') && plans.some(usesReadOnlySetting)
+  const exposingSql = isObserved ? core.readOnlySetting.exposingSql : undefined
+  const exposed = exposingSql === undefined ? undefined : core.runHidden(exposingSql, true)
   let sentWith: Promise<unknown> | undefined = findEarlierWrites(core, plans)
   for (const hook of core.hooks.withStatements) {
     const sent = hook(plans)
@@ -405,10 +425,13 @@ function sendNow(
   for (const plan of plans) recordEffects(core, plan)
   const answer = send(locking)
   core.channel.uncork()
-  if (!begun && !lifted && !sentWith) return answer
-  return Promise.all([answer, begun, lifted, sentWith]).then(([first, begin]) =>
-    begin?.error && !first.error ? core.reopenImplicitIfCancelled(first) : first,
-  )
+  if (!begun && !isObserved && !sentWith) return answer
+  return Promise.all([answer, begun, exposed, sentWith]).then(([result, begin]) => {
+    if (result.error) return result
+    if (begin?.error) return core.reopenImplicitIfCancelled(result)
+    if (isObserved) core.readOnlySetting.observe()
+    return result
+  })
 }
 
 /**

@@ -14,15 +14,15 @@ import { seesRows } from './state.ts'
  * Replaces `Core.recordEarlyPosition`. If the statement only locks rows, is alone in its request and is the first of an
  * explicit transaction, this returns a callback. The caller invokes it at the first row and at the statement's end,
  * before the client sees them, and it records the current position. Otherwise returns undefined.
- * @param goesOn true if the request has further statements
+ * @param hasMore true if the request has further statements
  */
-export function recordLockingPosition(core: Core, plans: readonly Plan[], goesOn: boolean): (() => void) | undefined {
+export function recordLockingPosition(core: Core, plans: readonly Plan[], hasMore: boolean): (() => void) | undefined {
   const { work } = core
   if (!plans.some(seesRows)) return undefined
   const first = work.early === undefined
   core.recordEarlyPosition()
   const statement = plans[0]?.statement
-  if (!first || goesOn || plans.length > 1 || statement?.kind !== 'write' || !statement.locksOnly) return undefined
+  if (!first || hasMore || plans.length > 1 || statement?.kind !== 'write' || !statement.locksOnly) return undefined
   const [now = statement] = reclassify(core, statement)
   if (now.kind !== 'write' || !now.locksOnly) return undefined
   const { nodeApi } = core.options
@@ -31,6 +31,9 @@ export function recordLockingPosition(core: Core, plans: readonly Plan[], goesOn
     if (work === core.work) work.held ??= position(Math.max(nodeApi.applied(), nodeApi.committing()))
   }
 }
+
+export const awaitsLockPosition = ({ work, options }: Core): boolean =>
+  work.held !== undefined && work.held > options.nodeApi.applied()
 
 /**
  * Waits, before the next statement, until the node has applied the position at which the locking statement held its

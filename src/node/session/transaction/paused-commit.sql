@@ -61,7 +61,12 @@ END $$;
 
 -- A cursor's creation time is the start of the client's statement. In a procedure, that can precede the transaction.
 CREATE OR REPLACE FUNCTION allwrite.cursors_new_since() RETURNS timestamptz
-LANGUAGE sql STABLE AS $$ SELECT least(pg_catalog.now(), pg_catalog.statement_timestamp()) $$;
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  -- The setting exists once a procedure's last transaction has outlasted its statement in this backend.
+  IF current_setting('allwrite.ended_procedure', true) IS NULL THEN RETURN least(now(), statement_timestamp()); END IF;
+  RETURN least(now(), (SELECT p.registered FROM allwrite.procedure p WHERE p.pid = allwrite.raw_pg_backend_pid()));
+END $$;
 
 -- Queues the trigger. Returns the argument for close_cursors().
 CREATE OR REPLACE FUNCTION allwrite.queue_capture(nonce text, since pg_lsn, pool text) RETURNS text

@@ -12,9 +12,11 @@ import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { conflictError, errorFrame } from '../protocol/errors.ts'
 import type { Conflict, NodeApi } from '../../contract.ts'
 import type { Core } from '../core.ts'
-import { TransactionAborted } from './state.ts'
+import { ignoreAbort, TransactionAborted } from './state.ts'
 import { StatementReservation } from './reservation-after-conflicts.ts'
 import type { Remedy } from '../hooks.ts'
+import { awaitsLockPosition, waitForLockPosition } from './locking-statements.ts'
+import { BackendLost } from '../backend/channel.ts'
 
 /** The maximum number of retries before the conflict is reported to the client. */
 export const retriesMax = 20
@@ -65,10 +67,11 @@ export async function catchUpAfterError(core: Core, signal?: AbortSignal): Promi
   return early === undefined || core.options.nodeApi.applied() > early
 }
 
-/** The client has the response up to ReadyForQuery. If `answered`, it has the ReadyForQuery too. */
+/** The client has the response, except for ReadyForQuery. */
 interface Done {
   readonly kind: 'done'
-  readonly answered: boolean
+  /** Set if the implicit transaction continues in the next request. A batch that a Query interrupts has no ReadyForQuery. */
+  readonly continues?: 'afterReady' | 'inQuery'
 }
 
 type Undone =
@@ -85,13 +88,13 @@ type Undone =
 /** The result of one attempt at a request. */
 export type RequestResult = Done | Undone
 
-export const answered: Done = { kind: 'done', answered: true }
-export const unanswered: Done = { kind: 'done', answered: false }
+export const done: Done = { kind: 'done' }
 
 /** Runs a request, with retries, and sends its response. */
 export async function runRequest(core: Core, attempt: () => Promise<RequestResult>): Promise<void> {
   core.schemaChange = false
   core.hasLost = false
+  core.procedureCommits = 0
   core.out.hasError = false
   const since = performance.now()
   let result: RequestResult
@@ -101,9 +104,17 @@ export async function runRequest(core: Core, attempt: () => Promise<RequestResul
     result = await lostTo(core, thrown)
   }
   if (result.kind !== 'done') result = await runAgain(core, attempt, result, since)
+  if (result.continues === undefined) core.step({ kind: 'end' })
+  // The client and its pool must learn of a changed read-only setting with this response.
+  if (core.state === 'idle' && core.readOnlySetting.isUnsettled) await core.restoreGuard().catch(ignoreLoss)
   core.out.release()
-  if (result.answered) core.out.flush()
-  else core.ready()
+  if (result.continues !== 'inQuery') core.ready()
+  if (awaitsLockPosition(core)) await waitForLockPosition(core)
+}
+
+/** The client must receive the outcome of its request even if the backend has exited (RULES 2). */
+function ignoreLoss(thrown: unknown): void {
+  if (!(thrown instanceof BackendLost)) ignoreAbort(thrown)
 }
 
 /** Retries the request while that is worthwhile. If it stops, the client receives the error. */
@@ -124,14 +135,15 @@ async function runAgain(
         (await mayRunAgain(core, result, tries, reservation, since))
       if (again !== true) {
         core.out.release()
-        if (core.out.hasError) return unanswered
+        if (core.out.hasError) return done
         if (again !== false) core.out.push(errorFrame(again))
         else if (result.kind === 'conflict')
-          core.out.push(errorFrame(conflictError(result.conflict, 0, unrepeatableCall(core))))
-        return unanswered
+          core.out.push(errorFrame(conflictError(result.conflict, core.procedureCommits, unrepeatableCall(core))))
+        return done
       }
       core.channel.undefer()
       core.out.drop()
+      core.step({ kind: 'end' })
       core.hasLost ||= result.kind === 'conflict'
       if (result.kind === 'conflict') core.options.nodeApi.countRetry()
       result = await attempt().catch((thrown: unknown) => lostTo(core, thrown))

@@ -145,6 +145,8 @@ export interface TransactionEffects {
   externalCall: string | undefined
   /** The conflict that aborted the transaction, and so removed its savepoints. */
   abortedBy: Conflict | undefined
+  /** Runs when the transaction has ended. The next statement waits for it. */
+  cleanUp: (() => Promise<void>) | undefined
   /** The open savepoints, outermost first. */
   savepoints: readonly Savepoint[]
   /** The access mode, and the other modes if the client has specified them. AND CHAIN passes them on. */
@@ -195,6 +197,7 @@ export const initialEffects = (modes: TransactionModes = { readOnly: false }): T
   isIntermediate: false,
   externalCall: undefined,
   abortedBy: undefined,
+  cleanUp: undefined,
   savepoints: [],
   modes,
   initialModes: modes,
@@ -254,4 +257,9 @@ export class TransactionAborted extends Error {
     super('the transaction was aborted by the node')
     this.name = 'TransactionAborted'
   }
+}
+
+/** Handles an abort where no statement can fail. The next request sees it. @throws any other error unchanged */
+export function ignoreAbort(thrown: unknown): void {
+  if (!(thrown instanceof TransactionAborted)) throw thrown
 }

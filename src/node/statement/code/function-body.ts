@@ -32,6 +32,8 @@ const parseMode = { statement: 0, expression: 2 } as const
 export function queriesOf(sql: string): FunctionBody | undefined {
   // A session with standard_conforming_strings = off would see other literals.
   if (sql.includes("\\'")) return undefined
+  // Only opaque code sees the client's value in place of the read-only guard.
+  if (/default_transaction_read_only/i.test(sql)) return undefined
   const parsed = parse(sql)
   if (parsed.kind !== 'statements' || !parsed.pieces.every(({ type }) => queryTypes.has(type))) return undefined
   return parsed.pieces.map(({ node }) => node)

@@ -1,5 +1,5 @@
 /**
- * The read-only guard: `default_transaction_read_only` stays on in every backend, whatever the client sets (RULES 4).
+ * The read-only guard: `default_transaction_read_only` is on outside transactions, whatever the client sets (RULES 4).
  * The session stores the client's requested value (session/transaction/read-only-setting.ts).
  *
  * @module
@@ -14,30 +14,14 @@ export const requestedGuardValue = ({ readOnly, value = '' }: GuardSettingStatem
   readOnly ?? booleanOf(value)
 
 /**
- * Returns the SQL to send for SET, RESET or SHOW of the guard. It produces the same tag and errors as the original, but
- * leaves the guard on.
- */
-export function guardText(statement: GuardSettingStatement): string {
-  if (statement.action === 'show' || statement.text !== '') return statement.text
-  if (statement.tag === 'RESET') return `RESET ${guardName}`
-  return `SET ${statement.local ? 'LOCAL ' : ''}${guardName} = on`
-}
-
-/**
  * Returns whether a query's result may expose the guard, based on identifiers only. Literals are checked at execution,
  * because queries that differ only in literals share one classification.
  */
-export const mayReadSettings = (text: string): boolean => /current_setting|pg_settings/i.test(text)
+export const mayReadSettings = (text: string): boolean => /current_setting|pg_(?:show_all_)?settings/i.test(text)
 
-/**
- * Returns which read-only setting the query may read. `transaction`: the mode of its transaction, which the guard
- * determines unless a transaction is opened for the query. `session`: also the session default, which is the guard
- * itself.
- */
-export function readOnlySettingReadBy(text: string): 'transaction' | 'session' | undefined {
-  if (/default_transaction_read_only|pg_settings|current_setting\s*\(\s*\$/i.test(text)) return 'session'
-  return /transaction_read_only/i.test(text) ? 'transaction' : undefined
-}
+/** Returns true if the SQL may read one of the read-only settings: by its name, by a computed name, or among all settings. */
+export const mayReadAccessMode = (text: string): boolean =>
+  /transaction_read_only|pg_(?:show_all_)?settings|current_setting"?\s*\((?!\s*'[\w.]+'(?:::text)?\s*[,)])/i.test(text)
 
 /** Parses a Boolean like PostgreSQL's parse_bool: case-insensitively, and accepting unique prefixes. */
 export const booleanOf = (text: string): boolean | undefined => {

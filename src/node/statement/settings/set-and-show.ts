@@ -8,7 +8,7 @@ import type { ClassifiedStatement, RejectedStatement, SettingStatement, Transact
 import { invalidValue } from './allwrite-settings.ts'
 import { refuse } from '../unsupported.ts'
 import { ownRoles } from '../targets.ts'
-import { isIsolation, modesText, transactionModes } from '../transaction.ts'
+import { isIsolation, transactionModes } from '../transaction.ts'
 import { booleanWord, constant, list, text, tree } from '../../parser/tree.ts'
 import type { Tree } from '../../parser/tree.ts'
 
@@ -127,11 +127,11 @@ export function classifySet(body: Tree, source: string, offset: number): Classif
     const refused = settingRefusal(name, value, source, tag, offset)
     if (refused !== undefined) return refused
   }
-  if (name === guard) {
+  if (name === guard && kind !== 'VAR_SET_CURRENT') {
     const readOnly = value === undefined ? undefined : booleanWord(value)
     return {
       kind: 'guard_setting',
-      text: '',
+      text: source,
       tag,
       offset,
       action: value === undefined ? 'reset' : 'set',
@@ -169,7 +169,7 @@ function setting(fields: Omit<SettingStatement, 'kind' | 'scope'>): SettingState
     fields.local ||
     fields.action === 'transaction' ||
     fields.action === 'constraints' ||
-    fields.name.startsWith('transaction_')
+    /^transaction_(?:isolation|read_only|deferrable)$/.test(fields.name)
   return { kind: 'setting', scope: transaction ? 'transaction' : 'session', ...fields }
 }
 
@@ -184,12 +184,11 @@ function classifyModes(name: string, body: Tree, source: string, offset: number)
     return setting({ ...common, text: source, action: 'transaction', name: 'transaction', modes })
   if (modes.readOnly === undefined)
     return setting({ ...common, text: source, action: 'characteristics', name: 'characteristics', modes })
-  const { readOnly, ...others } = modes
-  const rest = modesText(others)
+  const { readOnly } = modes
   return {
     kind: 'guard_setting',
     ...common,
-    text: rest === '' ? '' : `SET SESSION CHARACTERISTICS AS TRANSACTION ${rest}`,
+    text: source,
     action: 'set',
     name: guard,
     readOnly,

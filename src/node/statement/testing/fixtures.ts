@@ -26,6 +26,7 @@ const plainTypes = new Set([
 ])
 const builtins = new Set([
   'count',
+  'current_setting',
   'sum',
   'max',
   'min',

@@ -67,7 +67,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     md5(concat_ws(E'\n',
       session_user, current_setting('role'),
       (SELECT string_agg(concat_ws('=', s.name, s.setting), E'\n' ORDER BY s.name)
-         FROM changed s WHERE s.name NOT LIKE 'transaction\_%'),
+         FROM changed s WHERE s.name !~ '^transaction_(isolation|deferrable)$|transaction_read_only$'),
       CASE WHEN pg_my_temp_schema() <> 0 THEN concat_ws(E'\n',
         (SELECT concat_ws(' ', count(*), sum(c.oid::bigint)) FROM pg_class c WHERE c.relnamespace = pg_my_temp_schema()),
         (SELECT count(*) FROM pg_lock_status() l JOIN pg_class c ON c.oid = l.relation
