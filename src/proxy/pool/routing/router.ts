@@ -20,16 +20,13 @@ import type { ServerConnection } from '../connections/server-connection.ts'
 import { importBytesMax, recordedBytesMax } from '../replay/recording.ts'
 import type { SessionContext } from '../session/context.ts'
 import type { SessionState } from '../session/state.ts'
+import { valueSetBy } from '../statements/parse-tree.ts'
 import { contendedMs } from './contention.ts'
 import { sqlOfFrame } from './frame-sql.ts'
 import { executedBy, dependsOnNode, locksForWrite, predict, type Prediction } from './read-prediction.ts'
 
 const balanced: Routing = { by: 'balanced' }
 const isolationName = 'default_transaction_isolation'
-
-/** Matches a SET of the routing in the transaction itself. The session's state shows it only afterwards, if at all. */
-const setsRouting =
-  /\bset\s+(?:local\s+|session\s+)?"?allwrite"?\."?routing"?\s*(?:=|\bto\b)\s*(?:'((?:[^']|'')*)'|(\w+))/i
 
 /** Asks for the defaults of a pool key's sessions that affect their routing. */
 export const routingDefaultsQuery = `SELECT pg_catalog.current_setting('${routingName}', true) AS allwrite_routing, pg_catalog.current_setting('${isolationName}'), pg_catalog.current_setting('${readsName}', true)`
@@ -232,10 +229,10 @@ export class SessionRouter {
     return (this.node ?? current) !== current
   }
 
+  /** Finds a SET of the routing in the transaction itself. The session's state shows it only afterwards, if at all. */
   #recordRouting(sql: string): boolean {
-    if (!/^\s*(?:set|begin|start)\b/i.test(sql) || this.#session.kind.defaults === undefined) return false
-    const [, literal, word] = setsRouting.exec(sql) ?? []
-    const routing = parseRouting(literal?.replaceAll("''", "'") ?? word ?? '')
+    if (!/allwrite"?\."?routing/i.test(sql) || this.#session.kind.defaults === undefined) return false
+    const routing = parseRouting(valueSetBy(sql, routingName) ?? '')
     this.#route.own = routing ?? this.#route.own
     return routing !== undefined
   }

@@ -1,6 +1,6 @@
 /**
- * Answers the few questions about SQL that no agent can answer: a lost node reports nothing, and a new backend does not know the session's
- * prepared statements (ADR 98). PostgreSQL's own parser decides, and a pattern only saves its call. SQL is decoded as latin1.
+ * Answers the few questions about SQL that no agent can answer, because its node is lost, is not chosen yet, or does not know the session's
+ * prepared statements (ADR 98). PostgreSQL's own parser decides, and a pattern only saves its call.
  *
  * @module
  */
@@ -78,3 +78,15 @@ function referencesIn(node: Node | undefined): Reference[] {
 /** Returns true for a statement whose result is that of a cursor or of another statement. */
 export const hasVariableResult = (sql: string): boolean =>
   parse(sql)?.some((node) => node && ('FetchStmt' in node || 'ExecuteStmt' in node)) === true
+
+/** Returns the string that the SQL assigns to a setting, unless a statement other than SET or transaction control comes first. */
+export function valueSetBy(sql: string, name: string): string | undefined {
+  for (const node of parse(sql) ?? []) {
+    if (node && 'TransactionStmt' in node) continue
+    if (!node || !('VariableSetStmt' in node)) break
+    const [value] = node.VariableSetStmt.args ?? []
+    if (node.VariableSetStmt.name?.toLowerCase() === name && value && 'A_Const' in value)
+      return value.A_Const.sval?.sval
+  }
+  return undefined
+}

@@ -1,6 +1,6 @@
 import { deepEqual, equal } from 'node:assert/strict'
 import { test } from 'node:test'
-import { commandsOf, loadParser, referencesOf } from './parse-tree.ts'
+import { commandsOf, loadParser, referencesOf, valueSetBy } from './parse-tree.ts'
 import { BackendStatements, bodyOfCopy, SessionStatements, sqlOf, type Statement } from './statements.ts'
 
 await loadParser()
@@ -88,4 +88,9 @@ test('the prepared statements that SQL names are found', () => {
     { name: 'b', isExecuted: false },
     { name: 'A', isExecuted: true },
   ])
+})
+
+test('a SET is found in any spelling, and never in a literal or a comment', () => {
+  equal(valueSetBy("/* job */ begin; SET LOCAL a.b TO E'key:\\x41'", 'a.b'), 'key:A')
+  equal(valueSetBy("begin; /* set a.b = c */ set d = 'set a.b = c'; select 'set a.b = c'", 'a.b'), undefined)
 })
