@@ -34,13 +34,24 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
     name: 'NOTIFY in a read-only transaction',
     manual: ['sql-reference.md', 'NOTIFY and LISTEN', 'it fails in a READ ONLY transaction (25006)'],
     error: /^E 25006 # cannot execute NOTIFY/,
-    applies: ({ sql, history }) => sql.includes('notify') && /read.only/.test(history),
+    applies: ({ sql, history }) => /notify|^execute|^fetch/.test(sql) && /read.only/.test(history),
   },
   {
     name: 'a transaction becomes read-only after a write',
     manual: ['sql-reference.md', 'Unsupported features', 'Becoming READ ONLY after'],
     error: /^E 0A000 # cannot commit .* became read-only after it wrote/,
     applies: ({ history }) => /^(begin|start transaction|set transaction) read only/m.test(history),
+  },
+  {
+    name: 'a non-ASCII statement changes its backend after a change of the encoding',
+    manual: [
+      'connect.md',
+      'Differences from a dedicated connection',
+      '`client_encoding` has changed since it was prepared, its use fails with 0A000',
+    ],
+    error: /^E 0A000 # .*prepare.*client_encoding/,
+    applies: ({ profile, history }) =>
+      !profile.target.includes('node') && /^set (client_encoding|names)/m.test(history),
   },
   {
     name: 'a transaction cannot be replayed',

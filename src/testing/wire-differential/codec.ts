@@ -84,7 +84,8 @@ export const eventOf = (type: string, body: Buffer): string => {
   if (type === 'E' || type === 'N') {
     const fields = new Map(stringsOf(body).map((field) => [field[0], field.slice(1)]))
     const position = fields.has('P') ? ` at ${fields.get('P')}` : ''
-    return `${type} ${fields.get('C')}${fields.get('V') === 'FATAL' ? ' FATAL' : ''} # ${fields.get('M')}${position}`
+    const detail = fields.has('D') ? ` DETAIL: ${fields.get('D')}` : ''
+    return `${type} ${fields.get('C')}${fields.get('V') === 'FATAL' ? ' FATAL' : ''} # ${fields.get('M')}${position}${detail}`
   }
   if (type === 'T') return `T ${columnsOf(body)}`
   if (type === 'D') return `D ${valuesOf(body.subarray(2))}`

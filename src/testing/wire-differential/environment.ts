@@ -3,6 +3,8 @@
  *
  * @module
  */
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { Pool } from 'pg'
 import { anyError, watchAgentErrors, type AgentErrors } from '../agent-errors.ts'
 import type { Cluster } from '../cluster.ts'
@@ -40,6 +42,7 @@ export interface Lane {
 const smallPoolSize = 3
 const queryMsMax = 180_000
 const attemptsMax = 5
+const proxyError = /^\S+ \S+ (ERROR|FATAL) |^\{"level":[56]0|violated the protocol/
 
 /** Returns a URL with the tester's role and the given setting. */
 const loginOf = (server: string, setting?: string): string => {
@@ -96,6 +99,12 @@ export class Environment implements AsyncDisposable {
       lanes.push(lane)
     }
     return lanes
+  }
+
+  /** Returns the errors that the agents and the proxy have logged. A replay can hide their cause from the client. */
+  loggedErrors(): string[] {
+    const lines = readFileSync(join(this.cluster.dir, 'proxy.log'), 'utf8').split('\n')
+    return [...this.errors.unexpected(), ...lines.filter((line) => proxyError.test(line))]
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

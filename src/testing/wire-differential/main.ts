@@ -56,7 +56,7 @@ const replayFiles = async (
       print(`${formatFinding({ seed, script, signature, detail, profile: profile.name, repeats: 'in a replay' })}\n`)
     }
   }
-  const errors = environment.errors.unexpected()
+  const errors = environment.loggedErrors()
   for (const entry of errors) print(entry)
   return isClean && errors.length === 0
 }

@@ -20,7 +20,7 @@ export interface Finding {
 
 export class Report {
   readonly findings: Finding[] = []
-  agentErrors: readonly string[] = []
+  loggedErrors: readonly string[] = []
   /** The number of times that each line of the summary has occurred. */
   readonly counts = new Map<string, number>()
 
@@ -33,12 +33,12 @@ export class Report {
   }
 
   get isClean(): boolean {
-    return this.findings.length === 0 && this.agentErrors.length === 0
+    return this.findings.length === 0 && this.loggedErrors.length === 0
   }
 
   summary(): string {
     const counts = [...this.counts].toSorted(([one], [other]) => one.localeCompare(other))
-    return [...counts.map(([line, count]) => `${String(count).padStart(6)} ${line}`), ...this.agentErrors].join('\n')
+    return [...counts.map(([line, count]) => `${String(count).padStart(6)} ${line}`), ...this.loggedErrors].join('\n')
   }
 
   #count(line: string): number {

@@ -18,7 +18,7 @@ import { playConcurrent, type ConcurrentScript } from './concurrent.ts'
 import type { Environment, Lane } from './environment.ts'
 import type { FaultGate } from './player.ts'
 import type { FaultKind } from './profiles.ts'
-import type { Script } from './script.ts'
+import type { Script, Step } from './script.ts'
 import { playSequential, type Verdict } from './sequential.ts'
 
 export type AnyScript = Script | ConcurrentScript
@@ -130,10 +130,14 @@ export const checkWithFault = async (
   return Promise.all(verdicts.map(judge))
 }
 
+/** COPY data ends with CopyDone or CopyFail, and in the extended protocol with another Sync. */
+const messageCount = ({ messages, copy }: Step): number =>
+  messages.length + (copy === undefined ? 0 : copy.chunks.length + (messages[0]?.[0] === 'Q' ? 1 : 2))
+
 /** Returns one copy of the script for each of its message boundaries. */
 export const atEveryBoundary = (script: Script, random: Random): Script[] =>
   script.steps.flatMap((step, at) =>
-    Array.from({ length: step.messages.length + (step.copy ? step.copy.chunks.length + 1 : 0) }, (_, boundary) => ({
+    Array.from({ length: messageCount(step) }, (_, boundary) => ({
       ...script,
       steps: script.steps.with(at, { ...step, fault: { boundary, waits: random.chance(0.5) } }),
     })),

@@ -3,7 +3,7 @@
  *
  * Contract
  * 1. A profile and a seed determine a script. Timing, and so the effect of a fault, is not reproducible.
- * 2. Any difference is a finding, unless accepted.ts lists it. So is an ERROR in an agent's log.
+ * 2. Any difference is a finding, unless accepted.ts lists it. So is an error in an agent's or the proxy's log.
  * 3. The first script with each kind of difference is shrunk after the profile's search has ended.
  *
  * Failure cases: if the cluster does not recover from a fault, or the tester's own queries fail, the run rejects.
@@ -182,7 +182,7 @@ export const runProfile = async (
       report.findings.push(finding)
       options.onFinding?.(finding)
     }
-    report.agentErrors = environment.errors.unexpected()
+    report.loggedErrors = environment.loggedErrors()
   }
   return nextSeed
 }

@@ -5,8 +5,8 @@
  */
 import { isError } from './codec.ts'
 import type { Dialogue, Driver } from './driver.ts'
-import { execution, flush, query, sync, type Message } from './script.ts'
-import type { Statement } from './statements.ts'
+import { execution, flush, inline, query, sync, type Message } from './script.ts'
+import { plainSpelling, type Statement } from './statements.ts'
 
 /** The OIDs of built-in functions, which are the same on every server. */
 const oids = { int4div: 154, currentSetting: 2077, setConfig: 2078 }
@@ -57,6 +57,20 @@ export const styles: Readonly<Record<string, (driver: Driver) => Dialogue<unknow
     const sql = driver.spell(`deallocate ${pick('', 'prepare ')}${pick(name, `"${name}"`)}`)
     yield* driver.send(pick<Message[]>([['C', 'S', name], sync], [query(sql)], [...execution(sql), sync]))
     return yield* driver.send([pick<Message>(['D', 'S', name], ['P', name, 'select 2']), sync])
+  },
+  // SQL and the protocol share the names of statements and portals.
+  'sql-names'(driver) {
+    const { pick, prepared, portals } = driver
+    const fetches = [...portals].map((name) => `fetch 1 from "${name}"`)
+    // PostgreSQL's EXECUTE is meant only for the statements that PREPARE accepts.
+    const queries = [...prepared].filter(([, [sql]]) => /^(select|insert|update|delete|with)/.test(plainSpelling(sql)))
+    const executes = queries.map(([name, [, ...values]]) => {
+      const parameters = values.map((_, at) => `$${at + 1}`).join(', ')
+      return `execute ${pick(name, `"${name}"`)}${values.length > 0 ? inline(` (${parameters})`, values) : ''}`
+    })
+    if (fetches.length + executes.length === 0) return driver.send([...driver.call(), sync])
+    const sql = driver.spell(pick(...fetches, ...executes))
+    return driver.send(pick([query(sql)], [query('select 1', sql)], [...execution(sql), sync]))
   },
   // In pipeline mode, psycopg fetches results before the Sync.
   *flush(driver) {

@@ -1,0 +1,36 @@
+import assert from 'node:assert/strict'
+import { readFileSync } from 'node:fs'
+import { test } from 'node:test'
+import { acceptedAs, acceptedDifferences, type Circumstances } from './accepted.ts'
+import { disconnected, hang } from './codec.ts'
+import { profileNamed } from './profiles.ts'
+
+const isAccepted = (event: string, circumstances: Partial<Circumstances>): boolean =>
+  acceptedAs(event, { profile: profileNamed('endpoint'), fault: undefined, sql: '', history: '', ...circumstances }) !==
+  undefined
+
+test('the manual states every accepted difference in the section that it names', () => {
+  const undocumented = acceptedDifferences.filter(({ manual: [page, heading, text] }) => {
+    const sections = readFileSync(new URL(`../../../docs/${page}`, import.meta.url), 'utf8').split(/^#+ /m)
+    return !sections.some((one) => one.startsWith(`${heading}\n`) && one.replaceAll(/\s+/g, ' ').includes(text))
+  })
+  assert.deepEqual(undocumented, [])
+})
+
+test('only errors with one SQLSTATE are accepted, and never a hang or a silent disconnection', () => {
+  for (const { error } of acceptedDifferences) assert.match(error.source, /^\^E \w{5}\b/)
+  for (const event of [hang, disconnected]) assert(!isAccepted(event, { fault: 'kill', history: 'create temp table' }))
+})
+
+test('the errors of a failover are accepted only after a kill', () => {
+  for (const event of ['E 40001 # lost', 'E 08007 # unknown', 'E 57P01 FATAL # pinned']) {
+    const accepting = ([undefined, 'move', 'drain', 'kill'] as const).filter((fault) =>
+      isAccepted(event, { fault, history: 'listen a' }),
+    )
+    assert.deepEqual(accepting, ['kill'], event)
+  }
+})
+
+test('a session without state must survive a kill', () => {
+  assert(!isAccepted('E 57P01 FATAL # pinned', { fault: 'kill', history: 'begin\ndelete from @.t\n' }))
+})
