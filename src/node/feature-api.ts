@@ -124,7 +124,11 @@ export type { BuildResult, SessionUpcalls } from './session/session-options.ts'
 export { FirstColumns } from './session/transaction/capture-call.ts'
 export { awaitUnlessCancelled, commitErrorOrRetry, errorOf } from './session/transaction/non-transactional-steps.ts'
 export { StatementReservation } from './session/transaction/reservation-after-conflicts.ts'
-export { TransactionAborted, type Failure, type TransactionEffects } from './session/transaction/state.ts'
+export {
+  TransactionAborted,
+  type Failure,
+  type Transaction as SessionTransaction,
+} from './session/transaction/state.ts'
 
 export {
   cancelUntilSettled,

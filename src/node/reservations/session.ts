@@ -14,7 +14,7 @@ import type { SessionHandle } from '../session/handle.ts'
 import type { SessionHooks } from '../session/hooks.ts'
 import { waitAsForLock } from '../session/protocol/cancellable-wait.ts'
 import { withoutContext } from '../session/protocol/errors.ts'
-import type { TransactionEffects } from '../session/transaction/state.ts'
+import type { Transaction } from '../session/transaction/state.ts'
 import type { ClassifiedStatement, WriteStatement } from '../statement/contract.ts'
 import type { DatabaseNumbers } from '../util/shared-state.ts'
 import { createPredictor, schemasIn, type IndexedTable, type Predictor } from './prediction.ts'
@@ -72,7 +72,7 @@ const reservationHooks = (
 ): SessionHooks => {
   const pid = session.backendPid
   /** The transaction that ran SET TRANSACTION … SERIALIZABLE. */
-  let declared: TransactionEffects | undefined
+  let declared: Transaction | undefined
   /** Whether the current autocommit request has lost a conflict. */
   let retrying = false
   let hasStarted = false

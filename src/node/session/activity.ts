@@ -1,5 +1,5 @@
 /**
- * Derives what a session is doing from the state that it has anyway. It runs only for a load sample or a monitoring view.
+ * Derives what a session is doing from the state that it has anyway. Load samples and monitoring views use it.
  *
  * @module
  */
@@ -7,9 +7,50 @@ import { consoleApplicationName } from '../../core/activity/internal-sql.ts'
 import type { AgentWait } from '../../core/activity/load.ts'
 import { proxyRole } from '../../login/proxy-token.ts'
 import type { SessionActivity } from '../contract.ts'
-import type { BatchQueues } from './batching/queue.ts'
 import type { Core } from './core.ts'
 import type { Handover } from './session-options.ts'
+import type { ClientFrame } from '../../login/client-input.ts'
+import { typeByte } from '../../wire/pgwire/frames.ts'
+import { readBind, readParse, readQuery } from '../../wire/pgwire/messages.ts'
+import type { ClassifiedStatement } from '../statement/contract.ts'
+import { isPoolQuery } from '../statement/read-only-proof.ts'
+import { sequenceValuesName } from '../../wire/pgwire/login-messages.ts'
+import type { BatchQueues } from './batching/queue.ts'
+
+/** Corresponds to the default of track_activity_query_size. */
+const lengthMax = 1_023
+
+const poolSql =
+  /^(?:DISCARD SEQUENCES$|SELECT (?:allwrite\.open_connection\(|1 FROM \(SELECT\) AS allwrite_|pg_catalog\..{0,60} AS allwrite_))/
+const setSequenceValues = `SET ${sequenceValuesName} `
+
+/** Returns true for the statements that a pool sends before and after those of its client. */
+const isFromPool = (sql: string): boolean => isPoolQuery(sql) || poolSql.test(sql) || sql.startsWith(setSequenceValues)
+
+/** Remembers the client's running or latest statement. */
+export function recordStatement(core: Core, statement: ClassifiedStatement | undefined): void {
+  if (statement === undefined) return
+  core.request.first = undefined
+  if (core.pooled === undefined || !isFromPool(statement.text)) core.latestSql = statement.text
+}
+
+function statementOf(core: Core): string {
+  const next = core.request.first && sqlOf(core, core.request.first)
+  const sql = next === undefined || isFromPool(next) ? core.latestSql : next
+  // The conversion replaces half of a surrogate pair, which PostgreSQL would reject in JSON.
+  return Buffer.from(sql.slice(0, lengthMax)).toString()
+}
+
+function sqlOf({ encoding, names }: Core, { type, bytes }: ClientFrame): string | undefined {
+  try {
+    if (type === typeByte('Q')) return readQuery(bytes).toString(encoding, 0, lengthMax).replaceAll('\0', '')
+    if (type === typeByte('P')) return readParse(bytes).sql.toString(encoding, 0, lengthMax)
+    return type === typeByte('B') ? names.statement(readBind(bytes).statement)?.text : undefined
+  } catch {
+    // The session reports a malformed message when it runs the request.
+    return undefined
+  }
+}
 
 function commitWaitOf(core: Core): AgentWait | undefined {
   const wait = core.options.nodeApi.commitWaitOf(core)
@@ -19,10 +60,10 @@ function commitWaitOf(core: Core): AgentWait | undefined {
 
 function waitOf(core: Core, batches: BatchQueues | undefined): AgentWait | undefined {
   if (core.state === 'submitted') return commitWaitOf(core)
-  if (core.waitsFor !== undefined) return core.waitsFor
+  if (core.request.waitsFor !== undefined) return core.request.waitsFor
   if (core.channel.busy) return undefined
-  if (core.ending.active) return 'CommitOrder'
-  if (core.onCancel === undefined) return undefined
+  if (core.work.isCommitting) return 'CommitOrder'
+  if (core.request.onCancel === undefined) return undefined
   const batch = batches?.find(core)
   return batch === undefined ? 'Command' : ((batch.leader && commitWaitOf(batch.leader)) ?? 'Batch')
 }
@@ -42,7 +83,7 @@ export function activityOf(core: Core, start: Handover, batches: BatchQueues | u
     client: clientOf(start, role),
     role,
     database: start.database,
-    statement: request.statement,
+    statement: statementOf(core),
     isBackendBusy: core.channel.busy,
     isInTransaction: core.state !== 'idle',
     wait: event === undefined || request.start === undefined ? undefined : { event, requestStart: request.start },

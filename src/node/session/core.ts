@@ -12,11 +12,9 @@
  *
  * @module
  */
-import { CurrentRequest } from './protocol/current-request.ts'
-import type { AgentWait } from '../../core/activity/load.ts'
 import { AllwriteError, assert } from '../../core/errors.ts'
 import type { Position } from '../../core/ids.ts'
-import { isCancel } from '../../wire/pgwire/errors.ts'
+import { isCancel, type ErrorFields } from '../../wire/pgwire/errors.ts'
 import type { SessionChange } from '../../wire/pgwire/report.ts'
 import {
   clientOnlyEncodings,
@@ -26,7 +24,7 @@ import {
   type TextEncoding,
 } from '../../wire/pgwire/messages.ts'
 import { DdlReservation } from './transaction/ddl-reservation.ts'
-import type { ConnectionRow } from './transaction/connection-row.ts'
+import { ConnectionRow } from './transaction/connection-row.ts'
 import { BruteForceAbort } from './transaction/abort.ts'
 import {
   BackendLost,
@@ -34,17 +32,18 @@ import {
   hiddenRoundTrip,
   withoutNotice,
   type RoundTripResult,
-  type Channel,
+  Channel,
+  type ChannelHooks,
   type RoundTripOptions,
 } from './backend/channel.ts'
 import type { Conflict, Participant, TableReservation } from '../contract.ts'
-import { encodeAgentStatement, failTransaction } from './backend/agent-statements.ts'
+import { encodeAgentStatement, failingStatement } from './backend/agent-statements.ts'
 import type { ClientInput } from '../../login/client-input.ts'
 import type { BufferedOutput } from './protocol/output-buffer.ts'
 import { SettingsCache } from './backend/settings-cache.ts'
 import { StatementNames } from './protocol/names.ts'
 import { AgentPreparedStatements } from './backend/prepared.ts'
-import type { Session, SessionOptions } from './session-options.ts'
+import type { Handover, Session, SessionOptions } from './session-options.ts'
 import { SharedStatus } from './shared-status.ts'
 import { RequestPlacement } from './transaction/placement.ts'
 import { ProvenCode } from './transaction/proven-code.ts'
@@ -55,24 +54,26 @@ import type { TransactionModes } from '../statement/contract.ts'
 import { beginText } from '../statement/transaction.ts'
 import {
   eventOfStatus,
-  initialEffects,
+  Transaction,
+  statusOfState,
   nextState,
   TransactionAborted,
+  type Committer,
   type EndResult,
-  type ProcedureEnd,
-  type TransactionEnd,
+  type RunningProcedure,
   type TransactionEvent,
   type TransactionState,
-  type TransactionEffects,
 } from './transaction/state.ts'
 import type { SessionHandle } from './handle.ts'
-import { admitExternalCall } from './transaction/external-calls.ts'
 import { RequestedReadOnly, restoreGuardSql } from './transaction/read-only-setting.ts'
 import { type HookLists } from '../util/hooks.ts'
 import { groupSessionHooks, type SessionHooks } from './hooks.ts'
 import { IdleTimeouts } from './backend/idle-timeouts.ts'
 import { noTransaction, step, type ImplicitEvent } from './transaction/implicit.ts'
 import { backendType, type FrameSink } from '../../wire/pgwire/frames.ts'
+import { Request } from './request.ts'
+import { deferred } from '../../core/deferred.ts'
+import { reportNotifyPosition } from './protocol/pool-reports.ts'
 
 /** The maximum number of attempts for an agent statement that must succeed. Each late cancel can fail one attempt. */
 const triesMax = 10
@@ -83,15 +84,9 @@ const rollbackRoundTrip: RoundTripOptions = { ...essentialRoundTrip, notice: wit
 /** The bytes of a DataRow before its first value: the type, the length, the column count and the value's length. */
 const rowHeaderBytes = 11
 
-const readyFrames = {
-  idle: readyForQuery(Status.idle),
-  explicit: readyForQuery(Status.open),
-  failed: readyForQuery(Status.failed),
-  implicit: readyForQuery(Status.idle),
-  submitted: readyForQuery(Status.idle),
-} as const satisfies Record<TransactionState, Buffer>
+const readyFrames = new Map<number, Buffer>(Object.values(Status).map((status) => [status, readyForQuery(status)]))
 
-export class Core implements Participant, SessionHandle {
+export class Core implements Participant, SessionHandle, ChannelHooks {
   readonly options: SessionOptions
   readonly out: BufferedOutput
   readonly input: ClientInput
@@ -102,14 +97,11 @@ export class Core implements Participant, SessionHandle {
   readonly names = new StatementNames()
   #state: TransactionState = 'idle'
   readonly #status: SharedStatus
-  work: TransactionEffects = initialEffects()
+  work = new Transaction()
+  request = new Request()
   /** The client's implicit transaction. Only {@link step} changes it. */
   implicit = noTransaction
   readonly idleTimeouts: IdleTimeouts
-  /** A conflict that has not been reported to the client yet. Its transaction has already failed. */
-  pendingConflict: Conflict | undefined
-  /** An error that prevents the next request from running. It is reported to the client once. */
-  failure: AllwriteError | undefined
   /** True if `allwrite.consistency` may have been changed in the open transaction. */
   consistencyTouched = false
   /** True if the running statement ends the client's transaction without involving the node. */
@@ -123,11 +115,10 @@ export class Core implements Participant, SessionHandle {
   encoding: TextEncoding = 'utf8'
   /** Bytes above ASCII can't be read safely in the client's encoding. */
   unsafeEncoding = false
-  /** Interrupts the wait before a retry; set while one is waited for. */
-  onCancel: (() => void) | undefined
-  /** Names that wait, for monitoring. */
-  waitsFor: AgentWait | undefined
-  readonly request: CurrentRequest = new CurrentRequest(this)
+  /** The client's running or latest statement, for monitoring. */
+  latestSql = ''
+  /** The number of further requests that do not pipeline their capture call. */
+  unpipelinedRequests = 0
   /** True if the session was asked to end. Pending waits give up. */
   ended = false
   /** The reason for ending the session, if the client should receive it. */
@@ -137,14 +128,13 @@ export class Core implements Participant, SessionHandle {
   /**
    * True after failed DDL, when the backend's later writes may still be excluded from decoding (catalog/sql/ddl/decoding-exclusion.sql).
    */
-  #mayBeQuiet = false
+  #mayBeExcluded = false
   readonly bruteForce: BruteForceAbort
-  readonly ending: TransactionEnd
+  /** Ends the open transaction (`Commit.end`). */
+  readonly end: CoreParts['end']
   readonly settings: SettingsCache
   readonly schemaCheck: SchemaVersionCheck
   readonly provenCode: ProvenCode = new ProvenCode(this)
-  /** The report overtakes buffered output, because the pool needs it even if this node dies during the commit. */
-  readonly sessionLocks: SessionLockChanges = new SessionLockChanges((effect) => this.out.reportNow({ effect }))
   readonly placement: RequestPlacement = new RequestPlacement(this)
   /** The agent's own prepared statements on the backend. */
   readonly prepared: AgentPreparedStatements
@@ -152,23 +142,16 @@ export class Core implements Participant, SessionHandle {
   readonly reservation: TableReservation
   readonly ddlReservation: DdlReservation = new DdlReservation(this)
   /** Set while a procedure that ends its own transactions is running. */
-  procedure: ProcedureEnd | undefined
+  procedure: RunningProcedure | undefined
   /** Set while a COMMIT may pause (transaction/paused-commit.ts). */
   onCommitStep: Session['handleCommitStep'] | undefined
   readonly hooks: HookLists<SessionHooks>
-  /** Called when the client has been sent a request's response, or the session's final error. */
-  onAnswered: (() => void) | undefined
-  readonly answered = (): Promise<void> => new Promise((resolve) => (this.onAnswered = resolve))
-  /** `schemaChange`: the current request contains DDL. `hasLost`: it is being retried after a lost conflict. */
-  schemaChange = false
-  hasLost = false
-  /** The number of transactions that the request's procedure has committed. */
-  procedureCommits = 0
-  /** True if a pool is replaying the current request after it lost a connection. */
-  isReplay = false
+  readonly answered = (): Promise<void> => new Promise((resolve) => (this.request.onAnswered = resolve))
+  readonly #gone = deferred<void>()
   /** Resolves when the backend connection has closed. */
-  readonly gone: Promise<void>
-  #resolveGone: () => void = () => undefined
+  readonly gone = this.#gone.promise
+  /** The server's FATAL error, if it has sent one. */
+  fatal: Buffer | undefined
 
   /** The key of the connection's row. Undefined unless the client is a pool, or another node that forwards statements. */
   get pooled(): string | undefined {
@@ -185,16 +168,18 @@ export class Core implements Participant, SessionHandle {
     this.#status.openSince = this.openSince
   }
 
-  constructor(options: SessionOptions, start: CoreStart) {
+  constructor(options: SessionOptions, start: Handover, parts: CoreParts) {
     this.#status = options.status ?? new SharedStatus()
     this.options = options
     this.backendPid = start.backendPid
-    this.row = start.row
-    this.readOnlySetting = new RequestedReadOnly(start.requestedReadOnly, start.reader)
-    this.input = start.input
-    this.out = start.out
+    // Forwarded statements run only in batches, which rename no row.
+    const mayRenameRow = (): boolean => start.forwarded !== true && options.mayRenameRow?.() === true
+    this.row = start.pooled === undefined ? undefined : new ConnectionRow(start.pooled, mayRenameRow)
+    this.readOnlySetting = new RequestedReadOnly(start.requestedReadOnly, options.binding === 'reader')
+    this.input = parts.input
+    this.out = parts.out
     this.bruteForce = new BruteForceAbort(this)
-    this.ending = start.openEnding(this)
+    this.end = parts.end
     this.reservation = options.reservation ?? options.nodeApi.createReservation(start.backendPid)
     this.settings = new SettingsCache(
       () => options.catalogState() + (options.settingsVersion?.() ?? 0),
@@ -202,15 +187,14 @@ export class Core implements Participant, SessionHandle {
     )
     this.prepared = new AgentPreparedStatements(this.names)
     this.schemaCheck = new SchemaVersionCheck(options.nodeApi)
-    this.gone = new Promise((resolve) => {
-      this.#resolveGone = resolve
-    })
-    this.channel = start.openChannel(this)
+    this.settings.mayBeReplica = start.replicaRole ?? false
+    for (const [name, value] of start.parameters) if (name !== guardName) this.parameter(name, value)
+    this.channel = new Channel(start.backend, this.out, this)
     this.idleTimeouts = new IdleTimeouts(this.channel)
-    this.hooks = groupSessionHooks(start.openHooks(this))
+    this.hooks = groupSessionHooks(parts.openHooks(this))
   }
 
-  // --- cycles ---
+  // --- round trips ---
 
   /**
    * Sends bytes whose answer ends with ReadyForQuery.
@@ -244,7 +228,7 @@ export class Core implements Participant, SessionHandle {
     }
     this.preparing = true
     try {
-      const answer = await (this.pendingConflict ? this.#outside(bytes, quiet) : this.raw(bytes, quiet))
+      const answer = await (this.work.pendingConflict ? this.#outside(bytes, quiet) : this.raw(bytes, quiet))
       if (hidden) throw new TransactionAborted()
       return answer
     } finally {
@@ -276,7 +260,7 @@ export class Core implements Participant, SessionHandle {
     for (let tries = 0; tries < triesMax; tries++) {
       const [, failed] = await Promise.all([
         this.raw(encodeAgentStatement(beginText(this.work.modes), keep), essentialRoundTrip),
-        this.raw(encodeAgentStatement(failTransaction, keep), essentialRoundTrip),
+        this.raw(encodeAgentStatement(failingStatement, keep), essentialRoundTrip),
       ])
       // The client's own cancel, or its statement_timeout, may have hit the BEGIN.
       if (failed.status === Status.failed) return
@@ -357,19 +341,14 @@ export class Core implements Participant, SessionHandle {
    */
   follow(event: TransactionEvent): void {
     const next = nextState(this.state, event)
-    if (next === undefined) {
-      this.options.log.error(
-        { state: this.state, event, pid: this.backendPid },
-        'transaction status does not match the statement',
-      )
-      throw new AllwriteError('internal', 'transaction status does not match the classification of the statement')
-    }
+    this.check(next !== undefined, 'transaction status does not match the statement', event)
     if (next === 'idle') this.readOnlySetting.ended(false)
     if (next === 'idle' && this.state !== 'idle') {
-      this.pendingConflict = undefined
       this.names.transactionEnded()
       this.reservation.release()
       this.#startCleanUp()
+      this.request.lastTransaction = this.work
+      this.began()
     }
     if (next === 'failed') this.work.savepoints.at(-1)?.restoreSetting()
     // Without a savepoint, the error has released the transaction's locks and undone its settings.
@@ -379,6 +358,13 @@ export class Core implements Participant, SessionHandle {
     }
     if (next === 'idle' || next === 'failed') this.options.upcalls.transactionEnded?.()
     this.state = next
+  }
+
+  /** Asserts an invariant that depends on the client or the server. A violation ends only this session. */
+  check(holds: boolean, violation: string, event?: TransactionEvent): asserts holds {
+    if (holds) return
+    this.options.log.error({ state: this.state, event, pid: this.backendPid }, violation)
+    throw new AllwriteError('internal', violation)
   }
 
   #startCleanUp(): void {
@@ -419,15 +405,18 @@ export class Core implements Participant, SessionHandle {
   /** Called after a request. A transaction that stays open records whether the schema changed meanwhile. */
   endRequest(): void {
     this.schemaCheck.end(this.work)
-    this.channel.requestEnded()
-    this.out.mayBuffer = true
-    this.isReplay = false
     this.placement.requestEnded()
-    this.sessionLocks.requestEnded()
     if (this.state === 'idle') this.reservation.release()
     else this.#status.idleSince = performance.now()
     for (const hook of this.hooks.onRequestEnd) hook(this.state !== 'idle')
-    this.onAnswered?.()
+    this.request.onAnswered?.()
+    if (this.request.isInterrupted) this.request.isInterrupted = false
+    else this.request = new Request()
+  }
+
+  /** True if the client has received none of the response, and a rollback undoes all effects of the request. */
+  get mayRetry(): boolean {
+    return this.out.holding && this.request.unrepeatableCall === undefined
   }
 
   /**
@@ -451,7 +440,7 @@ export class Core implements Participant, SessionHandle {
 
   /** Records the start of a transaction. @param modes those that AND CHAIN passes on; otherwise the session's default */
   began(modes: TransactionModes = { readOnly: this.readOnlySetting.value }): void {
-    this.work = initialEffects(modes)
+    this.work = new Transaction(modes)
   }
 
   /**
@@ -499,10 +488,11 @@ export class Core implements Participant, SessionHandle {
   ready(): void {
     this.channel.undefer()
     const report = this.readOnlySetting.report()
-    if (report) this.out.pushFact(report)
+    if (report) this.out.pushAsynchronous(report)
     if (this.state === 'idle') this.placement.reportVisible()
     // Until the conflict is reported, the client must see its transaction as open.
-    this.out.push(readyFrames[this.pendingConflict || this.implicit.needsBegin ? 'explicit' : this.state])
+    const status = this.work.pendingConflict || this.implicit.needsBegin ? Status.open : statusOfState(this.state)
+    this.out.push(readyFrames.get(status) ?? readyForQuery(status))
     this.out.flush()
   }
 
@@ -513,50 +503,62 @@ export class Core implements Participant, SessionHandle {
     this.out.report({ change })
   }
 
-  admitExternalCall(call: string, repeatable: boolean): AllwriteError | undefined {
-    return admitExternalCall(this, call, repeatable)
-  }
+  // --- messages from the backend ---
 
-  // --- parameters ---
-
-  /** Handles a ParameterStatus from the backend. Returns the frame to forward, or undefined to hide it. */
-  parameter(name: string, value: string, frame: Buffer): Buffer | undefined {
-    if (name === guardName) {
-      this.readOnlySetting.onBackend = value === 'on'
-      return undefined
+  parameter(name: string, value: string): boolean {
+    this.settings.reported.set(name, value)
+    if (name === guardName) this.readOnlySetting.onBackend = value === 'on'
+    else if (name === 'standard_conforming_strings') this.standardStrings = value === 'on'
+    else if (name === 'client_encoding') {
+      this.encoding = value.toUpperCase() === 'UTF8' ? 'utf8' : 'latin1'
+      this.unsafeEncoding = clientOnlyEncodings.has(value.toUpperCase())
     }
-    if (name === 'standard_conforming_strings') this.standardStrings = value === 'on'
-    else if (name === 'client_encoding') this.setEncoding(value)
-    return frame
+    return name !== guardName
   }
 
-  /** @param value the client_encoding as reported */
-  setEncoding(value: string): void {
-    const name = value.toUpperCase()
-    this.encoding = name === 'UTF8' ? 'utf8' : 'latin1'
-    this.unsafeEncoding = clientOnlyEncodings.has(name)
+  handleAgentNotice(notice: ErrorFields): boolean {
+    // The report overtakes buffered output, because the pool needs it even if this node dies during the commit.
+    this.request.sessionLocks ??= new SessionLockChanges((effect) => this.out.reportNow({ effect }))
+    return this.request.sessionLocks.handleNotice(notice) || this.options.upcalls.handleNotice(notice)
+  }
+
+  notified(frame: Buffer): void {
+    // Clients recognise their own notifications by comparing the sender with pg_backend_pid().
+    frame.writeInt32BE(frame.readInt32BE(5) + (this.options.pidOffset ?? 0), 5)
+    reportNotifyPosition(this)
+  }
+
+  beforeIdleReady(): void {
+    this.placement.reportVisible()
+  }
+
+  broken(error: Error): void {
+    this.options.log.warn(
+      { pid: this.backendPid, error: String(error) },
+      'session ended by a malformed backend response',
+    )
   }
 
   /** Called on every backend error. */
   onBackendError(): void {
-    if (this.schemaChange || this.work.mayHaveUndecodedWrites) this.#mayBeQuiet = true
+    if (this.request.hasDdl || this.work.mayHaveUndecodedWrites) this.#mayBeExcluded = true
   }
 
-  /** Call it before excluding the backend's writes from decoding. However the request ends, `restoreGuard` then follows. */
+  /** Call it before excluding the backend's writes from decoding. However the request ends, `restoreSafeguards` then follows. */
   expectDecodingExclusion(): void {
-    this.#mayBeQuiet = true
+    this.#mayBeExcluded = true
   }
 
   /**
    * Restores the read-only guard if it was turned off (RULES 4), and makes the backend's writes visible to decoding
    * again. Must run before any other statement.
    */
-  async restoreGuard(): Promise<void> {
+  async restoreSafeguards(): Promise<void> {
     if (this.state === 'failed') return
     if (this.#cleanUp) await this.#cleanUp
     this.#cleanUp = undefined
-    if (this.#mayBeQuiet) await this.#restoreSafeguard('SELECT allwrite.end_quiet()')
-    this.#mayBeQuiet = false
+    if (this.#mayBeExcluded) await this.#restoreSafeguard('SELECT allwrite.end_quiet()')
+    this.#mayBeExcluded = false
     if (this.state !== 'idle' || !this.readOnlySetting.isUnsettled) return
     if (await this.readOnlySetting.settle((sql) => this.#restoreSafeguard(sql)))
       this.reportSessionChange(`setting ${guardName}`)
@@ -576,11 +578,11 @@ export class Core implements Participant, SessionHandle {
     throw new AllwriteError('internal', 'could not restore the safeguards of the session', { detail: `${sql} failed.` })
   }
 
-  /** True if {@link restoreGuard} has work to do. */
-  get guardBroken(): boolean {
+  /** True if {@link restoreSafeguards} has work to do. */
+  get needsSafeguards(): boolean {
     if (this.state === 'failed') return false
     return (
-      this.#mayBeQuiet || this.#cleanUp !== undefined || (this.state === 'idle' && this.readOnlySetting.isUnsettled)
+      this.#mayBeExcluded || this.#cleanUp !== undefined || (this.state === 'idle' && this.readOnlySetting.isUnsettled)
     )
   }
 
@@ -601,29 +603,29 @@ export class Core implements Participant, SessionHandle {
   }
 
   abort(conflict: Conflict): Promise<void> {
-    if (this.state === 'submitted' && !this.channel.lost)
-      return (this.procedure ?? this.ending).abortSubmitted(conflict)
+    if (this.state === 'submitted' && !this.channel.lost) return this.#committer.abortSubmitted(conflict)
     return this.bruteForce.abort(conflict)
   }
 
   endFor(error: AllwriteError): void {
     this.endedFor = error
     this.ended = true
-    this.onCancel?.()
+    this.request.onCancel?.()
     this.channel.destroy()
   }
 
+  get #committer(): Committer {
+    assert(this.state === 'submitted' && this.work.committer, 'the node ends only a submitted transaction')
+    return this.work.committer
+  }
+
   commit(): Promise<boolean> {
-    return (this.procedure ?? this.ending).commit()
+    return this.#committer.commit()
   }
 
   /** True if the session's records depend on more than their rows. */
   get hasConditions(): boolean {
     return this.options.binding !== undefined || this.options.upcalls.hasConditions
-  }
-
-  end(chain = false, last?: readonly Buffer[]): Promise<EndResult> {
-    return this.ending.end(chain, last)
   }
 
   /** Called when all round trips are complete. */
@@ -633,13 +635,15 @@ export class Core implements Participant, SessionHandle {
   }
 
   /** Called when the backend has exited, which releases its locks. */
-  closed(): void {
-    this.#resolveGone()
+  closed(fatal: Buffer | undefined): void {
+    this.fatal = fatal
+    this.#gone.resolve()
+    this.input.wake()
     this.options.upcalls.closed()
     this.bruteForce.closed()
     this.#startCleanUp()
     this.reservation.release()
-    this.onCancel?.()
+    this.request.onCancel?.()
   }
 
   /** Sends ROLLBACK until the backend is idle. A late cancel can hit the ROLLBACK itself. */
@@ -660,8 +664,8 @@ export class Core implements Participant, SessionHandle {
   }
 
   /** Fails the open transaction, as any error would, after a statement failed without reaching the server. */
-  async failClient(): Promise<void> {
-    if (this.state === 'explicit') this.followStatus(await this.runHidden(failTransaction))
+  async failTransaction(): Promise<void> {
+    if (this.state === 'explicit') this.followStatus(await this.runHidden(failingStatement))
     else if (this.state === 'implicit') await this.rollbackImplicit()
   }
 
@@ -688,21 +692,16 @@ export class Core implements Participant, SessionHandle {
    * decides. Resolves when the server has accepted it.
    */
   async cancel(): Promise<void> {
-    if (this.onCancel) this.onCancel()
+    if (this.request.onCancel) this.request.onCancel()
     else if (this.state === 'submitted') this.procedure?.afterCommit(() => void this.cancel())
     else if (this.channel.isCancellable) await this.bruteForce.passCancel()
   }
 }
 
-/** The constructor arguments of a Core. */
-export interface CoreStart {
-  readonly backendPid: number
-  readonly requestedReadOnly: boolean
-  readonly reader: boolean
-  readonly row: ConnectionRow | undefined
+/** The parts of a session that depend on its core. */
+interface CoreParts {
   readonly input: ClientInput
   readonly out: BufferedOutput
-  readonly openChannel: (core: Core) => Channel
   readonly openHooks: (core: Core) => readonly SessionHooks[]
-  readonly openEnding: (core: Core) => TransactionEnd
+  readonly end: (chain?: boolean, last?: readonly Buffer[]) => Promise<EndResult>
 }

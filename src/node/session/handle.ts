@@ -6,35 +6,33 @@
  *
  * @module
  */
-import type { AgentWait } from '../../core/activity/load.ts'
 import type { ClientInput } from '../../login/client-input.ts'
 import type { Conflict, TableReservation } from '../contract.ts'
 import type { Channel, RoundTripResult } from './backend/channel.ts'
 import type { SettingsCache } from './backend/settings-cache.ts'
 import type { BufferedOutput } from './protocol/output-buffer.ts'
 import type { SessionOptions } from './session-options.ts'
-import type { EndResult, TransactionEffects, TransactionState } from './transaction/state.ts'
+import type { EndResult, Transaction, TransactionState } from './transaction/state.ts'
+import type { Request } from './request.ts'
 
 export interface SessionHandle {
   readonly options: Pick<SessionOptions, 'nodeApi' | 'user' | 'log' | 'journalSecret' | 'classify' | 'catalogFacts'>
   readonly backendPid: number
   readonly state: TransactionState
-  readonly work: TransactionEffects
+  readonly work: Transaction
   readonly reservation: TableReservation
   readonly settings: Pick<SettingsCache, 'reported' | 'mayBeReplica'>
   readonly input: Pick<ClientInput, 'left'>
   readonly out: Pick<BufferedOutput, 'push' | 'flush'>
   readonly channel: Pick<Channel, 'undefer'>
-  schemaChange: boolean
-  onCancel: (() => void) | undefined
-  waitsFor: AgentWait | undefined
+  readonly request: Pick<Request, 'hasDdl' | 'lastTransaction' | 'onCancel' | 'waitsFor'>
   call(name: string, args: readonly string[]): Promise<RoundTripResult>
   show(name: string): Promise<RoundTripResult>
   runHidden(sql: string): Promise<RoundTripResult>
   openImplicit(): Promise<void>
   recordEarlyPosition(): void
   rollbackImplicit(): Promise<void>
-  failClient(): Promise<void>
+  failTransaction(): Promise<void>
   end(): Promise<EndResult>
   aborted(): Promise<Conflict | undefined>
   assertAlive(): void

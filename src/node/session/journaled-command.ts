@@ -51,7 +51,7 @@ export async function executeJournaled(
   try {
     const journaled = await journal(session, command, over.signal)
       .catch((thrown: unknown) => {
-        session.onCancel = undefined
+        session.request.onCancel = undefined
         throw thrown
       })
       .finally(command.onJournaled)
@@ -135,7 +135,7 @@ async function journal(
     session.work.isIntermediate = command.isIntermediate === true
     const failure = await session.end()
     if (!failure && value !== '') return { result, cancel }
-    session.onCancel = undefined
+    session.request.onCancel = undefined
     if (!failure) return ''
     const notices = await commitErrorOrRetry(session, failure, tries)
     if (notices) return notices

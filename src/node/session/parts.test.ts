@@ -31,7 +31,7 @@ test('dropping the output buffer discards results but keeps notifications and re
   const { out, written } = output()
   out.hold()
   out.push(Buffer.from('row'))
-  out.pushFact(Buffer.from('fact'))
+  out.pushAsynchronous(Buffer.from('fact'))
   out.drop()
   out.push(Buffer.from('-again'))
   out.drop()

@@ -48,28 +48,28 @@ import {
   sessionLostError,
   stateLostError,
 } from './protocol/errors.ts'
-import { BackendLost, Channel } from './backend/channel.ts'
+import { BackendLost } from './backend/channel.ts'
 import { Consistency } from './transaction/consistency.ts'
 import { ClientGone } from './protocol/copy.ts'
 import { activityOf } from './activity.ts'
 import { Core } from './core.ts'
-import { ConnectionRow } from './transaction/connection-row.ts'
-import { TransactionCommitter, OutcomeUnknown } from './transaction/commit.ts'
+import { Commit, OutcomeUnknown } from './transaction/commit.ts'
 import { ignoreAbort } from './transaction/state.ts'
 import { ClientInput, waitForClientClose, type ClientFrame } from '../../login/client-input.ts'
 import { BufferedOutput } from './protocol/output-buffer.ts'
-import { isExtended } from './protocol/batch.ts'
+import { batchTypes, isExtended } from './protocol/batch.ts'
 import { runPipeline } from './protocol/pipeline.ts'
-import { FastPath } from './protocol/fast-path.ts'
+import { FastPath, type FastPathHost } from './protocol/fast-path.ts'
 import type { Handover, Session, SessionOptions } from './session-options.ts'
 import { SessionBatching, type BatchingServices } from './batching/session.ts'
-import { reportNotifyPosition } from './protocol/pool-reports.ts'
 import { runFunctionCall, runSimpleQuery } from './protocol/simple-query.ts'
 import { TemporaryObjects } from './backend/temporary-objects.ts'
 import type { SessionHandle } from './handle.ts'
 import type { SessionHooks } from './hooks.ts'
 import { ProcedureRunner } from './procedures/runner.ts'
 import type { ProcedureServices } from './procedures/services.ts'
+import { admitExternalCall } from './transaction/external-calls.ts'
+import type { ClientDescription } from '../contract.ts'
 
 export type { Handover, Session, SessionLog, SessionOptions } from './session-options.ts'
 
@@ -80,12 +80,7 @@ export interface SessionFeatures {
 }
 
 const type = {
-  query: typeByte('Q'),
-  call: typeByte('F'),
-  bye: typeByte('X'),
-  copyData: typeByte('d'),
-  copyDone: typeByte('c'),
-  copyFail: typeByte('f'),
+  ...batchTypes,
   atLeast: typeByte('w'),
   clientAddress: typeByte('a'),
   replayMark: typeByte('r'),
@@ -101,305 +96,261 @@ const poolGraceMs = 1_000
  * Starts a session, and takes over the two logged-in connections synchronously.
  * @param batching batches the session's autocommit statements with those of other clients; without it they run alone
  */
-export function runSession(
+export const runSession = (
   start: Handover,
   options: SessionOptions,
   features: SessionFeatures,
   batching?: BatchingServices,
-): Session {
-  const { client, backend } = start
-  let fatal: Buffer | undefined
-  let leaving = false
+): Session => new ClientSession(start, options, features, batching)
+
+class ClientSession implements Session, FastPathHost {
+  readonly closed: Promise<void>
+  readonly describe: () => ClientDescription
+  readonly consistency: Consistency
+  readonly #client: Handover['client']
+  readonly #core: Core
+  readonly #procedures: ProcedureRunner
+  readonly #batching: SessionBatching
+  readonly #temporary: TemporaryObjects
+  readonly #fastPath: FastPath
+  #address: ClientDescription['address']
+  #isDraining = false
   /** A pool reads the session's state after a transaction, and then closes the connection itself. */
-  let poolGraces = start.pooled !== undefined && start.forwarded !== true ? 2 : 0
-  let poolTimer: NodeJS.Timeout | undefined
-  let pins = noPins
-  let hasOldDefaults = false
-  let backendClosed: () => void = () => undefined
-  const backendEnd = new Promise<void>((resolve) => {
-    backendClosed = resolve
-  })
-  client.on('error', () => undefined)
-  const out = new BufferedOutput(
-    client,
-    (blocked) => core.channel.setPaused(blocked),
-    () => release(),
-  )
-  if (start.pooled !== undefined) out.encodeReport = oldReportMessages
-  const input: ClientInput = new ClientInput(client, start.clientLeftover, {
-    rules: start.pooled === undefined ? undefined : poolRules,
-    offer: (chunk) => fastPath.offer(chunk),
-  })
-  const openChannel = (owner: Core): Channel =>
-    new Channel(backend, out, {
-      handleAgentNotice: (notice) => owner.sessionLocks.handleNotice(notice) || options.upcalls.handleNotice(notice),
-      parameter(name, value, frame) {
-        owner.settings.reported.set(name, value)
-        return owner.parameter(name, value, frame)
-      },
-      notified(frame) {
-        // Clients recognise their own notifications by comparing the sender with pg_backend_pid().
-        if (options.pidOffset) frame.writeInt32BE(frame.readInt32BE(5) + options.pidOffset, 5)
-        reportNotifyPosition(owner)
-      },
-      beforeIdleReady: () => owner.placement.reportVisible(),
-      onBackendError: () => owner.onBackendError(),
-      idle: () => owner.idle(),
-      broken: (error) => logEnd(error, 'a malformed backend response'),
-      closed: (finalError) => {
-        fatal = finalError
-        owner.closed()
-        input.wake()
-        backendClosed()
-      },
-    })
-  // Forwarded statements run only in batches, which rename no row.
-  const mayRenameRow = (): boolean => start.forwarded !== true && options.mayRenameRow?.() === true
-  const core: Core = new Core(options, {
-    backendPid: start.backendPid,
-    requestedReadOnly: start.requestedReadOnly,
-    reader: options.binding === 'reader',
-    row: start.pooled === undefined ? undefined : new ConnectionRow(start.pooled, mayRenameRow),
-    input,
-    out,
-    openChannel,
-    openHooks: (owner) => [...features.hooks(owner), { editError: (frame) => procedures.editError(frame) }],
-    openEnding: (owner) => new TransactionCommitter(owner),
-  })
-  const procedures = new ProcedureRunner(core, features.procedures)
-  const consistency = new Consistency(core, start.consistencyUnknown ?? false)
-  const shared = new SessionBatching(core, consistency, start.forwarded ?? false, batching)
-  const temporary = new TemporaryObjects(core)
-  const fastPath: FastPath = new FastPath(core, {
-    // The conditions that `serve` checks before a request.
-    hasWorkDue: () =>
-      leaving ||
-      core.ended ||
-      core.stateLost ||
-      core.bruteForce.passing !== undefined ||
-      consistency.due ||
-      temporary.due ||
-      core.schemaCheck.reloading ||
-      shared.hasUnparsed,
-    atLeast: (least) => consistency.atLeast(least),
-    setPlacement: (placement) => consistency.setPlacement(placement),
-    requestEnded: () => requestEnded(),
-  })
-  for (const [name, value] of start.parameters) core.settings.reported.set(name, value)
-  core.settings.mayBeReplica = start.replicaRole ?? false
-  core.setEncoding(start.parameters.get('client_encoding') ?? 'UTF8')
-  core.standardStrings = start.parameters.get('standard_conforming_strings') !== 'off'
-  let address = clientAddressOf(client)
-  const forget = options.nodeApi.register(core)
-  client.on('close', () => {
-    // Stop a running procedure, which would otherwise keep committing.
-    if (core.procedure) release()
-  })
+  #gracePeriods: number
+  #graceTimer: NodeJS.Timeout | undefined
+  #pins = noPins
+  #hasOldDefaults = false
 
-  const logEnd = (error: Error | undefined, why: string): void =>
-    options.log.warn(
-      { pid: start.backendPid, ...(error === undefined ? {} : { error: String(error) }) },
-      `session ended by ${why}`,
+  constructor(start: Handover, options: SessionOptions, features: SessionFeatures, batching?: BatchingServices) {
+    const { client, pooled, forwarded = false } = start
+    const out = new BufferedOutput(
+      client,
+      (blocked) => core.channel.setPaused(blocked),
+      () => this.#release(),
     )
-
-  /**
-   * Closes the backend, unless a transaction is submitted: the journal then decides, and the backend must stay for its
-   * COMMIT.
-   */
-  const release = (): void => {
-    if (core.state !== 'submitted') closeBackend()
-    else core.procedure?.afterCommit(closeBackend)
-    core.onCancel?.()
+    if (pooled !== undefined) out.encodeReport = oldReportMessages
+    const core: Core = new Core(options, start, {
+      input: new ClientInput(client, start.clientLeftover, {
+        rules: pooled === undefined ? undefined : poolRules,
+        offer: (chunk) => this.#fastPath.offer(chunk),
+      }),
+      out,
+      openHooks: (owner) => [...features.hooks(owner), { editError: (frame) => this.#procedures.editError(frame) }],
+      end: (chain, last) => new Commit(core).end(chain, last),
+    })
+    this.#client = client
+    this.#core = core
+    this.#procedures = new ProcedureRunner(core, features.procedures)
+    this.consistency = new Consistency(core, start.consistencyUnknown ?? false)
+    this.#batching = new SessionBatching(core, this.consistency, forwarded, batching)
+    this.#temporary = new TemporaryObjects(core)
+    this.#fastPath = new FastPath(core, this)
+    this.#address = clientAddressOf(client)
+    this.#gracePeriods = pooled !== undefined && !forwarded ? 2 : 0
+    this.describe = () => ({ address: this.#address, activity: activityOf(core, start, batching?.batchQueues) })
+    client.on('error', () => undefined)
+    // Stop a running procedure, which would otherwise keep committing.
+    client.on('close', () => core.procedure && this.#release())
+    const unregister = options.nodeApi.register(core)
+    core.channel.start(start.backendLeftover)
+    this.closed = this.#run(unregister)
   }
 
-  const closeBackend = (): void => {
-    if (core.channel.busy) void core.cancel()
-    core.channel.destroy()
-  }
-
-  const finalError = (): Buffer => {
-    if (core.endedFor) return errorFrame(core.endedFor, 'FATAL')
-    if (core.stateLost) return errorFrame(stateLostError(), 'FATAL')
-    if (core.bruteForce.killedFor) return errorFrame(killedError(core.bruteForce.killedFor), 'FATAL')
-    if (core.bruteForce.gaveUp) return errorFrame(cancelTimeoutError(), 'FATAL')
-    return fatal ?? errorFrame(sessionLostError(), 'FATAL')
-  }
-
-  const reportOldDefaults = (): void => {
-    if (start.pooled === undefined) return
-    hasOldDefaults = core.state !== 'idle' || core.channel.busy
-    if (!hasOldDefaults) out.reportNow({ event: 'oldDefaults' })
-  }
-
-  const reportIfIdle = (event: ConnectionEvent): void => {
-    if (core.state === 'idle' && !core.channel.busy) out.reportNow({ event })
-  }
-
-  const requestEnded = (): void => {
-    core.endRequest()
-    core.request.end()
+  async #run(unregister: () => void): Promise<void> {
+    const core = this.#core
+    const { channel, out, options } = core
+    const last = await this.#serve().then(
+      () => (core.stateLost || channel.lost || core.ended || this.#isDraining ? finalErrorOf(core) : undefined),
+      (thrown: unknown) => finalErrorAfter(core, thrown),
+    )
+    // Send nothing after a partial row, because the client would read it as the rest of that row.
+    const isCut = channel.midFrame && !out.holding
+    if (channel.midFrame) out.drop()
+    out.release()
+    if (last && isCut) {
+      const cause = 'loss of the backend connection in the middle of a row'
+      options.log.warn({ pid: core.backendPid }, `session ended by ${cause}; no error can be sent to the client`)
+    } else if (last) {
+      if (options.status?.isTerminated) out.report({ event: 'terminated' })
+      out.push(last)
+    }
+    out.flush()
+    core.request.onAnswered?.()
+    this.#closeBackend()
+    this.#client.end()
+    await core.gone
     options.nodeApi.wrote(core)
-    if (hasOldDefaults) reportOldDefaults()
+    unregister()
+    await waitForClientClose(this.#client)
+  }
+
+  async #serve(): Promise<void> {
+    const core = this.#core
+    while (!core.channel.lost && !core.stateLost && !core.ended) {
+      if (this.#isDraining && core.state === 'idle') {
+        if (this.#gracePeriods === 0) return
+        this.#graceTimer ??= this.#startGracePeriod()
+      }
+      const frame = core.input.take()
+      if (frame ? frame.type === type.terminate : core.input.exhausted) return
+      if (!frame) await this.#fastPath.serveUntilWoken()
+      else if (!this.#handlePoolMessage(frame)) await this.#handleRequest(frame)
+    }
+  }
+
+  #startGracePeriod(): NodeJS.Timeout {
+    const { mobility } = this.#pins
+    const graceMs = mobility === 'movable' || mobility === 'moving' ? sessionMoveMsMax : poolGraceMs
+    return setTimeout(() => {
+      // The pool may have begun one more transaction before it learned of the drain.
+      this.#gracePeriods = this.#core.state === 'idle' ? 0 : this.#gracePeriods - 1
+      this.#graceTimer = undefined
+      this.#core.input.wake()
+    }, graceMs).unref()
+  }
+
+  /** Returns false if the message is part of PostgreSQL's protocol. */
+  #handlePoolMessage({ type: kind, bytes }: ClientFrame): boolean {
+    const core = this.#core
+    if (kind === type.atLeast) this.consistency.atLeast(position(readMinPosition(bytes)))
+    else if (kind === type.placement) this.consistency.setPlacement(readPlacement(bytes))
+    else if (kind === type.useReports) core.out.encodeReport = reportMessage
+    else if (kind === type.replayMark) core.request.isReplay = true
+    else if (kind === type.clientAddress) this.#address = readClientAddress(bytes)
+    else if (kind === type.pins) {
+      this.#pins = readPins(bytes)
+      core.options.pool?.setPins(this.#pins)
+      clearTimeout(this.#graceTimer)
+      this.#graceTimer = undefined
+    } else return false
+    return true
+  }
+
+  /** Mirrors the conditions that `#serve` and `#handleRequest` check before a request. */
+  hasWorkDue(): boolean {
+    const { ended, stateLost, bruteForce, schemaCheck } = this.#core
+    if (this.#isDraining || ended || stateLost || bruteForce.passing !== undefined) return true
+    return this.consistency.due || this.#temporary.due || schemaCheck.reloading || this.#batching.hasUnparsed
+  }
+
+  async #handleRequest(first: ClientFrame): Promise<void> {
+    const core = this.#core
+    core.request.first = first
+    core.request.start = Date.now()
+    core.idleTimeouts.suspend()
+    if (core.bruteForce.passing) await core.bruteForce.passing
+    if (core.aborting && !core.hasLostImplicit) await core.aborted()
+    if (this.consistency.due && !this.#batching.willForward(first)) await this.consistency.beforeRequest(first)
+    if (core.needsSafeguards) await core.restoreSafeguards().catch(ignoreAbort)
+    if (this.#temporary.due) await this.#temporary.refresh()
+    if (core.state === 'explicit' && core.schemaCheck.reloading) await core.schemaCheck.settled()
+    // An abort can arrive during any of these waits. The request then reports it as a pending conflict.
+    if (core.aborting && !core.hasLostImplicit) await core.aborted()
+    core.beginRequest()
+    const onFastPath = this.#batching.hasUnparsed ? undefined : this.#fastPath.runQueued(first)
+    if (onFastPath) return onFastPath
+    if (await this.#batching.batch(first)) core.ready()
+    else {
+      if (this.#batching.hasUnparsed) await this.#batching.parseUnnamed(first)
+      await this.#dispatch(first)
+    }
+    this.requestEnded()
+  }
+
+  #dispatch(first: ClientFrame): Promise<void> | undefined {
+    const { type: kind } = first
+    if (kind === type.query) return runSimpleQuery(this.#core, first, this.#batching, this.#procedures)
+    if (kind === type.call) return runFunctionCall(this.#core, first, this.#procedures)
+    if (isExtended(kind)) return runPipeline(this.#core, first, this.#procedures)
+    // Drop the remaining messages of a COPY that failed on the server, as PostgreSQL does.
+    if (kind === type.copyData || kind === type.copyDone || kind === type.copyFail) return undefined
+    throw new AllwriteError('protocol', `invalid frontend message type ${kind}`)
+  }
+
+  requestEnded(): void {
+    const core = this.#core
+    core.endRequest()
+    core.options.nodeApi.wrote(core)
+    if (this.#hasOldDefaults) this.reportOldDefaults()
     core.idleTimeouts.resume()
   }
 
-  async function serve(): Promise<void> {
-    for (;;) {
-      if (core.channel.lost || core.stateLost || (core.ended && core.state !== 'submitted')) return
-      if (leaving && core.state === 'idle') {
-        if (poolGraces === 0) return
-        const graceMs = pins.mobility === 'movable' || pins.mobility === 'moving' ? sessionMoveMsMax : poolGraceMs
-        poolTimer ??= setTimeout(() => {
-          // The pool may have begun one more transaction before it learned of the drain.
-          poolGraces = core.state === 'idle' ? 0 : poolGraces - 1
-          poolTimer = undefined
-          input.wake()
-        }, graceMs).unref()
-      }
-      const frame = input.take()
-      if (!frame) {
-        if (input.exhausted) return
-        await fastPath.serveUntilWoken()
-        continue
-      }
-      if (frame.type === type.bye) return
-      if (frame.type === type.atLeast) {
-        consistency.atLeast(position(readMinPosition(frame.bytes)))
-        continue
-      }
-      if (frame.type === type.placement) {
-        consistency.setPlacement(readPlacement(frame.bytes))
-        continue
-      }
-      if (frame.type === type.pins) {
-        pins = readPins(frame.bytes)
-        options.pool?.setPins(pins)
-        clearTimeout(poolTimer)
-        poolTimer = undefined
-        continue
-      }
-      if (frame.type === type.useReports) {
-        out.encodeReport = reportMessage
-        continue
-      }
-      if (frame.type === type.replayMark) {
-        core.isReplay = true
-        continue
-      }
-      if (frame.type === type.clientAddress) {
-        address = readClientAddress(frame.bytes)
-        continue
-      }
-      core.request.begin(frame)
-      core.idleTimeouts.suspend()
-      if (core.bruteForce.passing) await core.bruteForce.passing
-      if (core.aborting && !core.hasLostImplicit) await core.aborted()
-      if (consistency.due && !shared.willForward(frame)) await consistency.beforeRequest(frame)
-      if (core.guardBroken) await core.restoreGuard().catch(ignoreAbort)
-      if (temporary.due) await temporary.refresh()
-      if (core.state === 'explicit' && core.schemaCheck.reloading) await core.schemaCheck.settled()
-      // An abort can arrive during any of these waits. The request then reports it as a pending conflict.
-      if (core.aborting && !core.hasLostImplicit) await core.aborted()
-      core.beginRequest()
-      const forwarded = shared.hasUnparsed ? undefined : fastPath.runQueued(frame)
-      if (forwarded) {
-        await forwarded
-        continue
-      }
-      if (await shared.batch(frame)) core.ready()
-      else await unit(core, frame, shared, procedures)
-      requestEnded()
-    }
+  /** Closes the backend, unless a transaction is submitted. The backend must then stay for its COMMIT. */
+  #release(): void {
+    if (this.#core.state !== 'submitted') this.#closeBackend()
+    else this.#core.procedure?.afterCommit(() => this.#closeBackend())
+    this.#core.request.onCancel?.()
   }
 
-  async function run(): Promise<void> {
-    let last: Buffer | undefined
-    try {
-      await serve()
-      if (core.stateLost || core.channel.lost || core.ended || leaving) last = finalError()
-    } catch (thrown) {
-      if (thrown instanceof InvariantError) throw thrown
-      if (thrown instanceof BackendLost || (thrown instanceof ClientGone && core.ended)) last = finalError()
-      else if (thrown instanceof OutcomeUnknown) last = thrown.frame
-      else if (!(thrown instanceof ClientGone)) {
-        logEnd(thrown instanceof Error ? thrown : new Error(String(thrown)), 'an error')
-        last = errorFrame(core.endedFor ?? AllwriteError.from(thrown), 'FATAL')
-      }
-    }
-    // Send nothing after a partial row, because the client would read it as the rest of that row.
-    const cut = core.channel.midFrame && !out.holding
-    if (last && cut)
-      logEnd(undefined, 'loss of the backend connection in the middle of a row; no error can be sent to the client')
-    if (core.channel.midFrame) out.drop()
-    out.release()
-    if (last && !cut && options.status?.isTerminated) out.report({ event: 'terminated' })
-    if (last && !cut) out.push(last)
-    out.flush()
-    core.onAnswered?.()
-    closeBackend()
-    client.end()
-    await backendEnd
-    options.nodeApi.wrote(core)
-    forget()
-    await waitForClientClose(client)
+  #closeBackend(): void {
+    if (this.#core.channel.busy) void this.cancel()
+    this.#core.channel.destroy()
   }
 
-  core.channel.start(start.backendLeftover)
-  const closed = run()
-  return {
-    closed,
-    describe: () => ({ address, activity: activityOf(core, start, batching?.batchQueues) }),
-    cancel: () => core.cancel(),
-    drop: () => {
-      client.destroy()
-      release()
-    },
-    abandon: () => {
-      if (core.state !== 'submitted' || client.destroyed) return
-      if (core.channel.midFrame) client.destroy()
-      else client.end(errorFrame(noQuorumError(), 'FATAL'), () => client.destroy())
-      release()
-    },
-    leave: () => {
-      leaving = true
-      input.wake()
-    },
-    blocksDatabaseCommand: () => reportIfIdle('blocksDatabaseCommand'),
-    reportShortage: () => reportIfIdle('shortage'),
-    reportOldDefaults,
-    touched: () => core.reportSessionChange('code'),
-    admitExternalCall: (call, repeatable) => core.admitExternalCall(call, repeatable),
-    handleCommitStep: async (words) => (await core.onCommitStep?.(words)) ?? false,
-    end: () => {
-      core.ended = true
-      // Interrupt a wait before a retry, and a request that is waiting for more client input. Either could last
-      // indefinitely.
-      core.onCancel?.()
-      if (core.state !== 'submitted') input.stop()
-      else input.wake()
-    },
+  #reportIfIdle(event: ConnectionEvent): boolean {
+    const isIdle = this.#core.state === 'idle' && !this.#core.channel.busy
+    if (isIdle) this.#core.out.reportNow({ event })
+    return isIdle
+  }
+
+  readonly cancel = (): Promise<void> => this.#core.cancel()
+  readonly blocksDatabaseCommand = (): void => void this.#reportIfIdle('blocksDatabaseCommand')
+  readonly reportShortage = (): void => void this.#reportIfIdle('shortage')
+  readonly touched = (): void => this.#core.reportSessionChange('code')
+
+  reportOldDefaults(): void {
+    this.#hasOldDefaults = !this.#reportIfIdle('oldDefaults')
+  }
+
+  admitExternalCall(call: string, repeatable: boolean): AllwriteError | undefined {
+    return admitExternalCall(this.#core, call, repeatable)
+  }
+
+  async handleCommitStep(words: readonly string[]): Promise<boolean> {
+    return (await this.#core.onCommitStep?.(words)) ?? false
+  }
+
+  drop(): void {
+    this.#client.destroy()
+    this.#release()
+  }
+
+  abandon(): void {
+    const client = this.#client
+    if (this.#core.state !== 'submitted' || client.destroyed) return
+    if (this.#core.channel.midFrame) client.destroy()
+    else client.end(errorFrame(noQuorumError(), 'FATAL'), () => client.destroy())
+    this.#release()
+  }
+
+  leave(): void {
+    this.#isDraining = true
+    this.#core.input.wake()
+  }
+
+  end(): void {
+    const core = this.#core
+    core.ended = true
+    // Interrupt a wait before a retry, and a wait for more client input. Either could last indefinitely.
+    core.request.onCancel?.()
+    if (core.state !== 'submitted') core.input.stop()
+    else core.input.wake()
   }
 }
 
-async function unit(
-  core: Core,
-  frame: ClientFrame,
-  shared: SessionBatching,
-  procedures: ProcedureRunner,
-): Promise<void> {
-  await shared.parseUnnamed(frame)
-  switch (frame.type) {
-    case type.query:
-      return runSimpleQuery(core, frame, shared, procedures)
-    case type.call:
-      return runFunctionCall(core, frame, procedures)
-    case type.copyData:
-    case type.copyDone:
-    case type.copyFail:
-      // Drop the remaining messages of a COPY that failed on the server, as PostgreSQL does.
-      return undefined
-    default:
-      if (isExtended(frame.type)) return runPipeline(core, frame, procedures)
-      throw new AllwriteError('protocol', `invalid frontend message type ${frame.type}`)
-  }
+function finalErrorOf({ endedFor, stateLost, bruteForce, fatal }: Core): Buffer {
+  if (endedFor) return errorFrame(endedFor, 'FATAL')
+  if (stateLost) return errorFrame(stateLostError(), 'FATAL')
+  if (bruteForce.killedFor) return errorFrame(killedError(bruteForce.killedFor), 'FATAL')
+  if (bruteForce.gaveUp) return errorFrame(cancelTimeoutError(), 'FATAL')
+  return fatal ?? errorFrame(sessionLostError(), 'FATAL')
+}
+
+function finalErrorAfter(core: Core, thrown: unknown): Buffer | undefined {
+  if (thrown instanceof InvariantError) throw thrown
+  if (thrown instanceof BackendLost) return finalErrorOf(core)
+  if (thrown instanceof ClientGone) return core.ended ? finalErrorOf(core) : undefined
+  if (thrown instanceof OutcomeUnknown) return thrown.frame
+  core.options.log.warn({ pid: core.backendPid, error: String(thrown) }, 'session ended by an error')
+  return errorFrame(core.endedFor ?? AllwriteError.from(thrown), 'FATAL')
 }

@@ -138,7 +138,7 @@ export const openThreadDatabase = (context: ThreadContext, id: number, name: str
     takeNonce: createNonceStock(service),
     hooks,
     writeWatch: soleHook(hooks, 'writeWatch'),
-    batching: { batchQueues, visits: soleHook(hooks, 'forwarding') },
+    batching: { batchQueues, forwarding: soleHook(hooks, 'forwarding') },
   }
   databases.set(id, database)
   return database

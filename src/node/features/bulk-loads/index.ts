@@ -18,7 +18,7 @@ import {
   type NodeServices,
   type SessionHandle,
   type SessionHooks,
-  type TransactionEffects,
+  type SessionTransaction,
 } from '../../feature-api.ts'
 import { readLoadCommand } from './statement.ts'
 
@@ -55,7 +55,7 @@ const planLoad = (session: SessionHandle, sql: string): BulkLoad | undefined => 
 
 const sessionHooks = (session: SessionHandle): SessionHooks => {
   /** The last transaction that created, truncated or locked a table. Other transactions' INSERTs are not examined. */
-  let exclusive: TransactionEffects | undefined
+  let exclusive: SessionTransaction | undefined
   const mayLoad = (statement: ClassifiedStatement | undefined): boolean =>
     exclusive === session.work &&
     statement?.kind === 'write' &&

@@ -58,7 +58,7 @@ type Step = () => Promise<RoundTripResult>
 async function attempt(session: SessionHandle, step: Step): Promise<Failure | Pick<RoundTripResult, 'value'>> {
   try {
     await session.openImplicit()
-    session.work.mayHaveUndecodedWrites = session.schemaChange = true
+    session.work.mayHaveUndecodedWrites = session.request.hasDdl = true
     // The search for duplicates needs a new snapshot once it has the lock.
     await session.runHidden('SET TRANSACTION ISOLATION LEVEL READ COMMITTED')
     const { error, errorFrame, value } = await step()

@@ -255,9 +255,9 @@ const waitFor = (
 ): Promise<ForwardingResult | 'cancelled'> =>
   new Promise<ForwardingResult | 'cancelled'>((resolve) => {
     const timer = setTimeout(resolve, ms, 'lost')
-    session.onCancel = () => resolve('cancelled')
+    session.request.onCancel = () => resolve('cancelled')
     void running.then(resolve)
     void running.finally(() => clearTimeout(timer))
   }).finally(() => {
-    session.onCancel = undefined
+    session.request.onCancel = undefined
   })

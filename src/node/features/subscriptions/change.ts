@@ -33,7 +33,7 @@ async function change(session: SessionHandle, request: Request, commits: boolean
     if (session.state === 'idle') await session.openImplicit()
     else session.recordEarlyPosition()
     session.work.mayHaveUndecodedWrites = true
-    session.schemaChange = true
+    session.request.hasDdl = true
     const { error, value } = await session.call('change_subscription', [journalSecret, JSON.stringify(request)])
     if (error) return errorOf(error)
     const facts = typeof value === 'string' ? (JSON.parse(value) as SubscriptionFacts) : undefined

@@ -25,15 +25,19 @@ import {
 } from '../../feature-api.ts'
 import { createKeyWriterLookup, type KeyWriterLookup } from './key-writer.ts'
 
+/** After a failed COMMIT, the transaction has already ended. */
+const failedTransactionOf = ({ state, request, work }: SessionHandle): SessionHandle['work'] =>
+  (state === 'idle' && request.lastTransaction) || work
+
 /** Whether this error may be a cross-node unique violation, which must be checked before it is sent to the client. */
-const mayBeCrossNodeViolation = ({ work }: SessionHandle, { sqlState, constraint, detail }: ErrorFields): boolean =>
+const mayBeCrossNodeViolation = (session: SessionHandle, { sqlState, constraint, detail }: ErrorFields): boolean =>
   (sqlState === '23505' || sqlState === '23P01') &&
   constraint !== undefined &&
   detail !== undefined &&
-  work.early !== undefined &&
-  work.savepoints.length === 0 &&
+  failedTransactionOf(session).early !== undefined &&
+  failedTransactionOf(session).savepoints.length === 0 &&
   // Rows that a SERIALIZABLE transaction has read count as locked.
-  (work.mayLock || work.modes.isolation === 'serializable')
+  (failedTransactionOf(session).mayLock || failedTransactionOf(session).modes.isolation === 'serializable')
 
 /**
  * Returns the error frame for the client: a serialization failure if another node took the key, and otherwise the
@@ -45,7 +49,7 @@ async function resolveUniqueViolation(
   error: ErrorFields,
   frame: Buffer,
 ): Promise<Buffer> {
-  const { early, held, since } = session.work
+  const { early, held, since } = failedTransactionOf(session)
   const known = held ?? early ?? session.options.nodeApi.applied()
   try {
     const taken = await keyTaken({ error, known, since, formats: session.settings.reported })

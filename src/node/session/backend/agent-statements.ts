@@ -67,4 +67,4 @@ export function encodeAgentStatement(sql: string, keepUnnamed: boolean): Buffer 
 export const commitPlaceholder = 'ROLLBACK TO SAVEPOINT "allwrite: a prepared COMMIT cannot be executed this way"'
 
 /** A statement that fails the open transaction, by naming a savepoint that does not exist. */
-export const failTransaction = 'ROLLBACK TO SAVEPOINT "allwrite: this transaction is rolled back"'
+export const failingStatement = 'ROLLBACK TO SAVEPOINT "allwrite: this transaction is rolled back"'

@@ -1,15 +1,15 @@
 /**
- * The session's connection to its backend. The backend responds to requests in order. Each response is a *cycle* (one
- * round trip) of messages that ends with ReadyForQuery. The channel either forwards a cycle's messages to the client,
+ * The session's connection to its backend. The backend responds to requests in order. Each round trip
+ * ends with ReadyForQuery. The channel either forwards a round trip's messages to the client,
  * as slices of the received chunks, or drops them. It never blocks.
  *
  * Contract
  * 1. Every request ends with a message to which the server responds with ReadyForQuery: Query, FunctionCall or Sync.
  *    For COPY IN, the Sync is sent when the copy ends.
- * 2. Notifications and ParameterStatus reports reach the client even if the cycle is hidden. So do notices, unless they
+ * 2. Notifications and ParameterStatus reports reach the client even if the round trip is hidden. So do notices, unless they
  *    are filtered.
  * 3. A FATAL error is stored instead of forwarded. The session sends it once it knows the transaction's outcome.
- * 4. When the connection closes, open cycles are rejected with BackendLost. The locks are released by then, because
+ * 4. When the connection closes, open round trips are rejected with BackendLost. The locks are released by then, because
  *    PostgreSQL keeps the socket open until the process has exited.
  * 5. If a cancel or timeout hits one of the agent's requests, it was meant for the client statement that follows. That
  *    statement finds its transaction failed (25P02) or not started (25006), and the client receives the cancel error
@@ -35,11 +35,11 @@ export class BackendLost extends Error {
   }
 }
 
-/** Controls how a cycle's response is handled. */
+/** Controls how a round trip's response is handled. */
 export interface RoundTripOptions {
-  /** Forward the cycle's messages to the client. */
+  /** Forward the round trip's messages to the client. */
   readonly show: boolean
-  /** Also forward its ReadyForQuery, unless the cycle was discarded. Only the fast path does. */
+  /** Also forward its ReadyForQuery, unless the round trip was discarded. Only the fast path does. */
   readonly ready?: boolean
   /** True for an agent request that must succeed and waits for no lock. */
   readonly isEssential?: boolean
@@ -55,7 +55,7 @@ export interface RoundTripOptions {
   /** Returns the frame to send for a notice, or undefined to drop it. */
   readonly notice?: (fields: ErrorFields, frame: Buffer) => Buffer | undefined
   /**
-   * Receives the messages that mark an extended batch's progress, whether `shown` or not: types 1, 2, 3, C, I, s and E,
+   * Receives the messages that mark an extended batch's progress, whether `shown` or not: types 1, 2, 3, T, n, C, I, s and E,
    * and the first part of D. A returned buffer is forwarded in place of the message.
    */
   readonly track?: (type: number, shown: boolean) => Buffer | undefined
@@ -82,14 +82,14 @@ export const hiddenRoundTrip: RoundTripOptions = { show: false }
 /** Options for a hidden request that the client must not cancel. */
 export const essentialRoundTrip: RoundTripOptions = { ...hiddenRoundTrip, isEssential: true }
 
-/** The result of a cycle. */
+/** The result of a round trip. */
 export interface RoundTripResult {
   /** ReadyForQuery's status byte. */
   readonly status: number
   readonly error: ErrorFields | undefined
   /** The error as the server sent it. */
   readonly errorFrame: Buffer | undefined
-  /** The last command tag. It is not recorded if the cycle's ReadyForQuery is for the client. */
+  /** The last command tag. It is not recorded if the round trip's ReadyForQuery is for the client. */
   readonly tag: string | undefined
   /** A FunctionCall's value. */
   readonly value: string | null | undefined
@@ -99,7 +99,7 @@ export interface RoundTripResult {
   readonly complete: Buffer | undefined
 }
 
-/** Receives the result of a cycle, while its ReadyForQuery is being handled. */
+/** Receives the result of a round trip, while its ReadyForQuery is being handled. */
 export interface RoundTripListener {
   resolve(answer: RoundTripResult): void
   reject(error: BackendLost): void
@@ -108,27 +108,28 @@ export interface RoundTripListener {
 interface RoundTrip {
   readonly options: RoundTripOptions
   result: { -readonly [Field in keyof RoundTripResult]: RoundTripResult[Field] }
-  /** Set by `discard`. No further results of this cycle are forwarded. */
+  /** Set by `discard`. No further results of this round trip are forwarded. */
   discarded: boolean
   /** True if the request handler sends the error and the ReadyForQuery itself. */
   withheld: boolean
   readonly listener: RoundTripListener
 }
 
-/** Session callbacks for messages and events that are not specific to one cycle. */
+/** Session callbacks for messages and events that are not specific to one round trip. */
 export interface ChannelHooks {
+  readonly request: { hiddenCancel: Buffer | undefined }
   /** Handles a notice that an Allwrite SQL function addressed to the agent. Returns false for any other notice. */
   handleAgentNotice(notice: ErrorFields): boolean
-  /** Handles a ParameterStatus. Returns the frame to forward, or undefined to hide it. */
-  parameter(name: string, value: string, frame: Buffer): Buffer | undefined
+  /** Handles a ParameterStatus. Returns true if the client should receive it. */
+  parameter(name: string, value: string): boolean
   /** Called before a notification is forwarded. It may change the message in place. */
   notified(frame: Buffer): void
   /** Called before a ReadyForQuery is forwarded that reports no open transaction. */
-  beforeIdleReady?(): void
+  beforeIdleReady(): void
   /** Called on an error that does not end the backend. */
   onBackendError(): void
   /**
-   * Called when all cycles are complete, while the last ReadyForQuery is handled and before its promise's callbacks
+   * Called when all round trips are complete, while the last ReadyForQuery is handled and before its promise's callbacks
    * run.
    */
   idle(): void
@@ -146,13 +147,11 @@ export class Channel {
   /** The number of round trips that have been started. */
   roundTripCount = 0
   #pauseWanted = false
-  #attentive = false
+  #ignoresBackPressure = false
   #corks = 0
   #deferred: Buffer[] | undefined
-  /** The error of a cancel that hit one of the agent's requests during the current client request. */
-  #hiddenCancel: Buffer | undefined
-  /** True if the last data read ended a cycle whose ReadyForQuery is not forwarded. */
-  #endsUntold = false
+  /** True if the last data read ended a round trip whose ReadyForQuery is not forwarded. */
+  #hasWithheldReady = false
   /** True if the frame that is arriving in parts is being forwarded. */
   #partShown = false
 
@@ -207,7 +206,7 @@ export class Channel {
 
   /** Overrides back-pressure while the node is waiting for the backend's next message. */
   overrideBackPressure(wanted: boolean): void {
-    this.#attentive = wanted
+    this.#ignoresBackPressure = wanted
     this.#applyPause()
   }
 
@@ -215,12 +214,12 @@ export class Channel {
     const roundTrip = this.#roundTrips[0]
     const paused =
       this.#pauseWanted &&
-      !this.#attentive &&
+      !this.#ignoresBackPressure &&
       (roundTrip === undefined || (roundTrip.options.show && !roundTrip.discarded))
     this.#backend.setPaused(paused)
   }
 
-  /** Opens a cycle for bytes that are sent by `write`. @throws (rejects) BackendLost */
+  /** Opens a round trip for bytes that are sent by `write`. @throws (rejects) BackendLost */
   openRoundTrip(options: RoundTripOptions): Promise<RoundTripResult> {
     return new Promise((resolve, reject) => this.startRoundTrip(options, { resolve, reject }))
   }
@@ -264,7 +263,7 @@ export class Channel {
     this.#backend.drained(callback)
   }
 
-  /** Stops forwarding the results of the open cycles. A frame that the client has partly received is completed. */
+  /** Stops forwarding the results of the open round trips. A frame that the client has partly received is completed. */
   discard(): void {
     for (const roundTrip of this.#roundTrips) roundTrip.discarded = true
     this.#applyPause()
@@ -281,14 +280,14 @@ export class Channel {
   undefer(): void {
     const deferred = this.#deferred
     this.#deferred = undefined
-    if (deferred) for (const frame of deferred) this.#out.pushFact(frame)
+    if (deferred) for (const frame of deferred) this.#out.pushAsynchronous(frame)
   }
 
   #read(): void {
     // The session sends ReadyForQuery itself, usually in this tick. Delay the flush so that both go out in one write.
-    if (this.#endsUntold) setImmediate(() => this.#out.flush())
+    if (this.#hasWithheldReady) setImmediate(() => this.#out.flush())
     else this.#out.flush()
-    this.#endsUntold = false
+    this.#hasWithheldReady = false
   }
 
   #frame(kind: number, buffer: Buffer, start: number, end: number, part: number): void {
@@ -322,13 +321,11 @@ export class Channel {
         return
       case backendType.notification:
         this.#hooks.notified(buffer.subarray(start, end))
-        this.#fact(buffer.subarray(start, end))
+        this.#forwardAsynchronous(buffer.subarray(start, end))
         return
       case backendType.parameter: {
         const frame = buffer.subarray(start, end)
-        const [name, value] = readParameter(frame)
-        const shownFrame = this.#hooks.parameter(name, value, frame)
-        if (shownFrame) this.#fact(shownFrame)
+        if (this.#hooks.parameter(...readParameter(frame))) this.#forwardAsynchronous(frame)
         return
       }
       case backendType.copyIn:
@@ -352,20 +349,16 @@ export class Channel {
     } else this.#out.append(buffer, start, end)
   }
 
-  /** Called when the client has its response. Later errors are no longer attributed to an earlier cancel. */
-  requestEnded(): void {
-    this.#hiddenCancel = undefined
-  }
-
   #ready(buffer: Buffer, start: number, end: number): void {
     const roundTrip = this.#roundTrips.shift()
     if (!roundTrip) return
     roundTrip.result.status = buffer[end - 1] ?? 0
-    if (!roundTrip.result.error && roundTrip.result.status !== Status.failed) this.#hiddenCancel = undefined
-    this.#endsUntold = !roundTrip.options.ready
+    if (!roundTrip.result.error && roundTrip.result.status !== Status.failed)
+      this.#hooks.request.hiddenCancel = undefined
+    this.#hasWithheldReady = !roundTrip.options.ready
     if (roundTrip.options.ready && !roundTrip.discarded && !roundTrip.withheld) {
       roundTrip.result.readyShown = true
-      if (roundTrip.result.status === Status.idle) this.#hooks.beforeIdleReady?.()
+      if (roundTrip.result.status === Status.idle) this.#hooks.beforeIdleReady()
       this.#out.append(buffer, start, end)
     }
     roundTrip.listener.resolve(roundTrip.result)
@@ -376,11 +369,11 @@ export class Channel {
   #error(roundTrip: RoundTrip | undefined, frame: Buffer): void {
     const fields = parseErrorFields(frame.subarray(5))
     if (!roundTrip) return
-    // A cycle with a sink may carry other clients' statements.
+    // A round trip with a sink may carry other clients' statements.
     if (!roundTrip.options.sink) {
-      if (this.#hiddenCancel && (fields.sqlState === '25P02' || fields.sqlState === '25006'))
-        return this.#error(roundTrip, this.#hiddenCancel)
-      this.#hiddenCancel = !roundTrip.options.show && isCancel(fields) ? frame : undefined
+      if (this.#hooks.request.hiddenCancel && (fields.sqlState === '25P02' || fields.sqlState === '25006'))
+        return this.#error(roundTrip, this.#hooks.request.hiddenCancel)
+      this.#hooks.request.hiddenCancel = !roundTrip.options.show && isCancel(fields) ? frame : undefined
     }
     roundTrip.result.error = fields
     roundTrip.result.errorFrame = frame
@@ -402,9 +395,9 @@ export class Channel {
     if (frame) this.#out.push(frame)
   }
 
-  #fact(frame: Buffer): void {
+  #forwardAsynchronous(frame: Buffer): void {
     if (this.#deferred) this.#deferred.push(frame)
-    else this.#out.pushFact(frame)
+    else this.#out.pushAsynchronous(frame)
   }
 
   #close(): void {
@@ -429,6 +422,8 @@ for (const kind of [
   backendType.bindComplete,
   backendType.closeComplete,
   backendType.complete,
+  backendType.description,
+  backendType.noData,
   backendType.row,
   backendType.empty,
   backendType.suspended,

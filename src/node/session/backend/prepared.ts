@@ -19,7 +19,7 @@ const prefix = 'allwrite.'
 
 interface Statement {
   readonly name: string
-  isThere: boolean
+  isPrepared: boolean
 }
 
 /** Messages that are sent together, with one Sync. */
@@ -29,7 +29,7 @@ export class PreparedBatch {
 
   /** Marks the parsed statements as prepared, after all messages have completed without an error. */
   succeeded(): void {
-    for (const statement of this.parsed) statement.isThere = true
+    for (const statement of this.parsed) statement.isPrepared = true
   }
 }
 
@@ -52,10 +52,10 @@ export class AgentPreparedStatements {
     let statement = this.#known.get(key)
     if (statement === undefined) {
       if (this.#known.size >= preparedMax) this.#closeOldest(batch)
-      statement = { name: `${prefix}${(this.#count += 1)}`, isThere: false }
+      statement = { name: `${prefix}${(this.#count += 1)}`, isPrepared: false }
       this.#known.set(key, statement)
     }
-    if (!statement.isThere && !batch.parsed.has(statement)) {
+    if (!statement.isPrepared && !batch.parsed.has(statement)) {
       batch.messages.push(close('S', statement.name), parse(statement.name, sql.toString('latin1'), types, 'latin1'))
       batch.parsed.add(statement)
     }
@@ -73,7 +73,7 @@ export class AgentPreparedStatements {
   /** Marks all statements as unprepared, after code that may have deallocated them. */
   forget(): void {
     // Use new objects, so that a batch in flight cannot mark them as prepared.
-    for (const [key, { name }] of this.#known) this.#known.set(key, { name, isThere: false })
+    for (const [key, { name }] of this.#known) this.#known.set(key, { name, isPrepared: false })
     this.#asOf = this.#names.forgotten
   }
 }

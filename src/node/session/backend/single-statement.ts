@@ -10,8 +10,7 @@
  *
  * @module
  */
-import { typeByte } from '../../../wire/pgwire/frames.ts'
-import { sync } from '../../../wire/pgwire/messages.ts'
+import { parse, sync } from '../../../wire/pgwire/messages.ts'
 import type { RoundTripResult, RoundTripOptions } from './channel.ts'
 import type { Core } from '../core.ts'
 
@@ -38,11 +37,12 @@ export function isCertainlySingleStatement(frame: Buffer): boolean {
 }
 
 const nothing = Buffer.alloc(0)
-const parseHead = typeByte('P')
 
 async function provenByParse(core: Core, frame: Buffer, options: RoundTripOptions): Promise<RoundTripResult> {
   const { error } = options
-  const proof = await core.exchange([parseOfQuery(frame), sync], {
+  // The Query would also destroy the client's unnamed statement.
+  const message = parse('', frame.toString('latin1', bodyOffset, frame.length - 1), Buffer.alloc(2), 'latin1')
+  const proof = await core.exchange([message, sync], {
     show: true,
     track: () => nothing,
     // The Query will raise the same notices again.
@@ -50,17 +50,4 @@ async function provenByParse(core: Core, frame: Buffer, options: RoundTripOption
     ...(error ? { error } : {}),
   })
   return proof.error ? proof : core.exchange(frame, options)
-}
-
-/**
- * Returns an unnamed Parse of a Query's SQL. That is safe because the Query would also destroy the client's unnamed
- * statement.
- */
-function parseOfQuery(frame: Buffer): Buffer {
-  const text = frame.length - bodyOffset
-  const whole = Buffer.alloc(bodyOffset + 1 + text + 2)
-  whole[0] = parseHead
-  whole.writeUInt32BE(whole.length - 1, 1)
-  frame.copy(whole, bodyOffset + 1, bodyOffset)
-  return whole
 }

@@ -83,9 +83,9 @@ export class BatchQueues {
       this.#batchQueues.set(key, queue)
     }
     const joined = queue
-    member.core.onCancel = () => joined.cancel(member)
+    member.core.request.onCancel = () => joined.cancel(member)
     return joined.join(member).finally(() => {
-      member.core.onCancel = undefined
+      member.core.request.onCancel = undefined
     })
   }
 }

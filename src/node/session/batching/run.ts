@@ -30,9 +30,10 @@ import type { Core } from '../core.ts'
 import { PreparedBatch } from '../backend/prepared.ts'
 import { catchUpAfterError, mayBeStaleReadError } from '../transaction/retry.ts'
 import { errorForClient } from '../protocol/response-rewriting.ts'
-import { initialEffects, TransactionAborted, type Captured } from '../transaction/state.ts'
+import { TransactionAborted, type Captured } from '../transaction/state.ts'
 import type { BatchedStatement } from './member.ts'
 import { firstResult } from '../../util/hooks.ts'
+import { Commit } from '../transaction/commit.ts'
 
 /** The number of lost conflicts after which a batch is abandoned. Some of its statements may succeed when run alone. */
 const triesMax = 10
@@ -148,7 +149,7 @@ export class BatchTransaction {
         await core.rollbackImplicit()
         return this.#error === undefined ? 'failed' : await this.#report(this.#error)
       }
-      const failure = await core.ending.endCaptured(captured)
+      const failure = await new Commit(core).endCaptured(captured)
       if (failure === undefined) return 'answered'
       return failure.kind === 'conflict' ? failure.conflict : await this.#report(failure)
     } catch (thrown) {
@@ -175,7 +176,7 @@ export class BatchTransaction {
     this.#error = undefined
     this.#boundaries = new FirstColumns()
     core.beginRequest()
-    core.work = initialEffects()
+    core.began()
     core.work.batched = true
     core.recordEarlyPosition()
     core.follow('openedImplicit')

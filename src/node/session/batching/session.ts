@@ -20,13 +20,14 @@ import { reclassify } from '../protocol/decode-sql.ts'
 import type { BatchQueues, BatchedResult } from './queue.ts'
 import { batchedStatementFromExtended, batchedStatementFromQuery, type BatchedStatement } from './member.ts'
 import { firstResult } from '../../util/hooks.ts'
+import { recordStatement } from '../activity.ts'
 
 const type = batchTypes
 
 /** The places where autocommit statements are batched: this node's queues, or the affinity node of their tables. */
 export interface BatchingServices {
   readonly batchQueues: BatchQueues
-  readonly visits?: WriteForwarding | undefined
+  readonly forwarding?: WriteForwarding | undefined
 }
 
 /** Write forwarding, as a session sees it (features/hot-rows). */
@@ -68,13 +69,13 @@ export class SessionBatching {
    * not have applied the previous one's writes.
    */
   willForward(first: ClientFrame): boolean {
-    if (!this.#consistency.onlyAtLeast || this.#batching?.visits === undefined) return false
+    if (!this.#consistency.onlyAtLeast || this.#batching?.forwarding === undefined) return false
     if (first.type !== type.bind && first.type !== type.parse) return false
     const member = batchedStatementFromExtended(this.#core, first)
     return (
       member !== undefined &&
-      this.#mayShare(member.statement) &&
-      this.#batching.visits.affinityNodeOf(member) !== undefined
+      this.#mayBatch(member.statement) &&
+      this.#batching.forwarding.affinityNodeOf(member) !== undefined
     )
   }
 
@@ -83,7 +84,7 @@ export class SessionBatching {
    * ReadyForQuery.
    */
   async query(statement: WriteStatement, sql: Buffer): Promise<boolean> {
-    return this.#mayShare(statement) && this.#join(batchedStatementFromQuery(this.#core, statement, sql))
+    return this.#mayBatch(statement) && this.#join(batchedStatementFromQuery(this.#core, statement, sql))
   }
 
   /**
@@ -93,8 +94,8 @@ export class SessionBatching {
   async batch(first: ClientFrame): Promise<boolean> {
     if (first.type !== type.bind && first.type !== type.parse) return false
     const member = batchedStatementFromExtended(this.#core, first)
-    if (member === undefined || !this.#mayShare(member.statement) || !(await this.#join(member))) {
-      if (this.#forwarded) this.#core.failure = runsAlone()
+    if (member === undefined || !this.#mayBatch(member.statement) || !(await this.#join(member))) {
+      if (this.#forwarded) this.#core.request.failure = runsAlone()
       return false
     }
     for (let i = 0; i < member.more; i++) this.#core.input.take()
@@ -121,17 +122,17 @@ export class SessionBatching {
     await this.#core.raw([parse, sync], hiddenRoundTrip)
   }
 
-  #mayShare(statement: WriteStatement): boolean {
+  #mayBatch(statement: WriteStatement): boolean {
     const core = this.#core
     const batchQueues = this.#batching?.batchQueues
     if (batchQueues === undefined || core.state !== 'idle' || core.temporaryObjects || core.settings.seeded)
       return false
     if (
-      core.pendingConflict !== undefined ||
+      core.work.pendingConflict !== undefined ||
       core.implicit.block !== 'none' ||
-      core.guardBroken ||
+      core.needsSafeguards ||
       core.aborting ||
-      core.failure !== undefined ||
+      core.request.failure !== undefined ||
       core.placement.isConditional ||
       core.row?.nextKey !== undefined ||
       core.readOnlySetting.value
@@ -150,7 +151,7 @@ export class SessionBatching {
 
   async #join(member: BatchedStatement): Promise<boolean> {
     const core = this.#core
-    core.request.recordStatement(member.statement)
+    recordStatement(core, member.statement)
     if (core.settings.current === undefined) await core.settings.refresh()
     const settings = core.settings.current
     if (settings === undefined || this.#batching === undefined) return false
@@ -171,12 +172,12 @@ export class SessionBatching {
 
   /** Forwards the statement if its affinity node is another node. Returns undefined if it must run on this node. */
   async #forward(member: BatchedStatement, settings: Settings): Promise<BatchedResult | undefined> {
-    const forwarding = this.#batching?.visits
+    const forwarding = this.#batching?.forwarding
     const affinityNode = forwarding?.affinityNodeOf(member)
     if (forwarding === undefined || affinityNode === undefined) return undefined
-    this.#core.waitsFor = 'Forward'
+    this.#core.request.waitsFor = 'Forward'
     const { shared, position } = (await forwarding.run(member, affinityNode, settings)) ?? {}
-    this.#core.waitsFor = undefined
+    this.#core.request.waitsFor = undefined
     if (position !== undefined) this.#consistency.atLeast(position)
     else if (this.#consistency.due) await this.#consistency.beforeRequest(undefined)
     return shared

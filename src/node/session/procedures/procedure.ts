@@ -32,17 +32,17 @@ import { closeCursors, PausedCommit } from '../transaction/paused-commit.ts'
 import { procedureNoticeState } from '../../catalog/sql/builtins.ts'
 import type { Registration } from './services.ts'
 import { done, type RequestResult } from '../transaction/retry.ts'
-import { initialEffects, TransactionAborted, type ProcedureEnd } from '../transaction/state.ts'
+import { TransactionAborted, type Committer, type RunningProcedure } from '../transaction/state.ts'
 import { hideInstrumentedCopies, type ProcedureSession } from './instrumented-copies.ts'
 import { firstResult } from '../../util/hooks.ts'
 
 /**
- * The result of the command. `unbegun`: none of it ran and its error was withheld. That result is returned only if the
+ * The result of the command. `notStarted`: none of it ran and its error was withheld. That result is returned only if the
  * caller asks for it.
  */
 export type ProcedureResult =
   | { readonly kind: 'done'; readonly complete: Buffer | undefined }
-  | { readonly kind: 'unbegun' }
+  | { readonly kind: 'notStarted' }
   /** Lost a conflict, with nothing committed. */
   | { readonly kind: 'lost'; readonly conflict: Conflict }
   /** `fields` is set if the error came from the server. */
@@ -92,7 +92,7 @@ export async function runProcedure(
 
 /** Sends the client the rest of the response. Returns undefined if nothing ran. */
 export async function sendProcedureResult(core: Core, result: ProcedureResult): Promise<RequestResult | undefined> {
-  if (result.kind === 'unbegun') return undefined
+  if (result.kind === 'notStarted') return undefined
   if (result.kind === 'lost') return { kind: 'conflict', conflict: result.conflict, retryable: core.out.holding }
   if (result.kind === 'done') {
     if (result.complete) core.out.push(result.complete)
@@ -125,7 +125,7 @@ interface Commit {
 const earlyAfter = ({ committing, applied }: Commit, outcome: Outcome): Position =>
   outcome.kind === 'committed' && outcome.position === committing ? committing : applied
 
-class Procedure implements ProcedureEnd {
+class Procedure implements Committer, RunningProcedure {
   readonly #core: Core
   readonly #shownSchemas: ReadonlyMap<string, string>
   readonly #registration: Registration
@@ -199,13 +199,13 @@ class Procedure implements ProcedureEnd {
     if (this.#isComplete) return { kind: 'done', complete: commandComplete(this.#tag) }
     if (this.#cause && 'error' in this.#cause) return { kind: 'failed', frame: errorFrame(this.#cause.error) }
     if (this.#cause) return this.#lostTo(this.#cause.conflict)
-    if (this.#framing === 'query' && this.#number === 0 && !isCancel(error)) return { kind: 'unbegun' }
+    if (this.#framing === 'query' && this.#number === 0 && !isCancel(error)) return { kind: 'notStarted' }
     return { kind: 'failed', frame: options.error?.(error, frame) ?? frame, fields: error }
   }
 
   #lostTo(conflict: Conflict): ProcedureResult {
-    if (this.#core.procedureCommits === 0) return { kind: 'lost', conflict }
-    return { kind: 'failed', frame: errorFrame(conflictError(conflict, this.#core.procedureCommits)) }
+    if (this.#core.request.procedureCommits === 0) return { kind: 'lost', conflict }
+    return { kind: 'failed', frame: errorFrame(conflictError(conflict, this.#core.request.procedureCommits)) }
   }
 
   /** Cleans up once the backend is idle and the command has ended. */
@@ -220,7 +220,7 @@ class Procedure implements ProcedureEnd {
   }
 
   async #cleanUp(): Promise<void> {
-    await this.#core.restoreGuard()
+    await this.#core.restoreSafeguards()
     if (this.#cursorsSince !== undefined) await closeCursors(this.#core, this.#cursorsSince)
   }
 
@@ -267,14 +267,12 @@ class Procedure implements ProcedureEnd {
   /** Starts tracking the procedure's first or next transaction. */
   #begin(early: Position, since: bigint): void {
     const core = this.#core
-    core.work = {
-      ...initialEffects(),
-      early,
-      since,
-      mayHaveUndecodedWrites: true,
-      mayLock: true,
-      sessionState: true,
-    }
+    core.began()
+    const { work } = core
+    work.early = early
+    work.since = since
+    work.mayHaveUndecodedWrites = work.mayLock = work.sessionState = true
+    work.committer = this
     core.follow('openedImplicit')
   }
 
@@ -303,7 +301,7 @@ class Procedure implements ProcedureEnd {
     core.channel.overrideBackPressure(false)
     core.follow('ended')
     if (outcome.kind === 'committed') {
-      this.#core.procedureCommits++
+      this.#core.request.procedureCommits++
       this.#cursorsSince = undefined
       this.#isComplete = isLast
       core.out.release()

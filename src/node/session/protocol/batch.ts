@@ -27,7 +27,7 @@ export const batchTypes = {
   copyData: typeByte('d'),
   copyDone: typeByte('c'),
   copyFail: typeByte('f'),
-  bye: typeByte('X'),
+  terminate: typeByte('X'),
 } as const
 
 const type = batchTypes
@@ -139,7 +139,7 @@ async function fillSlowly(core: Core, batch: Collected): Promise<Batch> {
 }
 
 function add(batch: Collected, frame: ClientFrame): void {
-  if (frame.type === type.bye) throw new ClientGone()
+  if (frame.type === type.terminate) throw new ClientGone()
   batch.frames.push(frame)
   batch.bytes += frame.bytes.length
 }
@@ -177,7 +177,7 @@ export class BatchReader {
 
   async #more(): Promise<ClientFrame> {
     const frame = this.#core.input.take() ?? (await this.#core.input.next())
-    if (!frame || frame.type === type.bye) throw new ClientGone()
+    if (!frame || frame.type === type.terminate) throw new ClientGone()
     return frame
   }
 

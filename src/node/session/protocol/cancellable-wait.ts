@@ -14,7 +14,7 @@ import type { SessionHandle } from '../handle.ts'
 /** Resolves when the client cancels. */
 export const whenCancelled = (session: SessionHandle): Promise<'cancelled'> =>
   new Promise((resolve) => {
-    session.onCancel = () => resolve('cancelled')
+    session.request.onCancel = () => resolve('cancelled')
   })
 
 /**
@@ -23,9 +23,9 @@ export const whenCancelled = (session: SessionHandle): Promise<'cancelled'> =>
  * @throws as Core.exchange
  */
 export async function waitOrCancel(session: SessionHandle, event: AgentWait, waited: Promise<void>): Promise<boolean> {
-  session.waitsFor = event
+  session.request.waitsFor = event
   const outcome = await Promise.race([waited, whenCancelled(session)]).finally(
-    () => (session.onCancel = session.waitsFor = undefined),
+    () => (session.request.onCancel = session.request.waitsFor = undefined),
   )
   return outcome === 'cancelled' && fail(session, errorFrame(cancelledError()))
 }
@@ -51,7 +51,7 @@ export async function withStatementTimeout(
   let isExpired = false
   const expire = (): void => {
     isExpired = true
-    session.onCancel?.()
+    session.request.onCancel?.()
     timer = setTimeout(expire, briefMs)
   }
   let timer = setTimeout(expire, ms)
@@ -66,7 +66,7 @@ export async function waitAsForLock(session: SessionHandle, waited: Promise<void
   const over = new AbortController()
   const after = <T>(ms: number, value: T): Promise<T> => delay(Math.max(0, ms), value, { signal: over.signal })
   const ends = [waited.then(() => undefined), whenCancelled(session).then(() => cancelledError())]
-  session.waitsFor = 'Reservation'
+  session.request.waitsFor = 'Reservation'
   try {
     if ((await Promise.race([...ends, after(briefMs, 'long')])) === 'long') {
       const timeouts: [ms: number, error: AllwriteError][] = []
@@ -79,10 +79,10 @@ export async function waitAsForLock(session: SessionHandle, waited: Promise<void
       for (const [ms, error] of timeouts) ends.push(after(ms - briefMs, error))
     }
     const error = await Promise.race(ends)
-    session.onCancel = undefined
+    session.request.onCancel = undefined
     return error !== undefined && (await fail(session, errorFrame(error)))
   } finally {
-    session.onCancel = session.waitsFor = undefined
+    session.request.onCancel = session.request.waitsFor = undefined
     over.abort()
   }
 }
@@ -90,6 +90,6 @@ export async function waitAsForLock(session: SessionHandle, waited: Promise<void
 async function fail(session: SessionHandle, frame: Buffer): Promise<true> {
   session.assertAlive()
   session.out.push(frame)
-  await session.failClient()
+  await session.failTransaction()
   return true
 }

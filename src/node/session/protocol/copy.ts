@@ -24,7 +24,7 @@ const type = {
   fail: typeByte('f'),
   flush: typeByte('H'),
   sync: typeByte('S'),
-  bye: typeByte('X'),
+  terminate: typeByte('X'),
 } as const
 
 /** How long data is buffered at most, in ms. A slow stream of rows must reach the server, whose clock its defaults may read. */
@@ -160,7 +160,7 @@ export class CopyWatch {
         await core.input.wait()
         continue
       }
-      if (frame.type === type.bye) throw new ClientGone()
+      if (frame.type === type.terminate) throw new ClientGone()
       // Ignore these as PostgreSQL does: libpq sends Sync before it knows that the statement is a COPY.
       if (frame.type === type.flush || frame.type === type.sync) continue
       if (!core.channel.write(frame.bytes)) await new Promise<void>((resolve) => core.channel.drained(resolve))

@@ -12,13 +12,13 @@
  * @module
  */
 import { assert } from '../../../core/errors.ts'
-import { position, type Position } from '../../../core/ids.ts'
+import { position } from '../../../core/ids.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { joinBytesMax } from '../../../wire/direct-io.ts'
 import { calledName, callEnd, isFinalSync, messageEnd } from '../../../wire/pgwire/calls.ts'
 import { backendType, typeByte } from '../../../wire/pgwire/frames.ts'
 import { minPositionBytes, readMinPosition, Status } from '../../../wire/pgwire/messages.ts'
-import { placementBytes, readPlacement, type Placement } from '../../../wire/pgwire/placement.ts'
+import { placementBytes, readPlacement } from '../../../wire/pgwire/placement.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
 import { planOf, type Plan } from '../../statement/plan.ts'
 import { sentText } from '../../statement/sent-text.ts'
@@ -34,6 +34,8 @@ import { hasCodedParameters, isStillReadOnly, withParameterTypes } from './bound
 import { decodeAndClassify } from './decode-sql.ts'
 import { errorForClient, withheldError } from './response-rewriting.ts'
 import { noTransaction, requiresBegin } from '../transaction/implicit.ts'
+import { recordStatement } from '../activity.ts'
+import type { Consistency } from '../transaction/consistency.ts'
 
 const minPositionType = typeByte('w')
 const placementType = typeByte('o')
@@ -47,10 +49,7 @@ const sqlBytesMax = 8 * 1024
 export interface FastPathHost {
   /** Returns true if the session has work to do before its next request. */
   hasWorkDue(): boolean
-  /** Receives the pool's minimum position for the next request. */
-  atLeast(position: Position): void
-  /** Receives the pool's conditions for it. */
-  setPlacement(placement: Placement): void
+  readonly consistency: Consistency
   requestEnded(): void
 }
 
@@ -89,11 +88,11 @@ export class FastPath implements RoundTripListener {
     if (!this.#asleep || this.#running || this.#rest) return false
     let start = 0
     if (messageEnd(chunk, 0, minPositionType) === minPositionBytes) {
-      this.#host.atLeast(position(readMinPosition(chunk)))
+      this.#host.consistency.atLeast(position(readMinPosition(chunk)))
       start = minPositionBytes
     }
     if (messageEnd(chunk, start, placementType) === start + placementBytes) {
-      this.#host.setPlacement(readPlacement(chunk, start))
+      this.#host.consistency.setPlacement(readPlacement(chunk, start))
       start += placementBytes
     }
     const request = start === 0 ? chunk : chunk.subarray(start)
@@ -135,11 +134,11 @@ export class FastPath implements RoundTripListener {
     const core = this.#core
     return (
       (core.state === 'idle' || core.state === 'explicit') &&
-      core.pendingConflict === undefined &&
-      core.failure === undefined &&
+      core.work.pendingConflict === undefined &&
+      core.request.failure === undefined &&
       core.implicit === noTransaction &&
       !core.readOnlySetting.isChanged &&
-      !core.guardBroken &&
+      !core.needsSafeguards &&
       !core.aborting &&
       !core.settings.mayBeReplica
     )
@@ -237,7 +236,7 @@ export class FastPath implements RoundTripListener {
       core.recordEarlyPosition()
       for (const plan of plans) recordEffects(core, plan)
     }
-    core.request.recordStatement(plans[0]?.statement)
+    recordStatement(core, plans[0]?.statement)
     this.#running = true
     channel.startRoundTrip(options, this)
     channel.write(request)

@@ -19,9 +19,7 @@ export class BufferedOutput extends ClientOutput {
    * The messages that survive `drop`. Notifications and ParameterStatus reports stay valid whatever the request's
    * outcome.
    */
-  #facts: Buffer[] = []
-  /** False from `stopBuffering` until the end of the request. */
-  mayBuffer = true
+  #asynchronous: Buffer[] = []
   /** True if the response to the current request contains an error. A client cannot handle a second one. */
   hasError = false
 
@@ -33,7 +31,7 @@ export class BufferedOutput extends ClientOutput {
 
   /** Starts buffering output until `release`. `drop` discards it. */
   hold(): void {
-    if (this.#held || !this.mayBuffer) return
+    if (this.#held) return
     this.endRun()
     this.#held = []
     this.#heldBytes = 0
@@ -49,13 +47,7 @@ export class BufferedOutput extends ClientOutput {
     const held = this.#held
     this.#held = undefined
     if (held) for (const slice of held) super.add(slice)
-    this.#facts = []
-  }
-
-  /** Releases the buffered output and buffers no more of this request, so that it cannot be retried. */
-  stopBuffering(): void {
-    this.release()
-    this.mayBuffer = false
+    this.#asynchronous = []
   }
 
   /** Discards the buffered results and continues buffering. */
@@ -63,10 +55,8 @@ export class BufferedOutput extends ClientOutput {
     this.endRun()
     if (!this.#held) return
     this.hasError = false
-    this.#held = this.#facts
-    this.#facts = []
+    this.#held = [...this.#asynchronous]
     this.#heldBytes = this.#held.reduce((sum, slice) => sum + slice.length, 0)
-    this.#facts = [...this.#held]
   }
 
   /** The buffered output that `release` would send. */
@@ -87,15 +77,15 @@ export class BufferedOutput extends ClientOutput {
     super.push(message)
   }
 
-  /** Adds a message that stays valid whatever the request's outcome. */
-  pushFact(message: Buffer): void {
+  /** Adds an asynchronous message, which stays valid whatever the request's outcome. */
+  pushAsynchronous(message: Buffer): void {
     this.push(message)
-    if (this.#held) this.#facts.push(message)
+    if (this.#held) this.#asynchronous.push(message)
   }
 
   /** If the client is a pool, adds a report in order with the responses. */
   report(report: Report): void {
-    if (this.encodeReport) this.pushFact(this.encodeReport(report))
+    if (this.encodeReport) this.pushAsynchronous(this.encodeReport(report))
   }
 
   /** If the client is a pool, sends a report ahead of the buffered output. */

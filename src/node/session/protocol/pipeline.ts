@@ -26,12 +26,12 @@ import {
   readExecute,
   readParse,
   readTarget,
-  type TextEncoding,
+  sync,
 } from '../../../wire/pgwire/messages.ts'
 import { conflictError, errorFrame } from './errors.ts'
 import { BatchReader, batchBytesMax, batchTypes, collectBatch, statementKindOf, type Batch } from './batch.ts'
 import { commitPlaceholder } from '../backend/agent-statements.ts'
-import { withoutNotice, type RoundTripResult, type RoundTripOptions } from '../backend/channel.ts'
+import { hiddenRoundTrip, withoutNotice, type RoundTripResult, type RoundTripOptions } from '../backend/channel.ts'
 import type { Conflict } from '../../contract.ts'
 import { CopyWatch } from './copy.ts'
 import type { Core } from '../core.ts'
@@ -43,12 +43,11 @@ import {
   type Step,
   type Steps,
 } from '../transaction/executor.ts'
-import { LeftoverStatements } from './leftover-statements.ts'
 import { recordPlanningEffects } from '../transaction/effects.ts'
 import { statementOfPortal, withParameterTypes } from './bound-statement.ts'
 import { decodeAndClassify } from './decode-sql.ts'
 import { runRequest, done, type RequestResult } from '../transaction/retry.ts'
-import { prepareWithPendingError, Segment } from './segment.ts'
+import { Segment, type ParsedNames } from './segment.ts'
 import { errorForClient } from './response-rewriting.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
 import { isJournaled, ownCommitOf, planOf, type EndPlan, type Plan, type ProcedurePlan } from '../../statement/plan.ts'
@@ -56,8 +55,12 @@ import { sentText } from '../../statement/sent-text.ts'
 import { TransactionAborted } from '../transaction/state.ts'
 import type { ProcedureRunner } from '../procedures/runner.ts'
 import { forbidsBlock, ineffectiveCommandOf } from '../transaction/implicit.ts'
+import { Commit } from '../transaction/commit.ts'
 
 const type = batchTypes
+
+/** The number of requests after a conflict that do not pipeline the capture call. Contended rows stay contended for a while. */
+const unpipelinedRequests = 64
 
 /** Runs one batch, from its first message to the response to its Sync. */
 export async function runPipeline(core: Core, first: ClientFrame, procedures: ProcedureRunner): Promise<void> {
@@ -66,7 +69,9 @@ export async function runPipeline(core: Core, first: ClientFrame, procedures: Pr
   // If an abort arrived meanwhile, the batch's first executed statement must report it, not its first Parse.
   if (core.aborting && !core.hasLostImplicit) await core.aborted()
   await runRequest(core, () => request.attempt())
-  if (request.leftovers.any) await request.leftovers.closeUnacknowledged()
+  // If an abort has withheld a ParseComplete, the client will use that name again.
+  const closing = request.closeStatements('unacknowledged')
+  if (closing) await core.raw(closing, hiddenRoundTrip)
   core.names.settled()
   if (core.state === 'idle') core.names.transactionEnded()
 }
@@ -74,21 +79,22 @@ export async function runPipeline(core: Core, first: ClientFrame, procedures: Pr
 class BatchRequest extends Execution {
   readonly #procedures: ProcedureRunner
   readonly #batch: Batch
-  #segment = new Segment()
+  readonly #parsed: ParsedNames = new Map()
+  #segment = new Segment(this.#parsed)
   /** The Execute message of the current plan. */
   #bytes: Buffer = nothing
   /** True if this attempt has sent a segment. */
   #sent = false
   readonly #reader: BatchReader
   #attempts = 0
-  readonly leftovers: LeftoverStatements
+  /** Set if the capture call may have been sent with the last segment. */
+  #commit: Commit | undefined
 
   constructor(core: Core, procedures: ProcedureRunner, batch: Batch) {
     super(core, batch.complete)
     this.#procedures = procedures
     this.#batch = batch
     this.#reader = new BatchReader(core)
-    this.leftovers = new LeftoverStatements(core)
   }
 
   /** Makes one attempt at the whole batch. */
@@ -104,24 +110,28 @@ class BatchRequest extends Execution {
       if (!(thrown instanceof TransactionAborted) || this.#reader.hasSync) throw thrown
       const conflict = await core.aborted()
       if (!conflict) throw thrown
-      core.pendingConflict = undefined
+      core.work.pendingConflict = undefined
       return await this.#report(conflict)
     } finally {
-      core.ending.discardPipelinedCapture(lost)
+      this.#commit?.close()
+      this.#commit = undefined
+      if (lost) core.unpipelinedRequests = unpipelinedRequests
     }
   }
 
   async #run(): Promise<RequestResult> {
     const { core } = this
-    if (this.#attempts > 1) this.#segment = new Segment()
+    if (this.#attempts > 1) this.#segment = new Segment(this.#parsed)
     this.#sent = false
     this.#reader.start(this.#batch)
-    if (this.leftovers.any) await this.leftovers.closeAll()
+    // Prepared statements survive a rollback, so a retry would find their names taken.
+    const closing = this.closeStatements('all')
+    if (closing) await core.exchange(closing, hiddenRoundTrip)
     for (;;) {
       const next = this.#reader.next()
       const frame = next instanceof Promise ? await next : next
       this.#reader.synced = frame.type === type.sync
-      if (core.guardBroken) await core.restoreGuard()
+      if (core.needsSafeguards) await core.restoreSafeguards()
       // A Query must receive such an error itself, because its client waits for ReadyForQuery.
       if (core.hasLostImplicit && frame.type !== type.query && frame.type !== type.call) throw new TransactionAborted()
       const step = this.#frame(frame)
@@ -133,9 +143,18 @@ class BatchRequest extends Execution {
     }
   }
 
+  /** Forgets named statements that the batch has prepared, and returns the messages that close them. */
+  closeStatements(which: 'all' | 'unacknowledged'): Buffer[] | undefined {
+    if (this.#parsed.size === 0) return undefined
+    const names = [...this.#parsed.keys()].filter((name) => which === 'all' || !this.#parsed.get(name))
+    this.#parsed.clear()
+    for (const name of names) this.core.names.forget(name)
+    return names.length === 0 ? undefined : [...names.map((name) => close('S', name, 'latin1')), sync]
+  }
+
   /** Reports a conflict to a client that is waiting in the middle of its batch, before it sends Sync. */
   #report(conflict: Conflict): Promise<RequestResult> {
-    this.core.out.push(errorFrame(conflictError(conflict, this.core.procedureCommits)))
+    this.core.out.push(errorFrame(conflictError(conflict, this.core.request.procedureCommits)))
     return this.skip()
   }
 
@@ -150,7 +169,7 @@ class BatchRequest extends Execution {
 
   /** Handles one message. A defined result ends the batch. */
   #frame(frame: ClientFrame): Steps {
-    if (this.core.pendingConflict ?? this.core.failure)
+    if (this.core.work.pendingConflict ?? this.core.request.failure)
       return this.#reportPending(frame).then((stop) => stop ?? this.#message(frame))
     return this.#message(frame)
   }
@@ -168,7 +187,7 @@ class BatchRequest extends Execution {
       case type.close: {
         const { kind, name } = readTarget(bytes)
         segment.usesPortal ||= kind === 'P'
-        segment.push(bytes, { kind: 'close', statementName: kind === 'S' ? name : undefined })
+        segment.push(bytes, { kind: 'close', name: kind === 'S' ? name : undefined })
         return undefined
       }
       case type.execute:
@@ -224,7 +243,7 @@ class BatchRequest extends Execution {
       this.#analyzes(described)
     }
     segment.usesPortal ||= kind === 'P'
-    segment.push(bytes)
+    segment.push(bytes, { kind: 'describe' })
     if (known && kind === 'P' && name === '') segment.knownResponses = [...known, noData]
     return undefined
   }
@@ -245,14 +264,16 @@ class BatchRequest extends Execution {
     const classified: ClassifiedStatement = only && !second ? only : { kind: 'invalid', text, tag: '', offset: 0 }
     const declined = core.placement.declines([withParameterTypes(classified, types)])
     if (declined) return this.refuse(declined)
-    const mayAsk = core.state !== 'failed' || core.pendingConflict !== undefined || core.failure !== undefined
+    const mayAsk =
+      core.state !== 'failed' || core.work.pendingConflict !== undefined || core.request.failure !== undefined
     const refused = mayAsk && classified.kind === 'refused' ? planOf(classified) : undefined
     if (refused?.kind === 'refuse') return this.#refuseParse(refused.error)
     const parsed = (statement: ClassifiedStatement, sent: string): undefined => {
       const kept = withParameterTypes(statement.kind === 'begin' ? { ...statement, text: sent } : statement, types)
       core.names.parsing(name, kept, types)
       this.#analyzes(kept)
-      const message = sent === text ? bytes : parseOf(name, sent, types, core.encoding)
+      const message =
+        sent === text ? bytes : parse(name, Buffer.from(sent, core.encoding).toString('latin1'), types, 'latin1')
       this.#segment.push(message, { kind: 'parse', name, statement: kept })
     }
     const asWritten = (statement: ClassifiedStatement) =>
@@ -316,7 +337,7 @@ class BatchRequest extends Execution {
     const sql = this.#replacementOf(plan)
     // The server warns if a failed transaction ends with a portal that has not run.
     if (sql !== undefined && this.core.state === 'failed')
-      this.#segment.push(close('P', readExecute(this.#bytes), 'latin1'), { kind: 'hidden' })
+      this.#segment.push(close('P', readExecute(this.#bytes), 'latin1'), { kind: 'close', isHidden: true })
     if (sql === undefined) this.#segment.execute(this.#bytes, plan)
     else this.#segment.executeOwn(sql, plan)
     return this.#send()
@@ -342,7 +363,7 @@ class BatchRequest extends Execution {
     const { repeatableBind } = this.#segment
     const stop = await (repeatableBind ? this.#send() : this.flush())
     if (repeatableBind) {
-      this.#segment.push(repeatableBind, { kind: 'hidden' })
+      this.#segment.push(repeatableBind, { kind: 'bind', isHidden: true })
       this.#segment.usesPortal = true
       this.#segment.repeatableBind = repeatableBind
     }
@@ -363,32 +384,36 @@ class BatchRequest extends Execution {
   async #send(copy?: CopyWatch): Promise<Step> {
     const { core } = this
     const segment = this.#segment
-    this.#segment = new Segment()
-    if (core.pendingConflict && segment.onlyPrepares)
-      return (await prepareWithPendingError(core, segment)) ? undefined : this.skip()
-    try {
-      const sending = { holds: this.repeatable && !this.#sent, hasMore: false }
-      const answer = await sendPlans(core, segment.runs, sending, (locking) => {
-        this.#sent = true
-        const options: RoundTripOptions = {
-          show: true,
-          track: segment.track(core, locking),
-          error: (fields, frame) => errorForClient(core, 0, fields, frame),
-          // The client's BEGIN runs inside the agent's implicit transaction. Hide the resulting warning.
-          ...(core.state === 'implicit' ? hidesBegin : {}),
-        }
-        const answer = this.#exchange(segment, options, segment.take(!copy), copy)
-        const precedesCommit = this.#reader.synced && core.state === 'implicit'
-        if (precedesCommit && this.repeatable && this.#attempts === 1) core.ending.pipelineCapture(segment.runs)
-        return answer
-      })
-      if (!answer) return await this.skip()
-      if (answer.error) return await this.failed(answer)
-      core.followStatus(answer)
-      return undefined
-    } finally {
-      this.leftovers.add(segment)
+    this.#segment = new Segment(this.#parsed)
+    if (core.work.pendingConflict && segment.onlyPrepares) {
+      const options = { show: true, track: segment.track(core), error: () => undefined }
+      if (!(await core.prepare(segment.take(true), options)).error) return undefined
+      // The abort may have caused the error, so the client receives the conflict instead.
+      await reportPendingError(core, undefined)
+      return this.skip()
     }
+    const sending = { holds: this.repeatable && !this.#sent, hasMore: false }
+    const answer = await sendPlans(core, segment.runs, sending, (locking) => {
+      this.#sent = true
+      const options: RoundTripOptions = {
+        show: true,
+        track: segment.track(core, locking),
+        error: (fields, frame) => errorForClient(core, 0, fields, frame),
+        // The client's BEGIN runs inside the agent's implicit transaction. Hide the resulting warning.
+        ...(core.state === 'implicit' ? hidesBegin : {}),
+      }
+      const answer = this.#exchange(segment, options, segment.take(!copy), copy)
+      const precedesCommit = this.#reader.synced && core.state === 'implicit'
+      if (precedesCommit && this.repeatable && this.#attempts === 1) {
+        if (core.unpipelinedRequests > 0) core.unpipelinedRequests--
+        else (this.#commit = new Commit(core)).pipelineCapture(segment.runs)
+      }
+      return answer
+    })
+    if (!answer) return await this.skip()
+    if (answer.error) return await this.failed(answer)
+    core.followStatus(answer)
+    return undefined
   }
 
   #exchange(
@@ -411,14 +436,15 @@ class BatchRequest extends Execution {
     if (stop) return stop
     if (!core.inImplicit && core.implicit.block === 'none') core.step({ kind: 'end' })
     core.input.putBack(frame)
-    return { kind: 'done', continues: 'inQuery' }
+    core.request.isInterrupted = true
+    return { kind: 'done', staysOpen: true }
   }
 
   /** Handles the client's Sync, which ends an implicit transaction. */
   async #finish(): Promise<RequestResult> {
     const stop = this.#segment.empty ? undefined : await this.#send()
     if (stop || !this.core.inImplicit) return stop ?? done
-    const failure = await this.core.end(false, [])
+    const failure = await (this.#commit ?? this.core).end(false, [])
     return failure ? this.failure(failure) : done
   }
 
@@ -426,7 +452,7 @@ class BatchRequest extends Execution {
     const { knownResponses } = this.#segment
     if (!knownResponses) return this.#flushUnlessAborted()
     this.core.out.postpone(knownResponses)
-    this.#segment = new Segment()
+    this.#segment = new Segment(this.#parsed)
     return undefined
   }
 
@@ -453,16 +479,15 @@ class BatchRequest extends Execution {
     const renewed = await this.#procedures.instrument(plan.statement, true)
     if (renewed instanceof AllwriteError) return this.refuse(renewed)
     const segment = this.#segment
-    this.#segment = new Segment()
+    this.#segment = new Segment(this.#parsed)
     const batch = { segment, execute: this.#bytes, plan, mayHold: this.repeatable, staysOpen: !this.#reader.isAtSync }
     const result = await this.#procedures.runBatch(batch)
-    this.leftovers.add(segment)
     if (!result) this.#neverRepeat()
     if (!batch.staysOpen) this.core.step({ kind: 'end' })
     return result?.kind === 'done' ? this.skip() : result
   }
 
-  protected prove(plan: Plan): Steps {
+  protected reportSyntaxError(plan: Plan): Steps {
     if (this.core.state === 'failed') return this.run(plan)
     return this.refuse(new AllwriteError('unsupported', 'cluster could not parse this statement'))
   }
@@ -473,13 +498,5 @@ class BatchRequest extends Execution {
 }
 
 const nothing = Buffer.alloc(0)
-
-/** Returns a Parse message for different SQL, with the client's statement name and parameter types. */
-function parseOf(name: string, sql: string, types: Buffer, encoding: TextEncoding): Buffer {
-  const head = parse('', sql, types, encoding)
-  const whole = Buffer.concat([head.subarray(0, 5), Buffer.from(name, 'latin1'), head.subarray(5)])
-  whole.writeUInt32BE(whole.length - 1, 1)
-  return whole
-}
 
 const hidesBegin = { notice: withoutNotice('25001') }

@@ -5,25 +5,29 @@
  * @module
  */
 import { joinBytesMax } from '../../../wire/direct-io.ts'
-import { backendType, typeByte } from '../../../wire/pgwire/frames.ts'
+import { backendType } from '../../../wire/pgwire/frames.ts'
 import { sync } from '../../../wire/pgwire/messages.ts'
 import { agentStatementMessages } from '../backend/agent-statements.ts'
 import type { Core } from '../core.ts'
 import { recordSuccess } from '../transaction/effects.ts'
-import { reportPendingError } from '../transaction/executor.ts'
 import { originalCompletionOf } from './response-rewriting.ts'
 import type { ClassifiedStatement } from '../../statement/contract.ts'
 import { type Plan } from '../../statement/plan.ts'
 import { noBlockNotice } from './errors.ts'
+import { ProtocolState } from '../../../wire/pgwire/protocol-state.ts'
 
-/** One expected completion, in order. */
-export type Expected =
-  | { readonly kind: 'parse'; readonly name: string; readonly statement: ClassifiedStatement }
-  | { readonly kind: 'bind' }
-  /** The response to one of the agent's messages. */
-  | { readonly kind: 'hidden' }
-  | { readonly kind: 'close'; readonly statementName: string | undefined }
-  | ({ readonly kind: 'execute'; readonly plan: Plan } & Notices)
+/** A message, and what the agent must do when the server has answered it. */
+interface Sent extends Notices {
+  readonly kind: (typeof kinds)[keyof typeof kinds]
+  /** True if the agent has added the message, so that the client must not see its response. */
+  readonly isHidden?: boolean
+  /** The prepared statement that it creates or closes. */
+  readonly name?: string | undefined
+  readonly statement?: ClassifiedStatement
+  readonly plan?: Plan
+}
+
+const kinds = { P: 'parse', B: 'bind', D: 'describe', C: 'close', E: 'execute', S: 'sync' } as const
 
 /** The agent's notices that precede a statement's completion or error. */
 interface Notices {
@@ -36,22 +40,21 @@ interface Notices {
 const trackingOf = ({ kind, readOnlyEffect }: Plan): 'use' | 'set' | undefined =>
   kind === 'savepoint' ? 'set' : readOnlyEffect?.kind
 
-const executeType = typeByte('E')
 const nothing = Buffer.alloc(0)
+
+/** The named statements that a batch has prepared, and whether the client has received each ParseComplete. */
+export type ParsedNames = Map<string, boolean>
 
 export class Segment {
   readonly #slices: Buffer[] = []
-  readonly #expected: Expected[] = []
+  readonly #protocol = new ProtocolState<Sent>(() => undefined)
+  readonly #parsed: ParsedNames
   bytes = 0
   /** True if the segment creates or uses a portal. */
   usesPortal = false
   /** The Bind of a statement that cannot run in a transaction block, if the segment has no other portal and can repeat it. */
   repeatableBind: Buffer | undefined
   #tracking: ReturnType<typeof trackingOf>
-  /** The named statements that the server has parsed. They must be closed before a retry. */
-  readonly parsed: string[] = []
-  /** The parsed statements whose ParseComplete an abort withheld. The client does not know that they exist. */
-  readonly unseen: string[] = []
   /** The plans that the segment executes. */
   readonly runs: Plan[] = []
 
@@ -60,6 +63,10 @@ export class Segment {
    * the server need not see such a segment.
    */
   knownResponses: readonly Buffer[] | undefined
+
+  constructor(parsed: ParsedNames) {
+    this.#parsed = parsed
+  }
 
   get empty(): boolean {
     return this.#slices.length === 0
@@ -79,19 +86,18 @@ export class Segment {
   /** Runs the agent's own SQL. If it replaces a plan's portal, the client receives the response to the Execute. */
   executeOwn(sql: string, plan?: Plan): void {
     for (const message of agentStatementMessages(sql)) {
-      if (plan && message[0] === executeType) this.execute(message, plan)
-      else this.push(message, { kind: 'hidden' })
+      const kind = kinds[message.toString('latin1', 0, 1) as keyof typeof kinds]
+      if (plan && kind === 'execute') this.execute(message, plan)
+      else this.push(message, { kind, isHidden: true })
     }
   }
 
-  push(bytes: Buffer, expected?: Expected): void {
+  push(bytes: Buffer, sent: Sent): void {
     const last = this.#slices.at(-1)
     this.knownResponses = undefined
     this.bytes += bytes.length
-    if (expected) {
-      this.#expected.push(expected)
-      this.repeatableBind = undefined
-    }
+    this.#protocol.send(sent)
+    if (sent.kind !== 'describe') this.repeatableBind = undefined
     if (last && last.buffer === bytes.buffer && last.byteOffset + last.length === bytes.byteOffset) {
       this.#slices[this.#slices.length - 1] = Buffer.from(last.buffer, last.byteOffset, last.length + bytes.length)
     } else this.#slices.push(bytes)
@@ -105,9 +111,10 @@ export class Segment {
     return !this.usesPortal && this.runs.length === 0
   }
 
-  /** Returns the bytes to send. If `end`, appends the agent's Sync. */
+  /** Returns the bytes to send. If `end`, appends the agent's Sync, which otherwise follows the COPY data. */
   take(end: boolean): Buffer | readonly Buffer[] {
-    if (end) this.push(sync)
+    if (end) this.push(sync, { kind: 'sync' })
+    else this.#protocol.send({ kind: 'sync' })
     const [first] = this.#slices
     if (first && this.#slices.length === 1) return first
     return this.bytes <= joinBytesMax ? Buffer.concat(this.#slices) : this.#slices
@@ -119,43 +126,25 @@ export class Segment {
    * @param onRow called for each row and at each statement's end, before the client sees it
    */
   track(core: Core, onRow?: () => void): (kind: number, shown: boolean) => Buffer | undefined {
-    const expected = this.#expected
-    let next = 0
     return (kind, shown) => {
       if (kind === backendType.row || kind === backendType.complete) onRow?.()
       if (kind === backendType.row) return undefined
-      const item = expected[next++]
-      if (item?.kind === 'execute' && shown) {
-        if (item.notice) core.out.push(item.notice)
-        if (item.ineffective && core.state === 'implicit') core.out.push(noBlockNotice(item.ineffective))
-      }
-      if (item === undefined || kind === backendType.error) return undefined
-      this.#completed(core, item, shown)
-      if (item.kind === 'hidden') return nothing
-      return item.kind === 'execute' && kind === backendType.complete ? originalCompletionOf(item.plan) : undefined
+      const sent = this.#protocol.current
+      this.#protocol.receive(kind)
+      if (shown && sent?.notice) core.out.push(sent.notice)
+      if (shown && sent?.ineffective && core.state === 'implicit') core.out.push(noBlockNotice(sent.ineffective))
+      if (sent === undefined || kind === backendType.error) return undefined
+      this.#completed(core, sent, shown)
+      if (sent.isHidden) return nothing
+      return sent.plan && kind === backendType.complete ? originalCompletionOf(sent.plan) : undefined
     }
   }
 
-  #completed(core: Core, item: Expected, shown: boolean): void {
-    if (item.kind === 'parse') {
-      core.names.parsed(item.name, item.statement)
-      if (item.name === '') return
-      this.parsed.push(item.name)
-      if (!shown) this.unseen.push(item.name)
-    } else if (item.kind === 'close') {
-      if (item.statementName !== undefined) core.names.forget(item.statementName)
-    } else if (item.kind === 'execute') recordSuccess(core, item.plan)
+  #completed(core: Core, { name, statement, plan }: Sent, shown: boolean): void {
+    if (plan) recordSuccess(core, plan)
+    if (name === undefined) return
+    if (statement === undefined) return core.names.forget(name)
+    core.names.parsed(name, statement)
+    if (name !== '') this.#parsed.set(name, shown)
   }
-}
-
-/**
- * Sends a prepare-only segment while a conflict error is pending, as if the transaction were still open. Returns false
- * if a message failed. The abort may have caused that failure, so the client receives the conflict error instead.
- * @throws as Core.exchange
- */
-export async function prepareWithPendingError(core: Core, segment: Segment): Promise<boolean> {
-  const options = { show: true, track: segment.track(core), error: () => undefined }
-  const answer = await core.prepare(segment.take(true), options)
-  if (answer.error) await reportPendingError(core, undefined)
-  return !answer.error
 }

@@ -35,7 +35,7 @@ import { endsWithQuery, ineffectiveCommandOf } from '../transaction/implicit.ts'
 export async function runSimpleQuery(
   core: Core,
   frame: ClientFrame,
-  shared: SessionBatching,
+  batching: SessionBatching,
   procedures: ProcedureRunner,
 ): Promise<void> {
   const sql = readQuery(frame.bytes)
@@ -44,7 +44,7 @@ export async function runSimpleQuery(
   if (declined) return decline(core, declined)
   core.names.queried()
   const [only] = statements
-  if (only?.kind === 'write' && only.sharedTargets && statements.length === 1 && (await shared.query(only, sql)))
+  if (only?.kind === 'write' && only.sharedTargets && statements.length === 1 && (await batching.query(only, sql)))
     return core.ready()
   const request = new QueryRequest(core, procedures, frame, text, statements.map(planOf))
   return runRequest(core, () => request.attempt())
@@ -65,7 +65,7 @@ export function runFunctionCall(core: Core, frame: ClientFrame, procedures: Proc
 function decline(core: Core, error: AllwriteError): Promise<void> {
   return runRequest(core, async () => {
     core.out.push(errorFrame(error))
-    await core.failClient()
+    await core.failTransaction()
     return done
   })
 }
@@ -94,10 +94,11 @@ class QueryRequest extends Execution {
   async attempt(): Promise<RequestResult> {
     const { core } = this
     this.#complete = undefined
-    if (isOnlyLagging(core) && this.#plans.every(readsNoData)) core.failure = undefined
-    if ((core.pendingConflict ?? core.failure) && (await reportPendingError(core, ends(this.#plans[0])))) return done
+    if (isOnlyLagging(core) && this.#plans.every(readsNoData)) core.request.failure = undefined
+    if ((core.work.pendingConflict ?? core.request.failure) && (await reportPendingError(core, ends(this.#plans[0]))))
+      return done
     for (const plan of this.#plans) {
-      if (core.guardBroken) await core.restoreGuard()
+      if (core.needsSafeguards) await core.restoreSafeguards()
       core.step({ kind: 'query', hasSeveral: this.#hasSeveral })
       const step = this.execute(plan)
       const stop = step && (await step)
@@ -110,7 +111,7 @@ class QueryRequest extends Execution {
       if (failure) return this.failure(failure)
     }
     if (this.#complete) core.out.push(this.#complete)
-    return commits ? done : { kind: 'done', continues: 'afterReady' }
+    return commits ? done : { kind: 'done', staysOpen: true }
   }
 
   protected flush(): undefined {
@@ -130,7 +131,7 @@ class QueryRequest extends Execution {
     const precedesCommit = plan === this.#plans.at(-1) && core.inImplicit
     const hasFollowUp = plan.kind === 'run' && plan.followUp !== undefined
     const ineffective = core.inImplicit ? ineffectiveCommandOf(core.implicit, plan) : undefined
-    const sending = { holds: this.repeatable, hasMore: this.#hasSeveral, wrapped: this.#plans }
+    const sending = { holds: this.repeatable, hasMore: this.#hasSeveral, allPlans: this.#plans }
     const answer = await sendPlans(core, [plan], sending, (locking) => {
       if (notice) core.out.push(notice)
       if (ineffective) core.out.push(noBlockNotice(ineffective))
@@ -156,9 +157,9 @@ class QueryRequest extends Execution {
         error: (fields, frame) => errorForClient(core, 0, fields, frame),
       })
     const text = sentText(statement, this.#hasSeveral ? statement.text : this.#whole, this.defaultReadOnly)
-    const asItCame = !this.#hasSeveral && text === this.#whole
-    const bytes = asItCame ? this.#frame.bytes : query(text, core.encoding)
-    const offset = asItCame ? 0 : statement.offset
+    const isUnchanged = !this.#hasSeveral && text === this.#whole
+    const bytes = isUnchanged ? this.#frame.bytes : query(text, core.encoding)
+    const offset = isUnchanged ? 0 : statement.offset
     const options: Changeable<RoundTripOptions> = {
       show: true,
       keepComplete,
@@ -189,12 +190,11 @@ class QueryRequest extends Execution {
   }
 
   /** Has the server parse the statement without running it, to get the server's own error. */
-  protected async prove({ statement }: Plan): Promise<Step> {
+  protected async reportSyntaxError({ statement }: Plan): Promise<Step> {
     const { core } = this
     const text = statement?.text ?? ''
     const raw = this.#whole === text ? this.#frame.bytes.subarray(5, -1) : Buffer.from(text, core.encoding)
-    const message = Buffer.concat([parse('', '', Buffer.alloc(0), 'latin1').subarray(0, 6), raw, Buffer.alloc(3)])
-    message.writeUInt32BE(message.length - 1, 1)
+    const message = parse('', raw.toString('latin1'), Buffer.alloc(2), 'latin1')
     const answer = await core.exchange([message, sync], { show: true, track: () => Buffer.alloc(0) })
     if (answer.error) return this.failed(answer)
     core.followStatus(answer)

@@ -27,7 +27,8 @@ import type { DdlReservation } from './ddl-reservation.ts'
 import { BackendLost, type Channel } from '../backend/channel.ts'
 import type { Conflict, TableReservation } from '../../contract.ts'
 import type { SessionOptions } from '../session-options.ts'
-import type { TransactionEffects, TransactionState } from './state.ts'
+import type { Transaction, TransactionState } from './state.ts'
+import { deferred, type Deferred } from '../../../core/deferred.ts'
 
 /**
  * The interval between two cancels of one statement, in ms. It is a few times the duration of a cancel, so that cancels
@@ -62,12 +63,10 @@ export interface Abortable {
   readonly leaving: boolean
   /** True if the running request only prepares statements. */
   readonly preparing: boolean
-  readonly ending: { readonly active: boolean }
   readonly reservation: Pick<TableReservation, 'release'>
   readonly ddlReservation: Pick<DdlReservation, 'recordConflict'>
-  readonly work: Pick<TransactionEffects, 'abortedBy'>
+  readonly work: Transaction
   state: TransactionState
-  pendingConflict: Conflict | undefined
   rollback(): Promise<void>
   openFailed(): Promise<void>
   follow(event: 'ended'): void
@@ -90,10 +89,10 @@ export class BruteForceAbort {
   readonly #core: Abortable
   #abort: Abort | undefined
   /**
-   * A running statement that is not interrupted, or not yet: a ROLLBACK, or a statement outside a transaction. `over`
+   * A running statement that is not interrupted, or not yet: a ROLLBACK, or a statement outside a transaction. It
    * resolves when it ends.
    */
-  #reader: { readonly over: Promise<void>; resolve(): void } | undefined
+  #reader: Deferred<void> | undefined
   #cancelsPending = 0
   /** Resolves when none of the agent's cancels is in flight. */
   #cancelsSent: Promise<unknown> = Promise.resolve()
@@ -144,17 +143,11 @@ export class BruteForceAbort {
   }
 
   #untilIdle(): Promise<void> {
-    if (this.#reader) return this.#reader.over
-    let resolve: () => void = () => undefined
-    const over = new Promise<void>((settle) => {
-      resolve = settle
-    })
-    this.#reader = { over, resolve }
-    return over
+    return (this.#reader ??= deferred<void>()).promise
   }
 
   #waitForReader(conflict: Conflict): Promise<void> {
-    if (this.#reader) return this.#reader.over
+    if (this.#reader) return this.#reader.promise
     const over = this.#untilIdle()
     const timer = setTimeout(() => {
       if (this.#core.state === 'idle' && this.#core.channel.busy) void this.#begin(conflict)
@@ -165,10 +158,7 @@ export class BruteForceAbort {
 
   #begin(conflict: Conflict): Promise<void> {
     this.#core.options.nodeApi.countAbort(conflict)
-    let resolve: () => void = () => undefined
-    const done = new Promise<void>((settle) => {
-      resolve = settle
-    })
+    const { promise: done, resolve } = deferred<void>()
     const abort: Abort = { conflict, done, resolve, settled: undefined }
     this.#abort = abort
     if (!this.#core.channel.busy) {
@@ -320,8 +310,8 @@ export class BruteForceAbort {
 
   async #rollBack(abort: Abort): Promise<void> {
     const core = this.#core
-    const reopen = (core.state === 'explicit' || core.state === 'failed') && !core.ending.active
-    const tells = core.state === 'explicit' && !core.ending.active
+    const reopen = (core.state === 'explicit' || core.state === 'failed') && !core.work.isCommitting
+    const mustReport = core.state === 'explicit' && !core.work.isCommitting
     await core.rollback()
     abort.resolve()
     // The failed transaction that replaces the aborted one commits nothing, so other nodes need not wait for it.
@@ -335,7 +325,7 @@ export class BruteForceAbort {
     await this.waitForCancels(abort.conflict)
     await core.openFailed()
     // If the transaction failed before or during the abort, the client has already received an error.
-    if (tells && core.state === 'explicit') core.pendingConflict = abort.conflict
+    if (mustReport && core.state === 'explicit') core.work.pendingConflict = abort.conflict
     core.work.abortedBy = abort.conflict
     core.state = 'failed'
   }

@@ -36,7 +36,14 @@ import { announceCommit, reportCommit, reportSequenceValues } from '../protocol/
 import type { Core } from '../core.ts'
 import type { TransactionModes } from '../../statement/contract.ts'
 import { beginText } from '../../statement/transaction.ts'
-import { TransactionAborted, type Captured, type EndResult, type Failure, type TransactionEffects } from './state.ts'
+import {
+  TransactionAborted,
+  type Captured,
+  type Committer,
+  type EndResult,
+  type Failure,
+  type Transaction,
+} from './state.ts'
 import { firstResult } from '../../util/hooks.ts'
 import { preparedName } from '../../server/prepared-transactions.ts'
 
@@ -64,19 +71,6 @@ export class OutcomeUnknown extends Error {
 export const announcedBytesMax = 16 * 1024
 
 /**
- * The number of requests after a conflict that do not pipeline the capture call. Contended rows stay contended for a
- * while.
- */
-const unpipelinedRequests = 64
-
-interface PipelinedCapture {
-  readonly nonce: string
-  readonly late: Position
-  readonly answer: Promise<RoundTripResult>
-  readonly count: Promise<RoundTripResult> | undefined
-}
-
-/**
  * The answers to the capture call and the checks before it, in reverse order of sending. The last error in the tuple
  * caused the others.
  */
@@ -88,10 +82,9 @@ type Checks = readonly [
   constraints?: RoundTripResult | undefined,
 ]
 
-export class TransactionCommitter {
+/** The commit of one transaction. */
+export class Commit implements Committer {
   readonly #core: Core
-  /** True while a COMMIT is being processed. An abort then opens no failed transaction. */
-  active = false
   #nonce = ''
   #late: Position
   #locks: string | undefined
@@ -119,13 +112,8 @@ export class TransactionCommitter {
   /** The server's response to the COMMIT or to a step before it, if that failed. */
   #refusal: RoundTripResult | undefined
   /** The capture call that was pipelined with the only statement of its transaction. */
-  #pipelined: PipelinedCapture | undefined
+  #pipelined: { readonly nonce: string; readonly checks: Promise<Checks> } | undefined
   #stopWatching: (() => void) | undefined
-  /**
-   * The number of requests that will not pipeline the capture call, because a `late` sampled early has just lost a
-   * conflict.
-   */
-  #unpipelinedRequests = 0
 
   constructor(core: Core) {
     this.#core = core
@@ -141,27 +129,23 @@ export class TransactionCommitter {
   async end(chain = false, last?: readonly Buffer[]): Promise<EndResult> {
     const core = this.#core
     const { work } = core
-    const nested = core.state === 'explicit'
-    this.active = true
+    const isExplicit = core.state === 'explicit'
+    assert(!work.isCommitting || core.aborting, 'a transaction is committed once')
+    work.isCommitting = true
     // Anything that the server reports at COMMIT must follow the command tag.
     core.channel.defer()
-    try {
-      const captured = await this.#capture(chain ? 'COMMIT AND CHAIN' : 'COMMIT')
-      if (captured !== 'submitted') return this.#paused ? await this.#endPaused(captured) : captured
-      if (last) this.#announce(last)
-      // The pool needs the sequence values even if this node fails before it responds.
-      else if (work.allocates) core.out.flush()
-    } finally {
-      this.active = false
-    }
-    const settling = this.#settle(await this.#submit(work), chain && nested, work)
+    const captured = await this.#capture(chain ? 'COMMIT AND CHAIN' : 'COMMIT')
+    if (captured !== 'submitted') return this.#paused ? await this.#endPaused(captured) : captured
+    if (last) this.#announce(last)
+    // The pool needs the sequence values even if this node fails before it responds.
+    else if (work.allocates) core.out.flush()
+    const settling = this.#settle(await this.#submit(work), chain && isExplicit, work)
     return this.#paused ? this.#endPaused(await settling) : settling
   }
 
   /** Closes the cursors of a transaction with a paused COMMIT, unless it has committed. */
   async #endPaused(result: EndResult): Promise<EndResult> {
     const since = this.#paused?.cursorsSince
-    this.#paused = undefined
     if (result !== undefined && since !== undefined && !this.#core.channel.lost) await closeCursors(this.#core, since)
     return result
   }
@@ -179,9 +163,6 @@ export class TransactionCommitter {
     const { work } = core
     this.#late = late
     this.#locks = locks
-    this.#state = undefined
-    this.#count = undefined
-    this.#hasRenamedRow = false
     this.#submitted(nonce, xid, 'COMMIT')
     return this.#settle(await this.#submit(work, batch), false, work)
   }
@@ -199,7 +180,7 @@ export class TransactionCommitter {
     announceCommit(this.#core, this.#count, parts)
   }
 
-  #submit(work: TransactionEffects, batch?: Batch): Promise<Outcome> {
+  #submit(work: Transaction, batch?: Batch): Promise<Outcome> {
     return submit(this.#core, {
       batch,
       nonce: this.#nonce,
@@ -248,7 +229,7 @@ export class TransactionCommitter {
    * Returns the early position. `held` counts only at READ COMMITTED: at higher levels, later statements use the first
    * one's snapshot.
    */
-  #early({ early, held }: TransactionEffects): Position {
+  #early({ early, held }: Transaction): Position {
     const { readsFrom } = this.#core.options.upcalls
     if (readsFrom !== undefined && readsFrom <= this.#late) return readsFrom
     if (this.#readCommitted && held !== undefined && held <= this.#late) return held
@@ -261,7 +242,7 @@ export class TransactionCommitter {
     const { nodeApi } = core.options
     let nonce: string | undefined
     try {
-      await core.restoreGuard()
+      await core.restoreSafeguards()
       if (!this.#pipelined && !core.schemaCheck.isStable(core.work)) await this.#recheckSchema()
       core.provenCode.recheck()
       for (const hook of core.hooks.beforeCommit) {
@@ -274,8 +255,7 @@ export class TransactionCommitter {
       const pipelined = this.#pipelined
       this.#pipelined = undefined
       nonce = pipelined?.nonce ?? nodeApi.captureNonce()
-      if (pipelined) this.#late = pipelined.late
-      let checks: Checks = pipelined ? await answersOf(pipelined) : await this.#sendChecks(nonce)
+      let checks = await (pipelined?.checks ?? this.#sendChecks(nonce))
       const undecoded = checks[3]?.value
       const replicating = typeof undecoded === 'string' && firstResult(core.hooks.onUndecodedWrite, undecoded)
       if (replicating) {
@@ -360,10 +340,6 @@ export class TransactionCommitter {
   pipelineCapture(plans: readonly Plan[]): void {
     const core = this.#core
     const { nodeApi } = core.options
-    if (this.#unpipelinedRequests > 0) {
-      this.#unpipelinedRequests -= 1
-      return
-    }
     // Whether a proof was still current is known only after the statement, and decides which checks precede the capture.
     if (core.work.provenCode || !core.schemaCheck.isStable(core.work)) return
     if (
@@ -374,26 +350,16 @@ export class TransactionCommitter {
     )
       return
     const nonce = nodeApi.captureNonce()
-    const late = nodeApi.applied()
-    const count = this.#callCount()
-    const answer = this.#callCapture(nonce)
+    this.#pipelined = { nonce, checks: this.#sendChecks(nonce) }
     // If the statement fails, these calls fail too and their results are never awaited.
-    count?.catch(() => undefined)
-    answer.catch(() => undefined)
-    this.#pipelined = { nonce, late, answer, count }
-    this.#stopWatching?.()
+    this.#pipelined.checks.catch(() => undefined)
     this.#stopWatching = watchClassification(core, plans)
   }
 
-  /**
-   * Discards an unused pipelined capture call after an attempt. A conflict disables pipelining for the next requests.
-   */
-  discardPipelinedCapture(conflict: boolean): void {
+  /** Must follow {@link pipelineCapture}, however the transaction has ended. */
+  close(): void {
     this.#stopWatching?.()
-    if (conflict) this.#unpipelinedRequests = unpipelinedRequests
-    if (this.#pipelined === undefined) return
-    this.#core.options.nodeApi.discardNonce(this.#pipelined.nonce)
-    this.#pipelined = undefined
+    if (this.#pipelined) this.#core.options.nodeApi.discardNonce(this.#pipelined.nonce)
   }
 
   /**
@@ -401,7 +367,7 @@ export class TransactionCommitter {
    * before the capture call is sent.
    * @param counted the result of the count call, if this transaction has already made it
    */
-  async #sendChecks(nonce: string, counted?: RoundTripResult): Promise<Checks> {
+  #sendChecks(nonce: string, counted?: RoundTripResult): Promise<Checks> {
     const core = this.#core
     const { nodeApi } = core.options
     core.channel.cork()
@@ -494,12 +460,12 @@ export class TransactionCommitter {
     return undefined
   }
 
-  /** Opens the transaction that AND CHAIN requests. @param here true if the server has already opened it */
-  async #openChained(modes: TransactionModes, here: boolean): Promise<void> {
+  /** Opens the transaction that AND CHAIN requests. @param isLocal true if the server has already opened it */
+  async #openChained(modes: TransactionModes, isLocal: boolean): Promise<void> {
     const core = this.#core
-    if (!here || core.guardBroken) {
-      if (here) await core.rollback()
-      await core.restoreGuard()
+    if (!isLocal || core.needsSafeguards) {
+      if (isLocal) await core.rollback()
+      await core.restoreSafeguards()
       const { status } = await core.runEssential(beginText(modes))
       if (status !== Status.open) throw new AllwriteError('internal', 'could not open the chained transaction')
     }
@@ -512,13 +478,10 @@ export class TransactionCommitter {
     this.#nonce = nonce
     this.#xid = xid
     this.#commitText = commitText
-    this.#ended = undefined
-    this.#isPrepared = false
-    this.#refusal = undefined
+    this.#core.work.committer = this
   }
 
   commit(): Promise<boolean> {
-    assert(this.#core.state === 'submitted', 'only a submitted transaction is committed')
     this.#ended ??= this.#commit()
     return this.#ended
   }
@@ -563,27 +526,26 @@ export class TransactionCommitter {
     return false
   }
 
-  async #settle(outcome: Outcome, chain: boolean, work: TransactionEffects): Promise<EndResult> {
+  async #settle(outcome: Outcome, chain: boolean, work: Transaction): Promise<EndResult> {
     const core = this.#core
     // If the node neither committed nor aborted the transaction, roll it back here.
     this.#ended ??= this.#rollBack()
-    const here = await this.#ended
-    this.#ended = undefined
+    const isLocal = await this.#ended
     await core.bruteForce.waitForCancels(outcome.kind === 'aborted' ? outcome.conflict : undefined)
     if (outcome.kind === 'committed') {
       if (this.#hasRenamedRow) core.row?.renamed()
       reportCommit(core, this.#count ?? undefined)
       core.readOnlySetting.ended(true)
       core.follow('ended')
-      if (!here && !this.#isPrepared)
+      if (!isLocal && !this.#isPrepared)
         core.stateLost = core.bruteForce.killedFor !== undefined || (await this.#lostState(work))
       const modes = this.#isPrepared ? { ...work.modes, isolation: 'serializable' as const } : work.modes
-      if (chain && !core.channel.lost && !core.stateLost) await this.#openChained(modes, here)
+      if (chain && !core.channel.lost && !core.stateLost) await this.#openChained(modes, isLocal)
       // Query the settings outside a transaction, which an error would abort. The result is not awaited.
       else if (core.settings.due) core.settings.refresh().catch(() => undefined)
       return undefined
     }
-    assert(!here, 'a transaction that failed certification must not have committed locally')
+    assert(!isLocal, 'a transaction that failed certification must not have committed locally')
     core.follow('ended')
     if (this.#isPrepared && (work.sessionState || (work.ddl && this.#state !== 'same'))) {
       core.endFor(settingsKeptError())
@@ -604,7 +566,7 @@ export class TransactionCommitter {
   }
 
   /** Returns true if the local rollback of a transaction that was applied from the journal also lost session state. */
-  async #lostState(work: TransactionEffects): Promise<boolean> {
+  async #lostState(work: Transaction): Promise<boolean> {
     const core = this.#core
     if (work.sessionState || core.channel.lost) return work.sessionState
     if (!work.ddl) return false
@@ -650,11 +612,6 @@ export async function askCommitted({ options }: Core, xid: string): Promise<bool
       await new Promise((resolve) => setTimeout(resolve, statusRetryMs))
     }
   }
-}
-
-const answersOf = async ({ answer, count }: PipelinedCapture): Promise<Checks> => {
-  const [capture, counted] = await Promise.all([answer, count])
-  return [capture, counted]
 }
 
 const unpreparedConflict = (whyUnprepared: string): Conflict => ({

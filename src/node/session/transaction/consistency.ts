@@ -58,9 +58,13 @@ export class Consistency {
   /** True if {@link beforeRequest} has work to do. This is the only check on the hot path. */
   get due(): boolean {
     const core = this.#core
-    if (this.#least !== undefined && core.failure === undefined && this.#least <= core.options.nodeApi.applied())
+    if (
+      this.#least !== undefined &&
+      core.request.failure === undefined &&
+      this.#least <= core.options.nodeApi.applied()
+    )
       this.#least = undefined
-    return this.#least !== undefined || this.#asksMore
+    return this.#least !== undefined || this.#requiresMore
   }
 
   /**
@@ -68,10 +72,10 @@ export class Consistency {
    * need not wait for it here.
    */
   get onlyAtLeast(): boolean {
-    return this.#least !== undefined && !this.#asksMore
+    return this.#least !== undefined && !this.#requiresMore
   }
 
-  get #asksMore(): boolean {
+  get #requiresMore(): boolean {
     return (
       this.#flags !== 0 ||
       this.#unknown ||
@@ -102,23 +106,21 @@ export class Consistency {
    */
   async beforeRequest(first: ClientFrame | undefined): Promise<void> {
     const core = this.#core
-    // Clear an unreported failure of an earlier request that only prepared statements.
-    core.failure = undefined
     const flags = this.#flags
     this.#flags = 0
     // A failed transaction reads nothing.
-    if (core.state === 'failed' || core.aborting || core.pendingConflict !== undefined) return
-    if (this.#unknown || core.consistencyTouched) await this.#ask()
-    if (!core.failure && (flags & PlacementFlag.claims) !== 0) return this.#claim()
-    if (!core.failure && (flags & PlacementFlag.latest) !== 0 && this.#level === 'session')
+    if (core.state === 'failed' || core.aborting || core.work.pendingConflict !== undefined) return
+    if (this.#unknown || core.consistencyTouched) await this.#readLevel()
+    if (!core.request.failure && (flags & PlacementFlag.claims) !== 0) return this.#claim()
+    if (!core.request.failure && (flags & PlacementFlag.latest) !== 0 && this.#level === 'session')
       await this.#requireLatest(first)
-    if (core.failure) return
+    if (core.request.failure) return
     const { nodeApi } = core.options
     const least = this.#least
     this.#least = undefined
     if (this.#level === 'cluster' || nodeApi.paused) {
       if (!nodeApi.isCutOff) return this.#wait(catchUpMsMax, (signal) => nodeApi.catchUp(signal))
-      core.failure = cutOffError()
+      core.request.failure = cutOffError()
       return
     }
     if (least === undefined) return
@@ -130,7 +132,7 @@ export class Consistency {
   #claim(): Promise<void> {
     const core = this.#core
     return this.#wait(catchUpMsMax, async (signal) => {
-      if ((await core.options.pool?.claimWriteNode(signal)) !== true) core.failure ??= notWriteNodeError
+      if ((await core.options.pool?.claimWriteNode(signal)) !== true) core.request.failure ??= notWriteNodeError
     })
   }
 
@@ -138,7 +140,8 @@ export class Consistency {
   async #requireLatest(first: ClientFrame | undefined): Promise<void> {
     const core = this.#core
     const { pool, binding } = core.options
-    if (pool === undefined || (first !== undefined && (await readsNothingNew(core, first))) || core.failure) return
+    if (pool === undefined || (first !== undefined && (await readsNothingNew(core, first))) || core.request.failure)
+      return
     const read = async (signal: AbortSignal): Promise<void> => this.atLeast(await pool.readTail(signal))
     if (binding === 'reader') await this.#wait(readerTailMsMax, read, () => undefined)
     else await this.#wait(catchUpMsMax, read, noJournalError)
@@ -147,12 +150,12 @@ export class Consistency {
   async #waitFor(wanted: Position, first: ClientFrame | undefined): Promise<void> {
     const core = this.#core
     const { nodeApi } = core.options
-    const isDecided = (): boolean => wanted <= nodeApi.applied() || core.failure !== undefined || core.aborting
+    const isDecided = (): boolean => wanted <= nodeApi.applied() || core.request.failure !== undefined || core.aborting
     if (isDecided()) return
     await this.#wait(requiredPositionMsMax, (signal) => nodeApi.waitBrieflyFor(wanted, signal))
     if (isDecided() || core.placement.declineAsBehind()) return
     if (first !== undefined && (await readsNothingNew(core, first))) return
-    if (nodeApi.isCutOff) core.failure ??= cutOffError()
+    if (nodeApi.isCutOff) core.request.failure ??= cutOffError()
     if (!isDecided()) await this.#wait(requiredPositionMsMax, (signal) => nodeApi.whenApplied(wanted, signal))
   }
 
@@ -164,24 +167,24 @@ export class Consistency {
     const core = this.#core
     const giveUp = new AbortController()
     const stop = (why: AllwriteError | undefined): void => {
-      core.failure ??= why
+      core.request.failure ??= why
       giveUp.abort()
     }
     const timer = setTimeout(() => stop(timeoutError(msMax)), msMax)
-    core.onCancel = () => stop(cancelledError())
-    core.waitsFor = 'CatchUp'
+    core.request.onCancel = () => stop(cancelledError())
+    core.request.waitsFor = 'CatchUp'
     try {
       await wait(giveUp.signal)
     } catch (thrown) {
       if (!giveUp.signal.aborted) throw thrown
     } finally {
       clearTimeout(timer)
-      core.onCancel = core.waitsFor = undefined
+      core.request.onCancel = core.request.waitsFor = undefined
     }
     core.assertAlive()
   }
 
-  async #ask(): Promise<void> {
+  async #readLevel(): Promise<void> {
     const core = this.#core
     // A function call would take the transaction's snapshot before the node has caught up.
     const answer = await (core.state === 'explicit'
@@ -191,7 +194,7 @@ export class Consistency {
     if (core.aborting && core.state !== 'idle') return
     if (answer.error) {
       // The client's cancel or statement_timeout hit this query, but was meant for the client's statement.
-      core.failure = errorOf(answer.error)
+      core.request.failure = errorOf(answer.error)
       if (core.state !== 'idle') core.followStatus(answer)
       return
     }
@@ -213,7 +216,7 @@ async function readsNothingNew(core: Core, first: ClientFrame): Promise<boolean>
   if (core.aborting) return false
   if (answer.error) {
     // The client's cancel hit this query, but was meant for the client's statement.
-    core.failure = errorOf(answer.error)
+    core.request.failure = errorOf(answer.error)
     core.followStatus(answer)
   }
   return answer.value === 'repeatable read' || answer.value === 'serializable'

@@ -91,7 +91,7 @@ function recordChanges(core: Core, changes: Changes): void {
   work.mayLock ||= changes.mayLock === true
   work.ddl ||= changes.ddl === true
   work.sessionState ||= changes.sessionState === true
-  core.schemaChange ||= changes.schema === true
+  core.request.hasDdl ||= changes.schema === true
   core.temporaryObjects ||= changes.temporary === true
   core.settings.mayBeReplica ||= changes.replicaRole === true
   core.consistencyTouched ||= changes.consistency === true

@@ -43,6 +43,7 @@ import type { ClassifiedStatement, TransactionModes } from '../../statement/cont
 import { beginText, modesText } from '../../statement/transaction.ts'
 import { TransactionAborted, type EndResult } from './state.ts'
 import { firstResult } from '../../util/hooks.ts'
+import { recordStatement } from '../activity.ts'
 
 /** The outcome of one step of a request. A defined result ends the request. */
 export type Step = RequestResult | undefined
@@ -56,7 +57,7 @@ export interface SendOptions {
   /** True if the request has further statements that are sent separately. */
   readonly hasMore: boolean
   /** All plans known to run in the implicit transaction. */
-  readonly wrapped?: readonly Plan[]
+  readonly allPlans?: readonly Plan[]
 }
 
 export abstract class Execution {
@@ -89,7 +90,7 @@ export abstract class Execution {
   /** Runs a procedure as the first statement, outside any transaction. */
   protected abstract procedure(plan: ProcedurePlan): Promise<Step>
   /** Gets the server's own error for SQL that the agent could not parse. */
-  protected abstract prove(plan: Plan): Steps
+  protected abstract reportSyntaxError(plan: Plan): Steps
   /** Skips the rest of the request after an error has been sent. */
   protected abstract skip(): RequestResult | Promise<RequestResult>
 
@@ -106,7 +107,7 @@ export abstract class Execution {
     const { state, inImplicit } = core
     const isInBlock = core.inExplicit || core.implicit.block !== 'none'
     if (core.hasLostImplicit) throw new TransactionAborted()
-    core.request.recordStatement(plan.statement)
+    recordStatement(core, plan.statement)
     core.step({ kind: 'statement', plan })
     switch (plan.kind) {
       case 'run':
@@ -126,7 +127,7 @@ export abstract class Execution {
       case 'outside':
         return state === 'failed' ? this.run(plan) : this.#outside(plan, isInBlock)
       case 'prove':
-        return this.prove(plan)
+        return this.reportSyntaxError(plan)
       case 'refuse':
         return this.refuse(plan.error)
       default:
@@ -204,7 +205,7 @@ export abstract class Execution {
     return error && this.refuse(error)
   }
 
-  // --- what the server says ---
+  // --- responses ---
 
   /** Runs a plan's follow-up call in the same transaction, for effects that the server does not produce by itself. */
   protected async followUp({ followUp, statement }: RunPlan): Promise<Step> {
@@ -225,12 +226,11 @@ export abstract class Execution {
     assert(error && frame, 'a failed statement has an error')
     if (core.state === 'implicit') {
       await core.rollbackImplicit()
-      if (this.repeatable && core.out.holding && this.#collisions++ < collisionsOf(error))
+      if (this.repeatable && core.mayRetry && this.#collisions++ < collisionsOf(error))
         return { kind: 'conflict', conflict: collision, retryable: true }
       if (this.#mayBeBehind(error)) return { kind: 'behind' }
       const remedy = firstResult(core.hooks.remedyOf, error)
-      if (remedy && this.repeatable && core.out.holding && core.sessionLocks.isUnchanged)
-        return { kind: 'remediable', remedy }
+      if (remedy && this.repeatable && core.mayRetry) return { kind: 'remediable', remedy }
       // The error was forwarded and the agent cannot retry. The remedy helps the client's next attempt.
       if (remedy) await remedy()
       return this.skip()
@@ -245,7 +245,7 @@ export abstract class Execution {
    * Returns true, at most once per request, if the error may be due to this node lagging behind an acknowledged commit.
    */
   #mayBeBehind(error: ErrorFields): boolean {
-    if (!this.repeatable || !this.core.out.holding || this.#caughtUp || !mayBeStaleReadError(error)) return false
+    if (!this.repeatable || !this.core.mayRetry || this.#caughtUp || !mayBeStaleReadError(error)) return false
     this.#caughtUp = true
     return true
   }
@@ -267,7 +267,7 @@ export abstract class Execution {
     const stop = pending && (await pending)
     if (stop) return stop
     core.out.push(errorFrame(error))
-    await core.failClient()
+    await core.failTransaction()
     return this.skip()
   }
 }
@@ -286,9 +286,9 @@ function executedControlOf({ names, encoding }: Core, { statement }: Plan): Clas
  */
 async function repairChained(core: Core): Promise<void> {
   const { modes } = core.work
-  if (!core.guardBroken) return core.followStatus(await core.runEssential(`SET TRANSACTION ${modesText(modes)}`))
+  if (!core.needsSafeguards) return core.followStatus(await core.runEssential(`SET TRANSACTION ${modesText(modes)}`))
   await core.rollback()
-  await core.restoreGuard()
+  await core.restoreSafeguards()
   core.followStatus(await core.runEssential(beginText(modes)))
 }
 
@@ -333,7 +333,7 @@ export function sendPlans(
     catchesUp(core, plans) ||
     isDelayed(core, plans) ||
     awaitsLockPosition(core) ||
-    (mustBegin(core) && (core.hasLost || plans.some(setsAccessMode))) ||
+    (mustBegin(core) && (core.request.isRetry || plans.some(setsAccessMode))) ||
     core.ddlReservation.isNeededFor(plans)
   return waits ? waitAndSend(core, plans, sending, send) : sendNow(core, plans, sending, send)
 }
@@ -341,7 +341,7 @@ export function sendPlans(
 const mustBegin = ({ state, implicit }: Core): boolean => state === 'idle' && implicit.needsBegin
 
 const catchesUp = ({ state, work }: Core, plans: readonly Plan[]): boolean =>
-  (state === 'idle' || (state !== 'failed' && !work.ddl)) && plans.some(asksForNames)
+  (state === 'idle' || (state !== 'failed' && !work.ddl)) && plans.some(needsLatestSchema)
 
 function isDelayed({ state, hooks }: Core, plans: readonly Plan[]): boolean {
   if (state === 'failed') return false
@@ -354,7 +354,7 @@ function isDelayed({ state, hooks }: Core, plans: readonly Plan[]): boolean {
  * statements in sequence, on any nodes, relies on the previous one. The first such statement of a transaction therefore
  * waits for all acknowledged commits.
  */
-const asksForNames = ({ changes, statement }: Plan): boolean => changes?.schema === true || statement?.tag === 'DO'
+const needsLatestSchema = ({ changes, statement }: Plan): boolean => changes?.schema === true || statement?.tag === 'DO'
 
 /** Catches up, lets features prepare, and reserves and locks tables, as far as the plans need it. Then sends them. */
 async function waitAndSend(
@@ -364,7 +364,7 @@ async function waitAndSend(
   send: Send,
 ): Promise<RoundTripResult | undefined> {
   const opensImplicit = mustBegin(core)
-  const wrapped = (opensImplicit && sending.wrapped) || plans
+  const allPlans = (opensImplicit && sending.allPlans) || plans
   await waitForLockPosition(core)
   if (catchesUp(core, plans) && (await waitOrCancel(core, 'CatchUp', catchUpBriefly(core.options.nodeApi))))
     return undefined
@@ -374,16 +374,16 @@ async function waitAndSend(
       if (failed) return failed === 'cancelled' ? undefined : failed
     }
   }
-  const isRetry = opensImplicit && core.hasLost
+  const isRetry = opensImplicit && core.request.isRetry
   const reserves = !isRetry && core.ddlReservation.isNeededFor(plans)
   if (reserves && (await core.ddlReservation.acquireOrCancel(plans))) return undefined
-  const locks = (isRetry || reserves) && needsLocksInAdvance(wrapped)
+  const locks = (isRetry || reserves) && needsLocksInAdvance(allPlans)
   // If a cancel hit a pipelined BEGIN, READ WRITE would apply to the server's own transaction.
   if (opensImplicit && (locks || plans.some(setsAccessMode))) {
     if (sending.holds) core.out.hold()
     await core.openImplicit()
   }
-  return (locks && (await lockTablesInAdvance(core, wrapped))) || sendNow(core, plans, sending, send)
+  return (locks && (await lockTablesInAdvance(core, allPlans))) || sendNow(core, plans, sending, send)
 }
 
 const usesReadOnlySetting = ({ readOnlyEffect }: Plan): boolean => readOnlyEffect?.kind === 'use'
@@ -438,8 +438,8 @@ function sendNow(
  * Returns true if the only pending error is that the node could not catch up. Statements that read no data, such as SET,
  * run despite it. Otherwise a session could not lower `allwrite.consistency`, and a pool could not read or reset it.
  */
-export const isOnlyLagging = ({ failure, pendingConflict }: Core): boolean =>
-  failure?.code === 'conflict' && pendingConflict === undefined
+export const isOnlyLagging = ({ request, work }: Core): boolean =>
+  request.failure?.code === 'conflict' && work.pendingConflict === undefined
 
 /**
  * Reports a pending error, such as an abort between two statements. Every statement except ROLLBACK receives it. COMMIT
@@ -447,21 +447,18 @@ export const isOnlyLagging = ({ failure, pendingConflict }: Core): boolean =>
  * @param runs the statement about to run; undefined for any other code
  */
 export async function reportPendingError(core: Core, runs: 'commit' | 'rollback' | undefined): Promise<boolean> {
-  const { failure } = core
-  core.failure = undefined
+  const { failure } = core.request
+  core.request.failure = undefined
   // COMMIT and ROLLBACK read nothing, so the failure does not apply to them, unless it has already failed the
   // transaction to be committed.
-  if (failure && runs !== 'rollback' && (runs !== 'commit' || core.state === 'failed')) {
-    core.out.push(errorFrame(failure))
-    if (runs === 'commit') core.followStatus(await core.leave(() => core.runHidden('ROLLBACK')))
-    else await core.failClient()
-    return true
-  }
-  const conflict = core.pendingConflict
-  if (!conflict || runs === 'rollback') return false
-  core.pendingConflict = undefined
-  core.out.push(errorFrame(conflictError(conflict)))
+  const applies = failure !== undefined && (runs !== 'commit' || core.state === 'failed')
+  const conflict = core.work.pendingConflict
+  const error = applies ? failure : conflict && conflictError(conflict)
+  if (error === undefined || runs === 'rollback') return false
+  if (!applies) core.work.pendingConflict = undefined
+  core.out.push(errorFrame(error))
   // Another abort may arrive meanwhile. This COMMIT already has its error, and must still end the transaction block.
   if (runs === 'commit') core.followStatus(await core.leave(() => core.runHidden('ROLLBACK')))
+  else await core.failTransaction()
   return true
 }

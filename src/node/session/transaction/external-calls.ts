@@ -5,18 +5,7 @@
  * @module
  */
 import { AllwriteError, cancelledError } from '../../../core/errors.ts'
-import type { BufferedOutput } from '../protocol/output-buffer.ts'
-import type { TransactionEffects, TransactionState } from './state.ts'
-
-/** The parts of a session's core that this module uses. */
-interface Caller {
-  readonly state: TransactionState
-  readonly work: TransactionEffects
-  readonly out: BufferedOutput
-  readonly channel: { readonly midFrame: boolean }
-  readonly aborting: boolean
-  readonly isReplay: boolean
-}
+import type { Core } from '../core.ts'
 
 const rejection = (call: string, detail: string): AllwriteError =>
   new AllwriteError('conflict', `cannot call ${call} in this transaction`, { detail, hint: 'Retry the transaction.' })
@@ -26,7 +15,7 @@ const rejection = (call: string, detail: string): AllwriteError =>
  * @param call names the target in error messages
  * @param repeatable true if the user allows the call to be repeated
  */
-export function admitExternalCall(core: Caller, call: string, repeatable: boolean): AllwriteError | undefined {
+export function admitExternalCall(core: Core, call: string, repeatable: boolean): AllwriteError | undefined {
   // A backend that is sending a row has stopped waiting for the call.
   if (core.channel.midFrame) return cancelledError()
   // After a serialization failure in a batch, each of its statements runs alone on its client's node.
@@ -34,11 +23,10 @@ export function admitExternalCall(core: Caller, call: string, repeatable: boolea
     return rejection(call, 'The transaction contains statements of other clients.')
   if (core.aborting) return rejection(call, 'The transaction has lost a conflict with another node.')
   if (repeatable) return undefined
-  // The agent retries a request only while all of its output is buffered (retry.ts).
-  core.out.stopBuffering()
+  core.out.release()
   core.out.reportNow({ effect: 'externalCall' })
-  core.work.externalCall = call
-  if (!core.isReplay) return undefined
+  core.request.externalCall = call
+  if (!core.request.isReplay) return undefined
   return rejection(
     call,
     'The connection to another node was lost during this statement, which may already have made the call.',

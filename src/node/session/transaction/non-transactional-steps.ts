@@ -46,7 +46,7 @@ export async function awaitUnlessCancelled<Result>(
   // Flush earlier output now, because the client may have a long wait.
   session.out.flush()
   const outcome = await Promise.race([work, cancel, session.input.left]).finally(() => {
-    session.onCancel = undefined
+    session.request.onCancel = undefined
   })
   session.assertAlive()
   if (outcome === undefined) throw new ClientGone()

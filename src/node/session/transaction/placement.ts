@@ -18,13 +18,15 @@ import { hasCodedParameters, isStillReadOnly } from '../protocol/bound-statement
 import { reclassify, type ClassifyingSession } from '../protocol/decode-sql.ts'
 import type { BufferedOutput } from '../protocol/output-buffer.ts'
 import type { SessionOptions } from '../session-options.ts'
-import type { TransactionEffects, TransactionState } from './state.ts'
+import type { Transaction, TransactionState } from './state.ts'
+import type { Request } from '../request.ts'
 
 /** Implemented in core.ts. */
 interface PlacedSession extends ClassifyingSession {
   readonly options: SessionOptions
   readonly state: TransactionState
-  readonly work: TransactionEffects
+  readonly work: Transaction
+  readonly request: Request
   readonly out: BufferedOutput
 }
 
@@ -66,12 +68,8 @@ const confinedKinds: ReadonlySet<ClassifiedStatement['kind']> = new Set([
 
 export class RequestPlacement {
   readonly #core: PlacedSession
-  #flags = 0
-  #isBehind = false
   /** True from the admission of a BEGIN READ ONLY to the end of its transaction. */
   #inReadOnlyBlock = false
-  /** True once the current request has had a statement that ends that transaction. */
-  #hasEnded = false
   /** The position that the pool has last been sent. Undefined unless the pool has asked for reports. */
   #reported: number | undefined
 
@@ -81,18 +79,22 @@ export class RequestPlacement {
 
   /** Sets the conditions for the next request. */
   expect(flags: number): void {
-    this.#flags = this.#core.state === 'idle' ? flags : 0
+    this.#core.request.placementFlags = this.#core.state === 'idle' ? flags : 0
     this.#reported ??= -1
   }
 
   /** True if the next request may be declined. */
   get isConditional(): boolean {
-    return this.#isBehind || this.#inReadOnlyBlock || (this.#flags & PlacementFlag.onlyReads) !== 0
+    return (
+      this.#core.request.isBehind ||
+      this.#inReadOnlyBlock ||
+      (this.#core.request.placementFlags & PlacementFlag.onlyReads) !== 0
+    )
   }
 
   /** Makes the next request be declined because the node lags. Returns false if the pool cannot move it. */
   declineAsBehind(): boolean {
-    return (this.#isBehind = (this.#flags & PlacementFlag.mayMove) !== 0)
+    return (this.#core.request.isBehind = (this.#core.request.placementFlags & PlacementFlag.mayMove) !== 0)
   }
 
   /**
@@ -101,7 +103,7 @@ export class RequestPlacement {
    */
   declines(statements: readonly (ClassifiedStatement | undefined)[]): AllwriteError | undefined {
     if (!this.isConditional) return undefined
-    if (this.#isBehind) return behind
+    if (this.#core.request.isBehind) return behind
     if (this.#inReadOnlyBlock)
       return this.#changesMode(statements, this.#core.work) || this.#leavesBlock(statements) ? mayWrite : undefined
     const [first, ...rest] = statements
@@ -119,8 +121,8 @@ export class RequestPlacement {
 
   #leavesBlock(statements: readonly (ClassifiedStatement | undefined)[]): boolean {
     for (const one of statements) {
-      if (one !== undefined && isEnd(one)) this.#hasEnded = true
-      else if (!(this.#hasEnded ? this.#runsAnywhere(one) : this.#runsInBlock(one))) return true
+      if (one !== undefined && isEnd(one)) this.#core.request.endsBlock = true
+      else if (!(this.#core.request.endsBlock ? this.#runsAnywhere(one) : this.#runsInBlock(one))) return true
     }
     return false
   }
@@ -139,7 +141,7 @@ export class RequestPlacement {
     )
   }
 
-  #changesMode(statements: readonly (ClassifiedStatement | undefined)[], work?: TransactionEffects): boolean {
+  #changesMode(statements: readonly (ClassifiedStatement | undefined)[], work?: Transaction): boolean {
     if (this.#core.state === 'failed' || (this.#core.state === 'explicit' && work?.early !== undefined)) return false
     return statements.some(
       (one) => (one?.kind === 'setting' || one?.kind === 'begin') && needsWriteNode(one.modes ?? {}),
@@ -147,9 +149,6 @@ export class RequestPlacement {
   }
 
   requestEnded(): void {
-    this.#flags = 0
-    this.#isBehind = false
-    this.#hasEnded = false
     if (this.#core.state === 'idle') this.#inReadOnlyBlock = false
   }
 

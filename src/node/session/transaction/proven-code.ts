@@ -8,11 +8,11 @@
  */
 import type { WriteStatement } from '../../statement/contract.ts'
 import { reportSequenceValues, type ReportingSession } from '../protocol/pool-reports.ts'
-import type { TransactionEffects } from './state.ts'
+import type { Transaction } from './state.ts'
 
 /** The parts of a session's core that this module uses. */
 interface ProvingSession extends ReportingSession {
-  readonly work: TransactionEffects
+  readonly work: Transaction
   reportSessionChange(change: 'incidental'): void
 }
 

@@ -38,14 +38,14 @@ const caughtUpMsMax = 1_000
 /** The largest request whose messages are kept for a retry, in bytes. */
 export const requestBytesMax = 1024 * 1024
 
-const ofOthers = /^(?:23503|23505|23P01|3F000|42P01|42P06|42P07|42701|42703|42704|42710|42723|42883|42501)$/
+const staleReadStates = /^(?:23503|23505|23P01|3F000|42P01|42P06|42P07|42701|42703|42704|42710|42723|42883|42501)$/
 
 /**
  * Returns true for errors about a row, table or privilege that is missing or already exists. Another node may have
  * acknowledged a change to that object before this statement began, and this server applies it a few milliseconds
  * later.
  */
-export const mayBeStaleReadError = ({ sqlState }: ErrorFields): boolean => ofOthers.test(sqlState)
+export const mayBeStaleReadError = ({ sqlState }: ErrorFields): boolean => staleReadStates.test(sqlState)
 
 /** Waits until everything committed on any node is applied, for at most one second. A region that is cut off does not wait. */
 export async function catchUpBriefly(
@@ -62,7 +62,7 @@ export async function catchUpBriefly(
  * applied a commit that the statement did not see.
  */
 export async function catchUpAfterError(core: Core, signal?: AbortSignal): Promise<boolean> {
-  const { early } = core.work
+  const early = core.request.lastTransaction?.early
   await catchUpBriefly(core.options.nodeApi, signal)
   return early === undefined || core.options.nodeApi.applied() > early
 }
@@ -70,8 +70,8 @@ export async function catchUpAfterError(core: Core, signal?: AbortSignal): Promi
 /** The client has the response, except for ReadyForQuery. */
 interface Done {
   readonly kind: 'done'
-  /** Set if the implicit transaction continues in the next request. A batch that a Query interrupts has no ReadyForQuery. */
-  readonly continues?: 'afterReady' | 'inQuery'
+  /** Set if the implicit transaction continues in the next request. */
+  readonly staysOpen?: true
 }
 
 type Undone =
@@ -92,9 +92,6 @@ export const done: Done = { kind: 'done' }
 
 /** Runs a request, with retries, and sends its response. */
 export async function runRequest(core: Core, attempt: () => Promise<RequestResult>): Promise<void> {
-  core.schemaChange = false
-  core.hasLost = false
-  core.procedureCommits = 0
   core.out.hasError = false
   const since = performance.now()
   let result: RequestResult
@@ -104,11 +101,14 @@ export async function runRequest(core: Core, attempt: () => Promise<RequestResul
     result = await lostTo(core, thrown)
   }
   if (result.kind !== 'done') result = await runAgain(core, attempt, result, since)
-  if (result.continues === undefined) core.step({ kind: 'end' })
+  if (!result.staysOpen) {
+    core.check(core.state !== 'implicit' && core.state !== 'submitted', 'a request has left its transaction open')
+    core.step({ kind: 'end' })
+  }
   // The client and its pool must learn of a changed read-only setting with this response.
-  if (core.state === 'idle' && core.readOnlySetting.isUnsettled) await core.restoreGuard().catch(ignoreLoss)
+  if (core.state === 'idle' && core.readOnlySetting.isUnsettled) await core.restoreSafeguards().catch(ignoreLoss)
   core.out.release()
-  if (result.continues !== 'inQuery') core.ready()
+  if (!core.request.isInterrupted) core.ready()
   if (awaitsLockPosition(core)) await waitForLockPosition(core)
 }
 
@@ -129,22 +129,23 @@ async function runAgain(
     let result: RequestResult = first
     for (let tries = 1; result.kind !== 'done'; tries++) {
       const again =
-        tries <= (core.schemaChange ? schemaChangeRetriesMax : retriesMax) &&
-        core.out.holding &&
-        core.sessionLocks.isUnchanged &&
+        tries <= (core.request.hasDdl ? schemaChangeRetriesMax : retriesMax) &&
+        core.mayRetry &&
         (await mayRunAgain(core, result, tries, reservation, since))
       if (again !== true) {
         core.out.release()
         if (core.out.hasError) return done
         if (again !== false) core.out.push(errorFrame(again))
         else if (result.kind === 'conflict')
-          core.out.push(errorFrame(conflictError(result.conflict, core.procedureCommits, unrepeatableCall(core))))
+          core.out.push(
+            errorFrame(conflictError(result.conflict, core.request.procedureCommits, core.request.unrepeatableCall)),
+          )
         return done
       }
       core.channel.undefer()
       core.out.drop()
       core.step({ kind: 'end' })
-      core.hasLost ||= result.kind === 'conflict'
+      core.request.isRetry ||= result.kind === 'conflict'
       if (result.kind === 'conflict') core.options.nodeApi.countRetry()
       result = await attempt().catch((thrown: unknown) => lostTo(core, thrown))
     }
@@ -152,12 +153,6 @@ async function runAgain(
   } finally {
     reservation.release()
   }
-}
-
-/** Names what the request has called that a rollback does not undo, if anything. */
-function unrepeatableCall({ sessionLocks, out, work }: Core): string | undefined {
-  if (!sessionLocks.isUnchanged) return 'a session-level advisory lock function'
-  return out.mayBuffer ? undefined : work.externalCall
 }
 
 /** Converts an abort that an attempt threw into a conflict result. @throws any other error unchanged */
@@ -168,7 +163,7 @@ async function lostTo(core: Core, thrown: unknown): Promise<RequestResult> {
   // An explicit transaction is now failed, and this request reports the conflict. An implicit transaction is already
   // rolled back.
   const retryable = core.state !== 'failed'
-  if (!retryable) core.pendingConflict = undefined
+  if (!retryable) core.work.pendingConflict = undefined
   return { kind: 'conflict', conflict, retryable }
 }
 
@@ -186,28 +181,29 @@ async function mayRunAgain(
   if (result.kind === 'conflict' && !result.retryable) return false
   const { nodeApi, random = Math.random } = core.options
   const cancel = new AbortController()
-  core.onCancel = () => cancel.abort()
-  core.waitsFor = result.kind === 'behind' ? 'CatchUp' : 'ConflictRetry'
+  core.request.onCancel = () => cancel.abort()
+  core.request.waitsFor = result.kind === 'behind' ? 'CatchUp' : 'ConflictRetry'
   try {
     if (result.kind === 'behind') {
       const again = await catchUpAfterError(core, cancel.signal)
-      return again ? wanted(core, cancel.signal) : false
+      return again ? unlessCancelled(core, cancel.signal) : false
     }
     if (result.conflict.position !== undefined) await nodeApi.whenApplied(result.conflict.position, cancel.signal)
     for (const hook of core.hooks.beforeRetry) await hook(cancel.signal)
-    const loss = { schemaChange: core.schemaChange, triedMs: performance.now() - since }
-    if (await reservation.recordConflict(result.conflict, cancel.signal, loss)) return wanted(core, cancel.signal)
+    const loss = { schemaChange: core.request.hasDdl, triedMs: performance.now() - since }
+    if (await reservation.recordConflict(result.conflict, cancel.signal, loss))
+      return unlessCancelled(core, cancel.signal)
     const pauseMs = tries <= eagerRetries ? 0 : Math.min(pauseMsMax, 2 ** (tries - eagerRetries)) * random()
     if (pauseMs > 0) await delay(pauseMs, undefined, { signal: cancel.signal })
   } catch (thrown) {
     if (!cancel.signal.aborted) throw thrown
   } finally {
-    core.onCancel = core.waitsFor = undefined
+    core.request.onCancel = core.request.waitsFor = undefined
   }
-  return wanted(core, cancel.signal)
+  return unlessCancelled(core, cancel.signal)
 }
 
-function wanted(core: Core, signal: AbortSignal): true | AllwriteError {
+function unlessCancelled(core: Core, signal: AbortSignal): true | AllwriteError {
   core.assertAlive()
   return signal.aborted ? cancelledError() : true
 }

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { NodeApi } from '../../contract.ts'
 import { SchemaVersionCheck } from './schema-version-check.ts'
-import { initialEffects } from './state.ts'
+import { Transaction } from './state.ts'
 
 /**
  * Checks a statement that starts at epoch `before` and ends at `during`. `behind` is the epoch after the catalog
@@ -11,7 +11,7 @@ import { initialEffects } from './state.ts'
 const steadyAt = (before: number, during: number, behind: number): boolean | Promise<boolean> => {
   let epoch = before
   const schemaCheck = new SchemaVersionCheck({ schemaEpoch: () => epoch } as NodeApi)
-  const work = initialEffects()
+  const work = new Transaction()
   schemaCheck.begin(work)
   epoch = during
   schemaCheck.end(work)
@@ -36,7 +36,7 @@ test('a request that begins during a reload can commit only if the change does n
   const commitsAt = (behind: number): boolean | Promise<boolean> => {
     let epoch = 5
     const schemaCheck = new SchemaVersionCheck({ schemaEpoch: () => epoch } as NodeApi)
-    const work = initialEffects()
+    const work = new Transaction()
     schemaCheck.begin(work)
     epoch = behind
     return schemaCheck.isStable(work)

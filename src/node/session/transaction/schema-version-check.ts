@@ -10,7 +10,7 @@
  */
 import { position } from '../../../core/ids.ts'
 import type { NodeApi } from '../../contract.ts'
-import type { TransactionEffects } from './state.ts'
+import type { Transaction } from './state.ts'
 
 /**
  * The longest wait for a catalog reload, in ms. A reload takes about 10 ms, and a hundred times longer on a CPU-starved
@@ -46,20 +46,20 @@ export class SchemaVersionCheck {
   }
 
   /** Called before a request is classified. */
-  begin(work: TransactionEffects): void {
+  begin(work: Transaction): void {
     this.#epoch = this.#nodeApi.schemaEpoch()
     this.#check(work, this.#epoch)
   }
 
   /** Called when a request has ended. */
-  end(work: TransactionEffects): void {
+  end(work: Transaction): void {
     const now = this.#nodeApi.schemaEpoch()
     if ((now | 1) !== (this.#epoch | 1)) work.schemaChanged = true
     else if (((now | this.#epoch) & 1) === 1) work.pendingSchemaEpoch ??= now & ~1
   }
 
   /** Implements `Submission.isSchemaStable`. Waits for a reload in progress, which precedes the transaction in the commit order. */
-  confirm(work: TransactionEffects): boolean | Promise<boolean> {
+  confirm(work: Transaction): boolean | Promise<boolean> {
     if (!this.reloading) return !work.isMisclassified
     const applied = this.#nodeApi.applied()
     // Only DDL that committed before the capture matters, so a later reload may already have begun.
@@ -68,7 +68,7 @@ export class SchemaVersionCheck {
   }
 
   /** Returns true if the schema is known to have been stable so far. */
-  isStable(work: TransactionEffects): boolean {
+  isStable(work: Transaction): boolean {
     const now = this.#nodeApi.schemaEpoch()
     this.#check(work, now)
     if (work.schemaChanged || work.pendingSchemaEpoch !== undefined) return false
@@ -76,7 +76,7 @@ export class SchemaVersionCheck {
     return now === (this.#epoch & ~1)
   }
 
-  #check(work: TransactionEffects, now: number): void {
+  #check(work: Transaction, now: number): void {
     if (work.pendingSchemaEpoch === undefined || (now & 1) === 1) return
     work.schemaChanged ||= now !== work.pendingSchemaEpoch
     work.pendingSchemaEpoch = undefined

@@ -29,22 +29,18 @@ test('locks are unchanged only if the calls on each of them cancel out', () => {
   assert(locks.isUnchanged)
 })
 
-test('an interrupted call counts as a change until its request ends', () => {
+test('an interrupted call counts as a change', () => {
   const locks = new SessionLockChanges(() => undefined)
   call(locks, 1)
   assert(!locks.isUnchanged)
-  locks.requestEnded()
-  assert(locks.isUnchanged)
 })
 
-test('more locks than can be tracked count as a change, and are reported once for each request', () => {
+test('more locks than can be tracked count as a change, and are reported once', () => {
   let reports = 0
   const locks = new SessionLockChanges(() => reports++)
   for (const change of [1, -1]) for (let key = 0; key <= trackedLocksMax; key++) call(locks, key, change)
   assert(!locks.isUnchanged)
-  locks.requestEnded()
-  call(locks, 1, 1)
-  assert.equal(reports, 2)
+  assert.equal(reports, 1)
 })
 
 test('the end of an upcall and a user’s notice are left to other handlers', () => {

@@ -51,10 +51,4 @@ export class SessionLockChanges {
     if (net === 0) this.#changes.delete(lock)
     else this.#changes.set(lock, net)
   }
-
-  requestEnded(): void {
-    if (this.isUnchanged) return
-    this.#callsWithoutResult = 0
-    this.#changes.clear()
-  }
 }

@@ -1,5 +1,5 @@
 /**
- * A session's transaction state machine, as a complete table of state × event → state. `undefined` marks an impossible
+ * A session's transaction state machine, as a table of state × event → state. A missing entry is an impossible
  * transition, caused by an agent bug or by a server that did not do what the statement's classification predicted.
  * Either ends the session.
  *
@@ -27,52 +27,14 @@ export type TransactionState = 'idle' | 'implicit' | 'explicit' | 'failed' | 'su
  */
 export type TransactionEvent = 'I' | 'T' | 'E' | 'openedImplicit' | 'adopted' | 'submitted' | 'ended'
 
-const table: Readonly<Record<TransactionState, Readonly<Record<TransactionEvent, TransactionState | undefined>>>> = {
-  idle: {
-    I: 'idle',
-    T: 'explicit',
-    E: 'failed',
-    openedImplicit: 'implicit',
-    adopted: undefined,
-    submitted: undefined,
-    ended: 'idle',
-  },
-  implicit: {
-    I: undefined,
-    T: 'implicit',
-    E: 'implicit',
-    openedImplicit: undefined,
-    adopted: 'explicit',
-    submitted: 'submitted',
-    ended: 'idle',
-  },
-  explicit: {
-    I: 'idle',
-    T: 'explicit',
-    E: 'failed',
-    openedImplicit: undefined,
-    adopted: undefined,
-    submitted: 'submitted',
-    ended: 'idle',
-  },
-  failed: {
-    I: 'idle',
-    T: 'explicit',
-    E: 'failed',
-    openedImplicit: undefined,
-    adopted: undefined,
-    submitted: undefined,
-    ended: 'idle',
-  },
-  submitted: {
-    I: undefined,
-    T: undefined,
-    E: undefined,
-    openedImplicit: undefined,
-    adopted: undefined,
-    submitted: undefined,
-    ended: 'idle',
-  },
+const byStatus = { I: 'idle', T: 'explicit', E: 'failed', ended: 'idle' } as const
+
+const table: Readonly<Record<TransactionState, Partial<Record<TransactionEvent, TransactionState>>>> = {
+  idle: { ...byStatus, openedImplicit: 'implicit' },
+  implicit: { T: 'implicit', E: 'implicit', adopted: 'explicit', submitted: 'submitted', ended: 'idle' },
+  explicit: { ...byStatus, submitted: 'submitted' },
+  failed: byStatus,
+  submitted: { ended: 'idle' },
 }
 
 /** The next state; undefined where the event can't happen. */
@@ -87,10 +49,10 @@ export const eventOfStatus = (status: number): TransactionEvent =>
 export const statusOfState = (state: TransactionState): number =>
   state === 'explicit' ? Status.open : state === 'failed' ? Status.failed : Status.idle
 
-/** The effects of the open transaction that determine how it must be ended. */
-export interface TransactionEffects {
+/** The state of one transaction, which determines how it must be ended. The session replaces the object when it ends. */
+export class Transaction {
   /** See {@link Participant.work}. */
-  readonly beganMs: number
+  readonly beganMs = performance.now()
   /** When the transaction last refreshed its sequence bounds, on the same clock as `beganMs`. */
   boundsMs: number | undefined
   /** Applied position before its first statement; undefined: no statement yet. */
@@ -101,58 +63,66 @@ export interface TransactionEffects {
    */
   held: Position | undefined
   /** An LSN before the transaction's first WAL record. Set together with `early`. */
-  since: bigint
+  since = 0n
   /** True if code or a command ran whose writes may not be visible to logical decoding. */
-  mayHaveUndecodedWrites: boolean
+  mayHaveUndecodedWrites = false
   /** True if opaque or proven code ran. */
-  code: boolean
+  code = false
   /** True if the transaction relies on a proof about its functions or triggers (proven-code.ts). */
-  provenCode: boolean
+  provenCode = false
   /** The catalog state of its first write that is not opaque. */
   catalogState: number | undefined
   /**
    * True if a role or database command was journaled. `unseen_writes()` then cannot detect additional changes that code
    * makes to them.
    */
-  journaled: boolean
+  journaled = false
   /** True if the transaction may hold locks on rows or tables that it did not write. */
-  mayLock: boolean
+  mayLock = false
   /** True if the schema changed while one of its statements was classified or run. */
-  schemaChanged: boolean
+  schemaChanged = false
   /**
    * The schema epoch before a catalog reload that the transaction overlapped. It becomes `schemaChanged` unless the epoch
    * returns to this value.
    */
   pendingSchemaEpoch: number | undefined
   /** True if DDL outdated a classification too late for further checks (classification-watch.ts). */
-  isMisclassified: boolean
+  isMisclassified = false
   /** True if the transaction changed the schema. */
-  ddl: boolean
+  ddl = false
   /**
    * True if it changed session state (SET, temporary tables, cursors …), which is lost if it is applied from the
    * journal.
    */
-  sessionState: boolean
+  sessionState = false
   /** True if the client is a pool and the transaction may have allocated sequence values. */
-  allocates: boolean
+  allocates = false
   /** The OIDs of those sequences, or undefined if they are unknown. */
-  sequences: readonly number[] | undefined
+  sequences: readonly number[] | undefined = []
   /** True if the transaction runs a batch of autocommit statements (batching/run.ts). */
-  batched: boolean
+  batched = false
   /** True if the agent runs the transaction as a step of a command, so that its commit tells a pool nothing about the command's outcome. */
-  isIntermediate: boolean
-  /** The target of the transaction's last call to an external service (external-calls.ts). */
-  externalCall: string | undefined
+  isIntermediate = false
+  /** A conflict that has failed the transaction, and has not been reported to the client yet. */
+  pendingConflict: Conflict | undefined
+  /** True from the start of its COMMIT. An abort then opens no failed transaction. */
+  isCommitting = false
+  /** Set when it is submitted. */
+  committer: Committer | undefined
   /** The conflict that aborted the transaction, and so removed its savepoints. */
   abortedBy: Conflict | undefined
   /** Runs when the transaction has ended. The next statement waits for it. */
   cleanUp: (() => Promise<void>) | undefined
   /** The open savepoints, outermost first. */
-  savepoints: readonly Savepoint[]
+  savepoints: readonly Savepoint[] = []
   /** The access mode, and the other modes if the client has specified them. AND CHAIN passes them on. */
   modes: TransactionModes
   /** The modes before any BEGIN or SET TRANSACTION changed them. An error outside a savepoint restores them. */
   readonly initialModes: TransactionModes
+
+  constructor(modes: TransactionModes = { readOnly: false }) {
+    this.modes = this.initialModes = modes
+  }
 }
 
 export interface Savepoint {
@@ -173,35 +143,6 @@ export const seesRows = ({ statement }: Plan): boolean => {
   const { action, modes = {} } = statement
   return !(['set', 'reset', 'show'].includes(action) || (action === 'transaction' && Object.keys(modes).length > 0))
 }
-
-export const initialEffects = (modes: TransactionModes = { readOnly: false }): TransactionEffects => ({
-  beganMs: performance.now(),
-  boundsMs: undefined,
-  early: undefined,
-  held: undefined,
-  since: 0n,
-  mayHaveUndecodedWrites: false,
-  code: false,
-  provenCode: false,
-  catalogState: undefined,
-  journaled: false,
-  mayLock: false,
-  schemaChanged: false,
-  pendingSchemaEpoch: undefined,
-  isMisclassified: false,
-  ddl: false,
-  sessionState: false,
-  allocates: false,
-  sequences: [],
-  batched: false,
-  isIntermediate: false,
-  externalCall: undefined,
-  abortedBy: undefined,
-  cleanUp: undefined,
-  savepoints: [],
-  modes,
-  initialModes: modes,
-})
 
 /** Why a transaction did not commit. */
 export type Failure =
@@ -231,22 +172,8 @@ export interface Captured {
   readonly batch: Batch
 }
 
-/** The interface through which statements and aborts end a session's transactions. Implemented in commit.ts. */
-export interface TransactionEnd extends Committer {
-  /** True while a COMMIT is being processed. An abort then opens no failed transaction. */
-  readonly active: boolean
-  end(chain?: boolean, last?: readonly Buffer[]): Promise<EndResult>
-  /**
-   * Like `end`, for a transaction that is already captured. It ran at READ COMMITTED and made no changes other than to
-   * rows.
-   */
-  endCaptured(captured: Captured): Promise<EndResult>
-  pipelineCapture(plans: readonly Plan[]): void
-  discardPipelinedCapture(conflict: boolean): void
-}
-
 /** A running procedure that ends its own transactions. Implemented in procedure.ts. */
-export interface ProcedureEnd extends Committer {
+export interface RunningProcedure {
   /** Defers a call until the commit in progress has finished. */
   afterCommit(call: () => void): void
 }
