@@ -13,7 +13,7 @@ import {
   saslResponse,
   startupMessage,
 } from '../../wire/pgwire/login-messages.ts'
-import { copyData, copyDone, copyFail, sync, terminate } from '../../wire/pgwire/messages.ts'
+import { copyData, copyDone, copyFail, terminate } from '../../wire/pgwire/messages.ts'
 import { scramClientFinal, scramClientFirst } from '../../wire/pgwire/scram-client.ts'
 import { Failure, generalize } from '../differential/failure.ts'
 import { disconnected, encodeMessage, encodeText, eventOf, hang, isFatal, stringsOf } from './codec.ts'
@@ -81,8 +81,16 @@ export class WireSession {
 
   /** Sends the messages, and waits for their responses. A hang closes the session. */
   async send(messages: readonly Message[], options: SendOptions = {}): Promise<Responses> {
+    const afterCopy = options.copy === undefined ? 0 : messages.findIndex(([type]) => type === 'E') + 1
+    // Only Sync and Flush may precede the data of a COPY.
+    if (afterCopy > 0 && messages.length > afterCopy + 1) {
+      const first = await this.send([...messages.slice(0, afterCopy), ['H']], options)
+      return [...first.slice(0, -1), ...(await this.send(messages.slice(afterCopy), options))]
+    }
     const { fill = (text) => text, copy = { chunks: [], fails: false } } = options
-    const bytesOf = (text: string): Buffer => encodeText(fill(text), this.#parameters.get('client_encoding') ?? 'UTF8')
+    // A server may report a parameter at any time before ReadyForQuery.
+    const encoding = this.#parametersAtReady.get('client_encoding') ?? 'UTF8'
+    const bytesOf = (text: string): Buffer => encodeText(fill(text), encoding)
     const responses = messages.map((message) => {
       const events = this.#unsolicited.splice(0)
       if (message[0] === 'S') this.#skipsToSync = false
@@ -95,8 +103,8 @@ export class WireSession {
       await this.#wait()
       if (this.#copyStartedBy === undefined) return responses
       frames = [...copy.chunks.map((chunk) => copyData(bytesOf(chunk))), copy.fails ? copyFail('stop') : copyDone]
-      // The server has ignored the Sync that followed the Execute, so libpq sends another one.
-      if (this.#copyStartedBy === 'E') frames.push(sync)
+      // The server has ignored the Sync or Flush that followed the Execute, so libpq sends another one.
+      if (this.#copyStartedBy === 'E') frames.push(encodeMessage(messages.at(-1)!, bytesOf))
       this.#copyStartedBy = undefined
     }
   }

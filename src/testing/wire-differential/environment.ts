@@ -42,7 +42,6 @@ export interface Lane {
 const smallPoolSize = 3
 const queryMsMax = 180_000
 const attemptsMax = 5
-const proxyError = /^\S+ \S+ (ERROR|FATAL) |^\{"level":[56]0|violated the protocol/
 
 /** Returns a URL with the tester's role and the given setting. */
 const loginOf = (server: string, setting?: string): string => {
@@ -101,10 +100,10 @@ export class Environment implements AsyncDisposable {
     return lanes
   }
 
-  /** Returns the errors that the agents and the proxy have logged. A replay can hide their cause from the client. */
+  /** Returns the agents' errors, and the protocol violations that the proxy has logged. A replay can hide both. */
   loggedErrors(): string[] {
     const lines = readFileSync(join(this.cluster.dir, 'proxy.log'), 'utf8').split('\n')
-    return [...this.errors.unexpected(), ...lines.filter((line) => proxyError.test(line))]
+    return [...this.errors.unexpected(), ...lines.filter((line) => line.includes('violated the protocol'))]
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

@@ -42,6 +42,8 @@ const chooseFeatures = (random: Random, { always = [], omit }: Profile): Readonl
   if (features.has('shared-advisory')) features.delete('reconnect')
   // The encoding of a notification would depend on when it is delivered.
   if (features.has('notify')) features.delete('set-encoding')
+  // Allwrite compares the names of statements and portals as bytes (docs/sql-reference.md).
+  if (features.has('non-ascii-names')) features.delete('set-encoding')
   return features
 }
 

@@ -27,6 +27,8 @@ export const styles: Readonly<Record<string, (driver: Driver) => Dialogue<unknow
   unnamed: (driver) => driver.send([...driver.call(), sync]),
   // JDBC, pgx and Npgsql
   batch: (driver) => driver.send([...driver.several(() => driver.call()).flat(), sync]),
+  // A query with only one statement would make PostgreSQL 18 itself fail with XX000.
+  'query-in-batch': (driver) => driver.send([...driver.call(), query('select 1', 'select 2', driver.sql()), sync]),
   // postgres.js, and libpq's pipeline mode
   pipeline(driver) {
     const { random } = driver
