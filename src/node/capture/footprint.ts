@@ -8,13 +8,17 @@
  * @module
  */
 import type { DatabaseId } from '../../core/ids.ts'
+import type { Relation, RowChange } from '../../wire/pgoutput/messages.ts'
 import { commandOf, describeStatement, type DdlDescription } from '../catalog/describe-ddl.ts'
+import type { ParsedStatement } from '../parser/parser.ts'
+import { list, unwrap } from '../parser/tree.ts'
+import { isConcurrentTable, isDatabaseTable, isLargeObjectTable } from './decoder.ts'
 import { readMembers, readOwnedReach, sharedEffectsOf, type SharedEffects } from './shared-commands.ts'
 import { databasesMax } from '../util/limits.ts'
 import type { Query } from '../util/query.ts'
 import { dependenciesOf, generatedNames, schemaNames } from './schema-names.ts'
-import type { CapturedStatement } from './statement-row.ts'
-import { clusterNames, type StoredNames } from './stored-names.ts'
+import { columnText, type CapturedStatement } from './statement-row.ts'
+import { clusterNames, removedNames, type StoredNames } from './stored-names.ts'
 
 export interface Footprint {
   readonly effects: ReadonlySet<string>
@@ -49,11 +53,24 @@ const tableCommand = /^(?:create|alter|drop) (?:table|index|trigger|policy|rule)
  */
 const readsBeforeLock = /\b(?:like|type|identity|restart|start|increment|minvalue|maxvalue|cycle|cache)\b/i
 
-/** Commands that have the widest conflict scope, but cannot affect rows that have already been written. */
-const sparesRows: ReadonlySet<unknown> = new Set(
+const rowSparingCommands: ReadonlySet<unknown> = new Set(
   `DefineStmt CreateOpFamilyStmt CreateConversionStmt CreateAmStmt CreatePLangStmt CreateFdwStmt AlterFdwStmt
    AlterForeignServerStmt AlterUserMappingStmt CreateEventTrigStmt AlterEventTrigStmt`.split(/\s+/),
 )
+
+const indexTuning: ReadonlySet<unknown> = new Set(['AT_SetRelOptions', 'AT_ResetRelOptions', 'AT_SetStatistics'])
+
+/** Returns true if a command with the widest conflict scope cannot affect rows that have already been written. */
+const sparesRows = ({ type, body }: ParsedStatement): boolean => {
+  // CASCADE locks each table whose foreign key it drops.
+  if (type === 'DropStmt') return body['removeType'] === 'OBJECT_INDEX' && body['concurrent'] !== true
+  if (type !== 'AlterTableStmt') return rowSparingCommands.has(type)
+  return list(body['cmds']).every((subcommand) => indexTuning.has(unwrap(subcommand).body['subtype']))
+}
+
+/** Returns true if the table's rows stand for commands, which {@link FootprintBuilder.commandRow} takes. */
+export const isCommandTable = (relation: Relation): boolean =>
+  isDatabaseTable(relation) || isLargeObjectTable(relation) || isConcurrentTable(relation)
 
 const databasesSql = `SELECT pg_catalog.count(*)::text AS count FROM pg_catalog.pg_database
   WHERE datname NOT IN ('template0', 'template1')`
@@ -78,6 +95,7 @@ export class FootprintBuilder {
     const { statement, kind, began = 0 } = captured
     this.#began = began
     if (kind === 'rows') return this.#objects(captured)
+    this.#effect('removed', clusterNames(removedNames(captured), this.#options.database))
     const description = describeStatement(statement)
     const { conflict, beyond } = description
     const command = commandOf(statement)
@@ -91,11 +109,18 @@ export class FootprintBuilder {
     this.#objects(captured)
     if (beyond === 'cluster') this.#clusterWide()
     if (beyond !== 'nothing' || conflict === 'all') this.#databaseWide()
-    if (conflict === 'all' && !sparesRows.has(command?.type)) this.#effects.add(onWriters(this.#options.database))
+    if (conflict === 'all' && !(command && sparesRows(command))) this.#effects.add(onWriters(this.#options.database))
+  }
+
+  /** Adds a row that was inserted into a command table. A concurrent index command conflicts with nothing (ADR 21). */
+  commandRow(relation: Relation, change: RowChange): void {
+    const column = (name: string): string => columnText(relation, change.new ?? [], name)
+    if (isDatabaseTable(relation)) this.#databaseCommand(column)
+    if (isLargeObjectTable(relation)) this.#appliedAs(column('creator'))
   }
 
   /** Adds a row of `allwrite.database_command`. Every node runs the command at its position, with the same result. */
-  databaseCommand(column: (name: string) => string): void {
+  #databaseCommand(column: (name: string) => string): void {
     this.#began = 0
     const [kind, role, target] = [column('kind'), column('role'), column('target')]
     const { words } = this.#command(describeStatement({ text: column('statement'), role, settings: {} }), role)
@@ -109,7 +134,7 @@ export class FootprintBuilder {
   }
 
   /** Adds a row that other nodes apply as this role. */
-  appliedAs(role: string): void {
+  #appliedAs(role: string): void {
     this.#began = 0
     this.#hazard('role', [role])
     this.#hazard('all-commands')
@@ -123,10 +148,6 @@ export class FootprintBuilder {
     this.#hazard('removed', clusterNames(names, this.#options.database))
     // DROP OWNED does not report its objects.
     this.#hazard('all-ddl', [this.#options.database])
-  }
-
-  removes(names: StoredNames): void {
-    this.#effect('removed', clusterNames(names, this.#options.database))
   }
 
   /** Call it once, last. It queries the server only for commands on roles and databases. */

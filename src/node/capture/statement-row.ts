@@ -5,7 +5,7 @@
  * @module
  */
 import { assert } from '../../core/errors.ts'
-import type { Relation, RowChange } from '../../wire/pgoutput/messages.ts'
+import type { Relation, RowChange, Value } from '../../wire/pgoutput/messages.ts'
 import type { ExportedRows } from '../catalog/bulk-loads.ts'
 import { readEntries, type JournaledStatement } from '../catalog/ddl.ts'
 import type { QualifiedName } from '../catalog/relations.ts'
@@ -18,6 +18,9 @@ export interface CapturedStatement
   /** Present if this is a bulk load instead of a statement. */
   readonly exported?: ExportedRows
 }
+
+export const columnText = (relation: Relation, values: readonly Value[], name: string): string =>
+  Buffer.from(values[relation.columns.findIndex((column) => column.name === name)] ?? []).toString('utf8')
 
 const qualified = (table: string): QualifiedName => {
   const dot = table.indexOf('.')

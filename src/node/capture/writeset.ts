@@ -19,7 +19,6 @@ import {
   parseTruncate,
   type Relation,
   type RowChange,
-  type Value,
 } from '../../wire/pgoutput/messages.ts'
 import { authorMessage, narrowChange, narrowDefinition, type Author, type NarrowedRelation } from './old-values.ts'
 import type { FrameReader } from './change-log.ts'
@@ -46,10 +45,10 @@ import {
 import { parseCopyRows } from '../catalog/copy-text.ts'
 import { identifierColumns, rejectTemporaryNames } from '../catalog/object-identifiers.ts'
 import { describeStatement, mayNeedValidIndex } from '../catalog/describe-ddl.ts'
-import type { FootprintBuilder } from './footprint.ts'
+import { isCommandTable, type FootprintBuilder } from './footprint.ts'
 import type { RecordKeys } from './keys.ts'
 import { roleNames, schemaNames } from './schema-names.ts'
-import type { CapturedStatement } from './statement-row.ts'
+import { columnText, type CapturedStatement } from './statement-row.ts'
 import { anyNames, namesInValue, removedNames, type StoredNames } from './stored-names.ts'
 
 /** Writesets up to this size are stored inline in their group. Larger ones are appended as chunks. */
@@ -177,9 +176,6 @@ class Payload {
     return this.#buffer.subarray(this.#start, this.#at)
   }
 }
-
-export const columnText = (relation: Relation, values: readonly Value[], name: string): string =>
-  Buffer.from(values[relation.columns.findIndex((column) => column.name === name)] ?? []).toString('utf8')
 
 const statementMessage = (statement: Statement): Buffer =>
   Buffer.concat([Buffer.from([MessageType.statement]), Buffer.from(JSON.stringify(statement))])
@@ -372,16 +368,12 @@ class Translator implements FrameReader {
     this.#identifiers(local, relation, change, at)
     this.#keyed = true
     this.empty = false
-    if (isConcurrentTable(relation)) {
-      this.schemaChange = this.#beyondStatements = true
-      // The command conflicts with nothing (ADR 21), so its footprint is empty.
-      this.#ensureFootprint()
-    }
+    if (isConcurrentTable(relation)) this.schemaChange = this.#beyondStatements = true
     if (isDatabaseTable(relation)) this.#databaseCommand(relation, change)
-    if (change.kind === 'insert' && isLargeObjectTable(relation)) {
-      const creator = columnText(relation, change.new, 'creator')
-      this.#options.keys.schema(roleNames(creator))
-      this.#ensureFootprint()?.appliedAs(creator)
+    if (change.kind === 'insert' && isCommandTable(relation)) {
+      this.#ensureFootprint()?.commandRow(relation, change)
+      if (isLargeObjectTable(relation))
+        this.#options.keys.schema(roleNames(columnText(relation, change.new, 'creator')))
     }
     // Allwrite's own tables are never renamed.
     if (relation.schema !== 'allwrite') this.#writesUserTables = true
@@ -455,7 +447,6 @@ class Translator implements FrameReader {
     this.#beyondStatements = true
     if (change.kind !== 'insert') return
     const value = (name: string): string => columnText(relation, change.new, name)
-    this.#ensureFootprint()?.databaseCommand(value)
     this.#options.keys.databases(
       ['drop', 'close'].includes(value('kind')) ? databaseId(Number(value('target'))) : undefined,
     )
@@ -479,9 +470,7 @@ class Translator implements FrameReader {
     // A concurrent write to these tables could make the statement fail or change its result.
     for (const table of tables) keys.truncate(table)
     keys.schema(schemaNames(captured))
-    const removed = removedNames(captured)
-    keys.storedNames(removed, 'removes')
-    this.footprint?.removes(removed)
+    keys.storedNames(removedNames(captured), 'removes')
     if (captured.storesNames) {
       this.#hasNewNamingTypes = true
       this.#identifierColumns.length = 0

@@ -9,15 +9,13 @@ import { deferred } from '../../core/deferred.ts'
 import type { DatabaseId, Position } from '../../core/ids.ts'
 import type { Statement, WritesetRecord } from '../../core/writeset.ts'
 import { MessageType, parseRelation, parseRowChange, type Relation } from '../../wire/pgoutput/messages.ts'
-import { isDatabaseTable, isLargeObjectTable } from '../capture/decoder.ts'
-import { FootprintBuilder, type Footprint, type FootprintOptions } from '../capture/footprint.ts'
-import { removedNames } from '../capture/stored-names.ts'
-import { columnText } from '../capture/writeset.ts'
+import { isDatabaseTable } from '../capture/decoder.ts'
+import { FootprintBuilder, isCommandTable, type Footprint, type FootprintOptions } from '../capture/footprint.ts'
 import { commandOf, describeStatement } from '../catalog/describe-ddl.ts'
 import { forEachMessage } from '../catalog/frames.ts'
 import { OwnDdl } from './own-ddl.ts'
 
-type Visitor = Pick<FootprintBuilder, 'statement' | 'removes' | 'databaseCommand' | 'appliedAs'>
+type Visitor = Pick<FootprintBuilder, 'statement' | 'commandRow'>
 
 /** The journal lacks a statement's locks and objects, which matter only in its own database. */
 const readCommands = (changes: Uint8Array, visitor: Visitor): void => {
@@ -26,15 +24,10 @@ const readCommands = (changes: Uint8Array, visitor: Visitor): void => {
     if (message[0] === MessageType.relation) relations[message.readUInt32BE(1)] = parseRelation(message.subarray(5))
     if (message[0] === MessageType.statement) {
       const statement = JSON.parse(message.toString('utf8', 1)) as Statement
-      const captured = { statement, kind: 'statement', objects: [], tables: [], at: 0 }
-      visitor.statement(captured)
-      visitor.removes(removedNames(captured))
+      visitor.statement({ statement, kind: 'statement', objects: [], tables: [], at: 0 })
     }
     const relation = message[0] === MessageType.insert ? relations[message.readUInt32BE(1)] : undefined
-    if (relation === undefined) return
-    const column = (name: string): string => columnText(relation, parseRowChange(message).new ?? [], name)
-    if (isDatabaseTable(relation)) visitor.databaseCommand(column)
-    if (isLargeObjectTable(relation)) visitor.appliedAs(column('creator'))
+    if (relation !== undefined && isCommandTable(relation)) visitor.commandRow(relation, parseRowChange(message))
   })
 }
 
@@ -44,9 +37,7 @@ const changesSharedObjects = (changes: Uint8Array): boolean => {
     statement({ statement }) {
       found ||= describeStatement(statement).beyond === 'cluster' || commandOf(statement)?.type === 'CreateRoleStmt'
     },
-    databaseCommand: () => void (found = true),
-    removes: () => undefined,
-    appliedAs: () => undefined,
+    commandRow: (relation) => void (found ||= isDatabaseTable(relation)),
   })
   return found
 }

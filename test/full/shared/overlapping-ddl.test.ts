@@ -189,6 +189,19 @@ test('a name inside a domain, row, range or bulk load conflicts with the removal
   )
 })
 
+test('a writer commits although indexes are tuned, or dropped with CASCADE', { skip }, async () => {
+  await b.query(`create index tuned on plain (id); create table parent (id int); create unique index parent_id on parent (id);
+    create table child (id int references parent (id))`)
+  await a.query('begin; insert into public.plain values (1)')
+  await b.query('alter index tuned set (fillfactor = 70)')
+  await b.query('drop index parent_id cascade')
+  assert.equal(
+    await outcomeOf(a.query('insert into child values (1); insert into parent values (2), (2); commit')),
+    'ok',
+  )
+  await assertAllEqual(cluster)
+})
+
 test('a writer commits although DROP OWNED drops other tables', { skip }, async () => {
   await b.query('create table owned (); alter table owned owner to od_x')
   await a.query('begin; insert into public.plain values (1)')
