@@ -31,6 +31,10 @@ const laggingTarget = (fault: Fault): Target => ({
   },
 })
 
+/** A short history would hide a stale read, so a slow machine repeats the run until it has this many transactions. */
+const transactionsMin = 500
+const runsMax = 6
+
 for (const [reads, settings] of Object.entries({ default: {}, balanced: { 'allwrite.reads': 'balanced' } }))
   test(`a ${reads} read sees every commit that any proxy has acknowledged`, { skip: needsCluster }, async (context) => {
     await using second = await startProxy(cluster(), 'cluster')
@@ -38,9 +42,11 @@ for (const [reads, settings] of Object.entries({ default: {}, balanced: { 'allwr
     const urls = [cluster().url, second.url, third.url]
     for (const fault of [moveWriteNode, killWriteNode]) {
       const target = { ...laggingTarget(fault), urls }
-      await runOn(context, target, endpointReads(urls.length, settings), {
-        seconds: testSeconds(20),
-        faultEveryMs: 1_000,
-      })
+      let checked = 0
+      for (let runs = 0; checked < transactionsMin; runs++) {
+        assert(runs < runsMax, `only ${checked} transactions were acknowledged in ${runs} runs`)
+        const options = { seconds: testSeconds(20), faultEveryMs: 1_000 }
+        checked += (await runOn(context, target, endpointReads(urls.length, settings), options)).transactions
+      }
     }
   })

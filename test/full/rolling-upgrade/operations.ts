@@ -12,6 +12,7 @@ import type { Client } from 'pg'
 import { from as copyFrom } from 'pg-copy-streams'
 import { withClient } from '#testing/client.ts'
 import { allwriteBin } from '#testing/cluster.ts'
+import { fieldsOf } from '#testing/errors.ts'
 import { run } from '#testing/tools.ts'
 import { until } from '#testing/wait.ts'
 
@@ -22,14 +23,32 @@ export const schema = `
   create table numbered (id bigserial primary key, key int unique);
   create table outbox (key int primary key, xid xid8);
   create table message (key int, body xml);
+  create table ledger (key int primary key);
   create table turn (key int primary key, number int)`
 
 const bulkLines = 3_000
 /** The pauses of the background clients. They leave CPU time for the upgrade, and keep the data small. */
 const pauseMs = { inserts: 100, others: 1_500 }
 
+const attemptsMax = 20
+
+/** Runs a SERIALIZABLE transaction, and repeats it after a serialization failure. */
+const serializably = async (client: Client, work: (attempt: number) => Promise<unknown>): Promise<void> => {
+  for (let attempt = 1; ; attempt++) {
+    try {
+      await client.query('begin isolation level serializable')
+      await work(attempt)
+      await client.query('commit')
+      return
+    } catch (error) {
+      if (fieldsOf(error).code !== '40001' || attempt === attemptsMax) throw error
+      await client.query('rollback')
+    }
+  }
+}
+
 /** Each operation gets a key that is never repeated, and returns its condition as SQL. */
-const operations: Record<string, (client: Client, key: number) => Promise<string>> = {
+const operations: Record<string, (client: Client, key: number, url: string) => Promise<string>> = {
   async insert(client, key) {
     await client.query('insert into plain values ($1)', [key])
     return `exists (select from plain where key = ${key})`
@@ -83,6 +102,19 @@ const operations: Record<string, (client: Client, key: number) => Promise<string
     await client.query('commit')
     // Only the lock keeps two transactions from taking the same number.
     return `array(select key from turn where number = ${rows[0].number}) = array[${key}]`
+  },
+  /** Another transaction outdates the first attempt's read. Version 5 then prepares it, and earlier versions fail it (ADR 95). */
+  async serializable(client, key, url) {
+    await serializably(client, async (attempt) => {
+      await client.query(`select from ledger where key = -${key}`)
+      if (attempt === 1)
+        await withClient(url, (other) => {
+          other.on('error', () => undefined) // the failing query reports it
+          return serializably(other, () => other.query(`insert into ledger values (-${key})`))
+        })
+      await client.query(`insert into ledger values (${key})`)
+    })
+    return `(select count(*) from ledger where abs(key) = ${key}) = 2`
   },
   async notify(client, key) {
     await client.query(`notify upgrade, '${key}'`)
@@ -150,7 +182,7 @@ export class Workload {
     const key = ++this.#key
     const condition = await withClient(url, (client) => {
       client.on('error', () => undefined) // the failing query reports it
-      return operations[name]!(client, key)
+      return operations[name]!(client, key, url)
     })
     this.conditions.push(condition)
     return key
