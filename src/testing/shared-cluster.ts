@@ -19,7 +19,7 @@ import { anyError, watchAgentErrors } from './agent-errors.ts'
 import { connectTo, readStatus } from './cluster-client.ts'
 import { allwriteBin, startCluster } from './cluster.ts'
 import type { Cluster, NodeInfo } from './cluster.ts'
-import { withConflictCheck } from './conflict-check.ts'
+import { readMetrics, withConflictCheck } from './conflict-check.ts'
 import { assertAllEqual } from './equality.ts'
 import { servingPids } from './convergence.ts'
 import { run } from './tools.ts'
@@ -81,7 +81,7 @@ const openDatabase = async (dir: string): Promise<SharedCluster> => {
       assert.deepEqual(await servingPids(cluster), atStart, 'all nodes have served all the time')
     },
   }
-  return withConflictCheck(shared, { api: http, database: own })
+  return withConflictCheck(shared, { api: http, database: own, before: await readMetrics(http) })
 }
 
 const inDatabase = (url: string, database: string): string =>

@@ -6,6 +6,8 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { withClient } from '#testing/client.ts'
+import { isControl } from '#testing/cluster.ts'
+import { withoutConflicts } from '#testing/conflict-check.ts'
 import { assertAllEqual, assertSameCatalogs, catalogs, checksums } from '#testing/equality.ts'
 import type { Pair } from '#testing/pair.ts'
 import { withoutKnownDifferences, type TargetKind } from './differences.ts'
@@ -71,7 +73,8 @@ export const compareWithBare = (
     const { lines, left } = await bare
     await empty(cluster.urlOf(1), 'cluster')
     await assertAllEqual(cluster)
-    const seen = await transcriptOf(scenario, place)
+    const run = () => transcriptOf(scenario, place)
+    const seen = await (kind !== 'agent' || isControl ? run() : withoutConflicts(cluster, run))
     assert.deepEqual(withoutKnownDifferences(name, kind, seen), withoutKnownDifferences(name, kind, lines))
     await assertAllEqual(cluster)
     await assertSameCatalogs(cluster)

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import { withClient } from '#testing/client.ts'
+import { expectReplays } from '#testing/conflict-check.ts'
 import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { startPlainServer, type PlainServer } from '#testing/plain-server.ts'
 import { until } from '#testing/wait.ts'
@@ -15,6 +16,7 @@ let plain: PlainServer
 before(async () => {
   if (skip !== false) return
   cluster = await startCluster({ nodes: 1 })
+  expectReplays(cluster)
   plain = await startPlainServer()
   for (const url of [cluster.url, plain.url]) await withClient(url, (client) => client.query('CREATE ROLE other'))
 })

@@ -12,6 +12,7 @@ import { mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { parseArgs } from 'node:util'
 import { assertAllEqual, assertSameCatalogs } from '#testing/equality.ts'
+import { withoutConflicts } from '#testing/conflict-check.ts'
 import { fieldsOf } from '#testing/errors.ts'
 import { failedNodeStates, cleanUp, startTargets, type Targets } from '../suites/targets.ts'
 import { compareSpec, unexpected, type Difference } from './compare.ts'
@@ -40,7 +41,8 @@ const runOne = async (folder: string, name: string, targets: Targets, out: strin
   let isSame = false
   try {
     const known = differences[name]
-    const { different, faults } = await compareSpec(spec, known, targets)
+    const compare = () => compareSpec(spec, known, targets)
+    const { different, faults } = await (known === undefined ? withoutConflicts(targets.cluster, compare) : compare())
     isSame = different.length === 0
     const open = unexpected(different, known)
     const left = changes.slice(changesBefore).filter(({ state }) => failedNodeStates.has(state))

@@ -115,9 +115,20 @@ export function nodeMetrics(nodes: readonly NodeSample[]): string {
         ),
       ),
     ),
+    retries(nodes),
     eventQueues(nodes),
   ].join('')
 }
+
+const retries = (nodes: readonly NodeSample[]): string =>
+  family(
+    'allwrite_retries_total',
+    'counter',
+    'Transactions that this node ran again after a conflict.',
+    nodes.flatMap(({ name, counts }) =>
+      counts.map(({ database, retried = 0 }): Sample => [{ node: name, database }, retried]),
+    ),
+  )
 
 /** Every node reports the same replicated queue. */
 function eventQueues(nodes: readonly NodeSample[]): string {
