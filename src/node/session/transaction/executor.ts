@@ -227,7 +227,7 @@ export abstract class Execution {
     if (core.state === 'implicit') {
       await core.rollbackImplicit()
       if (this.repeatable && core.mayRetry && this.#collisions++ < collisionsOf(error))
-        return { kind: 'conflict', conflict: collision, retryable: true }
+        return { kind: 'conflict', conflict: collision, retryable: true, isServerError: true }
       if (this.#mayBeBehind(error)) return { kind: 'behind' }
       const remedy = firstResult(core.hooks.remedyOf, error)
       if (remedy && this.repeatable && core.mayRetry) return { kind: 'remediable', remedy }

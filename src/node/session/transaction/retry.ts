@@ -76,7 +76,13 @@ interface Done {
 
 type Undone =
   /** Lost a conflict and rolled back. The client has received nothing yet. */
-  | { readonly kind: 'conflict'; readonly conflict: Conflict; readonly retryable: boolean }
+  | {
+      readonly kind: 'conflict'
+      readonly conflict: Conflict
+      readonly retryable: boolean
+      /** PostgreSQL itself has raised the error, so no conflict was counted. */
+      readonly isServerError?: true
+    }
   /** Failed with an error that a feature can remedy. The implicit transaction is rolled back, and the error is buffered. */
   | { readonly kind: 'remediable'; readonly remedy: Remedy }
   /**
@@ -146,7 +152,7 @@ async function runAgain(
       core.out.drop()
       core.step({ kind: 'end' })
       core.request.isRetry ||= result.kind === 'conflict'
-      if (result.kind === 'conflict') core.options.nodeApi.countRetry()
+      if (result.kind === 'conflict' && !result.isServerError) core.options.nodeApi.countRetry()
       result = await attempt().catch((thrown: unknown) => lostTo(core, thrown))
     }
     return result
