@@ -176,6 +176,7 @@ test('a procedure’s last transaction ends with its batch, and a Flush returns 
     [call],
     [call, 'select 1/0'],
     [call, "select load('next')"],
+    ['do $$ begin if false then commit; end if; end $$', "select load('first')"],
     [call, call],
     [call, 'rollback', call, 'commit', call, 'vacuum loaded'],
     [call, 'begin', 'set constraints all immediate', 'commit'],

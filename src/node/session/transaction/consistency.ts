@@ -100,7 +100,7 @@ export class Consistency {
 
   /**
    * Waits before a request as the consistency level requires. A failure is reported by the request's first statement
-   * (`Core.failure`).
+   * (`Request.failure`).
    * @param first the request's first message, if it has not been started
    * @throws BackendLost
    */

@@ -12,7 +12,8 @@
 import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
 import { guardName } from '../../statement/settings/read-only-guard.ts'
 
-const sourceSql = `SELECT source FROM pg_catalog.pg_show_all_settings() WHERE name OPERATOR(pg_catalog.=) '${guardName}'`
+const sourceSql = `SELECT source AS allwrite_source FROM pg_catalog.pg_show_all_settings()
+  WHERE name OPERATOR(pg_catalog.=) '${guardName}'`
 
 export const restoreGuardSql = `RESET ${guardName}`
 
@@ -55,7 +56,8 @@ export class RequestedReadOnly {
   /** The statement that gives the backend the client's value, unless it has that value. */
   get exposingSql(): string | undefined {
     // If SET LOCAL follows a RESET, the commit leaves the guard with the source `session` (guc.c, AtEOXact_GUC).
-    const scope = this.#pending === this.value ? 'SESSION' : 'LOCAL'
+    const mayFollowReset = this.#pending !== undefined || this.#isUncertain
+    const scope = mayFollowReset && this.#local === undefined ? 'SESSION' : 'LOCAL'
     return this.onBackend === this.value ? undefined : `SET ${scope} ${guardName} = ${this.text}`
   }
 

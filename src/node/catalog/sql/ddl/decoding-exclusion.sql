@@ -11,7 +11,7 @@
  * - If code that the command calls writes to a table, that table's trigger ends the exclusion first (capture/hidden-writes.sql).
  * - The rows with which a command fills a new table or a materialized view are replicated as a bulk load.
  * - PostgreSQL fires no trigger at the end of a failed command. The session then resets the origin before anything else
- *   runs (session/core.ts, restoreGuard), and a write fails if it has not. A command in a function is not excluded, because
+ *   runs (session/core.ts, restoreSafeguards), and a write fails if it has not. A command in a function is not excluded, because
  *   its caller can catch the error and continue a statement whose trigger has already fired.
  *
  * A large COPY or INSERT is excluded too, and fails at its end if it has written anything but its own rows (features/bulk-loads).
