@@ -125,6 +125,9 @@ const playStep = async (
   return { step, responses, interruptions, outcomes: outcomesOf(step.messages, statements, interruptions) }
 }
 
+/** This error tells the client that a replay has committed other values than it has received (docs/connect.md). */
+const otherResults = /^E 08007 FATAL # the request was replayed, and its statements returned different results/
+
 const compareTranscripts = (
   played: readonly Played[],
   expected: Transcript,
@@ -134,7 +137,10 @@ const compareTranscripts = (
     played
       .map(({ step, responses }, at) => compareResponses(step, expected.responses[at] ?? [], responses, isExact))
       .find(Boolean)
-  const rows = describeDifference(expected.rows, actual.rows, 'the cluster')
+  const hasOtherValues = played.some(({ interruptions }) => interruptions.some(({ error }) => otherResults.test(error)))
+  const rowsOf = ({ rows }: Transcript): string[] =>
+    rows.map((row) => (hasOtherValues ? row.replaceAll(/<[^>]*>/g, '<generated>') : row))
+  const rows = describeDifference(rowsOf(expected), rowsOf(actual), 'the cluster')
   const inTables = rows === '' ? undefined : new Failure('the tables differ', rows)
   return inResponses(false) ?? inTables ?? compareNotifications(expected, actual.notifications) ?? inResponses(true)
 }
