@@ -18,12 +18,6 @@ const detached: KnownDifference = {
   shows: /CONCURRENTLY is ignored/,
 }
 
-const schemaChange: KnownDifference = {
-  reason:
-    'A transaction that was open when another one changed the schema of a table that it uses, or added a trigger, is told 40001 at its COMMIT (ADR 8).',
-  shows: /could not serialize access/,
-}
-
 const temporary: KnownDifference = {
   reason: 'What depends on a temporary object of the session is refused (docs/sql.md).',
   shows: /that uses temporary object/,
@@ -31,7 +25,6 @@ const temporary: KnownDifference = {
 
 /** Maps a spec's name to the reason why it differs. */
 export const differences: Readonly<Record<string, KnownDifference>> = {
-  'alter-table-1': schemaChange,
   'ddl-dependency-locking': {
     reason:
       'If an object is missing, the node catches up and repeats an autocommit statement. The error then names the object.',
@@ -42,8 +35,9 @@ export const differences: Readonly<Record<string, KnownDifference>> = {
   'detach-partition-concurrently-3': detached,
   'detach-partition-concurrently-4': detached,
   'eval-plan-qual': {
-    reason: 'Writing to system tables is rejected (docs/sql.md).',
-    shows: /could not serialize access|writing to a system table/,
+    reason:
+      'Writing to system tables is rejected, and a selected ctid is a token that is valid on every node (docs/sql.md).',
+    shows: /could not serialize access|writing to a system table|\|\(\d{3,},\d+\)\|/,
   },
   stats: {
     reason:

@@ -115,7 +115,7 @@ export class Exchange {
     return typeof this.protocol.current?.receiver === 'object'
   }
 
-  /** Queues a message for the next write. @param bytes undefined if they are among those of an earlier message */
+  /** Queues a message for the next write. @param bytes undefined if they are already queued */
   send(kind: MessageKind, bytes: Buffer | undefined, receiver: Receiver = 'client', done?: Done): void {
     if (bytes) this.stream.add(bytes)
     this.protocol.send({ kind, receiver, done })

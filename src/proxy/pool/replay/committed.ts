@@ -19,7 +19,7 @@ import type { MessageKind } from '../../../wire/pgwire/protocol-state.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
 import { errorFrame, partlyCommittedError, procedureLostError } from '../errors.ts'
 import { SessionEnd } from '../session/context.ts'
-import { endsRequest, frontend } from '../session/frames.ts'
+import { frontend } from '../session/frames.ts'
 import type { PooledSession } from '../session/session.ts'
 import { summaryOf, type RecordedRequest } from './recording.ts'
 
@@ -32,7 +32,7 @@ export function reportCommitted(
 ): void {
   const { transaction } = session
   const { changes } = transaction
-  if (changes.has('procedure')) return session.respondWithError(procedureLostError(), Status.idle, session.lastTaken)
+  if (changes.has('procedure')) return session.respondWithError(procedureLostError(), Status.idle, request.view)
   const hadCode = changes.has('code')
   const rest = server.announced(count) ?? knownRest(session, server, request)
   if (rest) server.deliver(rest, session)
@@ -72,11 +72,11 @@ function knownRest(
 }
 
 /** Returns true for a complete request that concerns only a COMMIT. */
-export function isOnlyCommit(request: RecordedRequest, { state, lastTaken }: PooledSession): boolean {
+export function isOnlyCommit(request: RecordedRequest, { state }: PooledSession): boolean {
   const { only, onlySql } = summaryOf(request, state)
   const frames = request.frames.flatMap(singleFramesOf)
   const executes = frames.findIndex(({ type }) => type === frontend.execute || type === frontend.query)
-  if (only !== 'commit' || !endsRequest(lastTaken) || executes < 0) return false
+  if (only !== 'commit' || !request.view.awaitsReady || executes < 0) return false
   return frames.every(({ type, bytes }, at) => {
     if (at > executes) return type === frontend.sync || type === frontend.flush
     if (type === frontend.parse) return readParse(bytes).sql.toString('latin1') === onlySql

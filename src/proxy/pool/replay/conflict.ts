@@ -10,7 +10,6 @@ import { AllwriteError } from '../../../core/errors.ts'
 import type { ErrorFields } from '../../../wire/pgwire/errors.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 import { declinedStates } from '../../../wire/pgwire/placement.ts'
-import { errorFrame } from '../errors.ts'
 import { exporterOf } from './snapshot-import.ts'
 
 /**
@@ -32,7 +31,7 @@ interface Owner {
   readonly state: { readonly pins: ReadonlySet<string> }
   readonly mayHaveCommitted: boolean
   mustReportConflict(isFromServer: boolean): boolean
-  readonly output: { push(frame: Buffer): void }
+  sendError(error: AllwriteError): void
   readonly router: { follows(sqlState: string): boolean; lostConflict(table?: string): void }
 }
 
@@ -85,7 +84,7 @@ export class ConflictMasker {
     if (fields.sqlState === '40001' && !isFromServer(fields)) session.router.lostConflict(fields.table)
     if (recording.lost) {
       if (fields.sqlState !== declinedStates.mayWrite) return false
-      session.output.push(errorFrame(cannotMoveError(), 'ERROR'))
+      session.sendError(cannotMoveError())
       return true
     }
     if (isDeclined) {

@@ -16,7 +16,7 @@ import { Status } from '../../../wire/pgwire/messages.ts'
 import { borrowConnection, whileWaiting } from '../session/borrow.ts'
 import { sqlOfFrame } from '../routing/frame-sql.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
-import { endsRequest, frontend, isCopy } from '../session/frames.ts'
+import { frontend, isCopy } from '../session/frames.ts'
 import { ReplayComparison, type NoReplayReason, type RecordedRequest } from './recording.ts'
 import { locksLost, lose, openFailed } from './lost-transaction.ts'
 import { reportCommitted } from './committed.ts'
@@ -318,7 +318,7 @@ async function hasReplayCommitted(session: PooledSession): Promise<boolean> {
   const { server } = session
   if (server === undefined) return false
   if (session.hasStateOnServer) await server.exchange.settled().catch(() => undefined)
-  if (!server.lost && !server.busy && endsRequest(session.lastTaken))
+  if (!server.lost && !server.busy && server.exchange.protocol.phase === 'ready')
     return server.counted > session.transaction.countedBefore
   session.dropServer()
   return (await outcomeOf(session, server)) > session.transaction.countedBefore

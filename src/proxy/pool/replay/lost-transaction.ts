@@ -11,7 +11,8 @@ import { ConnectionLost, type ServerConnection } from '../connections/server-con
 import { errorFrame, pinnedLostError, restoreStateError, stateLostError } from '../errors.ts'
 import { borrowConnection } from '../session/borrow.ts'
 import { SessionEnd } from '../session/context.ts'
-import { endsRequest, frontend, lastTypeOf } from '../session/frames.ts'
+import { ClientView } from '../session/client-view.ts'
+import { frontend } from '../session/frames.ts'
 import type { PooledSession } from '../session/session.ts'
 import { commandsOf } from '../statements/parse-tree.ts'
 import { endsTransaction } from './request-summary.ts'
@@ -27,12 +28,13 @@ export const locksLost = (): SessionEnd =>
  * @throws ConnectionLost, NoNode, AllwriteError, SessionEnd
  */
 export async function lose(session: PooledSession, error: AllwriteError): Promise<void> {
-  const { lastTaken, state, server } = session
+  const { state, server } = session
   const { request, beganAt } = session.transaction
   session.context.counts.differed++
   session.transaction.comparison = undefined
   if (session.transaction.hasChangedLocks) throw locksLost()
-  const isReady = server?.lost === false && !server.busy && request !== undefined && endsRequest(lastTaken)
+  const isReady =
+    server?.lost === false && !server.busy && request !== undefined && server.exchange.protocol.phase === 'ready'
   const asksForRollback =
     request?.frames[0]?.type === frontend.query &&
     request.delivered.bytes === 0 &&
@@ -57,12 +59,13 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
   const rollback = keepsServer && server.status !== Status.idle ? rollBack(server) : undefined
   if (keepsServer && !inBlock) {
     // The session's state must be read before the ReadyForQuery.
-    session.output.push(errorFrame(error, 'ERROR'))
+    session.sendError(error, request.view)
+    session.dropping = !request.view.awaitsReady
     session.transaction.ended = true
     return rollback
   }
   const status = inBlock ? Status.failed : Status.idle
-  if (request) session.respondWithError(error, status, lastTaken)
+  if (request) session.respondWithError(error, status, request.view)
   else session.transaction.pendingError = error
   if (!inBlock) return
   // Set this before any await. The next connection may be lost too, and later statements must not run outside the
@@ -100,11 +103,11 @@ export function reportLostTransaction(session: PooledSession, frame: ClientFrame
   const ends = endsTransaction(command)
   // After an error within a savepoint, AND CHAIN passes on the isolation level, which the replacement does not have.
   if (lostError && recording.hasSavepoint && command?.endsWith('chain'))
-    session.respondWithError(lostError, Status.failed, lastTypeOf(frame))
+    session.respondWithError(lostError, Status.failed, new ClientView().sent(frame))
   else if (pendingError === undefined || command?.startsWith('rollback')) return false
   else {
     if (ends) session.dropServer()
-    session.respondWithError(pendingError, ends ? Status.idle : session.status, lastTypeOf(frame))
+    session.respondWithError(pendingError, ends ? Status.idle : session.status, new ClientView().sent(frame))
   }
   return true
 }

@@ -6,6 +6,7 @@
 import { createHash, type Hash } from 'node:crypto'
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { maskDescription } from '../connections/responses.ts'
+import { ClientView } from '../session/client-view.ts'
 import type { SessionState } from '../session/state.ts'
 import { RequestSummary } from './request-summary.ts'
 
@@ -102,6 +103,7 @@ class DeliveredResponse {
 export interface RecordedRequest {
   readonly frames: ClientFrame[]
   readonly delivered: DeliveredResponse
+  readonly view: ClientView
   /** The number of connections lost while this request was running. */
   losses: number
   /** True if the response so far has a row. */
@@ -128,6 +130,7 @@ export function summaryOf({ frames, summary }: RecordedRequest, state: SessionSt
 const newRecordedRequest = (): RecordedRequest => ({
   frames: [],
   delivered: new DeliveredResponse(),
+  view: new ClientView(),
   losses: 0,
   hasRows: false,
   hasBegun: false,
@@ -182,6 +185,7 @@ export class Recording {
   }
 
   add(request: RecordedRequest, frame: ClientFrame, state: SessionState, bytesMax: number): void {
+    request.view.sent(frame)
     this.#bytes += frame.bytes.length
     if (this.#bytes <= bytesMax) {
       request.frames.push(frame)

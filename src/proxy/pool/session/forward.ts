@@ -3,9 +3,7 @@
  *
  * @module
  */
-import { assert } from '../../../core/errors.ts'
 import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
-import { describesPortal } from '../../../wire/pgwire/calls.ts'
 import { describe, readTarget } from '../../../wire/pgwire/messages.ts'
 import type { MessageKind } from '../../../wire/pgwire/protocol-state.ts'
 import type { Done } from '../connections/exchange.ts'
@@ -13,15 +11,7 @@ import type { ServerConnection } from '../connections/server-connection.ts'
 import { needsOf, restoreStatements } from '../statements/restore.ts'
 import { keyOf, type SessionStatements, type Statement } from '../statements/statements.ts'
 import { encodingName } from './encoding.ts'
-import { frontend } from './frames.ts'
-
-const kinds = new Map<number, MessageKind>([
-  ...(['bind', 'close', 'describe', 'execute', 'call', 'flush', 'parse', 'query', 'sync', 'copyData'] as const).map(
-    (kind) => [frontend[kind], kind] as const,
-  ),
-  [frontend.copyDone, 'copyEnd'],
-  [frontend.copyFail, 'copyEnd'],
-])
+import { frontend, kindsOf } from './frames.ts'
 
 interface Sender {
   readonly state: { readonly statements: SessionStatements }
@@ -68,16 +58,13 @@ export class RequestForwarder {
     for (const frame of singleFramesOf(item)) this.#send(frame)
   }
 
-  #send({ type, bytes, isCall }: ClientFrame): void {
+  #send(frame: ClientFrame): void {
     const { exchange } = this.#server
-    const kind = kinds.get(type)
-    assert(kind, 'the scanner accepts only known messages')
-    if (kind === 'parse') return this.#parse(bytes)
-    exchange.send(kind, bytes, 'client', this.#doneOf(kind, bytes))
-    if (!isCall) return
-    if (describesPortal(bytes, 0)) exchange.send('describe', undefined)
-    exchange.send('execute', undefined)
-    exchange.send('sync', undefined)
+    const { type, bytes, isCall } = frame
+    if (type === frontend.parse) return this.#parse(bytes)
+    exchange.stream.add(bytes)
+    for (const kind of kindsOf(frame))
+      exchange.send(kind, undefined, 'client', isCall ? undefined : this.#doneOf(kind, bytes))
   }
 
   #doneOf(kind: MessageKind, bytes: Buffer): Done | undefined {

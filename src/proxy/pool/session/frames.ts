@@ -4,6 +4,8 @@
  * @module
  */
 import type { ClientFrame } from '../../../login/client-input.ts'
+import { describesPortal } from '../../../wire/pgwire/calls.ts'
+import type { MessageKind } from '../../../wire/pgwire/protocol-state.ts'
 import { typeByte } from '../../../wire/pgwire/frames.ts'
 
 export const frontend = {
@@ -29,6 +31,19 @@ export const lastTypeOf = ({ type, isCall }: ClientFrame): number => (isCall ? f
 export const isCopy = (type: number): boolean =>
   type === frontend.copyData || type === frontend.copyDone || type === frontend.copyFail
 
-/** Returns true if no more messages of the same request follow this one. */
-export const endsRequest = (type: number): boolean =>
-  type === frontend.query || type === frontend.call || type === frontend.sync || isCopy(type)
+const kinds = new Map<number, readonly MessageKind[]>([
+  ...(['bind', 'close', 'describe', 'execute', 'call', 'flush', 'parse', 'query', 'sync', 'copyData'] as const).map(
+    (kind) => [frontend[kind], [kind]] as const,
+  ),
+  [frontend.copyDone, ['copyEnd']],
+  [frontend.copyFail, ['copyEnd']],
+])
+
+const plainCall = ['bind', 'execute', 'sync'] as const
+const describedCall = ['bind', 'describe', 'execute', 'sync'] as const
+
+/** Returns the kinds of an item's messages. */
+export function kindsOf({ type, bytes, isCall }: ClientFrame): readonly MessageKind[] {
+  if (isCall) return describesPortal(bytes, 0) ? describedCall : plainCall
+  return kinds.get(type) ?? []
+}

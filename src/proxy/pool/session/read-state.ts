@@ -23,6 +23,8 @@ import { restoreStateError } from '../errors.ts'
 type Rows = InternalResponse['rows']
 
 const readOnlyName = 'default_transaction_read_only'
+/** Concurrent DDL can disturb a search. After the last one, the setting stays unknown, which is safe. */
+const searchesMax = 2
 /** Each try survives one cancel. */
 const triesMax = 10
 
@@ -52,15 +54,15 @@ async function readState(
   server: ServerConnection,
   customNames: Set<string>,
   texts: Iterable<string> | undefined,
+  searchesLeft = searchesMax,
 ): Promise<Rows> {
   const { rows, error } = await askForText(server, stateQuery(customNames), 3)
   if (error) throw restoreStateError(error.message)
-  if (texts === undefined || !rows.some(([kind]) => kind === 'hidden')) return rows
-  const found = await askForText(server, findSettingsQuery(settingsOf(rows).keys(), settingHints(texts)), 1)
-  // After a failed search the setting stays unknown, which is safe.
-  if (found.error || found.rows.length === 0) return rows
+  if (texts === undefined || searchesLeft === 0 || !rows.some(([kind]) => kind === 'hidden')) return rows
+  const hints = settingHints(texts)
+  const found = await askForText(server, findSettingsQuery(settingsOf(rows).keys(), hints), 1)
   for (const [name] of found.rows) if (name) customNames.add(name)
-  return readState(server, customNames, undefined)
+  return readState(server, customNames, hints, searchesLeft - 1)
 }
 
 function setApplied(server: ServerConnection, settings: ReadonlyMap<string, string>): void {

@@ -24,6 +24,7 @@ import { failMismatchedReplay, replayAfterConflict, moveTransactionStart, recove
 import { followWriteNode } from '../move/move.ts'
 import { reportLostTransaction } from '../replay/lost-transaction.ts'
 import { frontend, isCopy, lastTypeOf } from './frames.ts'
+import { ClientView } from './client-view.ts'
 import { maySetCustom } from './state.ts'
 import { isDatabaseDdl } from '../connections/database-presence.ts'
 import { ConnectionLost } from '../connections/server-connection.ts'
@@ -148,14 +149,13 @@ async function handleLater(session: PooledSession, frame: ClientFrame, borrowing
     await borrowing
   } catch (thrown) {
     if (!(thrown instanceof AllwriteError && isStatementError(thrown))) throw thrown
-    session.respondWithError(thrown, Status.idle, lastTypeOf(frame))
+    session.respondWithError(thrown, Status.idle, new ClientView().sent(frame))
     return
   }
   await begin(session, frame)
 }
 
 function pass(session: PooledSession, frame: ClientFrame): Pending {
-  session.lastTaken = lastTypeOf(frame)
   const bytesMax = session.context.settings.replay ? recordedBytesMax : importBytesMax
   if (session.transaction.request)
     session.transaction.recording.add(session.transaction.request, frame, session.state, bytesMax)

@@ -20,7 +20,7 @@ import { pinsOf } from '../move/mobility.ts'
 import { SessionRouter } from '../routing/router.ts'
 import { errorFrame, readyFrame, restoreStateError, stateLostError, terminatedError } from '../errors.ts'
 import { RequestForwarder } from './forward.ts'
-import { endsRequest } from './frames.ts'
+import type { ClientView } from './client-view.ts'
 import { Transaction } from './transaction.ts'
 import { summaryOf } from '../replay/recording.ts'
 import { prepareBackend } from '../statements/restore.ts'
@@ -81,6 +81,8 @@ export class PooledSession implements Borrower {
   status: number = Status.idle
   /** True if the client has received only part of a message. */
   partOpen = false
+  /** The asynchronous messages that wait for the end of that one. A replay produces them before it continues the message. */
+  #postponed: Buffer[] | undefined
   readonly router: SessionRouter = new SessionRouter(this)
   /** The `performance.now()` times at which the session opened, last became idle, and started its last request. */
   readonly openedAt = performance.now()
@@ -96,8 +98,6 @@ export class PooledSession implements Borrower {
   /** The connection that the session used last. */
   last: ServerConnection | undefined
   #settled: { readonly node: number; readonly load: number; readonly leave: () => void } | undefined
-  /** The type of the last message read from the client. A replay does not change it. */
-  lastTaken = 0
   /** True while messages are dropped up to the next Sync, because their request has already been answered. */
   dropping = false
   /** True once the client has been warned that its session is pinned away from the write node. */
@@ -177,7 +177,7 @@ export class PooledSession implements Borrower {
     // The client can still roll back to a savepoint, which a failed replay would remove.
     if (isFromServer && this.transaction.recording.hasSavepoint) return true
     // A replay that fails in the middle of a batch closes the connection.
-    if (!endsRequest(this.lastTaken) && this.hasStateOnServer) return true
+    if (!request.view.awaitsReady && this.hasStateOnServer) return true
     if (!isFromServer && !request.hasRows) return false
     // The replay would commit before the pool has compared the results that the client has.
     const { mayCommit, mayHaveSeveral } = summaryOf(request, this.state)
@@ -237,8 +237,7 @@ export class PooledSession implements Borrower {
       this.#recordTag(tag)
     }
     this.kind.traffic.sent += end - start
-    this.partOpen = (part & Part.last) === 0
-    this.#emit(buffer, start, end, type === backendType.description)
+    this.#emit(type, buffer, start, end, part)
   }
 
   onError(frame: Buffer): void {
@@ -250,8 +249,8 @@ export class PooledSession implements Borrower {
     else if (this.server?.exchange.isCopying) recording.forbid('failed copy')
     this.kind.traffic.sent += frame.length
     // The savepoints were lost with their transaction. The client must see the reason, so that it retries.
-    if (lostError && fields.sqlState === '3B001') this.output.push(errorFrame(lostError, 'ERROR'))
-    else this.#emit(frame, 0, frame.length)
+    if (lostError && fields.sqlState === '3B001') this.sendError(lostError)
+    else this.#emit(backendType.error, frame, 0, frame.length)
   }
 
   #recordTag(tag: string): void {
@@ -277,7 +276,8 @@ export class PooledSession implements Borrower {
     }
     // During a replay, the client has already received the notices.
     else if (this.transaction.comparison && frame[0] === backendType.notice) return
-    this.output.push(frame)
+    if (this.partOpen) (this.#postponed ??= []).push(frame)
+    else this.output.push(frame)
   }
 
   onReport(report: Report): void {
@@ -296,7 +296,7 @@ export class PooledSession implements Borrower {
       return
     }
     if (comparison) {
-      this.#emit(buffer, start, end)
+      this.#emit(backendType.ready, buffer, start, end)
       comparison.ready = status
       return
     }
@@ -307,7 +307,7 @@ export class PooledSession implements Borrower {
     traffic.queryUs += (now - this.requestedAt) * 1000
     if (status !== Status.idle) {
       this.status = status
-      this.#emit(buffer, start, end)
+      this.#emit(backendType.ready, buffer, start, end)
       if (status === Status.failed && request && summaryOf(request, this.state).mayCommit)
         recording.forbid('failed request')
       request?.delivered.settle()
@@ -407,8 +407,9 @@ export class PooledSession implements Borrower {
   }
 
   /** Sends bytes to the client. During a replay, sends only those that it has not received yet. */
-  #emit(buffer: Buffer, from: number, end: number, isDescription = false): void {
-    const { comparison } = this.transaction
+  #emit(type: number, buffer: Buffer, from: number, end: number, part: number = Part.whole): void {
+    const isDescription = type === backendType.description
+    const { comparison, request } = this.transaction
     let start = from
     if (comparison) {
       start = comparison.take(buffer, from, end, isDescription)
@@ -417,8 +418,13 @@ export class PooledSession implements Borrower {
       this.state.statements.caughtUp()
       if (start === end) return
     }
-    this.transaction.request?.delivered.add(buffer, start, end, isDescription && start === from)
+    if (start === from && (part & Part.first) !== 0 && type !== backendType.ready) request?.view.received(type)
+    request?.delivered.add(buffer, start, end, isDescription && start === from)
     this.output.append(buffer, start, end)
+    this.partOpen = (part & Part.last) === 0
+    if (this.partOpen || this.#postponed === undefined) return
+    for (const frame of this.#postponed) this.output.push(frame)
+    this.#postponed = undefined
   }
 
   /** Finishes a transaction once the client has its response and no session state remains to be read. */
@@ -450,7 +456,7 @@ export class PooledSession implements Borrower {
       if (thrown instanceof ConnectionLost) this.transaction.ended = false
       throw thrown
     }
-    this.output.push(readyFrame(Status.idle))
+    if (!this.dropping) this.output.push(readyFrame(Status.idle))
     this.#release(server, performance.now())
   }
 
@@ -505,7 +511,8 @@ export class PooledSession implements Borrower {
    */
   finishLost(error?: AllwriteError): void {
     const isStateLost = this.mayHaveChangedState
-    if (error) this.respondWithError(error, Status.idle, this.lastTaken)
+    const { request } = this.transaction
+    if (error && request) this.respondWithError(error, Status.idle, request.view)
     else {
       this.output.push(readyFrame((this.status = Status.idle)))
       this.closeTransaction()
@@ -514,19 +521,22 @@ export class PooledSession implements Borrower {
       throw new SessionEnd(errorFrame(stateLostError('the transaction that changed it has committed'), 'FATAL'))
   }
 
-  /**
-   * Responds to a request with an error from the pool.
-   * @param status the transaction status after the error
-   * @param frame the type of the request's last message read so far. Later messages up to the Sync get no response.
-   * @throws SessionEnd if the client has received only part of a message, so that no error can be sent
-   */
-  respondWithError(error: AllwriteError, status: number, frame: number): void {
-    if (this.partOpen) throw new SessionEnd(undefined)
+  /** Sends an error from the pool, unless the request has one. */
+  sendError(error: AllwriteError, view = this.transaction.request?.view): void {
+    if (view?.hasError) return
+    view?.received(backendType.error)
     this.output.push(errorFrame(error, 'ERROR'))
+  }
+
+  /** Ends a request with an error. Its later messages get no response. @param status the one after the error */
+  respondWithError(error: AllwriteError, status: number, view: ClientView): void {
+    // No error can follow a part of a message.
+    if (this.partOpen) throw new SessionEnd(undefined)
+    this.sendError(error, view)
     this.status = status
     this.transaction.request = undefined
     if (status === Status.idle) this.closeTransaction()
-    if (endsRequest(frame)) this.output.push(readyFrame(status))
+    if (view.awaitsReady) this.output.push(readyFrame(status))
     else this.dropping = true
   }
 
