@@ -149,6 +149,7 @@ const runBatch = (client: pg.Client, texts: readonly string[], flushes: boolean)
     client.query({
       submit: () => (flushes ? send(texts[0]) : [...texts, undefined].forEach(send)),
       handleDataRow: () => undefined,
+      handleEmptyQuery: () => results.push(''),
       handleCommandComplete({ text }: { text: string }) {
         results.push(text)
         if (flushes) send(texts[results.length])
@@ -202,6 +203,41 @@ test('a procedure’s last transaction ends with its batch, and a Flush returns 
     await bare.end()
   }
   await assertAllEqual(bench.cluster())
+})
+
+test('an empty statement does not start a transaction block in its batch', { skip }, async () => {
+  const node = await bench.on(1)
+  await node.query('create table after_empty (id int)')
+  for (const [sql, result] of [
+    ['do $$ begin insert into after_empty values (1); commit; insert into after_empty values (2); end $$', 'DO'],
+    ['vacuum after_empty', 'VACUUM'],
+    ['create index concurrently on after_empty (id)', 'CREATE INDEX'],
+    ['lock table after_empty', '25P01'],
+  ] as const)
+    assert.deepEqual(await runBatch(node, ['', sql], false), ['', result])
+  await assertAllEqual(bench.cluster())
+})
+
+test('a prepared CALL in a transaction block runs the current code of a procedure that can commit', { skip }, async () => {
+  const [node, other] = [await bench.on(1), await bench.on(1)]
+  const define = (version: number): string => `create or replace procedure fresh.version(inout n int)
+    language plpgsql as $$ begin if n < 0 then commit; end if; n := ${version}; end $$`
+  const call = async (name = ''): Promise<unknown> =>
+    (await node.query<{ n: number }>({ name, text: 'call fresh.version($1)', values: [0] })).rows[0]?.n
+  await other.query(`create schema fresh; ${define(1)}`)
+  await node.query('begin isolation level repeatable read')
+  assert.equal(await call('version'), 1, 'the first call in the schema')
+  await node.query('commit')
+  await other.query(define(2))
+  await node.query('begin')
+  assert.equal(await call('version'), 2, 'replaced since it was prepared')
+  await node.query(define(3))
+  assert.equal(await call(), 3, 'replaced in this transaction')
+  await assert.rejects(call('version'), { code: '0A000' })
+  await node.query('rollback')
+  assert.equal(await call('version'), 2)
+  const batch = ['begin', 'set transaction isolation level repeatable read', 'set local search_path = fresh']
+  assert.deepEqual(await runBatch(node, [...batch, 'call version(0)', 'commit'], false), ['BEGIN', 'SET', 'SET', 'CALL', 'COMMIT'])
 })
 
 test(

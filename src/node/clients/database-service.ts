@@ -46,6 +46,7 @@ const serviceOf = ({ database, sessions }: EnteredDatabase): DatabaseService => 
     discardNonce: (nonce) => nodeApi.discardNonce(nonce),
     countRetry: () => nodeApi.countRetry(),
     countAbort: (conflict) => nodeApi.countAbort(conflict),
+    areProceduresCurrent: (seen) => sessions.procedures.areCurrent(seen),
     createInstrumentedCopy: (oid, source) => sessions.procedures.createInstrumentedCopy(oid, source),
   }
 }

@@ -144,6 +144,7 @@ export interface DatabaseService extends Pick<NodeApi, 'discardNonce' | 'countRe
   /** Returns nonces for which the capture stream is already watching. */
   issueNonces(count: number): string[]
   watchNonce(nonce: string): string
+  readonly areProceduresCurrent: ProcedureServices['areCurrent']
   readonly createInstrumentedCopy: ProcedureServices['createInstrumentedCopy']
 }
 

@@ -67,6 +67,7 @@ const startReplication = ({ node }: ThreadContext, { start, database }: Opened):
 }
 
 const proceduresOf = ({ database, service }: Opened): ProcedureServices => ({
+  areCurrent: (procedures) => database.service.call('areProceduresCurrent', procedures),
   createInstrumentedCopy: (oid, source) => database.service.call('createInstrumentedCopy', oid, source),
   register: async (_pid, pool) => ({
     token: await service.call('registerProcedure', pool),

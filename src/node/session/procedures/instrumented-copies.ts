@@ -32,6 +32,7 @@ interface Called {
   /** The name as it was written. */
   readonly called: string
   readonly oid: string
+  readonly version: string
   readonly language: string
   readonly source: string
   /** Quoted where needed. */
@@ -83,8 +84,8 @@ export interface ProcedureSession {
 
 /**
  * Creates the instrumented copies that a statement needs.
- * @returns the SQL rewritten to call them; undefined if the statement ends no transactions after all; an error if the
- * client cancelled
+ * @returns the SQL rewritten to call them; undefined if the statement ends no transactions after all, or if its
+ * procedures cannot be copied; an error if the client cancelled, or if a prepared statement would run outdated copies
  * @param isPrepared true if the statement was already prepared with the copies' names, whatever the procedures do now
  * @throws as Core.exchange, or the server's error for creating a copy
  */
@@ -101,6 +102,10 @@ export async function instrumentStatement(
   const bodies = new Map([...found].map(([called, rows]) => [called, rows.map(controlOf)]))
   const ending = isPrepared ? new Set(found.keys()) : findTransactionEndingProcedures(bodies, (called) => called)
   if (own ? !own.ends && ending.size === 0 : name === undefined || !ending.has(name)) return undefined
+  // All sessions share the copies, but a transaction may see its own uncommitted procedures, or an old snapshot.
+  const hasSnapshot = core.state === 'implicit' || core.state === 'explicit'
+  if (hasSnapshot && !(await services.areCurrent([...found.values()].flat())))
+    return isPrepared ? changedProcedureError() : undefined
   const renamed = (called: string): string | undefined => {
     const [first] = found.get(called) ?? []
     return first && ending.has(called) ? copyName(first) : undefined
@@ -113,9 +118,16 @@ export async function instrumentStatement(
       await services.createInstrumentedCopy(row.oid, source)
     }
   }
+  const refreshed = hasSnapshot ? await core.call('refresh_catalog_cache', []) : undefined
+  if (refreshed?.error) return errorOf(refreshed.error)
   if (code !== undefined) return doBlock(instrumentBody(code, renamed))
   return name === undefined ? undefined : renameCall(text, renamed(name) ?? name)
 }
+
+const changedProcedureError = (): AllwriteError =>
+  new AllwriteError('unsupported', 'cannot run a prepared call of a procedure that changed during this transaction', {
+    hint: 'Prepare the statement again, or run it in a new transaction.',
+  })
 
 function codeIn(text: string): string | undefined {
   const parsed = parse(text)

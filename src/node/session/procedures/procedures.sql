@@ -137,7 +137,8 @@ DECLARE
 BEGIN
   RETURN coalesce((
     SELECT jsonb_agg(jsonb_build_object('called', c.called, 'oid', p.oid::text, 'language', l.lanname, 'source', p.prosrc, 'schema', format('%I', n.nspname),
-                                        'namespace', n.oid::text, 'visible', n.nspname = ANY (path)))
+                                        'namespace', n.oid::text, 'visible', n.nspname = ANY (path),
+                                        'version', p.xmin::text))
       FROM (SELECT called, parse_ident(called) AS parts FROM jsonb_array_elements_text(names::jsonb) called) c
       JOIN pg_proc p ON p.proname = c.parts[cardinality(c.parts)] AND p.prokind = 'p'
       JOIN pg_language l ON l.oid = p.prolang
@@ -150,6 +151,11 @@ BEGIN
 END $$;
 CREATE OR REPLACE FUNCTION allwrite.procedures_called(names text) RETURNS text
 LANGUAGE sql STABLE AS $$ SELECT allwrite.procedures_in($1, pg_catalog.current_schemas(false)) $$;
+
+-- Makes an open transaction see the copies that another connection has just written. PostgreSQL processes pending cache
+-- invalidations whenever it opens a relation by name, which a cached plan would not do.
+CREATE OR REPLACE FUNCTION allwrite.refresh_catalog_cache() RETURNS void
+LANGUAGE plpgsql AS $$ BEGIN EXECUTE 'SELECT FROM pg_catalog.pg_proc LIMIT 0'; END $$;
 
 -- Creates the instrumented copy of a procedure, or replaces it if the procedure has changed. An automatic dependency
 -- drops it with the original.

@@ -15,6 +15,8 @@ import type { Query } from '../../util/query.ts'
 export interface ProcedureServices {
   /** Creates the instrumented copy of a procedure, or replaces it if its source differs. */
   createInstrumentedCopy(oid: string, source: string): Promise<void>
+  /** Returns true if these are the latest committed versions (`xmin`) of the procedures. */
+  areCurrent(procedures: readonly { readonly oid: string; readonly version: string }[]): Promise<boolean>
   /** Makes this backend's commits pause, in the transactions that it opens with `allwrite.open_transaction()`. */
   register(backendPid: number, pool: string): Promise<Registration>
 }
@@ -44,6 +46,9 @@ const openSql = `INSERT INTO allwrite.procedure (pid, token, pool, backend_start
 const endSql = `SELECT pg_terminate_backend(a.pid)::text AS sent FROM allwrite.procedure p, pg_stat_get_activity(p.pid) a
   WHERE p.token = $1 AND a.backend_start = p.backend_start`
 
+const outdatedSql = `SELECT seen.oid::text FROM json_to_recordset($1::text::json) seen (oid oid, version xid)
+  WHERE NOT EXISTS (SELECT FROM pg_proc p WHERE p.oid = seen.oid AND p.xmin = seen.version)`
+
 /** The interval for polling whether a backend has exited, in ms. */
 const endingMs = 10
 
@@ -64,6 +69,9 @@ export const createProcedureServices = (connect: () => Promise<Query>): Procedur
   return {
     async createInstrumentedCopy(oid, source) {
       await ask('SELECT allwrite.make_twin($1::oid, $2)::text', [oid, source])
+    },
+    async areCurrent(procedures) {
+      return (await ask(outdatedSql, [JSON.stringify(procedures, ['oid', 'version'])])).length === 0
     },
     async register(backendPid, pool) {
       const token = randomBytes(12).toString('hex')

@@ -285,10 +285,16 @@ class BatchRequest extends Execution {
     // Only instrumented SQL may run outside the agent's transactions, however the procedures change later.
     const { endsTransactions: _, ...ordinary } = classified
     if (core.state === 'failed') return asWritten(ordinary)
+    if (this.#hasUnsentStatements) return Promise.resolve(this.flush()).then((stop) => stop ?? this.#parse(bytes))
     return this.#procedures.instrument(classified).then((instrumented) => {
       if (instrumented instanceof AllwriteError) return this.#refuseParse(instrumented)
       return instrumented === undefined ? asWritten(ordinary) : parsed(classified, instrumented)
     })
+  }
+
+  /** True if statements must run before the agent looks up a procedure, because they may change it or the search path. */
+  get #hasUnsentStatements(): boolean {
+    return this.#segment.runs.some(({ statement }) => statement?.kind !== 'empty')
   }
 
   async #refuseParse(error: AllwriteError): Promise<RequestResult> {
@@ -325,12 +331,23 @@ class BatchRequest extends Execution {
       this.#segment.push(this.#bytes, { kind: 'execute', plan })
       return this.#send()
     }
+    if (plan.kind === 'procedure') return this.#runInTransaction(plan)
     this.#segment.execute(this.#bytes, plan, { notice, ineffective: ineffectiveCommandOf(core.implicit, plan) })
     if (plan.kind === 'copy') return this.#send(new CopyWatch(core))
     // Send it before a later statement needs a transaction.
     if (ownCommitOf(plan)) return this.#send()
     if (plan.kind !== 'run' || plan.followUp === undefined) return undefined
     return this.#send().then((failed) => failed ?? this.followUp(plan))
+  }
+
+  /** Runs a procedure that cannot commit here. Its prepared statement still calls the copies, which must be current. */
+  async #runInTransaction(plan: ProcedurePlan): Promise<Step> {
+    const stop = this.#hasUnsentStatements ? await this.flush() : undefined
+    if (stop) return stop
+    const renewed = await this.#procedures.instrument(plan.statement, true)
+    if (renewed instanceof AllwriteError) return this.refuse(renewed)
+    this.#segment.execute(this.#bytes, plan)
+    return undefined
   }
 
   protected runNow(plan: Plan): Promise<Step> {
