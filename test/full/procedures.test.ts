@@ -218,26 +218,67 @@ test('an empty statement does not start a transaction block in its batch', { ski
   await assertAllEqual(bench.cluster())
 })
 
-test('a prepared CALL in a transaction block runs the current code of a procedure that can commit', { skip }, async () => {
-  const [node, other] = [await bench.on(1), await bench.on(1)]
-  const define = (version: number): string => `create or replace procedure fresh.version(inout n int)
+test(
+  'a prepared CALL in a transaction block runs the current code of a procedure that can commit',
+  { skip },
+  async () => {
+    const [node, other] = [await bench.on(1), await bench.on(1)]
+    const define = (version: number): string => `create or replace procedure fresh.version(inout n int)
     language plpgsql as $$ begin if n < 0 then commit; end if; n := ${version}; end $$`
-  const call = async (name = ''): Promise<unknown> =>
-    (await node.query<{ n: number }>({ name, text: 'call fresh.version($1)', values: [0] })).rows[0]?.n
-  await other.query(`create schema fresh; ${define(1)}`)
-  await node.query('begin isolation level repeatable read')
-  assert.equal(await call('version'), 1, 'the first call in the schema')
-  await node.query('commit')
-  await other.query(define(2))
-  await node.query('begin')
-  assert.equal(await call('version'), 2, 'replaced since it was prepared')
-  await node.query(define(3))
-  assert.equal(await call(), 3, 'replaced in this transaction')
-  await assert.rejects(call('version'), { code: '0A000' })
-  await node.query('rollback')
-  assert.equal(await call('version'), 2)
-  const batch = ['begin', 'set transaction isolation level repeatable read', 'set local search_path = fresh']
-  assert.deepEqual(await runBatch(node, [...batch, 'call version(0)', 'commit'], false), ['BEGIN', 'SET', 'SET', 'CALL', 'COMMIT'])
+    const call = async (name = ''): Promise<unknown> =>
+      (await node.query<{ n: number }>({ name, text: 'call fresh.version($1)', values: [0] })).rows[0]?.n
+    await other.query(`create schema fresh; ${define(1)}`)
+    await node.query('begin isolation level repeatable read')
+    assert.equal(await call('version'), 1, 'the first call in the schema')
+    await node.query('commit')
+    await other.query(define(2))
+    await node.query('begin')
+    assert.equal(await call('version'), 2, 'replaced since it was prepared')
+    await node.query(define(3))
+    assert.equal(await call(), 3, 'replaced in this transaction')
+    await assert.rejects(call('version'), { code: '0A000' })
+    await node.query('rollback')
+    assert.equal(await call('version'), 2)
+    const batch = ['begin', 'set transaction isolation level repeatable read', 'set local search_path = fresh']
+    assert.deepEqual(await runBatch(node, [...batch, 'call version(0)', 'commit'], false), [
+      'BEGIN',
+      'SET',
+      'SET',
+      'CALL',
+      'COMMIT',
+    ])
+  },
+)
+
+test('an overload in another language is certified like the procedure that commits', { skip }, async () => {
+  const node = await bench.on(1)
+  await node.query(`create table overloaded (what text);
+    create procedure overload() language plpgsql as $$ begin commit; end $$;
+    create procedure overload(a text, out b text) language sql as 'insert into overloaded values (a) returning what';
+    create procedure overload(variadic a int[]) begin atomic insert into overloaded values (a::text); end`)
+  assert.deepEqual((await node.query("call overload('x'::text, null)")).rows, [{ b: 'x' }])
+  await node.query('call overload(1, 2, $1)', [3])
+  assert.equal((await node.query('select from overloaded')).rowCount, 2)
+  await assertAllEqual(bench.cluster())
+})
+
+test('code that the agent has not instrumented cannot end a transaction, or skip its capture', { skip }, async () => {
+  const node = await bench.on(1)
+  const code = 'begin rollback; insert into unlisted.log values (1); end'
+  await node.query(`create schema unlisted; create table unlisted.log (id int);
+    create procedure unlisted.restart() language plpgsql as '${code}'`)
+  for (const [statements, sqlState] of [
+    ['set local search_path = unlisted; call restart()', '2D000'],
+    [`call ${node.database}.unlisted.restart()`, '2D000'],
+    [`do E'${code}'`, '2D000'],
+    ['insert into unlisted.log values (2); perform allwrite.end_procedure(token) from allwrite.procedure', '42501'],
+  ])
+    await assert.rejects(node.query(`do $$ begin ${statements}; commit; end $$`), { code: sqlState })
+  await node.query(`do $$ declare n int; call varchar(9); begin
+    call := ('x'); call := case when true then call else ('y') end;
+    merge into unlisted.log using (select) s on true when matched then do nothing; commit; end $$`)
+  assert.equal((await node.query('select from unlisted.log')).rowCount, 0)
+  await assertAllEqual(bench.cluster())
 })
 
 test(

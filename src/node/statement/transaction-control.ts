@@ -148,6 +148,29 @@ function afterOptions(found: readonly Token[]): number {
   return at
 }
 
+/** Returns true for any CALL or DO statement, even if its name or code cannot be read. */
+function runsOtherCode(found: readonly Token[], at: number): boolean {
+  const command = word(found, at)
+  if ((command !== 'call' && command !== 'do') || !beginsStatement(found, at)) return false
+  // `call varchar(9);` may declare a variable, and MERGE has THEN DO NOTHING.
+  const section = found.slice(0, at).findLast(({ text }) => /^(?:declare|begin)$/i.test(text))
+  if (section?.text.toLowerCase() === 'declare') return false
+  if (command === 'do') return word(found, at + 1) !== 'nothing'
+  let end = at + 2
+  while (word(found, end) === '.') end += 2
+  return (
+    word(found, end) === '(' &&
+    /^[\w"\P{ASCII}]/u.test(word(found, at + 1) ?? '') &&
+    !continuesCase.test(word(found, at + 1) ?? '')
+  )
+}
+
+/** The keywords that can stand between a column named `call` and a parenthesis, as in `THEN call ELSE (…)`. */
+const continuesCase = /^(?:else|when|and|or|in|between|like|ilike|operator)$/
+
+/** Ends a block that runs as a subtransaction, in which COMMIT and ROLLBACK fail (2D000). */
+const endAtomic = 'EXCEPTION WHEN invalid_transaction_termination THEN RAISE; END;'
+
 /**
  * Returns the body of the instrumented copy. The original is nested in an outer block that opens the transaction first,
  * so an exception that the original catches does not undo the opening.
@@ -170,6 +193,13 @@ export function instrumentBody(code: string, renamed: (called: string) => string
         endBefore(block.at + 1),
         quoteString(instrumentBody(block.code, renamed)),
       )
+    }
+    // A ROLLBACK in code that is not instrumented would undo the read-only guard, and open no transaction.
+    if (!block && instead === undefined && runsOtherCode(found, at)) {
+      const start = found[at]?.start ?? 0
+      at = statementEnd(found, at) - 1
+      edits.replace(start, start, 'BEGIN ')
+      edits.replace(endBefore(at + 1), endBefore(at + 1), ` ${endAtomic}`)
     }
     if (!isEnd(found, at)) continue
     const end = statementEnd(found, at)

@@ -108,6 +108,21 @@ test('if the implicit BEGIN is cancelled, a write reports the cancel and a state
   assert.deepEqual(await client.query('update t set v = 1'), ['C "UPDATE 0\\u0000"', 'Z "I"'])
 })
 
+test('if the implicit BEGIN is cancelled, code that commits still runs in a transaction block', async () => {
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
+  const { backend, client } = fake
+  let begins = 0
+  let beginsBeforeCode = 0
+  backend.script = (request) => {
+    if (request.startsWith('BEGIN') && begins++ === 0) return backend.failed('57014')
+    if (!request.startsWith('do')) return undefined
+    beginsBeforeCode = begins
+    return backend.failed('2D000')
+  }
+  await client.query('do $$ begin commit; set transaction read write; delete from t; end $$; select 1')
+  assert.equal(beginsBeforeCode, 2)
+})
+
 test('a cancelled COMMIT of a transaction without writes leaves no transaction open', async () => {
   await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
   const { backend, client } = fake

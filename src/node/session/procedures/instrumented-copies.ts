@@ -114,7 +114,7 @@ export async function instrumentStatement(
     // Also copy overloads that end no transactions, because the server chooses by the arguments.
     for (const row of found.get(called) ?? []) {
       shownSchemas.set(`${copySchemaPrefix}${row.namespace}`, row.visible ? '' : `${row.schema}.`)
-      const source = row.language === 'plpgsql' ? instrumentBody(row.source, renamed) : row.source
+      const source = row.language === 'plpgsql' ? instrumentBody(row.source, renamed) : null
       await services.createInstrumentedCopy(row.oid, source)
     }
   }

@@ -188,7 +188,7 @@ class Procedure implements Committer, RunningProcedure {
     if (this.#broken !== undefined) throw this.#broken
     if (answer.status === Status.idle) return this.#ended(this.#resultOf(answer, options))
     await core.bruteForce.waitForCancels()
-    if (!answer.error) answer = await core.call('end_procedure', [this.#registration.token])
+    if (!answer.error) answer = await core.call('end_procedure', [core.options.journalSecret])
     if (!answer.error) return { kind: 'done', complete: undefined }
     await core.rollbackImplicit()
     return this.#ended(this.#resultOf(answer, options))

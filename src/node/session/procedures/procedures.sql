@@ -83,7 +83,8 @@ LANGUAGE plpgsql AS $$
 DECLARE
   context pg_catalog.text;
 BEGIN
-  IF pg_catalog.current_setting('allwrite.ended_procedure', true) OPERATOR(pg_catalog.=) NEW.token THEN
+  IF pg_catalog.current_setting('allwrite.ended_procedure', true) OPERATOR(pg_catalog.<>) '' THEN
+    PERFORM allwrite.assert_agent(pg_catalog.current_setting('allwrite.ended_procedure'));
     RETURN NULL;
   END IF;
   -- The context line after this function's own must be the COMMIT, or absent if the end of the command commits.
@@ -118,11 +119,11 @@ DO $$ BEGIN
 END $$;
 
 -- Discards the pending commit trigger. The agent calls this after its BEGIN has taken over the command's last
--- transaction, which it then captures like any other. Without the right token, the trigger raises an error.
-CREATE OR REPLACE FUNCTION allwrite.end_procedure(token text) RETURNS void
+-- transaction, which it then captures like any other. Without the agent's secret, the trigger raises an error.
+CREATE OR REPLACE FUNCTION allwrite.end_procedure(secret text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  PERFORM set_config('allwrite.ended_procedure', token, true);
+  PERFORM set_config('allwrite.ended_procedure', secret, true);
   SET CONSTRAINTS allwrite.at_commit IMMEDIATE;
   PERFORM set_config('allwrite.ended_procedure', '', true);
 END $$;
@@ -157,6 +158,25 @@ LANGUAGE sql STABLE AS $$ SELECT allwrite.procedures_in($1, pg_catalog.current_s
 CREATE OR REPLACE FUNCTION allwrite.refresh_catalog_cache() RETURNS void
 LANGUAGE plpgsql AS $$ BEGIN EXECUTE 'SELECT FROM pg_catalog.pg_proc LIMIT 0'; END $$;
 
+-- Code in another language cannot be instrumented. Returns a PL/pgSQL wrapper that opens the transaction and calls it.
+CREATE OR REPLACE FUNCTION allwrite.wrap_procedure(original pg_catalog.pg_proc) RETURNS pg_catalog.pg_proc
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  wrapper pg_proc := original;
+BEGIN
+  SELECT format('BEGIN CALL allwrite.open_transaction(); CALL %s.%I(%s); END',
+                original.pronamespace::regnamespace, original.proname,
+                string_agg(CASE original.proargmodes[n] WHEN 'v' THEN 'VARIADIC $' ELSE '$' END || n, ', ' ORDER BY n))
+    INTO wrapper.prosrc FROM generate_series(1, coalesce(cardinality(original.proargmodes), original.pronargs)) n;
+  wrapper.prolang := (SELECT oid FROM pg_language WHERE lanname = 'plpgsql');
+  wrapper.probin := NULL;
+  wrapper.prosqlbody := NULL;
+  wrapper.prosecdef := false;
+  -- With any SET clause, PostgreSQL forbids transaction control.
+  wrapper.proconfig := '{default_transaction_read_only=on}';
+  RETURN wrapper;
+END $$;
+
 -- Creates the instrumented copy of a procedure, or replaces it if the procedure has changed. An automatic dependency
 -- drops it with the original.
 CREATE OR REPLACE FUNCTION allwrite.make_twin(original oid, source text) RETURNS void
@@ -181,8 +201,11 @@ BEGIN
   SELECT p.* INTO present FROM pg_depend d JOIN pg_proc p ON p.oid = d.objid JOIN pg_namespace n ON n.oid = p.pronamespace
    WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = original AND d.classid = 'pg_proc'::regclass AND n.nspname ~ '^@copySchemaPrefix@';
   wanted.oid := coalesce(present.oid, pg_nextoid('pg_proc', 'oid', 'pg_proc_oid_index'));
-  wanted.pronamespace := home::regnamespace;
   wanted.prosrc := source;
+  IF source IS NULL OR wanted.prolang <> (SELECT oid FROM pg_language WHERE lanname = 'plpgsql') THEN
+    wanted := allwrite.wrap_procedure(wanted);
+  END IF;
+  wanted.pronamespace := home::regnamespace;
   IF present::text = wanted::text THEN RETURN; END IF;
   DELETE FROM pg_proc WHERE oid = present.oid;
   INSERT INTO pg_proc SELECT wanted.*;

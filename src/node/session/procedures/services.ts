@@ -13,8 +13,8 @@ import type { Query } from '../../util/query.ts'
  * unreachable.
  */
 export interface ProcedureServices {
-  /** Creates the instrumented copy of a procedure, or replaces it if its source differs. */
-  createInstrumentedCopy(oid: string, source: string): Promise<void>
+  /** Creates the instrumented copy of a procedure, or replaces it if its source differs. Without a source, it is a wrapper. */
+  createInstrumentedCopy(oid: string, source: string | null): Promise<void>
   /** Returns true if these are the latest committed versions (`xmin`) of the procedures. */
   areCurrent(procedures: readonly { readonly oid: string; readonly version: string }[]): Promise<boolean>
   /** Makes this backend's commits pause, in the transactions that it opens with `allwrite.open_transaction()`. */

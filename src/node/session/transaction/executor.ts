@@ -333,12 +333,15 @@ export function sendPlans(
     catchesUp(core, plans) ||
     isDelayed(core, plans) ||
     awaitsLockPosition(core) ||
-    (mustBegin(core) && (core.request.isRetry || plans.some(setsAccessMode))) ||
+    (mustBegin(core) && (core.request.isRetry || plans.some(mayLiftGuard))) ||
     core.ddlReservation.isNeededFor(plans)
   return waits ? waitAndSend(core, plans, sending, send) : sendNow(core, plans, sending, send)
 }
 
 const mustBegin = ({ state, implicit }: Core): boolean => state === 'idle' && implicit.needsBegin
+
+/** An instrumented procedure sets READ WRITE after each COMMIT. */
+const mayLiftGuard = (plan: Plan): boolean => plan.kind === 'procedure' || setsAccessMode(plan)
 
 const catchesUp = ({ state, work }: Core, plans: readonly Plan[]): boolean =>
   (state === 'idle' || (state !== 'failed' && !work.ddl)) && plans.some(needsLatestSchema)
@@ -379,7 +382,7 @@ async function waitAndSend(
   if (reserves && (await core.ddlReservation.acquireOrCancel(plans))) return undefined
   const locks = (isRetry || reserves) && needsLocksInAdvance(allPlans)
   // If a cancel hit a pipelined BEGIN, READ WRITE would apply to the server's own transaction.
-  if (opensImplicit && (locks || plans.some(setsAccessMode))) {
+  if (opensImplicit && (locks || plans.some(mayLiftGuard))) {
     if (sending.holds) core.out.hold()
     await core.openImplicit()
   }
