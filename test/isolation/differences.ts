@@ -36,7 +36,7 @@ export const differences: Readonly<Record<string, KnownDifference>> = {
   'detach-partition-concurrently-4': detached,
   'eval-plan-qual': {
     reason:
-      'Writing to system tables is rejected, and a selected ctid is a token that is valid on every node (docs/sql.md).',
+      'Writing to system tables is rejected, and the ctid of a table without a primary key is a token (docs/multi-node.md).',
     shows: /could not serialize access|writing to a system table|\|\(\d{3,},\d+\)\|/,
   },
   stats: {
