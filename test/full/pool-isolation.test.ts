@@ -297,6 +297,18 @@ test('a function that deallocates prepared statements does not break other clien
   assert.deepEqual((await two.client.query(prepared)).rows, [{ n: 7 }])
 })
 
+test('a client can set temp_buffers although another client has used a temporary table', { skip }, async () => {
+  const useTemp = 'CREATE TEMP TABLE scratch ON COMMIT DROP AS SELECT 1'
+  await using first = await connect(narrow.url)
+  await first.client.query(useTemp)
+  await first.client.end()
+  await using one = await connect(narrow.url)
+  await using two = await connect(narrow.url)
+  await one.client.query("SET temp_buffers = '32MB'")
+  await two.client.query(useTemp)
+  assert.equal(await one.value('SHOW temp_buffers'), '32MB')
+})
+
 test('triggers, dynamic SQL and transaction-level settings pin no client', { skip }, async () => {
   await admin.query(`CREATE TABLE audited (id int);
     CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql SET search_path = public AS $$

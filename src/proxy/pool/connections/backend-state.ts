@@ -14,6 +14,8 @@ export class BackendState {
   hasUnknownSettings = false
   /** True if the last session may have seeded the random number generator. */
   mayBeSeeded = false
+  /** True if the backend has had temporary objects. It may then refuse to change `temp_buffers`. */
+  hasUsedTemp = false
   readonly statements = new BackendStatements()
   /** The session that used the backend last, and whose sequence values it holds. */
   lastUser: object | undefined

@@ -254,7 +254,10 @@ export class Connections {
 
   /** See {@link NodeConnections.disown}. */
   disown(owner: Borrower): void {
-    for (const node of this.#nodes.values()) node.disown(owner)
+    for (const node of this.#nodes.values()) {
+      node.closeOne((_, one) => one.owner === owner && one.backend.hasUsedTemp)
+      node.disown(owner)
+    }
   }
 
   /** Asks for a share of a limit that busy connections of other threads or pool keys have used up. */

@@ -112,5 +112,6 @@ export async function refreshSessionState(
     kind.codeChangesSessions ||= !isDeepStrictEqual(before, [state.settings, state.pins])
   setApplied(server, state.settings)
   restoreApplicationName(state)
+  server.backend.hasUsedTemp = rows.some(([rowKind]) => rowKind === 'temp')
   server.backend.hasUnknownSettings = state.hasUnknownSettings
 }

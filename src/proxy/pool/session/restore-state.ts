@@ -6,7 +6,7 @@
 import { randomBytes } from 'node:crypto'
 import { quoteString } from '../../../core/quote.ts'
 import { sequenceValuesName } from '../../../wire/pgwire/login-messages.ts'
-import type { ServerConnection } from '../connections/server-connection.ts'
+import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
 import { SequenceValues } from './sequence-values.ts'
 import { settingChanges, type SessionState } from './state.ts'
 import { restoreStateError } from '../errors.ts'
@@ -96,6 +96,9 @@ async function change(
   // The new node waits until it has applied all earlier commits, including the session's own.
   const waits = moved ? catchUp(settings.get('allwrite.consistency')) : []
   const [changed, waited] = await Promise.all([ask(changes), ask(waits)])
+  // Another backend may accept the session's temp_buffers.
+  if (connection.backend.hasUsedTemp && changed.some(({ error }) => error?.sqlState === '22023'))
+    throw new ConnectionLost()
   for (const { error } of changed) if (error) throw restoreStateError(error.message)
   for (const { error } of waited)
     if (error) throw error.sqlState === '40001' ? new NodeLaggingError() : restoreStateError(error.message)

@@ -12,6 +12,7 @@ DROP FUNCTION IF EXISTS allwrite.hides_setting();
 --   role      the current role and the session user. 'none' is the default role, and '' is SET ROLE NONE in spite of a default
 --   p         a reason why the session cannot leave its connection
 --   hidden    the session has a setting that is not among the rows
+--   temp      the backend has had temporary objects, so temp_buffers may be fixed
 --   prepared  for a pool of release 0.4.0: how many of its prepared statements exist
 CREATE OR REPLACE FUNCTION allwrite.left_in_session(custom text[] DEFAULT '{}') RETURNS TABLE (kind text, what text, value text)
 LANGUAGE plpgsql VOLATILE AS $$
@@ -45,6 +46,7 @@ BEGIN
     UNION ALL SELECT 'p', 'a session-level advisory lock', NULL
      WHERE EXISTS (SELECT FROM pg_catalog.pg_lock_status() l WHERE l.locktype OPERATOR(pg_catalog.=) 'advisory' AND l.pid OPERATOR(pg_catalog.=) allwrite.raw_pg_backend_pid())
     UNION ALL SELECT 'p', 'a WITH HOLD cursor', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_cursors c WHERE c.is_holdable)
+    UNION ALL SELECT 'temp', NULL, NULL WHERE temporary OPERATOR(pg_catalog.<>) 0
     UNION ALL SELECT 'p', 'LISTEN', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_listening_channels())
     UNION ALL SELECT DISTINCT 'p', CASE WHEN s.name OPERATOR(pg_catalog.=) 'allwrite.seeded' THEN 'setseed()' ELSE 'a statement made by PREPARE' END, NULL
       FROM statement s WHERE s.from_sql
