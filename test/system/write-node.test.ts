@@ -208,6 +208,31 @@ slowTest(
   },
 )
 
+slowTest(
+  'a session that chains its transactions is named, and does not stay on the previous write node',
+  { skip },
+  async () => {
+    const [observer, chaining] = [await open(), await open()]
+    const node = await nodeOf(observer)
+    let last = node
+    const step = async (): Promise<void> => {
+      const outcome = await outcomeOf(
+        chaining.query('commit and chain').then(async () => (last = await nodeOf(chaining))),
+      )
+      if (outcome === '40001') await chaining.query('rollback; begin')
+      await delay(50)
+    }
+    await chaining.query('begin')
+    await repeating([step], async () => {
+      await delay(2_000)
+      const message = await cluster.command(['write-node', `n${3 - node}`, '--timeout', '1s']).catch(String)
+      assert.match(message, /chained transactions/)
+      await moveAway(observer, '--sessions', 'end')
+      await until('the session has moved', () => last === 3 - node)
+    })
+  },
+)
+
 slowTest('the other proxy sees the commit of a transaction that has outlasted a move', { skip }, async () => {
   const [observer, late] = [await open(), await open()]
   // Each node needs two seconds to apply a row.

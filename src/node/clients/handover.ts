@@ -60,11 +60,16 @@ const longTransactionsSql = `SELECT pid::text, wait_event, floor(extract(epoch F
 
 /** Returns why a session cannot leave the node now, if it cannot. */
 function obstacleOf(
-  { pins, request }: Connection,
+  { pins, request, status }: Connection,
   transaction: OpenTransaction | undefined,
 ): Pick<MoveBlocker, 'reason' | 'isMovable'> | undefined {
   if (pins.mobility === 'immovable') return { reason: pins.reasons, isMovable: false }
-  if (transaction === undefined) return undefined
+  if (transaction === undefined) {
+    const seconds = Math.floor((performance.now() - (status.busySince ?? Infinity)) / 1000)
+    return seconds > 1
+      ? { reason: `chained transactions or a procedure, for ${seconds} s`, isMovable: true }
+      : undefined
+  }
   if (!transaction.awaitsAdvisoryLock)
     return { reason: `a transaction that has been open for ${transaction.seconds} s`, isMovable: true }
   // The pool repeats the wait on the next node, unless the session is pinned.

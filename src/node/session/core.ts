@@ -406,8 +406,10 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
   endRequest(): void {
     this.schemaCheck.end(this.work)
     this.placement.requestEnded()
-    if (this.state === 'idle') this.reservation.release()
-    else this.#status.idleSince = performance.now()
+    if (this.state === 'idle') {
+      this.reservation.release()
+      this.#status.busySince = undefined
+    } else this.#status.idleSince = performance.now()
     for (const hook of this.hooks.onRequestEnd) hook(this.state !== 'idle')
     this.request.onAnswered?.()
     if (this.request.isInterrupted) this.request.isInterrupted = false

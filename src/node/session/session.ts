@@ -193,8 +193,11 @@ class ClientSession implements Session, FastPathHost {
       }
       const frame = core.input.take()
       if (frame ? frame.type === type.terminate : core.input.exhausted) return
+      const open = core.state === 'idle' ? undefined : core.work
       if (!frame) await this.#fastPath.serveUntilWoken()
       else if (!this.#handlePoolMessage(frame)) await this.#handleRequest(frame)
+      // A client that chains its transactions is never idle, and would stay on this node for ever.
+      if (this.#isDraining && open && open !== core.work && core.state === 'explicit') return
     }
   }
 

@@ -8,7 +8,7 @@ import { position, type Position } from '../../core/ids.ts'
 import { SharedNumbers } from '../../threads/shared-numbers.ts'
 import type { TransactionState } from './transaction/state.ts'
 
-const names = ['state', 'isInBlock', 'openSince', 'idleSince', 'writingSince', 'isTerminated'] as const
+const names = ['state', 'isInBlock', 'openSince', 'busySince', 'idleSince', 'writingSince', 'isTerminated'] as const
 type Name = (typeof names)[number]
 
 const states: readonly TransactionState[] = ['idle', 'implicit', 'explicit', 'failed', 'submitted']
@@ -30,6 +30,7 @@ export class SharedStatus {
 
   set state(state: TransactionState) {
     if (state !== 'submitted') this.#numbers.set('isInBlock', Number(state === 'explicit'))
+    if (state !== 'idle') this.busySince ??= performance.now()
     this.#numbers.set('state', states.indexOf(state))
   }
 
@@ -46,6 +47,15 @@ export class SharedStatus {
 
   set openSince(early: Position | undefined) {
     this.#setOptional('openSince', early)
+  }
+
+  /** The performance.now() time since which one transaction has followed another, and no request has ended outside one. */
+  get busySince(): number | undefined {
+    return this.#getOptional('busySince')
+  }
+
+  set busySince(ms: number | undefined) {
+    this.#setOptional('busySince', ms)
   }
 
   /** The performance.now() time since which the client has been idle in a transaction. */
