@@ -51,7 +51,6 @@ async function uninterrupted(session: PooledSession, work: (signal: AbortSignal)
     () => limit.abort(restoreStateError('The move to another node timed out.')),
     sessionMoveMsMax,
   )
-  session.output.flush()
   try {
     await whileWaiting(session, () => work(limit.signal))
   } finally {

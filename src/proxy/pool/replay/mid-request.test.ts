@@ -1,5 +1,6 @@
 /** A client keeps its place in the protocol, wherever in a request its node dies. */
 import { equal } from 'node:assert/strict'
+import { once } from 'node:events'
 import { test } from 'node:test'
 import { deferred } from '../../../core/deferred.ts'
 import { errorResponse } from '../../../wire/pgwire/errors.ts'
@@ -88,4 +89,21 @@ test('if a node dies after a COPY has failed, the request has one error and one 
     return 'die'
   }
   equal(await responsesTo([...run('COPY t'), sync, copyDone, sync], failsAndDies), '12GEZ')
+})
+
+test('a response is sent although the next pipelined request waits for a connection', async () => {
+  await using fakes = await fakeCluster(1)
+  const log = { info: () => undefined, warn: () => undefined }
+  await using pool = await openPool({
+    ...fakePool(),
+    routes: fakes.routes,
+    settings: { nodeConnectionsMax: 1, ConnectionBorrowTimeout: 1 },
+    log,
+  })
+  const [holder, waiter] = [await loginAtFakes(pool.port), await loginAtFakes(pool.port)]
+  holder.on('error', () => undefined).write(query('BEGIN'))
+  await once(holder.resume(), 'data')
+  waiter.on('error', () => undefined).write(Buffer.concat([query('SELECT 1'), query('SELECT 2')]))
+  const [first] = await once(waiter.resume(), 'data')
+  equal(String(first).match(/53300/g)?.length, 1)
 })

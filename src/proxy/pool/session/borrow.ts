@@ -54,6 +54,8 @@ export async function resumeParkedConnection(
  */
 export async function whileWaiting<T>(session: PooledSession, run: (signal: AbortSignal) => Promise<T>): Promise<T> {
   if (session.waiting) return run(session.waiting.signal)
+  // The response to an earlier, pipelined request must not wait too.
+  session.output.flush()
   const waiting = new AbortController()
   if (session.killed) waiting.abort(new SessionEnd(undefined))
   session.waiting = waiting
