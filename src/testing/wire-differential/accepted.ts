@@ -39,7 +39,7 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
   {
     name: 'a transaction becomes read-only after a write',
     manual: ['sql-reference.md', 'Unsupported features', 'Becoming READ ONLY after'],
-    error: /^E 0A000 # cannot commit .* became read-only after it wrote/,
+    error: /^E (0A000 # cannot commit .* became read-only after it wrote|25006 # cannot execute SELECT FOR KEY SHARE)/,
     applies: ({ history }) => /^(begin|start transaction|set transaction) read only/m.test(history),
   },
   {

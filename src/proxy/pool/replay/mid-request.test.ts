@@ -25,8 +25,8 @@ const run = (sql: string): Buffer[] => [parse('', sql), bindPlain('', ''), execu
 /** Returns the types of the responses to the messages. A last Query, which returns EmptyQueryResponse, marks their end. */
 async function responsesTo(messages: Buffer[], first: Script, second: Script = () => undefined): Promise<string> {
   await using fakes = await fakeCluster(2)
-  fakes.node(1).script = first
-  fakes.node(2).script = (text, session) => (text === '' ? frame('I', Buffer.alloc(0)) : second(text, session))
+  for (const [at, script] of [first, second].entries())
+    fakes.node(at + 1).script = (text, session) => (text === '' ? frame('I', Buffer.alloc(0)) : script(text, session))
   await using pool = await openPool({
     ...fakePool(),
     routes: fakes.routes,
@@ -106,4 +106,13 @@ test('a response is sent although the next pipelined request waits for a connect
   waiter.on('error', () => undefined).write(Buffer.concat([query('SELECT 1'), query('SELECT 2')]))
   const [first] = await once(waiter.resume(), 'data')
   equal(String(first).match(/53300/g)?.length, 1)
+})
+
+test('if an autocommit statement loses a conflict after its client has a row, it is not replayed', async () => {
+  let runs = 0
+  const conflict = errorResponse({ severity: 'ERROR', sqlState: '40001', message: 'could not serialize access' })
+  const losesAtCommit: Script = (text) =>
+    text === 'UPDATE t' ? Buffer.concat([dataRow([String(++runs)]), commandComplete('UPDATE 1'), conflict]) : undefined
+  equal(await responsesTo([...run('UPDATE t'), sync], losesAtCommit), '12DCEZ')
+  equal(runs, 1)
 })

@@ -181,7 +181,8 @@ export class PooledSession implements Borrower {
     if (!isFromServer && !request.hasRows) return false
     // The replay would commit before the pool has compared the results that the client has.
     const { mayCommit, mayHaveSeveral } = summaryOf(request, this.state)
-    return mayHaveSeveral && (mayCommit || request.hasRolledBack || (this.status === Status.idle && !request.hasBegun))
+    if (!mayHaveSeveral && !request.view.hasResult) return false
+    return mayCommit || request.hasRolledBack || (this.status === Status.idle && !request.hasBegun)
   }
 
   /** True if the transaction may have changed the session's state. */
