@@ -14,6 +14,8 @@ export interface Circumstances {
   readonly sql: string
   /** The statements that the connection has sent, one on each line. */
   readonly history: string
+  /** True if the session has received the tag of a COMMIT or ROLLBACK, and has not been idle since. */
+  readonly isChained?: boolean
 }
 
 export interface AcceptedDifference {
@@ -29,6 +31,10 @@ const movableState = /advisory_(lock|unlock_all)|^listen|^prepare/m
 /** Functions, triggers, DDL and COPY. */
 const mayChangeState = /@\.\w+\(|set_config|@\.audited|^(do|copy|create|alter|drop|truncate) /m
 
+/** A planned move ends a chain of transactions as a failover does (docs/connect.md). */
+const failsOver = ({ fault, isChained }: Circumstances): boolean =>
+  fault === 'kill' || (fault !== undefined && isChained === true)
+
 export const acceptedDifferences: readonly AcceptedDifference[] = [
   {
     name: 'NOTIFY in a read-only transaction',
@@ -39,8 +45,24 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
   {
     name: 'a transaction becomes read-only after a write',
     manual: ['sql-reference.md', 'Unsupported features', 'Becoming READ ONLY after'],
-    error: /^E (0A000 # cannot commit .* became read-only after it wrote|25006 # cannot execute SELECT FOR KEY SHARE)/,
+    error: /^E 0A000 # cannot commit .* became read-only after it wrote/,
     applies: ({ history }) => /^(begin|start transaction|set transaction) read only/m.test(history),
+  },
+  {
+    name: 'a deferred foreign key is checked in a read-only savepoint',
+    manual: ['sql-reference.md', 'Unsupported features', 'with a deferred foreign key (25006)'],
+    error: /^E 25006 # cannot execute SELECT FOR KEY SHARE/,
+    applies: ({ history }) => /^savepoint[^]*read only/m.test(history),
+  },
+  {
+    name: 'a transaction outlasts a planned move, and conflicts with DDL',
+    manual: [
+      'connect.md',
+      'Move the write node',
+      'A transaction that is still open then finishes on the previous node',
+    ],
+    error: /^E 40001 #.* on another node DETAIL: The schema was changed/,
+    applies: ({ fault }) => fault === 'move' || fault === 'drain',
   },
   {
     name: 'a non-ASCII statement changes its backend after a change of the encoding',
@@ -57,21 +79,22 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
     name: 'a transaction cannot be replayed',
     manual: ['sql.md', 'A failover can fail a transaction', 'could not be replayed with the same results'],
     error: /^E 40001 #/,
-    applies: ({ fault }) => fault === 'kill',
+    applies: failsOver,
   },
   {
     name: 'a failover loses the result of a commit',
     manual: ['sql.md', 'A failover can fail a transaction', 'The outcome or the result of a commit was lost'],
     error: /^E 08007/,
-    applies: ({ fault }) => fault === 'kill',
+    applies: failsOver,
   },
   {
     name: 'the state of a session cannot leave its node',
     manual: ['connect.md', 'Session state', 'If a pinned session loses its connection, it ends with `admin_shutdown`'],
     error: /^E 57P01 FATAL/,
-    applies: ({ fault, history }) =>
-      (fault !== undefined && immovableState.test(history)) ||
-      (fault === 'kill' && (movableState.test(history) || mayChangeState.test(history))),
+    applies: (now) =>
+      (now.fault !== undefined && immovableState.test(now.history)) ||
+      (failsOver(now) &&
+        (now.isChained === true || movableState.test(now.history) || mayChangeState.test(now.history))),
   },
 ]
 

@@ -43,12 +43,20 @@ interface Transcript {
 /** Tracks the statements to which the messages of one connection refer. */
 class StatementLog {
   history = ''
+  isChained = false
   readonly #sqlByName = new Map<string, string>()
 
   add(message: Message): string[] {
     const statements = this.#resolve(message).filter((sql) => plainSpelling(sql) !== '')
     this.history += statements.map((sql) => `${plainSpelling(sql)}\n`).join('')
     return statements
+  }
+
+  follow(events: readonly string[]): void {
+    for (const event of events) {
+      if (/^C (COMMIT|ROLLBACK)/.test(event)) this.isChained = true
+      else if (event.startsWith('Z I')) this.isChained = false
+    }
   }
 
   #resolve(message: Message): readonly string[] {
@@ -114,10 +122,12 @@ const playStep = async (
   const responses = await player.play(step, (all) => {
     interruptions = all.flatMap((events, at) => {
       const error = events.findLast(isError)
+      const { isChained } = log
+      log.follow(events)
       if (error === undefined) return []
       const before = events.slice(0, events.indexOf(error))
       const sql = plainSpelling(statements[at]?.[before.filter(isCompletion).length] ?? '')
-      const accepted = acceptedAs(error, { ...state(), sql, history: log.history })
+      const accepted = acceptedAs(error, { ...state(), sql, history: log.history, isChained })
       return accepted === undefined ? [] : [{ at, error, before, name: accepted.name }]
     })
     return withoutPartialResults(all, interruptions)

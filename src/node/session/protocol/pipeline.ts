@@ -332,7 +332,10 @@ class BatchRequest extends Execution {
       return this.#send()
     }
     if (plan.kind === 'procedure') return this.#runInTransaction(plan)
-    this.#segment.execute(this.#bytes, plan, { notice, ineffective: ineffectiveCommandOf(core.implicit, plan) })
+    this.#segment.execute(this.#bytes, plan, {
+      notice,
+      ineffective: this.hidesWarnings ? undefined : ineffectiveCommandOf(core.implicit, plan),
+    })
     if (plan.kind === 'copy') return this.#send(new CopyWatch(core))
     // Send it before a later statement needs a transaction.
     if (ownCommitOf(plan)) return this.#send()

@@ -134,7 +134,7 @@ class QueryRequest extends Execution {
     const sending = { holds: this.repeatable, hasMore: this.#hasSeveral, allPlans: this.#plans }
     const answer = await sendPlans(core, [plan], sending, (locking) => {
       if (notice) core.out.push(notice)
-      if (ineffective) core.out.push(noBlockNotice(ineffective))
+      if (ineffective && !this.hidesWarnings) core.out.push(noBlockNotice(ineffective))
       return this.#exchange(plan, hasFollowUp || precedesCommit, locking)
     })
     if (!answer) return done

@@ -23,6 +23,7 @@ import type { Conflict } from '../../contract.ts'
 import type { Core } from '../core.ts'
 import { lockTablesInAdvance, needsLocksInAdvance } from './lock-first.ts'
 import { awaitsLockPosition, recordLockingPosition, waitForLockPosition } from './locking-statements.ts'
+import { ineffectiveCommandOf } from './implicit.ts'
 import { recordEffects } from './effects.ts'
 import { catchUpBriefly, retriesMax, mayBeStaleReadError, type RequestResult } from './retry.ts'
 import { isWithheld, wantsNotices, withheldError } from '../protocol/response-rewriting.ts'
@@ -69,6 +70,8 @@ export abstract class Execution {
   /** The number of times the request collided with a concurrent change from another node (see `collisionsOf`). */
   #collisions = 0
   #caughtUp = false
+  /** True if `client_min_messages` suppresses the warning that the agent would send in place of the server. */
+  protected hidesWarnings = false
 
   constructor(core: Core, repeatable: boolean) {
     this.core = core
@@ -138,10 +141,16 @@ export abstract class Execution {
   #run(plan: RunPlan): Steps {
     const control = executedControlOf(this.core, plan)
     if (control) return this.refuse(executesControlError(control.tag))
+    if (this.core.settings.mayHideWarnings && !this.core.inExplicit && ineffectiveCommandOf(this.core.implicit, plan))
+      return this.#readMessageLevel().then(() => this.run(plan))
     const message = plan.statement?.kind === 'write' ? plan.statement.notice : undefined
     if (message === undefined) return this.run(plan)
     const notice = noticeResponse({ severity: 'NOTICE', sqlState: '00000', message })
     return wantsNotices(this.core).then((isWanted) => this.run(plan, isWanted ? notice : undefined))
+  }
+
+  async #readMessageLevel(): Promise<void> {
+    this.hidesWarnings = (await this.core.show('client_min_messages')).value === 'error'
   }
 
   async #begin(plan: BeginPlan): Promise<Step> {
@@ -166,7 +175,8 @@ export abstract class Execution {
     const pending = kind === 'commit' ? this.flushBeforeCommit() : this.flush()
     const stop = pending && (await pending)
     if (stop) return stop
-    if (inImplicit) core.out.push(noTransactionNotice())
+    if (inImplicit && core.settings.mayHideWarnings) await this.#readMessageLevel()
+    if (inImplicit && !this.hidesWarnings) core.out.push(noTransactionNotice())
     if (kind === 'rollback') await core.rollbackImplicit()
     const failure = kind === 'commit' && (await core.end(chain))
     if (failure) return this.failure(failure)
