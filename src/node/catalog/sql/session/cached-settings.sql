@@ -21,7 +21,10 @@ BEGIN
      OR EXISTS (SELECT FROM pg_catalog.pg_class c WHERE c.relnamespace OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()) THEN
     RETURN NULL;
   END IF;
-  SELECT pg_catalog.md5(pg_catalog.string_agg(pg_catalog.concat(s.name, '=', s.setting), E'\n' ORDER BY s.name COLLATE pg_catalog."C"))
+  -- The agent lifts the read-only guard for a client's call of this function, such as that of a forwarding connection.
+  SELECT pg_catalog.md5(pg_catalog.string_agg(pg_catalog.concat(s.name, '=',
+           CASE WHEN s.name OPERATOR(pg_catalog.=) 'default_transaction_read_only' THEN 'on' ELSE s.setting END),
+         E'\n' ORDER BY s.name COLLATE pg_catalog."C"))
     INTO digest FROM pg_catalog.pg_show_all_settings() s
    WHERE s.source OPERATOR(pg_catalog.=) ANY (ARRAY['database', 'user', 'database user', 'client', 'interactive', 'session'])
      AND s.name OPERATOR(pg_catalog.<>) ALL (ARRAY['application_name', 'transaction_read_only']);
