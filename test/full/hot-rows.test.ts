@@ -134,7 +134,8 @@ test('if the database has a write node, statements are forwarded to it, also aft
         if (counts[writeNode - 1] !== baseline[writeNode - 1]) baseline = counts
         return counts.filter((count, i) => count > (baseline[i] ?? 0) + 20).length === nodes - 1
       }
-      await until(`all nodes but n${writeNode} forward their statements`, onlyOthersForward, { msMax: 60_000 })
+      // After a few rejections, a node forwards nothing for a minute (hot-tables.ts).
+      await until(`all nodes but n${writeNode} forward their statements`, onlyOthersForward, { msMax: 150_000 })
     }
   } finally {
     over = true
