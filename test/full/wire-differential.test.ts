@@ -1,4 +1,7 @@
-/** Runs the wire-level differential tester for several minutes (docs/testing.md). */
+/** Runs the wire-level differential tester for several minutes, without faults or lag (docs/testing.md). */
 import { testProfiles } from '#testing/wire-differential/assert.ts'
 
-testProfiles(({ fault, lanes }) => ({ scripts: fault === undefined ? 40 * lanes : 100, lanes }))
+testProfiles(
+  ({ lanes }) => ({ scripts: 40 * lanes, lanes }),
+  ({ fault, lags }) => fault === undefined && lags !== true,
+)

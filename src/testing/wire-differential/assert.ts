@@ -16,13 +16,15 @@ import { inconclusive } from './sequential.ts'
 /** The distance between the first seeds of two profiles. */
 const seedSpacing = 1_000
 
-/** Registers a test for each profile. The tests share one cluster. */
+/** Registers a test for each selected profile. The tests share one cluster. */
 export const testProfiles = (
   sizeOf: (profile: Profile) => { readonly scripts: number; readonly lanes: number },
+  isSelected: (profile: Profile) => boolean = () => true,
 ): void => {
   let environment: Environment | undefined
   after(() => environment?.[Symbol.asyncDispose]())
   for (const [at, profile] of profiles.entries()) {
+    if (!isSelected(profile)) continue
     const { scripts, lanes } = sizeOf(profile)
     void test(
       `random protocol messages get the responses of one PostgreSQL server: ${profile.name}`,
