@@ -40,6 +40,8 @@ export interface ClientInputOptions {
   readonly rules?: FrameRules | undefined
   /** Receives each chunk that no unread input precedes. If it returns true, it has consumed the chunk. */
   readonly offer?: (chunk: Buffer) => boolean
+  /** Receives each frame when its turn has come. If it returns true, it has consumed the frame, and `take` skips it. */
+  readonly intercept?: (frame: ClientFrame) => boolean
   /** Deliver a chunk that consists of a call and its Sync as one item. */
   readonly joinsCalls?: boolean
 }
@@ -64,6 +66,8 @@ export class ClientInput {
   #queue: ClientFrame[] = []
   #head = 0
   #bytes = 0
+  /** The total size of the frames that have been taken. */
+  takenBytes = 0
   #paused = false
   #ended = false
   #failure: AllwriteError | undefined
@@ -103,6 +107,12 @@ export class ClientInput {
    * @throws AllwriteError protocol after all frames that precede a malformed one have been taken
    */
   take(): ClientFrame | undefined {
+    let frame = this.#shift()
+    while (frame && this.#options.intercept?.(frame)) frame = this.#shift()
+    return frame
+  }
+
+  #shift(): ClientFrame | undefined {
     const frame = this.#queue[this.#head]
     if (frame === undefined) {
       if (this.#failure) throw this.#failure
@@ -114,6 +124,7 @@ export class ClientInput {
       this.#head = 0
     }
     this.#bytes -= frame.bytes.length
+    this.takenBytes += frame.bytes.length
     if (this.#paused && this.#bytes < inputBytesMax / 2) {
       this.#paused = false
       this.#socket.resume()
@@ -126,6 +137,7 @@ export class ClientInput {
     if (this.#head > 0) this.#queue[--this.#head] = frame
     else this.#queue.unshift(frame)
     this.#bytes += frame.bytes.length
+    this.takenBytes -= frame.bytes.length
   }
 
   /** Returns a queued frame without consuming it (0 is the next one), or undefined if it has not arrived. */
@@ -136,6 +148,11 @@ export class ClientInput {
   /** The number of buffered bytes. */
   get bytes(): number {
     return this.#bytes
+  }
+
+  /** The total size of the frames that have been taken or are buffered. */
+  get receivedBytes(): number {
+    return this.takenBytes + this.#bytes
   }
 
   /** True if the input has ended and all frames have been taken. */

@@ -132,6 +132,8 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
   readonly bruteForce: BruteForceAbort
   /** Ends the open transaction (`Commit.end`). */
   readonly end: CoreParts['end']
+  /** See `Consistency.beforeStatement`. */
+  readonly beforeStatement: CoreParts['beforeStatement']
   readonly settings: SettingsCache
   readonly schemaCheck: SchemaVersionCheck
   readonly provenCode: ProvenCode = new ProvenCode(this)
@@ -180,6 +182,7 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
     this.out = parts.out
     this.bruteForce = new BruteForceAbort(this)
     this.end = parts.end
+    this.beforeStatement = parts.beforeStatement
     this.reservation = options.reservation ?? options.nodeApi.createReservation(start.backendPid)
     this.settings = new SettingsCache(
       () => options.catalogState() + (options.settingsVersion?.() ?? 0),
@@ -309,10 +312,8 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
     const sink: FrameSink = (type, buffer, start, end) => {
       if (type === backendType.row) parts.push(Buffer.from(buffer.subarray(start, end)))
     }
-    const answer = await this[via](encodeAgentStatement(sql, this.names.unnamedLive || options.isEssential === true), {
-      ...options,
-      sink,
-    })
+    const keep = this.names.unnamedLive || this.names.portal('') !== undefined || options.isEssential === true
+    const answer = await this[via](encodeAgentStatement(sql, keep), { ...options, sink })
     return { ...answer, value: Buffer.concat(parts).toString(this.encoding, rowHeaderBytes) }
   }
 
@@ -706,4 +707,5 @@ interface CoreParts {
   readonly out: BufferedOutput
   readonly openHooks: (core: Core) => readonly SessionHooks[]
   readonly end: (chain?: boolean, last?: readonly Buffer[]) => Promise<EndResult>
+  readonly beforeStatement: () => Promise<void> | undefined
 }

@@ -7,6 +7,7 @@ import {
   bindPlain,
   commandComplete,
   execute,
+  flush,
   parse,
   query,
   sync,
@@ -162,4 +163,33 @@ test('a forwarded statement is either batched or rejected before anything runs',
     ['E C40001', 'Z "I"'],
   )
   assert.deepEqual(fake.backend.requests, [])
+})
+
+test('a pool can request a position in the middle of a batch', async () => {
+  const nodeApi = Object.assign(new FakeNodeApi(), { catchesUp: true })
+  await using fake = await fakeSession({ nodeApi }, '')
+  fake.client.send(parse('', 'show work_mem'), flush)
+  await fake.client.until('1')
+  fake.client.send(minPositionMessage(6), bindPlain('', ''), execute(''), sync)
+  assert.equal((await fake.client.until('Z')).map(({ type }) => type).join(''), '2CZ')
+  assert.equal(nodeApi.at, 6)
+})
+
+test('after the grace period of a drain, a pool can still read the session state, but runs nothing else', async (context) => {
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() }, '')
+  context.mock.timers.enable({ apis: ['setTimeout'] })
+  fake.session.leave()
+  await told(fake, "SET work_mem = '7MB'")
+  context.mock.timers.tick(3_000)
+  assert.equal((await fake.client.query("SELECT * FROM allwrite.left_in_session('{}')")).at(-1), 'Z "I"')
+  fake.client.send(query('select 1'))
+  assert.match((await fake.client.until('never')).map(show).join(), /^E C57P01/)
+})
+
+test('a drain does not end a session that chains one transaction to another', async () => {
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() }, '')
+  await told(fake, 'begin')
+  fake.session.leave()
+  await told(fake, 'rollback;begin')
+  assert.deepEqual(await told(fake, 'rollback'), ['ROLLBACK'])
 })

@@ -15,6 +15,8 @@ export class Request {
   first: ClientFrame | undefined
   /** Unix time in ms. Undefined on the fast path, where nothing waits in the agent. */
   start: number | undefined
+  /** The amount of the client's input for which the node has caught up as the consistency level requires. */
+  consistentBytes = 0
   /** The pool's conditions (transaction/placement.ts). */
   placementFlags = 0
   /** True if the request is declined because this node lags. */

@@ -33,7 +33,6 @@
  */
 import { AllwriteError, InvariantError } from '../../core/errors.ts'
 import { position } from '../../core/ids.ts'
-import { sessionMoveMsMax } from '../../core/write-nodes.ts'
 import { poolRules, typeByte } from '../../wire/pgwire/frames.ts'
 import { readMinPosition } from '../../wire/pgwire/messages.ts'
 import { noPins, readPins, readPlacement } from '../../wire/pgwire/placement.ts'
@@ -53,6 +52,7 @@ import { Consistency } from './transaction/consistency.ts'
 import { ClientGone } from './protocol/copy.ts'
 import { activityOf } from './activity.ts'
 import { Core } from './core.ts'
+import { Departure } from './departure.ts'
 import { Commit, OutcomeUnknown } from './transaction/commit.ts'
 import { ignoreAbort } from './transaction/state.ts'
 import { ClientInput, waitForClientClose, type ClientFrame } from '../../login/client-input.ts'
@@ -89,9 +89,6 @@ const type = {
   useReports: typeByte('v'),
 } as const
 
-/** How long a draining node waits for a pool to close a connection that is in no transaction, in ms. */
-const poolGraceMs = 1_000
-
 /**
  * Starts a session, and takes over the two logged-in connections synchronously.
  * @param batching batches the session's autocommit statements with those of other clients; without it they run alone
@@ -114,10 +111,9 @@ class ClientSession implements Session, FastPathHost {
   readonly #temporary: TemporaryObjects
   readonly #fastPath: FastPath
   #address: ClientDescription['address']
-  #isDraining = false
-  /** A pool reads the session's state after a transaction, and then closes the connection itself. */
-  #gracePeriods: number
-  #graceTimer: NodeJS.Timeout | undefined
+  readonly #isPool: boolean
+  /** Set once the session must leave the node. */
+  #departure: Departure | undefined
   #pins = noPins
   #hasOldDefaults = false
 
@@ -133,10 +129,12 @@ class ClientSession implements Session, FastPathHost {
       input: new ClientInput(client, start.clientLeftover, {
         rules: pooled === undefined ? undefined : poolRules,
         offer: (chunk) => this.#fastPath.offer(chunk),
+        intercept: (frame) => this.#handlePoolMessage(frame),
       }),
       out,
       openHooks: (owner) => [...features.hooks(owner), { editError: (frame) => this.#procedures.editError(frame) }],
       end: (chain, last) => new Commit(core).end(chain, last),
+      beforeStatement: () => this.consistency.beforeStatement(),
     })
     this.#client = client
     this.#core = core
@@ -146,7 +144,7 @@ class ClientSession implements Session, FastPathHost {
     this.#temporary = new TemporaryObjects(core)
     this.#fastPath = new FastPath(core, this)
     this.#address = clientAddressOf(client)
-    this.#gracePeriods = pooled !== undefined && !forwarded ? 2 : 0
+    this.#isPool = pooled !== undefined && !forwarded
     this.describe = () => ({ address: this.#address, activity: activityOf(core, start, batching?.batchQueues) })
     client.on('error', () => undefined)
     // Stop a running procedure, which would otherwise keep committing.
@@ -160,7 +158,7 @@ class ClientSession implements Session, FastPathHost {
     const core = this.#core
     const { channel, out, options } = core
     const last = await this.#serve().then(
-      () => (core.stateLost || channel.lost || core.ended || this.#isDraining ? finalErrorOf(core) : undefined),
+      () => (core.stateLost || channel.lost || core.ended || this.#departure ? finalErrorOf(core) : undefined),
       (thrown: unknown) => finalErrorAfter(core, thrown),
     )
     // Send nothing after a partial row, because the client would read it as the rest of that row.
@@ -187,29 +185,13 @@ class ClientSession implements Session, FastPathHost {
   async #serve(): Promise<void> {
     const core = this.#core
     while (!core.channel.lost && !core.stateLost && !core.ended) {
-      if (this.#isDraining && core.state === 'idle') {
-        if (this.#gracePeriods === 0) return
-        this.#graceTimer ??= this.#startGracePeriod()
-      }
       const frame = core.input.take()
       if (frame ? frame.type === type.terminate : core.input.exhausted) return
+      if (this.#departure?.isDue(frame)) return
       const open = core.state === 'idle' ? undefined : core.work
-      if (!frame) await this.#fastPath.serveUntilWoken()
-      else if (!this.#handlePoolMessage(frame)) await this.#handleRequest(frame)
-      // A client that chains its transactions is never idle, and would stay on this node for ever.
-      if (this.#isDraining && open && open !== core.work && core.state === 'explicit') return
+      await (frame ? this.#handleRequest(frame) : this.#fastPath.serveUntilWoken())
+      if (open && open !== core.work && core.state === 'explicit' && this.#departure?.isDueInChain()) return
     }
-  }
-
-  #startGracePeriod(): NodeJS.Timeout {
-    const { mobility } = this.#pins
-    const graceMs = mobility === 'movable' || mobility === 'moving' ? sessionMoveMsMax : poolGraceMs
-    return setTimeout(() => {
-      // The pool may have begun one more transaction before it learned of the drain.
-      this.#gracePeriods = this.#core.state === 'idle' ? 0 : this.#gracePeriods - 1
-      this.#graceTimer = undefined
-      this.#core.input.wake()
-    }, graceMs).unref()
   }
 
   /** Returns false if the message is part of PostgreSQL's protocol. */
@@ -223,8 +205,7 @@ class ClientSession implements Session, FastPathHost {
     else if (kind === type.pins) {
       this.#pins = readPins(bytes)
       core.options.pool?.setPins(this.#pins)
-      clearTimeout(this.#graceTimer)
-      this.#graceTimer = undefined
+      this.#departure?.setMobility(this.#pins.mobility)
     } else return false
     return true
   }
@@ -232,7 +213,7 @@ class ClientSession implements Session, FastPathHost {
   /** Mirrors the conditions that `#serve` and `#handleRequest` check before a request. */
   hasWorkDue(): boolean {
     const { ended, stateLost, bruteForce, schemaCheck } = this.#core
-    if (this.#isDraining || ended || stateLost || bruteForce.passing !== undefined) return true
+    if (this.#departure || ended || stateLost || bruteForce.passing !== undefined) return true
     return this.consistency.due || this.#temporary.due || schemaCheck.reloading || this.#batching.hasUnparsed
   }
 
@@ -240,6 +221,7 @@ class ClientSession implements Session, FastPathHost {
     const core = this.#core
     core.request.first = first
     core.request.start = Date.now()
+    core.request.consistentBytes = core.input.receivedBytes
     core.idleTimeouts.suspend()
     if (core.bruteForce.passing) await core.bruteForce.passing
     if (core.aborting && !core.hasLostImplicit) await core.aborted()
@@ -272,7 +254,9 @@ class ClientSession implements Session, FastPathHost {
 
   requestEnded(): void {
     const core = this.#core
+    if (!core.request.isInterrupted) this.consistency.requestEnded()
     core.endRequest()
+    this.#departure?.requestEnded()
     core.options.nodeApi.wrote(core)
     if (this.#hasOldDefaults) this.reportOldDefaults()
     core.idleTimeouts.resume()
@@ -327,7 +311,7 @@ class ClientSession implements Session, FastPathHost {
   }
 
   leave(): void {
-    this.#isDraining = true
+    this.#departure ??= new Departure(this.#core, this.#isPool, this.#pins.mobility)
     this.#core.input.wake()
   }
 

@@ -14,7 +14,7 @@ export interface Circumstances {
   readonly sql: string
   /** The statements that the connection has sent, one on each line. */
   readonly history: string
-  /** True if the session has received the tag of a COMMIT or ROLLBACK, and has not been idle since. */
+  /** True if the session has received several tags of COMMIT or ROLLBACK since it was last idle. */
   readonly isChained?: boolean
 }
 

@@ -43,7 +43,8 @@ interface Transcript {
 /** Tracks the statements to which the messages of one connection refer. */
 class StatementLog {
   history = ''
-  isChained = false
+  /** The number of COMMIT and ROLLBACK tags since the session was last idle. */
+  endCount = 0
   readonly #sqlByName = new Map<string, string>()
 
   add(message: Message): string[] {
@@ -54,8 +55,8 @@ class StatementLog {
 
   follow(events: readonly string[]): void {
     for (const event of events) {
-      if (/^C (COMMIT|ROLLBACK)/.test(event)) this.isChained = true
-      else if (event.startsWith('Z I')) this.isChained = false
+      if (/^C (COMMIT|ROLLBACK)/.test(event)) this.endCount++
+      else if (event.startsWith('Z I')) this.endCount = 0
     }
   }
 
@@ -122,7 +123,7 @@ const playStep = async (
   const responses = await player.play(step, (all) => {
     interruptions = all.flatMap((events, at) => {
       const error = events.findLast(isError)
-      const { isChained } = log
+      const isChained = log.endCount > 1
       log.follow(events)
       if (error === undefined) return []
       const before = events.slice(0, events.indexOf(error))

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { deferred } from '../../../core/deferred.ts'
 import { position } from '../../../core/ids.ts'
-import { parse, sync } from '../../../wire/pgwire/messages.ts'
+import { functionCall, parse, sync } from '../../../wire/pgwire/messages.ts'
 import { fakeSession, type FakeSession, type Script } from '../testing/fake-backend.ts'
 import { show, FakeNodeApi } from '../testing/fixtures.ts'
 
@@ -154,4 +154,28 @@ test('no COMMIT is sent while a cancel is in flight', async () => {
   }
   await client.query('update t set v = 1')
   assert.deepEqual(backend.requests.slice(-3), ['capture', 'taken', 'COMMIT'])
+})
+
+test('a cancel that hits the agent’s SHOW is reported as the error of the client’s statement', async () => {
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
+  const { backend, client } = fake
+  let hasFailed = false
+  backend.script = (request) => {
+    if (hasFailed) return request === 'ROLLBACK' ? undefined : backend.failed('25P02')
+    hasFailed = request.startsWith('SHOW')
+    return hasFailed ? backend.failed('57014') : undefined
+  }
+  assert.match((await client.query('update t set v = 1; commit')).at(-2) ?? '', /^E C57014/)
+})
+
+test('a cancel that hits the implicit BEGIN is reported although the agent’s SET LOCAL succeeds after it', async () => {
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() })
+  const { backend, client } = fake
+  backend.script = (request) => {
+    if (request.startsWith('BEGIN')) return backend.failed('57014')
+    return request === 'call' ? backend.failed('25006') : undefined
+  }
+  client.send(functionCall(1_000, []))
+  assert.equal(stateOf((await client.until('Z')).map(show)), '57014')
+  assert(backend.requests.some((request) => request.includes('SET LOCAL')))
 })

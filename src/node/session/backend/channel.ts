@@ -68,6 +68,8 @@ export interface RoundTripOptions {
    * parts. Errors and ReadyForQuery are reported in the answer.
    */
   readonly sink?: FrameSink
+  /** True if the round trip may carry other clients' statements. */
+  readonly isShared?: boolean
 }
 
 /** Returns a filter that drops notices with this SQLSTATE. */
@@ -353,7 +355,8 @@ export class Channel {
     const roundTrip = this.#roundTrips.shift()
     if (!roundTrip) return
     roundTrip.result.status = buffer[end - 1] ?? 0
-    if (!roundTrip.result.error && roundTrip.result.status !== Status.failed)
+    // If a cancel has hit the agent's BEGIN, its further statements succeed outside a transaction.
+    if (!roundTrip.result.error && (roundTrip.options.show || roundTrip.result.status === Status.open))
       this.#hooks.request.hiddenCancel = undefined
     this.#hasWithheldReady = !roundTrip.options.ready
     if (roundTrip.options.ready && !roundTrip.discarded && !roundTrip.withheld) {
@@ -369,8 +372,7 @@ export class Channel {
   #error(roundTrip: RoundTrip | undefined, frame: Buffer): void {
     const fields = parseErrorFields(frame.subarray(5))
     if (!roundTrip) return
-    // A round trip with a sink may carry other clients' statements.
-    if (!roundTrip.options.sink) {
+    if (!roundTrip.options.isShared) {
       if (this.#hooks.request.hiddenCancel && (fields.sqlState === '25P02' || fields.sqlState === '25006'))
         return this.#error(roundTrip, this.#hooks.request.hiddenCancel)
       this.#hooks.request.hiddenCancel = !roundTrip.options.show && isCancel(fields) ? frame : undefined

@@ -24,8 +24,6 @@ export class SettingsCache {
   readonly reported = new Map<string, string>()
   /** `session_replication_role` may be set (features/replica-role). */
   mayBeReplica = false
-  /** True once the session has set `client_min_messages`. */
-  mayHideWarnings = false
   /** The session has run `SET seed`: it needs its own backend's random number generator. */
   seeded = false
   readonly #catalogState: () => number

@@ -132,6 +132,8 @@ class BatchRequest extends Execution {
       const frame = next instanceof Promise ? await next : next
       this.#reader.synced = frame.type === type.sync
       if (core.needsSafeguards) await core.restoreSafeguards()
+      const catchingUp = readsData(frame) && core.beforeStatement()
+      if (catchingUp) await catchingUp
       // A Query must receive such an error itself, because its client waits for ReadyForQuery.
       if (core.hasLostImplicit && frame.type !== type.query && frame.type !== type.call) throw new TransactionAborted()
       const step = this.#frame(frame)
@@ -228,7 +230,8 @@ class BatchRequest extends Execution {
     segment.usesPortal = true
     segment.push(bytes, { kind: 'bind' })
     if (bindsCommit) segment.knownResponses = [bindComplete]
-    if (isFirst && !this.#batch.complete && forbidsBlock(planOf(prepared))) segment.repeatableBind = bytes
+    if (isFirst && !this.#batch.complete && (prepared?.kind === 'empty' || forbidsBlock(planOf(prepared))))
+      segment.repeatableBind = bytes
     return undefined
   }
 
@@ -516,6 +519,9 @@ class BatchRequest extends Execution {
     return this.#reader.skip().then(() => done)
   }
 }
+
+const readsData = ({ type: kind }: ClientFrame): boolean =>
+  kind === type.parse || kind === type.bind || kind === type.describe || kind === type.execute
 
 const nothing = Buffer.alloc(0)
 

@@ -99,6 +99,9 @@ class QueryRequest extends Execution {
       return done
     for (const plan of this.#plans) {
       if (core.needsSafeguards) await core.restoreSafeguards()
+      const catchingUp = plan !== this.#plans[0] && plan.kind !== 'end' && !readsNoData(plan) && core.beforeStatement()
+      if (catchingUp) await catchingUp
+      if (catchingUp && core.request.failure && (await reportPendingError(core, undefined))) return done
       core.step({ kind: 'query', hasSeveral: this.#hasSeveral })
       const step = this.execute(plan)
       const stop = step && (await step)

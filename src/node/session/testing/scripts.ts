@@ -506,6 +506,22 @@ export const scripts: Readonly<Record<string, Step[]>> = {
     ]),
     ...x(sync),
   ],
+  'extended: an empty statement before a Flush starts no transaction block': [
+    ...raw('I', 1, ...run(''), flush),
+    ...raw('n', 1, ...run('').slice(0, -1), flush),
+    ...raw('I', 1, execute(''), flush),
+    ...x(...run('vacuum t'), sync),
+  ],
+  'client_min_messages hides the warnings of an implicit transaction, however it is set': [
+    ...q("select set_config('client_min_messages', 'error', false)", 'insert into t values (625); commit'),
+    ...x(...run('set local work_mem = 1234'), ...run('insert into t values (626)'), sync),
+  ],
+  'extended: the unnamed portal of a named statement survives the agent’s queries': [
+    ...q('begin', "set local allwrite.consistency = 'session'"),
+    ...x(parse('rows', 'select generate_series(1, 3)'), bindPlain('', 'rows'), sync),
+    ...x(execute(''), sync),
+    ...q('commit'),
+  ],
   'extended: a Query or FunctionCall continues the implicit transaction': [
     ...[
       'select 1',

@@ -36,7 +36,7 @@ export const pushCapture = (
 
 /** Sends a batch followed by Sync, and passes the results to `sink`. @throws as Core.exchange */
 export const exchangePrepared = async (core: Core, batch: PreparedBatch, sink: FrameSink): Promise<RoundTripResult> => {
-  const answer = await core.exchange([...batch.messages, sync], { show: false, sink })
+  const answer = await core.exchange([...batch.messages, sync], { show: false, sink, isShared: true })
   if (answer.error === undefined) batch.succeeded()
   return answer
 }

@@ -1,5 +1,6 @@
 import assert from 'node:assert/strict'
 import { describe, test } from 'node:test'
+import { bindPlain, execute, flush, parse, sync } from '../../../wire/pgwire/messages.ts'
 import { fakeSession, type FakeSession } from '../testing/fake-backend.ts'
 import { FakeNodeApi } from '../testing/fixtures.ts'
 
@@ -51,4 +52,24 @@ test('a session on a node that is cut off cannot read at the level cluster, but 
     assert.match((await fake.client.query(sql))[0] ?? '', /^E C40001/)
   assert.ok(!fake.backend.requests.includes('select 1'))
   assert.match((await fake.client.query("set allwrite.consistency = 'session'"))[0] ?? '', /^C /)
+})
+
+test('at the level cluster, the node also catches up after a Flush, and after the ROLLBACK of a failed transaction', async () => {
+  const nodeApi = new FakeNodeApi()
+  await using fake = await fakeSession({ nodeApi })
+  const { client, backend } = fake
+  backend.script = (request) => (request === 'call' ? backend.returned('cluster') : undefined)
+  nodeApi.catchUp = () => Promise.resolve(void backend.requests.push('catch up'))
+  const takeReads = (): string[] => backend.requests.splice(0).filter((one) => /^(catch up|bind $|select)/.test(one))
+  await client.query("set allwrite.consistency = 'cluster'")
+  client.send(parse('', 'show work_mem'), flush)
+  await client.until('1')
+  client.send(bindPlain('', ''), execute(''), bindPlain('', ''), execute(''), sync)
+  await client.until('Z')
+  assert.deepEqual(takeReads(), ['catch up', 'catch up', 'bind ', 'bind '])
+  await client.query('begin')
+  assert.equal((await client.query('ROLLBACK TO missing')).at(-1), 'Z "E"')
+  takeReads()
+  await client.query('rollback;select 1')
+  assert.deepEqual(takeReads(), ['catch up', 'select 1'])
 })

@@ -106,10 +106,12 @@ export class Consistency {
    */
   async beforeRequest(first: ClientFrame | undefined): Promise<void> {
     const core = this.#core
+    // A failed transaction reads nothing, but the request may continue after a ROLLBACK.
+    const hasFailed = core.state === 'failed' || core.aborting || core.work.pendingConflict !== undefined
+    core.request.consistentBytes = hasFailed ? 0 : core.input.receivedBytes
+    if (hasFailed) return
     const flags = this.#flags
     this.#flags = 0
-    // A failed transaction reads nothing.
-    if (core.state === 'failed' || core.aborting || core.work.pendingConflict !== undefined) return
     if (this.#unknown || core.consistencyTouched) await this.#readLevel()
     if (!core.request.failure && (flags & PlacementFlag.claims) !== 0) return this.#claim()
     if (!core.request.failure && (flags & PlacementFlag.latest) !== 0 && this.#level === 'session')
@@ -127,6 +129,20 @@ export class Consistency {
     await this.#waitFor(this.#level === 'eventual' ? this.#seen : least, first)
     // Report the position actually reached, so that the pool requests its own again.
     if (least > nodeApi.applied()) reportPosition(core, nodeApi.applied())
+  }
+
+  /**
+   * Like {@link beforeRequest}, for a statement that the request's earlier waits do not cover. It may have arrived after
+   * them, as after a Flush. Returns undefined if there is nothing to wait for.
+   */
+  beforeStatement(): Promise<void> | undefined {
+    const { input, request } = this.#core
+    const isCovered = input.takenBytes <= request.consistentBytes && this.#least === undefined && this.#flags === 0
+    return isCovered || request.failure || !this.due ? undefined : this.beforeRequest(undefined)
+  }
+
+  requestEnded(): void {
+    this.#flags = 0
   }
 
   #claim(): Promise<void> {
@@ -187,7 +203,7 @@ export class Consistency {
   async #readLevel(): Promise<void> {
     const core = this.#core
     // A function call would take the transaction's snapshot before the node has caught up.
-    const answer = await (core.state === 'explicit'
+    const answer = await (core.state !== 'idle'
       ? core.queryValue(`SHOW ${consistencyName}`)
       : core.raw(core.callMessage('current_setting', [consistencyName, 't']), hiddenRoundTrip))
     // The client gets the conflict, not the error of the cancel that aborted its transaction.

@@ -29,7 +29,6 @@ export function recordEffects(core: Core, plan: Plan): void {
     core.out.report({ deallocates: Buffer.from(deallocates, core.encoding).toString('latin1') })
   // This includes settings that last only for the transaction.
   if (statement?.kind === 'setting') core.settings.invalidate()
-  if (statement?.kind === 'setting' && statement.name === 'client_min_messages') core.settings.mayHideWarnings = true
   if (statement?.kind === 'setting' && statement.name === 'seed') core.settings.seeded = true
   if (statement?.kind === 'write' || statement?.kind === 'readOnly') recordCode(core, statement)
   if (changes !== undefined) recordChanges(core, changes)

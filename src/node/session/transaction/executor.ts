@@ -141,7 +141,7 @@ export abstract class Execution {
   #run(plan: RunPlan): Steps {
     const control = executedControlOf(this.core, plan)
     if (control) return this.refuse(executesControlError(control.tag))
-    if (this.core.settings.mayHideWarnings && !this.core.inExplicit && ineffectiveCommandOf(this.core.implicit, plan))
+    if (!this.core.inExplicit && ineffectiveCommandOf(this.core.implicit, plan))
       return this.#readMessageLevel().then(() => this.run(plan))
     const message = plan.statement?.kind === 'write' ? plan.statement.notice : undefined
     if (message === undefined) return this.run(plan)
@@ -175,7 +175,7 @@ export abstract class Execution {
     const pending = kind === 'commit' ? this.flushBeforeCommit() : this.flush()
     const stop = pending && (await pending)
     if (stop) return stop
-    if (inImplicit && core.settings.mayHideWarnings) await this.#readMessageLevel()
+    if (inImplicit) await this.#readMessageLevel()
     if (inImplicit && !this.hidesWarnings) core.out.push(noTransactionNotice())
     if (kind === 'rollback') await core.rollbackImplicit()
     const failure = kind === 'commit' && (await core.end(chain))

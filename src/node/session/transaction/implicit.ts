@@ -77,7 +77,8 @@ export function requiresBegin({ block, analyzed }: ImplicitTransaction, plan: Pl
 
 function afterExecute(state: ImplicitTransaction, plan: Plan): ImplicitTransaction {
   // The server responds to an empty statement before it looks at the transaction.
-  if (plan.statement?.kind === 'empty') return state
+  if (plan.statement?.kind === 'empty')
+    return state.analyzed === plan.statement ? { ...state, hasPortal: false, analyzed: undefined } : state
   const commits = plan.kind === 'outside' || !state.needsBegin ? ownCommitOf(plan) : undefined
   if (plan.kind === 'begin' || plan.kind === 'end' || commits === 'atEnd') return noTransaction
   // A command that commits internally leaves a new transaction open, which the rest of the batch shares.

@@ -77,9 +77,9 @@ export class RequestPlacement {
     this.#core = core
   }
 
-  /** Sets the conditions for the next request. */
+  /** Adds conditions for the next request, or for the rest of the running one. */
   expect(flags: number): void {
-    this.#core.request.placementFlags = this.#core.state === 'idle' ? flags : 0
+    this.#core.request.placementFlags |= this.#core.state === 'idle' ? flags : 0
     this.#reported ??= -1
   }
 

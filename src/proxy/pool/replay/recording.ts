@@ -106,8 +106,6 @@ export interface RecordedRequest {
   readonly view: ClientView
   /** The number of connections lost while this request was running. */
   losses: number
-  /** True if the response so far has a row. */
-  hasRows: boolean
   /** True if the response so far has the tag of a BEGIN. */
   hasBegun: boolean
   /** True if the response so far has the tag of a ROLLBACK. */
@@ -132,7 +130,6 @@ const newRecordedRequest = (): RecordedRequest => ({
   delivered: new DeliveredResponse(),
   view: new ClientView(),
   losses: 0,
-  hasRows: false,
   hasBegun: false,
   hasRolledBack: false,
   hasCommitted: false,

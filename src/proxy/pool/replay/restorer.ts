@@ -44,7 +44,7 @@ export class Restorer {
     const { server, state } = this.#session
     this.#statements.push(hexSqlOf(request, this.#session))
     this.#hasBoundClock ||= request.frames.some(({ type, bytes }) => type === frontend.bind && mayBindClockInput(bytes))
-    const mayBeRestored = request.hasRows && request.delivered.answer?.includes('INSERT 0 ') === true
+    const mayBeRestored = request.view.hasRows && request.delivered.answer?.includes('INSERT 0 ') === true
     if (!server || !mayBeRestored || !state.sequences.unreported) return
     const [report] = (await server.runInternal(state.sequences.query)).rows[0] ?? []
     for (const sequence of Object.keys(JSON.parse(report ?? '{}') as object)) this.#unrestored.add(sequence)

@@ -266,6 +266,12 @@ export class SessionRouter {
     server.place(flags, this.#seenBefore(node).position)
   }
 
+  /** Sends the positions that the later statements of a request need. An agent of release 0.4.0 would reject them. */
+  placeAgain(server: ServerConnection): void {
+    const flags = this.#needsLatest(server) ? PlacementFlag.latest : 0
+    if (server.acceptsClaims) server.place(flags, this.#seenBefore(server.target.node).position)
+  }
+
   /** Returns what the session has seen on other nodes than this one. */
   #seenBefore(node: number): Seen {
     return node === this.#seen.node ? this.#carried : this.#seen

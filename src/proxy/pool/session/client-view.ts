@@ -16,6 +16,7 @@ export class ClientView {
   hasError = false
   /** True if the client has received a row or a command tag. */
   hasResult = false
+  hasRows = false
 
   /** True if the client sends nothing but COPY data until it has a ReadyForQuery. Otherwise it still owes a Sync. */
   get awaitsReady(): boolean {
@@ -31,7 +32,8 @@ export class ClientView {
   /** Records a response other than ReadyForQuery. @throws AllwriteError protocol */
   received(type: number): void {
     this.hasError ||= type === backendType.error
-    this.hasResult ||= type === backendType.row || type === backendType.complete
+    this.hasRows ||= type === backendType.row
+    this.hasResult ||= this.hasRows || type === backendType.complete
     // The pool can fail a batch between two of its messages.
     if (this.#protocol.current || type !== backendType.error) this.#protocol.receive(type)
   }

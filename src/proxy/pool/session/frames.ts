@@ -47,3 +47,5 @@ export function kindsOf({ type, bytes, isCall }: ClientFrame): readonly MessageK
   if (isCall) return describesPortal(bytes, 0) ? describedCall : plainCall
   return kinds.get(type) ?? []
 }
+
+export const mayReadData = (type: number): boolean => !isCopy(type) && type !== frontend.sync && type !== frontend.flush

@@ -20,6 +20,7 @@ import { pinsOf } from '../move/mobility.ts'
 import { SessionRouter } from '../routing/router.ts'
 import { errorFrame, readyFrame, restoreStateError, stateLostError, terminatedError } from '../errors.ts'
 import { RequestForwarder } from './forward.ts'
+import { mayReadData } from './frames.ts'
 import type { ClientView } from './client-view.ts'
 import { Transaction } from './transaction.ts'
 import { summaryOf } from '../replay/recording.ts'
@@ -68,6 +69,8 @@ export class PooledSession implements Borrower {
   transaction = new Transaction(0)
   /** Sends the request that is running or being replayed. */
   #forwarder: RequestForwarder | undefined
+  /** The amount of input that had arrived when the agent was last told which commits the session must see. */
+  #placedBytes = 0
   readonly input: ClientInput
   readonly output: ClientOutput
   /** Resolves when the client's connection is closed. Never rejects. */
@@ -178,7 +181,7 @@ export class PooledSession implements Borrower {
     if (isFromServer && this.transaction.recording.hasSavepoint) return true
     // A replay that fails in the middle of a batch closes the connection.
     if (!request.view.awaitsReady && this.hasStateOnServer) return true
-    if (!isFromServer && !request.hasRows) return false
+    if (!isFromServer && !request.view.hasRows) return false
     // The replay would commit before the pool has compared the results that the client has.
     const { mayCommit, mayHaveSeveral } = summaryOf(request, this.state)
     if (!mayHaveSeveral && !request.view.hasResult) return false
@@ -231,8 +234,7 @@ export class PooledSession implements Borrower {
     if (transaction.hasChangedLocks && resultTypes.has(type)) transaction.recording.forbid('advisory lock')
     if (type === backendType.error) return this.onError(buffer.subarray(start, end))
     const request = transaction.comparison ? undefined : transaction.request
-    if (type === backendType.row && request) request.hasRows = true
-    else if (type === backendType.complete && !hasRowCount(buffer, end)) {
+    if (type === backendType.complete && !hasRowCount(buffer, end)) {
       const tag = readTag(buffer, start, end)
       if (request) transaction.recordTag(request, tag)
       this.#recordTag(tag)
@@ -385,12 +387,18 @@ export class PooledSession implements Borrower {
     // The report of an external call may have been lost with the connection.
     if (isRepeated) server.markReplay()
     this.router.place(server)
+    this.#placedBytes = this.input.receivedBytes
     this.#forwarder = new RequestForwarder(server, this)
   }
 
   /** Sends one of the client's messages to the connection. @throws ConnectionLost */
   send(frame: ClientFrame): Pending {
     if (this.server === undefined || this.server.lost) throw new ConnectionLost()
+    // A statement that follows a Flush must also see the commits since the start of its request.
+    if (this.input.takenBytes > this.#placedBytes && mayReadData(frame.type)) {
+      this.router.placeAgain(this.server)
+      this.#placedBytes = this.input.receivedBytes
+    }
     return (this.#forwarder ??= new RequestForwarder(this.server, this)).forward(frame)
   }
 
