@@ -55,6 +55,14 @@ groups:
         annotations:
           summary: '{{ $value }} clients of endpoint {{ $labels.endpoint }} are waiting for a server connection'
 
+      - alert: AllwriteOverloaded
+        expr: allwrite_proxy_admission_waiting > 0 or increase(allwrite_proxy_admission_refused_total[2m]) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: Transactions on endpoint {{ $labels.endpoint }} are waiting because queries saturate the CPUs of a node
+          description: 'Find the expensive statements on the Load page of the console, move them to the reader endpoint, or add CPUs.'
+
       - alert: AllwriteOutcomeUnknown
         expr: increase(allwrite_proxy_replays_total{outcome="unknown"}[5m]) > 0
         labels: { severity: warning }

@@ -13,6 +13,8 @@ export const isShared = (path) => /^test\/(system|full)\/shared\//.test(path)
 /** The files that assert latencies or need both cores, and must therefore run alone. The others run two at a time. */
 const aloneFiles = [
   'chaos/mutants',
+  'chaos/overload',
+  'chaos/overload-machines',
   'full/clock',
   'full/concurrently',
   'full/disk-full',
@@ -24,6 +26,7 @@ const aloneFiles = [
   'full/rejoin',
   'full/rolling-upgrade/rolling-upgrade',
   'full/rolling-upgrade/version-rise',
+  'full/stalls',
   'system/chaos',
   'system/kill',
 ].map((name) => `test/${name}.test.js`)

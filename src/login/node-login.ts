@@ -11,12 +11,8 @@ import { startupMessage } from '../wire/pgwire/login-messages.ts'
 import type { ScramCredentials } from '../wire/pgwire/scram-client.ts'
 import { ClosedError, createByteReader } from './byte-reader.ts'
 import { loginToServer, type ServerLogin } from './server-login.ts'
-
-/**
- * The login timeout in ms. Nodes are on loopback or a local network, so one that takes longer is treated as
- * unavailable.
- */
-const loginMsMax = 5_000
+import { hungMsMax, silentMsMax } from '../liveness/silence.ts'
+import { afterSilence } from '../liveness/timers.ts'
 
 /** The start of the HTTP path with which an agent sends a request to another node's port (node/coordination/peer-requests.ts). */
 export const peerPathPrefix = '/peer/'
@@ -47,11 +43,8 @@ export async function loginToNode(
 ): Promise<NodeLogin> {
   const socket = connect({ host: target.host, port: target.port, noDelay: true, keepAlive: true })
   const reader = createByteReader(socket)
-  let timeout: Error | undefined
-  const timer = setTimeout(() => {
-    timeout = new AllwriteError('unavailable', 'the login timed out')
-    socket.destroy()
-  }, loginMsMax)
+  const beganMs = performance.now()
+  using _ = afterSilence(hungMsMax, () => socket.destroy())
   try {
     socket.write(Buffer.concat([target.preamble, startupMessage(parameters)]))
     const login = await loginToServer(socket, reader, credentials)
@@ -59,11 +52,12 @@ export async function loginToNode(
   } catch (thrown) {
     socket.on('error', () => undefined)
     socket.destroy()
-    if (thrown instanceof ClosedError) throw unavailable(target, timeout ?? thrown)
+    // Only a prompt close shows that the node is dead. A late one is a timeout, here or in the link.
+    const isLate = performance.now() - beganMs > silentMsMax
+    if (thrown instanceof ClosedError)
+      throw unavailable(target, isLate ? new AllwriteError('unavailable', 'the login timed out') : thrown)
     if (thrown instanceof AllwriteError && /^(?:57P0|53)/.test(thrown.sqlState)) throw unavailable(target, thrown)
     throw thrown
-  } finally {
-    clearTimeout(timer)
   }
 }
 

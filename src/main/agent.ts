@@ -101,7 +101,10 @@ const run = async (): Promise<void> => {
     const end = (): void => process.exit(1)
     if (running === undefined) sent.then(end, end)
     else {
-      running.server.postgres.stop('immediate').then(end, end)
+      running.server.postgres
+        .stop('immediate')
+        .then(() => sessions?.crashReported())
+        .then(end, end)
       setTimeout(end, stopMsMax).unref()
     }
   }
@@ -169,6 +172,7 @@ const run = async (): Promise<void> => {
       pooled: sessions?.pooled ?? 0,
       pinnedSessions: sessions?.pinned.sessions ?? 0,
       serverSilentMs: now?.serverSilentMs ?? 0,
+      saturation: sessions?.saturation,
       draining: sessions?.draining ?? false,
       pinned: sessions?.pinned.current ?? { epoch: 0, node: 0 },
       ...(sessions && { writeNodes: sessions.writeNodes.current, claims: sessions.handover.claims }),
@@ -247,6 +251,7 @@ const run = async (): Promise<void> => {
       if (running === undefined) send({ type: 'progress', text: note, joining: true, inconsistent: { rebuildAt } })
     },
     onProgress: (text, joining = false) => send({ type: 'progress', text, joining }),
+    onSilent: status,
     now: () => performance.now(),
     wallClock: Date.now,
   })
@@ -284,6 +289,7 @@ const run = async (): Promise<void> => {
       config.tlsCert === null || config.tlsKey === null
         ? undefined
         : { certFile: config.tlsCert, keyFile: config.tlsKey, caFile: join(clusterDir, 'root.crt') },
+    serverLogFile: join(config.nodeDir, 'postgres.log'),
     hbaFile: join(clusterDir, 'pg_hba.conf'),
     awsConfig: () => awsConfig.current(),
     log,

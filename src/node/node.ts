@@ -136,6 +136,8 @@ export interface NodeOptions {
    * journal
    */
   readonly onProgress: (text: string, joining?: boolean) => void
+  /** Called when the server has stopped responding, so that the status can be sent at once. */
+  readonly onSilent?: () => void
   /** Monotonic, ms. */
   readonly now: () => number
   /** Unix time in ms. No decision about data depends on it. */
@@ -562,8 +564,19 @@ function openProbes({ options, later, server, fatal }: BaseParts): Promise<Probe
 
 function createNodeApi({ options, numbers }: BaseParts, services: NodeServices, probes: Probes): SharedNodeApi {
   const { order, topology, serving, closing } = services
-  const { journal, isCutOff, log } = options
-  return createSharedNodeApi({ numbers, order, journal, isServing: serving, topology, isCutOff, probes, closing, log })
+  const { journal, isCutOff, onSilent, log } = options
+  return createSharedNodeApi({
+    numbers,
+    order,
+    journal,
+    isServing: serving,
+    topology,
+    isCutOff,
+    probes,
+    onSilent,
+    closing,
+    log,
+  })
 }
 
 function statusOf(base: BaseParts, monitors: readonly NodeMonitor[]): NodeStatus {

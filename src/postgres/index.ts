@@ -48,6 +48,7 @@ export {
   processActivity,
   processAlive,
   processCommand,
+  processCpuMs,
   isProcessBlocked,
   processRunMarker,
   processStart,

@@ -45,6 +45,14 @@ export function processRunMarker(pid: number): string | undefined {
   return readText(`/proc/${pid}/schedstat`)
 }
 
+/** Returns the CPU time that a single-threaded process has used, in ms, or undefined if it is unavailable. */
+export function processCpuMs(pid: number): number | undefined {
+  const nanoseconds = Number.parseInt(processRunMarker(pid) ?? '', 10)
+  if (nanoseconds > 0) return nanoseconds / 1e6
+  const ticks = processActivity(pid)?.ticks
+  return ticks === undefined ? undefined : ticks * 10
+}
+
 /** Returns true if the process is stopped or is waiting for a disk, so that it cannot respond right now. */
 export function isProcessBlocked(pid: number): boolean {
   return ['T', 't', 'D'].includes(processState(pid) ?? '')

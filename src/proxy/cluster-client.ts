@@ -18,6 +18,8 @@ import {
   type WriteNodes,
 } from '../core/write-nodes.ts'
 import { parsePin, parseView, type ClusterView, type NodeView, type Pin } from './view.ts'
+import { silentMsMax } from '../liveness/silence.ts'
+import { afterSilence } from '../liveness/timers.ts'
 
 export interface WatchOptions {
   /** `http://127.0.0.1:15435`, without a path. */
@@ -27,8 +29,6 @@ export interface WatchOptions {
   readonly onLost: (error: Error) => void
 }
 
-/** The stream sends a line every 250 ms. It is considered dead after this long without data, in ms. */
-const silentMsMax = 3_000
 /** The delay before reconnecting, in ms. */
 const againMs = 250
 /**
@@ -49,13 +49,14 @@ export function watchCluster({ url, onView, onLost }: WatchOptions): () => void 
   let closed = false
 
   const open = (): void => {
-    const asked = get(`${url}/watch`, { agent: false, timeout: silentMsMax }, (response) => {
+    const asked = get(`${url}/watch`, { agent: false }, (response) => {
       if (response.statusCode !== 200) {
         asked.destroy(new AllwriteError('unavailable', `${url} returned HTTP status ${response.statusCode}`))
         return
       }
       const lines = createInterface({ input: response })
       lines.on('line', (line) => {
+        silence.end()
         try {
           onView(parseView(line))
         } catch (thrown) {
@@ -69,11 +70,12 @@ export function watchCluster({ url, onView, onLost }: WatchOptions): () => void 
     })
     current = asked
     let error: Error = new AllwriteError('unavailable', 'the cluster state stream ended')
-    asked.once('timeout', () =>
+    const silence = afterSilence(silentMsMax, () =>
       asked.destroy(new AllwriteError('unavailable', `timed out waiting for data from ${url}`)),
     )
     asked.on('error', (cause) => (error = cause))
     asked.once('close', () => {
+      silence[Symbol.dispose]()
       if (closed) return
       onLost(error)
       again = setTimeout(open, againMs)

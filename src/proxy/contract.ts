@@ -5,7 +5,7 @@
  * @module
  */
 
-import type { TableConflicts } from './view.ts'
+import type { Saturation, TableConflicts } from './view.ts'
 import type { WriteRoutes } from './write-routes.ts'
 
 /**
@@ -36,7 +36,7 @@ export type RouteEvent =
    * The node's agent has exited, has been unresponsive for too long, or has left the cluster. Its connections are dead.
    */
   | { readonly type: 'down'; readonly node: number }
-  /** The node is unresponsive but may recover. Sessions move to another node if that is cheap. */
+  /** The node is unresponsive but may recover. Another one is doing better, so open transactions move there. */
   | { readonly type: 'silent'; readonly node: number }
   /** The node is draining. It accepts no new sessions, and existing sessions move when their transaction ends. */
   | { readonly type: 'draining'; readonly node: number }
@@ -74,6 +74,8 @@ export interface EndpointRoutes {
   unreachable(node: number): void
   /** Returns the share of a node's session limit that is in use, by all clients and proxies. */
   usage(node: number): number
+  /** Returns the eligible nodes that are saturated. */
+  saturated(): ReadonlyMap<number, Saturation>
   /** Returns the node for a routing key's writes, which depends only on the key and on the eligible nodes. */
   keyNode(key: string): number | undefined
   /** Returns one step that evens out the load. Undefined if the load is even or this endpoint does not rebalance. */

@@ -19,7 +19,7 @@ export interface Listener {
   close(): void
 }
 
-const backlog = 1024
+const backlog = 4096
 
 /**
  * @param accept takes over a paused socket

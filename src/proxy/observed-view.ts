@@ -48,7 +48,7 @@ export class ObservedView {
 
   #correct(node: NodeView): NodeView {
     if (this.#isUnreachable(node.id)) return { ...node, serving: false, writes: [] }
-    // No report would announce the end of a handover, or of a shortage of connections.
-    return this.isCurrent ? node : { ...node, writes: [], sessionsMax: 0 }
+    // No report would announce the end of a handover, or of a shortage.
+    return this.isCurrent ? node : { ...node, writes: [], sessionsMax: 0, saturation: undefined }
   }
 }

@@ -1,6 +1,6 @@
 import { deepEqual, equal } from 'node:assert/strict'
 import { test } from 'node:test'
-import { createPinnedWriter, graceMs, writerDrainMsMax, nextStep } from './pinned-writer.ts'
+import { createPinnedWriter, writerDrainMsMax, nextStep } from './pinned-writer.ts'
 import { nodeView as node } from './testing/node-view.ts'
 import { emptyView, type ClusterView, type NodeView, type Pin } from './view.ts'
 
@@ -28,10 +28,9 @@ test('a writer that is down, hung, drained or removed is replaced immediately by
   equal(moved(viewOf(node(1, down), node(2, down))), 'none')
 })
 
-test('an unresponsive writer gets a grace period', () => {
-  const silent = node(1, { state: 'silent', serving: false })
-  deepEqual(nextStep(viewOf(silent, node(2)), 100, nobody), { kind: 'wait', ms: graceMs - 100 })
-  equal(moved(viewOf(silent, node(2)), graceMs), 2)
+test('an unresponsive writer is replaced only if the failure detector has taken it out of service', () => {
+  equal(moved(viewOf(node(1, { state: 'silent' }), node(2, { state: 'silent' }))), 'none')
+  equal(moved(viewOf(node(1, { state: 'silent', serving: false }), node(2))), 2)
 })
 
 test('a draining writer may finish its transactions first', () => {

@@ -17,41 +17,23 @@ export type Step =
   | { readonly kind: 'wait'; readonly ms: number }
   | { readonly kind: 'move'; readonly to: NodeView }
 
-/**
- * How long a writer may be unresponsive, or catching up after a pause, before it is replaced, in ms. A move ends all
- * its sessions.
- */
-export const graceMs = 750
-
 /** How long a draining writer has to finish its transactions, in ms. Each session ends with its transaction. */
 export const writerDrainMsMax = 5_000
 
-/**
- * Why a live writer may need replacing. `doubt`: it is unresponsive or catching up, which high load can also cause.
- * `leave`: it is being drained.
- */
-type Trouble = 'doubt' | 'leave' | undefined
-
-function troubleOf(writer: NodeView | undefined): Trouble {
-  if (!writer?.alive) return undefined
-  if (writer.draining) return 'leave'
-  return writer.state === 'silent' || writer.state === 'catching_up' ? 'doubt' : undefined
-}
+const isDraining = (writer: NodeView | undefined): boolean => writer?.alive === true && writer.draining
 
 /**
- * @param troubleMs how long the writer has been suspect or draining
+ * @param drainingMs how long the writer has been draining
  * @param avoid nodes that recently failed to take over
  */
-export function nextStep(view: ClusterView, troubleMs: number, avoid: ReadonlySet<number>): Step {
+export function nextStep(view: ClusterView, drainingMs: number, avoid: ReadonlySet<number>): Step {
   const { isPrimary, isInPrimary } = topologyOfView(view)
   if (!isPrimary && view.pin.epoch > 0) return { kind: 'none' }
   const nodes = view.nodes.filter(({ id }) => isInPrimary(id))
   const writer = nodes.find(({ id }) => id === view.pin.node)
-  const trouble = troubleOf(writer)
-  if (writer?.serving && trouble === undefined) return { kind: 'none' }
-  const timeoutMs =
-    trouble === 'doubt' ? graceMs : trouble === 'leave' && writer?.pinnedSessions !== 0 ? writerDrainMsMax : 0
-  if (troubleMs < timeoutMs) return { kind: 'wait', ms: timeoutMs - troubleMs }
+  if (writer?.serving && !isDraining(writer)) return { kind: 'none' }
+  const timeoutMs = isDraining(writer) && writer?.pinnedSessions !== 0 ? writerDrainMsMax : 0
+  if (drainingMs < timeoutMs) return { kind: 'wait', ms: timeoutMs - drainingMs }
   // Proxies with the same view choose the same node.
   const [to] = nodes
     .filter((node) => node.serving && !node.draining && !avoid.has(node.id) && node.id !== writer?.id)
@@ -89,8 +71,7 @@ export function createPinnedWriter(options: PinnedWriterOptions): PinnedWriter {
   let moving = false
   let closed = false
   let moves = 0
-  let trouble: Trouble
-  let troubleSince = 0
+  let drainingSince: number | undefined
   const failed = new Map<number, number>()
   let timer: NodeJS.Timeout | undefined
 
@@ -98,7 +79,7 @@ export function createPinnedWriter(options: PinnedWriterOptions): PinnedWriter {
     const newest = newerPin(pin, other)
     if (newest === pin) return
     pin = newest
-    trouble = undefined
+    drainingSince = undefined
     options.onChange(pin)
   }
 
@@ -129,12 +110,8 @@ export function createPinnedWriter(options: PinnedWriterOptions): PinnedWriter {
     if (!view || moving || closed || (pin.epoch === 0 && !isWanted)) return
     const now = options.now()
     for (const [id, until] of failed) if (until <= now) failed.delete(id)
-    const current = troubleOf(view.nodes.find(({ id }) => id === pin.node))
-    if (current !== trouble) {
-      trouble = current
-      troubleSince = now
-    }
-    const step = nextStep({ ...view, pin }, now - troubleSince, new Set(failed.keys()))
+    drainingSince = isDraining(view.nodes.find(({ id }) => id === pin.node)) ? (drainingSince ?? now) : undefined
+    const step = nextStep({ ...view, pin }, now - (drainingSince ?? now), new Set(failed.keys()))
     if (step.kind === 'move') void move(step.to)
     else if (step.kind === 'wait') timer = setTimeout(poll, step.ms + 1)
     else if (failed.size > 0) timer = setTimeout(poll, failedForMs)

@@ -180,8 +180,9 @@ export function createRoutes(options: RoutesOptions): Routes {
       for (const node of before.nodes) {
         const after = next.nodes.find(({ id }) => id === node.id)
         if (!after) badUntil.delete(node.id)
+        const isStalled = (after?.state === 'silent' || after?.state === 'hung') && node.serving && !after.serving
+        if (isStalled) emit({ type: 'silent', node: node.id })
         if (node.alive && isDead(after)) emit({ type: 'down', node: node.id })
-        else if (after?.state === 'silent' && node.serving && !after.serving) emit({ type: 'silent', node: node.id })
         else if (after?.draining && !node.draining) emit({ type: 'draining', node: node.id })
       }
       if (kind === 'pinned' && next.pin.epoch > before.pin.epoch) emit({ type: 'pinned', ...next.pin })
@@ -217,6 +218,8 @@ export function createRoutes(options: RoutesOptions): Routes {
       const node = view.nodes.find(({ id }) => id === number)
       return node?.sessionsMax ? node.sessions / node.sessionsMax : 0
     },
+    saturated: () =>
+      new Map(view.nodes.filter(mayTake).flatMap(({ id, saturation }) => (saturation ? [[id, saturation]] : []))),
     keyNode: (key) =>
       chooseAffinityNode(
         key,

@@ -7,6 +7,7 @@ import { compactRows } from '../core/activity/load.ts'
 import type { EndpointKind } from './contract.ts'
 import type { PoolActivity } from './pool/activity.ts'
 import type { FailoverCounts } from './pool/index.ts'
+import type { AdmissionCounts } from './pool/admission/control.ts'
 
 export interface ProxyStatus {
   /** The endpoints as this proxy sees them. If it has lost contact with the cluster, this is based on its last view. */
@@ -31,6 +32,8 @@ export interface EndpointStatus {
 export interface PoolStatus {
   /** Absent if the proxy belongs to an earlier release. */
   readonly activity?: PoolActivity
+  /** The same. */
+  readonly admission?: AdmissionCounts
   readonly failovers: FailoverCounts
   readonly pins: readonly (readonly [reason: string, sessions: number])[]
   readonly balancing: {
@@ -47,6 +50,11 @@ const sumByKey = <Key>(...counts: readonly (readonly (readonly [Key, number])[])
   return [...sums]
 }
 
+const addCounts = <Counts extends object>(one: Counts, other: Counts): Counts => ({
+  ...one,
+  ...Object.fromEntries(sumByKey<string>(Object.entries(one), Object.entries(other))),
+})
+
 const mergeActivity = (one: PoolActivity, other: PoolActivity): PoolActivity => ({
   load: compactRows([...one.load, ...other.load]),
   pinnedClients: [...one.pinnedClients, ...other.pinnedClients],
@@ -60,10 +68,8 @@ const mergeBalancing = (one: PoolStatus['balancing'], other: PoolStatus['balanci
 
 const mergePools = (one: PoolStatus, other: PoolStatus): PoolStatus => ({
   ...(one.activity && other.activity && { activity: mergeActivity(one.activity, other.activity) }),
-  failovers: {
-    ...one.failovers,
-    ...Object.fromEntries(sumByKey<string>(Object.entries(one.failovers), Object.entries(other.failovers))),
-  },
+  ...(one.admission && other.admission && { admission: addCounts(one.admission, other.admission) }),
+  failovers: addCounts(one.failovers, other.failovers),
   pins: sumByKey(one.pins, other.pins),
   balancing: mergeBalancing(one.balancing, other.balancing),
 })

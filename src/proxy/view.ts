@@ -10,6 +10,10 @@ import { writeNodesSchema } from '../core/write-nodes.ts'
 
 export const pinSchema = lenient.object({ epoch: lenient.count, node: lenient.count })
 
+/** How many client backends of a saturated node are using or waiting for a CPU, and how many CPUs it has. */
+export const saturationSchema = v.object({ runnable: v.number(), cores: v.number() })
+export type Saturation = Readonly<v.InferOutput<typeof saturationSchema>>
+
 const nodeSchema = v.object({
   id: lenient.count,
   host: lenient.text,
@@ -18,7 +22,7 @@ const nodeSchema = v.object({
   far: lenient.flag,
   /** The node's region. Absent if the supervisor belongs to a release without regions. */
   region: lenient.optional(v.string()),
-  /** The state as `allwrite status` shows it, such as `serving`, `silent` or `down`. */
+  /** The failure detector's verdict, such as `serving`, `silent` or `down`. */
   state: lenient.text,
   /** True if the node accepts new connections. */
   serving: lenient.flag,
@@ -41,6 +45,8 @@ const nodeSchema = v.object({
   pinnedSessions: lenient.count,
   /** The node's limit on sessions, or 0 if it is unknown. */
   sessionsMax: lenient.count,
+  /** Absent unless the node is saturated. */
+  saturation: lenient.optional(saturationSchema),
   /** The databases for which some proxy may be using the node as the write node (ADR 97). */
   writes: lenient.listOf(v.string()),
 })

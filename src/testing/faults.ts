@@ -260,7 +260,7 @@ const togetherMax = 2
  * The durations of a lasting fault, ms. They make a node go unnoticed, be removed from the endpoints, or have its lease
  * expire.
  */
-const holdsMs = [500, 2_500, 8_000] as const
+const holdsMs = [500, 3_500, 8_000] as const
 
 /**
  * Injects random faults until `stop` aborts. The first comes after half an interval, and at most two run concurrently.

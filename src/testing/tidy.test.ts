@@ -38,16 +38,18 @@ const tiers: Readonly<Record<string, readonly string[]>> = {
   aws: ['core', 'wire'],
   trust: ['core'],
   link: ['core', 'trust'],
-  journal: ['core', 'wire'],
+  journal: ['core', 'liveness', 'wire'],
+  liveness: [],
   postgres: ['core', 'installation', 'wire'],
   etcd: ['core', 'wire', 'journal', 'postgres'],
-  login: ['core', 'threads', 'wire', 'aws'],
-  node: ['core', 'installation', 'threads', 'wire', 'aws', 'journal', 'postgres', 'login'],
+  login: ['core', 'liveness', 'threads', 'wire', 'aws'],
+  node: ['core', 'liveness', 'installation', 'threads', 'wire', 'aws', 'journal', 'postgres', 'login'],
   backup: ['core', 'installation', 'wire', 'journal', 'postgres', 'node'],
-  proxy: ['core', 'installation', 'threads', 'wire', 'aws', 'login'],
+  proxy: ['core', 'liveness', 'installation', 'threads', 'wire', 'aws', 'login'],
   console: ['core', 'installation', 'wire', 'login'],
   control: [
     'core',
+    'liveness',
     'threads',
     'wire',
     'aws',
@@ -124,7 +126,7 @@ test('a tier imports only from the tiers before it', () => {
 /** The modules of `src/node`. Each may import only from those before it (docs/design/README.md). */
 const nodeOrder =
   `util status.ts contract.ts parser catalog statement capture apply recovery order server schema session
-  coordination replication api join feature.ts feature-api.ts features features.ts reservations database monitor node.ts start-node.ts clients`.split(
+  coordination replication api join feature.ts feature-api.ts features features.ts reservations database monitor node.ts start-node.ts saturation clients`.split(
     /\s+/,
   )
 

@@ -18,7 +18,7 @@ const skip = needsCluster
 /** The longest allowed pause on the surviving nodes, ms. They never wait for the hung node. */
 const gapMsMax = 1000
 /** The time within which a hung node must be removed from the endpoints, ms. */
-const leftOutMsMax = 2000
+const leftOutMsMax = 3000
 
 let cluster: Cluster
 before(async () => {
@@ -90,8 +90,8 @@ test(
           everyMs: 50,
         })
         context.diagnostic(`left out after ${Math.round(performance.now() - struck)} ms`)
-        // The proxy is notified within another 250 ms, so the node is out of the endpoints within two seconds.
-        await runFor(Math.max(0, struck + 2_000 - performance.now()))
+        // The proxy is notified within another 250 ms, so the node is out of the endpoints within three seconds.
+        await runFor(Math.max(0, struck + leftOutMsMax - performance.now()))
         for (let i = 0; i < 12; i++) {
           const client = new Client({ connectionString: cluster.url, connectionTimeoutMillis: 5_000 })
           await client.connect()

@@ -12,7 +12,7 @@
 import type { UpOptions } from '../config/options.ts'
 import type { ClusterDir } from '../data-dir/cluster-dir.ts'
 import type { Reporter } from '../events.ts'
-import { hungMsMax, silentMsMax } from '../ipc/messages.ts'
+import { hungMsMax, silentMsMax } from '../../liveness/silence.ts'
 import type { Machines } from '../machines/machines.ts'
 import { regionOf } from '../regions/epochs.ts'
 import type { ClusterStatus } from '../status.ts'

@@ -4,25 +4,34 @@
  * @module
  */
 import type { ClusterView } from '../../proxy/index.ts'
-import { lastPosition, type NodeReport } from '../supervisor/node-report.ts'
+import { lastPosition, wouldServe, type NodeReport } from '../supervisor/node-report.ts'
 import { listenHost, nodePort } from '../config/options.ts'
 import type { Regions } from '../regions/index.ts'
 import type { NodeState } from '../status.ts'
+import { writeNodeOf, type WriteNodes } from '../../core/write-nodes.ts'
+import type { NodeEvidence } from '../../liveness/failure-detector.ts'
 
 interface ViewOptions extends Omit<ClusterView, 'nodes' | 'conflicts' | 'isolated' | 'region' | 'primaryRegion'> {
   readonly basePort: number
   readonly regions?: Pick<Regions, 'own' | 'primary' | 'regionOfNode'>
+  /** Returns the nodes that clients should use. By default, each node's own state decides. */
+  readonly judge?: (nodes: readonly NodeEvidence[]) => ReadonlySet<number>
   /** Returns the age of the data at a position, in ms. */
   readonly staleMsOf?: (position: number) => number | undefined
 }
 
 export function clusterView(
   slots: readonly NodeReport[],
-  { basePort, regions, staleMsOf, ...rest }: ViewOptions,
+  { basePort, regions, staleMsOf, judge, ...rest }: ViewOptions,
 ): ClusterView {
-  const nodes = slots.map((slot) => ({ slot, state: slot.state, region: regions?.regionOfNode(slot.id) }))
+  const inService = judge?.(slots.map((slot) => evidenceOf(slot, regions?.regionOfNode(slot.id), rest.writeNodes)))
+  const stateOf = ({ id, state }: NodeReport): NodeState => {
+    if (inService === undefined) return state
+    return inService.has(id) ? 'serving' : wouldServe(state) ? 'silent' : state
+  }
+  const nodes = slots.map((slot) => ({ slot, state: stateOf(slot), region: regions?.regionOfNode(slot.id) }))
   const nodesIn = (region: string | undefined) => nodes.filter((node) => node.region === region)
-  // If an overloaded machine makes all nodes of a region unresponsive, a node that might respond is better than none.
+  // If the serving nodes of a region fail too, a node that might respond is better than none.
   const orders: readonly NodeState[] = ['serving', 'silent', 'isolated']
   const servingStateIn = (region: string | undefined): NodeState | undefined =>
     orders.find((order) => nodesIn(region).some(({ slot, state }) => state === order && !slot.draining))
@@ -58,9 +67,34 @@ export function clusterView(
         pooled: slot.agentStatus?.pooled ?? 0,
         pinnedSessions: slot.agentStatus?.pinnedSessions ?? 0,
         sessionsMax: slot.agentStatus?.sessionsMax ?? 0,
+        saturation: slot.agentStatus?.saturation,
         writes: writesOf(slot, region),
       }
     }),
+  }
+}
+
+const conditions: Partial<Record<NodeState, NodeEvidence['condition']>> = {
+  serving: 'serving',
+  silent: 'stalled',
+  hung: 'stalled',
+  catching_up: 'recovering',
+}
+
+function evidenceOf(slot: NodeReport, region: string | undefined, writeNodes: WriteNodes | undefined): NodeEvidence {
+  const { id, state, silentMs, draining } = slot
+  const assigned = writesOf(slot, region).map(
+    (name) => (writeNodes && writeNodeOf(writeNodes, name, region ?? '')) ?? id,
+  )
+  const [isWriteNode, isReplaced] = [assigned.includes(id), assigned.some((node) => node !== id)]
+  return {
+    id,
+    region,
+    condition: conditions[state] ?? 'absent',
+    silentMs,
+    isDraining: draining,
+    isWriteNode,
+    isReplaced,
   }
 }
 

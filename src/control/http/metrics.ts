@@ -28,6 +28,7 @@ export interface NodeSample {
   readonly position: number
   readonly lag: number
   readonly sessions: number
+  readonly isSaturated?: boolean
   readonly rebuildAt?: string | undefined
   readonly counts: readonly DatabaseCounts[]
 }
@@ -57,6 +58,12 @@ export function nodeMetrics(nodes: readonly NodeSample[]): string {
       'gauge',
       'Whether the node is draining.',
       each((node) => flag(node.draining)),
+    ),
+    family(
+      'allwrite_node_saturated',
+      'gauge',
+      'Whether queries saturate the CPUs of the node.',
+      each((node) => flag(node.isSaturated === true)),
     ),
     family(
       'allwrite_node_state',
@@ -397,6 +404,7 @@ export function proxyMetrics({ endpoints, pinnedMoves }: ProxyStatus): string {
       'Clients that are waiting for a node.',
       endpoints.map(({ name, waiting }) => [{ endpoint: name }, waiting]),
     ),
+    admissionMetrics(endpoints),
     family(
       'allwrite_proxy_server_connections',
       'gauge',
@@ -492,5 +500,26 @@ const escaped = (text: string): string =>
     .replaceAll('\n', String.raw`\n`)
 
 const flag = (is: boolean): number => (is ? 1 : 0)
+
+function admissionMetrics(endpoints: ProxyStatus['endpoints']): string {
+  const each = (count: 'waiting' | 'delayed' | 'waitedMs' | 'refused', unit = 1): Sample[] =>
+    pooled(endpoints).map(({ name, pool }) => [{ endpoint: name }, (pool.admission?.[count] ?? 0) / unit])
+  return [
+    family(
+      'allwrite_proxy_admission_waiting',
+      'gauge',
+      'Transactions that wait for a saturated node.',
+      each('waiting'),
+    ),
+    family('allwrite_proxy_admission_delayed_total', 'counter', 'Transactions that had to wait.', each('delayed')),
+    family('allwrite_proxy_admission_wait_seconds_total', 'counter', 'Time that they waited.', each('waitedMs', 1000)),
+    family(
+      'allwrite_proxy_admission_refused_total',
+      'counter',
+      'Transactions that found the queue full.',
+      each('refused'),
+    ),
+  ].join('')
+}
 
 const isUp = (state: NodeState): boolean => !['down', 'hung', 'silent'].includes(state)

@@ -11,7 +11,7 @@ import { summarySchema } from '../../core/verification.ts'
 import { writeNodesSchema } from '../../core/write-nodes.ts'
 import type { RegionJournalStatus } from '../../journal/regions/service.ts'
 import type { ProxyStatus } from '../../proxy/index.ts'
-import { pinSchema } from '../../proxy/view.ts'
+import { pinSchema, saturationSchema } from '../../proxy/view.ts'
 
 const { count, flag, listOf, number, object, optional, orNull, text } = lenient
 
@@ -65,6 +65,8 @@ const agentStatusSchema = v.object({
   draining: flag,
   /** How long the node's PostgreSQL server has not responded to the agent, in ms. */
   serverSilentMs: count,
+  /** Present while clients' queries saturate the node's CPUs (ADR 100). */
+  saturation: optional(saturationSchema),
   note: optional(v.string()),
   /** The earliest backtrack point: its position, and its Unix time in ms. */
   earliest: optional(v.object({ position: wholeNumber, ms: wholeNumber })),
@@ -91,6 +93,7 @@ const poolStatusSchema = v.object({
   failovers: object({ lost: count, replayed: count, differed: count, committed: count, masked: count, unknown: count }),
   pins: listOf(v.tuple([text, count])),
   activity: v.exactOptional(object({ load: loadSchema, pinnedClients: listOf(text), failedReplays: count })),
+  admission: v.exactOptional(object({ waiting: count, delayed: count, waitedMs: number, refused: count })),
   balancing: object({
     atHome: count,
     /** Negative if the routing cost more than it saved. */
@@ -178,15 +181,6 @@ export type ChildMessage = Readonly<v.InferOutput<typeof childMessageSchema>>
 export type ParentMessage = Readonly<v.InferOutput<typeof parentMessageSchema>>
 
 export const statusEveryMs = 250
-
-/**
- * If an agent sends nothing or its server does not respond for this long, the node gets no new connections as long as
- * another node is serving. In ms, equal to five status reports.
- */
-export const silentMsMax = 1_250
-
-/** After this long, the node's connections are also closed, because load alone does not cause such a pause. In ms. */
-export const hungMsMax = 5_000
 
 /** Validates a child's message. Returns undefined if it is invalid. */
 export const parseChildMessage = (value: unknown): ChildMessage | undefined => tryParseAs(childMessageSchema, value)

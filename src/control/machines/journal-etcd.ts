@@ -81,6 +81,7 @@ export class JournalEtcd {
       listenAt: (host) => listenAddressFor(options.listen, host),
       registry: registry.now,
       refreshRegistry: registry.refresh,
+      isJournalConnected: options.isJournalConnected,
       onPoll: () => this.#onPoll(),
       isLive: (machine) => others.get(machine)?.isLive ?? false,
       onProgress: options.onProgress,

@@ -20,6 +20,7 @@ test('a removed machine can read the state of the members while it stops, but ge
     listenAt: (host) => host,
     registry: () => registry,
     refreshRegistry: async () => registry,
+    isJournalConnected: () => false,
     onPoll: () => undefined,
     isLive: () => false,
     onProgress: () => undefined,

@@ -35,6 +35,8 @@ import type { MachineStatus } from '../status.ts'
 import { credentialFiles, machineName, writeRevocationList } from './credentials.ts'
 import { findBetterLeader } from './leader-placement.ts'
 import { holdersOf, removedMachines, type MachineEntry, type Registry } from './registry.ts'
+import { silentMsMax } from '../../liveness/silence.ts'
+import { silenceLimit } from '../../liveness/timers.ts'
 
 export interface ManagedEtcdOptions {
   readonly dir: string
@@ -49,6 +51,7 @@ export interface ManagedEtcdOptions {
   readonly refreshRegistry: (signal: AbortSignal) => Promise<Registry>
   /** Called after each poll of the members. */
   readonly onPoll: () => void
+  readonly isJournalConnected: () => boolean
   readonly isLive: (machine: number) => boolean
   readonly onProgress: ProgressCallback
 }
@@ -92,8 +95,6 @@ const pollEveryMs = 2_000
 const leaderStaysMs = 60_000
 /** The timeout for reading the member list, in ms. */
 const answerMsMax = 10_000
-/** A member that takes longer to report its status counts as down, ms. */
-const probeMsMax = 3_000
 /** The time that a member gets to respond after a restart, in ms. */
 const restartMsMax = 60_000
 
@@ -171,9 +172,9 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
 
   /** Returns the machines whose members respond and know a leader, and records which of them is the leader. */
   const probe = async (): Promise<readonly MachineEntry[]> => {
-    const signal = AbortSignal.any([closing.signal, AbortSignal.timeout(probeMsMax)])
+    using limit = silenceLimit(silentMsMax, closing.signal)
     const probes = machines().map(async (entry) => {
-      const status = await fetchMemberStatus(addressOf([entry]), signal).catch(() => undefined)
+      const status = await fetchMemberStatus(addressOf([entry]), limit.signal).catch(() => undefined)
       return status === undefined || status.leader === 0n ? [] : [{ entry, isLeader: status.leader === status.id }]
     })
     const found = (await Promise.all(probes)).flat()
@@ -186,9 +187,11 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
     const reachable = await probe()
     // A hung member is left out: it would use up the time limit of every request.
     const address = addressOf(reachable)
-    const signal = AbortSignal.any([closing.signal, AbortSignal.timeout(answerMsMax)])
-    const list = await listMembers(address, signal).catch(() => undefined)
+    using limit = silenceLimit(answerMsMax, closing.signal)
+    const list = await listMembers(address, limit.signal).catch(() => undefined)
     closing.signal.throwIfAborted()
+    // A poll can be slow, or fall into an election. While the journal gets responses, there is a quorum.
+    if (list === undefined && options.isJournalConnected()) return undefined
     responding = new Set(reachable.map(({ machine }) => machine))
     voters = list && new Set(list.members.flatMap(({ isLearner, name }) => (isLearner ? [] : [name])))
     options.onPoll()

@@ -28,6 +28,8 @@ export interface MachinesOptions extends Pick<ClusterVersionOptions, 'release' |
   readonly peers: PeerOptions | undefined
   /** Returns true from the end of this machine's start until its stop begins. */
   readonly isUp: () => boolean
+  /** Returns true if the journal process is ready, and etcd commits its heartbeats. */
+  readonly isJournalConnected: () => boolean
   /** Reopens the journal with the current configuration. */
   readonly renewJournal: () => Promise<void>
   /** Switches the journal process to a new etcd address. */

@@ -56,3 +56,8 @@ test('a machine is needed as a voter until it has a running member, or the other
   // The vote of the machine's former self does not count.
   equal(isEtcdReady(clusterOf({ state: 'leaving' }, {}, {}, learner), 'm4'), false)
 })
+
+test('recovery is not suggested while a majority of the machines responds', () => {
+  const slow = machinesOf({ etcd: 'down' }, { etcd: 'down' }, { etcd: 'down', state: 'away' })
+  match(missingQuorum(slow) ?? '', /restore the network\.$/)
+})

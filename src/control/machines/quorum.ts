@@ -12,10 +12,12 @@ export const missingQuorum = (all: readonly MachineStatus[]): string | undefined
   if (machines.every(({ etcd }) => etcd === undefined) || machines.some(({ vote }) => vote !== undefined))
     return undefined
   const away = machines.filter(({ state }) => state !== 'up').map(({ id, address }) => `${id} (${address})`)
+  const mayBeLost = away.length > voterCountFor(machines.length) / 2
+  const recovery = mayBeLost ? ' If a majority is permanently lost, see "allwrite recover".' : ''
   const cause =
     away.length === 0
       ? 'All machines respond, but their etcd members do not. Check the etcd ports (base port + 8 and + 9) and etcd/etcd.log in the data directories.'
-      : `No response from ${away.join(', ')}. Start the missing machines or restore the network. If a majority is permanently lost, see "allwrite recover".`
+      : `No response from ${away.join(', ')}. Start the missing machines or restore the network.${recovery}`
   return `waiting for a quorum: commits need a majority of the voting members. ${cause}`
 }
 

@@ -9,13 +9,15 @@ import { createInterface } from 'node:readline'
 import { AllwriteError } from '../../core/errors.ts'
 import { sendControlRequest } from '../ipc/control-client.ts'
 import type { ControlResponse, ControlRequest, ControlSuccess, ProgressCallback } from '../ipc/control-server.ts'
-import { handoverStateOf, hungMsMax, silentMsMax } from '../ipc/messages.ts'
+import { handoverStateOf } from '../ipc/messages.ts'
+import { hungMsMax, silentMsMax } from '../../liveness/silence.ts'
 import { wouldServe, type MachineDetails, type MachineReport, type NodeReport } from '../supervisor/node-report.ts'
 import { historyOf } from '../regions/epochs.ts'
 import type { NodeState, NodeStatus } from '../status.ts'
 import { softwareOf, type Software } from '../upgrade/releases.ts'
 import { machineName } from './credentials.ts'
 import type { MachineEntry } from './registry.ts'
+import { watchMachineSilence } from './machine-silence.ts'
 
 export interface RemoteMachine extends Disposable {
   readonly entry: MachineEntry
@@ -72,7 +74,9 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     // The shape is not validated, because the peer presented a cluster certificate and runs the same or a similar
     // version.
     const answer: ControlResponse = JSON.parse(line)
-    if ('report' in answer) last = { report: answer.report, at: performance.now() }
+    if (!('report' in answer)) return
+    last = { report: answer.report, at: performance.now() }
+    silence.end()
     poll()
   }
   const open = (): void => {
@@ -100,9 +104,8 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
   const reportOf = (node: number) => (isOfOtherHistory() ? undefined : last?.report.nodes.find(({ id }) => id === node))
   const stateOf = (node: number): NodeState => {
     const reported = reportOf(node)
-    const silentMs = last === undefined ? Infinity : performance.now() - last.at
-    if (reported === undefined || silentMs > hungMsMax) return 'down'
-    return silentMs > silentMsMax && wouldServe(reported.state) ? 'silent' : reported.state
+    if (reported === undefined || silence.ms >= hungMsMax) return 'down'
+    return silence.ms >= silentMsMax && wouldServe(reported.state) ? 'silent' : reported.state
   }
   const poll = (): void => {
     const now = (last?.report.nodes ?? [])
@@ -112,11 +115,11 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     shown = now
     onChange()
   }
-  const timer = setInterval(() => {
+  const silence = watchMachineSilence(entry, () => {
     poll()
     // Reconnect. After a partition, the old connection would deliver its reports late, and later the longer it lasted.
-    if (performance.now() - Math.max(openedAt, last?.at ?? 0) > hungMsMax) socket?.destroy()
-  }, againMs)
+    if (Math.min(performance.now() - openedAt, silence.ms) > hungMsMax) socket?.destroy()
+  })
   open()
   const request: RemoteMachine['request'] = async (sent, onProgress) => {
     const result = await sendControlRequest(socketPath, sent, onProgress)
@@ -127,7 +130,7 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
   return {
     entry,
     get isLive() {
-      return last !== undefined && performance.now() - last.at < silentMsMax
+      return last !== undefined && silence.ms < silentMsMax
     },
     get details() {
       return last?.report.details
@@ -139,7 +142,7 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
       return last && softwareOf(last.report)
     },
     get settings() {
-      return last && performance.now() - last.at <= hungMsMax ? last.report.settings : undefined
+      return last && silence.ms < hungMsMax ? last.report.settings : undefined
     },
     get region() {
       return last?.report.region && { report: last.report.region, ageMs: performance.now() - last.at }
@@ -153,6 +156,7 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
         id,
         name: `n${id}`,
         state,
+        silentMs: Math.max(silence.ms, reported?.silentMs ?? (state === 'silent' || state === 'hung' ? Infinity : 0)),
         draining: reported?.draining ?? false,
         agentStatus: reported?.word ?? undefined,
         isFar,
@@ -174,7 +178,7 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     [Symbol.dispose]: () => {
       isOver = true
       clearTimeout(again)
-      clearInterval(timer)
+      silence[Symbol.dispose]()
       socket?.destroy()
     },
   }

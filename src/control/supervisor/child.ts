@@ -20,7 +20,8 @@ import {
   type FoundProcess,
 } from '../../postgres/index.ts'
 import { connectToProcess, type ProcessConnection } from '../ipc/channel.ts'
-import { hungMsMax, type ChildMessage, type ParentMessage } from '../ipc/messages.ts'
+import { type ChildMessage, type ParentMessage } from '../ipc/messages.ts'
+import { hungMsMax } from '../../liveness/silence.ts'
 import { readJson, writeJson } from '../json.ts'
 
 export interface ChildOptions {

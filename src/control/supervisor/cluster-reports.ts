@@ -30,6 +30,7 @@ import type { createClusterSettings } from '../settings/index.ts'
 import type { ClusterStatus, NodeStatus } from '../status.ts'
 import { Staleness } from './staleness.ts'
 import { allNodes, ownNodes, type LiveClusterParts } from './cluster-parts.ts'
+import { FailureDetector } from '../../liveness/failure-detector.ts'
 
 /** How long the state of this machine's files is reused, in ms. */
 const filesReuseMs = 2_000
@@ -47,6 +48,7 @@ export class ClusterReports {
   readonly #parts: LiveClusterParts
   readonly #sources: Sources
   readonly #staleness = new Staleness()
+  readonly #detector = new FailureDetector()
   readonly #readCpu = createCpuMeter()
   #files: { readonly state: MachineDetails['files']; readonly readMs: number } | undefined
 
@@ -154,6 +156,7 @@ export class ClusterReports {
       basePort: cluster.file.basePort,
       regions: machines.regions,
       staleMsOf: (position) => this.#staleMsOf(position),
+      judge: (nodes) => this.#detector.judge(nodes, performance.now()),
       hasOneProxy: machines.others.length === 0,
       pin: this.#pin(),
       writeNodes: this.#writeNodes(),
@@ -173,6 +176,7 @@ export class ClusterReports {
       position: nodes[index]?.position ?? 0,
       lag: nodes[index]?.lag ?? 0,
       sessions: nodes[index]?.sessions ?? 0,
+      isSaturated: slot.agentStatus?.saturation !== undefined,
       rebuildAt: nodes[index]?.rebuildAt,
       counts: slot.agentStatus?.counts ?? [],
     }))
@@ -224,8 +228,15 @@ export class ClusterReports {
       software: machines.version.software,
       settings: this.#sources.settings().report,
       nodes: ownNodes(this.#parts).map((slot) => {
-        const { id, state, draining, agentStatus = null } = slot
-        return { id, state, draining, word: agentStatus, status: slot.status(lastPosition(allNodes(this.#parts))) }
+        const { id, state, silentMs, draining, agentStatus = null } = slot
+        return {
+          id,
+          state,
+          silentMs,
+          draining,
+          word: agentStatus,
+          status: slot.status(lastPosition(allNodes(this.#parts))),
+        }
       }),
     }
   }

@@ -21,6 +21,8 @@ export interface JournalWatch {
   readonly trouble: string | undefined
   /** True if etcd is unreachable from this machine, so that commits wait. Other machines may still reach it. */
   readonly isAway: boolean
+  /** True if the journal process has started, and has not lost etcd since. */
+  readonly isConnected: boolean
   /** True if etcd has been unreachable for so long that waiting clients should try another machine. */
   readonly isGivenUp: boolean
 }
@@ -28,8 +30,10 @@ export interface JournalWatch {
 export const createJournalWatch = (onChange: () => void, now = () => performance.now()): JournalWatch => {
   let trouble: string | undefined
   let awaySince: number | undefined
+  let isReady = false
   return {
     handleMessage(message) {
+      if (message.type === 'ready' || message.type === 'fatal') isReady = message.type === 'ready'
       // `ready` clears the problems of the previous process. A process that cannot start reports that separately.
       if (message.type !== 'trouble' && message.type !== 'ready') return
       trouble = message.type === 'ready' ? undefined : (message.text ?? undefined)
@@ -42,6 +46,9 @@ export const createJournalWatch = (onChange: () => void, now = () => performance
     },
     get isAway() {
       return awaySince !== undefined
+    },
+    get isConnected() {
+      return isReady && awaySince === undefined
     },
     get isGivenUp() {
       return awaySince !== undefined && now() - awaySince > timeoutMs

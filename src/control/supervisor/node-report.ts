@@ -19,6 +19,8 @@ export interface NodeReport {
   /** The node's name, such as `n1`. */
   readonly name: string
   readonly state: NodeState
+  /** How long the node has not responded, by the measure of liveness/silence.ts. */
+  readonly silentMs: number
   /** True if the node was told to drain or is stopping. */
   readonly draining: boolean
   /** The agent's latest status report, or undefined if it has sent none since it started. */
@@ -42,6 +44,8 @@ export interface MachineReport {
   readonly nodes: readonly {
     readonly id: number
     readonly state: NodeState
+    /** Release 0.4.0 omits this. */
+    readonly silentMs?: number
     readonly draining: boolean
     /** The agent's latest status. Earlier releases read this name. */
     readonly word: AgentStatus | null

@@ -6,12 +6,13 @@
 import * as v from 'valibot'
 import { AllwriteError } from '../../core/errors.ts'
 import { nodeId } from '../../core/ids.ts'
-import { stopLeftoverServer } from '../../postgres/index.ts'
+import { processActivity, stopLeftoverServer } from '../../postgres/index.ts'
 import { agentConfigSchema, type AgentConfig } from '../config/agent-config.ts'
 import { createChild, type Child } from './child.ts'
 import { hasTemplate, makeNodeDir, pathsOf, urlsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import type { Reporter } from '../events.ts'
-import { handoverStateOf, hungMsMax, silentMsMax, type AgentStatus, type ChildMessage } from '../ipc/messages.ts'
+import { handoverStateOf, statusEveryMs, type AgentStatus, type ChildMessage } from '../ipc/messages.ts'
+import { hungMsMax, silentMsMax } from '../../liveness/silence.ts'
 import { readJsonAs } from '../json.ts'
 import { appUser, database, listenHost, nodePort, type UpOptions } from '../config/options.ts'
 import { threadsFor } from '../config/threads.ts'
@@ -20,6 +21,7 @@ import type { OperatorState } from '../data-dir/operator-state.ts'
 import { socketsIn } from '../data-dir/socket-dir.ts'
 import type { Regions } from '../regions/index.ts'
 import type { NodeState } from '../status.ts'
+import { watchSilence, type SilenceWatch } from '../../liveness/timers.ts'
 
 export interface NodeSlot extends NodeReport {
   readonly child: Child
@@ -77,9 +79,6 @@ export interface NodeSlotOptions {
   readonly onChange: () => void
 }
 
-/** The agent's latest status report and the time at which it arrived. */
-type LatestStatus = { readonly status: AgentStatus; readonly at: number } | undefined
-
 /** The time that the proxies get to move sessions off a node before its agent closes the remaining ones, in ms. */
 const drainNoticeMs = 500
 
@@ -99,7 +98,10 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
   const paths = pathsOf(cluster.dir)
   const directory = paths.node(id)
   const url = urlsOf(cluster).node(id)
-  let last: LatestStatus
+  let last: AgentStatus | undefined
+  let silence: SilenceWatch | undefined
+  /** The number of reports in a row in which the agent was catching up. */
+  let catchUpReports = 0
   let postgresPid: number | null = null
   let reported: NodeState = 'down'
   /** The reason why the last agent failed. It is cleared when an agent is ready again. */
@@ -117,24 +119,27 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
   let drainTimer: NodeJS.Timeout | undefined
   let { pgBin } = slot
 
+  // An unresponsive server makes the node unresponsive, because reads cannot run and commits wait.
+  const silentMs = (): number => Math.max(silence?.ms ?? 0, last?.serverSilentMs ?? 0)
+
   const state = (): NodeState => {
     if (child.pid === undefined) return 'down'
     if (stopping) return 'stopping'
     if (!last && inconsistent) return 'inconsistent'
     if (!last) return ready ? 'serving' : joining === undefined ? 'starting' : 'joining'
-    // An unresponsive server makes the node unresponsive, because reads cannot run and commits wait.
-    const silentMs = Math.max(performance.now() - last.at, last.status.serverSilentMs)
-    if (silentMs > hungMsMax) return 'hung'
-    const { state: status } = last.status
+    if (silentMs() >= hungMsMax) return 'hung'
+    // After a short stall, the agent delays reads until it has caught up. Clients need not leave for that.
+    const isResuming = reported === 'serving' && catchUpReports > 0 && catchUpReports * statusEveryMs < silentMsMax
+    const status = isResuming ? 'serving' : last.state
     // If the node would not serve anyway, its reported state is more informative.
     if (!wouldServe(status)) return status
-    if (silentMs > silentMsMax) return 'silent'
+    if (silentMs() >= silentMsMax) return 'silent'
     return slot.isCutOff() ? 'isolated' : status
   }
 
   const stoppedNow = () => (takenDown && child.pid === undefined ? { stopped: true as const } : {})
 
-  const noteNow = () => last?.status.note ?? (ready ? undefined : (joining ?? failure))
+  const noteNow = () => last?.note ?? (ready ? undefined : (joining ?? failure))
 
   /** The node returns by itself after a rebuild, but that may be hours away, so no start waits for it. */
   const inconsistentError = () => new AllwriteError('unavailable', `${name} is inconsistent: ${joining}`)
@@ -165,18 +170,22 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
       postgresPid = message.postgresPid
       if (draining) child.send({ type: 'drain', wanted: true })
     }
-    const before = handoverStateOf(last?.status)
+    const before = handoverStateOf(last)
     if (message.type === 'status') {
-      last = { status: message, at: performance.now() }
+      last = message
+      catchUpReports = message.state === 'catching_up' ? catchUpReports + 1 : 0
+      silence ??= watchSilence(poll, { activity: () => processActivity(child.pid ?? 0), expectedMs: statusEveryMs })
+      silence.end()
       postgresPid = message.postgresPid ?? postgresPid
     }
     poll()
-    if (handoverStateOf(last?.status) !== before) slot.onChange()
+    if (handoverStateOf(last) !== before) slot.onChange()
   }
 
   /** Discards the state that belongs to the previous agent process. */
   const forget = () => {
-    last = undefined
+    silence?.[Symbol.dispose]()
+    last = silence = undefined
     ready = false
     joining = undefined
     inconsistent = undefined
@@ -280,6 +289,9 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
     get state() {
       return state()
     },
+    get silentMs() {
+      return silentMs()
+    },
     get draining() {
       return draining || stopping
     },
@@ -292,11 +304,11 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
       drainTimer = setTimeout(() => child.send({ type: 'drain', wanted }), wanted ? drainNoticeMs : 0)
     },
     get agentStatus() {
-      return last?.status
+      return last
     },
     checkState: poll,
     status(journalPosition) {
-      const position = last?.status.position ?? 0
+      const position = last?.position ?? 0
       const note = noteNow()
       return {
         id: name,
@@ -304,10 +316,10 @@ export function createNodeSlot(slot: NodeSlotOptions): NodeSlot {
         state: state(),
         position,
         lag: last ? Math.max(journalPosition - position, 0) : 0,
-        lagBytes: last?.status.lagBytes ?? 0,
+        lagBytes: last?.lagBytes ?? 0,
         agentPid: child.pid ?? null,
         postgresPid: child.pid === undefined ? null : postgresPid,
-        sessions: last?.status.sessions ?? 0,
+        sessions: last?.sessions ?? 0,
         draining,
         dataDir: paths.pgData(id),
         ...stoppedNow(),

@@ -9,7 +9,7 @@
  *    If its start fails, it leaves them as they were.
  * 3. A process that dies is restarted with exponential backoff. A node taken down by `kill` or `stop` stays down.
  * 4. The proxies learn immediately which nodes are serving and which are dead (cluster-api.ts). An agent that is
- *    unresponsive for 1.25 s gets no new connections if another node is serving. After 5 s it counts as dead.
+ *    unresponsive loses its clients only if another node is doing better (liveness/failure-detector.ts).
  * 5. Nodes are added, removed and restarted one operation at a time (operations.ts), while the other nodes serve.
  * 6. Shutdown first drains the nodes if another machine can take over their sessions. It then stops the proxy, the agents and the
  *    journal, in that order. Each gets a time limit and then SIGKILL. No
@@ -199,6 +199,7 @@ async function startLocked(
     sentRuntimeConfig = JSON.stringify(runtimeConfig())
   }
   const machines: Machines = openMachines({
+    isJournalConnected: () => journalWatch.isConnected,
     processes: {
       journal,
       nodes: () => [...slots.values()],

@@ -9,7 +9,7 @@ import type { ProgressCallback } from '../ipc/control-server.ts'
 import { missingQuorum } from '../machines/quorum.ts'
 import type { ClusterStatus } from '../status.ts'
 
-/** One slow poll of etcd looks like a missing quorum until the next poll has ended. Two polls take at most 30 s. */
+/** A quorum that has returned shows only after the next poll of etcd. Two polls take at most 30 s. */
 const defaultTiming = { waitMsMax: 30_000, everyMs: 500 }
 
 /** @throws AllwriteError if the status shows no quorum for the whole waiting time */

@@ -12,6 +12,8 @@ import { readFileSync } from 'node:fs'
 import { connect, constants } from 'node:http2'
 import type { ClientHttp2Session, ClientHttp2Stream, IncomingHttpHeaders } from 'node:http2'
 import type { EtcdAddress } from './address.ts'
+import { hungMsMax } from '../../liveness/silence.ts'
+import { afterSilence } from '../../liveness/timers.ts'
 
 /** The gRPC status of a request that got no response. */
 export const statusUnavailable = 14
@@ -47,9 +49,6 @@ export class EtcdError extends Error {
  * not stall on it.
  */
 const windowBytes = 8 * 1024 * 1024
-
-/** A connection that does not respond to a ping within this time is considered dead, in ms. */
-const probeMs = 5_000
 
 /**
  * The TCP connect timeout, in ms. Even a busy machine accepts a connection within it. During a partition, the kernel
@@ -151,8 +150,8 @@ export class Member {
   probe(): void {
     const session = this.#session
     if (session === undefined || session.destroyed || session.connecting) return
-    const timer = setTimeout(() => session.destroy(), probeMs)
-    session.ping(() => clearTimeout(timer))
+    const timer = afterSilence(hungMsMax, () => session.destroy())
+    session.ping(() => timer[Symbol.dispose]())
   }
 
   disconnect(): void {
@@ -187,9 +186,9 @@ export class Member {
       // The event also fires for a session that was destroyed in the meantime.
       if (!session.destroyed) session.setLocalWindowSize(2 * windowBytes)
     })
-    const timer = setTimeout(() => session.destroy(), reachMsMax)
-    session.socket.once('connect', () => clearTimeout(timer))
-    session.once('close', () => clearTimeout(timer))
+    const timer = afterSilence(reachMsMax, () => session.destroy())
+    session.socket.once('connect', () => timer[Symbol.dispose]())
+    session.once('close', () => timer[Symbol.dispose]())
     this.#session = session
     return session
   }

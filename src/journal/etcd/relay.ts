@@ -38,6 +38,8 @@ import type { LocalState } from './local-state.ts'
 import { SpaceMonitor } from './space.ts'
 import { EtcdProblems } from './problems.ts'
 import type { ProblemListener } from './problems.ts'
+import { hungMsMax } from '../../liveness/silence.ts'
+import { afterSilence } from '../../liveness/timers.ts'
 
 export interface RelayOptions {
   readonly store: Store
@@ -73,8 +75,6 @@ const syncMs = 20
 const gatherMs = 3
 /** The retry delay if the store is out of space, in ms. */
 const fullMs = 500
-/** An unresponsive etcd is reported after this long, in ms. An election takes less. */
-const awayMs = 5_000
 
 /** A running relay, created by {@link openRelay}. */
 export class Relay implements Appender, AsyncDisposable {
@@ -359,16 +359,12 @@ export class Relay implements Appender, AsyncDisposable {
   /** Awaits a request, and reports a problem if etcd does not respond for a long time. */
   async #reported<T>(question: Promise<T>): Promise<T> {
     const { members } = this.#options
-    const timer = setTimeout(() => {
+    using _ = afterSilence(hungMsMax, () => {
       this.#troubles.set('answers', `etcd is not responding, commits are waiting: ${members.trouble}`)
-    }, awayMs)
-    try {
-      const answer = await question
-      this.#troubles.set('answers', undefined)
-      return answer
-    } finally {
-      clearTimeout(timer)
-    }
+    })
+    const answer = await question
+    this.#troubles.set('answers', undefined)
+    return answer
   }
 
   async #guard(work: Promise<void>): Promise<void> {

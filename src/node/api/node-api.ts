@@ -14,9 +14,10 @@ import { createTailReader, type ReadTail } from '../order/tail-reader.ts'
 import { processActivity } from '../../postgres/index.ts'
 import { createPositionWait } from './position-wait.ts'
 import { createPauseWatch } from './pause-watch.ts'
-import { createServerWatch, unresponsiveMs, type Probe, type ServerWatch } from '../server/watch.ts'
+import { createServerWatch, type Probe, type ServerWatch } from '../server/watch.ts'
 import type { NodeProgress } from '../contract.ts'
 import type { NodeNumbers } from '../util/shared-state.ts'
+import { silentMsMax } from '../../liveness/silence.ts'
 
 /** The timeout for catching up after a pause, in ms. After it, the end of the journal is read again. */
 const catchUpMsMax = 5_000
@@ -32,17 +33,22 @@ export interface SharedNodeApiOptions {
   /** Returns true if this machine has been unable to reach the journal for several seconds. */
   readonly isCutOff: () => boolean
   readonly probes: readonly Probe[]
+  /** Called when the server has been silent for so long that clients may leave. */
+  readonly onSilent: (() => void) | undefined
   readonly closing: AbortSignal
   readonly log: NodeLog
 }
 
+/** `direct` spares the connections of pools, which leave a hung node only if they have a better one. */
+type DropSessions = (which: 'all' | 'direct') => void
+
 export interface SharedNodeApi extends Readonly<NodeProgress> {
   readonly serverWatch: ServerWatch
   readonly readTail: ReadTail
-  /** Drops all client sessions, because the server has been unresponsive for long or its data is wrong. */
+  /** Drops all client sessions, because the server's data is wrong. */
   dropSessions(): void
   /** Sets the function that implements `dropSessions`. */
-  onDropSessions(listener: () => void): void
+  onDropSessions(listener: DropSessions): void
   close(): void
 }
 
@@ -76,15 +82,18 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     onPause: (ms) =>
       reportBlockedReads({ ms: Math.round(ms) }, 'process was paused; reads are blocked until the node has caught up'),
   })
-  let giveUpSessions = (): void => undefined
+  let giveUpSessions: DropSessions = () => undefined
   const serverWatch = createServerWatch({
     probes: options.probes,
     now: () => performance.now(),
     activity: processActivity,
-    onUnresponsive: (part) => reportBlockedReads({ part }, 'PostgreSQL is not responding; reads are blocked'),
+    onUnresponsive: (part) => {
+      reportBlockedReads({ part }, 'PostgreSQL is not responding; reads are blocked')
+      options.onSilent?.()
+    },
     onHung: (part) => {
-      log.error({ part }, 'PostgreSQL is still not responding; closing all sessions on this node')
-      giveUpSessions()
+      log.error({ part }, 'PostgreSQL is still not responding; closing the direct sessions on this node')
+      giveUpSessions('direct')
     },
     onAnswer: (part, ms) => {
       reportBlockedReads(
@@ -103,11 +112,11 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
     catchUp,
     readTail,
     get paused() {
-      return pauseWatch.paused || serverWatch.silentMs >= unresponsiveMs
+      return pauseWatch.paused || serverWatch.silentMs >= silentMsMax
     },
     get serving() {
       // A login would also block on an unresponsive server.
-      return options.isServing() && serverWatch.silentMs < unresponsiveMs
+      return options.isServing() && serverWatch.silentMs < silentMsMax
     },
     get isSecondary() {
       return !options.topology().isPrimary
@@ -116,7 +125,7 @@ export const createSharedNodeApi = (options: SharedNodeApiOptions): SharedNodeAp
       return options.isCutOff() && !options.topology().isPrimary
     },
     serverWatch,
-    dropSessions: () => giveUpSessions(),
+    dropSessions: () => giveUpSessions('all'),
     onDropSessions(listener) {
       giveUpSessions = listener
     },

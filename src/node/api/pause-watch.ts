@@ -6,14 +6,12 @@
  *
  * @module
  */
+import { unreachableMsMax } from '../../liveness/silence.ts'
 
 /** The interval of the liveness timer, in ms. */
 const tickMs = 200
-/**
- * A gap of this many ms between timer ticks counts as a pause. Endpoints stop choosing a node that is silent for the
- * same time.
- */
-export const pausedMs = 1_250
+/** A gap of this many ms between timer ticks counts as a pause. Clients leave no node sooner than this. */
+export const pausedMs = unreachableMsMax
 
 export interface PauseWatch {
   /**

@@ -52,6 +52,12 @@ export class Connections {
       if (database === undefined || request.database === database) control.notify('command', command)
   }
 
+  /** Disconnects all clients, or all except pools. */
+  drop(which: 'all' | 'direct'): void {
+    for (const [control, { pooled }] of this.#open)
+      if (which === 'all' || pooled === undefined) control.notify('command', 'drop')
+  }
+
   /** Resolves when no connection is left, or after `withinMs`. */
   whenEmpty(withinMs: number): Promise<void> {
     return new Promise((resolve) => {

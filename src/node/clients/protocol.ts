@@ -38,6 +38,7 @@ import type { ProcedureServices } from '../session/procedures/services.ts'
 import type { PoolServices, Session, SessionOptions, UpcallRelay } from '../session/session-options.ts'
 import type { CatalogFacts, QueryEffects } from '../statement/contract.ts'
 import type { Query } from '../util/query.ts'
+import type { Crash } from '../server/crash.ts'
 
 /** The names of the services and socket destinations. A database or a session is named by a number that is never reused. */
 export const names = { node: 'node', log: 'log', throttle: 'throttle', clients: 'clients', http: 'http' } as const
@@ -106,6 +107,7 @@ export interface NodeService
   cancel(pid: number, secret: Buffer): Promise<void>
   cancelBackend(pid: number): Promise<void>
   terminateBackend(pid: number): Promise<void>
+  findCrash(): Promise<Crash | undefined>
   /** Makes pools close their idle connections to a database, until the signal aborts. */
   clearPools(database: string, until: AbortSignal): Promise<void>
   /** Asks pools to close the connections that have no client, because a login has hit a connection limit. */

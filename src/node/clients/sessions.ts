@@ -31,6 +31,8 @@ import { threadOfPid } from './login/cancel.ts'
 import { openPort } from './login/listener.ts'
 import { names, type NodeService, type ThreadControl, type ThreadOptions } from './protocol.ts'
 import { startSessionThread } from './thread/thread.ts'
+import { SaturationWatch } from '../saturation/watch.ts'
+import { CrashFinder } from '../server/crash.ts'
 
 export interface SessionsOptions {
   readonly node: NodeId
@@ -48,6 +50,7 @@ export interface SessionsOptions {
   readonly tls: TlsFiles | undefined
   /** The path of the cluster's pg_hba.conf, which may not exist. */
   readonly hbaFile: string
+  readonly serverLogFile: string
   /** Returns the current contents of aws.json, or undefined if the cluster has none. */
   readonly awsConfig: () => AwsConfig | undefined
   readonly log: NodeLog
@@ -84,6 +87,9 @@ export interface Sessions {
   /** Starts or stops an open-ended {@link drain}. After a grace period, new clients are rejected (57P03). */
   setDraining(wanted: boolean): void
   readonly draining: boolean
+  readonly saturation: SaturationWatch['saturation']
+  /** Call it after the server has exited. If a client's backend has crashed it, waits briefly until that client has been told. */
+  crashReported(): Promise<void>
   /** Tells clients that are waiting for a commit outcome to resolve it on another node. */
   abandonWaiting(): void
   /**
@@ -102,6 +108,7 @@ export interface Sessions {
 const drainMsMin = 250
 /** How long sessions may take to end at shutdown, in ms. After that, the server's fast shutdown ends them. */
 const closeMsMax = 2_000
+const crashReportMsMax = 500
 
 const openRouting = async (options: SessionsOptions, roles: Query) => {
   const { running } = options
@@ -188,7 +195,9 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
   const connections = new Connections(running, pinned, handover)
   running.databases.defaults.onChange(() => connections.command('reportOldDefaults'))
   // Submitted transactions complete through the journal. All others are rolled back when the server resumes.
-  running.nodeApi.onDropSessions(() => connections.command('drop'))
+  running.nodeApi.onDropSessions((which) => connections.drop(which))
+  const load = new SaturationWatch(() => connections.sessions.map(({ backendPid }) => backendPid), options.log)
+  const crashes = new CrashFinder(running.server.postgres, options.serverLogFile)
   /** True once the endpoints have had time to learn of the drain. */
   let refusing = false
   let refuseLater: NodeJS.Timeout | undefined
@@ -202,6 +211,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
       ...delegationsOf(options, connections),
       queryRoles,
       queryTickets,
+      findCrash: () => crashes.find(),
       isDrained: () => refusing,
       openSession: (request) => connections.open(link, request),
       cancel(pid, secret) {
@@ -230,6 +240,14 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     get draining() {
       return connections.isDraining
     },
+    get saturation() {
+      return load.saturation
+    },
+    async crashReported() {
+      const crash = await crashes.find()
+      if (connections.sessions.some(({ backendPid }) => backendPid === crash?.pid))
+        await connections.whenEmpty(crashReportMsMax)
+    },
     setDraining(wanted) {
       clearTimeout(refuseLater)
       connections.isDraining = wanted
@@ -251,6 +269,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     },
     async close() {
       clearTimeout(refuseLater)
+      load.close()
       port.close()
       await Promise.all(controls.map((control) => control.call('stopLogins')))
       connections.command('end')

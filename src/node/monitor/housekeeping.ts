@@ -15,6 +15,7 @@ import type { Journal } from '../../journal/contract.ts'
 import type { Inspector } from '../server/inspector.ts'
 import type { NodeLog } from '../status.ts'
 import type { Order } from '../order/order.ts'
+import { watchSilence } from '../../liveness/timers.ts'
 
 const everyMs = 1_000
 /**
@@ -72,11 +73,10 @@ export const startHousekeeping = async (options: HousekeepingOptions): Promise<H
   const { node, journal, order, inspector, now, log } = options
   const conflictsBefore = await inspector.applyConflicts()
 
-  let connectedAt = now()
+  const workerAway = watchSilence(() => options.connected() && workerAway.end())
 
   const round = async (): Promise<void> => {
-    if (options.connected()) connectedAt = now()
-    else if (now() - connectedAt > workerAwayMsMax) options.onWorkerAway()
+    if (workerAway.ms > workerAwayMsMax) options.onWorkerAway()
     const originAt = await options.origin()
     const needed = Math.min(originAt - windowDefault, (order.oldestChunk() ?? originAt) - 1)
     journal.report(node, toPosition(Math.max(0, needed)))
@@ -117,6 +117,9 @@ export const startHousekeeping = async (options: HousekeepingOptions): Promise<H
         // A hung server does not answer at all.
         delay(flushMsMax, undefined, { ref: false }),
       ]),
-    close: () => clearInterval(timer),
+    close() {
+      clearInterval(timer)
+      workerAway[Symbol.dispose]()
+    },
   }
 }

@@ -16,22 +16,10 @@ import type { Probe } from '../server/watch.ts'
 
 const everyMs = 250
 /**
- * The interval between checks of the postmaster's process, in ms. Including the silence threshold and the status report
- * (control/ipc/messages.ts), a suspended postmaster is reported within 2 s.
- */
-const postmasterEveryMs = 350
-/**
  * The interval between actual requests to a postmaster that is running or sleeping, in ms. Each costs a fork, about 10
  * ms of CPU.
  */
 const postmasterAskedEveryMs = 5_000
-/**
- * The weight for components whose work is always brief. If one runs but does not respond, it is suspect, but it may
- * just lack CPU time.
- */
-const busyWeight = 1 / 8
-/** The weight for decoding and apply, which a large transaction can keep busy indefinitely. */
-const busyWithClients = 0
 /** The wait for the postmaster's response is effectively unlimited. */
 const postmasterWithinMsMax = 2 ** 31 - 1
 
@@ -78,8 +66,8 @@ export const createServerProbes = async (options: ServerProbesOptions): Promise<
   return [
     {
       name: 'the postmaster',
-      everyMs: postmasterEveryMs,
-      busyWeight,
+      everyMs,
+      mayStayBusy: false,
       pid: () => server.postgres.pid,
       ask: async () => {
         if (!existsSync(pidFile)) options.onDataDirRemoved()
@@ -92,20 +80,20 @@ export const createServerProbes = async (options: ServerProbesOptions): Promise<
     {
       name: 'a backend',
       everyMs,
-      busyWeight,
+      mayStayBusy: false,
       pid: () => backendPid,
       ask: () => query('SELECT 1').then(answered, lost),
     },
     {
       name: 'the capture stream',
       everyMs,
-      busyWeight: busyWithClients,
+      mayStayBusy: true,
       ...captures,
     },
     {
       name: 'the apply worker',
       everyMs,
-      busyWeight: busyWithClients,
+      mayStayBusy: true,
       ...workers,
     },
   ]

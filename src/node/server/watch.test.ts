@@ -2,7 +2,8 @@ import { deepEqual, equal, rejects } from 'node:assert/strict'
 import { afterEach, beforeEach, mock, test } from 'node:test'
 import { deferred, type Deferred } from '../../core/deferred.ts'
 import type { ProcessActivity } from '../../postgres/index.ts'
-import { createServerWatch, hungMs, unresponsiveMs, type Probe } from './watch.ts'
+import { createServerWatch, type Probe } from './watch.ts'
+import { hungMsMax, silentMsMax } from '../../liveness/silence.ts'
 
 beforeEach(() => mock.timers.enable({ apis: ['setInterval', 'setTimeout'] }))
 afterEach(() => mock.timers.reset())
@@ -11,7 +12,7 @@ const settle = async () => {
   for (let i = 0; i < 5; i++) await new Promise((resolve) => process.nextTick(resolve))
 }
 
-const setUp = (partNames: readonly string[] = ['a backend'], busyWeight = 1 / 8) => {
+const setUp = (partNames: readonly string[] = ['a backend'], mayStayBusy = false) => {
   let now = 0
   let activity: ProcessActivity | undefined = { runnable: false, ticks: 5 }
   const pids = new Map<string, number>(partNames.map((name, i) => [name, 100 + i]))
@@ -20,7 +21,7 @@ const setUp = (partNames: readonly string[] = ['a backend'], busyWeight = 1 / 8)
   const probes = partNames.map((name): Probe => ({
     name,
     everyMs: 200,
-    busyWeight,
+    mayStayBusy,
     pid: () => pids.get(name),
     ask: () => {
       const question = deferred<boolean>()
@@ -73,15 +74,15 @@ test('a responsive server is probed repeatedly, one probe at a time, and is neve
 test('callbacks fire when the server becomes silent, when it counts as hung, and before the silence ends', async () => {
   const { watch, log, answer, pass } = setUp()
   pass(100)
-  pass(unresponsiveMs + 50)
+  pass(silentMsMax + 50)
   deepEqual(log, ['a backend silent'])
   equal(watch.silentPart, 'a backend')
-  pass(hungMs)
+  pass(hungMsMax)
   deepEqual(log.slice(1), ['a backend hung'])
   // Reads are blocked first, so the watch still reports silence during the callback.
   await answer()
   equal(log.length, 3)
-  equal(log[2], 'a backend answers after 6300, a backend silent')
+  equal(log[2], 'a backend answers after 7500, a backend silent')
   equal(watch.silentMs, 0)
   equal(watch.silentPart, undefined)
   watch.close()
@@ -90,41 +91,28 @@ test('callbacks fire when the server becomes silent, when it counts as hung, and
 test('an overloaded machine is not mistaken for a hung server: late ticks and a running process count less', () => {
   const { watch, log, setActivity, pass } = setUp()
   pass(100)
-  // The agent did not run for three seconds. Only two ticks count, and all time is weighted by 1/8 for the next second.
-  pass(3_000, 3_000)
-  equal(watch.silentMs, 200 / 8)
-  pass(1_000)
-  equal(watch.silentMs, 200 / 8 + 1_000 / 8)
-  pass(50)
-  equal(watch.silentMs, 250)
+  pass(6_000, 3_000)
   setActivity({ runnable: true, ticks: 5 })
-  pass(4_000)
-  equal(watch.silentMs, 250 + 4_000 / 8)
-  let ticks = 5
-  for (let i = 0; i < 20; i++) {
-    setActivity({ runnable: false, ticks: (ticks += 1) })
-    pass(100)
-  }
-  equal(watch.silentMs, 750 + 2_000 / 8)
+  pass(10_000)
   deepEqual(log, [])
   // The allowance is bounded: a process that runs but never responds eventually counts as hung.
   setActivity({ runnable: true, ticks: 5 })
-  pass(8 * hungMs)
+  pass(8 * hungMsMax)
   deepEqual(log, ['a backend silent', 'a backend hung'])
   watch.close()
 })
 
 test('a process that works for clients never counts as hung while it runs, but does once it stops', () => {
-  const { watch, log, setActivity, pass } = setUp(['the apply worker'], 0)
+  const { watch, log, setActivity, pass } = setUp(['the apply worker'], true)
   pass(100)
   for (let ticks = 6; ticks < 100; ticks++) {
     setActivity({ runnable: false, ticks })
     // The process waits for the disk most of the time.
     pass(900)
   }
-  equal(watch.silentMs < unresponsiveMs, true)
+  equal(watch.silentMs < silentMsMax, true)
   deepEqual(log, [])
-  pass(1_000 + unresponsiveMs)
+  pass(1_000 + silentMsMax)
   deepEqual(log, ['the apply worker silent'])
   watch.close()
 })
@@ -137,7 +125,7 @@ test('a lost probe does not end a silence, but the exit of the process does', as
   equal(watch.silentMs, 1_000)
   pass(100)
   equal(asked(), 2)
-  pass(400)
+  pass(silentMsMax - 1_000)
   deepEqual(log, ['a backend silent'])
   pids.delete('a backend')
   pass(100)
@@ -147,7 +135,7 @@ test('a lost probe does not end a silence, but the exit of the process does', as
 
 test('a wait for the server ends when every component responds, or when it is cancelled', async () => {
   const { watch, answer, pass } = setUp(['a backend', 'the postmaster'])
-  pass(2_000)
+  pass(3_000)
   let waited = false
   void watch.whenResponsive(new AbortController().signal).then(() => (waited = true))
   const giveUp = new AbortController()

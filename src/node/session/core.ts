@@ -492,7 +492,7 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
     this.channel.undefer()
     const report = this.readOnlySetting.report()
     if (report) this.out.pushAsynchronous(report)
-    if (this.state === 'idle') this.placement.reportVisible()
+    if (this.state === 'idle') this.placement.reportTransactionEnd()
     // Until the conflict is reported, the client must see its transaction as open.
     const status = this.work.pendingConflict || this.implicit.needsBegin ? Status.open : statusOfState(this.state)
     this.out.push(readyFrames.get(status) ?? readyForQuery(status))
@@ -532,7 +532,7 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
   }
 
   beforeIdleReady(): void {
-    this.placement.reportVisible()
+    this.placement.reportTransactionEnd()
   }
 
   broken(error: Error): void {

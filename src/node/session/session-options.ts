@@ -135,6 +135,10 @@ export interface SessionOptions {
   readonly passCancel: () => Promise<void>
   /** Ends the backend (pg_terminate_backend). */
   readonly terminateBackend: () => Promise<void>
+  /** Returns the signal that has ended the backend, if that is what has crashed the server. */
+  readonly crashSignal?: () => Promise<number | undefined>
+  /** Returns the CPU time that the backend has used. */
+  readonly backendCpuMs?: () => number | undefined
   /**
    * Returns whether a transaction committed, after its COMMIT got no response. Never resolves while the transaction is
    * in progress. May reject while the server is unreachable, and the session then calls it again.

@@ -38,7 +38,7 @@ import { readMinPosition } from '../../wire/pgwire/messages.ts'
 import { noPins, readPins, readPlacement } from '../../wire/pgwire/placement.ts'
 import { clientAddressOf, readClientAddress } from '../../wire/pgwire/client-address.ts'
 import { oldReportMessages } from '../../wire/pgwire/old-reports.ts'
-import { reportMessage, type ConnectionEvent } from '../../wire/pgwire/report.ts'
+import { crashError, reportMessage, type ConnectionEvent } from '../../wire/pgwire/report.ts'
 import {
   noQuorumError,
   errorFrame,
@@ -157,10 +157,12 @@ class ClientSession implements Session, FastPathHost {
   async #run(unregister: () => void): Promise<void> {
     const core = this.#core
     const { channel, out, options } = core
-    const last = await this.#serve().then(
+    const reason = await this.#serve().then(
       () => (core.stateLost || channel.lost || core.ended || this.#departure ? finalErrorOf(core) : undefined),
       (thrown: unknown) => finalErrorAfter(core, thrown),
     )
+    const signal = channel.hasVanished ? await options.crashSignal?.() : undefined
+    const last = signal === undefined ? reason : errorFrame(crashError(signal), 'FATAL')
     // Send nothing after a partial row, because the client would read it as the rest of that row.
     const isCut = channel.midFrame && !out.holding
     if (channel.midFrame) out.drop()
@@ -170,6 +172,7 @@ class ClientSession implements Session, FastPathHost {
       options.log.warn({ pid: core.backendPid }, `session ended by ${cause}; no error can be sent to the client`)
     } else if (last) {
       if (options.status?.isTerminated) out.report({ event: 'terminated' })
+      if (signal !== undefined) out.report({ crashSignal: signal })
       out.push(last)
     }
     out.flush()

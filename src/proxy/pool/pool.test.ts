@@ -412,34 +412,29 @@ test('a session stays on a node that becomes unresponsive while its session stat
   equal(await one.value('SHOW mine'), '1')
 })
 
-for (const [rows, node] of [
-  [999, 2],
-  [6000, 1],
-] as const) {
-  test(`a transaction that has updated ${rows} rows ${node === 1 ? 'waits for' : 'leaves'} an unresponsive node`, async () => {
-    await using fakes = await fakeCluster(2)
-    const listeners: Parameters<EndpointRoutes['listen']>[0][] = []
-    const listen: EndpointRoutes['listen'] = (listener) => {
-      listeners.push(listener)
-      return () => undefined
-    }
-    let silent = 0
-    const pick: EndpointRoutes['pick'] = (avoid) => fakes.routes.pick(new Set([...avoid, silent]))
-    await using pool = await poolOf(fakes, {}, { routes: { ...fakes.routes, listen, pick } })
-    await using one = await clientOf(pool)
-    for (const number of [1, 2])
-      fakes.node(number).script = (text) => (text === 'UPDATE t' ? commandComplete(`UPDATE ${rows}`) : undefined)
-    await one.query('BEGIN')
-    await one.query('UPDATE t')
-    silent = 1
-    for (const tell of listeners) tell({ type: 'silent', node: 1 })
-    await one.query('COMMIT')
-    deepEqual(
-      [1, 2].filter((number) => fakes.node(number).texts.includes('COMMIT')),
-      [node],
-    )
-  })
-}
+test('a large transaction leaves an unresponsive node with the others, because it holds locks', async () => {
+  await using fakes = await fakeCluster(2)
+  const listeners: Parameters<EndpointRoutes['listen']>[0][] = []
+  const listen: EndpointRoutes['listen'] = (listener) => {
+    listeners.push(listener)
+    return () => undefined
+  }
+  let silent = 0
+  const pick: EndpointRoutes['pick'] = (avoid) => fakes.routes.pick(new Set([...avoid, silent]))
+  await using pool = await poolOf(fakes, {}, { routes: { ...fakes.routes, listen, pick } })
+  await using one = await clientOf(pool)
+  for (const number of [1, 2])
+    fakes.node(number).script = (text) => (text === 'UPDATE t' ? commandComplete('UPDATE 6000') : undefined)
+  await one.query('BEGIN')
+  await one.query('UPDATE t')
+  silent = 1
+  for (const tell of listeners) tell({ type: 'silent', node: 1 })
+  await one.query('COMMIT')
+  deepEqual(
+    [1, 2].filter((number) => fakes.node(number).texts.includes('COMMIT')),
+    [2],
+  )
+})
 
 test('clients with different start-up parameters do not share a connection', async () => {
   await using fakes = await fakeCluster(1)

@@ -54,7 +54,9 @@ import { SharedNumbers } from '../../threads/shared-numbers.ts'
 import { connectToNamedDatabases } from './connections/database-presence.ts'
 import { jointControls } from './joint-controls.ts'
 import { alone, type Member, type Siblings } from './siblings.ts'
-import { errorFrame, idleError } from './errors.ts'
+import { errorFrame, idleError, terminatedError } from './errors.ts'
+import { AdmissionControl, type AdmissionCounts } from './admission/control.ts'
+import { LockRecovery } from './replay/lock-recovery.ts'
 
 export interface PoolOptions extends PoolConfig {
   /** The endpoint's address, which the admin console shows. */
@@ -107,6 +109,7 @@ export interface Pool {
   readonly waiting: number
   readonly failovers: Readonly<FailoverCounts>
   readonly balancing: BalancingStatus
+  readonly admission: Readonly<AdmissionCounts>
   /** Returns the number of pinned sessions for each reason. */
   pins(): ReadonlyMap<string, number>
   activity(): PoolActivity
@@ -119,7 +122,7 @@ export interface Pool {
 /** PostgreSQL's authentication_timeout, ms. */
 const loginMsMax = 60_000
 /** The maximum number of connections that have not logged in yet. */
-const preAuthMax = 1_000
+const preAuthMax = 5_000
 /** The timeout for resolving the outcome of a lost connection's transactions, in ms. */
 const outcomeMsMax = 10_000
 /** The interval between checks for idle clients and conflicts, in ms. */
@@ -214,6 +217,7 @@ class ThreadPool implements Pool {
       routes: options.routes,
       settings: this.#settings,
       siblings,
+      hasQueue: (node) => (this.#context.admission.nodes.get(node)?.waiting ?? 0) > 0,
       open: (target, kind, canShare) =>
         withinConnectionLimit(siblings, target.node, kind, () => this.#connect(target, kind), canShare),
     })
@@ -237,6 +241,13 @@ class ThreadPool implements Pool {
       siblings,
       settings: this.#settings,
       contention: this.#contention,
+      admission: new AdmissionControl({
+        routes: options.routes,
+        settings: this.#settings,
+        threads: siblings.count,
+        onSaturated: (node) => this.#connections.redirectWaiters(node),
+      }),
+      lockRecovery: new LockRecovery(siblings),
       outcome: (connection) => {
         const { id, database } = connection
         if (id === undefined) return Promise.resolve(0)
@@ -301,6 +312,10 @@ class ThreadPool implements Pool {
     return this.#context.counts
   }
 
+  get admission(): AdmissionCounts {
+    return this.#context.admission.counts
+  }
+
   get balancing(): BalancingStatus {
     return this.#contention.status
   }
@@ -319,7 +334,9 @@ class ThreadPool implements Pool {
   async close(): Promise<void> {
     clearInterval(this.#sweep)
     this.#balance.close()
+    this.#context.admission.close()
     const sessions = [...this.#sessions.keys()]
+    for (const session of sessions) if (session.admission.isWaiting) session.kill(terminatedError())
     for (const socket of this.#sockets) socket.destroy()
     await Promise.all(sessions.map((session) => session.closed))
     this.#connections.close()

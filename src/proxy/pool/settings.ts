@@ -43,6 +43,10 @@ export interface PoolSettings {
   readonly reads: string
   /** If true, a `balanced` session that loses a conflict continues on the write node for a while (ADR 44). */
   readonly conflictBalancing: boolean
+  /** If true, expensive transactions wait while their node is saturated (ADR 100). */
+  readonly admissionControl: boolean
+  /** If this many are waiting, further ones are refused. */
+  readonly admissionQueueMax: number
   /** Has no effect. Configurations of release 0.4.0 may contain it. */
   readonly conflictBalancingExcess: number
 }
@@ -69,6 +73,8 @@ export const defaultSettings: PoolSettings = {
   routing: 'database',
   reads: 'write_node',
   conflictBalancing: true,
+  admissionControl: true,
+  admissionQueueMax: 5_000,
   conflictBalancingExcess: 10_000,
 }
 
@@ -89,8 +95,9 @@ export function validatePoolSettings(wanted: Partial<PoolSettings>): PoolSetting
   within('ConnectionBorrowTimeout', 0, 300)
   within('IdleClientTimeout', 0, 28_800)
   within('nodeConnectionsMax', 1, 100_000)
+  within('admissionQueueMax', 0, 100_000)
   within('conflictBalancingExcess', 0, 10_000)
-  for (const name of ['replay', 'conflictBalancing'] as const)
+  for (const name of ['replay', 'conflictBalancing', 'admissionControl'] as const)
     if (typeof settings[name] !== 'boolean') throw new AllwriteError('configuration', `${name} must be on or off`)
   for (const filter of settings.SessionPinningFilters) {
     if (filter !== excludeVariableSets)

@@ -78,6 +78,7 @@ function poolStatus(pool: Pool): PoolStatus {
   const homes = tables.flatMap(({ database, table, node }) => (node === undefined ? [] : [{ database, table, node }]))
   return {
     failovers: { ...pool.failovers },
+    admission: { ...pool.admission },
     pins: [...pool.pins()],
     activity: pool.activity(),
     balancing: { atHome: redirected, saved: 0, homes },

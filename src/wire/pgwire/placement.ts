@@ -16,6 +16,8 @@ export const PlacementFlag = {
   latest: 0x04,
   /** From now on, the connection uses this node as its database's write node. Decline the request if it is not (ADR 97). */
   claims: 0x08,
+  /** Report the CPU time of the transaction that the request begins. */
+  measures: 0x10,
 } as const
 
 /** The SQLSTATEs of the errors with which an agent declines a request. */

@@ -52,7 +52,19 @@ export interface Report {
   /** The newest position whose changes the session may have seen. */
   readonly visible?: number
   readonly event?: ConnectionEvent
+  /** The CPU time of the transaction that is ending, if the pool has asked for it (ADR 100). */
+  readonly cpuMs?: number
+  /** The signal that has ended the backend during the request, and thereby crashed the server. */
+  readonly crashSignal?: number
 }
+
+export const crashError = (signal: number): AllwriteError =>
+  new AllwriteError('unavailable', `the server process of this session was terminated by signal ${signal}`, {
+    sqlState: '57P02',
+    detail:
+      'Its node is restarting. The statement is not repeated on another node, because it may have caused the crash.',
+    hint: "Check the node's postgres.log. Signal 9 usually means that the machine ran out of memory.",
+  })
 
 export const reportMessage = (report: Report): Buffer => frame('r', Buffer.from(JSON.stringify(report)))
 

@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { ownWaitType } from '../../../core/activity/load.ts'
 import { quoteShellWord } from '../../../core/quote.ts'
 import type { Warning } from '../../api.ts'
 import type { ClusterSnapshot, MachineFiles, NodeSnapshot } from '../cluster.ts'
@@ -29,6 +30,7 @@ export function warningsOf(snapshot: ClusterSnapshot, time: number): readonly Wa
   const warnings = [
     ...(state === 'up' ? nodes.flatMap(({ info }) => [...nodeWarnings(info, dir)]) : []),
     ...availabilityWarnings(snapshot),
+    ...overloadWarnings(snapshot),
     ...regionWarnings(snapshot),
     ...versionWarnings(snapshot),
     ...verificationWarnings(snapshot),
@@ -110,6 +112,21 @@ function* availabilityWarnings({
     title: ['The cluster has no quorum', 'Only one machine is a voting member'][voters] ?? 'The quorum is at risk',
     detail: sentences.join(' '),
     command: voters === 1 && machines.length < 3 ? token : status,
+  }
+}
+
+function* overloadWarnings({ machines, dir }: ClusterSnapshot): Generator<Warning> {
+  const waiting = machines
+    .flatMap(({ info, pools }) => (info.state === 'away' ? [] : (pools?.load ?? [])))
+    .reduce((sum, { wait, count }) => (wait === `${ownWaitType}: Admission` ? sum + count : sum), 0)
+  if (waiting === 0) return
+  yield {
+    id: 'overload',
+    severity: 'warning',
+    title: `A saturated node delays ${plural(waiting, 'transaction')}`,
+    detail:
+      'Cheap transactions go first. Find the expensive statements on the Load page, move them to the reader endpoint, or add CPUs.',
+    command: commandIn(dir, 'status'),
   }
 }
 

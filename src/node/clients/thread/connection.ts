@@ -19,6 +19,7 @@ import { openThreadDatabase, type ThreadContext, type ThreadDatabase } from './d
 import { RemoteReservation } from './reservation.ts'
 import { RemoteNodeApi } from './session-api.ts'
 import { RemoteUpcalls } from './upcalls.ts'
+import { processCpuMs } from '../../../postgres/proc.ts'
 
 interface Opened {
   readonly start: SessionStart
@@ -110,6 +111,8 @@ const optionsOf = (
     cancelBackend: () => node.call('cancelBackend', pid),
     passCancel: () => passCancel({ path: options.socketPath }, pid, start.backendSecret),
     terminateBackend: () => node.call('terminateBackend', pid),
+    crashSignal: () => node.call('findCrash').then((crash) => (crash?.pid === pid ? crash.signal : undefined)),
+    backendCpuMs: () => processCpuMs(pid),
     committed: (xid) => node.call('committed', xid),
     log,
   }

@@ -14,7 +14,7 @@ import { queryOf, type NodeServices, type Query } from '../../feature-api.ts'
 import { readLastKnown } from './last-known.ts'
 import type { Snapshots } from './merge.ts'
 import { localizeLocks, nameObjects, type ObjectNames } from './object-ids.ts'
-import { createSharedRuns } from './shared-runs.ts'
+import { createSharedRuns } from '../../../core/shared-runs.ts'
 import { readSnapshot, type Detail, type Snapshot } from './snapshot.ts'
 
 export interface Database {

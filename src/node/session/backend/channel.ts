@@ -148,6 +148,9 @@ export class Channel {
   #roundTrips: RoundTrip[] = []
   /** The number of round trips that have been started. */
   roundTripCount = 0
+  /** True if the backend has closed the connection during a round trip, without an error. It may have crashed. */
+  hasVanished = false
+  #isDestroyed = false
   #pauseWanted = false
   #ignoresBackPressure = false
   #corks = 0
@@ -193,6 +196,7 @@ export class Channel {
 
   /** Closes the connection. The backend rolls back any open transaction when it detects that. */
   destroy(): void {
+    this.#isDestroyed = true
     this.#backend.destroy()
   }
 
@@ -405,6 +409,7 @@ export class Channel {
   #close(): void {
     const roundTrips = this.#roundTrips
     this.#roundTrips = []
+    this.hasVanished = roundTrips.length > 0 && !this.#isDestroyed && this.#backend.fatal === undefined
     this.#hooks.closed(this.#backend.fatal)
     for (const roundTrip of roundTrips) roundTrip.listener.reject(new BackendLost())
   }

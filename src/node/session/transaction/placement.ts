@@ -72,6 +72,8 @@ export class RequestPlacement {
   #inReadOnlyBlock = false
   /** The position that the pool has last been sent. Undefined unless the pool has asked for reports. */
   #reported: number | undefined
+  /** The backend's CPU time before the transaction, if the pool has asked for its cost. */
+  #cpuBeforeMs: number | undefined
 
   constructor(core: PlacedSession) {
     this.#core = core
@@ -81,6 +83,7 @@ export class RequestPlacement {
   expect(flags: number): void {
     this.#core.request.placementFlags |= this.#core.state === 'idle' ? flags : 0
     this.#reported ??= -1
+    if ((flags & PlacementFlag.measures) !== 0) this.#cpuBeforeMs = this.#core.options.backendCpuMs?.()
   }
 
   /** True if the next request may be declined. */
@@ -153,8 +156,12 @@ export class RequestPlacement {
   }
 
   /** Called before the ReadyForQuery that ends a transaction. */
-  reportVisible(): void {
+  reportTransactionEnd(): void {
     if (this.#reported === undefined) return
+    if (this.#cpuBeforeMs !== undefined) {
+      this.#core.out.report({ cpuMs: Math.max(0, (this.#core.options.backendCpuMs?.() ?? 0) - this.#cpuBeforeMs) })
+      this.#cpuBeforeMs = undefined
+    }
     const visible = this.#core.options.nodeApi.visible()
     if (visible <= this.#reported) return
     this.#reported = visible

@@ -74,12 +74,16 @@ export interface BorrowRequest {
    * node.
    */
   readonly chosen: (target: Target) => void
+  /** Present for a transaction that has not started, and may therefore have to wait for its turn. */
+  readonly gate?: { isOpen(node: number): boolean; wait(node: number, signal: AbortSignal): Promise<void> } | undefined
 }
 
 export interface ConnectionsOptions {
   readonly routes: EndpointRoutes
   readonly settings: PoolSettings
   readonly siblings?: Siblings
+  /** Returns true if transactions are queued for the node. More backends would then only cost CPU time. */
+  readonly hasQueue?: (node: number) => boolean
   /**
    * Opens a connection. @throws AllwriteError `unavailable` if another node may succeed; any other error goes to the
    * client
@@ -133,11 +137,11 @@ export class Connections {
     this.#stopReports = options.routes.onReport(() => this.#followReport())
     this.#stopListening = options.routes.listen((event) => {
       if (event.type === 'available') this.#wakeHomeless()
-      else if (event.type === 'down') this.#leave(event.node, () => true)
-      else if (event.type === 'silent') this.#leave(event.node, ({ failsOverEarly }) => failsOverEarly)
+      else if (event.type === 'down') this.#leave(event.node)
+      else if (event.type === 'silent') this.#leave(event.node, true)
       else if (event.type === 'draining') this.#drain(event.node)
       else {
-        for (const node of this.#nodes.keys()) if (node !== event.node) this.#leave(node, () => true)
+        for (const node of this.#nodes.keys()) if (node !== event.node) this.#leave(node)
         this.#wakeHomeless()
       }
     })
@@ -149,19 +153,19 @@ export class Connections {
   }
 
   /** Takes a free connection on the session's current node, if there is one. */
-  take({ kind, currentNode, owner }: BorrowRequest): ServerConnection | undefined {
+  take({ kind, currentNode, owner, gate }: BorrowRequest): ServerConnection | undefined {
     const { routes } = this.#options
     if (routes.paused || this.#holds(kind) || currentNode === undefined || !this.#stands(currentNode)) return undefined
     // On a reader endpoint, the node may have exceeded the lag bound since the session arrived.
     const target = routes.at(currentNode.node, routes.kind !== 'reader')
-    return target && this.#node(target.node).take(target, kind, owner)
+    return target && gate?.isOpen(target.node) !== false ? this.#node(target.node).take(target, kind, owner) : undefined
   }
 
   /** Waits for a connection. @throws AllwriteError as described in the module comment, or the signal's reason */
   async borrow(request: BorrowRequest, signal: AbortSignal): Promise<ServerConnection> {
     const { settings, routes } = this.#options
     const { kind, owner } = request
-    const giveUp = performance.now() + settings.ConnectionBorrowTimeout * 1000
+    let giveUp = performance.now() + settings.ConnectionBorrowTimeout * 1000
     let { currentNode } = request
     let tried = new Set<number>()
     for (;;) {
@@ -187,6 +191,11 @@ export class Connections {
       const node = this.#node(target.node)
       currentNode = this.currentNodeFor(target)
       request.chosen(target)
+      if (request.gate?.isOpen(target.node) === false) {
+        await request.gate.wait(target.node, signal)
+        giveUp = performance.now() + left
+        continue
+      }
       if (request.isDisplaced === true) node.share()
       const free = node.take(target, kind, owner)
       if (free) return free
@@ -318,6 +327,11 @@ export class Connections {
     else node.putBack(connection)
   }
 
+  /** Makes the requests that are waiting for a connection to the node pass their gates again. */
+  redirectWaiters(node: number): void {
+    this.#nodes.get(node)?.redirectWaiters(() => true)
+  }
+
   /** See {@link NodeConnections.makeRoom}. */
   makeRoom(node: number): void {
     this.#nodes.get(node)?.makeRoom()
@@ -431,7 +445,7 @@ export class Connections {
         changed: () => this.#changed(),
         max: () => connectionsMax(settings),
         keeps: () => keepsBackends(settings),
-        isCrowded: () => routes.usage(number) >= crowdedUsage,
+        isCrowded: () => routes.usage(number) >= crowdedUsage || this.#options.hasQueue?.(number) === true,
         freeMax: () => idleConnectionsMax(settings),
       })
       this.#nodes.set(number, node)
@@ -443,11 +457,11 @@ export class Connections {
     return this.#node(currentNode.node).generation === currentNode.generation
   }
 
-  /** Moves sessions off a node. @param takesFrom selects the borrowers that do not finish their transaction there */
-  #leave(number: number, takesFrom: (borrower: Borrower) => boolean): void {
+  /** Moves sessions off a node. @param isStalled true if the node may recover */
+  #leave(number: number, isStalled = false): void {
     for (const connection of this.#nodes.get(number)?.leave() ?? []) {
-      const { borrower } = connection
-      if (borrower && takesFrom(borrower)) borrower.abandon(connection)
+      connection.hasStalled ||= isStalled
+      if (!isStalled || connection.borrower?.mayHoldLocks) connection.borrower?.abandon(connection)
     }
   }
 

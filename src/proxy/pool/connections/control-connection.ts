@@ -14,9 +14,10 @@ import { proxyRole, signProxyToken, proxyTokenParameter, type ProxyKeys } from '
 import { loginToNode } from '../../../login/node-login.ts'
 import type { InternalResponse } from './responses.ts'
 import { ConnectionLost, ServerConnection } from './server-connection.ts'
+import { createSharedRuns } from '../../../core/shared-runs.ts'
+import { silentMsMax } from '../../../liveness/silence.ts'
+import { afterSilence, silenceLimit } from '../../../liveness/timers.ts'
 
-/** The query timeout, in ms. After it, the query is sent to another node. */
-const answerMsMax = 2_000
 /**
  * The minimum delay before a closed connection's row is deleted, in ms. It is well after the last outcome query. Rows
  * are deleted in batches.
@@ -70,11 +71,12 @@ export class ControlConnection {
   readonly #options: ControlConnectionOptions
   /** The active connection and the standby. */
   #links: Link[] = []
+  readonly #shareLookup = createSharedRuns<InternalResponse>()
   #closed = false
   /** The lost connections whose outcome has been requested. */
   #lost: {
     readonly connectionId: string
-    readonly giveUp: number
+    readonly withinMs: number
     readonly resolve: (count: number | undefined) => void
   }[] = []
   #resolving = false
@@ -111,7 +113,7 @@ export class ControlConnection {
    * @throws AllwriteError unavailable
    */
   async lookup(sql: string): Promise<string | null | undefined> {
-    return (await this.#ask(sql, roleMsMax, () => this.#lookupLevel)).rows[0]?.[0]
+    return (await this.#shareLookup(sql, () => this.#ask(sql, roleMsMax, () => this.#lookupLevel))).rows[0]?.[0]
   }
 
   get #lookupLevel(): Level {
@@ -125,7 +127,7 @@ export class ControlConnection {
    */
   outcome(connectionId: string, withinMs: number): Promise<number | undefined> {
     return new Promise((resolve) => {
-      this.#lost.push({ connectionId, giveUp: performance.now() + withinMs, resolve })
+      this.#lost.push({ connectionId, withinMs, resolve })
       void this.#resolveLost()
     })
   }
@@ -139,9 +141,9 @@ export class ControlConnection {
     while (this.#lost.length > 0) {
       const lost = this.#lost.splice(0)
       const ids = lost.map(({ connectionId }) => connectionId).join(',')
-      const left = Math.max(...lost.map(({ giveUp }) => giveUp)) - performance.now()
+      const withinMs = Math.max(...lost.map((one) => one.withinMs))
       const sql = `SELECT id, counted FROM allwrite.close_connections('{${ids}}')`
-      const rows = await this.#ask(sql, left).then(
+      const rows = await this.#ask(sql, withinMs).then(
         (answer) => answer.rows,
         () => [],
       )
@@ -169,7 +171,7 @@ export class ControlConnection {
     if (this.#overLonger.length > 0) this.#forgetLater()
     // A row that is not deleted only wastes a few bytes.
     const sql = `SELECT allwrite.forget_connections('{${ids.join(',')}}')`
-    if (ids.length > 0) await this.#ask(sql, answerMsMax).catch(() => undefined)
+    if (ids.length > 0) await this.#ask(sql, silentMsMax).catch(() => undefined)
   }
 
   close(): void {
@@ -190,16 +192,17 @@ export class ControlConnection {
 
   /** Tries one node after another until one answers, all serving nodes have refused, or the time is up. */
   async #askSerially(sql: string, withinMs: number, level: () => Level): Promise<InternalResponse> {
-    const giveUp = performance.now() + withinMs
+    using limit = silenceLimit(withinMs)
     const refusing = new Set<number>()
     let last: unknown
-    while (!this.#closed && performance.now() < giveUp) {
+    let patienceMs = silentMsMax
+    while (!this.#closed && !limit.signal.aborted) {
       const link = this.#links[0] ?? this.#open(refusing)
       if (link === undefined && refusing.size > 0) break
       try {
         if (link === undefined) throw new AllwriteError('unavailable', 'no node is serving')
         const connection = await link.connection
-        const answer = await within(runAt(level(), connection, sql), answerMsMax)
+        const answer = await unlessSilent(runAt(level(), connection, sql), patienceMs)
         if (this.#links.length === 1) this.#open()
         if (answer.error === undefined) return answer
         last = answer.error.message
@@ -209,6 +212,8 @@ export class ControlConnection {
         if (this.#options.routes.isCutOff) await delay(retryMs)
       } catch (thrown) {
         last = thrown
+        // If all nodes are slow, more logins only add to their load.
+        if (thrown instanceof ConnectionLost) patienceMs = 2 * silentMsMax
         if (link) this.#drop(link)
         if (link && isRefusal(thrown)) refusing.add(link.node)
         if (this.#links.length > 0) continue
@@ -268,14 +273,9 @@ export class ControlConnection {
 }
 
 /** @throws ConnectionLost after `ms`, because the node may be hung */
-async function within<T>(answer: Promise<T>, ms: number): Promise<T> {
-  let timer: NodeJS.Timeout | undefined
-  const late = new Promise<never>((_resolve, reject) => {
-    timer = setTimeout(() => reject(new ConnectionLost()), ms)
+function unlessSilent<T>(answer: Promise<T>, ms: number): Promise<T> {
+  return new Promise((resolve, reject) => {
+    const silence = afterSilence(ms, () => reject(new ConnectionLost()))
+    answer.finally(() => silence[Symbol.dispose]()).then(resolve, reject)
   })
-  try {
-    return await Promise.race([answer, late])
-  } finally {
-    clearTimeout(timer)
-  }
 }

@@ -23,7 +23,7 @@ class Connection implements Lendable {
 }
 
 const target: Target = { node: 1, host: '127.0.0.1', port: 1, preamble: new Uint8Array(), epoch: undefined }
-const borrower = { failsOverEarly: false } as unknown as Borrower
+const borrower = { mayHoldLocks: false } as unknown as Borrower
 const nobodyGone = new AbortController().signal
 
 function nodeOf(max = 10, freeMax = 10, slowMs = 10_000) {

@@ -26,8 +26,8 @@ export { ConnectionLost } from './exchange.ts'
 
 /** The session that is using a connection. */
 export interface Borrower {
-  /** True if the session leaves a node that is unresponsive but may recover. Otherwise it waits until the node is down. */
-  readonly failsOverEarly: boolean
+  /** If true, the session leaves a stalled node with all others. Otherwise it can wait until the node recovers or is down. */
+  readonly mayHoldLocks: boolean
   /** True if the session keeps the connection between transactions. */
   readonly pinned?: boolean
   /** The message that tells the agent the client's address. */
@@ -94,6 +94,10 @@ export class ServerConnection {
   outcome: Promise<number | undefined> | undefined
   /** True if a user has terminated the connection's backend, as with pg_terminate_backend(). */
   terminated = false
+  /** The signal with which the backend has crashed during a request, if it has. */
+  crashSignal: number | undefined
+  /** True if the pool has left the node because it did not respond. */
+  hasStalled = false
   /** True if the agent accepts placements, and reports {@link visible}. */
   readonly acceptsPlacement: boolean
   readonly acceptsClaims: boolean
@@ -321,6 +325,7 @@ export class ServerConnection {
     if (position !== undefined) this.#position?.update(position)
     if (announcement) this.#announcement = { ...announcement, received: this.exchange.received }
     if (report.sequenceValues !== undefined) this.backend.sequencesUsed = true
+    this.crashSignal ??= report.crashSignal
     if (event === 'terminated') this.terminated = true
     else if (event) this.#onEvent?.(event)
     // An urgent report can overtake the responses to hidden messages.

@@ -10,10 +10,13 @@ import { committedResponseMsMax } from '../../../login/outcome.ts'
 import type { ServerConnection } from '../connections/server-connection.ts'
 import type { PooledSession } from '../session/session.ts'
 import { isOnlyCommit } from './committed.ts'
+import { Status } from '../../../wire/pgwire/messages.ts'
 
 /** Closes the connection as soon as no response can be lost. The session then recovers as from any lost connection. */
 export async function abandonConnection(session: PooledSession, server: ServerConnection): Promise<void> {
   const { request } = session.transaction
+  if (server.hasStalled && session.status === Status.open)
+    session.transaction.endLockRecovery ??= session.context.lockRecovery.begin(server.database)
   if (request === undefined || session.transaction.ended || session.pinned || !server.busy) return server.destroy()
   // The pool can build the response to a COMMIT itself, so waiting for it would only delay the failover.
   if (isOnlyCommit(request, session)) return server.destroy()

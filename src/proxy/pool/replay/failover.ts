@@ -34,12 +34,13 @@ import {
   stateLostError,
   unknownOutcomeError,
 } from '../errors.ts'
+import { crashError } from '../../../wire/pgwire/report.ts'
 
 /** A transaction that loses more connections than this fails. */
 const lossesMax = 5
 /**
- * The same limit for one request. A statement that is running at every loss may be crashing one server after another by
- * exhausting its memory.
+ * The same limit for one request. A statement that is running at every loss may be exhausting the memory of one
+ * machine after another, with the agent as the victim.
  */
 const lossesOfRequestMax = 1
 
@@ -121,7 +122,7 @@ export async function recoverSession(session: PooledSession): Promise<void> {
   // A planned move ends the wait for an advisory lock, however often it recurs (ADR 97).
   const isMoved = server.isLeaving || (hasChangedLocks && isTermination(server.fatal))
   session.transaction.losses = isMoved ? Math.max(session.transaction.losses, 1) : session.transaction.losses + 1
-  if (request && !isMoved) request.losses++
+  if (request && !isMoved && !server.hasStalled) request.losses++
   const found = await cancellable(session, (signal) => decide(session, server, signal))
   if (found instanceof AllwriteError) await lose(session, found)
   else if (found === 'committed' && hasChangedLocks) throw locksLost()
@@ -146,6 +147,7 @@ async function decide(
     return 'committed'
   }
   session.transaction.comparison = undefined
+  if (server.crashSignal !== undefined) return crashError(server.crashSignal)
   if (recording.lost) return notReplayableError(recording.noReplayReason)
   if (session.transaction.losses > lossesMax || (request && request.losses > lossesOfRequestMax)) return suspectError()
   session.transaction.changes.clear()
@@ -294,6 +296,8 @@ async function replayTransaction(session: PooledSession): Promise<boolean> {
     if (!comparison.equal && !(await restorer.restore(was, comparison.answer))) return mismatch()
   }
   if (!(await restorer.finish())) return mismatch()
+  session.transaction.endLockRecovery?.()
+  await session.context.lockRecovery.finished(session.kind.database)
   if (current && recording.requests.includes(current)) {
     session.transaction.comparison =
       current.delivered.bytes === 0 ? undefined : new ReplayComparison(current.delivered, true)

@@ -137,10 +137,6 @@ const newRecordedRequest = (): RecordedRequest => ({
   summary: undefined,
 })
 
-/** Matches the CommandComplete of a statement that changed at least 1,000 rows. */
-// oxlint-disable-next-line no-control-regex
-const manyRowsTag = /(?:INSERT 0|UPDATE|DELETE|MERGE|COPY) \d{4,}\0/
-
 /**
  * What a replay would repeat: a call to an external service (ADR 80), the commit of an earlier transaction, a cancelled
  * statement, a failed request whose COMMIT would run if it succeeded this time, a change to a session-level lock, or a
@@ -165,11 +161,6 @@ export class Recording {
   /** True if a response has the tag of a COMMIT. */
   hasCommitTag = false
   #bytes = 0
-
-  /** True if a short response has reported a statement that changed many rows. */
-  get changedManyRows(): boolean {
-    return this.requests.some(({ delivered }) => manyRowsTag.test(delivered.answer?.toString('latin1') ?? ''))
-  }
 
   begin(): RecordedRequest {
     const request = newRecordedRequest()

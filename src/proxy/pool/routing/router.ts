@@ -253,7 +253,7 @@ export class SessionRouter {
   }
 
   /** Sends what must precede a request: the positions that it needs, and its conditions. */
-  place(server: ServerConnection): void {
+  place(server: ServerConnection, measures: boolean): void {
     const { node } = server.target
     let flags: number = this.#needsLatest(server) ? PlacementFlag.latest : 0
     if (server.status === Status.idle) {
@@ -261,6 +261,7 @@ export class SessionRouter {
       const ahead = this.#route.mayMove && !this.isRedirected ? this.#nodeAhead(node) : undefined
       if (ahead !== undefined && ahead !== node && this.#session.context.routes.at(ahead))
         flags |= PlacementFlag.mayMove
+      if (measures) flags |= PlacementFlag.measures
       this.#route.sent = flags
     }
     server.place(flags, this.#seenBefore(node).position)

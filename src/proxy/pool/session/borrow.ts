@@ -21,7 +21,7 @@ import { nodeLagTimeoutError } from '../errors.ts'
  */
 export function borrowConnection(session: PooledSession, first?: ClientFrame): Promise<void> | undefined {
   if (first) session.router.begin(first)
-  const request = requestOf(session)
+  const request = requestOf(session, first && new StartGate(session, first))
   const server = session.context.connections.take(request)
   if (server === undefined) return whileWaiting(session, (signal) => waitForOne(session, request, signal))
   const restoring = restoreStateFor(session, server)
@@ -106,6 +106,7 @@ async function waitForOne(
       server = undefined
       continue
     }
+    if (request.gate) await session.context.lockRecovery.finished(server.database)
     // The write node may have moved during the wait.
     if (!signal.aborted && (assignedNode(session) ?? server.target.node) === server.target.node)
       return adopt(session, server)
@@ -147,11 +148,36 @@ const assignedNode = ({
 }: PooledSession): number | undefined =>
   exporter !== undefined && context.routes.at(exporter, true) ? exporter : router.node
 
-const requestOf = (session: PooledSession): BorrowRequest => {
+/** Holds back a transaction that has not started, for admission control and for the replays that go first. */
+class StartGate {
+  readonly #session: PooledSession
+  readonly #first: ClientFrame
+  #awaitsReplays = false
+
+  constructor(session: PooledSession, first: ClientFrame) {
+    this.#session = session
+    this.#first = first
+  }
+
+  isOpen(node: number): boolean {
+    const { context, kind, admission } = this.#session
+    this.#awaitsReplays = context.lockRecovery.isRunning(kind.database)
+    return !this.#awaitsReplays && admission.tryStart(node, this.#first)
+  }
+
+  wait(node: number, signal: AbortSignal): Promise<void> {
+    const { context, kind, admission } = this.#session
+    return this.#awaitsReplays
+      ? context.lockRecovery.finished(kind.database)
+      : admission.wait(node, this.#first, signal)
+  }
+}
+
+const requestOf = (session: PooledSession, gate: StartGate | undefined): BorrowRequest => {
   const { kind, currentNode, last, context } = session
   const node = assignedNode(session)
   const isDisplaced = session.transaction.losses > 0 || (last?.lost === true && last.target.node !== node)
-  const request = { kind, owner: session, isDisplaced, assigned: () => assignedNode(session) }
+  const request = { kind, owner: session, isDisplaced, gate, assigned: () => assignedNode(session) }
   if (node !== undefined)
     return { ...request, currentNode: context.connections.currentNodeFor({ node }), chosen: countsNothing }
   const shared = kind.together && context.routes.at(kind.together.node)

@@ -13,6 +13,8 @@ import type { ServerConnection } from '../connections/server-connection.ts'
 import type { Siblings } from '../siblings.ts'
 import type { PoolSettings } from '../settings.ts'
 import { errorFrame } from '../errors.ts'
+import type { AdmissionControl } from '../admission/control.ts'
+import type { LockRecovery } from '../replay/lock-recovery.ts'
 
 export interface PoolLog {
   info(fields: object, message: string): void
@@ -27,6 +29,8 @@ export interface SessionContext {
   readonly siblings: Siblings
   readonly settings: PoolSettings
   readonly contention: Contention
+  readonly admission: AdmissionControl
+  readonly lockRecovery: LockRecovery
   /**
    * Fences a connection, so that it can commit nothing more, and returns the number of write transactions that it
    * committed. Returns undefined if no node could answer in time (ADR 29). A repeated call gives the same result.

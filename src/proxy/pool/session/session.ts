@@ -31,6 +31,7 @@ import { readSequenceValues, refreshSessionState } from './read-state.ts'
 import { sequenceChanges } from './restore-state.ts'
 import { discardSessionState, freshState, type SessionState } from './state.ts'
 import { SessionEnd, type SessionContext } from './context.ts'
+import { SessionAdmission } from '../admission/control.ts'
 
 /** Undefined if the operation has already completed. */
 export type Pending = Promise<void> | undefined
@@ -40,12 +41,6 @@ export interface ParkedConnection {
   readonly server: ServerConnection
   readonly pins: SessionState['pins']
 }
-
-/**
- * The age at which a transaction counts as long, in ms. A short transaction that a node's failure has interrupted is
- * younger when the node is reported as unresponsive.
- */
-const longTransactionMs = 2_500
 
 /** The tags of the frequent commands end with a row count, and need not be decoded. */
 const hasRowCount = (buffer: Buffer, end: number): boolean => (buffer[end - 2] ?? 0) <= '9'.charCodeAt(0)
@@ -87,6 +82,7 @@ export class PooledSession implements Borrower {
   /** The asynchronous messages that wait for the end of that one. A replay produces them before it continues the message. */
   #postponed: Buffer[] | undefined
   readonly router: SessionRouter = new SessionRouter(this)
+  readonly admission: SessionAdmission
   /** The `performance.now()` times at which the session opened, last became idle, and started its last request. */
   readonly openedAt = performance.now()
   idleSince = this.openedAt
@@ -127,6 +123,7 @@ export class PooledSession implements Borrower {
     this.kind = options.kind
     this.state = freshState(options.applicationName)
     this.context = options.context
+    this.admission = new SessionAdmission(this.context.admission, this)
     this.abandon = (server) => void options.abandon(this, server)
     this.reportedParameters = new Map(options.parameters)
     this.client.on('error', () => undefined)
@@ -155,11 +152,8 @@ export class PooledSession implements Borrower {
     return this.context.settings.replay && !this.pinned && !this.transaction.recording.lost && !this.transaction.ended
   }
 
-  get failsOverEarly(): boolean {
-    // A long or large transaction may itself have stalled the node. Its replay would be expensive, would stall the next
-    // node too, and might fail.
-    const isLong = !this.idle && performance.now() - this.transaction.beganAt > longTransactionMs
-    return this.movable && !isLong && !this.transaction.recording.changedManyRows
+  get mayHoldLocks(): boolean {
+    return !this.transaction.ended && !(this.pinned && this.idle)
   }
 
   /** True if the recorded requests may already have committed a transaction, as a procedure or a long SQL string can. */
@@ -285,6 +279,7 @@ export class PooledSession implements Borrower {
 
   onReport(report: Report): void {
     this.transaction.recordReport(report)
+    if (report.cpuMs !== undefined) this.admission.measured(report.cpuMs)
     if (report.change === 'discard sequences') this.state.sequences.forget()
     if (report.sequenceValues !== undefined) this.state.sequences.record(report.sequenceValues)
     if (report.deallocates !== undefined) this.#forwarder?.deallocations.push(report.deallocates)
@@ -386,7 +381,7 @@ export class PooledSession implements Borrower {
     prepareBackend(server, this.state, first)
     // The report of an external call may have been lost with the connection.
     if (isRepeated) server.markReplay()
-    this.router.place(server)
+    this.router.place(server, this.admission.needsMeasuring)
     this.#placedBytes = this.input.receivedBytes
     this.#forwarder = new RequestForwarder(server, this)
   }
@@ -440,6 +435,7 @@ export class PooledSession implements Borrower {
   #release(server: ServerConnection, now: number): void {
     assert(server.status === Status.idle, 'a connection is released outside a transaction')
     const { beganAt } = this.transaction
+    if (this.status !== Status.idle) this.admission.timed(now - beganAt)
     this.status = Status.idle
     this.closeTransaction()
     const { traffic } = this.kind
@@ -509,6 +505,8 @@ export class PooledSession implements Borrower {
         server.backend.sequencesUsed = true
     }
     this.router.ended(server)
+    this.admission.end()
+    this.transaction.endLockRecovery?.()
     this.state.sequences.endTransaction()
     this.state.statements.endTransaction()
     this.transaction = new Transaction(server?.counted ?? 0)
@@ -553,6 +551,8 @@ export class PooledSession implements Borrower {
   leave(): void {
     this.dropServer()
     this.parked?.server.destroy()
+    this.admission.end()
+    this.transaction.endLockRecovery?.()
     this.context.connections.disown(this)
     this.#settled?.leave()
   }

@@ -28,6 +28,8 @@ export class Transaction {
   hasFailedRequest = false
   /** The number of connections that it has lost. */
   losses = 0
+  /** Set if it has left a stalled node, and other transactions wait for its replay. */
+  endLockRecovery: (() => void) | undefined
   /** True if it has ended, and its last ReadyForQuery is withheld until the session's state has been read. */
   ended = false
   /** If it is the failed replacement of a lost transaction, that one's error. */

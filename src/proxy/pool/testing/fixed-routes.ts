@@ -35,6 +35,7 @@ export function fixedRoutes(nodes: readonly FixedNode[]): EndpointRoutes {
     writeNode: () => undefined,
     writes: new WriteRoutes({ now: () => performance.now() }),
     unreachable: () => undefined,
+    saturated: () => new Map(),
     usage: () => 0,
     keyNode: () => undefined,
     relief: () => undefined,

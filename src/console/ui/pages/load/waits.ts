@@ -19,6 +19,7 @@ const meanings = new Map(
     'Allwrite: Forward': 'The statement is running on the affinity node of its table.',
     'Allwrite: Sequence': 'The node is allocating a range of sequence values.',
     'Allwrite: Command': 'The cluster is running a command, such as a concurrent index build.',
+    'Allwrite: Admission': 'An expensive transaction waits to start, because queries saturate the CPUs of its node.',
     'Allwrite: Pool': 'A client waits for a connection. The pool is full or paused, or is connecting.',
     'Lock: transactionid': 'Another transaction has locked the row.',
     'Lock: tuple': 'Several transactions are queued for one row.',

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { setImmediate as nextTick } from 'node:timers/promises'
-import { deferred, type Deferred } from '../../../core/deferred.ts'
+import { deferred, type Deferred } from './deferred.ts'
 import { createSharedRuns } from './shared-runs.ts'
 
 test('calls during a run share the next run, even if the current one fails', async () => {

@@ -1,0 +1,59 @@
+/**
+ * Finds the backend that has crashed the server. Its statement must not be replayed, because it would probably crash the next node too.
+ * Only the postmaster learns how a backend has ended, and it records the first crash in its log before it ends the other backends.
+ *
+ * @module
+ */
+import { open } from 'node:fs/promises'
+import { setTimeout as delay } from 'node:timers/promises'
+import { silenceLimit } from '../../liveness/timers.ts'
+import type { PostgresServer } from '../../postgres/index.ts'
+
+const tailBytes = 256 * 1024
+const pollMs = 10
+/** How long the postmaster may take to notice a crash, in ms. */
+const noticeMsMax = 1_000
+
+export interface Crash {
+  readonly pid: number
+  readonly signal: number
+}
+
+/** Returns the crash that follows the server's last start, if any. */
+export function findCrash(log: string): Crash | undefined {
+  const current = log.slice(log.lastIndexOf('starting PostgreSQL ') + 1)
+  const found = [...current.matchAll(/\(PID (\d+)\) was terminated by signal (\d+)/g)].at(-1)
+  return found && { pid: Number(found[1]), signal: Number(found[2]) }
+}
+
+async function readTail(path: string): Promise<string> {
+  await using file = await open(path)
+  const position = Math.max(0, (await file.stat()).size - tailBytes)
+  const { buffer, bytesRead } = await file.read({ buffer: Buffer.allocUnsafe(tailBytes), position })
+  return buffer.toString('latin1', 0, bytesRead)
+}
+
+export class CrashFinder {
+  readonly #logFile: string
+  #hasExited = false
+  #search: Promise<Crash | undefined> | undefined
+
+  constructor(server: Pick<PostgresServer, 'exited'>, logFile: string) {
+    this.#logFile = logFile
+    void Promise.allSettled([server.exited]).then(() => (this.#hasExited = true))
+  }
+
+  /** Call it after a backend has closed its connection without an error. Never rejects. */
+  find(): Promise<Crash | undefined> {
+    return (this.#search ??= this.#poll().finally(() => (this.#search = undefined)))
+  }
+
+  async #poll(): Promise<Crash | undefined> {
+    using limit = silenceLimit(noticeMsMax)
+    for (; ; await delay(pollMs)) {
+      const isLast = this.#hasExited || limit.signal.aborted
+      const crash = findCrash(await readTail(this.#logFile).catch(() => ''))
+      if (crash || isLast) return crash
+    }
+  }
+}

@@ -1,0 +1,106 @@
+/**
+ * The queues of the expensive transactions that want to start on one saturated node (ADR 100).
+ *
+ * Contract
+ * 1. Transactions of similar cost share a queue, and start in the order of their arrival. Each queue has its own slots, so none starves.
+ * 2. A slot is a lease. It ends with its transaction, or after a multiple of the predicted cost. A transaction that waits for a lock or
+ *    for its client therefore cannot stop a queue, and clients that wait for each other cannot deadlock.
+ *
+ * @module
+ */
+import type { Saturation } from '../../view.ts'
+import type { Cost } from './costs.ts'
+
+const slotsPerCore = 1.5
+const leaseFactor = 16
+const unknownLeaseMs = 2_000
+const leaseMsMax = 10_000
+/** If the node has idle CPUs although transactions wait, the number of slots grows by up to this factor. */
+const boostMax = 16
+
+/** Ends a lease. Further calls have no effect. */
+export type Release = () => void
+
+interface Waiter {
+  readonly cost: Cost
+  readonly start: (release: Release) => void
+}
+
+interface Queue {
+  readonly key: Cost['queueKey']
+  readonly waiters: Set<Waiter>
+  running: number
+}
+
+export const noLease: Release = () => undefined
+
+export class NodeQueues {
+  waiting = 0
+  readonly #queues = new Map<Cost['queueKey'], Queue>()
+  readonly #threads: number
+  #slots = 1
+  #boost = 1
+
+  /** @param threads the number of pools that share the slots */
+  constructor(threads: number) {
+    this.#threads = threads
+  }
+
+  /** Follows the node's latest report. If it is no longer saturated, all transactions start. */
+  update(saturation: Saturation | undefined): void {
+    const { runnable = 0, cores = Infinity } = saturation ?? {}
+    if (runnable < cores && this.waiting > 0) this.#boost = Math.min(this.#boost * 1.5, boostMax)
+    else if (runnable > slotsPerCore * cores) this.#boost = Math.max(this.#boost / 1.5, 1)
+    this.#slots = Math.ceil((slotsPerCore * this.#boost * Math.ceil(cores)) / this.#threads)
+    for (const queue of this.#queues.values()) this.#advance(queue)
+  }
+
+  /** Returns undefined if the transaction must wait. */
+  tryStart(cost: Cost): Release | undefined {
+    if (cost.isCheap) return noLease
+    const queue = this.#queueOf(cost)
+    return queue.running < this.#slots ? this.#lease(queue, cost) : undefined
+  }
+
+  /** Call it directly after {@link tryStart} has failed. Returns a function that leaves the queue. */
+  enqueue(waiter: Waiter): () => void {
+    const { waiters } = this.#queueOf(waiter.cost)
+    waiters.add(waiter)
+    this.waiting++
+    return () => void (waiters.delete(waiter) && this.waiting--)
+  }
+
+  #queueOf(cost: Cost): Queue {
+    // Until a statement's first queue is empty, newcomers must not overtake it.
+    const own = this.#queues.get(cost)
+    if (own !== undefined && own.waiters.size > 0) return own
+    const key = cost.queueKey
+    const queue = this.#queues.get(key) ?? { key, waiters: new Set(), running: 0 }
+    this.#queues.set(key, queue)
+    return queue
+  }
+
+  #lease(queue: Queue, { ms }: Cost): Release {
+    let isHeld = true
+    const release = (): void => {
+      if (!isHeld) return
+      isHeld = false
+      clearTimeout(timer)
+      queue.running--
+      this.#advance(queue)
+    }
+    const timer = setTimeout(release, ms === undefined ? unknownLeaseMs : Math.min(ms * leaseFactor, leaseMsMax))
+    queue.running++
+    return release
+  }
+
+  #advance(queue: Queue): void {
+    for (const waiter of queue.waiters) {
+      if (queue.running >= this.#slots) break
+      queue.waiters.delete(waiter)
+      this.waiting--
+      waiter.start(waiter.cost.isCheap ? noLease : this.#lease(queue, waiter.cost))
+    }
+    if (queue.running === 0) this.#queues.delete(queue.key)
+  }
+}
