@@ -64,11 +64,11 @@ export async function runSpike({ urls, reporters, reportSize, during }: SpikeOpt
     await client.end()
   })
   try {
-await during()
-} finally {
-stop.abort()
-await Promise.all(running)
-}
+    await during()
+  } finally {
+    stop.abort()
+    await Promise.all(running)
+  }
   const { rows } = await withClient(urlOf(0), (client) => client.query<{ sold: number; numbers: number }>(totalsSql))
   if (rows[0]?.sold !== result.orders || rows[0].numbers !== result.orders)
     result.violations.push(`${result.orders} orders were acknowledged, but the tables have ${JSON.stringify(rows)}`)
