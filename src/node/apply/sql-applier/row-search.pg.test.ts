@@ -16,6 +16,7 @@ import { makeRecord } from '../../order/testing/fixtures.ts'
 import { sqlOriginName } from '../../recovery/progress.ts'
 import { startTestServer, type TestServer } from '../../server/testing/server.ts'
 import { createSqlApplier, type SqlApplier } from './sql-applier.ts'
+import { searchSql } from './row-search.ts'
 
 let server: TestServer
 let client: pg.Client
@@ -157,4 +158,13 @@ test('rows with a key of a user-defined type are found in a few scans, and a mis
   await client.query(`DELETE FROM moods WHERE mood = 'm77'`)
   const gone = apply(relationMessage(0, moods), ...names.map((name) => deleteMessage(0, 'K', [name, null])))
   await rejects(gone, /matched 0 rows instead of 1/)
+})
+
+test('a search does not compare each of many identical rows with all others', async () => {
+  await client.query(`CREATE TABLE same AS SELECT 7 AS i, 'abc' AS v FROM generate_series(1, 1000)`)
+  const row = { kind: '', table: 'same', columns: ['i', 'v'], key: '{7,abc}' }
+  const { text, values } = searchSql([row, ...Array.from({ length: 999 }, () => row)])
+  equal((await client.query(text, [...values])).rowCount, 1000)
+  const plan = JSON.stringify((await client.query(`EXPLAIN ANALYZE ${text}`, [...values])).rows)
+  ok(!/Rows Removed by Join Filter: \d{4}/.test(plan), plan)
 })

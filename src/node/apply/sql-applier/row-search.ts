@@ -103,9 +103,10 @@ const keySeparator = '"""'
 /**
  * Builds a query that returns the zero-based index in `sought` and the ctid of each row found. Each duplicate row is
  * returned only once. All rows must be of one kind. Sorting and joining by hash is several times faster than by text,
- * and OFFSET 0 keeps each row's text from being computed more than once.
+ * and OFFSET 0 keeps each row's text from being computed more than once. The join has one equality, so that no plan
+ * pairs every duplicate with every other one.
  */
-const searchSql = (sought: readonly [RowSearchKey, ...RowSearchKey[]]): SqlStatement => {
+export const searchSql = (sought: readonly [RowSearchKey, ...RowSearchKey[]]): SqlStatement => {
   const [{ table, columns }] = sought
   const key = columns.map((name) => `CASE WHEN ${isNotNull(name)} THEN ${outputOf(name)} END`).join(', ')
   return {
@@ -120,8 +121,8 @@ there AS (
             FROM (SELECT ctid AS at, ARRAY[${key}] AS key FROM ONLY ${table} OFFSET 0) AS r OFFSET 0) AS r
    WHERE hash OPERATOR(pg_catalog.=) ANY (SELECT hash FROM wanted))
 SELECT (wanted.index OPERATOR(pg_catalog.-) 1)::pg_catalog.int4 AS index, there.at::pg_catalog.text AS at
-  FROM wanted JOIN there ON wanted.hash OPERATOR(pg_catalog.=) there.hash AND wanted.nth OPERATOR(pg_catalog.=) there.nth
-   AND wanted.key OPERATOR(pg_catalog.=) there.key`,
+  FROM wanted JOIN there ON pg_catalog.array_eq(wanted.key, there.key)
+   AND pg_catalog.int8xor(wanted.hash, wanted.nth) OPERATOR(pg_catalog.=) pg_catalog.int8xor(there.hash, there.nth)`,
     values: [sought.map(({ key: row }) => row).join(keySeparator), keySeparator],
   }
 }

@@ -86,3 +86,12 @@ test('a seed pins the session even after its marker is deallocated', () => {
 test('custom setting names are escaped in the state query', () => {
   equal(stateQuery(["a.b'c"]).includes("(ARRAY['a.b''c'])"), true)
 })
+
+test('settings are changed as the login role, even if both sessions have set the same role', () => {
+  const wants = new Map([['role', 'r']])
+  deepEqual(settingChanges(new Map(wants).set('log_statement', 'ddl'), wants), [
+    'RESET ROLE',
+    'RESET "log_statement"',
+    'SET ROLE "r"',
+  ])
+})

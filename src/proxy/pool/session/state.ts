@@ -174,14 +174,15 @@ export function settingChanges(has: ReadonlyMap<string, string>, wants: Readonly
 
 function differences(has: ReadonlyMap<string, string>, wants: ReadonlyMap<string, string>): string[] {
   const changes: string[] = []
-  if (has.has('role') && has.get('role') !== wants.get('role')) changes.push('RESET ROLE')
+  const setsRole = has.get('role') !== wants.get('role') || changedBesides(has, wants)
+  if (has.has('role') && setsRole) changes.push('RESET ROLE')
   for (const name of has.keys()) if (name !== 'role' && !wants.has(name)) changes.push(`RESET ${settingName(name)}`)
   for (const [name, value] of wants) {
     if (name !== 'role' && has.get(name) !== value)
       changes.push(`SET ${settingName(name)} TO ${settingValue(name, value)}`)
   }
   const role = wants.get('role')
-  if (role !== undefined && has.get('role') !== role) changes.push(`SET ROLE ${quoteIdentifier(role)}`)
+  if (role !== undefined && setsRole) changes.push(`SET ROLE ${quoteIdentifier(role)}`)
   return changes
 }
 
