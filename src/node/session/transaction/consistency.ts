@@ -32,7 +32,7 @@ import { onlyStatementOf } from '../protocol/batch.ts'
 
 /** How long a statement waits for its node to reach the end of the journal, ms. */
 const catchUpMsMax = 10_000
-/** The same for a position that a pool requires. The client has not asked for this wait, so it outlasts the apply of most DDL. */
+/** The same for a position that a pool requires, and after a pause. The client has not asked for this wait, so it outlasts the apply of most DDL. */
 const requiredPositionMsMax = 60_000
 /** How long a session of the reader endpoint waits for an unreachable journal before it reads what its node has, in ms. */
 const readerTailMsMax = 3_000
@@ -121,7 +121,8 @@ export class Consistency {
     const least = this.#least
     this.#least = undefined
     if (this.#level === 'cluster' || nodeApi.paused) {
-      if (!nodeApi.isCutOff) return this.#wait(catchUpMsMax, (signal) => nodeApi.catchUp(signal))
+      const msMax = this.#level === 'cluster' ? catchUpMsMax : requiredPositionMsMax
+      if (!nodeApi.isCutOff) return this.#wait(msMax, (signal) => nodeApi.catchUp(signal))
       core.request.failure = cutOffError()
       return
     }
