@@ -16,13 +16,7 @@ import { AllwriteError, assert } from '../../core/errors.ts'
 import type { Position } from '../../core/ids.ts'
 import { isCancel, type ErrorFields } from '../../wire/pgwire/errors.ts'
 import type { SessionChange } from '../../wire/pgwire/report.ts'
-import {
-  clientOnlyEncodings,
-  functionCall,
-  readyForQuery,
-  Status,
-  type TextEncoding,
-} from '../../wire/pgwire/messages.ts'
+import { functionCall, readyForQuery, Status, type TextEncoding } from '../../wire/pgwire/messages.ts'
 import { DdlReservation } from './transaction/ddl-reservation.ts'
 import { ConnectionRow } from './transaction/connection-row.ts'
 import { BruteForceAbort } from './transaction/abort.ts'
@@ -112,9 +106,8 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
   stateLost = false
   temporaryObjects = false
   standardStrings = true
+  clientEncoding = 'UTF8'
   encoding: TextEncoding = 'utf8'
-  /** Bytes above ASCII can't be read safely in the client's encoding. */
-  unsafeEncoding = false
   /** The client's running or latest statement, for monitoring. */
   latestSql = ''
   /** The number of further requests that do not pipeline their capture call. */
@@ -513,8 +506,9 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
     if (name === guardName) this.readOnlySetting.onBackend = value === 'on'
     else if (name === 'standard_conforming_strings') this.standardStrings = value === 'on'
     else if (name === 'client_encoding') {
-      this.encoding = value.toUpperCase() === 'UTF8' ? 'utf8' : 'latin1'
-      this.unsafeEncoding = clientOnlyEncodings.has(value.toUpperCase())
+      // The server reports canonical names, except for this alias.
+      this.clientEncoding = value === 'UNICODE' ? 'UTF8' : value.toUpperCase()
+      this.encoding = this.clientEncoding === 'UTF8' ? 'utf8' : 'latin1'
     }
     return name !== guardName
   }

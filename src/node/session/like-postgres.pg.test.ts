@@ -1,7 +1,7 @@
 // test:full only: too slow for every commit.
 import assert from 'node:assert/strict'
 import { after, before, describe, test } from 'node:test'
-import { flush, parse, query, sync } from '../../wire/pgwire/messages.ts'
+import { bindPlain, execute, flush, parse, query, sync } from '../../wire/pgwire/messages.ts'
 import { connectDirectly, FakeNodeApi } from './testing/fixtures.ts'
 import { play, run, scripts } from './testing/scripts.ts'
 import { sessionServer, valueOf, type SessionServer } from './testing/server.ts'
@@ -45,18 +45,19 @@ describe('a session responds like plain PostgreSQL', () => {
   }
 })
 
+const conflict = {
+  table: 't',
+  key: undefined,
+  winner: undefined,
+  position: undefined,
+  reason: 'brute_force',
+} as const
+
 test('an abort between a Flush and the end of its batch is reported, whatever the client sends next', async () => {
   const [, name] = await cluster.createDatabasePair('aborted')
   const nodeApi = new FakeNodeApi()
   await using through = await cluster.connectSession(name, nodeApi)
   const { client } = through
-  const conflict = {
-    table: 't',
-    key: undefined,
-    winner: undefined,
-    position: undefined,
-    reason: 'brute_force',
-  } as const
   for (const pause of [flush, query('select 1')]) {
     for (const send of [[sync], [...run('commit'), sync], [...run('select 1'), sync], [query('commit')]]) {
       client.send(...run('insert into t values (400)'), pause)
@@ -79,5 +80,34 @@ test('SQL cannot run a prepared COMMIT, which would commit without the node', as
   for (const [sql, error] of Object.entries(cases)) {
     assert.match(await answerTo(query(`begin; insert into t values (400); ${sql}`)), error)
     assert.match(await answerTo(query('commit; select count(*) from t where id = 400')), /ROLLBACK[^]*^D .*0"$/m)
+  }
+})
+
+test('after a change of the encoding in the same request, SQL keeps its meaning or is rejected', async () => {
+  const [, name] = await cluster.createDatabasePair('encoded')
+  await using through = await cluster.connectSession(name, new FakeNodeApi())
+  const answerTo = async (...send: Buffer[]): Promise<string> =>
+    (await play(through.client, [{ send, until: 'Z', count: 1 }])).flat().join('\n')
+  const inLatin1 = [parse('', "insert into t values (401, 'é')", undefined, 'latin1'), bindPlain('', ''), execute('')]
+  await answerTo(...run('set local client_encoding = latin1'), ...inLatin1, sync)
+  await answerTo(query("set local client_encoding = latin1; insert into t values (402, 'é')"))
+  assert.equal(await valueOf(through.client, 'select count(*) from t where v = chr(233)'), '2')
+  const set = 'set client_encoding = win1251'
+  const rejected = /C0A000.*client_encoding/
+  assert.match(await answerTo(query(`${set}; insert into t values (400, 'я')`)), rejected)
+  assert.match(
+    await answerTo(parse('r', 'create role я'), ...run(set), bindPlain('', 'r'), execute(''), sync),
+    rejected,
+  )
+})
+
+test('the COMMIT of an aborted transaction fails if only the driver’s clean-up has received the conflict', async () => {
+  const [, name] = await cluster.createDatabasePair('cleaned')
+  await using through = await cluster.connectSession(name, new FakeNodeApi())
+  for (const sql of ['deallocate s', 'close c', '']) {
+    await through.client.query('begin; insert into t values (400)')
+    await through.participant.abort(conflict)
+    await through.client.query(sql)
+    assert.match((await through.client.query('commit')).join('\n'), /^E C40001.*\nZ "I"$/, sql)
   }
 })

@@ -57,7 +57,7 @@ import { Commit, OutcomeUnknown } from './transaction/commit.ts'
 import { ignoreAbort } from './transaction/state.ts'
 import { ClientInput, waitForClientClose, type ClientFrame } from '../../login/client-input.ts'
 import { BufferedOutput } from './protocol/output-buffer.ts'
-import { batchTypes, isExtended } from './protocol/batch.ts'
+import { batchTypes, isCleanUpQuery, isExtended } from './protocol/batch.ts'
 import { runPipeline } from './protocol/pipeline.ts'
 import { FastPath, type FastPathHost } from './protocol/fast-path.ts'
 import type { Handover, Session, SessionOptions } from './session-options.ts'
@@ -235,6 +235,7 @@ class ClientSession implements Session, FastPathHost {
     // An abort can arrive during any of these waits. The request then reports it as a pending conflict.
     if (core.aborting && !core.hasLostImplicit) await core.aborted()
     core.beginRequest()
+    const seemsOpen = core.state === 'explicit' || core.work.pendingConflict !== undefined
     const onFastPath = this.#batching.hasUnparsed ? undefined : this.#fastPath.runQueued(first)
     if (onFastPath) return onFastPath
     if (await this.#batching.batch(first)) core.ready()
@@ -242,6 +243,9 @@ class ClientSession implements Session, FastPathHost {
       if (this.#batching.hasUnparsed) await this.#batching.parseUnnamed(first)
       await this.#dispatch(first)
     }
+    // Drivers ignore the errors of their clean-up, and would then take the tag ROLLBACK of a COMMIT for a success.
+    if (seemsOpen && core.state === 'failed' && core.work.abortedBy && isCleanUpQuery(core, first))
+      core.work.pendingConflict = core.work.abortedBy
     this.requestEnded()
   }
 

@@ -106,6 +106,8 @@ interface Common {
    * errors.
    */
   readonly offset: number
+  /** The `client_encoding` in which non-ASCII SQL has arrived, unless that is UTF8. `text` then has one character per byte. */
+  readonly clientEncoding?: string
   /** Set by the session if the statement's Parse message declares a parameter of a type that is not built in. */
   readonly declaresUserTypes?: true
 }

@@ -65,15 +65,15 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
     applies: ({ fault }) => fault === 'move' || fault === 'drain',
   },
   {
-    name: 'a non-ASCII statement changes its backend after a change of the encoding',
+    name: 'a non-ASCII statement must be sent again after a change of the encoding',
     manual: [
       'connect.md',
       'Differences from a dedicated connection',
       '`client_encoding` has changed since it was prepared, its use fails with 0A000',
     ],
     error: /^E 0A000 # .*prepare.*client_encoding/,
-    applies: ({ profile, history }) =>
-      !profile.target.includes('node') && /^set (client_encoding|names)/m.test(history),
+    applies: ({ profile, history, sql }) =>
+      (!profile.target.includes('node') || /[éè]/.test(sql)) && /^set (client_encoding|names)/m.test(history),
   },
   {
     name: 'a transaction cannot be replayed',

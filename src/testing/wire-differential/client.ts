@@ -45,6 +45,7 @@ export class WireSession {
   readonly #scram = scramClientFirst(randomBytes(18))
   readonly #parameters = new Map<string, string>()
   #parametersAtReady = new Map<string, string>()
+  #parametersAtIdle = new Map<string, string>()
   #due: { readonly message: Message; readonly events: string[] }[] = []
   /** Events that arrived while no response was due. They count for the next message. */
   readonly #unsolicited: string[] = []
@@ -182,10 +183,11 @@ export class WireSession {
     else this.#assign(type, type === 'Z' ? this.#ready(body.toString()) : eventOf(type, body))
   }
 
-  /** Returns the event of a ReadyForQuery, with the parameters that have changed since the previous one. */
+  /** Returns the event of a ReadyForQuery, with the parameters that have changed since the session was last idle. */
   #ready(status: string): string {
-    const changed = [...this.#parameters].filter(([name, value]) => this.#parametersAtReady.get(name) !== value)
+    const changed = [...this.#parameters].filter(([name, value]) => this.#parametersAtIdle.get(name) !== value)
     this.#parametersAtReady = new Map(this.#parameters)
+    if (status === 'I') this.#parametersAtIdle = this.#parametersAtReady
     this.status = status
     return [`Z ${status}`, ...changed.map((pair) => pair.join('=')).toSorted()].join(' ')
   }
@@ -193,7 +195,8 @@ export class WireSession {
   #assign(type: string, event: string): void {
     if (isFatal(event)) return this.#abort(event)
     const [current] = this.#due
-    if (current === undefined) return void this.#unsolicited.push(event)
+    // Drivers ignore an error that answers no message, so it must not match an accepted one.
+    if (current === undefined) return void this.#unsolicited.push(type === 'E' ? `unsolicited ${event}` : event)
     current.events.push(event)
     if (type === 'G') this.#copyStartedBy = current.message[0]
     else if (completedBy[current.message[0]].includes(type)) this.#due.shift()

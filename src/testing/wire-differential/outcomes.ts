@@ -30,6 +30,8 @@ const executeAside = (sql: string): Message[] => [['C', 'S', 'aside'], ...execut
 
 /** Returns the alternatives for what a failing statement has done. A COMMIT that fails ends its transaction. */
 const effectsOf = (sql: string): string[][] => {
+  // If the transaction has already failed, its block stays open.
+  if (/^(commit|end)\b.* and chain/.test(plainSpelling(sql))) return [['rollback'], []]
   if (/^(commit|end)\b/.test(plainSpelling(sql))) return [['rollback']]
   const failing = sql.replace(procedureFails.never, procedureFails.always)
   return failing.includes(procedureFails.always) ? [[], [failing]] : [[]]

@@ -45,6 +45,8 @@ class StatementLog {
   history = ''
   /** The number of COMMIT and ROLLBACK tags since the session was last idle. */
   endCount = 0
+  /** True if the transaction is lost, and only a message whose errors drivers ignore has reported that. */
+  #isLossUnseen = false
   readonly #sqlByName = new Map<string, string>()
 
   add(message: Message): string[] {
@@ -53,8 +55,15 @@ class StatementLog {
     return statements
   }
 
-  follow(events: readonly string[]): void {
+  /** @throws Failure if a COMMIT of a lost transaction looks like a success */
+  follow([type]: Message, statements: readonly string[], events: readonly string[]): void {
+    const sql = statements.map(plainSpelling)
+    const isCleanUp = type === 'C' || (type === 'Q' && sql.every((one) => /^(deallocate|close)/.test(one)))
+    if (this.#isLossUnseen && /^(commit|end)/.test(sql[0] ?? '') && events[0] === 'C ROLLBACK')
+      throw new Failure('COMMIT hides the loss of its transaction', this.history)
     for (const event of events) {
+      if (isCleanUp && event.startsWith('E 40001')) this.#isLossUnseen = true
+      else if (/^(C ROLLBACK|Z I)/.test(event) || (isError(event) && !isCleanUp)) this.#isLossUnseen = false
       if (/^C (COMMIT|ROLLBACK)/.test(event)) this.endCount++
       else if (event.startsWith('Z I')) this.endCount = 0
     }
@@ -124,7 +133,7 @@ const playStep = async (
     interruptions = all.flatMap((events, at) => {
       const error = events.findLast(isError)
       const isChained = log.endCount > 1
-      log.follow(events)
+      log.follow(step.messages[at]!, statements[at] ?? [], events)
       if (error === undefined) return []
       const before = events.slice(0, events.indexOf(error))
       const sql = plainSpelling(statements[at]?.[before.filter(isCompletion).length] ?? '')
@@ -144,9 +153,15 @@ const compareTranscripts = (
   expected: Transcript,
   actual: Transcript,
 ): Failure | undefined => {
+  // A lost transaction has lost its savepoints too, so all of its settings are undone at once.
+  const isLost = played.some(({ interruptions }) => interruptions.some(({ error }) => error.startsWith('E 40001')))
+  const comparable = (all: Responses = []): Responses =>
+    isLost ? all.map((events) => events.map((event) => event.replace(/^(Z [TE]).*/, '$1'))) : all
   const inResponses = (isExact: boolean): Failure | undefined =>
     played
-      .map(({ step, responses }, at) => compareResponses(step, expected.responses[at] ?? [], responses, isExact))
+      .map(({ step, responses }, at) =>
+        compareResponses(step, comparable(expected.responses[at]), comparable(responses), isExact),
+      )
       .find(Boolean)
   const hasOtherValues = played.some(({ interruptions }) => interruptions.some(({ error }) => otherResults.test(error)))
   const rowsOf = ({ rows }: Transcript): string[] =>

@@ -16,7 +16,7 @@ import type { Core } from '../core.ts'
 import type { WriteStatement } from '../../statement/contract.ts'
 import type { Consistency } from '../transaction/consistency.ts'
 import type { Settings } from '../backend/settings-cache.ts'
-import { reclassify } from '../protocol/decode-sql.ts'
+import { isEncodable, reclassify } from '../protocol/decode-sql.ts'
 import type { BatchQueues, BatchedResult } from './queue.ts'
 import { batchedStatementFromExtended, batchedStatementFromQuery, type BatchedStatement } from './member.ts'
 import { firstResult } from '../../util/hooks.ts'
@@ -138,7 +138,7 @@ export class SessionBatching {
       core.readOnlySetting.value
     )
       return false
-    if (firstResult(core.hooks.delays, statement)) return false
+    if (firstResult(core.hooks.delays, statement) || !isEncodable(core, statement)) return false
     const targets = this.#targets(statement)
     if (targets === undefined || !batchQueues.allow(targets) || core.hasConditions) return false
     return core.settings.current !== undefined || core.settings.due || this.#forwarded

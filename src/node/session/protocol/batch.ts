@@ -93,6 +93,13 @@ export function onlyStatementOf(core: Core, first: ClientFrame): ClassifiedState
   return found.length === 1 ? found[0] : undefined
 }
 
+/** Returns true for a Query that is empty, or only deallocates statements and closes cursors. */
+export const isCleanUpQuery = (core: Core, { type: kind, bytes }: ClientFrame): boolean =>
+  kind === type.query &&
+  decodeAndClassify(core, readQuery(bytes)).statements.every(
+    (one) => one.kind === 'empty' || /^(?:DEALLOCATE|CLOSE CURSOR)/.test(one.tag),
+  )
+
 /** The size in bytes above which a batch is forwarded before its Sync arrives, as if the client had sent Flush. */
 export const batchBytesMax = requestBytesMax
 

@@ -4,7 +4,7 @@
  * @module
  */
 import { isAscii, isUtf8 } from 'node:buffer'
-import type { TextEncoding } from '../../../wire/pgwire/messages.ts'
+import { clientOnlyEncodings, type TextEncoding } from '../../../wire/pgwire/messages.ts'
 import type { SessionOptions } from '../session-options.ts'
 import type { ClassifiedStatement, ReadOnlyStatement, WriteStatement } from '../../statement/contract.ts'
 
@@ -15,7 +15,7 @@ const statementBytesMax = 256 * 1024 * 1024
 export interface ClassifyingSession {
   readonly options: Pick<SessionOptions, 'classify' | 'catalogState' | 'catalogFacts'>
   readonly encoding: TextEncoding
-  readonly unsafeEncoding: boolean
+  readonly clientEncoding: string
   readonly standardStrings: boolean
   readonly temporaryObjects: boolean
 }
@@ -33,12 +33,33 @@ export interface DecodedSql {
 export function decodeAndClassify(core: ClassifyingSession, bytes: Buffer): DecodedSql {
   if (bytes.length > statementBytesMax) return refusedText('a statement of this length', '54001')
   const ascii = isAscii(bytes)
-  if (!ascii && core.unsafeEncoding) return refusedText('non-ASCII text in this client_encoding', '0A000')
+  if (!ascii && clientOnlyEncodings.has(core.clientEncoding))
+    return refusedText('non-ASCII text in this client_encoding', '0A000')
   const text = bytes.toString(ascii ? 'latin1' : core.encoding)
   // The server reports invalid UTF-8 itself when it is asked to parse it.
   if (!ascii && core.encoding === 'utf8' && !isUtf8(bytes))
     return { text, statements: [{ kind: 'invalid', text, tag: '', offset: 0 }] }
-  return { text, statements: classified(core, text) }
+  const statements = classified(core, text)
+  if (ascii || core.encoding === 'utf8') return { text, statements }
+  return { text, statements: statements.map((one) => ({ ...one, clientEncoding: core.clientEncoding })) }
+}
+
+/** Returns true if the meaning of the SQL depends on `client_encoding` or `standard_conforming_strings`. */
+export const dependsOnSettings = (sql: Buffer): boolean => !isAscii(sql) || sql.includes('\\')
+
+/** Returns true if the agent can still send the statement's text, although `client_encoding` may have changed since it arrived. */
+export function isEncodable(core: ClassifyingSession, { text, clientEncoding = 'UTF8' }: ClassifiedStatement): boolean {
+  if (clientEncoding === core.clientEncoding) return true
+  const isConverted = [clientEncoding, core.clientEncoding].every((name) => name === 'UTF8' || name === 'LATIN1')
+  return !(isConverted ? /[\u0100-\uffff]/ : /[\u0080-\uffff]/).test(text)
+}
+
+/** Returns the number of characters that precede a statement in its SQL string. */
+export function characterOffsetOf({ offset, clientEncoding = '' }: ClassifiedStatement, whole: string): number {
+  if (clientEncoding === 'SQL_ASCII') return whole.slice(0, offset).replaceAll(/[\x80-\xbf]/g, '').length
+  if (!clientEncoding.startsWith('EUC')) return offset
+  const multibyte = clientEncoding === 'EUC_TW' ? /(?:\x8e.)?[\xa1-\xff]./g : /\x8f?[\x8e\xa1-\xff]./g
+  return whole.slice(0, offset).replaceAll(multibyte, ' ').length
 }
 
 /**

@@ -216,3 +216,9 @@ export const withoutOwnContext = (frame: Buffer): Buffer =>
           .join('\n'),
       )
     : frame
+
+export const encodingChangedError = (): AllwriteError =>
+  new AllwriteError('unsupported', 'cannot run this statement after a change of client_encoding', {
+    detail: 'It has characters outside ASCII, and was sent or prepared before client_encoding changed.',
+    hint: 'Set client_encoding in a separate query, before you send or prepare other statements.',
+  })

@@ -28,7 +28,7 @@ import {
   readTarget,
   sync,
 } from '../../../wire/pgwire/messages.ts'
-import { conflictError, errorFrame } from './errors.ts'
+import { conflictError, encodingChangedError, errorFrame } from './errors.ts'
 import { BatchReader, batchBytesMax, batchTypes, collectBatch, statementKindOf, type Batch } from './batch.ts'
 import { commitPlaceholder } from '../backend/agent-statements.ts'
 import { hiddenRoundTrip, withoutNotice, type RoundTripResult, type RoundTripOptions } from '../backend/channel.ts'
@@ -45,7 +45,7 @@ import {
 } from '../transaction/executor.ts'
 import { recordPlanningEffects } from '../transaction/effects.ts'
 import { statementOfPortal, withParameterTypes } from './bound-statement.ts'
-import { decodeAndClassify } from './decode-sql.ts'
+import { decodeAndClassify, dependsOnSettings, isEncodable } from './decode-sql.ts'
 import { runRequest, done, type RequestResult } from '../transaction/retry.ts'
 import { Segment, type ParsedNames } from './segment.ts'
 import { errorForClient } from './response-rewriting.ts'
@@ -260,6 +260,9 @@ class BatchRequest extends Execution {
   #parse(bytes: Buffer): Steps {
     const { core } = this
     const { name, sql, types } = readParse(bytes)
+    // The server reports a changed setting only at the end of a round trip.
+    if (this.#segment.mayChangeSettings && dependsOnSettings(sql))
+      return Promise.resolve(this.flush()).then((stop) => stop ?? this.#parse(bytes))
     const { text, statements } = decodeAndClassify(core, sql)
     const [only, second] = statements
     // The server rejects a Parse with several statements. Mark it invalid so that it never runs, whatever the server
@@ -312,6 +315,8 @@ class BatchRequest extends Execution {
     // earlier ones have written.
     if (segment.runs.length > 0 && (core.settings.mayBeReplica || isJournaled(plan) || segment.excludes(plan)))
       return Promise.resolve(this.flush()).then((stop) => stop ?? this.#execute(bytes))
+    const usesText = isJournaled(plan) || plan.kind === 'outside' || plan.kind === 'procedure'
+    if (usesText && plan.statement && !isEncodable(core, plan.statement)) return this.refuse(encodingChangedError())
     this.#bytes = bytes
     if (!plan.repeatable) this.#neverRepeat()
     const executed = (stop: Step): Step => {

@@ -40,6 +40,9 @@ interface Notices {
 const trackingOf = ({ kind, readOnlyEffect }: Plan): 'use' | 'set' | undefined =>
   kind === 'savepoint' ? 'set' : readOnlyEffect?.kind
 
+const keepsSettings = ({ statement }: Plan): boolean =>
+  statement?.kind === 'write' ? !statement.opaque : statement?.kind === 'readOnly' || statement?.kind === 'empty'
+
 const nothing = Buffer.alloc(0)
 
 /** The named statements that a batch has prepared, and whether the client has received each ParseComplete. */
@@ -54,6 +57,7 @@ export class Segment {
   usesPortal = false
   /** The Bind of a statement that cannot run in a transaction block, if the segment has no other portal and can repeat it. */
   repeatableBind: Buffer | undefined
+  mayChangeSettings = false
   #tracking: ReturnType<typeof trackingOf>
   /** The plans that the segment executes. */
   readonly runs: Plan[] = []
@@ -79,6 +83,7 @@ export class Segment {
 
   execute(bytes: Buffer, plan: Plan, notices?: Notices): void {
     this.runs.push(plan)
+    this.mayChangeSettings ||= !keepsSettings(plan)
     this.#tracking ??= trackingOf(plan)
     this.push(bytes, { kind: 'execute', plan, ...notices })
   }

@@ -15,12 +15,12 @@ import { parse, query, readQuery, sync } from '../../../wire/pgwire/messages.ts'
 import { withoutNotice, type RoundTripResult, type RoundTripOptions } from '../backend/channel.ts'
 import { firstResult } from '../../util/hooks.ts'
 import { runBulkLoad } from './bulk-load.ts'
-import { errorFrame, noBlockNotice } from './errors.ts'
+import { encodingChangedError, errorFrame, noBlockNotice } from './errors.ts'
 import { runCopy } from './copy.ts'
 import type { Core } from '../core.ts'
 import { sendPlans, Execution, isOnlyLagging, reportPendingError, type Step } from '../transaction/executor.ts'
 import { recordEffects, recordSuccess } from '../transaction/effects.ts'
-import { decodeAndClassify } from './decode-sql.ts'
+import { characterOffsetOf, decodeAndClassify, isEncodable } from './decode-sql.ts'
 import { runRequest, done, requestBytesMax, type RequestResult } from '../transaction/retry.ts'
 import { errorForClient, originalCompletionOf } from './response-rewriting.ts'
 import type { SessionBatching } from '../batching/session.ts'
@@ -103,6 +103,7 @@ class QueryRequest extends Execution {
       if (catchingUp) await catchingUp
       if (catchingUp && core.request.failure && (await reportPendingError(core, undefined))) return done
       core.step({ kind: 'query', hasSeveral: this.#hasSeveral })
+      if (plan.statement && !isEncodable(core, plan.statement)) return this.refuse(encodingChangedError())
       const step = this.execute(plan)
       const stop = step && (await step)
       if (stop) return stop
@@ -162,11 +163,11 @@ class QueryRequest extends Execution {
     const text = sentText(statement, this.#hasSeveral ? statement.text : this.#whole, this.defaultReadOnly)
     const isUnchanged = !this.#hasSeveral && text === this.#whole
     const bytes = isUnchanged ? this.#frame.bytes : query(text, core.encoding)
-    const offset = isUnchanged ? 0 : statement.offset
     const options: Changeable<RoundTripOptions> = {
       show: true,
       keepComplete,
-      error: (fields, frame) => errorForClient(core, offset, fields, frame),
+      error: (fields, frame) =>
+        errorForClient(core, isUnchanged ? 0 : characterOffsetOf(statement, this.#whole), fields, frame),
     }
     // The server is already in the agent's transaction, but for the client this is the first BEGIN. Hide the warning.
     if (plan.kind === 'begin' && core.state === 'implicit') options.notice = withoutNotice('25001')

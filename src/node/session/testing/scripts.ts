@@ -512,6 +512,15 @@ export const scripts: Readonly<Record<string, Step[]>> = {
     ...raw('I', 1, execute(''), flush),
     ...x(...run('vacuum t'), sync),
   ],
+  'a read-only transaction rejects a concurrent index build as a write': q(
+    'begin read only',
+    'create index concurrently on t (v)',
+    'rollback',
+  ),
+  'the position of an error counts the characters of a multibyte encoding': [
+    ...q('set client_encoding = euc_jp'),
+    ...x(query("select '\xa4\xa2\x8f\xab\xb1'; select missing", 'latin1')),
+  ],
   'client_min_messages hides the warnings of an implicit transaction, however it is set': [
     ...q("select set_config('client_min_messages', 'error', false)", 'insert into t values (625); commit'),
     ...x(...run('set local work_mem = 1234'), ...run('insert into t values (626)'), sync),

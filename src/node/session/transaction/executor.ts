@@ -204,6 +204,10 @@ export abstract class Execution {
     const pending = this.flush()
     const stop = pending && (await pending)
     if (stop) return stop
+    if (isInBlock && this.core.state !== 'idle' && this.core.work.modes.readOnly) {
+      const text = `cannot execute ${statement.tag} in a read-only transaction`
+      return this.refuse(new AllwriteError('protocol', text, { sqlState: '25006' }))
+    }
     if (isInBlock) {
       const concurrently = ownCommitOf(plan) === 'atEnd' ? '' : ' CONCURRENTLY'
       const text = `${statement.tag}${concurrently} cannot run inside a transaction block`

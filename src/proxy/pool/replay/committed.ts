@@ -65,8 +65,12 @@ function knownRest(
 ): Buffer | undefined {
   // The connection was lost while the pool read the session's state.
   if (request.isComplete) return Buffer.alloc(0)
+  const hasCommitted = request.controlTags.includes('COMMIT')
+  // The client has fetched the result of its COMMIT with a Flush.
+  if (hasCommitted && request.view.isAnswered && !summaryOf(request, session.state).mayContinueAfterCommit)
+    return Buffer.alloc(0)
   if (!isOnlyCommit(request, session)) return undefined
-  const outstanding = request.hasCommitted ? [] : exchange.protocol.outstanding
+  const outstanding = hasCommitted ? [] : exchange.protocol.outstanding
   if (outstanding.some(({ receiver }) => typeof receiver === 'object')) return undefined
   return Buffer.concat(outstanding.flatMap(({ kind }) => commitResponses[kind] ?? []))
 }

@@ -5,16 +5,18 @@
  */
 import type { AllwriteError } from '../../../core/errors.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
-import { commandComplete, Status } from '../../../wire/pgwire/messages.ts'
+import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
+import { closeComplete, commandComplete, readTarget, Status } from '../../../wire/pgwire/messages.ts'
 import { sqlOfFrame } from '../routing/frame-sql.ts'
 import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
-import { errorFrame, pinnedLostError, restoreStateError, stateLostError } from '../errors.ts'
+import { errorFrame, pinnedLostError, readyFrame, restoreStateError, stateLostError } from '../errors.ts'
 import { borrowConnection } from '../session/borrow.ts'
 import { SessionEnd } from '../session/context.ts'
 import { ClientView } from '../session/client-view.ts'
 import { frontend } from '../session/frames.ts'
 import type { PooledSession } from '../session/session.ts'
-import { commandsOf } from '../statements/parse-tree.ts'
+import { commandsOf, isCleanUpSql } from '../statements/parse-tree.ts'
+import { keyOf } from '../statements/statements.ts'
 import { endsTransaction } from './request-summary.ts'
 import { summaryOf } from './recording.ts'
 
@@ -29,7 +31,9 @@ export const locksLost = (): SessionEnd =>
  */
 export async function lose(session: PooledSession, error: AllwriteError): Promise<void> {
   const { state, server } = session
-  const { request, beganAt } = session.transaction
+  const { request: unfinished, beganAt } = session.transaction
+  const request = unfinished?.view.isAnswered ? undefined : unfinished
+  const knownStatus = session.status === Status.failed ? Status.failed : Status.open
   session.context.counts.differed++
   session.transaction.comparison = undefined
   if (session.transaction.hasChangedLocks) throw locksLost()
@@ -45,9 +49,11 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
     if (state.pins.size > 0) throw new SessionEnd(errorFrame(pinnedLostError(state.pins), 'FATAL'))
   }
   state.statements.endTransaction()
+  for (const [name, value] of session.transaction.parametersBefore ?? [])
+    session.onAsynchronous(parameterStatus(name, value))
   const inBlock = isInBlockAfterError(session)
   const changes = keepsServer ? [...session.transaction.changes] : []
-  const { hasSavepoint } = session.transaction.recording
+  const { mayKeepModes } = session.transaction
   session.closeTransaction()
   session.transaction.beganAt = beganAt
   for (const what of changes) session.transaction.changes.add(what)
@@ -58,24 +64,30 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
   }
   const rollback = keepsServer && server.status !== Status.idle ? rollBack(server) : undefined
   if (keepsServer && !inBlock) {
-    // The session's state must be read before the ReadyForQuery.
-    session.sendError(error, request.view)
-    session.dropping = !request.view.awaitsReady
-    session.transaction.ended = true
+    endWithError(session, error, request.view)
     return rollback
   }
   const status = inBlock ? Status.failed : Status.idle
   if (request) session.respondWithError(error, status, request.view)
-  else session.transaction.pendingError = error
-  if (!inBlock) return
+  if (request === undefined) session.transaction.pendingError = { error, status: inBlock ? knownStatus : status }
+  else if (inBlock && request.frames.length > 0 && request.frames.every((frame) => isCleanUp(frame, session)))
+    session.transaction.pendingError = { error, status }
   // Set this before any await. The next connection may be lost too, and later statements must not run outside the
   // transaction block.
   session.status = status
+  if (!inBlock) return
   session.transaction.recording.lost = true
-  session.transaction.recording.hasSavepoint = hasSavepoint
+  session.transaction.mayKeepModes = mayKeepModes
   session.transaction.lostError = error
   await rollback
   await openFailed(session)
+}
+
+/** Sends the error of a transaction that is rolled back. The ReadyForQuery follows once the session's state has been read. */
+function endWithError(session: PooledSession, error: AllwriteError, view: ClientView): void {
+  session.sendError(error, view)
+  session.dropping = !view.awaitsReady
+  session.transaction.ended = true
 }
 
 /** @throws SessionEnd if the transaction remains open, for example after a cancel, or if the connection is lost */
@@ -86,29 +98,56 @@ async function rollBack(server: ServerConnection): Promise<void> {
 }
 
 /** Returns true if an error in the running request leaves the client in a failed transaction block. */
-function isInBlockAfterError({ transaction: { conflicts, request }, status, state }: PooledSession): boolean {
+function isInBlockAfterError({ transaction, status, state }: PooledSession): boolean {
+  const { conflicts, request, recording } = transaction
   if (conflicts.statusIfReported !== undefined) return conflicts.statusIfReported !== Status.idle
   if (request === undefined) return status !== Status.idle
-  return (status !== Status.idle || request.hasBegun) && !endsTransaction(summaryOf(request, state).only)
+  const { only, mayChain } = summaryOf(request, state)
+  const last = request.controlTags.at(-1)
+  if (last === undefined) return status !== Status.idle && !endsTransaction(only)
+  // ROLLBACK TO SAVEPOINT has the same tag as ROLLBACK.
+  return last === 'BEGIN' || mayChain || (last === 'ROLLBACK' && recording.hasSavepoint && only !== 'rollback')
 }
 
+/** Returns true for a message that drivers send on their own, and whose error they may ignore. */
+const isCleanUp = (frame: ClientFrame, { state }: PooledSession): boolean =>
+  frame.type === frontend.query || frame.type === frontend.parse
+    ? isCleanUpSql(sqlOfFrame(frame, state))
+    : frame.type === frontend.close || frame.type === frontend.sync || frame.type === frontend.flush
+
 /**
- * Handles the first message of a request in the replacement of a lost transaction. Returns true if it has responded with
- * that transaction's error, which the client has not received yet or must receive again.
+ * Handles the first message of a request after a lost transaction, whose error the application has not seen yet or must
+ * see again. Returns false if the message must go to the server. @throws SessionEnd
  */
-export function reportLostTransaction(session: PooledSession, frame: ClientFrame): boolean {
-  const { pendingError, lostError, recording } = session.transaction
-  session.transaction.pendingError = undefined
+export function reportLostTransaction(session: PooledSession, frame: ClientFrame): boolean | Promise<void> {
+  const { transaction, server } = session
+  const { pendingError, lostError } = transaction
+  if (pendingError && lostError && answerWithoutError(session, frame, pendingError.status)) return true
   const [command] = commandsOf(sqlOfFrame(frame, session.state))
-  const ends = endsTransaction(command)
-  // After an error within a savepoint, AND CHAIN passes on the isolation level, which the replacement does not have.
-  if (lostError && recording.hasSavepoint && command?.endsWith('chain'))
-    session.respondWithError(lostError, Status.failed, new ClientView().sent(frame))
-  else if (pendingError === undefined || command?.startsWith('rollback')) return false
-  else {
-    if (ends) session.dropServer()
-    session.respondWithError(pendingError, ends ? Status.idle : session.status, new ClientView().sent(frame))
+  // If only a driver's clean-up has failed, a COMMIT must fail too. Its tag ROLLBACK would look like a success.
+  transaction.pendingError =
+    pendingError && isCleanUp(frame, session) ? { error: pendingError.error, status: session.status } : undefined
+  // AND CHAIN would pass on the modes of the replacement.
+  const error = pendingError?.error ?? (transaction.mayKeepModes && command?.endsWith('chain') ? lostError : undefined)
+  if (error === undefined || command === 'rollback') return false
+  const view = new ClientView().sent(frame)
+  const ends = pendingError !== undefined && command?.startsWith('commit') === true
+  if (ends && server && session.hasStateOnServer) return rollBack(server).then(() => endWithError(session, error, view))
+  if (ends) session.dropServer()
+  session.respondWithError(error, ends ? Status.idle : session.status, view)
+  return true
+}
+
+/** Answers Close and Sync, which never fail in a transaction block. Returns false for other messages. */
+function answerWithoutError({ output, state }: PooledSession, { type, bytes }: ClientFrame, status: number): boolean {
+  if (type !== frontend.close && type !== frontend.sync) return false
+  const target = type === frontend.close ? readTarget(bytes) : undefined
+  if (target?.kind === 'S') {
+    // The backend's copy, if it has one, is closed before the next request.
+    state.statements.backend = undefined
+    state.statements.set(keyOf(target.name), undefined)
   }
+  output.push(target ? closeComplete : readyFrame(status))
   return true
 }
 

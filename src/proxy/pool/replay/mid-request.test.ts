@@ -1,5 +1,5 @@
 /** A client keeps its place in the protocol, wherever in a request its node dies. */
-import { equal } from 'node:assert/strict'
+import { equal, match } from 'node:assert/strict'
 import { once } from 'node:events'
 import { test } from 'node:test'
 import { deferred } from '../../../core/deferred.ts'
@@ -8,15 +8,18 @@ import { backendRules, FrameScanner, Part } from '../../../wire/pgwire/frames.ts
 import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
 import {
   bindPlain,
+  close,
   commandComplete,
   copyDone,
   dataRow,
   execute,
+  flush,
   frame,
   parse,
   query,
   sync,
 } from '../../../wire/pgwire/messages.ts'
+import { until } from '../testing/helpers.ts'
 import { openPool } from '../../testing/standalone.ts'
 import { fakeCluster, fakePool, loginAtFakes, type Script } from '../testing/fake-node.ts'
 
@@ -115,4 +118,71 @@ test('if an autocommit statement loses a conflict after its client has a row, it
     text === 'UPDATE t' ? Buffer.concat([dataRow([String(++runs)]), commandComplete('UPDATE 1'), conflict]) : undefined
   equal(await responsesTo([...run('UPDATE t'), sync], losesAtCommit), '12DCEZ')
   equal(runs, 1)
+})
+
+/**
+ * Kills the node once the client has the responses `seen`, and waits for the pool's recovery, in which `UPDATE t` differs.
+ * Returns the types of all later responses, with the status of each ReadyForQuery in lower case.
+ */
+async function afterLoss(before: Buffer[], seen: string, after: Buffer[]): Promise<string> {
+  await using fakes = await fakeCluster(2)
+  fakes.node(2).script = (text) => (text === 'UPDATE t' ? commandComplete('UPDATE 2') : undefined)
+  const log = { info: () => undefined, warn: () => undefined }
+  await using pool = await openPool({ ...fakePool(), routes: fakes.routes, log })
+  const socket = await loginAtFakes(pool.port)
+  let types = ''
+  const scanner = new FrameScanner(backendRules, (type, buffer, _start, end) => {
+    const letter = String.fromCharCode(type)
+    types += letter === 'Z' ? buffer.toString('latin1', end - 1, end).toLowerCase() : letter
+  })
+  socket.on('data', (chunk: Buffer) => scanner.push(chunk)).resume()
+  socket.write(Buffer.concat(before))
+  await until(() => types === seen)
+  fakes.node(1).kill()
+  await until(() => pool.failovers.differed + pool.failovers.committed > 0)
+  socket.write(Buffer.concat([...after, frame('X', Buffer.alloc(0))]))
+  await once(socket, 'close')
+  return types.slice(seen.length)
+}
+
+test('if a transaction is lost after a Flush, the error answers the client’s next message', async () => {
+  const flushed = [...run('UPDATE t'), flush]
+  equal(await afterLoss(flushed, '12C', []), '')
+  equal(await afterLoss(flushed, '12C', [flush, sync, query('INSERT a')]), 'EiCi')
+  equal(await afterLoss(flushed, '12C', [...run('INSERT a'), sync]), 'Ei')
+  equal(await afterLoss(flushed, '12C', [query('INSERT a')]), 'Ei')
+  equal(await afterLoss([...run('BEGIN'), ...flushed], '12C12C', [sync, query('COMMIT')]), 'tEi')
+})
+
+test('a node that dies between a flushed COMMIT and its Sync causes no error', async () => {
+  const committed = [query('BEGIN'), query('INSERT a'), ...run('COMMIT'), flush]
+  equal(await afterLoss(committed, 'CtCt12C', [...run('INSERT b'), sync]), '12Ci')
+})
+
+const inBlock = [query('BEGIN'), query('UPDATE t')]
+
+test('the COMMIT of a lost transaction fails if only the driver’s clean-up has received the error', async () => {
+  for (const sql of ['DEALLOCATE s', 'CLOSE c', '', '-- ping'])
+    equal(await afterLoss(inBlock, 'CtCt', [query(sql), query('COMMIT')]), 'EeEi', sql)
+  equal(await afterLoss(inBlock, 'CtCt', [query('SELECT 1'), query('COMMIT')]), 'EeCi')
+  const dies: Script = (text) => (text === 'DEALLOCATE s' ? 'die' : undefined)
+  const differs: Script = (text) => (text === 'UPDATE t' ? commandComplete('UPDATE 2') : undefined)
+  equal(await responsesTo([...inBlock, query('DEALLOCATE s'), query('COMMIT')], dies, differs), 'CZCZEZEZ')
+})
+
+test('Close frees the name of a statement in a lost transaction', async () => {
+  const prepare = [parse('s', 'SELECT 1'), sync]
+  const after = [close('S', 's'), sync, query('COMMIT'), ...prepare]
+  equal(await afterLoss([...prepare, ...inBlock], '1iCtCt', after), '3tEi1i')
+})
+
+test('ROLLBACK AND CHAIN fails if the modes of its transaction are lost', async () => {
+  equal(await afterLoss(inBlock, 'CtCt', [query('ROLLBACK AND CHAIN'), query('ROLLBACK')]), 'EeCi')
+})
+
+test('the client learns that the settings of a lost transaction are undone', async () => {
+  const sets = (tag: string): Buffer => Buffer.concat([parameterStatus('TimeZone', 'Asia/Tokyo'), commandComplete(tag)])
+  const first: Script = (text) => (text === 'UPDATE t' ? sets('UPDATE 1') : text === 'COMMIT' ? 'die' : undefined)
+  const second: Script = (text) => (text === 'UPDATE t' ? sets('UPDATE 2') : undefined)
+  match(await responsesTo([...inBlock, query('COMMIT')], first, second), /^CZSCZ(SS)?SEZ$/)
 })

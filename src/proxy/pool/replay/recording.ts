@@ -106,12 +106,8 @@ export interface RecordedRequest {
   readonly view: ClientView
   /** The number of connections lost while this request was running. */
   losses: number
-  /** True if the response so far has the tag of a BEGIN. */
-  hasBegun: boolean
-  /** True if the response so far has the tag of a ROLLBACK. */
-  hasRolledBack: boolean
-  /** True if the response so far has the tag of a COMMIT. */
-  hasCommitted: boolean
+  /** The tags of transaction control in the response so far, each at its last occurrence. */
+  controlTags: readonly ('BEGIN' | 'COMMIT' | 'ROLLBACK')[]
   /** True if the client lacks only the ReadyForQuery, which reports no open transaction. */
   isComplete: boolean
   /** Replaces `frames` if the request is too large. */
@@ -130,9 +126,7 @@ const newRecordedRequest = (): RecordedRequest => ({
   delivered: new DeliveredResponse(),
   view: new ClientView(),
   losses: 0,
-  hasBegun: false,
-  hasRolledBack: false,
-  hasCommitted: false,
+  controlTags: [],
   isComplete: false,
   summary: undefined,
 })

@@ -14,6 +14,8 @@ export class RequestSummary {
   mayCommit = false
   /** False if nothing follows a COMMIT of the request, so that it commits at most one transaction and opens no other. */
   mayContinueAfterCommit = false
+  /** False if the request has no AND CHAIN. */
+  mayChain = false
   /** False if the request has at most one statement. */
   mayHaveSeveral = false
   /** The SQL of the request, if it runs only one SQL string. */
@@ -49,6 +51,7 @@ export class RequestSummary {
     const commands = sql === undefined ? (['unknown'] as const) : sql === last?.sql ? last.commands : commandsOf(sql)
     for (const command of commands) {
       const mayChain = command === 'commit and chain' || command === 'unknown'
+      this.mayChain ||= mayChain || command === 'rollback and chain'
       this.mayContinueAfterCommit ||= this.mayCommit || mayChain
       this.mayCommit ||= command === 'commit' || mayChain
     }

@@ -24,6 +24,11 @@ export class ClientView {
     return last !== undefined && endsWithReady(last.kind)
   }
 
+  /** True if every message so far has succeeded, as after a Flush. Drivers would ignore an error that arrives now. */
+  get isAnswered(): boolean {
+    return this.#protocol.current === undefined && !this.hasError
+  }
+
   sent(frame: ClientFrame): this {
     for (const kind of kindsOf(frame)) this.#protocol.send({ kind })
     return this
@@ -34,7 +39,6 @@ export class ClientView {
     this.hasError ||= type === backendType.error
     this.hasRows ||= type === backendType.row
     this.hasResult ||= this.hasRows || type === backendType.complete
-    // The pool can fail a batch between two of its messages.
-    if (this.#protocol.current || type !== backendType.error) this.#protocol.receive(type)
+    this.#protocol.receive(type)
   }
 }

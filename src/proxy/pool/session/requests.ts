@@ -126,8 +126,9 @@ function handle(session: PooledSession, frame: ClientFrame): Pending {
     if (session.server?.exchange.isCopying !== true || session.transaction.request === undefined) return undefined
   } else if (session.transaction.request === undefined) {
     if (frame.type === frontend.flush) return undefined
-    if ((session.transaction.pendingError ?? session.transaction.lostError) && reportLostTransaction(session, frame))
-      return undefined
+    const { pendingError, lostError } = session.transaction
+    const reporting = (pendingError ?? lostError) && reportLostTransaction(session, frame)
+    if (reporting) return reporting === true ? undefined : reporting
     if (session.server === undefined) {
       const borrowing = borrowConnection(session, frame)
       if (borrowing) return handleLater(session, frame, borrowing)

@@ -179,7 +179,10 @@ export class PooledSession implements Borrower {
     // The replay would commit before the pool has compared the results that the client has.
     const { mayCommit, mayHaveSeveral } = summaryOf(request, this.state)
     if (!mayHaveSeveral && !request.view.hasResult) return false
-    return mayCommit || request.hasRolledBack || (this.status === Status.idle && !request.hasBegun)
+    const { controlTags } = request
+    return (
+      mayCommit || controlTags.includes('ROLLBACK') || (this.status === Status.idle && !controlTags.includes('BEGIN'))
+    )
   }
 
   /** True if the transaction may have changed the session's state. */
@@ -268,7 +271,10 @@ export class PooledSession implements Borrower {
   onAsynchronous(frame: Buffer): void {
     if (frame[0] === backendType.parameter) {
       const [name, value] = readParameter(frame)
-      if (this.reportedParameters.get(name) === value) return
+      const old = this.reportedParameters.get(name)
+      if (old === value) return
+      const before = this.transaction.request && (this.transaction.parametersBefore ??= new Map())
+      if (before && old !== undefined && !before.has(name)) before.set(name, old)
       this.reportedParameters.set(name, value)
     }
     // During a replay, the client has already received the notices.
@@ -521,7 +527,8 @@ export class PooledSession implements Borrower {
     const { request } = this.transaction
     if (error && request) this.respondWithError(error, Status.idle, request.view)
     else {
-      this.output.push(readyFrame((this.status = Status.idle)))
+      this.status = Status.idle
+      if (!request?.view.isAnswered) this.output.push(readyFrame(this.status))
       this.closeTransaction()
     }
     if (isStateLost)
@@ -539,11 +546,13 @@ export class PooledSession implements Borrower {
   respondWithError(error: AllwriteError, status: number, view: ClientView): void {
     // No error can follow a part of a message.
     if (this.partOpen) throw new SessionEnd(undefined)
-    this.sendError(error, view)
+    const { isAnswered } = view
+    if (!isAnswered) this.sendError(error, view)
     this.status = status
     this.transaction.request = undefined
     if (status === Status.idle) this.closeTransaction()
-    if (view.awaitsReady) this.output.push(readyFrame(status))
+    if (isAnswered) this.transaction.pendingError = { error, status }
+    else if (view.awaitsReady) this.output.push(readyFrame(status))
     else this.dropping = true
   }
 

@@ -25,6 +25,8 @@ export class Transaction {
   readonly changes = new Set<Change>()
   /** Its statements that may name a custom setting. */
   readonly texts = new Set<string>()
+  /** The earlier values of the reported parameters that it has changed. */
+  parametersBefore: Map<string, string> | undefined
   hasFailedRequest = false
   /** The number of connections that it has lost. */
   losses = 0
@@ -34,8 +36,10 @@ export class Transaction {
   ended = false
   /** If it is the failed replacement of a lost transaction, that one's error. */
   lostError: AllwriteError | undefined
-  /** The same error, until the client has received it. */
-  pendingError: AllwriteError | undefined
+  /** The error of a lost transaction until the application has seen it, and the status that the client assumes. */
+  pendingError: { readonly error: AllwriteError; readonly status: number } | undefined
+  /** True if its isolation level and access mode may survive an error, because it has a savepoint or is chained. */
+  mayKeepModes = false
 
   constructor(countedBefore: number) {
     this.countedBefore = countedBefore
@@ -57,9 +61,11 @@ export class Transaction {
 
   /** Records the tag of a command that the running request has completed for the first time. */
   recordTag(request: RecordedRequest, tag: string): void {
-    if (tag === 'COMMIT') this.recording.hasCommitTag = request.hasCommitted = true
-    else if (tag === 'SAVEPOINT') this.recording.hasSavepoint = true
-    else if (tag === 'ROLLBACK') request.hasRolledBack = true
-    else if (tag === 'BEGIN' || tag === 'START TRANSACTION') request.hasBegun = true
+    const control = tag === 'START TRANSACTION' ? 'BEGIN' : tag
+    if (control === 'BEGIN' || control === 'COMMIT' || control === 'ROLLBACK')
+      request.controlTags = [...request.controlTags.filter((other) => other !== control), control]
+    this.recording.hasCommitTag ||= tag === 'COMMIT'
+    this.recording.hasSavepoint ||= tag === 'SAVEPOINT'
+    this.mayKeepModes ||= tag === 'SAVEPOINT' || tag === 'COMMIT' || tag === 'ROLLBACK'
   }
 }

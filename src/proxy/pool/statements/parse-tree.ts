@@ -53,6 +53,10 @@ function commandOf(node: Node | undefined): Command {
   return 'other'
 }
 
+/** Returns true if the SQL is empty, or only deallocates statements and closes cursors. */
+export const isCleanUpSql = (sql: string): boolean =>
+  parse(`;${sql}`)?.every((node) => node && ('DeallocateStmt' in node || 'ClosePortalStmt' in node)) === true
+
 export interface Reference {
   readonly name: string
   /** False if only the existence of the name matters. */
