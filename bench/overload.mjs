@@ -19,6 +19,7 @@ const { values: options } = parseArgs({
   options: {
     reporters: { type: 'string', default: '80,800' },
     seconds: { type: 'string', default: '40' },
+    'report-size': { type: 'string', default: '400' },
     systems: { type: 'string', default: 'plain,allwrite' },
     machines: { type: 'boolean', default: false },
   },
@@ -40,7 +41,12 @@ for (const [system, start] of Object.entries(starters).filter(([name]) => option
     for (const reporters of counts) {
       const beganMs = performance.now()
       const during = () => runFor(Number(options.seconds) * 1000)
-      const result = await runSpike({ urls: servers.map(({ url }) => url), reporters, reportSize: 400, during })
+      const result = await runSpike({
+        urls: servers.map(({ url }) => url),
+        reporters,
+        reportSize: Number(options['report-size']),
+        during,
+      })
       const changes = servers.flatMap((server) => server.changes ?? [])
       const notServing = changes.filter(({ at, state }) => at > beganMs && state !== 'serving').length
       const seconds = Math.round((performance.now() - beganMs) / 1000)

@@ -10,7 +10,7 @@ export const sampleEveryMs = 250
 /** Saturation begins after this many crowded samples in a row, and ends after that many with an idle CPU. */
 const samplesToBegin = 2
 const samplesToEnd = 8
-/** A backend that is runnable in this many samples in a row is running a long statement. One that is idle in as many no longer is. */
+/** A backend that is runnable in this many samples in a row is running a long statement. It yields until it is idle in {@link samplesToEnd}. */
 const samplesOfStreak = 3
 /** If the backends get less than this share of the CPUs, other programs cause the shortage, and would be the ones to gain. */
 const ownShareMin = 1 / 5
@@ -56,15 +56,13 @@ export class SaturationMeter {
       this.#contrary = 0
     }
     this.saturation = isSaturated ? { runnable, cores } : undefined
-    this.#backends = new Map(Array.from(samples, ([pid, sample]) => [pid, this.#advance(pid, sample, isCrowded)]))
+    this.#backends = new Map(Array.from(samples, ([pid, sample]) => [pid, this.#advance(pid, sample)]))
   }
 
-  #advance(pid: number, { runnable, ticks }: Activity, isCrowded: boolean): Backend {
+  #advance(pid: number, { runnable, ticks }: Activity): Backend {
     const before = this.#backends.get(pid) ?? { streak: 0, yields: false }
     const streak = runnable ? Math.max(before.streak, 0) + 1 : Math.min(before.streak, 0) - 1
-    const yields = before.yields
-      ? streak > -samplesOfStreak && this.#share >= ownShareMin
-      : isCrowded && streak >= samplesOfStreak
-    return { ticks, streak, yields: yields && this.saturation !== undefined }
+    const isLong = before.yields ? streak > -samplesToEnd : streak >= samplesOfStreak
+    return { ticks, streak, yields: isLong && this.saturation !== undefined && this.#share >= ownShareMin }
   }
 }

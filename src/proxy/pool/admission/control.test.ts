@@ -31,7 +31,7 @@ const setUp = (context: TestContext) => {
     session.measured(cpuMs)
     session.end()
   }
-  report(50)
+  report(3)
   return { counts: control.counts, settings, report, open, begin, many, learn }
 }
 

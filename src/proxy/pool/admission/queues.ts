@@ -15,8 +15,8 @@ const slotsPerCore = 1.5
 const leaseFactor = 16
 const unknownLeaseMs = 2_000
 const leaseMsMax = 10_000
-/** If the node has idle CPUs although transactions wait, the number of slots grows by up to this factor. */
-const boostMax = 16
+/** The number of slots follows the number of runnable backends, within this factor. Other queues and proxies use the same CPUs. */
+const scaleMax = 16
 
 /** Ends a lease. Further calls have no effect. */
 export type Release = () => void
@@ -39,7 +39,7 @@ export class NodeQueues {
   readonly #queues = new Map<Cost['queueKey'], Queue>()
   readonly #threads: number
   #slots = 1
-  #boost = 1
+  #scale = 1
 
   /** @param threads the number of pools that share the slots */
   constructor(threads: number) {
@@ -49,9 +49,10 @@ export class NodeQueues {
   /** Follows the node's latest report. If it is no longer saturated, all transactions start. */
   update(saturation: Saturation | undefined): void {
     const { runnable = 0, cores = Infinity } = saturation ?? {}
-    if (runnable < cores && this.waiting > 0) this.#boost = Math.min(this.#boost * 1.5, boostMax)
-    else if (runnable > slotsPerCore * cores) this.#boost = Math.max(this.#boost / 1.5, 1)
-    this.#slots = Math.ceil((slotsPerCore * this.#boost * Math.ceil(cores)) / this.#threads)
+    const target = slotsPerCore * Math.ceil(cores)
+    if (runnable < cores && this.waiting > 0) this.#scale = Math.min(this.#scale * 1.5, scaleMax)
+    else if (runnable > target) this.#scale = Math.max(this.#scale / 1.25, 1 / scaleMax, 1 / target)
+    this.#slots = Math.ceil((target * this.#scale) / this.#threads)
     for (const queue of this.#queues.values()) this.#advance(queue)
   }
 
