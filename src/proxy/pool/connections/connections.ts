@@ -310,8 +310,8 @@ export class Connections {
     return best
   }
 
-  /** Returns a connection to the pool. */
-  release(connection: ServerConnection): void {
+  /** Returns a connection to the pool. @param keepMs see time-slice.ts */
+  release(connection: ServerConnection, keepMs = 0): void {
     connection.borrower = undefined
     connection.usedAt = performance.now()
     connection.setPaused(false)
@@ -324,7 +324,7 @@ export class Connections {
     if (kind === undefined) return
     // One that was still being opened when the pool closed would keep the process alive.
     if (this.#closed || !connection.clean || this.#stale.has(connection) || this.#holds(kind)) connection.destroy()
-    else node.putBack(connection)
+    else node.putBack(connection, keepMs)
   }
 
   /** Makes the requests that are waiting for a connection to the node pass their gates again. */

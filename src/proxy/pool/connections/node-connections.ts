@@ -98,6 +98,8 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   #isPollingForSlot = false
   /** The free connections that count against `freeMax`, oldest first. */
   readonly #surplus = new Set<Connection>()
+  /** The free connections that only their owners may take for now (time-slice.ts). */
+  readonly #kept = new Map<Connection, NodeJS.Timeout>()
   #sharesUntilMs = 0
   /** The time before which another connection would probably be refused too. */
   #refusedUntilMs = 0
@@ -146,7 +148,8 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     const free = this.#free.get(kind) ?? []
     let connection = free.findLast((one) => one.owner === owner) ?? free.findLast((one) => one.owner === undefined)
     const isShared = connection === undefined
-    if (isShared && (this.#isAtLimit || performance.now() < this.#sharesUntilMs)) connection = free[0]
+    if (isShared && (this.#isAtLimit || performance.now() < this.#sharesUntilMs))
+      connection = free.find((one) => !this.#kept.has(one))
     if (connection === undefined) return undefined
     this.#removeFree(connection, kind)
     if (isShared && !this.#isAtLimit) this.#relieve(target, kind)
@@ -169,7 +172,7 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
 
   #serveWaiters(): void {
     for (const { target, kind, owner, give } of this.#waiters) {
-      if (this.#idle.size === 0) return
+      if (this.#idle.size === this.#kept.size) return
       const connection = this.take(target, kind, owner)
       if (connection) give(connection)
     }
@@ -221,7 +224,7 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   }
 
   /** Makes a connection available for lending again. */
-  putBack(connection: Connection): void {
+  putBack(connection: Connection, keepMs = 0): void {
     const kind = this.#kinds.get(connection)
     if (kind === undefined) return
     if (this.#left.has(connection)) {
@@ -235,6 +238,10 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
     else this.#free.set(kind, [connection])
     this.#idle.add(connection)
     this.#quota.countFree(1)
+    if (keepMs > 0 && this.#waiters.length > 0) {
+      const expire = (): void => void (this.#removeFree(connection, kind) && this.putBack(connection))
+      return void this.#kept.set(connection, setTimeout(expire, keepMs))
+    }
     // Hand it over now, so that a new arrival cannot overtake a waiter.
     this.#serveWaiters()
     if (!this.#idle.has(connection)) return
@@ -359,7 +366,7 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   #takeSlot(sinceMs: number): boolean {
     if (this.#quota.isNeededElsewhere(sinceMs)) return false
     if (this.#quota.reserve(this.#options.max())) return true
-    const [oldest] = this.#idle
+    const oldest = [...this.#idle].find((one) => !this.#kept.has(one))
     if (oldest === undefined) return false
     // Take over its slot, so that no other thread gets it in between.
     this.#drop(oldest, true)
@@ -436,6 +443,8 @@ export class NodeConnections<Connection extends Lendable, PoolKey> {
   /** Returns false if the connection was not free. */
   #removeFree(connection: Connection, kind: PoolKey): boolean {
     if (!this.#idle.delete(connection)) return false
+    clearTimeout(this.#kept.get(connection))
+    this.#kept.delete(connection)
     const free = this.#free.get(kind)
     free?.splice(free.lastIndexOf(connection), 1)
     this.#quota.countFree(-1)

@@ -23,6 +23,7 @@ export function borrowConnection(session: PooledSession, first?: ClientFrame): P
   if (first) session.router.begin(first)
   const request = requestOf(session, first && new StartGate(session, first))
   const server = session.context.connections.take(request)
+  session.slice.requested(performance.now(), server === undefined)
   if (server === undefined) return whileWaiting(session, (signal) => waitForOne(session, request, signal))
   const restoring = restoreStateFor(session, server)
   if (restoring || session.router.needsClaim(server))

@@ -32,6 +32,7 @@ import { sequenceChanges } from './restore-state.ts'
 import { discardSessionState, freshState, type SessionState } from './state.ts'
 import { SessionEnd, type SessionContext } from './context.ts'
 import { SessionAdmission } from '../admission/control.ts'
+import { TimeSlice } from '../connections/time-slice.ts'
 
 /** Undefined if the operation has already completed. */
 export type Pending = Promise<void> | undefined
@@ -83,6 +84,7 @@ export class PooledSession implements Borrower {
   #postponed: Buffer[] | undefined
   readonly router: SessionRouter = new SessionRouter(this)
   readonly admission: SessionAdmission
+  readonly slice = new TimeSlice()
   /** The `performance.now()` times at which the session opened, last became idle, and started its last request. */
   readonly openedAt = performance.now()
   idleSince = this.openedAt
@@ -451,7 +453,8 @@ export class PooledSession implements Borrower {
     if (this.state.pins.size === 0) {
       this.server = undefined
       if (server.backend.lastUser === this) this.last = server
-      this.context.connections.release(server)
+      const keepMs = this.slice.released(now, now - beganAt)
+      this.context.connections.release(server, this.state.statements.all.size > 1 ? keepMs : 0)
     }
   }
 
