@@ -244,7 +244,11 @@ test('a READ ONLY transaction can commit what PostgreSQL allows in it', { skip }
   for (const sql of ['insert into scratch values (1)', 'select txid_current()', 'lock table item', 'analyze item'])
     assert.equal(await outcomeOf(client.query(`begin read only; ${sql}; commit`)), 'ok', sql)
   assert.equal(await value(client, 'table scratch'), 1)
-  for (const sql of ['update item set n = 1 where id = 6', 'truncate note'])
+  for (const sql of [
+    'update item set n = 1 where id = 6',
+    'truncate note',
+    'create function one() returns int return 1',
+  ])
     assert.equal(await outcomeOf(client.query(`begin; ${sql}; set transaction read only; commit`)), '0A000', sql)
 })
 

@@ -59,7 +59,13 @@ test('an abort between a Flush and the end of its batch is reported, whatever th
   await using through = await cluster.connectSession(name, nodeApi)
   const { client } = through
   for (const pause of [flush, query('select 1')]) {
-    for (const send of [[sync], [...run('commit'), sync], [...run('select 1'), sync], [query('commit')]]) {
+    for (const send of [
+      [sync],
+      [...run('commit'), sync],
+      [...run('select 1'), sync],
+      [query('commit')],
+      [flush, query('commit')],
+    ]) {
       client.send(...run('insert into t values (400)'), pause)
       await client.until(pause === flush ? 'C' : 'Z')
       await through.participant.abort(conflict)

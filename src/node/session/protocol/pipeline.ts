@@ -131,6 +131,11 @@ class BatchRequest extends Execution {
       const next = this.#reader.next()
       const frame = next instanceof Promise ? await next : next
       this.#reader.synced = frame.type === type.sync
+      // No response is outstanding, so the error of an abort must wait for the next message.
+      if (frame.type === type.flush && this.#segment.empty) {
+        core.out.flush()
+        continue
+      }
       if (core.needsSafeguards) await core.restoreSafeguards()
       const catchingUp = readsData(frame) && core.beforeStatement()
       if (catchingUp) await catchingUp

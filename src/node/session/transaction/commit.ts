@@ -17,7 +17,13 @@ import type { Position } from '../../../core/ids.ts'
 import { fieldsOfError } from '../../../wire/pgwire/errors.ts'
 import { Status } from '../../../wire/pgwire/messages.ts'
 import { terminateMsMax } from './abort.ts'
-import { errorFrame, outcomeUnknownError, settingsKeptError, undecodableWriteError } from '../protocol/errors.ts'
+import {
+  becameReadOnlyError,
+  errorFrame,
+  outcomeUnknownError,
+  settingsKeptError,
+  undecodableWriteError,
+} from '../protocol/errors.ts'
 import { captureFast, captureWithRowLocks } from './capture-call.ts'
 import { watchClassification } from './classification-watch.ts'
 import type { Plan } from '../../statement/plan.ts'
@@ -274,10 +280,8 @@ export class Commit implements Committer {
       const values = core.work.allocates || isOutdated ? await this.#sequenceValues : undefined
       if (core.aborting) throw new TransactionAborted()
       if (typeof values?.value === 'string') reportSequenceValues(core, values.value)
-      const failures = [capture, count, values, ...checks.slice(2)].filter((answer) => answer?.error)
-      const failed = failures.findLast((answer) => answer?.error?.sqlState !== inFailedTransaction) ?? failures[0]
-      if (failed?.error && failed.errorFrame)
-        return await this.#fail({ kind: 'error', frame: failed.errorFrame, fields: failed.error })
+      const failure = failureOfChecks(checks, values)
+      if (failure) return await this.#fail(failure)
       if (typeof undecodedWrites?.value === 'string')
         return await this.#fail(failureOf(undecodableWriteError(undecodedWrites.value)))
       const captured =
@@ -628,3 +632,15 @@ const failureOf = (error: AllwriteError): Failure => ({
   frame: errorFrame(error),
   fields: fieldsOfError(error),
 })
+
+/** Returns the error that has failed the transaction, if one of the checks has. */
+function failureOfChecks(checks: Checks, values: RoundTripResult | undefined): EndResult {
+  const [capture, count, state, undecodedWrites, constraints] = checks
+  const failures = [capture, count, values, state, undecodedWrites, constraints].filter((answer) => answer?.error)
+  const failed = failures.findLast((answer) => answer?.error?.sqlState !== inFailedTransaction) ?? failures[0]
+  if (!failed?.error || !failed.errorFrame) return undefined
+  // Except for the constraints, the checks write only the cluster's own records.
+  if (failed.error.routine === 'PreventCommandIfReadOnly' && failed !== constraints)
+    return failureOf(becameReadOnlyError())
+  return { kind: 'error', frame: failed.errorFrame, fields: failed.error }
+}
