@@ -22,6 +22,7 @@ export class Driver {
   /** The suspended portals. */
   readonly portals = new Set<string>()
   readonly #lock: number
+  readonly #setsIsolation: boolean
   #savepoints: string[] = []
   /** Whether a transaction block will be open after the statements that have been chosen so far. */
   #isInBlock = false
@@ -31,6 +32,8 @@ export class Driver {
     this.random = random
     this.session = session
     this.features = features
+    this.#setsIsolation =
+      !features.has('notify') || ['mode', 'set-config-mode', 'serializable'].some((name) => features.has(name))
     this.#lock = 1 + random.int(1_000_000)
   }
 
@@ -65,7 +68,14 @@ export class Driver {
     this.#isInBlock = true
     // If two sessions were SERIALIZABLE, their failures would depend on each server's plans and page layout.
     const level = this.session === 1 && this.features.has('serializable') ? 'serializable' : 'repeatable read'
-    const mode = this.pick('', '', '', ' read only', ' read write', ` isolation level ${level}`)
+    const mode = this.pick(
+      '',
+      '',
+      '',
+      ' read only',
+      ' read write',
+      this.#setsIsolation ? ` isolation level ${level}` : '',
+    )
     return this.pick('begin', 'begin', 'start transaction') + mode
   }
 
@@ -90,7 +100,8 @@ export class Driver {
     const { pick, session, features } = this
     const key = (features.has('shared-rows') ? 1 : session) * 100 + pick(1, 2, 3, 4)
     const [, choices] = pick(...Object.entries(statements).filter(([feature]) => features.has(feature)))
-    const choice = pick(...choices({ pick, session, key, lock: this.#lock, text: this.text(), name: this.#sqlName }))
+    const context = { pick, session, key, lock: this.#lock, text: this.text(), name: this.#sqlName }
+    const choice = pick(...choices({ ...context, setsIsolation: this.#setsIsolation }))
     const [sql, ...values]: Statement = typeof choice === 'string' ? [choice] : choice
     return [this.spell(sql), ...values]
   }

@@ -8,7 +8,7 @@ import { describeDifference, Failure } from '../differential/failure.ts'
 import { until } from '../wait.ts'
 import { acceptedAs, type Circumstances } from './accepted.ts'
 import type { Responses } from './client.ts'
-import { hang, isCompletion, isError, isFatal } from './codec.ts'
+import { disconnected, hang, isCompletion, isError, isFatal } from './codec.ts'
 import { compareResponses } from './compare.ts'
 import type { Lane, Side } from './environment.ts'
 import { expectedResponses, outcomesOf, withoutPartialResults, type Interruption, type Outcome } from './outcomes.ts'
@@ -24,6 +24,13 @@ import { plainSpelling, selectSettings } from './statements.ts'
 export type Verdict = () => Promise<readonly string[]>
 
 export const inconclusive = 'not compared, because a step waits for another session'
+
+/**
+ * The pool replays a transaction after PostgreSQL's own 40001, which gives it a later snapshot (docs/connect.md). No run of the
+ * plain server corresponds to that. The concurrent scripts check such replays.
+ */
+const isReplayed = ({ profile }: Lane, expected: Responses): boolean =>
+  !profile.target.includes('node') && expected.flat().some((event) => event.startsWith('E 40001'))
 
 /** A step as the cluster has answered it. */
 interface Played {
@@ -221,10 +228,12 @@ export const playSequential = async (lane: Lane, script: Script, gate?: FaultGat
     }))
     played.push(one)
     isInterrupted ||= one.interruptions.length > 0
+    const wanted = expected.responses[at] ?? []
+    const isAnswered = !one.responses.flat().some((event) => event === hang || event === disconnected)
+    if (isAnswered && isReplayed(lane, wanted) && compareResponses(step, wanted, one.responses, true))
+      return () => cluster.readEverywhere(selectContents).then(() => ['compared up to a serialization failure'])
     // The steps after a difference would show nothing new, and might block.
-    const failure = isInterrupted
-      ? undefined
-      : compareResponses(step, expected.responses[at] ?? [], one.responses, false)
+    const failure = isInterrupted ? undefined : compareResponses(step, wanted, one.responses, false)
     if (failure !== undefined) throw new Failure(failure.signature, `step ${at + 1}, ${failure.message}`)
     if (one.responses.flat().includes(hang)) break
   }

@@ -12,6 +12,8 @@ export type Statement = readonly [sql: string, ...values: Value[]]
 interface Context {
   readonly pick: <T>(...items: T[]) => T
   readonly session: number
+  /** False if the whole script runs at READ COMMITTED. */
+  readonly setsIsolation: boolean
   /** A key that the session may write. Its row may not exist. */
   readonly key: number
   /** An advisory lock that no other connection uses. */
@@ -126,10 +128,11 @@ export const statements: Readonly<Record<string, (context: Context) => readonly 
     'drop table if exists scratch',
     "insert into @.log select n, 'temp' from scratch",
   ],
-  notify: ({ pick, text }) => [
+  notify: ({ pick, text, setsIsolation }) => [
     'listen ch%n',
     `${pick('listen', 'unlisten')} ch%n`,
-    `notify ch%n, '${text}'`,
+    // Unlike PostgreSQL's, the cluster's NOTIFY takes the snapshot (docs/sql-reference.md).
+    setsIsolation ? `select pg_notify('ch%n', '${text}')` : `notify ch%n, '${text}'`,
     ["select pg_notify('ch%n', $1)", text],
   ],
   advisory: ({ lock }) =>
