@@ -92,6 +92,8 @@ describe('mutants are detected on real servers', { skip: needsCluster, concurren
 
   for (const { name, caughtBy, ...patch } of mutants) {
     if (caughtBy.kind !== 'workload') continue
-    test(name, (context) => withMutant(patch, (workshop) => catchByWorkload(context, workshop, caughtBy, fresh)))
+    test(name, (context) =>
+      withMutant(patch, 'cluster', (workshop) => catchByWorkload(context, workshop, caughtBy, fresh)),
+    )
   }
 })

@@ -6,13 +6,17 @@
 import assert from 'node:assert/strict'
 import { after, before } from 'node:test'
 import { openPatchedBuild } from '#testing/mutants/patched-build.ts'
-import type { Patch, PatchedBuild } from '#testing/mutants/patched-build.ts'
+import type { Patch, PatchedBuild, PatchScope } from '#testing/mutants/patched-build.ts'
 
 /** The number of mutants that run at once, which is the core count of the smallest machine. */
 export const mutantConcurrency = 2
 
 /** Runs `work` on a copy to which the patch has been applied. */
-export type WithMutant = (patch: Patch, work: (workshop: PatchedBuild) => Promise<void>) => Promise<void>
+export type WithMutant = (
+  patch: Patch,
+  scope: PatchScope,
+  work: (workshop: PatchedBuild) => Promise<void>,
+) => Promise<void>
 
 /** Registers the copies for all tests of the calling file; no more than {@link mutantConcurrency} may run at once. */
 export const usePatchedBuilds = (): WithMutant => {
@@ -25,11 +29,11 @@ export const usePatchedBuilds = (): WithMutant => {
   after(() => {
     for (const workshop of workshops) workshop[Symbol.dispose]()
   })
-  return async (patch, work) => {
+  return async (patch, scope, work) => {
     const workshop = idle.pop()
     assert(workshop, 'concurrent tests do not outnumber the patched builds')
     try {
-      await workshop.withMutant(patch, () => work(workshop))
+      await workshop.withMutant(patch, scope, () => work(workshop))
     } finally {
       idle.push(workshop)
     }

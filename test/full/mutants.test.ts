@@ -41,6 +41,7 @@ const catchByTest = async (
 describe('mutants are caught', { concurrency: mutantConcurrency }, () => {
   for (const { name, caughtBy, ...patch } of mutants) {
     if (caughtBy.kind !== 'test') continue
-    test(name, (context) => withMutant(patch, (workshop) => catchByTest(context, workshop, caughtBy)))
+    const scope = caughtBy.file.startsWith('test/') ? 'cluster' : 'modules'
+    test(name, (context) => withMutant(patch, scope, (workshop) => catchByTest(context, workshop, caughtBy)))
   }
 })

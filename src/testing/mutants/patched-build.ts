@@ -21,6 +21,9 @@ export interface Patch {
   readonly replacement: string
 }
 
+/** Unit tests import the `modules`. A `cluster` also needs patched bundles, which take seconds to build. */
+export type PatchScope = 'modules' | 'cluster'
+
 /** A copy of the checkout to which mutants are applied, one at a time. */
 export interface PatchedBuild extends Disposable {
   readonly dist: string
@@ -30,7 +33,7 @@ export interface PatchedBuild extends Disposable {
    * Applies the patch to the copy while `work` runs.
    * @throws Error if the patch does not apply
    */
-  withMutant(patch: Patch, work: () => Promise<void>): Promise<void>
+  withMutant(patch: Patch, scope: PatchScope, work: () => Promise<void>): Promise<void>
 }
 
 const bundler = join(root, 'scripts/build/bundle.mjs')
@@ -54,21 +57,25 @@ export const openPatchedBuild = (): PatchedBuild => {
   return {
     dist,
     bin: join(dir, 'bin', 'allwrite'),
-    withMutant: async (patch, work) => {
+    withMutant: async (patch, scope, work) => {
       if (countPatchMatches(patch) !== 1) throw new Error(`the mutant does not fit ${patch.file}: ${patch.original}`)
       const path = join(dir, placeOf(patch))
       const whole = readFileSync(path, 'utf8')
       const [before, behind] = whole.split(patch.original)
       const patched = `${before}${patch.replacement}${behind}`
       writeFileSync(path, patched)
+      // The bundles contain no SQL.
+      const needsBundles = scope === 'cluster' && patch.file.endsWith('.js')
       try {
-        // The bundles contain no SQL, but they may still contain the previous mutant.
-        const source = join(root, 'src', patch.file.replace(/\.js$/, '.ts'))
-        const { bundleEntryPoints } = await import(bundler)
-        await bundleEntryPoints(root, join(dist, 'main'), new Map([[source, patched]]))
+        if (needsBundles) {
+          const source = join(root, 'src', patch.file.replace(/\.js$/, '.ts'))
+          const { bundleEntryPoints } = await import(bundler)
+          await bundleEntryPoints(root, join(dist, 'main'), new Map([[source, patched]]))
+        }
         await work()
       } finally {
         writeFileSync(path, whole)
+        if (needsBundles) cpSync(join(root, 'dist/main'), join(dist, 'main'), { recursive: true })
       }
     },
     [Symbol.dispose]: () => rmSync(dir, { recursive: true, force: true }),
