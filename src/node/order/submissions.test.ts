@@ -336,3 +336,19 @@ test('an aborted submission counts as one conflict if it loses, and as none if i
     equal(submissions.counts.recent.length, count)
   }
 })
+
+test('an internal transaction counts as a conflict only if it loses to the rows of another node', async () => {
+  for (const [winner, table, count] of [
+    [2, 'public.t', 1],
+    [2, 'schema', 0],
+    [1, 'public.t', 0],
+  ] as const) {
+    const { submissions, capturedNow, built, ready, submitted } = setUp()
+    capturedNow()
+    built.resolve({ ...inline, empty: false })
+    await settleTasks()
+    ready[0]?.outcome.resolve({ kind: 'aborted', conflict: { ...bruteForce, table, winner: nodeId(winner) } })
+    await submitted
+    deepEqual([submissions.counts.recent.length, submissions.counts.retried], [count, count])
+  }
+})

@@ -436,8 +436,8 @@ export const createSubmissions = (options: SubmissionsOptions): Submissions => {
 
   /** Counts a submission that has lost. The node's own transactions have no client that could get the error. */
   const countLost = ({ user }: Submission, conflict: Conflict): void => {
-    // The agent orders its own work with this node's clients by certification. No client's transaction is repeated for that.
-    if (user === undefined && conflict.winner === options.node) return
+    // Certification orders the agent's own work with this node's clients, and with any node's DDL. That repeats no client's transaction.
+    if (user === undefined && (conflict.winner === options.node || conflict.table === 'schema')) return
     counters.countConflict(conflict)
     if (user === undefined) counters.countRetry()
   }
