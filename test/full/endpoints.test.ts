@@ -333,8 +333,9 @@ test('two proxies agree on the pinned writer, and on its successor when it is ki
   assert.equal(before.node, writer)
 
   const clients = [await connect(urls.proxy), await connect(second.url)]
+  const pid = await agentOf(writer)
   const struck = performance.now()
-  signal(await agentOf(writer), 'SIGKILL')
+  signal(pid, 'SIGKILL')
   const next = await Promise.all([writeThrough(urls.proxy, 110), writeThrough(second.url, 210)])
   const ms = performance.now() - struck
   context.diagnostic(`served again after ${Math.round(ms)} ms`)
