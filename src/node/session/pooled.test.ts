@@ -193,3 +193,13 @@ test('a drain does not end a session that chains one transaction to another', as
   await told(fake, 'rollback;begin')
   assert.deepEqual(await told(fake, 'rollback'), ['ROLLBACK'])
 })
+
+test('in a failed READ ONLY transaction, a write is declined only if it could run', async () => {
+  await using fake = await fakeSession({ nodeApi: new FakeNodeApi() }, '')
+  await placed(fake, PlacementFlag.onlyReads, 'begin read only')
+  await placed(fake, 0, 'ROLLBACK TO missing')
+  fake.backend.script = (_, backend) => backend.failed('25P02')
+  assert.equal(await placed(fake, 0, 'delete from t'), '25P02')
+  for (const first of ['rollback to s', 'rollback', 'commit'])
+    assert.equal(await placed(fake, 0, `${first}; delete from t`), declinedStates.mayWrite)
+})

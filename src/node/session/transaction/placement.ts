@@ -107,6 +107,7 @@ export class RequestPlacement {
   declines(statements: readonly (ClassifiedStatement | undefined)[]): AllwriteError | undefined {
     if (!this.isConditional) return undefined
     if (this.#core.request.isBehind) return behind
+    if (this.#failsAnyway(statements[0])) return undefined
     if (this.#inReadOnlyBlock)
       return this.#changesMode(statements, this.#core.work) || this.#leavesBlock(statements) ? mayWrite : undefined
     const [first, ...rest] = statements
@@ -120,6 +121,13 @@ export class RequestPlacement {
       return mayWrite
     this.#inReadOnlyBlock = true
     return undefined
+  }
+
+  /** In a failed transaction, the server rejects the statement (25P02) and skips the rest of the request. */
+  #failsAnyway(first: ClassifiedStatement | undefined): boolean {
+    const { state, work } = this.#core
+    if (state !== 'failed' || work.pendingConflict !== undefined) return false
+    return first === undefined || !(isEnd(first) || first.kind === 'rollback_to' || first.kind === 'empty')
   }
 
   #leavesBlock(statements: readonly (ClassifiedStatement | undefined)[]): boolean {
