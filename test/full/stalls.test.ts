@@ -12,7 +12,7 @@ import { needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { waitForAllServing } from '#testing/convergence.ts'
 import { assertAllEqual } from '#testing/equality.ts'
 import { signal, withDescendants } from '#testing/processes.ts'
-import { assertInTime, runFor } from '#testing/wait.ts'
+import { assertInTime, runFor, until } from '#testing/wait.ts'
 
 const skip = needsCluster
 
@@ -118,3 +118,16 @@ test(
     await assertAllEqual(cluster)
   },
 )
+
+test('a query whose parallel worker is killed is not replayed', { skip }, async (context) => {
+  cluster.expectErrors(serverLost)
+  const client = await connect(context)
+  await client.query('set debug_parallel_query = on')
+  const failed = assert.rejects(client.query('select pg_sleep(20)'), { code: '57P02', message: /signal 9/ })
+  const sleeping = `select pid from pg_stat_activity where backend_type = 'parallel worker' and wait_event = 'PgSleep'`
+  const observer = await connect(context)
+  await until('the worker runs', async () => (await observer.query(sleeping)).rowCount === 1)
+  const servers = withDescendants((await cluster.status()).map(({ postgresPid }) => postgresPid!))
+  signal(servers.find(({ command }) => command.includes('parallel worker'))!.pid, 'SIGKILL')
+  await failed
+})

@@ -245,7 +245,7 @@ export const openSessions = async (options: SessionsOptions): Promise<Sessions> 
     },
     async crashReported() {
       const crash = await crashes.find()
-      if (connections.sessions.some(({ backendPid }) => backendPid === crash?.pid))
+      if (crash?.statement || connections.sessions.some(({ backendPid }) => backendPid === crash?.pid))
         await connections.whenEmpty(crashReportMsMax)
     },
     setDraining(wanted) {

@@ -5,6 +5,7 @@
  * @module
  */
 import { open } from 'node:fs/promises'
+import { constants } from 'node:os'
 import { setTimeout as delay } from 'node:timers/promises'
 import { silenceLimit } from '../../liveness/timers.ts'
 import type { PostgresServer } from '../../postgres/index.ts'
@@ -14,16 +15,34 @@ const pollMs = 10
 /** How long the postmaster may take to notice a crash, in ms. */
 const noticeMsMax = 1_000
 
+/** A backend that receives SIGQUIT exits with code 2. */
+const crashEntry =
+  /("parallel worker" )?\(PID (\d+)\) (?:was terminated by signal (\d+)|exited with exit code 2\b)(?:.*\n.*?Failed process was running: \s*(.*(?:\n\t.*)*))?/g
+
 export interface Crash {
   readonly pid: number
   readonly signal: number
+  /** If the process was a parallel worker, its statement. The log does not name its leader. */
+  readonly statement?: string
 }
 
 /** Returns the crash that follows the server's last start, if any. */
 export function findCrash(log: string): Crash | undefined {
   const current = log.slice(log.lastIndexOf('starting PostgreSQL ') + 1)
-  const found = [...current.matchAll(/\(PID (\d+)\) was terminated by signal (\d+)/g)].at(-1)
-  return found && { pid: Number(found[1]), signal: Number(found[2]) }
+  const found = [...current.matchAll(crashEntry)].at(-1)
+  if (found === undefined) return undefined
+  const [, worker, pid, signal = constants.signals.SIGQUIT, statement] = found
+  return {
+    pid: Number(pid),
+    signal: Number(signal),
+    ...(worker && statement ? { statement: statement.replaceAll('\n\t', '\n') } : {}),
+  }
+}
+
+/** Returns true if the crashed process has worked for a backend with this SQL. The log has only the ASCII start of a statement. */
+export function isCausedBy({ pid, statement = '' }: Crash, backendPid: number, sql: string): boolean {
+  const start = /^[^?\\]{0,500}/.exec(statement)?.[0].replace(/[;\s]+$/, '') ?? ''
+  return pid === backendPid || (start !== '' && sql.includes(start))
 }
 
 async function readTail(path: string): Promise<string> {

@@ -135,8 +135,8 @@ export interface SessionOptions {
   readonly passCancel: () => Promise<void>
   /** Ends the backend (pg_terminate_backend). */
   readonly terminateBackend: () => Promise<void>
-  /** Returns the signal that has ended the backend, if that is what has crashed the server. */
-  readonly crashSignal?: () => Promise<number | undefined>
+  /** Returns the signal that has ended the backend or a worker of its statement, if that is what has crashed the server. */
+  readonly crashSignal?: (sql: string) => Promise<number | undefined>
   /** Returns the CPU time that the backend has used. */
   readonly backendCpuMs?: () => number | undefined
   /**

@@ -161,7 +161,7 @@ class ClientSession implements Session, FastPathHost {
       () => (core.stateLost || channel.lost || core.ended || this.#departure ? finalErrorOf(core) : undefined),
       (thrown: unknown) => finalErrorAfter(core, thrown),
     )
-    const signal = channel.hasVanished ? await options.crashSignal?.() : undefined
+    const signal = channel.hasVanished ? await options.crashSignal?.(core.latestSql) : undefined
     const last = signal === undefined ? reason : errorFrame(crashError(signal), 'FATAL')
     // Send nothing after a partial row, because the client would read it as the rest of that row.
     const isCut = channel.midFrame && !out.holding

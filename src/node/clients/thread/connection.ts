@@ -20,6 +20,7 @@ import { RemoteReservation } from './reservation.ts'
 import { RemoteNodeApi } from './session-api.ts'
 import { RemoteUpcalls } from './upcalls.ts'
 import { processCpuMs } from '../../../postgres/proc.ts'
+import { isCausedBy } from '../../server/crash.ts'
 
 interface Opened {
   readonly start: SessionStart
@@ -111,7 +112,8 @@ const optionsOf = (
     cancelBackend: () => node.call('cancelBackend', pid),
     passCancel: () => passCancel({ path: options.socketPath }, pid, start.backendSecret),
     terminateBackend: () => node.call('terminateBackend', pid),
-    crashSignal: () => node.call('findCrash').then((crash) => (crash?.pid === pid ? crash.signal : undefined)),
+    crashSignal: (sql) =>
+      node.call('findCrash').then((crash) => (crash && isCausedBy(crash, pid, sql) ? crash.signal : undefined)),
     backendCpuMs: () => processCpuMs(pid),
     committed: (xid) => node.call('committed', xid),
     log,

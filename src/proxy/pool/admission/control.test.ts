@@ -61,7 +61,7 @@ test('expensive transactions start in order, and cheaper or unknown ones do not 
   many(3, 'search')
   many(3, 'unknown')
   const quick = open()
-  quick.timed(5)
+  quick.timed(5, true)
   begin('BEGIN', quick)
   equal(counts.waiting, 3)
   reports[1]!.end()
@@ -94,4 +94,22 @@ test('a full queue refuses at once, and a cancel leaves it', async (context) => 
   equal(begin('lookup').turn, undefined)
   cancel.abort()
   deepEqual([counts.waiting, counts.refused], [0, 1])
+})
+
+test('a queue whose transactions are blocked admits ever more of them', (context) => {
+  const { counts, many } = setUp(context)
+  many(60, 'lock')
+  for (let round = 0; round < 3; round++) context.mock.timers.tick(2_000)
+  equal(counts.waiting, 0)
+})
+
+test('a short transaction does not wait behind reports that begin with the same text', (context) => {
+  const { many, open, begin } = setUp(context)
+  const columns = `select ${'name, '.repeat(2_000)}`
+  many(9, `${columns} from report`)
+  many(9, 'BEGIN; SET LOCAL a.b = 1')
+  const quick = open()
+  quick.timed(5, true)
+  equal(begin(`${columns} from item`).turn, undefined)
+  equal(begin('BEGIN; SET LOCAL a.b = 2', quick).turn, undefined)
 })

@@ -11,7 +11,7 @@ import type { PoolKey } from '../connections/connections.ts'
 import { sqlOfFrame } from '../routing/frame-sql.ts'
 import type { SessionState } from '../session/state.ts'
 import type { PoolSettings } from '../settings.ts'
-import { Cost, isOnlyBegin, StatementCosts } from './costs.ts'
+import { Cost, beginsBlock, StatementCosts } from './costs.ts'
 import { NodeQueues, type Release } from './queues.ts'
 
 /** `waiting` is the current number of transactions. The others are totals since the pool started. */
@@ -25,7 +25,11 @@ export interface AdmissionOptions {
   readonly onSaturated: (node: number) => void
 }
 
+/** Below saturation, the pool records the duration of one statement in this time, in ms. */
+const sampleEveryMs = 10
+
 export class AdmissionControl {
+  nextSampleMs = 0
   readonly counts: AdmissionCounts = { waiting: 0, delayed: 0, waitedMs: 0, refused: 0 }
   readonly costs = new StatementCosts()
   /** The queues of the saturated nodes. */
@@ -122,21 +126,34 @@ export class SessionAdmission {
     return release !== undefined
   }
 
+  #statementCost(sql: string): Cost {
+    const { user, database } = this.#session.kind
+    return this.#control.costs.of(`${user}\0${database}`, sql)
+  }
+
   #predict(first: ClientFrame): Cost {
-    const { kind, state } = this.#session
-    const sql = sqlOfFrame(first, state)
-    const shared = this.#control.costs.of(`${kind.user}\0${kind.database}`, sql)
-    this.#costs = isOnlyBegin(sql) ? [this.#blockCost, shared] : [shared]
-    return this.#costs.find(({ ms }) => ms !== undefined) ?? shared
+    const sql = sqlOfFrame(first, this.#session.state)
+    const isBlock = beginsBlock(sql)
+    // Only the first block of each session counts for the statement, which then predicts the first blocks of others.
+    const cost = isBlock && this.#blockCost.ms !== undefined ? this.#blockCost : this.#statementCost(sql)
+    this.#costs = isBlock && cost !== this.#blockCost ? [this.#blockCost, cost] : [cost]
+    return cost
   }
 
   measured(cpuMs: number): void {
     for (const cost of this.#costs ?? []) cost.record(cpuMs, performance.now())
   }
 
-  /** Records the duration of a transaction block. Without a measurement, it is the best bound on the next one's cost. */
-  timed(ms: number): void {
-    if (this.#costs === undefined) this.#blockCost.ms = ms
+  /** Records the duration of a transaction. Below saturation nothing is measured, and that is the best bound on its cost. */
+  timed(ms: number, isBlock: boolean, first?: ClientFrame): void {
+    if (this.#costs !== undefined) return
+    const nowMs = performance.now()
+    if (isBlock) this.#blockCost.ms = ms
+    else if (first && nowMs >= this.#control.nextSampleMs) {
+      this.#control.nextSampleMs = nowMs + sampleEveryMs
+      const cost = this.#statementCost(sqlOfFrame(first, this.#session.state))
+      cost.ms = ((cost.ms ?? ms) + ms) / 2
+    }
   }
 
   /** Call it when the transaction or the session ends. */

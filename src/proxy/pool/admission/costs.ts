@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { crc32 } from 'node:zlib'
 
 /** A transaction that needs less CPU time than this never waits, in ms. Most of its time is the latency of its commit. */
 export const cheapMsMax = 10
@@ -11,7 +12,8 @@ const cheapForMs = 1_000
 /** The costs within one queue differ by at most this factor. */
 const classFactor = 8
 const statementsMax = 2_000
-const textLengthMax = 500
+/** This much of each end of a statement identifies it. The queries of an ORM differ only after their column lists. */
+const endLength = 4_000
 
 export class Cost {
   ms: number | undefined
@@ -42,7 +44,8 @@ export class StatementCosts {
 
   /** Returns the cost of the transactions that a client of this name begins with such a statement. */
   of(client: string, sql: string): Cost {
-    const key = `${client}\0${sql.slice(0, textLengthMax).replaceAll(/'[^']*'?|\d+/g, '')}`
+    const text = sql.length > 2 * endLength ? sql.slice(0, endLength) + sql.slice(-endLength) : sql
+    const key = `${client}\0${crc32(text.replaceAll(/'[^']*'|\d+/g, ''))}`
     const cost = this.#costs.get(key) ?? new Cost()
     this.#costs.delete(key)
     this.#costs.set(key, cost)
@@ -51,5 +54,5 @@ export class StatementCosts {
   }
 }
 
-/** Returns true if a transaction's first request says nothing about the rest. */
-export const isOnlyBegin = (sql: string): boolean => /^\s*(?:begin|start)\b[^;]*(?:;\s*)?$/i.test(sql)
+/** Returns true if a transaction's first request may say nothing about the rest. */
+export const beginsBlock = (sql: string): boolean => /^\s*(?:begin|start)\b/i.test(sql)

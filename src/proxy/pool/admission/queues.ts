@@ -12,6 +12,7 @@ import type { Saturation } from '../../view.ts'
 import type { Cost } from './costs.ts'
 
 const slotsPerCore = 1.5
+const slotsPerBlocked = 4
 const leaseFactor = 16
 const unknownLeaseMs = 2_000
 const leaseMsMax = 10_000
@@ -30,6 +31,8 @@ interface Queue {
   readonly key: Cost['queueKey']
   readonly waiters: Set<Waiter>
   running: number
+  /** The transactions that have outlasted their leases. */
+  overdue: number
 }
 
 export const noLease: Release = () => undefined
@@ -39,6 +42,7 @@ export class NodeQueues {
   readonly #queues = new Map<Cost['queueKey'], Queue>()
   readonly #threads: number
   #slots = 1
+  #runnable = 0
   #scale = 1
 
   /** @param threads the number of pools that share the slots */
@@ -49,6 +53,7 @@ export class NodeQueues {
   /** Follows the node's latest report. If it is no longer saturated, all transactions start. */
   update(saturation: Saturation | undefined): void {
     const { runnable = 0, cores = Infinity } = saturation ?? {}
+    this.#runnable = runnable
     const target = slotsPerCore * Math.ceil(cores)
     if (runnable < cores && this.waiting > 0) this.#scale = Math.min(this.#scale * 1.5, scaleMax)
     else if (runnable > target) this.#scale = Math.max(this.#scale / 1.25, 1 / scaleMax, 1 / target)
@@ -60,7 +65,7 @@ export class NodeQueues {
   tryStart(cost: Cost): Release | undefined {
     if (cost.isCheap) return noLease
     const queue = this.#queueOf(cost)
-    return queue.running < this.#slots ? this.#lease(queue, cost) : undefined
+    return this.#hasRoom(queue) ? this.#lease(queue, cost) : undefined
   }
 
   /** Call it directly after {@link tryStart} has failed. Returns a function that leaves the queue. */
@@ -76,32 +81,41 @@ export class NodeQueues {
     const own = this.#queues.get(cost)
     if (own !== undefined && own.waiters.size > 0) return own
     const key = cost.queueKey
-    const queue = this.#queues.get(key) ?? { key, waiters: new Set(), running: 0 }
+    const queue = this.#queues.get(key) ?? { key, waiters: new Set(), running: 0, overdue: 0 }
     this.#queues.set(key, queue)
     return queue
   }
 
+  /** Overdue transactions beyond the node's runnable backends are blocked. The waiting ones probably need no CPU either. */
+  #hasRoom({ running, overdue }: Queue): boolean {
+    return running < this.#slots + slotsPerBlocked * Math.max(overdue - this.#runnable, 0)
+  }
+
   #lease(queue: Queue, { ms }: Cost): Release {
-    let isHeld = true
-    const release = (): void => {
-      if (!isHeld) return
-      isHeld = false
+    let state: 'running' | 'overdue' | undefined = 'running'
+    const change = (next: typeof state): void => {
+      if (state === undefined) return
       clearTimeout(timer)
-      queue.running--
+      queue[state]--
+      state = next
+      if (next) queue[next]++
       this.#advance(queue)
     }
-    const timer = setTimeout(release, ms === undefined ? unknownLeaseMs : Math.min(ms * leaseFactor, leaseMsMax))
+    const timer = setTimeout(
+      () => change('overdue'),
+      ms === undefined ? unknownLeaseMs : Math.min(ms * leaseFactor, leaseMsMax),
+    )
     queue.running++
-    return release
+    return () => change(undefined)
   }
 
   #advance(queue: Queue): void {
     for (const waiter of queue.waiters) {
-      if (queue.running >= this.#slots) break
+      if (!this.#hasRoom(queue)) break
       queue.waiters.delete(waiter)
       this.waiting--
       waiter.start(waiter.cost.isCheap ? noLease : this.#lease(queue, waiter.cost))
     }
-    if (queue.running === 0) this.#queues.delete(queue.key)
+    if (queue.running + queue.overdue === 0) this.#queues.delete(queue.key)
   }
 }

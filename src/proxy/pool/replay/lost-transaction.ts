@@ -19,6 +19,7 @@ import { commandsOf, isCleanUpSql } from '../statements/parse-tree.ts'
 import { keyOf } from '../statements/statements.ts'
 import { endsTransaction } from './request-summary.ts'
 import { summaryOf } from './recording.ts'
+import { Refusal } from '../session/refusal.ts'
 
 /** Ends a session whose locks are not as its client knows them. After a mere error, the client would still rely on them. */
 export const locksLost = (): SessionEnd =>
@@ -68,6 +69,8 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
     return rollback
   }
   const status = inBlock ? Status.failed : Status.idle
+  if (request && !inBlock && error.code !== 'conflict')
+    session.refusal ??= new Refusal(error).add(request.frames, state)
   if (request) session.respondWithError(error, status, request.view)
   if (request === undefined) session.transaction.pendingError = { error, status: inBlock ? knownStatus : status }
   else if (inBlock && request.frames.length > 0 && request.frames.every((frame) => isCleanUp(frame, session)))
@@ -104,7 +107,7 @@ function isInBlockAfterError({ transaction, status, state }: PooledSession): boo
   if (request === undefined) return status !== Status.idle
   const { only, mayChain } = summaryOf(request, state)
   const last = request.controlTags.at(-1)
-  if (last === undefined) return status !== Status.idle && !endsTransaction(only)
+  if (last === undefined) return status !== Status.idle && (only === 'rollback and chain' || !endsTransaction(only))
   // ROLLBACK TO SAVEPOINT has the same tag as ROLLBACK.
   return last === 'BEGIN' || mayChain || (last === 'ROLLBACK' && recording.hasSavepoint && only !== 'rollback')
 }

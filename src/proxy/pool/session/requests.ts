@@ -31,6 +31,7 @@ import { ConnectionLost } from '../connections/server-connection.ts'
 import { finalMessageFor, logSessionEnd } from './context.ts'
 import type { Pending, PooledSession } from './session.ts'
 import { isStatementError, readyFrame } from '../errors.ts'
+import { Refusal } from './refusal.ts'
 
 /** Resolves when the client's connection is closed. Never rejects. */
 export async function serveRequests(session: PooledSession): Promise<void> {
@@ -113,11 +114,13 @@ function step(session: PooledSession): Pending | 'idle' | 'end' {
 
 function handle(session: PooledSession, frame: ClientFrame): Pending {
   if (session.dropping) {
+    session.refusal?.add([frame], session.state)
     if (lastTypeOf(frame) !== frontend.sync) return undefined
     session.dropping = false
     session.output.push(readyFrame(session.status))
     return undefined
   }
+  if (session.refusal?.isSettledBy(frame, session.state)) session.refusal = undefined
   if (isCopy(frame.type)) {
     // A client may send its data without waiting for the COPY to start.
     if (session.transaction.request && session.server?.busy && !session.server.exchange.isCopying)
@@ -150,6 +153,7 @@ async function handleLater(session: PooledSession, frame: ClientFrame, borrowing
     await borrowing
   } catch (thrown) {
     if (!(thrown instanceof AllwriteError && isStatementError(thrown))) throw thrown
+    session.refusal ??= new Refusal(thrown).add([frame], session.state)
     session.respondWithError(thrown, Status.idle, new ClientView().sent(frame))
     return
   }

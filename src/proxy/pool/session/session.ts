@@ -33,6 +33,7 @@ import { discardSessionState, freshState, type SessionState } from './state.ts'
 import { SessionEnd, type SessionContext } from './context.ts'
 import { SessionAdmission } from '../admission/control.ts'
 import { TimeSlice } from '../connections/time-slice.ts'
+import type { Refusal } from './refusal.ts'
 
 /** Undefined if the operation has already completed. */
 export type Pending = Promise<void> | undefined
@@ -101,6 +102,7 @@ export class PooledSession implements Borrower {
   #settled: { readonly node: number; readonly load: number; readonly leave: () => void } | undefined
   /** True while messages are dropped up to the next Sync, because their request has already been answered. */
   dropping = false
+  refusal: Refusal | undefined
   /** True once the client has been warned that its session is pinned away from the write node. */
   isWarnedOfSplit = false
   #wake: (() => void) | undefined
@@ -443,7 +445,7 @@ export class PooledSession implements Borrower {
   #release(server: ServerConnection, now: number): void {
     assert(server.status === Status.idle, 'a connection is released outside a transaction')
     const { beganAt } = this.transaction
-    if (this.status !== Status.idle) this.admission.timed(now - beganAt)
+    this.admission.timed(now - beganAt, this.status !== Status.idle, this.transaction.recording.requests[0]?.frames[0])
     this.status = Status.idle
     this.closeTransaction()
     const { traffic } = this.kind

@@ -53,6 +53,14 @@ function commandOf(node: Node | undefined): Command {
   return 'other'
 }
 
+const isBegin = (node: Node | undefined): boolean =>
+  node !== undefined && 'TransactionStmt' in node && /_(?:BEGIN|START)$/.test(node.TransactionStmt.kind ?? '')
+
+/** Returns false if the SQL has no BEGIN or START TRANSACTION. */
+export const mayBeginBlock = (sql: string): boolean => /begin|start/i.test(sql) && (parse(sql)?.some(isBegin) ?? true)
+
+export const startsWithBegin = (sql: string): boolean => isBegin(parse(sql)?.[0])
+
 /** Returns true if the SQL is empty, or only deallocates statements and closes cursors. */
 export const isCleanUpSql = (sql: string): boolean =>
   parse(`;${sql}`)?.every((node) => node && ('DeallocateStmt' in node || 'ClosePortalStmt' in node)) === true
