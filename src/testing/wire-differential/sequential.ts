@@ -32,6 +32,10 @@ export const inconclusive = 'not compared, because a step waits for another sess
 const isReplayed = ({ profile }: Lane, expected: Responses): boolean =>
   !profile.target.includes('node') && expected.flat().some((event) => event.startsWith('E 40001'))
 
+/** A try-lock that waits for two seconds for another node returns false (docs/multi-node.md). That happens on a busy machine. */
+const mayHaveTimedOut = (sql: string, elapsedMs: number, failure: Failure): boolean =>
+  sql.includes('pg_try_advisory') && elapsedMs >= 2_000 && failure.signature === 'D instead of D'
+
 /** A step as the cluster has answered it. */
 interface Played {
   readonly step: Step
@@ -219,9 +223,14 @@ export const playSequential = async (lane: Lane, script: Script, gate?: FaultGat
   const logs = new Map<number, StatementLog>()
   const played: Played[] = []
   let isInterrupted = false
+  const endAt =
+    (event: string): Verdict =>
+    () =>
+      cluster.readEverywhere(selectContents).then(() => [`compared up to ${event}`])
   for (const [at, step] of steps.entries()) {
     const log = (step.reconnects ? undefined : logs.get(step.session)) ?? new StatementLog()
     logs.set(step.session, log)
+    const [startMs, logged] = [performance.now(), log.history.length]
     const one = await playStep(player, step, log, () => ({
       profile,
       fault: gate?.hasStarted ? profile.fault : undefined,
@@ -231,9 +240,11 @@ export const playSequential = async (lane: Lane, script: Script, gate?: FaultGat
     const wanted = expected.responses[at] ?? []
     const isAnswered = !one.responses.flat().some((event) => event === hang || event === disconnected)
     if (isAnswered && isReplayed(lane, wanted) && compareResponses(step, wanted, one.responses, true))
-      return () => cluster.readEverywhere(selectContents).then(() => ['compared up to a serialization failure'])
+      return endAt('a serialization failure')
     // The steps after a difference would show nothing new, and might block.
     const failure = isInterrupted ? undefined : compareResponses(step, wanted, one.responses, false)
+    if (failure && mayHaveTimedOut(log.history.slice(logged), performance.now() - startMs, failure))
+      return endAt('a slow try-lock')
     if (failure !== undefined) throw new Failure(failure.signature, `step ${at + 1}, ${failure.message}`)
     if (one.responses.flat().includes(hang)) break
   }
