@@ -111,6 +111,8 @@ test('a SERIALIZABLE copy commits, and misses no edit', { skip }, async () => {
     await run(client, [`set default_transaction_isolation = 'serializable'`, 'begin', ...copyInto('shadow')])
     await run(client, [
       'insert into shadow select s.* from source s, pg_sleep(0.2)',
+      // After an attempt of this length, both the retry and the copy reserve the table.
+      'insert into shadow select s.* from source s, pg_sleep(0.6)',
       'reset default_transaction_isolation',
     ])
     // The steps of pg-osc.

@@ -86,7 +86,9 @@ export class BackendReservation implements TableReservation {
     const tables = isAll
       ? []
       : scope.flatMap((one) => findTable(one) ?? []).map(({ schema, name }) => ({ schema, name }))
-    const request = requests.send({ tables, ...(isAll && { all: true }), ...terms }, this.#held[0]?.request.number)
+    // A retried statement has a reservation of its own. All requests of a backend share one priority, or one could wait for another.
+    const [first] = [...owners].find(([, owner]) => owner === pid) ?? []
+    const request = requests.send({ tables, ...(isAll && { all: true }), ...terms }, first)
     owners.set(request.number, pid)
     // An earlier reservation that is draining must not wait for this statement, which is about to wait for it.
     reserved.finished(pid)
