@@ -5,17 +5,21 @@
  * @module
  */
 import { AllwriteError } from '../../../core/errors.ts'
-import type { ClientFrame } from '../../../login/client-input.ts'
+import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
+import { readBind, readParse } from '../../../wire/pgwire/messages.ts'
 import { errorFrame } from '../errors.ts'
 import { sqlOfFrame } from '../routing/frame-sql.ts'
 import { commandsOf, mayBeginBlock, startsWithBegin } from '../statements/parse-tree.ts'
 import { SessionEnd } from './context.ts'
+import { frontend } from './frames.ts'
 import type { SessionState } from './state.ts'
 
 /** The pool's error for a request outside a transaction. */
 export class Refusal {
   readonly #error: AllwriteError
   #hasBegin = false
+  readonly #parsed = new Map<string, string>()
+  #bound = ''
 
   constructor(error: AllwriteError) {
     this.#error = error
@@ -23,8 +27,20 @@ export class Refusal {
 
   /** Records messages of the refused request. */
   add(frames: readonly ClientFrame[], state: SessionState): this {
-    this.#hasBegin ||= frames.some((frame) => mayBeginBlock(sqlOfFrame(frame, state)))
+    this.#hasBegin ||= frames.some((frame) => mayBeginBlock(this.#sqlRunBy(frame, state)))
     return this
+  }
+
+  /** Returns an empty string if the message runs nothing. */
+  #sqlRunBy(item: ClientFrame, state: SessionState): string {
+    for (const frame of singleFramesOf(item)) {
+      const { type, bytes } = frame
+      if (type === frontend.query) return sqlOfFrame(frame, state)
+      if (type === frontend.execute) return this.#bound
+      if (type === frontend.parse) this.#parsed.set(readParse(bytes).name, sqlOfFrame(frame, state))
+      if (type === frontend.bind) this.#bound = this.#parsed.get(readBind(bytes).statement) ?? sqlOfFrame(frame, state)
+    }
+    return ''
   }
 
   /**
@@ -33,7 +49,7 @@ export class Refusal {
    */
   isSettledBy(frame: ClientFrame, state: SessionState): boolean {
     if (!this.#hasBegin) return true
-    const sql = sqlOfFrame(frame, state)
+    const sql = this.#sqlRunBy(frame, state)
     if (sql === '') return false
     const [command] = commandsOf(sql)
     if (command === 'rollback' || startsWithBegin(sql)) return true
