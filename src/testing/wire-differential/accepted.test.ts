@@ -34,3 +34,12 @@ test('the errors of a failover are accepted only after a kill', () => {
 test('a session without state must survive a kill', () => {
   assert(!isAccepted('E 57P01 FATAL # pinned', { fault: 'kill', history: 'begin\ndelete from @.t\n' }))
 })
+
+test('with spread reads, only a READ ONLY transaction that cannot move may fail', () => {
+  const event = 'E 40001 # DETAIL: The transaction began on another node, and the pool cannot replay it.'
+  const [profile, history] = [profileNamed('spread-reads'), 'begin read only\ncommit and chain\n']
+  assert(isAccepted(event, { profile, history }))
+  assert(!isAccepted(event, { history }))
+  assert(!isAccepted(event, { profile, history: 'begin read only\n' }))
+  assert(!isAccepted('E 40001 # could not serialize access', { profile, history }))
+})

@@ -23,7 +23,7 @@ export interface AcceptedDifference {
   /** A page in docs, a heading on that page, and the text under it that states the difference. */
   readonly manual: readonly [page: string, heading: string, text: string]
   readonly error: RegExp
-  readonly applies: (circumstances: Circumstances) => boolean
+  readonly applies: (circumstances: Circumstances, event: string) => boolean
 }
 
 const immovableState = /^create temp|with hold|^set (local )?role/m
@@ -34,6 +34,14 @@ const mayChangeState = /@\.\w+\(|set_config|@\.audited|^(do|copy|create|alter|dr
 /** A planned move ends a chain of transactions as a failover does (docs/connect.md). */
 const failsOver = ({ fault, isChained }: Circumstances): boolean =>
   fault === 'kill' || (fault !== undefined && isChained === true)
+
+/** A READ ONLY transaction on another node is replayed if it needs the write node (docs/connect.md). */
+const leavesReader = ({ profile, history }: Circumstances, event: string): boolean =>
+  profile.setting === 'allwrite.reads=balanced' &&
+  /^(begin|start transaction).* read only/m.test(history) &&
+  (event.includes('the earlier ones returned different results there') ||
+    (event.includes('began on another node, and the pool cannot replay it') &&
+      /read only[^]*^(commit|end)/m.test(history)))
 
 export const acceptedDifferences: readonly AcceptedDifference[] = [
   {
@@ -79,7 +87,7 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
     name: 'a transaction cannot be replayed',
     manual: ['sql.md', 'A failover can fail a transaction', 'could not be replayed with the same results'],
     error: /^E 40001 #/,
-    applies: failsOver,
+    applies: (now, event) => failsOver(now) || leavesReader(now, event),
   },
   {
     name: 'a failover loses the result of a commit',
@@ -99,4 +107,4 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
 ]
 
 export const acceptedAs = (event: string, circumstances: Circumstances): AcceptedDifference | undefined =>
-  acceptedDifferences.find(({ error, applies }) => error.test(event) && applies(circumstances))
+  acceptedDifferences.find(({ error, applies }) => error.test(event) && applies(circumstances, event))

@@ -48,6 +48,16 @@ const failuresOf = (message: Message, statements: readonly string[], count: numb
     return [query(...statements.slice(0, count), ...effects, ...(failsItself ? [] : [failingSql]))]
   })
 
+/** A driver sends a COMMIT as several messages. If an error answers one before its Execute, that COMMIT may have failed. */
+const precedesCommit = (
+  messages: readonly Message[],
+  statements: readonly (readonly string[])[],
+  at: number,
+): boolean => {
+  const next = messages.findIndex((message, index) => index >= at && (message[0] === 'E' || endsRequest(message)))
+  return next > at && /^(commit|end)\b/.test(plainSpelling(statements[next]?.[0] ?? ''))
+}
+
 /** Returns the index of the last message whose response the error replaces. */
 const lastAffected = (messages: readonly Message[], { at, error }: Interruption): number => {
   if (!isFatal(error) && endsRequest(messages[at]!)) return at
@@ -75,6 +85,8 @@ export const outcomesOf = (
         ),
       )
     const next = failAt(at, completed)
+    if (error.startsWith('E 40001') && precedesCommit(messages, statements, at))
+      next.push(...outcomes.map((outcome) => outcome.with(at, [...executeAside('rollback'), failingMessage])))
     if (isFatal(error) || error.startsWith('E 08007')) {
       next.push(...outcomes)
       for (let index = at; index <= lastAffected(messages, interruption); index++) {

@@ -69,7 +69,7 @@ class StatementLog {
   /** @throws Failure if a COMMIT of a lost transaction looks like a success */
   follow([type]: Message, statements: readonly string[], events: readonly string[]): void {
     const sql = statements.map(plainSpelling)
-    const isCleanUp = type === 'C' || (type === 'Q' && sql.every((one) => /^(deallocate|close)/.test(one)))
+    const isCleanUp = type === 'C' || ('QE'.includes(type) && sql.every((one) => /^(deallocate|close)/.test(one)))
     if (this.#isLossUnseen && /^(commit|end)/.test(sql[0] ?? '') && events[0] === 'C ROLLBACK')
       throw new Failure('COMMIT hides the loss of its transaction', this.history)
     for (const event of events) {

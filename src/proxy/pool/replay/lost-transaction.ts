@@ -4,21 +4,33 @@
  * @module
  */
 import type { AllwriteError } from '../../../core/errors.ts'
-import type { ClientFrame } from '../../../login/client-input.ts'
+import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
 import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
-import { closeComplete, commandComplete, readTarget, Status } from '../../../wire/pgwire/messages.ts'
+import {
+  bindComplete,
+  closeComplete,
+  commandComplete,
+  frame as frameOf,
+  noData,
+  parseComplete,
+  readParse,
+  readTarget,
+  Status,
+} from '../../../wire/pgwire/messages.ts'
 import { sqlOfFrame } from '../routing/frame-sql.ts'
 import { ConnectionLost, type ServerConnection } from '../connections/server-connection.ts'
 import { errorFrame, pinnedLostError, readyFrame, restoreStateError, stateLostError } from '../errors.ts'
 import { borrowConnection } from '../session/borrow.ts'
 import { SessionEnd } from '../session/context.ts'
 import { ClientView } from '../session/client-view.ts'
+import { encodingName } from '../session/encoding.ts'
 import { frontend } from '../session/frames.ts'
 import type { PooledSession } from '../session/session.ts'
 import { commandsOf, isCleanUpSql } from '../statements/parse-tree.ts'
-import { keyOf } from '../statements/statements.ts'
+import { SqlResolver } from '../statements/sql-resolver.ts'
+import { keyOf, sqlOf, type Statement } from '../statements/statements.ts'
 import { endsTransaction } from './request-summary.ts'
-import { summaryOf } from './recording.ts'
+import { summaryOf, type RecordedRequest } from './recording.ts'
 import { Refusal } from '../session/refusal.ts'
 
 /** Ends a session whose locks are not as its client knows them. After a mere error, the client would still rely on them. */
@@ -33,18 +45,16 @@ export const locksLost = (): SessionEnd =>
 export async function lose(session: PooledSession, error: AllwriteError): Promise<void> {
   const { state, server } = session
   const { request: unfinished, beganAt } = session.transaction
-  const request = unfinished?.view.isAnswered ? undefined : unfinished
+  const isPostponed = unfinished !== undefined && error.code === 'conflict' && postponeRollback(session, unfinished)
+  const request = isPostponed || unfinished?.view.isAnswered ? undefined : unfinished
   const knownStatus = session.status === Status.failed ? Status.failed : Status.open
   session.context.counts.differed++
   session.transaction.comparison = undefined
   if (session.transaction.hasChangedLocks) throw locksLost()
   const isReady =
     server?.lost === false && !server.busy && request !== undefined && server.exchange.protocol.phase === 'ready'
-  const asksForRollback =
-    request?.frames[0]?.type === frontend.query &&
-    request.delivered.bytes === 0 &&
-    summaryOf(request, state).only === 'rollback'
-  const keepsServer = isReady && !asksForRollback && !session.partOpen && session.hasStateOnServer
+  const rollbackResponse = request && restOfRollback(session, request)
+  const keepsServer = isReady && !rollbackResponse && !session.partOpen && session.hasStateOnServer
   if (!keepsServer) {
     session.dropServer()
     if (state.pins.size > 0) throw new SessionEnd(errorFrame(pinnedLostError(state.pins), 'FATAL'))
@@ -59,8 +69,8 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
   session.transaction.beganAt = beganAt
   for (const what of changes) session.transaction.changes.add(what)
   // The client asked for a rollback, so its request has succeeded.
-  if (asksForRollback) {
-    session.output.push(commandComplete('ROLLBACK'))
+  if (rollbackResponse) {
+    session.output.push(rollbackResponse)
     return session.finishLost()
   }
   const rollback = keepsServer && server.status !== Status.idle ? rollBack(server) : undefined
@@ -73,7 +83,7 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
     session.refusal ??= new Refusal(error).add(request.frames, state)
   if (request) session.respondWithError(error, status, request.view)
   if (request === undefined) session.transaction.pendingError = { error, status: inBlock ? knownStatus : status }
-  else if (inBlock && request.frames.length > 0 && request.frames.every((frame) => isCleanUp(frame, session)))
+  else if (inBlock && request.frames.length > 0 && isCleanUp(request.frames, session))
     session.transaction.pendingError = { error, status }
   // Set this before any await. The next connection may be lost too, and later statements must not run outside the
   // transaction block.
@@ -84,6 +94,29 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
   session.transaction.lostError = error
   await rollback
   await openFailed(session)
+}
+
+/** If a request only runs a ROLLBACK, returns its outstanding responses before the ReadyForQuery, provided that they are known. */
+function restOfRollback({ state }: PooledSession, request: RecordedRequest): Buffer | undefined {
+  const { view } = request
+  const { ends, mayHaveSeveral } = summaryOf(request, state)
+  if (view.hasError || view.hasResult || ends.get(0) !== 'rollback' || mayHaveSeveral) return undefined
+  const [outstanding, tag] = [view.outstanding.join(), commandComplete('ROLLBACK')]
+  if (outstanding === 'bind,execute,sync') return Buffer.concat([bindComplete, tag])
+  return outstanding === 'query' || outstanding === 'execute,sync' ? tag : undefined
+}
+
+/** If any other request with only a ROLLBACK has no response yet, returns it to the input. It then ends the transaction's replacement. */
+function postponeRollback(session: PooledSession, request: RecordedRequest): boolean {
+  const { input, kind, state, status } = session
+  const { frames, delivered } = request
+  if (status === Status.idle || delivered.bytes > 0 || frames.length === 0) return false
+  if (summaryOf(request, state).only !== 'rollback' || restOfRollback(session, request)) return false
+  for (const frame of frames.toReversed()) {
+    kind.traffic.received -= frame.bytes.length
+    input.putBack(frame)
+  }
+  return true
 }
 
 /** Sends the error of a transaction that is rolled back. The ReadyForQuery follows once the session's state has been read. */
@@ -102,21 +135,30 @@ async function rollBack(server: ServerConnection): Promise<void> {
 
 /** Returns true if an error in the running request leaves the client in a failed transaction block. */
 function isInBlockAfterError({ transaction, status, state }: PooledSession): boolean {
-  const { conflicts, request, recording } = transaction
+  const { conflicts, request } = transaction
   if (conflicts.statusIfReported !== undefined) return conflicts.statusIfReported !== Status.idle
   if (request === undefined) return status !== Status.idle
-  const { only, mayChain } = summaryOf(request, state)
-  const last = request.controlTags.at(-1)
-  if (last === undefined) return status !== Status.idle && (only === 'rollback and chain' || !endsTransaction(only))
-  // ROLLBACK TO SAVEPOINT has the same tag as ROLLBACK.
-  return last === 'BEGIN' || mayChain || (last === 'ROLLBACK' && recording.hasSavepoint && only !== 'rollback')
+  const { view, controlTags, lastControlAt } = request
+  const { ends, only } = summaryOf(request, state)
+  // A COMMIT that fails ends its block. Drivers cannot tell whether its Parse, Bind or Execute has received the pool's error.
+  if (ends.get(view.completed)?.startsWith('commit') && !view.hasFailedBetweenStatements) return false
+  if (only === 'rollback' && ends.has(view.completed) && !view.hasError) return false
+  if (controlTags.length === 0) return status !== Status.idle
+  // The tags do not show AND CHAIN or TO SAVEPOINT.
+  const last = ends.get(lastControlAt)
+  return last !== 'commit' && last !== 'rollback'
 }
 
-/** Returns true for a message that drivers send on their own, and whose error they may ignore. */
-const isCleanUp = (frame: ClientFrame, { state }: PooledSession): boolean =>
-  frame.type === frontend.query || frame.type === frontend.parse
-    ? isCleanUpSql(sqlOfFrame(frame, state))
-    : frame.type === frontend.close || frame.type === frontend.sync || frame.type === frontend.flush
+/** Returns true for messages that drivers send on their own, and whose error they may ignore. */
+function isCleanUp(frames: readonly ClientFrame[], { state }: PooledSession): boolean {
+  const resolver = new SqlResolver()
+  return frames.flatMap(singleFramesOf).every((frame) => {
+    const sql = resolver.next(frame, state.statements)
+    return (
+      sql !== undefined && (isCleanUpSql(sql) || (frame.type === frontend.parse && endsTransaction(commandsOf(sql)[0])))
+    )
+  })
+}
 
 /**
  * Handles the first message of a request after a lost transaction, whose error the application has not seen yet or must
@@ -127,30 +169,62 @@ export function reportLostTransaction(session: PooledSession, frame: ClientFrame
   const { pendingError, lostError } = transaction
   if (pendingError && lostError && answerWithoutError(session, frame, pendingError.status)) return true
   const [command] = commandsOf(sqlOfFrame(frame, session.state))
+  if (command === 'rollback') return false
   // If only a driver's clean-up has failed, a COMMIT must fail too. Its tag ROLLBACK would look like a success.
   transaction.pendingError =
-    pendingError && isCleanUp(frame, session) ? { error: pendingError.error, status: session.status } : undefined
+    pendingError && isCleanUp([frame], session) ? { error: pendingError.error, status: session.status } : undefined
   // AND CHAIN would pass on the modes of the replacement.
   const error = pendingError?.error ?? (transaction.mayKeepModes && command?.endsWith('chain') ? lostError : undefined)
-  if (error === undefined || command === 'rollback') return false
+  if (error === undefined) return false
   const view = new ClientView().sent(frame)
-  const ends = pendingError !== undefined && command?.startsWith('commit') === true
+  const ends = pendingError !== undefined && frame.type !== frontend.parse && command?.startsWith('commit') === true
   if (ends && server && session.hasStateOnServer) return rollBack(server).then(() => endWithError(session, error, view))
   if (ends) session.dropServer()
   session.respondWithError(error, ends ? Status.idle : session.status, view)
   return true
 }
 
-/** Answers Close and Sync, which never fail in a transaction block. Returns false for other messages. */
-function answerWithoutError({ output, state }: PooledSession, { type, bytes }: ClientFrame, status: number): boolean {
-  if (type !== frontend.close && type !== frontend.sync) return false
-  const target = type === frontend.close ? readTarget(bytes) : undefined
-  if (target?.kind === 'S') {
+const noParameters = Buffer.alloc(2)
+
+const isPlainEnd = (statement: Statement): boolean => {
+  const [command, ...others] = commandsOf(sqlOf(statement))
+  const types = statement.body.subarray(statement.body.indexOf(0) + 1)
+  return endsTransaction(command) && others.length === 0 && types.equals(noParameters)
+}
+
+/**
+ * Answers the messages that never fail in a transaction block: Close, Sync, and those that prepare a COMMIT or ROLLBACK.
+ * Returns false for other messages.
+ */
+function answerWithoutError(session: PooledSession, { type, bytes }: ClientFrame, status: number): boolean {
+  const { output, state, reportedParameters } = session
+  const { statements } = state
+  const target = type === frontend.close || type === frontend.describe ? readTarget(bytes) : undefined
+  const replace = (name: string, statement: Statement | undefined): void => {
     // The backend's copy, if it has one, is closed before the next request.
-    state.statements.backend = undefined
-    state.statements.set(keyOf(target.name), undefined)
+    statements.backend = undefined
+    statements.set(keyOf(name), statement)
   }
-  output.push(target ? closeComplete : readyFrame(status))
+  if (type === frontend.sync) output.push(readyFrame(status))
+  else if (type === frontend.close) {
+    if (target?.kind === 'S') replace(target.name, undefined)
+    output.push(closeComplete)
+  } else if (type === frontend.parse) {
+    const { name } = readParse(bytes)
+    const statement: Statement = {
+      body: Buffer.from(bytes.subarray(bytes.indexOf(0, 5) + 1)),
+      encoding: reportedParameters.get(encodingName),
+      tenure: { hasDefaultSettings: false },
+      description: undefined,
+    }
+    if (!isPlainEnd(statement) || (name !== '' && statements.get(name))) return false
+    replace(name, statement)
+    output.push(parseComplete)
+  } else {
+    const statement = target?.kind === 'S' ? statements.get(target.name) : undefined
+    if (statement === undefined || !isPlainEnd(statement)) return false
+    output.push(Buffer.concat([frameOf('t', noParameters), noData]))
+  }
   return true
 }
 

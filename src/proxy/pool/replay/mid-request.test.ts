@@ -12,6 +12,7 @@ import {
   commandComplete,
   copyDone,
   dataRow,
+  describe,
   execute,
   flush,
   frame,
@@ -123,8 +124,9 @@ test('if an autocommit statement loses a conflict after its client has a row, it
 /**
  * Kills the node once the client has the responses `seen`, and waits for the pool's recovery, in which `UPDATE t` differs.
  * Returns the types of all later responses, with the status of each ReadyForQuery in lower case.
+ * @param running a request that is in flight. The node dies at its statement with `-- dies`, or else before it.
  */
-async function afterLoss(before: Buffer[], seen: string, after: Buffer[]): Promise<string> {
+async function afterLoss(before: Buffer[], seen: string, after: Buffer[], running: Buffer[] = []): Promise<string> {
   await using fakes = await fakeCluster(2)
   fakes.node(2).script = (text) => (text === 'UPDATE t' ? commandComplete('UPDATE 2') : undefined)
   const log = { info: () => undefined, warn: () => undefined }
@@ -138,7 +140,9 @@ async function afterLoss(before: Buffer[], seen: string, after: Buffer[]): Promi
   socket.on('data', (chunk: Buffer) => scanner.push(chunk)).resume()
   socket.write(Buffer.concat(before))
   await until(() => types === seen)
-  fakes.node(1).kill()
+  fakes.node(1).script = (text) => (text.endsWith('-- dies') ? 'die' : undefined)
+  socket.write(Buffer.concat(running))
+  if (!running.some((message) => message.includes('-- dies'))) fakes.node(1).kill()
   await until(() => pool.failovers.differed + pool.failovers.committed > 0)
   socket.write(Buffer.concat([...after, frame('X', Buffer.alloc(0))]))
   await once(socket, 'close')
@@ -168,6 +172,37 @@ test('the COMMIT of a lost transaction fails if only the driver’s clean-up has
   const dies: Script = (text) => (text === 'DEALLOCATE s' ? 'die' : undefined)
   const differs: Script = (text) => (text === 'UPDATE t' ? commandComplete('UPDATE 2') : undefined)
   equal(await responsesTo([...inBlock, query('DEALLOCATE s'), query('COMMIT')], dies, differs), 'CZCZEZEZ')
+})
+
+test('clean-up in the extended protocol does not consume the error of a lost transaction', async () => {
+  const prepared = [parse('d', 'DEALLOCATE s'), sync, ...inBlock]
+  equal(await afterLoss(prepared, '1iCtCt', [bindPlain('', 'd'), execute(''), sync, query('COMMIT')]), 'EeEi')
+  for (const sql of ['DEALLOCATE s -- dies', '-- dies'])
+    equal(await afterLoss(inBlock, 'CtCt', [query('COMMIT')], [...run(sql), sync]), '12EeEi', sql)
+})
+
+test('to prepare a COMMIT or ROLLBACK neither ends a lost transaction nor consumes its error', async () => {
+  for (const sql of ['COMMIT', 'ROLLBACK']) {
+    const prepare = [parse('e', sql), describe('S', 'e'), sync]
+    equal(await afterLoss(inBlock, 'CtCt', [...prepare, query('COMMIT')]), '1tntEi')
+    equal(await afterLoss(inBlock, 'CtCt', [...prepare, query('INSERT a')]), '1tntEe')
+  }
+  equal(await afterLoss(inBlock, 'CtCt', [...run('COMMIT'), sync]), '1Ei')
+  equal(await afterLoss(inBlock, 'CtCt', [...run('ROLLBACK'), sync, query('INSERT a')]), '12CiCi')
+})
+
+test('a ROLLBACK in the extended protocol succeeds if its node dies', async () => {
+  for (const sql of ['ROLLBACK', 'ROLLBACK -- dies'])
+    equal(await afterLoss(inBlock, 'CtCt', [query('INSERT a')], [...run(sql), sync]), '12CiCi')
+})
+
+test('the statement at which a batch is lost decides whether its block stays open', async () => {
+  const lost = (...all: string[]) => afterLoss(inBlock, 'CtCt', [], [...all.flatMap(run), sync])
+  equal(await lost('COMMIT -- dies', 'BEGIN', 'ROLLBACK AND CHAIN'), '12Ei')
+  equal(await lost('INSERT a', 'COMMIT -- dies'), '12C12Ei')
+  equal(await lost('INSERT a -- dies', 'COMMIT'), '12Ee')
+  equal(await lost('SAVEPOINT s', 'ROLLBACK', 'INSERT a -- dies', 'COMMIT AND CHAIN'), '12C12C12Ei')
+  equal(await lost('ROLLBACK', 'BEGIN', 'INSERT a -- dies', 'COMMIT'), '12C12C12Ee')
 })
 
 test('Close frees the name of a statement in a lost transaction', async () => {

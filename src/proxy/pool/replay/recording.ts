@@ -108,6 +108,8 @@ export interface RecordedRequest {
   losses: number
   /** The tags of transaction control in the response so far, each at its last occurrence. */
   controlTags: readonly ('BEGIN' | 'COMMIT' | 'ROLLBACK')[]
+  /** The number of statements before the last of those tags. */
+  lastControlAt: number
   /** True if the client lacks only the ReadyForQuery, which reports no open transaction. */
   isComplete: boolean
   /** Replaces `frames` if the request is too large. */
@@ -127,6 +129,7 @@ const newRecordedRequest = (): RecordedRequest => ({
   view: new ClientView(),
   losses: 0,
   controlTags: [],
+  lastControlAt: 0,
   isComplete: false,
   summary: undefined,
 })

@@ -4,18 +4,19 @@
  * @module
  */
 import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
-import { readBind, readParse, readQuery } from '../../../wire/pgwire/messages.ts'
 import { frontend } from '../session/frames.ts'
 import { commandsOf, type Command } from '../statements/parse-tree.ts'
-import { sqlOf, type SessionStatements } from '../statements/statements.ts'
+import { SqlResolver } from '../statements/sql-resolver.ts'
+import type { SessionStatements } from '../statements/statements.ts'
+
+/** A batch can have any length. Its later transaction ends count as unknown. */
+const endsMax = 10_000
 
 export class RequestSummary {
   /** False if the request has no COMMIT. */
   mayCommit = false
   /** False if nothing follows a COMMIT of the request, so that it commits at most one transaction and opens no other. */
   mayContinueAfterCommit = false
-  /** False if the request has no AND CHAIN. */
-  mayChain = false
   /** False if the request has at most one statement. */
   mayHaveSeveral = false
   /** The SQL of the request, if it runs only one SQL string. */
@@ -23,35 +24,41 @@ export class RequestSummary {
   /** The request's command, if it has only one. */
   only: Command | undefined
   #last: { readonly sql: string | undefined; readonly commands: readonly Command[] } | undefined
-  readonly #parsed = new Map<string, string>()
-  /** The names whose SQL was taken from the session. */
-  readonly #bound = new Set<string>()
+  /** The commands that are known to end a transaction, by the number of statements that run before them. */
+  readonly ends = new Map<number, Command>()
+  #executed = 0
+  readonly #resolver = new SqlResolver()
 
   /** Adds the request's next message. */
   add(item: ClientFrame, statements: SessionStatements): void {
-    for (const { type, bytes } of singleFramesOf(item)) {
-      if (type === frontend.query) this.#run(readQuery(bytes).toString('latin1'))
-      else if (type === frontend.parse) {
-        const { name, sql } = readParse(bytes)
-        this.#parsed.set(name, sql.toString('latin1'))
-        // The session may already have had this statement in place of the one that was bound.
-        if (this.#bound.delete(name)) this.#run(undefined)
-      } else if (type === frontend.bind) {
-        const { statement: name } = readBind(bytes)
-        const statement = this.#parsed.has(name) ? undefined : statements.get(name)
-        if (statement) this.#bound.add(name)
-        this.#run(statement ? sqlOf(statement) : this.#parsed.get(name))
+    for (const frame of singleFramesOf(item)) {
+      const sql = this.#resolver.next(frame, statements)
+      if (this.#resolver.hasReplaced) {
+        this.#mayRun(undefined)
+        this.ends.clear()
       }
+      if (frame.type === frontend.query || frame.type === frontend.bind) this.#mayRun(sql)
+      if (frame.type === frontend.query) for (const command of this.#commandsOf(sql)) this.#execute(command)
+      else if (frame.type === frontend.execute) this.#execute(this.#commandsOf(sql)[0] ?? 'other')
     }
   }
 
+  #execute(command: Command): void {
+    if (endsTransaction(command) && this.ends.size < endsMax) this.ends.set(this.#executed, command)
+    this.#executed++
+  }
+
+  #commandsOf(sql: string | undefined): readonly Command[] {
+    if (sql === undefined) return ['unknown']
+    return sql === this.#last?.sql ? this.#last.commands : commandsOf(sql)
+  }
+
   /** @param sql undefined if the statement is unknown */
-  #run(sql: string | undefined): void {
+  #mayRun(sql: string | undefined): void {
     const last = this.#last
-    const commands = sql === undefined ? (['unknown'] as const) : sql === last?.sql ? last.commands : commandsOf(sql)
+    const commands = this.#commandsOf(sql)
     for (const command of commands) {
       const mayChain = command === 'commit and chain' || command === 'unknown'
-      this.mayChain ||= mayChain || command === 'rollback and chain'
       this.mayContinueAfterCommit ||= this.mayCommit || mayChain
       this.mayCommit ||= command === 'commit' || mayChain
     }
@@ -62,6 +69,6 @@ export class RequestSummary {
   }
 }
 
-/** Returns true for a command after whose failure no transaction block is open. */
+/** Returns true for COMMIT and ROLLBACK, with or without AND CHAIN. */
 export const endsTransaction = (command: Command | undefined): boolean =>
   command !== undefined && command !== 'other' && command !== 'unknown'

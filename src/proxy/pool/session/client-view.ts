@@ -5,7 +5,7 @@
  */
 import type { ClientFrame } from '../../../login/client-input.ts'
 import { backendType } from '../../../wire/pgwire/frames.ts'
-import { endsWithReady, ProtocolState } from '../../../wire/pgwire/protocol-state.ts'
+import { endsWithReady, ProtocolState, type MessageKind } from '../../../wire/pgwire/protocol-state.ts'
 import { kindsOf } from './frames.ts'
 
 const ignore = (): undefined => undefined
@@ -17,6 +17,10 @@ export class ClientView {
   /** True if the client has received a row or a command tag. */
   hasResult = false
   hasRows = false
+  /** The number of statements whose results are complete. */
+  completed = 0
+  /** True if the error has answered a message that runs no statement. */
+  hasFailedBetweenStatements = false
 
   /** True if the client sends nothing but COPY data until it has a ReadyForQuery. Otherwise it still owes a Sync. */
   get awaitsReady(): boolean {
@@ -29,6 +33,11 @@ export class ClientView {
     return this.#protocol.current === undefined && !this.hasError
   }
 
+  /** The messages that wait for their responses. */
+  get outstanding(): MessageKind[] {
+    return this.#protocol.outstanding.map(({ kind }) => kind)
+  }
+
   sent(frame: ClientFrame): this {
     for (const kind of kindsOf(frame)) this.#protocol.send({ kind })
     return this
@@ -36,7 +45,12 @@ export class ClientView {
 
   /** Records a response other than ReadyForQuery. @throws AllwriteError protocol */
   received(type: number): void {
-    this.hasError ||= type === backendType.error
+    if (type === backendType.error) {
+      const kind = this.#protocol.current?.kind
+      this.hasError = true
+      this.hasFailedBetweenStatements = kind !== 'execute' && kind !== 'query'
+    } else if (type === backendType.complete || type === backendType.empty || type === backendType.suspended)
+      this.completed++
     this.hasRows ||= type === backendType.row
     this.hasResult ||= this.hasRows || type === backendType.complete
     this.#protocol.receive(type)

@@ -2,7 +2,7 @@ import { deepEqual, throws } from 'node:assert/strict'
 import { test } from 'node:test'
 import { cancelledError } from '../../../core/errors.ts'
 import type { ClientFrame } from '../../../login/client-input.ts'
-import { bindPlain, execute, parse, query } from '../../../wire/pgwire/messages.ts'
+import { bindPlain, execute, frame, parse, query } from '../../../wire/pgwire/messages.ts'
 import { loadParser } from '../statements/parse-tree.ts'
 import { SessionEnd } from './context.ts'
 import { Refusal } from './refusal.ts'
@@ -20,4 +20,9 @@ test('only statements that are executed count as a failed BEGIN, or as its ackno
   deepEqual(settled([parse('b', 'BEGIN')], [query('DELETE FROM t')]), [true])
   deepEqual(settled(run('BEGIN'), run('ROLLBACK')), [false, false, true])
   throws(() => settled([query('BEGIN')], [parse('r', 'ROLLBACK'), ...run('DELETE FROM t')]), SessionEnd)
+  const functionCall = frame('F', Buffer.alloc(10))
+  const ofSqlPrepare = [bindPlain('', 'unknown'), execute('')]
+  const ofOtherPortal = [parse('', 'DELETE FROM t'), bindPlain('p', ''), ...run('ROLLBACK').slice(0, 2), execute('p')]
+  for (const later of [[functionCall], ofSqlPrepare, ofOtherPortal])
+    throws(() => settled([query('BEGIN')], later), SessionEnd)
 })

@@ -6,10 +6,9 @@
  */
 import { AllwriteError } from '../../../core/errors.ts'
 import { singleFramesOf, type ClientFrame } from '../../../login/client-input.ts'
-import { readBind, readParse } from '../../../wire/pgwire/messages.ts'
 import { errorFrame } from '../errors.ts'
-import { sqlOfFrame } from '../routing/frame-sql.ts'
 import { commandsOf, mayBeginBlock, startsWithBegin } from '../statements/parse-tree.ts'
+import { SqlResolver } from '../statements/sql-resolver.ts'
 import { SessionEnd } from './context.ts'
 import { frontend } from './frames.ts'
 import type { SessionState } from './state.ts'
@@ -18,8 +17,7 @@ import type { SessionState } from './state.ts'
 export class Refusal {
   readonly #error: AllwriteError
   #hasBegin = false
-  readonly #parsed = new Map<string, string>()
-  #bound = ''
+  readonly #resolver = new SqlResolver()
 
   constructor(error: AllwriteError) {
     this.#error = error
@@ -27,18 +25,15 @@ export class Refusal {
 
   /** Records messages of the refused request. */
   add(frames: readonly ClientFrame[], state: SessionState): this {
-    this.#hasBegin ||= frames.some((frame) => mayBeginBlock(this.#sqlRunBy(frame, state)))
+    this.#hasBegin ||= frames.some((frame) => mayBeginBlock(this.#sqlRunBy(frame, state) ?? ''))
     return this
   }
 
-  /** Returns an empty string if the message runs nothing. */
-  #sqlRunBy(item: ClientFrame, state: SessionState): string {
+  /** Returns an empty string if the message runs nothing, and undefined if its code is unknown. */
+  #sqlRunBy(item: ClientFrame, state: SessionState): string | undefined {
     for (const frame of singleFramesOf(item)) {
-      const { type, bytes } = frame
-      if (type === frontend.query) return sqlOfFrame(frame, state)
-      if (type === frontend.execute) return this.#bound
-      if (type === frontend.parse) this.#parsed.set(readParse(bytes).name, sqlOfFrame(frame, state))
-      if (type === frontend.bind) this.#bound = this.#parsed.get(readBind(bytes).statement) ?? sqlOfFrame(frame, state)
+      const sql = this.#resolver.next(frame, state.statements)
+      if (frame.type === frontend.query || frame.type === frontend.execute || frame.type === frontend.call) return sql
     }
     return ''
   }
@@ -51,8 +46,7 @@ export class Refusal {
     if (!this.#hasBegin) return true
     const sql = this.#sqlRunBy(frame, state)
     if (sql === '') return false
-    const [command] = commandsOf(sql)
-    if (command === 'rollback' || startsWithBegin(sql)) return true
+    if (sql !== undefined && (commandsOf(sql)[0] === 'rollback' || startsWithBegin(sql))) return true
     const { code, sqlState, message } = this.#error
     const error = new AllwriteError(code, 'terminating connection because its transaction could not begin', {
       sqlState,

@@ -62,8 +62,11 @@ export class Transaction {
   /** Records the tag of a command that the running request has completed for the first time. */
   recordTag(request: RecordedRequest, tag: string): void {
     const control = tag === 'START TRANSACTION' ? 'BEGIN' : tag
-    if (control === 'BEGIN' || control === 'COMMIT' || control === 'ROLLBACK')
+    if (control === 'BEGIN' || control === 'COMMIT' || control === 'ROLLBACK') {
       request.controlTags = [...request.controlTags.filter((other) => other !== control), control]
+      request.lastControlAt = request.view.completed
+      this.pendingError = this.conflicts.statusIfReported = undefined
+    }
     this.recording.hasCommitTag ||= tag === 'COMMIT'
     this.recording.hasSavepoint ||= tag === 'SAVEPOINT'
     this.mayKeepModes ||= tag === 'SAVEPOINT' || tag === 'COMMIT' || tag === 'ROLLBACK'
