@@ -167,6 +167,22 @@ groups:
           summary: '{{ $labels.instance }} can reach only {{ $value }} voting members'
           description: 'Fault tolerance is reduced. "allwrite status" shows which machine is affected.'
 
+      - alert: AllwriteCopyMissing
+        expr: allwrite_copies_complete < allwrite_copies_expected
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} can reach only {{ $value }} machines with complete data'
+          description: Do not replace another machine or disk yet.
+
+      - alert: AllwriteLastCopy
+        expr: allwrite_copies_complete < clamp_max(allwrite_copies_expected, 2)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }} can reach at most one machine with complete data'
+          description: 'If that disk is lost, only the backups remain. "allwrite status" shows which machine has it.'
+
       - alert: AllwriteNoQuorum
         expr: allwrite_votes_available == 0
         for: 30s

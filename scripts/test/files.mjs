@@ -23,6 +23,7 @@ const aloneFiles = [
   'full/join',
   'full/kubernetes/pods',
   'full/life',
+  'full/machines-chaos-accidents',
   'full/rejoin',
   'full/rolling-upgrade/rolling-upgrade',
   'full/rolling-upgrade/version-rise',

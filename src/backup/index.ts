@@ -5,7 +5,7 @@
  * @module
  */
 export { certificationLogFile } from '../node/join/donor.ts'
-export { markForRebuild } from '../node/join/provision.ts'
+export { hasCompleteData, markForRebuild } from '../node/join/provision.ts'
 export { journalIdentity, missingFiles, readBackupFile, type StoredBackup } from './archive/catalog.ts'
 export {
   chooseBackup,
@@ -20,7 +20,7 @@ export { differingTables, type TableChecksums } from './table-checksums.ts'
 export { followJournal } from './follow.ts'
 export { gapsText } from './archive/gaps.ts'
 export { chooseHistory } from './history/choose.ts'
-export { recordHistory } from './history/stored.ts'
+export { findSurvivingHistory, recordHistory } from './history/stored.ts'
 export { runSchedule } from './schedule.ts'
 export { inspectBackup, requireNoProblems } from './inspect.ts'
 export type { LiveCopyOptions } from './live-copy.ts'

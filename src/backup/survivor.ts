@@ -13,14 +13,13 @@
  *
  * @module
  */
-import { existsSync, rmSync } from 'node:fs'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { AllwriteError } from '../core/errors.ts'
 import { nodeName, position, type NodeId, type Position } from '../core/ids.ts'
 import type { SurvivorProgress } from '../journal/etcd/leave.ts'
-import { readCopyMarker } from '../node/join/copy-marker.ts'
 import { certificationLogFile } from '../node/join/donor.ts'
-import { isMarkedForRebuild, markForRebuild } from '../node/join/provision.ts'
+import { hasCompleteData, keepsData, markForRebuild } from '../node/join/provision.ts'
 import { openCertificationLog } from '../node/recovery/certification-log.ts'
 import { originPosition } from '../node/recovery/progress.ts'
 import { queryOf, startServer, type LocalServer, type ServerOptions } from '../node/server/server.ts'
@@ -47,7 +46,7 @@ export interface SurvivorOptions extends Pick<
 export const reconcileSurvivors = async (options: SurvivorOptions): Promise<SurvivorProgress> => {
   const { nodes, last, onProgress } = options
   const candidates: { readonly survivor: Survivor; readonly held: Position }[] = []
-  for (const survivor of nodes.filter(hasUsableData)) {
+  for (const survivor of nodes.filter(hasCompleteData)) {
     onProgress(`running crash recovery on ${nodeName(survivor.node)}`)
     const held = await withServer(survivor, options, async (server) =>
       originPosition(queryOf(await server.connect('recover'))),
@@ -75,17 +74,6 @@ export const reconcileSurvivors = async (options: SurvivorOptions): Promise<Surv
   const incarnations = new Map(newestFences.map(({ node, incarnation }) => [node, incarnation]))
   return { node: survivor.node, held, end, incarnations }
 }
-
-/** True if the node's next start would use its data directory as it is. */
-const keepsData = ({ nodeDir, dataDir }: Survivor): boolean =>
-  existsSync(join(dataDir, 'PG_VERSION')) && !isMarkedForRebuild(nodeDir)
-
-/**
- * A copy that its node has not adopted yet must not be written to, because it would use its donor's transaction IDs
- * (RULES 3).
- */
-const hasUsableData = (survivor: Survivor): boolean =>
-  keepsData(survivor) && readCopyMarker(survivor.dataDir) === undefined
 
 const limitBacktrack = async (server: LocalServer, since: Position): Promise<void> => {
   const databases = await queryOf(await server.connect('recover'))(

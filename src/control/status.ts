@@ -13,6 +13,8 @@ import type { RegionStatus } from './regions/index.ts'
 import type { ConfigurationStatus } from './settings/messages.ts'
 import { storedVersionStatus } from './upgrade/version-status.ts'
 import type { RotationStatus } from './rotation/phases.ts'
+import { clusterIdOf, generationOf, type Lineage } from './lineage/lineage.ts'
+import { readLineage } from './lineage/stored.ts'
 
 /**
  * The state that the agent reports, or one of these:
@@ -106,6 +108,12 @@ export interface ClusterStatus {
   readonly trouble?: string
   /** Set while the cluster's keys are being rotated. */
   readonly rotation?: RotationStatus
+  /** Absent until the machine has started with release 0.5.0 or later. Each recovery raises the generation. */
+  readonly clusterId?: string
+  readonly generation?: number
+  /** This machine's name, and the number of responding machines with complete data. Set only together with `machines`. */
+  readonly machine?: string
+  readonly completeCopies?: number
   /** Set only in a multi-machine cluster. */
   readonly machines?: readonly MachineStatus[]
   /** This machine's region. Set only if the cluster has several regions, as is `regions`. */
@@ -133,7 +141,14 @@ export interface MachineStatus {
   readonly vote?: boolean
   /** Whether its etcd member responds and knows a leader. Absent if the etcd is external or has not been polled yet. */
   readonly etcd?: 'up' | 'down'
+  /** `complete` if one of its nodes has all the data, and `none` for a witness. Otherwise absent while it does not respond. */
+  readonly data?: 'complete' | 'incomplete' | 'none'
+  /** Set while another machine is shutting down. */
+  readonly stopping?: true
 }
+
+export const lineageStatus = (lineage: Lineage | undefined): Pick<ClusterStatus, 'clusterId' | 'generation'> =>
+  lineage === undefined ? {} : { clusterId: clusterIdOf(lineage), generation: generationOf(lineage) }
 
 /** Returns the status of a stopped cluster, derived from its directory alone. */
 export function downStatus(cluster: ClusterDir): ClusterStatus {
@@ -143,6 +158,7 @@ export function downStatus(cluster: ClusterDir): ClusterStatus {
     dir: cluster.dir,
     pid: null,
     clusterVersion: storedVersionStatus(cluster),
+    ...lineageStatus(readLineage(cluster.dir)),
     cluster: urls.cluster,
     reader: urls.reader,
     proxy: urls.proxy,

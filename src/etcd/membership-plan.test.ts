@@ -22,9 +22,9 @@ class Cluster {
   }
 
   /** Adds or updates a machine. */
-  set(machine: number, { isLive = true, isLeaving = false }: Partial<Machine> = {}): void {
+  set(machine: number, { isLive = true, isLeaving = false, lacksData = false }: Partial<Machine> = {}): void {
     const peer = `${machine}:1`
-    const changed = { peer, isLive, isLeaving }
+    const changed = { peer, isLive, isLeaving, lacksData }
     const isNew = !this.machines.some((other) => other.peer === peer)
     this.machines = isNew
       ? [...this.machines, changed]
@@ -142,4 +142,21 @@ test('for any sequence of joins, failures, recoveries and removals, the quorum i
     }),
     { numRuns: 1000 },
   )
+})
+
+test('a machine gets its vote only once it has its data, and keeps it during a rebuild', () => {
+  const cluster = new Cluster()
+  const after = (machine: number, state: Partial<Machine> = {}): string => {
+    cluster.set(machine, state)
+    while (cluster.step());
+    return String(cluster)
+  }
+  after(1)
+  after(2)
+  assert.equal(after(3, { lacksData: true }), '1 (2)')
+  assert.equal(after(3), '1 2 3')
+  after(4, { lacksData: true })
+  assert.equal(after(3, { isLive: false, isLeaving: true }), '1 2 (4)')
+  assert.equal(after(1, { lacksData: true }), '1 2 (4)')
+  assert.equal(after(4), '1 2 4')
 })

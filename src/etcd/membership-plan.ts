@@ -10,6 +10,8 @@
  * 3. Voters are added when enough machines are live, and removed when enough machines have left permanently. A
  *    temporary outage does not remove any voter.
  * 4. No change leaves the live voters without a quorum, and none is attempted without one.
+ * 5. A machine gets its vote only once it has its data. Operators take the votes as the sign that they may replace the
+ *    next machine.
  *
  * @module
  */
@@ -21,6 +23,8 @@ export interface Machine {
   readonly isLive: boolean
   /** True if the machine is being removed. The removal can finish once no member has its address. */
   readonly isLeaving: boolean
+  /** True if the machine has nodes, but none with complete data. */
+  readonly lacksData?: boolean
 }
 
 export type MemberChange =
@@ -48,14 +52,17 @@ export const planMemberChange = (
 
   const waiting = liveOf(staying).find(({ peer }) => !members.some((member) => member.peer === peer))
   const lasting = voters.filter((voter) => isAt(voter, staying))
-  const areTooFew = lasting.length < voterCountFor(liveOf(staying).length)
+  const eligible = liveOf(staying).filter(
+    ({ peer, lacksData }) => !lacksData || voters.some((one) => one.peer === peer),
+  )
+  const areTooFew = lasting.length < voterCountFor(eligible.length)
   if (learner !== undefined) {
     if (!isAt(learner, staying)) return { kind: 'remove', member: learner }
-    if (areTooFew && isLive(learner) && hasMajority(live + 1, voters.length + 1)) {
+    if (areTooFew && isAt(learner, eligible) && hasMajority(live + 1, voters.length + 1)) {
       return { kind: 'promote', member: learner }
     }
-    // A dead learner occupies the only learner slot while another machine is ready to join.
-    if (areTooFew && !isLive(learner) && waiting !== undefined) return { kind: 'remove', member: learner }
+    // The learner cannot vote, and occupies the only slot while another machine is ready to join.
+    if (areTooFew && !isAt(learner, eligible) && waiting !== undefined) return { kind: 'remove', member: learner }
   }
   // Remove leaving machines first, then those that are down, then those that joined last.
   const [surplus] = [

@@ -176,6 +176,9 @@ const run = async (): Promise<void> => {
       draining: sessions?.draining ?? false,
       pinned: sessions?.pinned.current ?? { epoch: 0, node: 0 },
       ...(sessions && { writeNodes: sessions.writeNodes.current, claims: sessions.handover.claims }),
+      droppedDatabases: sessions?.writeNodes.current.assignments.flatMap(({ database }) =>
+        running?.databases.all.some(({ name }) => name === database) ? [] : database,
+      ),
       counts: sessions?.counts ?? [],
       uptimeMs: Math.round(performance.now()),
       load: [...(now?.load ?? [])],

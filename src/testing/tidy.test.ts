@@ -271,7 +271,7 @@ const renamers: Readonly<Record<string, string>> = {
   'control/data-dir/new-cluster.ts': 'moves complete files out of the staging directory',
   'control/data-dir/template.ts': 'publishes a directory',
   'control/machines/journal-etcd.ts': "moves etcd's directory",
-  'control/machines/recovery.ts': "moves etcd's directory",
+  'control/lineage/recovery.ts': "moves etcd's directory",
   'control/regions/enter-epoch.ts': 'moves directories',
   'control/supervisor/child.ts': 'rotates a log',
   'journal/etcd/leave.ts': 'swaps directories',

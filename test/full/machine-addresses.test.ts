@@ -1,71 +1,27 @@
 /** Machines whose addresses are mistyped or change, and machines that start from a peer list. */
 import assert from 'node:assert/strict'
-import { execFileSync, spawn } from 'node:child_process'
-import { once } from 'node:events'
+import { execFileSync } from 'node:child_process'
 import { chmodSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, test, type TestContext } from 'node:test'
 import { withClient } from '#testing/client.ts'
-import { allwriteBin, needsCluster } from '#testing/cluster.ts'
+import { needsCluster } from '#testing/cluster.ts'
 import { needsEtcd } from '#testing/etcd.ts'
 import { createTestBed, enterTestBed, needsTestBed } from '#testing/test-bed/network-namespaces.ts'
-import { run } from '#testing/tools.ts'
 import { until } from '#testing/wait.ts'
+import { patiently, typedMachine } from './typed-machine.ts'
 
 enterTestBed()
 
 const skip = needsCluster || needsTestBed || needsEtcd
-const patiently = { msMax: 240_000, everyMs: 500 }
 const hosts = skip === false ? createTestBed(7).hosts : []
 const root = mkdtempSync(join(tmpdir(), 'allwrite-addresses-'))
 chmodSync(root, 0o755)
 after(() => rmSync(root, { recursive: true, force: true }))
 
-const machineOn = (context: TestContext, number: number, name?: string) => {
-  const host = hosts[number - 1]!
-  const dir = join(root, String(number))
-  const env = { ...process.env, ALLWRITE_DATA: dir, ALLWRITE_LISTEN: '0.0.0.0' }
-  const [enter, ...args] = [...host.enter, 'sh', '-c']
-  const words = (line: string) => [...args, `exec ${line.replace('allwrite', allwriteBin)}`]
-  let [address, output] = [host.address, '']
-  let stop = async (): Promise<unknown> => undefined
-  context.after(() => stop())
-  return {
-    dir,
-    address: () => address,
-    registeredAs: () => name ?? address,
-    output: () => output,
-    stop: () => stop(),
-    /** Resolves with the exit code. */
-    start(line: string): Promise<number> {
-      output = ''
-      const child = spawn(enter, words(line), { env, cwd: root })
-      child.stderr.setEncoding('utf8').on('data', (text: string) => (output += text))
-      const exited = once(child, 'exit').then(([code]) => Number(code))
-      stop = () => (child.kill('SIGTERM'), exited)
-      return exited
-    },
-    async type(line: string): Promise<string> {
-      const { code, stdout, stderr } = await run(enter, words(line), { env })
-      assert.equal(code, 0, stderr)
-      return stdout
-    },
-    async code(path: string): Promise<number> {
-      return (await fetch(`http://${address}:15435${path}`)).status
-    },
-    untilReady(): Promise<boolean> {
-      return until(`${address} is ready`, async () => (await this.code('/machine/readiness')) === 200, patiently).catch(
-        () => assert.fail(output),
-      )
-    },
-    moveTo(last: number): void {
-      address = address.replace(/\d+$/, String(last))
-      execFileSync('ip', ['-n', `host${number}`, 'address', 'flush', 'dev', 'eth0'])
-      execFileSync('ip', ['-n', `host${number}`, 'address', 'add', `${address}/24`, 'dev', 'eth0'])
-    },
-  }
-}
+const machineOn = (context: TestContext, number: number, name?: string) =>
+  typedMachine(context, root, hosts[number - 1]!, name)
 
 type Machine = ReturnType<typeof machineOn>
 
@@ -136,6 +92,9 @@ test('machines with a peer list keep an existing cluster, and reject a wrong sec
   await query(old, 'create table orders as select 1 as id')
   await old.stop()
 
+  assert.equal(await old.start(up.replace('db2,', '')), 1)
+  assert.match(old.output(), /restored copy or a clone, start it without --peers/)
+
   void first.start(up)
   void third.start(up.replace('cluster.secret', 'wrong.secret'))
   await until(
@@ -144,6 +103,8 @@ test('machines with a peer list keep an existing cluster, and reject a wrong sec
     patiently,
   )
   assert.deepEqual([await first.code('/machine/liveness'), await first.code('/readiness')], [200, 503])
+  await assert.rejects(first.type('allwrite status'), /is waiting to form or join a cluster: no peer is in a cluster/)
+  await third.type('allwrite stop')
   assert.equal(await third.stop(), 0)
   void third.start(up)
   void old.start(up)
@@ -171,7 +132,7 @@ test('machines with a peer list keep an existing cluster, and reject a wrong sec
   await trial.untilReady()
   writeFileSync(list, `db1,db2,db3,${trial.address()}`)
   await until(
-    'the smaller cluster is not ready',
+    'the cluster without a majority of the list is not ready',
     async () => (await trial.code('/machine/readiness')) === 503,
     patiently,
   )
@@ -203,16 +164,9 @@ test('machines with a peer list keep an existing cluster, and reject a wrong sec
   await first.untilReady()
   assert.equal((await query(first, 'select from orders')).rowCount, 1)
 
-  // A needless recovery of one machine does not remove the others.
+  // A needless recovery of one machine would supersede the others.
   await third.untilReady()
   await third.stop()
-  await third.type('allwrite recover --for-good')
-  assert.equal(await third.start(upRenamed), 1)
-  assert.match(third.output(), /hold different clusters/)
-  void third.start(upRenamed.replace(/--peers \S+/, '--peers db3.shop.test'))
-  await third.untilReady()
-  await first.stop()
-  void first.start(upRenamed)
-  await first.untilReady()
+  await assert.rejects(third.type('allwrite recover --for-good'), /the cluster is still running on db/)
   await query(first, 'insert into orders values (2)')
 })

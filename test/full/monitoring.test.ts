@@ -185,8 +185,11 @@ test(
     assert.deepEqual(await alertNames(), [])
     more = gauges([3 * 86_400, 600, 15, 1e6, 0, Date.now() / 1000 + 86_400])
     more += 'allwrite_backup_active 0\nallwrite_backup_failure{reason="no bucket"} 1\n'
+    more += 'allwrite_copies_complete 1\nallwrite_copies_expected 3\n'
     await untilAlerts(
       'BackupFailing',
+      'CopyMissing',
+      'LastCopy',
       'BackupNotRunning',
       'BackupOld',
       'ArchiveLagging',

@@ -31,7 +31,7 @@ test(
     await lost.killEverything()
     await assert.rejects(left.command(['recover', '--for-good']), /is already running/)
     await left.killEverything()
-    await assert.rejects(left.command(['recover']), /up to position \d+.*must never be started again/s)
+    await assert.rejects(left.command(['recover']), /up to position \d+.*they stop serving/s)
     await left.command(['recover', '--for-good'])
     await assert.rejects(left.command(['recover', '--for-good']), /single-machine cluster/)
     await left.restart()
@@ -46,6 +46,8 @@ test(
       ['n2', 'n4'],
     )
     await assertAllEqual(added)
+    await assert.rejects(lost.restart(), /recovered without this machine, and is now in generation 2[^]*allwrite token/)
+    assert.match(await lost.command(['lost']), /(no|0) lost transactions/)
   },
 )
 

@@ -273,3 +273,12 @@ slowTest('a client cannot pass its lock to another node by itself', { skip }, as
   await client.query('select pg_advisory_lock(5)')
   assert.equal(await outcomeOf(client.query(`select allwrite.transfer_lock('offer', 1, 5, false, 2)`)), '55P03')
 })
+
+slowTest('the status lists no write node for a dropped database', { skip }, async () => {
+  const client = await open()
+  await client.query('create database brief')
+  await cluster.command(['write-node', 'n1', '--database', 'brief'])
+  await until('it is listed', async () => (await cluster.command(['status'])).includes('"brief"'))
+  await client.query('drop database brief')
+  await until('it is not listed', async () => !(await cluster.command(['status'])).includes('"brief"'))
+})

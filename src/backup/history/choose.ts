@@ -7,13 +7,13 @@ import { AllwriteError } from '../../core/errors.ts'
 import { listBackups } from '../archive/catalog.ts'
 import { listFrames } from '../archive/journal-archive.ts'
 import type { Destination } from '../destination/destination.ts'
-import { historyName, sharedUntil, type History } from './history.ts'
+import { generationStart, historyName, sharedUntil, type History } from './history.ts'
 import { readHistories, type StoredHistory } from './stored.ts'
 import { viewHistory } from './view.ts'
 
 export interface ChosenHistory {
   readonly destination: Destination
-  /** Messages for the user. There are none unless the destination knows of a failover. */
+  /** Messages for the user. There are none unless the destination knows of a failover or a recovery. */
   readonly notices: readonly string[]
 }
 
@@ -33,13 +33,17 @@ export const chooseHistory = async (root: Destination, name?: string): Promise<C
   const destination = viewHistory(all, chosen)
   if (chosen !== surviving) return { destination, notices: [`warning: ${abandonedText(chosen, surviving)}`] }
   const abandoned = await Promise.all(all.slice(0, -1).map((one) => describeAbandoned(one, surviving)))
-  const { region, after } = surviving.branches.at(-1)!
-  const using = `using history ${historyName(surviving)}, which the failover to region "${region}" started after position ${after}`
+  const { region, after, recovery } = surviving.branches.at(-1)!
+  const cause = recovery ? `the recovery to generation ${recovery.generation}` : `the failover to region "${region}"`
+  const using = `using history ${historyName(surviving)}, which ${cause} started after position ${recovery?.position ?? after}`
   return { destination, notices: all.length === 1 ? [] : [using, ...abandoned.flat()] }
 }
 
+const causeOf = (history: History, surviving: History): string =>
+  generationStart(history).identity === generationStart(surviving).identity ? 'a failover' : 'a recovery'
+
 export const abandonedText = (history: History, surviving: History): string =>
-  `a failover abandoned history ${historyName(history)} after position ${sharedUntil(history, surviving)}; the cluster continued with history ${historyName(surviving)}`
+  `${causeOf(history, surviving)} abandoned history ${historyName(history)} after position ${sharedUntil(history, surviving)}; the cluster continued with history ${historyName(surviving)}`
 
 const describeAbandoned = async (history: StoredHistory, surviving: History): Promise<readonly string[]> => {
   const until = sharedUntil(history, surviving)
@@ -52,6 +56,6 @@ const describeAbandoned = async (history: StoredHistory, surviving: History): Pr
   if (parts.length === 0) return []
   const name = historyName(history)
   return [
-    `abandoned by a failover: ${parts.join(', ')} of history ${name}; to read that history, add --history ${name}`,
+    `abandoned by ${causeOf(history, surviving)}: ${parts.join(', ')} of history ${name}; to read that history, add --history ${name}`,
   ]
 }

@@ -1,11 +1,22 @@
 /**
- * The histories of a cluster's journal. A regional failover starts a new history, which shares the entries up to the fork with
- * the previous one. Pure.
+ * The histories of a cluster's journal. A regional failover or a recovery starts a new history, which shares the entries up to
+ * the fork with the previous one. Pure.
  *
  * @module
  */
 import * as v from 'valibot'
 import { listOf, text, wholeNumber } from '../../core/json-schema.ts'
+
+const recoverySchema = v.object({
+  /** The generation that begins here. A new cluster is in generation 1. */
+  generation: wholeNumber,
+  /** The last position whose entry was kept. `after` is 0 instead if the data may also hold later commits. */
+  position: wholeNumber,
+  /** Unix time. */
+  ms: wholeNumber,
+  /** The value of `--restore-time`, if that has started the generation. */
+  restoreTime: v.exactOptional(v.string()),
+})
 
 const branchSchema = v.object({
   /** The journal's identity, in hexadecimal. */
@@ -14,10 +25,12 @@ const branchSchema = v.object({
   after: wholeNumber,
   /** The region that took over. */
   region: v.string(),
+  /** Set if `allwrite recover` or `--restore-from` started the branch, and not a failover. */
+  recovery: v.exactOptional(recoverySchema),
 })
 
 export const historySchema = v.object({
-  /** The cluster's first journal, and then one branch for each failover that led to this history. */
+  /** The cluster's first journal, and then one branch for each failover and recovery that led to this history. */
   branches: v.pipe(
     listOf(branchSchema),
     v.check((branches) => branches.length > 0, 'must not be empty'),
@@ -28,6 +41,14 @@ export const historySchema = v.object({
 })
 
 export type History = v.InferOutput<typeof historySchema>
+
+export type Branch = History['branches'][number]
+
+/** Returns the branch with which the history's generation began. */
+export const generationStart = ({ branches }: History): Branch =>
+  branches.findLast(({ recovery }) => recovery !== undefined) ?? branches[0]!
+
+export const generationOf = (history: History): number => generationStart(history).recovery?.generation ?? 1
 
 /** Returns the history of a journal for which no failover is known. */
 export const unforkedHistory = (identity: string): History => ({
@@ -47,15 +68,20 @@ export const findAncestor = (history: History, identity: string): History | unde
   return at < 0 ? undefined : { ...unforkedHistory(identity), branches: history.branches.slice(0, at + 1) }
 }
 
-/** Returns the last position that two histories have in common, or Infinity if they are the same. */
-export const sharedUntil = (one: History, other: History): number => {
-  const forksOf = ({ branches }: History, { branches: theirs }: History): readonly number[] =>
-    branches.filter(({ identity }) => !theirs.some((branch) => branch.identity === identity)).map(({ after }) => after)
-  return Math.min(...forksOf(one, other), ...forksOf(other, one))
-}
+/** Returns the branches that only one of two histories has. */
+export const forksBetween = (one: History, other: History): readonly Branch[] => [
+  ...one.branches.filter(({ identity }) => findAncestor(other, identity) === undefined),
+  ...other.branches.filter(({ identity }) => findAncestor(one, identity) === undefined),
+]
 
-/** Sorts the surviving history last. The order is the one in which machines adopt registries (control/regions/epochs.ts). */
+/** Returns the last position that two histories have in common, or Infinity if they are the same. */
+export const sharedUntil = (one: History, other: History): number =>
+  Math.min(...forksBetween(one, other).map(({ after }) => after))
+
+/** Sorts the surviving history last. Within a generation, the order is the one in which machines adopt registries (control/regions/epochs.ts). */
 export const compareHistories = (one: History, other: History): number =>
+  generationOf(one) - generationOf(other) ||
+  (generationStart(one).recovery?.ms ?? 0) - (generationStart(other).recovery?.ms ?? 0) ||
   one.branches.length - other.branches.length ||
   one.epoch - other.epoch ||
   other.machine - one.machine ||

@@ -3,7 +3,7 @@
  *
  *     journal/, copies/, end.json, seen.json    the history that archive.json names
  *     histories/<identity>/…                    the same objects of each other history
- *     forks/<identity>.json                     the failovers that led to a history
+ *     forks/<identity>.json                     the failovers and recoveries that led to a history
  *     data/                                     shared, because each base backup has a unique id
  *
  * A writer adds objects only to its own history. An old primary region that does not know of the failover yet therefore
@@ -23,7 +23,15 @@ import {
   writeJson,
 } from '../archive/catalog.ts'
 import type { Destination } from '../destination/destination.ts'
-import { compareHistories, findAncestor, historySchema, identityOf, unforkedHistory, type History } from './history.ts'
+import {
+  compareHistories,
+  findAncestor,
+  generationOf,
+  historySchema,
+  identityOf,
+  unforkedHistory,
+  type History,
+} from './history.ts'
 
 export interface StoredHistory extends History {
   /** The objects that were written in this history, under their usual names. */
@@ -85,14 +93,27 @@ export const recordHistory = async (root: Destination, history: History, cluster
   const origin = history.branches[0]!.identity
   if (!stored.some((one) => findAncestor(history, identityOf(one)) ?? findAncestor(one, origin))) {
     throw new AllwriteError('configuration', `"${root.name}" contains the backups of another cluster`, {
-      detail: 'A restored or recovered cluster counts as another one, because its positions continue from that point.',
+      detail: 'A cluster that "allwrite restore" or "allwrite clone" has created counts as another one.',
       hint: 'Choose another destination.',
     })
   }
   const known = stored.find((one) => identityOf(one) === identity)
   if (known === undefined) {
     requireClusterVersion(clusterVersion, clusterVersions['0.4.0'], 'continuing a backup destination after a failover')
+    if (generationOf(history) > 1)
+      requireClusterVersion(
+        clusterVersion,
+        clusterVersions['0.5.0'],
+        'continuing a backup destination after a recovery',
+      )
     await rejectOlderReleases(root)
   } else if (history.branches.length === 1 || compareHistories(history, known) <= 0) return
   await writeJson(root, `${forksPrefix}${identity}.json`, history)
+}
+
+/** Returns undefined if the destination contains no archive. */
+export const findSurvivingHistory = async (root: Destination): Promise<History | undefined> => {
+  if ((await readIdentity(root)) === undefined) return undefined
+  const { branches, epoch, machine } = (await readHistories(root)).at(-1)!
+  return { branches, epoch, machine }
 }

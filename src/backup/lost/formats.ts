@@ -9,10 +9,12 @@ import type { Transaction } from '../../node/order/committed-changes.ts'
 import type { Catalog } from './catalog.ts'
 import type { LostChange, LostVisitor } from './read.ts'
 
-/** The entries that one failover lost. */
+/** The entries that one failover or recovery lost. */
 export interface LostEpoch {
   readonly epoch: number
   readonly region: string
+  /** Set if a recovery lost them: the generation to which they belong. */
+  readonly generation?: number
   /** The last position that the cluster kept, and the last lost one. */
   readonly after: number
   readonly last: number
@@ -51,8 +53,8 @@ export type Head = ReturnType<typeof headOf>
 /** Names are users' text, which must not break a line or a comment. */
 const oneLine = (text: string): string => text.replaceAll(/\p{Cc}/gu, ' ')
 
-export const describeEpoch = ({ epoch, region, after, last, trimmed }: LostEpoch): string[] => [
-  `epoch ${epoch}, region ${region}: positions ${after + 1} to ${last} were lost`,
+export const describeEpoch = ({ epoch, region, generation, after, last, trimmed }: LostEpoch): string[] => [
+  `${generation === undefined ? `epoch ${epoch}, region ${region}` : `generation ${generation}`}: positions ${after + 1} to ${last} were lost`,
   ...(trimmed
     ? [`positions ${trimmed.from} to ${trimmed.to} had been trimmed from the journal and cannot be listed`]
     : []),

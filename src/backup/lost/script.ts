@@ -19,7 +19,7 @@ const partRowsMax = 5_000
 const partCharactersMax = 4 * 1024 * 1024
 
 const preamble = String.raw`-- Review this script, and run it once with psql, as a superuser, in the primary region.
--- A transaction is skipped if one of its rows has changed since the failover, or if it would violate a constraint.
+-- A transaction is skipped if one of its rows has changed since it was lost, or if it would violate a constraint.
 -- TRUNCATE and DDL that can discard data are skipped too, unless you pass "-v discard_data=on".
 \set ON_ERROR_STOP on
 \set QUIET on

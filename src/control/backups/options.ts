@@ -1,11 +1,12 @@
 /**
- * The options of `up` and `join` that set the backup schedule. Pure.
+ * The options of `up` and `join` that concern backups.
  *
  * @module
  */
+import { resolve } from 'node:path'
 import type { Schedule } from '../../backup/schedule.ts'
 import { AllwriteError } from '../../core/errors.ts'
-import { defaults, parseDuration } from '../config/options.ts'
+import { defaults, parseDuration, type RestoreOptions } from '../config/options.ts'
 import type { Fields } from '../json.ts'
 
 /** Parses `--backup-retain`. A unit is required, because `7` would otherwise keep seven seconds instead of seven days. */
@@ -23,12 +24,7 @@ export function parseRetention(text: string): number {
  */
 export function readBackupSchedule(destination: string | undefined, fields: Fields): Schedule | undefined {
   const { backupEvery, backupRetain } = fields
-  // The status and the log show the destination.
-  if (/^s3:\/\/[^/]*[:@]/.test(destination ?? '')) {
-    throw new AllwriteError('configuration', '--backup-to must not contain credentials or a port', {
-      hint: 'Set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL instead.',
-    })
-  }
+  requireNoCredentials('--backup-to', destination)
   if (backupEvery === undefined && backupRetain !== undefined)
     throw new AllwriteError('configuration', '--backup-retain requires --backup-every')
   // A destination alone serves only the RDS API's snapshots. Retention must not delete from it unasked.
@@ -38,4 +34,22 @@ export function readBackupSchedule(destination: string | undefined, fields: Fiel
     everyMs: backupEvery,
     retainMs: typeof backupRetain === 'number' ? backupRetain : parseDuration(defaults.backupRetain),
   }
+}
+
+/** The status and the log show a destination. */
+function requireNoCredentials(option: string, destination = ''): void {
+  if (!/^s3:\/\/[^/]*[:@]/.test(destination)) return
+  throw new AllwriteError('configuration', `${option} must not contain credentials or a port`, {
+    hint: 'Set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL instead.',
+  })
+}
+
+export const resolveDestination = (where: string): string => (where.startsWith('s3://') ? where : resolve(where))
+
+/** @throws AllwriteError configuration */
+export function readRestoreOptions(from: string | undefined, time: string | undefined): RestoreOptions | undefined {
+  requireNoCredentials('--restore-from', from)
+  if (from !== undefined) return { from: resolveDestination(from), time }
+  if (time !== undefined) throw new AllwriteError('configuration', '--restore-time requires --restore-from')
+  return undefined
 }

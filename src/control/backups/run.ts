@@ -6,7 +6,7 @@
 import { existsSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
 import { writeBackupRanges, writeBackupState, type BackupPoint } from '../../backup/backup-state.ts'
-import { findAncestor, unforkedHistory, type History } from '../../backup/history/history.ts'
+import { findAncestor, generationStart, type History } from '../../backup/history/history.ts'
 import {
   chooseHistory,
   followJournal,
@@ -20,7 +20,7 @@ import { notRunningError } from '../cli/errors.ts'
 import { withCluster } from '../cli/running-cluster.ts'
 import { pathsOf } from '../data-dir/cluster-dir.ts'
 import { readRegistry } from '../machines/registry.ts'
-import { isFailover, type Epoch } from '../regions/epochs.ts'
+import { historyFrom } from '../lineage/stored.ts'
 import { readRegionState } from '../regions/local-state.ts'
 import { storedVersionStatus } from '../upgrade/version-status.ts'
 
@@ -108,23 +108,15 @@ function tryReadIdentity(dir: string): string | undefined {
 function readHistory(dir: string, identity: string): History {
   // The journal of a machine that has not entered the registry's epoch yet belongs to its local epochs.
   const known = [readRegistry(dir)?.epochs, readRegionState(dir)?.epochs].flatMap((epochs) =>
-    epochs === undefined ? [] : [toHistory(epochs)],
+    epochs === undefined ? [] : [historyFrom(dir, epochs[0]!.identity, epochs)],
   )
   const [history] = known.flatMap((one) =>
     one.branches.at(-1)?.identity === identity ? one : (findAncestor(one, identity) ?? []),
   )
   if (history !== undefined) return history
-  if (known.every(({ branches }) => branches.length === 1)) return unforkedHistory(identity)
+  if (known.every((one) => generationStart(one) === one.branches.at(-1))) return historyFrom(dir, identity)
   throw new AllwriteError('unavailable', 'this machine has not finished the failover')
 }
-
-const toHistory = (epochs: readonly Epoch[]): History => ({
-  branches: epochs
-    .filter((epoch, at) => at === 0 || isFailover(epoch))
-    .map(({ identity, after, region }) => ({ identity, after, region })),
-  epoch: epochs.at(-1)!.number,
-  machine: epochs.at(-1)!.machine,
-})
 
 /** A full or read-only data directory must not stop a backup, so a failure is only reported, once. */
 function stateRecorder({ dir, onProgress }: BackupRequest): BackupOptions['onState'] {

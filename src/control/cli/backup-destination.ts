@@ -21,7 +21,10 @@ export const keyOption = (): Option =>
   new Option('--key-file <file>', 'file that contains the backup encryption key').env('ALLWRITE_BACKUP_KEY_FILE')
 
 export const historyOption = (): Option =>
-  new Option('--history <name>', 'read a history that a regional failover abandoned (default: the surviving history)')
+  new Option(
+    '--history <name>',
+    'read a history that a failover or a recovery abandoned (default: the surviving history)',
+  )
 
 /** Returns `--key-file` for a subcommand of `backup`. The parent command has the same option and consumes it first. */
 export const keyFileOf = (command: Command): unknown => fieldsOf(command.optsWithGlobals())['keyFile']

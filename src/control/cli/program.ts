@@ -26,7 +26,7 @@ import { addPause } from './commands/pause.ts'
 import { addProxy } from './commands/proxy.ts'
 import { addPsql } from './commands/psql.ts'
 import { addRegionChanges } from './region-changes.ts'
-import { addRegionLost } from './region-lost.ts'
+import { addLost } from './lost.ts'
 import { addRecover } from './commands/recover.ts'
 import { addReload } from './commands/reload.ts'
 import { addRemove } from './commands/remove.ts'
@@ -66,7 +66,20 @@ export async function runCli(argv: readonly string[], programs: Programs): Promi
         'allwrite stop',
       ),
     )
-  const done = (code: number) => (exitCode = code)
+  addCommands(program, programs, (code) => (exitCode = code))
+  pointToHelp(program, 'allwrite')
+  try {
+    await program.parseAsync(withDataAfterCommand(program, argv.slice(2)), { from: 'user' })
+    return exitCode
+  } catch (thrown) {
+    // commander has already printed its own errors. --help and --version also arrive here, with exit code 0.
+    if (thrown instanceof CommanderError) return thrown.exitCode === 0 ? exitCodes.done : exitCodes.usage
+    process.stderr.write(formatCliError(thrown))
+    return exitCodes.failed
+  }
+}
+
+function addCommands(program: Command, programs: Programs, done: (exitCode: number) => void): void {
   addUp(program, programs, done)
   addDemo(program, programs, done)
   addNodeCommand(program, programs, done)
@@ -81,7 +94,8 @@ export async function runCli(argv: readonly string[], programs: Programs): Promi
   addRecover(program)
   const region = program.command('region').description('manage regions')
   addRegionChanges(region)
-  addRegionLost(region)
+  addLost(region)
+  addLost(program)
   addReload(program)
   addConfig(program)
   addRemove(program)
@@ -107,16 +121,6 @@ export async function runCli(argv: readonly string[], programs: Programs): Promi
     .command('version')
     .description('print the release')
     .action(() => void process.stdout.write(`${programs.release}\n`))
-  pointToHelp(program, 'allwrite')
-  try {
-    await program.parseAsync(withDataAfterCommand(program, argv.slice(2)), { from: 'user' })
-    return exitCode
-  } catch (thrown) {
-    // commander has already printed its own errors. --help and --version also arrive here, with exit code 0.
-    if (thrown instanceof CommanderError) return thrown.exitCode === 0 ? exitCodes.done : exitCodes.usage
-    process.stderr.write(formatCliError(thrown))
-    return exitCodes.failed
-  }
 }
 
 /** Makes the usage errors of each command refer to that command's help. */

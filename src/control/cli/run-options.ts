@@ -28,7 +28,7 @@ import {
 import { parseRdsDeclaration } from '../rds/declaration.ts'
 import { readSecretFile } from '../config/option-files.ts'
 import { parseHost } from '../machines/address.ts'
-import { parseRetention, readBackupSchedule } from '../backups/options.ts'
+import { parseRetention, readBackupSchedule, readRestoreOptions, resolveDestination } from '../backups/options.ts'
 import { withConfigFile } from './config-file.ts'
 import { addressOption, checkedOption, dataOption, threadsOption } from './option.ts'
 import {
@@ -283,7 +283,8 @@ export function readRunOptions(fields: Readonly<Record<string, unknown>>): UpOpt
     pool: poolOf(fields['pool']),
     name: text('name') ?? undefined,
     rdsDeclaration: parseRdsDeclaration(text('rdsDeclare') ?? ''),
-    backupTo: backupTo === undefined || backupTo.startsWith('s3://') ? backupTo : resolve(backupTo),
+    backupTo: backupTo && resolveDestination(backupTo),
+    restore: readRestoreOptions(text('restoreFrom') || undefined, text('restoreTime') || undefined),
     backupSchedule: readBackupSchedule(backupTo, fields),
     backupKeyFile: backupKeyFile && resolve(backupKeyFile),
   })

@@ -79,8 +79,16 @@ export interface UpOptions {
   readonly backupKeyFile?: string | undefined
   /** If undefined, this machine takes no part in the cluster's backups. */
   readonly backupSchedule?: Schedule | undefined
+  /** The backup from which the cluster starts if no machine has data. */
+  readonly restore?: RestoreOptions | undefined
   /** Set by `allwrite demo`. The console then shows these figures and allows killing nodes. */
   readonly demo?: () => DemoFigures
+}
+
+export interface RestoreOptions {
+  readonly from: string
+  /** It is parsed only if it is needed, because a time of day can be invalid at a later start. */
+  readonly time: string | undefined
 }
 
 export interface PeerOptions {

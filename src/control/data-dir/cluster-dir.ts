@@ -8,6 +8,7 @@
  *     DIR/postgresql.conf             optional user file: initial settings for all servers
  *     DIR/aws.json                    optional user file: policies for S3, Lambda and AWS identities
  *     DIR/region.json    the epoch that this machine is in (regions/local-state.ts)
+ *     DIR/lineage.json   the cluster's ID and generation (lineage/stored.ts)
  *     DIR/version-hold   exists while the cluster version is held (upgrade/hold-file.ts)
  *     DIR/lost/          journal entries that a regional failover lost (regions/lost-directory.ts)
  *     DIR/removed/       directories of removed nodes and machines: never read again, and the user may delete them
@@ -334,17 +335,25 @@ function setAside(dir: string, node: number): string | undefined {
 /** Returns the current time, for the name of a directory in `DIR/removed`. */
 export const timestamp = (): string => new Date().toISOString().replaceAll(/[-:]|\.\d+/g, '')
 
+/** Returns the names in a directory that belong to its present machine. */
+export const machineFiles = (dir: string): readonly string[] =>
+  readdirSync(dir).filter((name) => !usersFiles.has(name) && name !== 'run' && name !== 'removed')
+
 /**
- * Moves the files of a removed machine to `DIR/removed`, so that the directory can join a cluster again. Call with the lock held.
+ * Moves the files of a removed or superseded machine to `DIR/removed`, so that the directory can join a cluster again. Call with the lock held.
  * @returns their new directory
  */
 export function setMachineAside(dir: string): string {
-  const target = join(pathsOf(dir).removed, `machine-${timestamp()}`)
+  const previous = removedMachineDirs(dir).at(-1)
+  const names = machineFiles(dir)
+  // A move that a crash has interrupted continues in the same directory, which then has none of these names.
+  const isResumed = previous !== undefined && !names.some((name) => existsSync(join(previous, name)))
+  const target = isResumed ? previous : join(pathsOf(dir).removed, `machine-${timestamp()}`)
   mkdirSync(target, { recursive: true, mode: 0o700 })
-  // After a crash, these two still record the removal, and the next start moves the rest.
-  const last = ['cluster.json', 'machines.json']
-  const others = readdirSync(dir).filter((name) => !usersFiles.has(name) && !['run', 'removed', ...last].includes(name))
-  for (const name of [...others, ...last]) renameSync(join(dir, name), join(target, name))
+  // After a crash, these still record why the machine must not start.
+  const last = ['cluster.json', 'machines.json', 'superseded.json']
+  for (const name of names.toSorted((one, other) => last.indexOf(one) - last.indexOf(other)))
+    renameSync(join(dir, name), join(target, name))
   return target
 }
 

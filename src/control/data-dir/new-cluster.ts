@@ -14,7 +14,9 @@ import { AllwriteError } from '../../core/errors.ts'
 import { nodeId } from '../../core/ids.ts'
 import { assertReachable, stopLeftoverServer, serverIdentity } from '../../postgres/index.ts'
 import {
+  machineFiles,
   makeNodeDir,
+  setMachineAside,
   pathsOf,
   readClusterFile,
   readSecrets,
@@ -37,6 +39,8 @@ export interface NewClusterOptions extends Pick<
   readonly nodes: number | undefined
   /** If undefined, the source cluster's base port is used. */
   readonly basePort?: number
+  /** Set if `allwrite up` restores into its own directory, whose lock it holds. `onFilled` runs before the last step. */
+  readonly inPlace?: { readonly onFilled: () => void }
 }
 
 /** The source cluster. */
@@ -59,24 +63,26 @@ export async function makeCluster(options: NewClusterOptions, origin: ClusterSou
   assertReachable(pathsOf(target).pgData(1), serverIdentity())
   const isNew = !existsSync(target)
   mkdirSync(target, { recursive: true, mode: serverIdentity() ? 0o711 : 0o700 })
-  const lock = await lockCluster(target)
-  try {
-    await clearTarget(target)
-    await fill(options, origin).catch(async (thrown: unknown) => {
-      try {
-        await clearTarget(target)
-        if (isNew) rmdirSync(target)
-      } catch (error) {
-        options.onProgress(`could not delete "${target}": ${AllwriteError.from(error).message}`)
-      }
-      throw options.signal.aborted ? new AllwriteError('cancelled', 'cancelled') : thrown
-    })
-  } finally {
-    await lock[Symbol.asyncDispose]()
-  }
+  await using _ = options.inPlace ? undefined : await lockCluster(target)
+  const clear = options.inPlace ? clearInterruptedRestore : clearTarget
+  await clear(target)
+  // These are the remains of a first start that failed.
+  if (options.inPlace && machineFiles(target).length > 0) setMachineAside(target)
+  await fill(options, origin).catch(async (thrown: unknown) => {
+    try {
+      await clear(target)
+      if (isNew) rmdirSync(target)
+    } catch (error) {
+      options.onProgress(`could not delete "${target}": ${AllwriteError.from(error).message}`)
+    }
+    throw options.signal.aborted ? new AllwriteError('cancelled', 'cancelled') : thrown
+  })
 }
 
-async function fill({ target, nodes, basePort, ...options }: NewClusterOptions, origin: ClusterSource): Promise<void> {
+async function fill(
+  { target, nodes, basePort, inPlace, ...options }: NewClusterOptions,
+  origin: ClusterSource,
+): Promise<void> {
   const old = join(target, mark)
   mkdirSync(old, { mode: 0o700 })
   await origin.bringFiles(old)
@@ -89,7 +95,7 @@ async function fill({ target, nodes, basePort, ...options }: NewClusterOptions, 
   const paths = pathsOf(target)
   for (const path of [paths.hba, paths.settings, paths.root, paths.aws, paths.secret]) {
     const kept = join(old, basename(path))
-    if (existsSync(kept)) renameSync(kept, path)
+    if (existsSync(kept) && !existsSync(path)) renameSync(kept, path)
   }
   makeNodeDir(target, first)
   await origin.begin({
@@ -105,6 +111,7 @@ async function fill({ target, nodes, basePort, ...options }: NewClusterOptions, 
     database,
     appUser,
   })
+  inPlace?.onFilled()
   writeClusterFile(target, file)
   rmSync(old, { recursive: true })
 }
@@ -140,6 +147,16 @@ async function clearTarget(target: string): Promise<void> {
       hint: 'Choose another directory with --to. A restore creates a new cluster and never modifies an existing one.',
     })
   }
+  await deleteRemains(target, names)
+}
+
+/** Deletes the remains of a restore that `allwrite up` did not finish, if there are any. Call with the lock held. */
+export async function clearInterruptedRestore(dir: string): Promise<void> {
+  const names = machineFiles(dir)
+  if (names.includes(mark) && !names.includes('cluster.json')) await deleteRemains(dir, names)
+}
+
+async function deleteRemains(target: string, names: readonly string[]): Promise<void> {
   for (const name of names) {
     if (/^n\d+$/.test(name)) await stopLeftoverServer(join(target, name, 'pgdata'))
   }

@@ -17,6 +17,7 @@ import type { DatabaseCounts } from '../ipc/messages.ts'
 import type { RegionStatus } from '../regions/index.ts'
 import type { MachineStatus, NodeState } from '../status.ts'
 import type { ClusterVersionInfo } from '../../console/api.ts'
+import { completeCopies, expectedCopies } from '../machines/copies.ts'
 
 export const metricsType = 'text/plain; version=0.0.4; charset=utf-8'
 
@@ -271,6 +272,16 @@ export function quorumMetrics(machines: readonly MachineStatus[]): string {
       'gauge',
       'The supervisor of the machine responds.',
       machines.map(({ id, state }) => [{ machine: id }, flag(state === 'up')]),
+    ),
+    gauge(
+      'allwrite_copies_complete',
+      'Machines that respond and have complete data.',
+      machines.length > 0 ? completeCopies(machines).length : undefined,
+    ),
+    gauge(
+      'allwrite_copies_expected',
+      'Machines that should have complete data.',
+      machines.length > 0 ? expectedCopies(machines) : undefined,
     ),
     gauge(
       'allwrite_votes_available',

@@ -76,6 +76,8 @@ const agentStatusSchema = v.object({
   pinned: pinSchema,
   /** The write nodes as of `position`. Absent if the agent is starting or belongs to an earlier release. */
   writeNodes: optional(writeNodesSchema),
+  /** The databases in `writeNodes` that have been dropped or renamed. The next move forgets them. */
+  droppedDatabases: optional(listOf(v.string())),
   /** The databases for which pools use the node as the write node (ADR 97). Release 0.4.0 omits this, and the limit. */
   claims: optional(listOf(v.string())),
   sessionsMax: optional(wholeNumber),

@@ -20,6 +20,7 @@ import {
   ownEtcd,
   pathsOf,
   readClusterFile,
+  setMachineAside,
   writeClusterFile,
   type ClusterFile,
   type Secrets,
@@ -35,6 +36,8 @@ import { issueMachineCertificate } from './credentials.ts'
 import { serviceNames } from './link-config.ts'
 import { writeRegistry, type MachineEntry, type Registry } from './registry.ts'
 import { parseTokenFingerprint } from './token.ts'
+import { relationOf, type Lineage } from '../lineage/lineage.ts'
+import { readLaterGeneration, recordLaterGeneration, writeLineage } from '../lineage/stored.ts'
 
 export interface JoinRequest extends Omit<MachineEntry, 'machine'> {
   readonly token: string
@@ -49,6 +52,8 @@ export interface Admission {
   readonly machine: number
   readonly registry: Registry
   readonly authority: CertificateWithKey
+  /** Release 0.4.0 omits this. */
+  readonly lineage?: Lineage | undefined
   readonly secrets: Secrets
   readonly basePort: number
   /**
@@ -127,7 +132,8 @@ export interface JoinOptions {
  */
 export const joinCluster = async (requested: JoinOptions, onProgress: ProgressCallback): Promise<boolean> => {
   const dir = makeClusterDir(requested.dir)
-  const before = readClusterFile(dir)
+  const later = readLaterGeneration(dir)
+  const before = later === undefined ? readClusterFile(dir) : undefined
   if (before?.machine !== undefined) return false
   if (before !== undefined) {
     throw new AllwriteError('configuration', `"${dir}" already contains another cluster`, {
@@ -166,8 +172,16 @@ export const joinCluster = async (requested: JoinOptions, onProgress: ProgressCa
   }
   if (admission === undefined)
     throw new AllwriteError('unavailable', 'the cluster closed the connection before the join completed')
+  if (later !== undefined) {
+    // The cluster may have been recovered once more, from an earlier position.
+    if (admission.lineage && relationOf(admission.lineage, later) === 'later')
+      recordLaterGeneration(dir, admission.lineage)
+    onProgress(
+      `moved the data from before the recovery to "${setMachineAside(dir)}"; "allwrite lost" lists the commits that only it has`,
+    )
+  }
   await settle(dir, admission, { host, basePort })
-  // IDs tell clusters apart, so a later join from this directory needs a new one.
+  // A later join from this directory is that of another machine.
   rmSync(idPath)
   onProgress(`joined the cluster as machine m${admission.machine}`)
   return true
@@ -175,7 +189,7 @@ export const joinCluster = async (requested: JoinOptions, onProgress: ProgressCa
 
 const settle = async (
   dir: string,
-  { machine, registry, authority, secrets, journal, journalFiles, files }: Admission,
+  { machine, registry, authority, lineage, secrets, journal, journalFiles, files }: Admission,
   own: { readonly host: string; readonly basePort: number },
 ): Promise<void> => {
   const paths = pathsOf(dir)
@@ -185,6 +199,7 @@ const settle = async (
   for (const [name, text] of Object.entries(journalFiles)) replaceFileSync(join(dir, 'tls', name), text)
   writeJson(paths.secret, secrets)
   writeRegistry(dir, registry)
+  if (lineage !== undefined) writeLineage(dir, lineage)
   mkdirSync(paths.journal, { recursive: true, mode: 0o700 })
   const members = registry.members.filter((member) => member.machine === machine).map(({ node }) => node)
   const region = registry.machines.find((entry) => entry.machine === machine)?.region

@@ -23,6 +23,7 @@ import { machineName, readAuthority } from './credentials.ts'
 import type { RegistryCache } from './registry-cache.ts'
 import { removedMachines, type MachineEntry, type Registry } from './registry.ts'
 import { checkToken } from './token.ts'
+import { readLineage } from '../lineage/stored.ts'
 
 export interface JoinHandlerOptions {
   readonly cluster: OpenClusterDir
@@ -30,6 +31,9 @@ export interface JoinHandlerOptions {
   readonly moveJournalToEtcd: (onProgress: ProgressCallback) => Promise<void>
   /** Reads the peer list and the secret. @throws AllwriteError configuration if this machine has none */
   readonly declaration: () => Declaration
+  readonly probeSecrets: () => readonly string[]
+  /** Returns true if this machine has started, and has a quorum. */
+  readonly isServing: () => boolean
   readonly isLive: (machine: number) => boolean
   /** Returns the reason why this machine cannot admit another one yet, if there is one. */
   readonly obstacle: (isDeclared: boolean) => string | undefined
@@ -115,6 +119,7 @@ export const createJoinHandler = (options: JoinHandlerOptions): JoinHandler => {
       machine: entry.machine,
       registry: next,
       authority: readAuthority(dir),
+      lineage: readLineage(dir),
       secrets,
       basePort: cluster.file.basePort,
       ...portableJournal(isPrimary ? (journal ?? '') : ''),
@@ -124,8 +129,10 @@ export const createJoinHandler = (options: JoinHandlerOptions): JoinHandler => {
 
   return async (request, onProgress) =>
     isProbe(request)
-      ? answerProbe(request, declaration().secret, {
+      ? answerProbe(request, options.probeSecrets(), {
           kind: 'member',
+          lineage: readLineage(dir),
+          isServing: options.isServing(),
           authority: fingerprintOf(readAuthority(dir).cert),
           machines: registry.now().machines.map(({ id }) => id),
           removed: removedMachines(registry.now()),

@@ -84,6 +84,8 @@ export class JournalEtcd {
       isJournalConnected: options.isJournalConnected,
       onPoll: () => this.#onPoll(),
       isLive: (machine) => others.get(machine)?.isLive ?? false,
+      lacksData: (machine) =>
+        this.#parts.status()?.find(({ id }) => id === machineName(machine))?.data === 'incomplete',
       onProgress: options.onProgress,
     })
   }

@@ -7,7 +7,7 @@
  * 2. The registry lists the cluster's members. A change reaches all machines within a second or two.
  * 3. The link starts when the first join token is issued or a peer list is given, and etcd starts when a second machine joins the same region. Until then the
  *    cluster behaves as a single-machine cluster.
- * 4. A removed machine does not start, and stops if it is running (revocation.ts).
+ * 4. A machine that was removed, or superseded by a recovery, does not start, and stops if it is running (peer-watch.ts).
  *
  * @module
  */
@@ -47,7 +47,9 @@ import { makeToken } from './token.ts'
 import type { MachinesOptions } from './options.ts'
 import { OtherMachines } from './other-machines.ts'
 import { JournalEtcd } from './journal-etcd.ts'
-import { createPeerWatch, type PeerWatch } from './peer-watch.ts'
+import { PeerWatch } from './peer-watch.ts'
+import { missingCopy, requireOtherCopy } from './copies.ts'
+import { ownDataState } from '../data-dir/data-state.ts'
 
 export interface Machines extends AsyncDisposable {
   /** The process that connects to the other machines. It runs once other machines can join. */
@@ -78,13 +80,15 @@ export interface Machines extends AsyncDisposable {
   /** Whether the whole cluster is paused. Undefined if this machine is the whole cluster. */
   readonly paused: boolean | undefined
   setPaused(wanted: boolean): Promise<void>
-  /** The error that prevents this machine from running. Undefined unless it was removed from the cluster. */
+  /** The error that prevents this machine from running. Undefined unless it was removed or superseded. */
   readonly removal: AllwriteError | undefined
   /**
    * Starts the link if other machines can join.
    * @throws AllwriteError configuration if this machine was removed, or another runs an incompatible release
    */
   start(): Promise<void>
+  readonly confirmGeneration: PeerWatch['confirmGeneration']
+  readonly lineage: PeerWatch['lineage']
   /** Lets the machines of the peer list join a cluster that this machine has founded. Call it once the nodes serve. */
   openToPeers(): Promise<void>
   /** Returns the etcd- and region-related part of the journal process's configuration. */
@@ -165,8 +169,10 @@ class ClusterMachines implements Machines {
       isLive: (machine) => others.isLive(machine),
       obstacle: (isDeclared) => this.#joinObstacle(isDeclared),
       declaration: peerList.read,
+      probeSecrets: () => this.#peerWatch.secrets(),
+      isServing: () => options.isUp() && options.isJournalConnected() && controller.role === 'holder',
     })
-    this.#peerWatch = createPeerWatch({ options, registry, others, peerList, signal, isStarted: () => this.#isStarted })
+    this.#peerWatch = new PeerWatch({ options, registry, others, peerList, signal })
   }
 
   get others(): readonly RemoteMachine[] {
@@ -186,8 +192,15 @@ class ClusterMachines implements Machines {
   }
 
   get removal(): AllwriteError | undefined {
-    return this.registry.isRemoved ? removedError(this.#cluster) : undefined
+    return this.#peerWatch.exclusion
   }
+
+  get lineage(): Machines['lineage'] {
+    return this.#peerWatch.lineage
+  }
+
+  readonly confirmGeneration: Machines['confirmGeneration'] = (isServing) =>
+    this.#peerWatch.confirmGeneration(isServing)
 
   get whyNotReady(): string | undefined {
     return this.#etcd.isReady
@@ -202,6 +215,9 @@ class ClusterMachines implements Machines {
       const { machine, host, port, zone, leaving } = entry
       const release =
         machine === this.#cluster.file.machine ? this.#options.release : this.#others.get(machine)?.software?.release
+      const other = this.#others.get(machine)
+      const data = machine === this.#cluster.file.machine ? ownDataState(this.#cluster) : other?.data
+      const isWitness = !this.registry.now().members.some((member) => member.machine === machine)
       return {
         id: machineName(machine),
         address: `${host}:${port}`,
@@ -209,6 +225,8 @@ class ClusterMachines implements Machines {
         ...(hasRegions && { region: regionOf(entry) }),
         state: leaving === true ? 'leaving' : this.#others.isLive(machine) ? 'up' : 'away',
         ...(release !== undefined && { release }),
+        ...(isWitness ? { data: 'none' } : data && { data }),
+        ...(other?.isStopping && { stopping: true }),
         ...this.#etcd.member.stateOf(machine),
       }
     })
@@ -267,7 +285,9 @@ class ClusterMachines implements Machines {
     // A join may move the journal to etcd, which would interrupt its start.
     if (this.#cluster.file.journal === undefined && !this.#options.isUp()) return 'the cluster is starting or stopping'
     // Slow polls also look like a missing quorum, and only a machine with a peer list tries again.
-    return isDeclared ? this.#etcd.reportedQuorum : undefined
+    if (!isDeclared) return undefined
+    // The join would also remove the machine's former self, whose disk may only be unmounted.
+    return missingCopy(this.status ?? []) ?? this.#etcd.reportedQuorum
   }
 
   /** Applies the current registry to the journal, the link, etcd and the list of followed machines. */
@@ -290,11 +310,8 @@ class ClusterMachines implements Machines {
     const { registry, link, version, regions } = this
     const { cluster, peers } = this.#options
     const { signal } = this.#closing
+    await this.#peerWatch.requireMembership()
     if (cluster.file.machine === undefined) return
-    await this.#peerWatch.check(cluster.file.machine)
-    signal.throwIfAborted()
-    if (registry.isRemoved) throw removedError(cluster)
-    if (this.#peerWatch.otherCluster !== undefined) throw this.#peerWatch.otherCluster
     await this.#useAddress(cluster.file.machine, requested)
     this.#joinServer ??= await serveLines(this.#sockets.join, (request, { send }) =>
       this.#admit(request, (progress) => send({ progress })),
@@ -307,7 +324,7 @@ class ClusterMachines implements Machines {
     this.#isStarted = true
     this.#etcd.runIfUsed()
     void registry.watch(signal).catch(() => undefined)
-    void this.#peerWatch.watch(cluster.file.machine).catch(() => undefined)
+    void this.#peerWatch.watch().catch(() => undefined)
     if (peers !== undefined) void this.#removeDeparted(cluster.file.machine).catch(() => undefined)
   }
 
@@ -405,7 +422,10 @@ class ClusterMachines implements Machines {
       self: own,
       machines,
       onProgress,
-      remove: (machine: number) => this.remove(machine, onProgress),
+      remove: async (machine: number) => {
+        requireOtherCopy(this.status ?? [], machineName(machine))
+        await this.remove(machine, onProgress)
+      },
     }
     return watchDepartures(departures, this.#closing.signal)
   }

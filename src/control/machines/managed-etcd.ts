@@ -53,6 +53,7 @@ export interface ManagedEtcdOptions {
   readonly onPoll: () => void
   readonly isJournalConnected: () => boolean
   readonly isLive: (machine: number) => boolean
+  readonly lacksData: (machine: number) => boolean
   readonly onProgress: ProgressCallback
 }
 
@@ -227,6 +228,7 @@ export const createManagedEtcd = (options: ManagedEtcdOptions): ManagedEtcd => {
         peer: members.find(({ name }) => name === machineName(machine))?.peer ?? formatHostPort(host, etcd.peers),
         isLive: machine === self().machine || options.isLive(machine),
         isLeaving: leaving,
+        lacksData: options.lacksData(machine),
       })),
     )
     if (change?.kind === 'promote') await promoteMember(address, change.member.id, signal)

@@ -3,6 +3,7 @@
  *
  * @module
  */
+import type { DestinationOptions } from '../../backup/index.ts'
 import type { Child } from '../supervisor/child.ts'
 import type { OpenClusterDir } from '../data-dir/cluster-dir.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
@@ -26,6 +27,7 @@ export interface MachinesOptions extends Pick<ClusterVersionOptions, 'release' |
   /** The host at which other machines reach this one. If undefined, the stored one is kept. */
   readonly address: string | undefined
   readonly peers: PeerOptions | undefined
+  readonly destination: DestinationOptions | undefined
   /** Returns true from the end of this machine's start until its stop begins. */
   readonly isUp: () => boolean
   /** Returns true if the journal process is ready, and etcd commits its heartbeats. */
@@ -39,6 +41,6 @@ export interface MachinesOptions extends Pick<ClusterVersionOptions, 'release' |
   readonly onChange: () => void
   /** Called when nodes were added or removed on other machines. */
   readonly onMembers: () => void
-  /** Called when this machine learns that it was removed. It must then stop. */
+  /** Called when this machine learns that it was removed or superseded. It must then stop. */
   readonly onRemoved: () => void
 }

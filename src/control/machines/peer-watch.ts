@@ -1,77 +1,172 @@
 /**
- * Asks the other machines whether this one was removed, and whether the peer list names another cluster.
+ * Finds out whether this machine may serve. It asks the other machines whether it was removed, whether a recovery has
+ * superseded it, and whether they hold another cluster (lineage/survey.ts). At a start, it also asks the backup destination.
  *
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
-import { openPeerList } from '../peers/declaration.ts'
-import { findOtherCluster } from '../peers/other-cluster.ts'
+import { acceptedSecrets } from '../../core/secrets.ts'
+import { askDestination, tellDestination } from '../lineage/destination.ts'
+import { relationOf, type Lineage } from '../lineage/lineage.ts'
+import {
+  readLaterGeneration,
+  readLineage,
+  recordLaterGeneration,
+  settleLineage,
+  supersededError,
+} from '../lineage/stored.ts'
+import { differentClustersError, survey, type Survey } from '../lineage/survey.ts'
+import type { PeerList } from '../peers/declaration.ts'
+import { probeAll } from '../peers/probe.ts'
+import { storedVersionStatus } from '../upgrade/version-status.ts'
+import { addressKey } from './address.ts'
 import type { RegistryCache } from './registry-cache.ts'
 import { withoutMachine } from './registry.ts'
-import { askForRevocation } from './revocation.ts'
+import { askForRevocation, removedError } from './revocation.ts'
 import type { MachinesOptions } from './options.ts'
 import type { OtherMachines } from './other-machines.ts'
 
-/** Interval at which a machine asks unresponsive machines whether it was removed, ms. */
-const revocationCheckEveryMs = 2_000
+const checkEveryMs = 2_000
 
 interface Parts {
   readonly options: MachinesOptions
   readonly registry: RegistryCache
   readonly others: OtherMachines
-  readonly peerList: ReturnType<typeof openPeerList>
+  readonly peerList: PeerList
   readonly signal: AbortSignal
-  readonly isStarted: () => boolean
 }
 
-/** The functions take the number of this machine. */
-export interface PeerWatch {
-  /** Set if the last check has found a peer in another cluster. */
-  readonly otherCluster: AllwriteError | undefined
-  check(machine: number): Promise<void>
-  /** Repeats the check until this machine is removed. Rejects when the signal aborts. */
-  watch(machine: number): Promise<void>
-}
+const alone: Survey = { later: undefined, foreign: [], hasMajority: true, serving: [], silent: [] }
 
-export function createPeerWatch({ options, registry, others, peerList, signal, isStarted }: Parts): PeerWatch {
-  const { dir } = options.cluster
+export class PeerWatch {
+  readonly #parts: Parts
+  readonly #dir: string
+  #lineage: Lineage | undefined
+  #later: Lineage | undefined
+  #last = alone
 
-  /** Records the removal if another machine has revoked this one. A machine that sends its reports has not. */
-  const checkRevocation = async (machine: number): Promise<void> => {
-    const silent = registry
-      .now()
-      .machines.filter((entry) => entry.machine !== machine && !others.get(entry.machine)?.isLive)
-    if (silent.length === 0) return
-    const secret = options.peers && peerList.read().secret
-    const epochs = await askForRevocation({ dir, machine, registry: registry.now(), secret }, silent)
-    if (epochs === undefined || signal.aborted) return
-    registry.write(withoutMachine({ ...registry.now(), ...(epochs.length > 0 && { epochs }) }, machine))
+  constructor(parts: Parts) {
+    this.#parts = parts
+    this.#dir = parts.options.cluster.dir
+    this.#lineage = readLineage(this.#dir)
+    this.#later = readLaterGeneration(this.#dir)
   }
 
-  let otherCluster: AllwriteError | undefined
-  const check = async (machine: number): Promise<void> => {
-    const [found] = await Promise.all([
-      options.peers && findOtherCluster(peerList.read(), registry.now()),
-      checkRevocation(machine),
-    ])
-    if (found !== undefined && otherCluster === undefined && isStarted()) options.onProgress(found.message)
-    otherCluster = found
+  /** As of this machine's start, so it may lack a regional failover. */
+  get lineage(): Lineage | undefined {
+    return this.#lineage
   }
 
-  const watch = async (machine: number): Promise<void> => {
-    while (!registry.isRemoved) {
-      await delay(revocationCheckEveryMs, undefined, { signal })
-      await check(machine).catch(() => undefined)
+  /** Set if this machine was removed or superseded. */
+  get exclusion(): AllwriteError | undefined {
+    const { registry, options } = this.#parts
+    if (this.#later !== undefined) return supersededError(this.#later)
+    return registry.isRemoved ? removedError(options.cluster) : undefined
+  }
+
+  /** Set if the peer list names another cluster, and this one lacks a majority of the list. */
+  get otherCluster(): AllwriteError | undefined {
+    const { foreign, hasMajority } = this.#last
+    return foreign.length > 0 && !hasMajority ? differentClustersError(foreign) : undefined
+  }
+
+  /** Returns the secrets with which this machine sends and accepts probes. */
+  secrets(): readonly string[] {
+    const { options, peerList } = this.#parts
+    return [...(options.peers ? [peerList.read().secret] : []), ...acceptedSecrets(options.cluster.secrets)]
+  }
+
+  /** @throws AllwriteError configuration if this machine must not start */
+  async requireMembership(): Promise<Survey> {
+    const found = await this.#check(true)
+    this.#parts.signal.throwIfAborted()
+    const refusal = this.exclusion ?? this.otherCluster
+    if (refusal !== undefined) throw refusal
+    return found
+  }
+
+  /**
+   * Resolves when the nodes may start. Call it once the journal runs: machines that were down at the first check may respond now.
+   * @param isServing true if the nodes are running already, under an earlier supervisor
+   * @throws AllwriteError configuration if this machine must not start
+   */
+  async confirmGeneration(isServing: boolean): Promise<void> {
+    const { options, signal } = this.#parts
+    this.#lineage = await settleLineage(this.#dir)
+    if (isServing) return
+    for (let reported = ''; ; await delay(checkEveryMs, undefined, { signal })) {
+      const reason = await this.#whyWait(await this.requireMembership())
+      if (this.exclusion !== undefined) throw this.exclusion
+      if (reason === undefined) return
+      if (reason !== reported) options.onProgress(`waiting: ${reason}`)
+      reported = reason
     }
-    options.onRemoved()
   }
 
-  return {
-    check,
-    watch,
-    get otherCluster() {
-      return otherCluster
-    },
+  async #whyWait({ serving, foreign, silent }: Survey): Promise<string | undefined> {
+    if (serving.length > 0) return undefined
+    if (foreign.length > 0) {
+      const { message, hint } = differentClustersError(foreign)
+      return `${message}. ${hint}`
+    }
+    try {
+      await this.#compareWithDestination()
+      return undefined
+    } catch (thrown) {
+      if (silent.length === 0) return undefined
+      return `cannot rule out a recovery, because neither ${silent.join(', ')} nor the backup destination answers (${AllwriteError.from(thrown).message}). To serve anyway, start without --backup-to and --backup-every.`
+    }
+  }
+
+  async #compareWithDestination(): Promise<void> {
+    const { options, signal } = this.#parts
+    const [{ destination, cluster }, own] = [options, this.#lineage]
+    if (destination === undefined || own === undefined) return
+    const theirs = await askDestination(destination, signal)
+    if (theirs === undefined) return
+    if (relationOf(theirs, own) === 'later') this.#giveWayTo(theirs)
+    // If this fails, the backups repeat it, and report the failure.
+    if (relationOf(theirs, own) === 'earlier')
+      await tellDestination(destination, own, storedVersionStatus(cluster).current, signal).catch(() => undefined)
+  }
+
+  #giveWayTo(later: Lineage): void {
+    // The machine stops even if its disk is full.
+    this.#later = later
+    recordLaterGeneration(this.#dir, later)
+  }
+
+  /** A machine that sends its reports is in this generation and has not removed this one, so only a start asks it. */
+  async #check(isStarting: boolean): Promise<Survey> {
+    const { options, registry, others, peerList, signal } = this.#parts
+    const { machine } = options.cluster.file
+    if (machine === undefined || this.exclusion !== undefined) return alone
+    const { machines } = registry.now()
+    const asked = machines.filter((one) => one.machine !== machine && (isStarting || !others.isLive(one.machine)))
+    const listed = options.peers ? peerList.read().peers : []
+    const registered = new Set([...machines, registry.self()].map(addressKey))
+    const probed = probeAll([...asked, ...listed.filter((peer) => !registered.has(addressKey(peer)))], this.secrets())
+    const epochs = await askForRevocation({ dir: this.#dir, machine, registry: registry.now(), probed }, asked)
+    const own = { lineage: readLineage(this.#dir), registry: registry.now(), listed: listed.map(addressKey) }
+    const found = survey(own, await probed)
+    if (signal.aborted) return found
+    if (found.later !== undefined) this.#giveWayTo(found.later)
+    else if (epochs !== undefined)
+      registry.write(withoutMachine({ ...registry.now(), ...(epochs.length > 0 && { epochs }) }, machine))
+    if (!isStarting && found.foreign.length > this.#last.foreign.length)
+      options.onProgress(differentClustersError(found.foreign).message)
+    // Release 0.4.0 answers no probe without a peer list.
+    const live = others.all.filter(({ isLive }) => isLive).map(({ entry }) => addressKey(entry))
+    return (this.#last = { ...found, silent: found.silent.filter((address) => !live.includes(address)) })
+  }
+
+  /** Repeats the check until this machine is excluded. Rejects when the signal aborts. */
+  async watch(): Promise<void> {
+    while (this.exclusion === undefined) {
+      await delay(checkEveryMs, undefined, { signal: this.#parts.signal })
+      await this.#check(false).catch(() => undefined)
+    }
+    this.#parts.options.onRemoved()
   }
 }

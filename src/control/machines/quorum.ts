@@ -16,7 +16,7 @@ export const missingQuorum = (all: readonly MachineStatus[]): string | undefined
   const recovery = mayBeLost ? ' If a majority is permanently lost, see "allwrite recover".' : ''
   const cause =
     away.length === 0
-      ? 'All machines respond, but their etcd members do not. Check the etcd ports (base port + 8 and + 9) and etcd/etcd.log in the data directories.'
+      ? 'All machines respond, but their etcd members do not. Check the etcd ports (base port + 7 and + 8) and etcd/etcd.log in the data directories.'
       : `No response from ${away.join(', ')}. Start the missing machines or restore the network.${recovery}`
   return `waiting for a quorum: commits need a majority of the voting members. ${cause}`
 }

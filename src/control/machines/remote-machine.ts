@@ -13,7 +13,7 @@ import { handoverStateOf } from '../ipc/messages.ts'
 import { hungMsMax, silentMsMax } from '../../liveness/silence.ts'
 import { wouldServe, type MachineDetails, type MachineReport, type NodeReport } from '../supervisor/node-report.ts'
 import { historyOf } from '../regions/epochs.ts'
-import type { NodeState, NodeStatus } from '../status.ts'
+import type { MachineStatus, NodeState, NodeStatus } from '../status.ts'
 import { softwareOf, type Software } from '../upgrade/releases.ts'
 import { machineName } from './credentials.ts'
 import type { MachineEntry } from './registry.ts'
@@ -27,6 +27,10 @@ export interface RemoteMachine extends Disposable {
   readonly details: MachineDetails | undefined
   /** From the latest report, however old it is. */
   readonly software: Software | undefined
+  /** Undefined unless the machine is live. */
+  readonly data: MachineStatus['data']
+  /** True if the machine is live, but has begun to shut down. */
+  readonly isStopping: boolean
   /** The machine's peer list, from the latest report. */
   readonly peers: readonly string[] | undefined
   /** From the latest report, unless that is older than {@link hungMsMax}. */
@@ -131,6 +135,17 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     entry,
     get isLive() {
       return last !== undefined && silence.ms < silentMsMax
+    },
+    get data() {
+      if (last === undefined || !this.isLive) return undefined
+      if (isOfOtherHistory()) return 'incomplete'
+      const { data, nodes } = last.report
+      return (
+        data ?? (nodes.some(({ state }) => state !== 'joining' && state !== 'inconsistent') ? 'complete' : 'incomplete')
+      )
+    },
+    get isStopping() {
+      return this.isLive && last?.report.isStopping === true
     },
     get details() {
       return last?.report.details

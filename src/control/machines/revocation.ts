@@ -11,7 +11,10 @@ import { AllwriteError } from '../../core/errors.ts'
 import { listOf, tryParseAs, wholeNumber } from '../../core/json-schema.ts'
 import { isRevokedBy, readPartingText } from '../../link/client.ts'
 import { readClusterFile, type ClusterDir } from '../data-dir/cluster-dir.ts'
-import { isSameCluster, probe } from '../peers/probe.ts'
+import { readLaterGeneration, readLineage, supersededError } from '../lineage/stored.ts'
+import { relationOfPeer } from '../lineage/survey.ts'
+import type { ProbeResult } from '../peers/probe.ts'
+import { addressKey } from './address.ts'
 import type { Epoch } from '../regions/epochs.ts'
 import { machineName, readCredentials } from './credentials.ts'
 import { readRegistry, type MachineEntry, type Registry } from './registry.ts'
@@ -36,6 +39,12 @@ export const recordedRemoval = (dir: string): AllwriteError | undefined => {
   return file !== undefined && isRemoved(readRegistry(dir), file.machine) ? removedError({ dir, file }) : undefined
 }
 
+/** Returns the error with which the directory's machine refuses to run, if it was removed or superseded. */
+export const recordedExclusion = (dir: string): AllwriteError | undefined => {
+  const later = readLaterGeneration(dir)
+  return later === undefined ? recordedRemoval(dir) : supersededError(later)
+}
+
 const epochsSchema: v.GenericSchema<string, readonly Epoch[]> = v.pipe(
   v.string(),
   v.parseJson(),
@@ -56,8 +65,8 @@ export interface RevocationQuery {
   readonly machine: number
   /** This machine's copy, which may be outdated. */
   readonly registry: Registry
-  /** The secret of the peer list, if the machine has one. */
-  readonly secret: string | undefined
+  /** The answers of the other machines to a probe. */
+  readonly probed: Promise<ReadonlyMap<string, ProbeResult>>
 }
 
 /** Returns the peer's epochs as JSON, if it reports the removal. */
@@ -70,10 +79,11 @@ const askWithCertificate: Question = async ({ dir }, { machine, host, port }) =>
 }
 
 /** After a rotation, neither side trusts the other's certificate, but both still have the secret of the peer list. */
-const askWithSecret: Question = async ({ machine, registry, secret }, peer) => {
-  const state = secret === undefined ? undefined : await probe(peer, secret)
+const askWithSecret: Question = async ({ dir, machine, registry, probed }, peer) => {
+  const state = (await probed).get(addressKey(peer))
   if (state?.kind !== 'member') return undefined
-  return isSameCluster(state, registry) && state.removed.includes(machine) ? state.epochs : undefined
+  const isSame = relationOfPeer(state, { lineage: readLineage(dir), registry }) === 'same'
+  return isSame && state.removed.includes(machine) ? state.epochs : undefined
 }
 
 /**

@@ -6,12 +6,15 @@
  * 2. A machine bootstraps the cluster only if every other peer has answered that it is empty, and has the same peer list. That machine
  *    is the standalone machine if there is one, and otherwise the first peer.
  * 3. A standalone machine never gives up its data. If another peer has data too, the operator must choose.
+ * 4. Nobody joins an earlier generation than one that a peer knows of. A superseded machine joins only its own cluster,
+ *    and keeps empty machines from creating a new one.
  *
  * Two machines never both bootstrap a cluster. Of two empty ones with the same list, only one is first. A machine with data answers
  * `standalone` or `member` or not at all, and each of these stops every other bootstrap.
  *
  * @module
  */
+import { relationOf, supersededText } from '../lineage/lineage.ts'
 import type { PeerState, ProbeResult } from './probe.ts'
 
 export type OwnState = Exclude<PeerState, { kind: 'member' }>
@@ -24,7 +27,7 @@ export type Decision =
 
 /** @param results the result for each entry of `own.peers`, including this machine's own */
 export const decide = (own: OwnState, results: ReadonlyMap<string, ProbeResult>): Decision => {
-  const resultOf = (peer: string): ProbeResult => results.get(peer) ?? { kind: 'unknown', reason: 'not asked' }
+  const resultOf = (peer: string): ProbeResult => withoutOutdated(own, results.get(peer), [...results.values()])
   const wait = (reason: string): Decision => ({ kind: 'wait', reason })
   const others = own.peers.filter((peer) => peer !== own.self)
 
@@ -42,9 +45,14 @@ export const decide = (own: OwnState, results: ReadonlyMap<string, ProbeResult>)
   if (another !== undefined) return wait(`${members.join(', ')} do not have the same certificate authority`)
   if (authority !== undefined) return { kind: 'join', members, authority }
 
+  if (own.kind === 'superseded' && own.lineage !== undefined)
+    return wait(
+      `${supersededText(own.lineage)}, of which no machine responds. If that generation is lost, see "allwrite recover".`,
+    )
   const obstacles = others.flatMap((peer) => {
     const result = resultOf(peer)
     if (result.kind === 'unknown') return `${peer} (${result.reason})`
+    if (result.kind === 'superseded' && own.kind === 'empty') return `${peer} (${outdated})`
     if (result.kind !== 'empty') return []
     if (result.self !== peer) return `${peer} (${result.self} answers at that address)`
     return result.peers.join() === own.peers.join() ? [] : `${peer} (it has a different peer list)`
@@ -53,4 +61,17 @@ export const decide = (own: OwnState, results: ReadonlyMap<string, ProbeResult>)
     return wait(`no peer is in a cluster, and a new one needs all peers: ${obstacles.join(', ')}`)
   const [creator = own.kind === 'standalone' ? own.self : own.peers[0]] = withData
   return creator === own.self ? { kind: 'bootstrap' } : wait(`${creator} is about to start the cluster`)
+}
+
+const outdated = 'its data is from before a recovery'
+
+/** Applies rule 4: a member that must not be joined counts as unknown. */
+function withoutOutdated(own: OwnState, result: ProbeResult | undefined, all: readonly ProbeResult[]): ProbeResult {
+  if (result?.kind !== 'member') return result ?? { kind: 'unknown', reason: 'not asked' }
+  const relationTo = (other: ProbeResult) =>
+    other.kind !== 'unknown' && other.lineage && result.lineage ? relationOf(result.lineage, other.lineage) : 'foreign'
+  if (all.some((other) => relationTo(other) === 'earlier')) return { kind: 'unknown', reason: outdated }
+  return own.kind === 'superseded' && relationTo(own) === 'foreign'
+    ? { kind: 'unknown', reason: 'another cluster' }
+    : result
 }

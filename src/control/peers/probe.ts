@@ -5,6 +5,8 @@
  * request's nonce and the whole state. The state of a member includes the hash of the cluster's CA, by which the join then
  * authenticates the cluster, as it does with a token.
  *
+ * Machines without a peer list use the cluster's own secret, which a recovery keeps.
+ *
  * @module
  */
 import { createHmac, randomUUID } from 'node:crypto'
@@ -15,12 +17,16 @@ import { requestUnauthenticated, type Address } from '../../link/guest.ts'
 import { isSameSecret } from '../../wire/constant-time.ts'
 import type { Fields } from '../json.ts'
 import { serviceNames } from '../machines/link-config.ts'
-import type { Registry } from '../machines/registry.ts'
+import { lineageSchema } from '../lineage/lineage.ts'
+import { addressKey } from '../machines/address.ts'
 
 const stateSchema = v.variant('kind', [
   v.object({
     kind: v.literal('member'),
     authority: v.string(),
+    /** Release 0.4.0 omits these two. `isServing` also implies a quorum. */
+    lineage: v.optional(lineageSchema),
+    isServing: v.optional(v.boolean()),
     /** The IDs of the cluster's machines, and the numbers of the removed ones. */
     machines: listOf(v.string()),
     removed: listOf(wholeNumber),
@@ -28,8 +34,13 @@ const stateSchema = v.variant('kind', [
     epochs: v.string(),
   }),
   v.object({
-    /** `standalone`: the machine has a cluster's data, but has never accepted other machines. */
-    kind: v.picklist(['empty', 'standalone']),
+    /**
+     * - `standalone`: the machine has a cluster's data, but has never accepted other machines.
+     * - `superseded`: its data is from before a recovery.
+     */
+    kind: v.picklist(['empty', 'standalone', 'superseded']),
+    /** The latest generation that the machine knows of. */
+    lineage: v.optional(lineageSchema),
     /** The machine's own entry in its peer list, and that list. */
     self: v.string(),
     peers: listOf(v.string()),
@@ -52,17 +63,23 @@ const answerMsMax = 3_000
 const proofOf = (secret: string, ...parts: readonly string[]): string =>
   createHmac('sha256', secret).update(JSON.stringify(parts)).digest('base64url')
 
-/** Another cluster may use the same secret and addresses, but has none of the same machine IDs. */
-export const isSameCluster = (peer: PeerState & { kind: 'member' }, { machines }: Registry): boolean =>
-  machines.some(({ id }) => peer.machines.includes(id))
+const memberRejection = 'the two machines have different secrets, and that one is in a cluster'
+
+/** Returns true if a member of some cluster has answered. That is not authenticated, so it may only prevent an action. */
+export const rejectsSecret = (result: ProbeResult): boolean =>
+  result.kind === 'unknown' && result.reason === memberRejection
 
 export const isProbe = (request: Fields): boolean => 'probe' in request
 
-/** @throws AllwriteError configuration if the request does not prove the secret */
-export const answerProbe = (request: Fields, secret: string, state: PeerState): object => {
+/** @throws AllwriteError configuration if the request does not prove one of the secrets */
+export const answerProbe = (request: Fields, secrets: readonly string[], state: PeerState): object => {
   const nonce = String(request['probe'])
-  if (!isSameSecret(String(request['proof']), proofOf(secret, 'probe', nonce)))
-    throw new AllwriteError('configuration', 'the two machines have different secrets')
+  const secret = secrets.find((one) => isSameSecret(String(request['proof']), proofOf(one, 'probe', nonce)))
+  if (secret === undefined)
+    throw new AllwriteError(
+      'configuration',
+      state.kind === 'member' ? memberRejection : 'the two machines have different secrets',
+    )
   const text = JSON.stringify(state)
   return { state: text, proof: proofOf(secret, 'state', nonce, text) }
 }
@@ -85,4 +102,16 @@ export const probe = async (peer: Address, secret: string): Promise<ProbeResult>
   const isProven = isSameSecret(answer.proof, proofOf(secret, 'state', nonce, answer.state))
   const state = isProven ? tryParseAs(v.pipe(v.string(), v.parseJson(), stateSchema), answer.state) : undefined
   return state ?? { kind: 'unknown', reason: 'its answer does not prove the secret' }
+}
+
+/** Probes each address with each of the secrets. The keys are those of `addressKey`. */
+export async function probeAll(
+  peers: readonly Address[],
+  secrets: readonly string[],
+): Promise<ReadonlyMap<string, ProbeResult>> {
+  const ask = async ([key, peer]: [string, Address]): Promise<[string, ProbeResult]> => {
+    const results = await Promise.all(secrets.map((secret) => probe(peer, secret)))
+    return [key, results.find(({ kind }) => kind !== 'unknown') ?? results[0]!]
+  }
+  return new Map(await Promise.all([...new Map(peers.map((peer) => [addressKey(peer), peer]))].map(ask)))
 }

@@ -8,25 +8,23 @@ import { randomUUID } from 'node:crypto'
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import type { Address } from '../../link/guest.ts'
-import { serveLink, type LinkOptions } from '../../link/server.ts'
-import { runtimeDir } from '../../postgres/index.ts'
-import { issueCertificate, makeAuthority } from '../../trust/certificates.ts'
-import { defaults, endpointPorts, machinePorts, type PeerOptions, type UpOptions } from '../config/options.ts'
+import { defaults, machinePorts, type PeerOptions, type UpOptions } from '../config/options.ts'
 import { makeClusterDir, readClusterFile, setMachineAside } from '../data-dir/cluster-dir.ts'
 import { lockCluster } from '../data-dir/lock.ts'
-import { socketsIn } from '../data-dir/socket-dir.ts'
-import { serveWaiting } from '../http/waiting.ts'
+import { clearInterruptedRestore } from '../data-dir/new-cluster.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
-import { serveLines, type LineHandler } from '../ipc/line-server.ts'
-import { addressKey, listenAddressFor } from '../machines/address.ts'
+import { planFirstStart } from '../lineage/first-start.ts'
+import { readLaterGeneration, readLineage } from '../lineage/stored.ts'
+import { differentClustersError } from '../lineage/survey.ts'
+import { addressKey } from '../machines/address.ts'
 import { joinCluster } from '../machines/admission.ts'
-import { serviceNames } from '../machines/link-config.ts'
 import { recordedRemoval } from '../machines/revocation.ts'
 import { makeToken } from '../machines/token.ts'
+import { stopUnattended } from '../supervisor/unattended.ts'
 import { decide, type OwnState } from './decision.ts'
 import { findSelf, readDeclaration, type Declaration } from './declaration.ts'
-import { differentClustersError } from './other-cluster.ts'
-import { answerProbe, probe } from './probe.ts'
+import { answerProbe, probeAll } from './probe.ts'
+import { serveWhileWaiting } from './waiting.ts'
 
 /** The pause between two rounds of probes, in ms. */
 const roundEveryMs = 1_000
@@ -44,7 +42,22 @@ interface Rendezvous {
  * @returns the options for that start
  * @throws AllwriteError configuration | cancelled
  */
-export const joinOrBootstrap = async (
+export async function prepareStart(
+  requested: UpOptions,
+  onProgress: ProgressCallback,
+  signal: AbortSignal,
+): Promise<UpOptions> {
+  if (requested.peers !== undefined) return joinOrBootstrap(requested, requested.peers, onProgress, signal)
+  const dir = makeClusterDir(requested.dir)
+  if (readClusterFile(dir) !== undefined) return requested
+  await using _ = await lockCluster(dir)
+  await clearInterruptedRestore(dir)
+  const restore = await planFirstStart({ options: { ...requested, dir }, onProgress, signal })
+  await restore?.()
+  return requested
+}
+
+const joinOrBootstrap = async (
   requested: UpOptions,
   peerOptions: PeerOptions,
   onProgress: ProgressCallback,
@@ -57,15 +70,23 @@ export const joinOrBootstrap = async (
   const read = (): Declaration => readDeclaration(peerOptions, port)
   const { peers } = read()
   const self = await findSelf(peers, requested.address, port)
+  const isSuperseded = readLaterGeneration(dir) !== undefined
   const isRemoved = recordedRemoval(dir) !== undefined
-  if (stored?.machine !== undefined && !isRemoved) return { ...requested, address: self?.host ?? requested.address }
+  if (stored?.machine !== undefined && !isRemoved && !isSuperseded)
+    return { ...requested, address: self?.host ?? requested.address }
   if (self === undefined) {
+    const advice =
+      stored === undefined || isRemoved || isSuperseded
+        ? 'Add this machine to the list.'
+        : 'This directory holds a cluster of its own. If that is a restored copy or a clone, start it without --peers and --secret-file, or with a list of its own machines.'
     throw new AllwriteError('configuration', 'could not find this machine in the peer list', {
       detail: `The peers are ${peers.map(addressKey).join(', ')}, and this machine's port is ${port}.`,
-      hint: 'Add this machine to the list. If its name does not resolve to one of its interfaces, pass the name with --address.',
+      hint: `${advice} If its name does not resolve to one of its interfaces, pass the name with --address.`,
     })
   }
+  if (isSuperseded) await stopUnattended(dir, onProgress)
   await using _ = await lockCluster(dir)
+  await clearInterruptedRestore(dir)
   if (isRemoved) onProgress(`this machine was removed from the cluster; moved its data to "${setMachineAside(dir)}"`)
   const options = { ...requested, dir, basePort, address: self.host }
   const hasJoined = await probeUntilDecided({ options, self, read, onProgress, signal })
@@ -75,30 +96,40 @@ export const joinOrBootstrap = async (
 /** @returns true if the machine has joined, and false if it must bootstrap the cluster */
 const probeUntilDecided = async (rendezvous: Rendezvous): Promise<boolean> => {
   const { options, self, read, onProgress, signal } = rendezvous
-  const kind = readClusterFile(options.dir) === undefined ? 'empty' : 'standalone'
   const instance = randomUUID()
   const stateOf = ({ peers }: Declaration): OwnState => ({
-    kind,
+    ...contentsOf(options.dir),
     instance,
     self: addressKey(self),
     peers: peers.map(addressKey),
   })
   let waitingFor = 'the peers have not been asked yet'
   await using _ = await serveWhileWaiting(
-    rendezvous,
+    options,
+    self,
     () => waitingFor,
     async (request) => {
       const declaration = read()
-      return answerProbe(request, declaration.secret, stateOf(declaration))
+      return answerProbe(request, [declaration.secret], stateOf(declaration))
     },
   )
   for (let round = 0; !signal.aborted; round++) {
     const declaration = read()
-    const { peers, secret } = declaration
-    const results = await Promise.all(peers.map(async (peer) => [addressKey(peer), await probe(peer, secret)] as const))
-    const decision = decide(stateOf(declaration), new Map(results))
-    if (decision.kind === 'bootstrap') return false
+    const own = stateOf(declaration)
+    let decision = decide(own, await probeAll(declaration.peers, [declaration.secret]))
     if (decision.kind === 'refuse') throw differentClustersError(decision.withData)
+    if (decision.kind === 'bootstrap') {
+      if (own.kind === 'standalone') return false
+      const plan = await planFirstStart(rendezvous).catch(reasonOf)
+      if (plan === undefined) return false
+      if (typeof plan !== 'string') {
+        waitingFor = 'it is restoring a backup'
+        await plan()
+        // A peer with data may have returned in the meantime.
+        continue
+      }
+      decision = { kind: 'wait', reason: plan }
+    }
     // A member may be cut off from the quorum, so each round tries another one.
     const reason =
       decision.kind === 'join'
@@ -110,6 +141,17 @@ const probeUntilDecided = async (rendezvous: Rendezvous): Promise<boolean> => {
     await delay(roundEveryMs, undefined, { signal }).catch(() => undefined)
   }
   throw new AllwriteError('cancelled', 'the start was cancelled')
+}
+
+const contentsOf = (dir: string): Pick<OwnState, 'kind' | 'lineage'> => {
+  const later = readLaterGeneration(dir)
+  if (later !== undefined) return { kind: 'superseded', lineage: later }
+  return readClusterFile(dir) === undefined ? { kind: 'empty' } : { kind: 'standalone', lineage: readLineage(dir) }
+}
+
+const reasonOf = (thrown: unknown): string => {
+  const { message, detail, hint } = AllwriteError.from(thrown)
+  return [`${message}.`, detail, hint].filter(Boolean).join(' ')
 }
 
 /** @returns the reason if the join has failed */
@@ -128,37 +170,5 @@ const tryJoin = async (
     return undefined
   } catch (thrown) {
     return `could not join the cluster: ${AllwriteError.from(thrown).message}`
-  }
-}
-
-/** Serves the health checks, and offers the join service on the link's port, with a certificate that nobody verifies. */
-const serveWhileWaiting = async (
-  { options, self }: Rendezvous,
-  reason: () => string,
-  answer: LineHandler,
-): Promise<AsyncDisposable> => {
-  const authority = await makeAuthority('allwrite')
-  const certificate = await issueCertificate(authority, { name: 'peer', hosts: [self.host] })
-  const socket = socketsIn(runtimeDir(options.dir)).join
-  const link: LinkOptions = {
-    host: listenAddressFor(options.listen, self.host),
-    port: self.port,
-    credentials: { ca: authority.cert, ...certificate },
-    offers: () => new Map([[serviceNames.join, { socket }]]),
-    guests: new Set([serviceNames.join]),
-    revoked: [],
-  }
-  const servers: AsyncDisposable[] = []
-  const close = async (): Promise<void> => {
-    for (const server of servers.toReversed()) await server[Symbol.asyncDispose]()
-  }
-  try {
-    servers.push(await serveWaiting(options.listen, endpointPorts(options.basePort).http, reason))
-    servers.push(await serveLines(socket, answer))
-    servers.push(await serveLink(link))
-    return { [Symbol.asyncDispose]: close }
-  } catch (thrown) {
-    await close()
-    throw thrown
   }
 }

@@ -1,5 +1,5 @@
 /**
- * `allwrite region lost`: prints the transactions in `DIR/lost` (lost-directory.ts), and those that a removed machine still has in its
+ * `allwrite lost`: prints the transactions in `DIR/lost` (lost-directory.ts), and those that a removed or superseded machine still has in its
  * journal, even after its move to `DIR/removed`. It also works when the cluster is down.
  *
  * @module
@@ -25,11 +25,14 @@ import { currentEpoch, regionOf } from './epochs.ts'
 import { readRegionState } from './local-state.ts'
 import { lostPaths, lostRoot, type LostManifest } from './lost-directory.ts'
 import { findFork } from './protocol.ts'
+import { generationOf, keptUntil } from '../lineage/lineage.ts'
+import { readLaterGeneration, readLineage } from '../lineage/stored.ts'
 
 const formats = { list: listFormat, json: jsonFormat, sql: sqlFormat } as const
 
 /** The lost entries of one epoch, and where they are. */
 interface LostEntries extends Omit<LostManifest, 'version' | 'time'> {
+  readonly generation?: number
   readonly journal: string
   readonly certificationLogs: readonly string[]
 }
@@ -47,19 +50,22 @@ export async function reportLostTransactions(data: string, { format, write, warn
   const removed = removedMachineDirs(dir)
   if (file === undefined && removed.length === 0) {
     throw new AllwriteError('configuration', `there is no cluster in "${dir}"`, {
-      hint: 'Specify the data directory of a machine of the old primary region with --data.',
+      hint: 'Specify the data directory of a machine that was lost with --data.',
     })
   }
   const manifests: LostEntries[] = []
   for (const machineDir of [...removed, dir])
-    manifests.push(...readManifests(machineDir, warn), ...(await findInOwnJournal(machineDir, warn)))
+    manifests.push(
+      ...readManifests(machineDir, warn),
+      ...((await findSuperseded(machineDir, warn)) ?? (await findInOwnJournal(machineDir, warn))),
+    )
   const runtime = manifests.length === 0 ? undefined : findSocketDir(dir)
   const socketDirs = runtime === undefined || file === undefined ? [] : file.members.map(socketsIn(runtime).node)
   const catalog = secrets && (await readCatalog({ socketDirs, database, agentSecret: secrets.agentSecret }))
   if (catalog === undefined && manifests.length > 0)
     warn('no node of this machine is running, so other databases are shown by OID')
   const output = formats[format](write, catalog ?? firstDatabaseOnly)
-  for (const { epoch, region, after, last, survivingNodes, certificationLogs, ...paths } of manifests) {
+  for (const { epoch, region, generation, after, last, survivingNodes, certificationLogs, ...paths } of manifests) {
     await using journal = await openFileJournal({
       directory: paths.journal,
       copiedBehind: 0,
@@ -74,7 +80,10 @@ export async function reportLostTransactions(data: string, { format, write, warn
     }
     const trimmed = first > after + 1 ? { from: after + 1, to: first - 1 } : null
     const source = { journal, after, certificationLogs }
-    await readLostTransactions(source, output.beginEpoch({ epoch, region, after, last, trimmed, survivingNodes }))
+    await readLostTransactions(
+      source,
+      output.beginEpoch({ epoch, region, ...(generation && { generation }), after, last, trimmed, survivingNodes }),
+    )
     output.endEpoch()
   }
   output.end()
@@ -97,6 +106,20 @@ function readManifests(dir: string, warn: (text: string) => void): readonly Lost
       const certificationLogs = nodes.map(certificationResults)
       return fields === undefined ? [] : { ...(fields as unknown as LostManifest), journal, certificationLogs }
     })
+}
+
+/** Returns undefined unless a recovery has superseded the machine. */
+async function findSuperseded(dir: string, warn: (text: string) => void): Promise<readonly LostEntries[] | undefined> {
+  const [file, own, later] = [readClusterFile(dir), readLineage(dir), readLaterGeneration(dir)]
+  if (file === undefined || own === undefined || later === undefined) return undefined
+  const { journal, node } = pathsOf(dir)
+  const { position: after, isExact } = keptUntil(own, later)
+  const last = (await readIdentity(journal)) === undefined ? 0 : await readLastPosition(journal)
+  if (last <= after) return []
+  if (!isExact) warn('the cluster was recovered after a crash, so it may have kept the first of these transactions')
+  const certificationLogs = file.members.map((member) => join(node(member), certificationLogFile))
+  const origin = { epoch: own.epoch || 1, region: regionOf(file), generation: generationOf(own) }
+  return [{ ...origin, after, last, survivingNodes: [], journal, certificationLogs }]
 }
 
 /** A removed machine never enters the new epoch, so it does not move its journal. */

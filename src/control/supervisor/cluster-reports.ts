@@ -4,7 +4,13 @@
  * @module
  */
 import { createCpuMeter } from '../http/cpu-meter.ts'
-import { newerWriteNodes, noWriteNodes, writeNodesVersion, type WriteNodes } from '../../core/write-nodes.ts'
+import {
+  newerWriteNodes,
+  noWriteNodes,
+  writeNodesVersion,
+  type Assignment,
+  type WriteNodes,
+} from '../../core/write-nodes.ts'
 import { newerPin, type ClusterView, type Pin } from '../../proxy/index.ts'
 import type { createClusterBackups } from '../backups/index.ts'
 import { urlsOf } from '../data-dir/cluster-dir.ts'
@@ -27,7 +33,9 @@ import { machineName } from '../machines/credentials.ts'
 import { backtrackOf, lastPosition, verificationOf, type MachineDetails, type NodeReport } from './node-report.ts'
 import { instanceOfNode, runtimeConfigOf } from '../rds/state.ts'
 import type { createClusterSettings } from '../settings/index.ts'
-import type { ClusterStatus, NodeStatus } from '../status.ts'
+import { lineageStatus, type ClusterStatus, type NodeStatus } from '../status.ts'
+import { ownDataState } from '../data-dir/data-state.ts'
+import { completeCopies } from '../machines/copies.ts'
 import { Staleness } from './staleness.ts'
 import { allNodes, ownNodes, type LiveClusterParts } from './cluster-parts.ts'
 import { FailureDetector } from '../../liveness/failure-detector.ts'
@@ -91,6 +99,17 @@ export class ClusterReports {
         )
   }
 
+  /** The stored assignments keep a removed node and a dropped database until the next move. */
+  #writeNodesInUse(): WriteNodes | undefined {
+    const [stored, nodes] = [this.#writeNodes(), allNodes(this.#parts)]
+    const dropped = nodes.flatMap(
+      ({ state, agentStatus }) => (state === 'serving' && agentStatus?.droppedDatabases) || [],
+    )
+    const isInUse = ({ node, database }: Assignment) =>
+      nodes.some(({ id }) => id === node) && !dropped.includes(database)
+    return stored && { ...stored, assignments: stored.assignments.filter(isInUse) }
+  }
+
   status(): ClusterStatus {
     const { urls } = this
     const { cluster, options, machines } = this.#parts
@@ -114,8 +133,8 @@ export class ClusterReports {
         ...(hasRegions && { region: regions.regionOfNode(one.id), ...(staleMs !== undefined && { staleMs }) }),
       }
     }
-    // A removed node stays assigned until the database's next write.
-    const assignments = (this.#writeNodes()?.assignments ?? []).filter((one) => nodes.some(({ id }) => id === one.node))
+    const assignments = this.#writeNodesInUse()?.assignments ?? []
+    const all = machines.status
     const trouble = regions.trouble ?? this.#parts.journalWatch.trouble
     return {
       state: state(),
@@ -143,7 +162,12 @@ export class ClusterReports {
       nodes: nodes.map(statusOf),
       ...(trouble !== undefined && { trouble }),
       ...(this.#parts.rotation.status && { rotation: this.#parts.rotation.status }),
-      ...(machines.status && { machines: machines.status }),
+      ...lineageStatus(machines.lineage),
+      ...(all && {
+        machine: machineName(cluster.file.machine ?? 1),
+        completeCopies: completeCopies(all).length,
+        machines: all,
+      }),
       ...(hasRegions && { region: regions.own, regions: regionStatus }),
       ...(regions.rpoMs !== undefined && { rpoMs: regions.rpoMs }),
       ...(regions.rpoMs !== undefined && regions.isRpoSuspended && { rpoSuspended: true }),
@@ -182,7 +206,7 @@ export class ClusterReports {
     }))
     const proxyStatus = this.#parts.proxyStatus()
     return [
-      clusterMetrics({ journalPosition, paused: isPaused(), pinned: this.#pin(), writeNodes: this.#writeNodes() }),
+      clusterMetrics({ journalPosition, paused: isPaused(), pinned: this.#pin(), writeNodes: this.#writeNodesInUse() }),
       machineMetrics(sampleMachine(cluster, options, Date.now())),
       backupMetrics(backups.report()),
       quorumMetrics(machines.status ?? []),
@@ -223,6 +247,8 @@ export class ClusterReports {
     const { machines } = this.#parts
     return {
       region: machines.regions.controller.report(),
+      data: ownDataState(this.#parts.cluster),
+      isStopping: this.#sources.state() === 'stopping',
       details: this.details(),
       peers: machines.peers,
       software: machines.version.software,

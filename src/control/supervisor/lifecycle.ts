@@ -57,6 +57,7 @@ export class Lifecycle {
     const { regions } = machines
     const canHandOver =
       this.#state === 'up' &&
+      machines.removal === undefined &&
       machines.nodes.some((node) => isReady(node) && regions.regionOfNode(node.id) === regions.own)
     this.#state = 'stopping'
     report({ event: 'progress', text: 'stopping' })

@@ -11,7 +11,7 @@ import type { BackupReport } from '../backups/election.ts'
 import type { AgentStatus } from '../ipc/messages.ts'
 import type { RegionReport } from '../regions/protocol.ts'
 import type { SettingsReport } from '../settings/messages.ts'
-import type { ClusterStatus, NodeState, NodeStatus } from '../status.ts'
+import type { ClusterStatus, MachineStatus, NodeState, NodeStatus } from '../status.ts'
 import type { Software } from '../upgrade/releases.ts'
 
 export interface NodeReport {
@@ -51,6 +51,9 @@ export interface MachineReport {
     readonly word: AgentStatus | null
     readonly status: Omit<NodeStatus, 'url'>
   }[]
+  /** Release 0.4.0 omits these two. */
+  readonly data?: MachineStatus['data']
+  readonly isStopping?: boolean
   /** Absent if the machine runs a release before 0.3.0. */
   readonly details?: MachineDetails
   /** Absent if the machine runs a release before 0.4.0. */

@@ -50,6 +50,7 @@ import { findRunningProcesses } from './unattended.ts'
 import { clearKeptBinaries, mustKeepBinaries, readNodeBinaries } from '../upgrade/kept-binaries.ts'
 import { requireCompatibleProcesses } from '../upgrade/running-release.ts'
 import { checkCertificate, checkSettings, checkUserConfigFiles } from '../config/user-config-files.ts'
+import { destinationOf } from '../lineage/destination.ts'
 
 export type { Supervisor } from './live-cluster.ts'
 export type { Programs } from './programs.ts'
@@ -224,6 +225,7 @@ async function startLocked(
     preferZone: options.preferZone,
     address: options.address,
     peers: options.peers,
+    destination: destinationOf(options),
     renewJournal: async () => {
       if (await journal.reopen()) return
       await journal.stop(stopTimeoutsMs.journal)
@@ -323,6 +325,7 @@ async function startLocked(
     await journal.start()
     // The journal has waited for a quorum, so machines that were down at the first check may respond now.
     await machines.version.requireCompatible()
+    await machines.confirmGeneration(isTakenOver)
     await started.startSettings()
     signal?.throwIfAborted()
     const wanted = [...slots.values()].filter(({ staysDown }) => !staysDown)

@@ -39,10 +39,21 @@ export interface LeaveOptions {
   readonly aside: string
   /** The nodes that remain. All others are fenced. */
   readonly members: readonly number[]
-  /** True if the directory may belong to a follower. */
-  readonly hasRegions?: boolean
+  /** True if the directory may hold a follower's or a standalone journal instead. */
+  readonly mayBeLocal?: boolean
   /** Called if the journal process did not stop cleanly, with the copy's last position. */
   readonly onUncleanStop: (last: Position) => Promise<SurvivorProgress>
+  /** Called before the new journal replaces the copy. */
+  readonly onFork: (fork: Fork) => void
+}
+
+export interface Fork {
+  /** The identity of the new journal, in hexadecimal. */
+  readonly identity: string
+  /** The last entry that both journals have. */
+  readonly position: number
+  /** False if the nodes may hold commits after that entry. */
+  readonly isExact: boolean
 }
 
 /**
@@ -66,15 +77,15 @@ export const openCopy = (directory: string): Promise<Journal> =>
   openFileJournal({ directory, copiedBehind: readLocalState(directory)?.place.position ?? 0, ...whole })
 
 const rewrite = async (from: string, to: string, options: LeaveOptions): Promise<Position> => {
-  const { members, onUncleanStop, hasRegions = false } = options
+  const { members, onUncleanStop, mayBeLocal = false } = options
   const [oldest] = listSegments(nodeDisk, from)
   if (oldest === undefined) throw new AllwriteError('configuration', `"${from}" holds no journal`)
   const file = nodeDisk.open(oldest, 'read')
   const { header } = await readHeader(file, oldest).finally(() => file.close())
   await using copy = await openCopy(from)
   const { last } = await copy.tail()
-  // A follower syncs each entry before a node can read it.
-  const isComplete = isStoppedCleanly(from) || (hasRegions && readLocalState(from) === undefined)
+  // A local journal syncs each entry before a node can read it.
+  const isComplete = isStoppedCleanly(from) || (mayBeLocal && readLocalState(from) === undefined)
   const lost = isComplete ? undefined : await onUncleanStop(last)
   const before = Admissions.restore(header.nodes)
   let { first } = header
@@ -84,10 +95,11 @@ const rewrite = async (from: string, to: string, options: LeaveOptions): Promise
     first = 2
   }
   const entries = last < first ? [] : copy.read(position(first), { to: last })
-  await writeSuccessor({ directory: to, first, before: before.snapshot(), entries })
+  const identity = await writeSuccessor({ directory: to, first, before: before.snapshot(), entries })
   await using journal = await openFileJournal({ directory: to, ...whole })
   if (lost !== undefined) await skipLostEnd(journal, lost)
   await fenceOthers(journal, members)
+  options.onFork({ identity, position: last, isExact: isComplete })
   return position(Math.max(last, lost?.held ?? 0))
 }
 

@@ -25,10 +25,10 @@ export interface SuccessorOptions {
 }
 
 /**
- * Writes the successor journal and resolves when all of it is on disk.
+ * Writes the successor journal and resolves with its identity, in hexadecimal, when all of it is on disk.
  * @throws AllwriteError journal_full | journal_corrupt
  */
-export const writeSuccessor = async (options: SuccessorOptions): Promise<void> => {
+export const writeSuccessor = async (options: SuccessorOptions): Promise<string> => {
   await using store = await openStore({
     directory: options.directory,
     beginning: {
@@ -42,6 +42,7 @@ export const writeSuccessor = async (options: SuccessorOptions): Promise<void> =
     capBytes: Infinity,
   })
   for await (const batch of options.entries) await appendAll(store, batch)
+  return store.identity.toString('hex')
 }
 
 const appendAll = async (store: Store, batch: readonly StoredEntry[]): Promise<void> => {

@@ -23,6 +23,8 @@ export interface CopyMarker {
 export const writeCopyMarker = (directory: string, mark: CopyMarker, durable: boolean): void =>
   replaceFileSync(join(directory, fileName), JSON.stringify(mark), { durable })
 
+export const hasCopyMarker = (directory: string): boolean => existsSync(join(directory, fileName))
+
 export const readCopyMarker = (directory: string): CopyMarker | undefined => {
   const path = join(directory, fileName)
   if (!existsSync(path)) return undefined

@@ -18,6 +18,7 @@ import { nodeName, type NodeId } from '../../core/ids.ts'
 import { topologyOf, type Placement } from '../../core/topology.ts'
 import { stopLeftoverServer } from '../../postgres/index.ts'
 import { replaceFileSync } from '../../wire/durable-file.ts'
+import { hasCopyMarker } from './copy-marker.ts'
 import { copyDonor, type CopyOptions } from './copy.ts'
 import { connectDonor, certificationLogFile, type Donor, type DonorOptions, type Peer } from './donor.ts'
 import { recordRebuild, waitUntilRebuildIsDue, type RebuildWaitOptions } from './rebuild-limiter.ts'
@@ -70,6 +71,18 @@ export const markForRebuild = (nodeDir: string, kind: RebuildKind, why: string):
 export const unmarkForRebuild = (nodeDir: string): void => rmSync(rebuildMark(nodeDir), { force: true })
 
 export const isMarkedForRebuild = (nodeDir: string): boolean => existsSync(rebuildMark(nodeDir))
+
+type NodeFiles = Pick<ProvisionOptions, 'nodeDir' | 'dataDir'>
+
+/** True if the node's next start would use its data directory as it is. */
+export const keepsData = ({ nodeDir, dataDir }: NodeFiles): boolean =>
+  existsSync(join(dataDir, 'PG_VERSION')) && !isMarkedForRebuild(nodeDir)
+
+/**
+ * True if a cluster could continue from this node alone. A copy that its node has not adopted yet must not be written to,
+ * because it would use its donor's transaction IDs (RULES 3).
+ */
+export const hasCompleteData = (node: NodeFiles): boolean => keepsData(node) && !hasCopyMarker(node.dataDir)
 
 /**
  * Prepares the node's data directory, by copying a peer if necessary.
@@ -209,15 +222,18 @@ const waitForDonor = async (options: ProvisionOptions, why: string): Promise<Don
     if (donor === 'wait') deadline = options.now() + donorWaitMsMax
     else if (donor !== undefined) return donor
     if (options.now() > deadline || options.signal.aborted) break
-    if (!isReported) options.onProgress('waiting for a donor node')
+    if (!isReported) options.onProgress('waiting for a donor node: no node with complete data is running')
     await delay(donorPollMs)
   }
+  const keepHint = isMarkedForRebuild(options.nodeDir)
+    ? ` To start with the existing data instead, remove "${rebuildMark(options.nodeDir)}".`
+    : ''
   throw new AllwriteError(
     'unavailable',
     `node ${nodeName(options.node)} must be copied from a peer, but no peer is live`,
     {
       detail: `Reason: ${why}.`,
-      hint: `Start another node so that this node can be rebuilt from it. To start with the existing data instead, remove "${rebuildMark(options.nodeDir)}".`,
+      hint: `Start another node so that this node can be rebuilt from it. If none has the data, restore a backup with "allwrite restore --from PLACE --to DIR".${keepHint}`,
     },
   )
 }

@@ -21,10 +21,10 @@ export function addRecover(program: Command): void {
     .addHelpText('after', examples('allwrite recover --for-good'))
     .action(async (options: unknown) => {
       const { data, forGood } = fieldsOf(options)
-      const { readLocalJournalPosition, recoverSingleMachine } = await import('../../machines/recovery.ts')
+      const { readLocalJournalPosition, recoverSingleMachine } = await import('../../lineage/recovery.ts')
       if (forGood !== true) {
         throw new AllwriteError('configuration', '"allwrite recover" needs --for-good', {
-          detail: `This machine has the journal up to position ${await readLocalJournalPosition(String(data))}. Commits that only the lost machines had will be lost. Those machines must never be started again, because clients would write to two clusters.`,
+          detail: `This machine has the journal up to position ${await readLocalJournalPosition(String(data))}. Commits that only the lost machines had will be lost. If those machines return and reach this one, they stop serving, and list these commits.`,
           hint: 'If a majority can come back, start those machines instead, and nothing is lost. If several machines are left, recover the one with the highest position, and let the others join it again.',
         })
       }

@@ -10,6 +10,7 @@ import { requestSupervisor } from '../../ipc/control-client.ts'
 import { fieldsOf } from '../../json.ts'
 import { notRunningError } from '../errors.ts'
 import { dataOption, examples, nodeArgument, printProgress } from '../option.ts'
+import { requireOtherCopy } from '../../machines/copies.ts'
 
 export function addRemove(program: Command): void {
   program
@@ -19,10 +20,11 @@ export function addRemove(program: Command): void {
     )
     .argument('<node>', `${nodeArgument}, or the name of a lost machine, such as m2, to remove it with all its nodes`)
     .option('--for-good', 'confirm the permanent removal')
+    .option('--force', 'remove a machine even if it may have the only complete copy of the data')
     .addOption(dataOption())
     .addHelpText('after', examples('allwrite remove n3 --for-good'))
     .action(async (node: string, options: unknown) => {
-      const { data, forGood } = fieldsOf(options)
+      const { data, forGood, force } = fieldsOf(options)
       if (forGood !== true && /^m\d+$/.test(node)) {
         throw new AllwriteError('configuration', `"allwrite remove ${node}" needs --for-good`, {
           detail:
@@ -38,6 +40,8 @@ export function addRemove(program: Command): void {
         })
       }
       const dir = String(data)
+      const status = force === true ? undefined : await requestSupervisor(dir, 'status')
+      if (status?.completeCopies !== undefined) requireOtherCopy(status.machines ?? [], node)
       if (!(await requestSupervisor(dir, { command: 'remove', node }, printProgress)))
         throw notRunningError(resolve(dir))
     })

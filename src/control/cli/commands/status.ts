@@ -26,6 +26,7 @@ import { describeVersion } from '../../upgrade/version-status.ts'
 import { formatCliError, exitCodes } from '../errors.ts'
 import { dataOption, examples } from '../option.ts'
 import { describeRotation } from '../../rotation/phases.ts'
+import { copyWarning, expectedCopies } from '../../machines/copies.ts'
 
 export function addStatus(program: Command, done: (exitCode: number) => void): void {
   program
@@ -48,7 +49,7 @@ export function addStatus(program: Command, done: (exitCode: number) => void): v
           : `${JSON.stringify({ ...withUrls(status, await findValidPassword(status.dir)), aws: awsAccessOf(status.dir) })}\n`,
       )
       if (status.state === 'down') {
-        const removal = (await import('../../machines/revocation.ts')).recordedRemoval(status.dir)
+        const removal = (await import('../../machines/revocation.ts')).recordedExclusion(status.dir)
         if (removal !== undefined) process.stderr.write(formatCliError(removal))
       }
       done(status.state === 'down' ? exitCodes.down : exitCodes.done)
@@ -120,16 +121,20 @@ const machineLines = ({ machines = [], regions = [] }: ClusterStatus): readonly 
     machine.state,
     vote(machine),
     machine.etcd ?? '-',
+    machine.data ?? '?',
     ...region(machine.region),
     ...zone(machine.zone),
     machine.address,
     machine.release ?? '?',
   ])
   return columns(
-    [['machine', 'state', 'vote', 'etcd', ...region('region'), ...zone('zone'), 'address', 'release'], ...rows],
+    [['machine', 'state', 'vote', 'etcd', 'data', ...region('region'), ...zone('zone'), 'address', 'release'], ...rows],
     () => false,
   )
 }
+
+const copyLines = ({ machines = [], completeCopies }: ClusterStatus): readonly string[] =>
+  completeCopies === undefined ? [] : [`complete copies of the data: ${completeCopies} of ${expectedCopies(machines)}`]
 
 const regionLines = (regions: readonly RegionStatus[]): readonly string[] => {
   const ms = (value: number | null): string => (value === null ? '?' : `${Math.round(value)} ms`)
@@ -208,12 +213,17 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
     ...backupLines(status.backups, paint.red),
     ...(status.state === 'unattended' ? ['', paint.red(unattendedWords)] : []),
     ...(status.trouble === undefined ? [] : ['', paint.red(`journal: ${status.trouble}`)]),
-    ...(machines.length === 0 ? [] : ['', paint.dim(machineTitle ?? ''), ...machines]),
+    ...(machines.length === 0 ? [] : ['', paint.dim(machineTitle ?? ''), ...machines, ...copyLines(status)]),
     ...(regions.length === 0 ? [] : ['', paint.dim(regionTitle ?? ''), ...regions]),
     ...(status.rpoMs === undefined ? [] : [`RPO bound: ${status.rpoMs / 1000} s${rpoState}`]),
     ...versionLines(status),
+    ...(status.clusterId === undefined ? [] : [`cluster ID ${status.clusterId}, generation ${status.generation}`]),
     ...configurationWarnings(status.configuration).map((warning) => paint.yellow(`warning: ${warning}`)),
-    ...[...quorumWarnings(status.machines ?? []), status.clusterVersion?.problem ?? []]
+    ...[
+      (status.completeCopies !== undefined && copyWarning(status.machines ?? [])) || [],
+      ...quorumWarnings(status.machines ?? []),
+      status.clusterVersion?.problem ?? [],
+    ]
       .flat()
       .map((warning) => paint.yellow(`warning: ${warning}`)),
     '',

@@ -14,6 +14,9 @@ import { fieldsOf } from '../../json.ts'
 import { stopUnattended } from '../../supervisor/unattended.ts'
 import { notRunningError } from '../errors.ts'
 import { dataOption, examples, nodeArgument, printProgress } from '../option.ts'
+import { readLaterGeneration } from '../../lineage/stored.ts'
+import { refuseUnlessForced, whyLastCopy, whyNotStop } from '../../machines/copies.ts'
+import { readRegistry } from '../../machines/registry.ts'
 
 /** The sum of the supervisor's shutdown timeouts plus a margin for its final steps, in ms. */
 const stopWithinMsMax = 60_000
@@ -24,10 +27,15 @@ export function addStop(program: Command): void {
     .alias('down')
     .description('stop the cluster or one node; a stopped node stays down until "allwrite start"')
     .argument('[node]', nodeArgument)
+    .option(
+      '--force',
+      'stop even if that takes the quorum or the last complete copy of the data from the other machines',
+    )
     .addOption(dataOption())
     .addHelpText('after', examples('allwrite stop', 'allwrite stop n2'))
     .action(async (node: string | undefined, options: unknown) => {
       const dir = String(fieldsOf(options)['data'])
+      if (fieldsOf(options)['force'] !== true) await requireDispensable(dir, node)
       const asked = node === undefined ? ('stop' as const) : { command: 'stop_node' as const, node }
       const status = await requestSupervisor(dir, asked, printProgress)
       if (!status) {
@@ -40,6 +48,18 @@ export function addStop(program: Command): void {
       await ended(status.pid)
       printProgress('stopped')
     })
+}
+
+async function requireDispensable(dir: string, node: string | undefined): Promise<void> {
+  const status = await requestSupervisor(dir, 'status').catch((thrown: unknown) => {
+    // A machine that waits for its peers has no status, and nothing depends on it.
+    if (readRegistry(dir) !== undefined && readLaterGeneration(dir) === undefined) throw thrown
+  })
+  if (status?.machine === undefined || status.state === 'stopping') return
+  if (node === undefined) return refuseUnlessForced('stop this machine', whyNotStop(status, new Set([status.machine])))
+  const [last, another] = status.nodes.filter(({ state }) => state === 'serving')
+  if (last?.id === node && last.machine !== undefined && another === undefined)
+    refuseUnlessForced(`stop ${node}`, whyLastCopy(status.machines ?? [], new Set([last.machine])))
 }
 
 async function ended(pid: number): Promise<void> {

@@ -20,6 +20,8 @@ import { claimSuccession, isStartCheck, printStartCheck } from '../../upgrade/su
 import { formatCliError, exitCodes } from '../errors.ts'
 import { checkedOption, examples } from '../option.ts'
 import { readRunOptions, withRunOptions } from '../run-options.ts'
+import { supersededText } from '../../lineage/lineage.ts'
+import { readLaterGeneration } from '../../lineage/stored.ts'
 
 export const withUpOptions = (command: Command): Command =>
   withRunOptions(command)
@@ -73,6 +75,17 @@ export function addUp(program: Command, programs: Programs, done: (exitCode: num
     .addOption(
       new Option('--secret-file <file>', 'file that contains the secret that the peers share').env(
         'ALLWRITE_SECRET_FILE',
+      ),
+    )
+    .addOption(
+      new Option(
+        '--restore-from <place>',
+        'if no machine has data, restore the backups in this directory or s3://bucket/prefix',
+      ).env('ALLWRITE_RESTORE_FROM'),
+    )
+    .addOption(
+      new Option('--restore-time <time>', 'restore the state at this time (default: the newest state)').env(
+        'ALLWRITE_RESTORE_TIME',
       ),
     )
     .addHelpText(
@@ -151,13 +164,13 @@ export async function runSupervisor(
   }
   const handlers = Object.entries({ SIGINT: handler, SIGTERM: handler, SIGHUP: onHangup })
   for (const [name, listener] of handlers) process.on(name, listener)
-  try {
+  let isPrepared = false
+  const runOnce = async (): Promise<number> => {
     const { startSupervisor } = await import('../../supervisor/supervisor.ts')
-    const { peers } = options
-    const met =
-      peers &&
-      (await (await import('../../peers/rendezvous.ts')).joinOrBootstrap(options, peers, onProgress, cancel.signal))
-    const supervisor = await startSupervisor(met ?? options, programs, report, cancel.signal)
+    const { prepareStart } = await import('../../peers/rendezvous.ts')
+    const prepared = await prepareStart(options, onProgress, cancel.signal)
+    isPrepared = true
+    const supervisor = await startSupervisor(prepared, programs, report, cancel.signal)
     let failure: unknown
     const stop = () => {
       workload?.stop()
@@ -185,12 +198,24 @@ export async function runSupervisor(
       return wasStopped ? exitCodes.done : exitCode
     }
     await new Promise((resolve) => setImmediate(resolve))
-    failure ??= (await import('../../machines/revocation.ts')).recordedRemoval(resolve(options.dir))
+    failure ??= (await import('../../machines/revocation.ts')).recordedExclusion(resolve(options.dir))
     if (failure !== undefined) throw failure
     return exitCodes.done
-  } catch (thrown) {
-    if (thrown instanceof AllwriteError && thrown.code === 'cancelled' && signals > 0) return exitCodes.done
-    throw thrown
+  }
+  try {
+    for (;;) {
+      try {
+        return await runOnce()
+      } catch (thrown) {
+        if (thrown instanceof AllwriteError && thrown.code === 'cancelled' && signals > 0) return exitCodes.done
+        // With a peer list, a machine that a recovery has superseded rejoins by itself.
+        const later = options.peers && isPrepared && signals === 0 && readLaterGeneration(options.dir)
+        if (!later) throw thrown
+        onProgress(supersededText(later))
+        isPrepared = false
+        onSignal = () => cancel.abort()
+      }
+    }
   } finally {
     for (const [name, listener] of handlers) process.off(name, listener)
   }

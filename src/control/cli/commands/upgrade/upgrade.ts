@@ -12,6 +12,7 @@ import type { Programs } from '../../../supervisor/supervisor.ts'
 import { describeVersion } from '../../../upgrade/version-status.ts'
 import { notRunningError } from '../../errors.ts'
 import { dataOption, examples, printProgress } from '../../option.ts'
+import { expectedCopies, refuseUnlessForced, whyLastCopy } from '../../../machines/copies.ts'
 
 export function addUpgrade(program: Command, programs: Programs): void {
   program
@@ -19,12 +20,17 @@ export function addUpgrade(program: Command, programs: Programs): void {
     .description(
       "replace this machine's running processes with the installed release, one at a time, while the cluster keeps serving",
     )
+    .option('--force', 'upgrade even if this machine has the last complete copy of the data')
     .addOption(dataOption())
     .addHelpText('after', examples('allwrite upgrade', 'allwrite cluster-version hold && allwrite upgrade'))
     .action(async (options: unknown) => {
       const dir = String(fieldsOf(options)['data'])
       const before = await requestSupervisor(dir, 'status')
       if (before === undefined) throw notRunningError(resolve(dir))
+      const { machine = '', machines = [] } = before
+      // The etcd member keeps running, so the quorum is not at risk. Beside witnesses alone, there is no copy to wait for.
+      if (fieldsOf(options)['force'] !== true && expectedCopies(machines) > 1)
+        refuseUnlessForced('upgrade this machine', whyLastCopy(machines, new Set([machine])))
       const { cli, build, release } = programs
       assert(cli !== undefined, 'the command line knows its entry point')
       const { upgradeMachine } = await import('../../../upgrade/upgrade-machine.ts')

@@ -1,5 +1,5 @@
 /**
- * `allwrite region lost`: lists and exports the transactions that a regional failover lost.
+ * `allwrite lost`, also named `allwrite region lost`: lists and exports the transactions that a failover or a recovery lost.
  *
  * @module
  */
@@ -7,10 +7,10 @@ import { Option, type Command } from 'commander'
 import { fieldsOf } from '../json.ts'
 import { dataOption, examples } from './option.ts'
 
-export function addRegionLost(region: Command): void {
-  region
+export function addLost(parent: Command): void {
+  parent
     .command('lost')
-    .description('list the transactions that this machine had committed and that a failover lost')
+    .description('list the transactions that this machine had committed and that a failover or a recovery lost')
     .addOption(new Option('--json', 'print the transactions and their rows as JSON').conflicts('sql'))
     .addOption(
       new Option(
@@ -19,7 +19,7 @@ export function addRegionLost(region: Command): void {
       ),
     )
     .addOption(dataOption())
-    .addHelpText('after', examples('allwrite region lost', 'allwrite region lost --sql > lost.sql'))
+    .addHelpText('after', examples('allwrite lost', 'allwrite lost --sql > lost.sql'))
     .action(async (options: unknown) => {
       const { data, json, sql } = fieldsOf(options)
       const { reportLostTransactions } = await import('../regions/lost-report.ts')

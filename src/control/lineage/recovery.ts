@@ -2,8 +2,8 @@
  * Disaster recovery after the quorum is permanently lost. One surviving machine continues alone, with its nodes and its
  * copy of the journal. Other machines can then join it.
  *
- * The machine gets a new CA. If a lost machine does come back, it is rejected and can write only to its own cluster.
- * It also gets a new ID. Otherwise such a machine would take this cluster for its own, and give up its data (revocation.ts).
+ * The cluster enters its next generation, with a new CA. If a lost machine does come back, it gives way (survey.ts). A machine
+ * of a secondary region becomes another cluster instead, because the primary region may still be running.
  *
  * @module
  */
@@ -27,8 +27,17 @@ import { withoutRotation } from '../rotation/record.ts'
 import { readLastPgBin } from '../supervisor/node-slot.ts'
 import { database } from '../config/options.ts'
 import { findRunningProcesses } from '../supervisor/unattended.ts'
-import { issueMachineCertificate, machineName } from './credentials.ts'
-import { readRegistry, withoutRegions, writeRegistry } from './registry.ts'
+import { issueMachineCertificate, machineName } from '../machines/credentials.ts'
+import { readRegistry, withoutRegions, writeRegistry, type MachineEntry, type Registry } from '../machines/registry.ts'
+import { unforkedHistory } from '../../backup/history/history.ts'
+import { acceptedSecrets } from '../../core/secrets.ts'
+import { ownDataState } from '../data-dir/data-state.ts'
+import { recordedRemoval } from '../machines/revocation.ts'
+import { probeAll, rejectsSecret } from '../peers/probe.ts'
+import { currentEpoch, regionOf } from '../regions/epochs.ts'
+import { generationOf, withRecovery, type Lineage } from './lineage.ts'
+import { readLaterGeneration, settleLineage, supersededError, writeNextLineage } from './stored.ts'
+import { survey } from './survey.ts'
 
 /**
  * Returns the last position in this machine's copy of the journal.
@@ -51,14 +60,21 @@ export const recoverSingleMachine = (directory: string, onProgress: ProgressCall
     const { machine, journal, members } = cluster.file
     const self = registry?.machines.find((entry) => entry.machine === machine)
     const hasRegions = registry?.epochs !== undefined
-    if (registry === undefined || self === undefined || (journal === undefined && !hasRegions)) {
+    const later = readLaterGeneration(dir)
+    const removal = recordedRemoval(dir)
+    if (removal !== undefined) throw removal
+    if (later === undefined && (self === undefined || (journal === undefined && !hasRegions))) {
       throw new AllwriteError('configuration', 'cannot recover a single-machine cluster: it has no quorum to lose')
     }
-    if (members.length === 0) {
-      throw new AllwriteError('configuration', `${machineName(self.machine)} has the journal, but no node with data`, {
-        hint: 'Run "allwrite recover" on a machine that has a node.',
+    const lineage = ownDataState(cluster) === 'complete' ? await settleLineage(dir) : undefined
+    if (lineage === undefined) {
+      throw new AllwriteError('configuration', `${machineName(machine ?? 1)} has no node with complete data`, {
+        hint: 'Run "allwrite recover" on a machine that has one, or restore a backup with "allwrite restore".',
       })
     }
+    const isSecondary = registry !== undefined && regionOf(self) !== currentEpoch(registry).region
+    if (registry !== undefined && !isSecondary) await requireLost(cluster, registry, lineage)
+    const generation = generationOf(later ?? lineage) + 1
     await stopEtcdMember(join(dir, 'etcd'))
     const { removed, journal: journalDir } = pathsOf(dir)
     const stamp = timestamp()
@@ -67,26 +83,52 @@ export const recoverSingleMachine = (directory: string, onProgress: ProgressCall
     const last = await leaveEtcd(journalDir, {
       aside: join(removed, `journal-${stamp}`),
       members,
-      hasRegions,
+      mayBeLocal: hasRegions || journal === undefined,
+      onFork: (fork) =>
+        writeNextLineage(
+          dir,
+          isSecondary ? unforkedHistory(fork.identity) : withRecovery(lineage, fork, { generation, ms: Date.now() }),
+        ),
       onUncleanStop: (copied) => reconcileNodes(cluster, copied, onProgress),
     })
-    discardKeys(dir)
-    await issueMachineCertificate(dir, self.machine, self.host, await makeAuthority('allwrite'))
-    const left = members.map((node) => ({ node, machine: self.machine }))
-    deleteRegionState(dir)
-    writeRegistry(dir, {
-      ...withoutRegions(withoutRotation(registry)),
-      machines: [{ ...self, id: randomUUID() }],
-      members: left,
-    })
+    await settleLineage(dir)
+    if (registry !== undefined && self !== undefined) await forgetOtherMachines(cluster, registry, self)
     if (existsSync(join(dir, 'etcd'))) renameSync(join(dir, 'etcd'), join(removed, `etcd-${stamp}`))
-    cluster.change({ journal: undefined, nextNode: Math.max(registry.nextNode, cluster.file.nextNode) })
+    cluster.change({ journal: undefined, nextNode: Math.max(registry?.nextNode ?? 0, cluster.file.nextNode) })
     await fsyncDirectory(dir)
     const names = members.map((node) => `n${node}`).join(', ')
     onProgress(
-      `${machineName(self.machine)} is now the only machine of the cluster, with ${names}, recovered to position ${last}; start it with "allwrite up"`,
+      `${machineName(machine ?? 1)} is now the only machine of ${isSecondary ? 'a new cluster' : `the cluster, in generation ${generation}`}, with ${names}, recovered to position ${last}; start it with "allwrite up"`,
     )
   })
+
+/**
+ * A recovery supersedes all other machines, so it must not begin while they are serving.
+ */
+async function requireLost({ file, secrets }: ClusterDir, registry: Registry, lineage: Lineage): Promise<void> {
+  const others = registry.machines.filter(({ machine }) => machine !== file.machine)
+  const results = await probeAll(others, acceptedSecrets(secrets))
+  const { later, serving } = survey({ lineage, registry, listed: [] }, results)
+  if (later !== undefined) throw supersededError(later)
+  // Such a machine may have rotated the keys since this one last ran.
+  const running = [...serving, ...[...results].flatMap(([address, result]) => (rejectsSecret(result) ? address : []))]
+  if (running.length === 0) return
+  throw new AllwriteError('configuration', `the cluster is still running on ${running.join(', ')}`, {
+    hint: 'Start this machine with "allwrite up". To abandon the commits that it lacks instead, stop the other machines first.',
+  })
+}
+
+async function forgetOtherMachines({ dir, file }: ClusterDir, registry: Registry, self: MachineEntry): Promise<void> {
+  discardKeys(dir)
+  await issueMachineCertificate(dir, self.machine, self.host, await makeAuthority('allwrite'))
+  deleteRegionState(dir)
+  writeRegistry(dir, {
+    ...withoutRegions(withoutRotation(registry)),
+    // Release 0.4.0 would take a cluster with a known machine ID for its own.
+    machines: [{ ...self, id: randomUUID() }],
+    members: file.members.map((node) => ({ node, machine: self.machine })),
+  })
+}
 
 const reconcileNodes = async (
   { dir, file, secrets }: ClusterDir,

@@ -1,0 +1,141 @@
+/**
+ * Decides what an empty data directory starts with, if no other machine has the cluster: a backup, or a new cluster.
+ *
+ * Rules
+ * 1. With `--restore-from`, the machine restores that archive, and never creates an empty cluster.
+ * 2. If that archive is also `--backup-to`, the cluster continues as its next generation. That supersedes the old machines,
+ *    so the archive must have stopped growing. Any other restore is a copy, with a new cluster ID.
+ * 3. No cluster is created over the backups of another one.
+ *
+ * @module
+ */
+import { setTimeout as delay } from 'node:timers/promises'
+import {
+  chooseBackup,
+  chooseHistory,
+  journalIdentity,
+  openDestination,
+  readArchive,
+  timeText,
+  withCancellableReads,
+  type Archive,
+  type RestoreTarget,
+} from '../../backup/index.ts'
+import { AllwriteError } from '../../core/errors.ts'
+import { quoteShellWord } from '../../core/quote.ts'
+import { chooseDefaultBinaries } from '../../postgres/index.ts'
+import { formatRestoreCommand } from '../cli/backup-destination.ts'
+import { parseTime } from '../cli/time.ts'
+import { defaults, type RestoreOptions, type UpOptions } from '../config/options.ts'
+import { pathsOf } from '../data-dir/cluster-dir.ts'
+import { restoreClusterDir } from '../data-dir/restore-cluster.ts'
+import type { ProgressCallback } from '../ipc/control-server.ts'
+import { askDestination, destinationOf } from './destination.ts'
+import { clusterIdOf, generationOf, relationOf, withRecovery, type Lineage } from './lineage.ts'
+import { writeLineage } from './stored.ts'
+
+/** An idle cluster writes to its archive every 10 s, and another machine takes that over within 5 s. */
+const quietMsMin = 30_000
+
+export interface FirstStart {
+  readonly options: UpOptions
+  readonly onProgress: ProgressCallback
+  readonly signal: AbortSignal
+}
+
+/**
+ * Makes all checks that change nothing.
+ * @returns the restore, which needs the directory's lock, or undefined if the machine may create a new cluster
+ * @throws AllwriteError if it may do neither now
+ */
+export async function planFirstStart(start: FirstStart): Promise<(() => Promise<void>) | undefined> {
+  const { options, signal } = start
+  const { restore, backupKeyFile: keyFile } = options
+  const place = destinationOf(options)
+  const owner = place && (await askDestination(place, signal))
+  const source = restore && (await askDestination({ where: restore.from, keyFile }, signal))
+  if (restore !== undefined && source === undefined) {
+    throw new AllwriteError('configuration', `there are no backups in "${restore.from}"`, {
+      hint: 'To create an empty cluster, start without --restore-from.',
+    })
+  }
+  if (place !== undefined && owner !== undefined && (source === undefined || relationOf(source, owner) !== 'same')) {
+    const message = `this machine has no data, but "${place.where}" holds the backups of cluster ${clusterIdOf(owner)}`
+    throw new AllwriteError('configuration', message, {
+      hint: `Check that the disks are mounted. To continue that cluster from its backups, start with --restore-from ${quoteShellWord(place.where)}. For another cluster, choose another --backup-to.`,
+    })
+  }
+  return restore && planRestore(start, restore, owner)
+}
+
+/** @param continued the lineage in `--backup-to`, if the cluster is to continue it */
+async function planRestore(
+  start: FirstStart,
+  { from, time }: RestoreOptions,
+  continued: Lineage | undefined,
+): Promise<() => Promise<void>> {
+  const { options, onProgress, signal } = start
+  const { dir, backupKeyFile: keyFile, basePort = defaults.basePort } = options
+  const wanted: RestoreTarget = time === undefined ? { kind: 'end' } : { kind: 'time', ms: parseTime(time, Date.now()) }
+  if (time !== undefined && continued?.branches.some(({ recovery }) => recovery?.restoreTime === time)) {
+    throw new AllwriteError('configuration', `the cluster has been restored to "${time}" before`, {
+      hint: 'Doing that again would abandon all commits since. Remove --restore-time, or choose another time.',
+    })
+  }
+  if (continued !== undefined) await requireQuiet(start, options.backupTo ?? from)
+  const { archive, notices } = await openArchive(start, from)
+  const plan = await chooseBackup(archive, wanted).catch((thrown: unknown) => {
+    const { code, message, detail } = AllwriteError.from(thrown)
+    const hint =
+      'See "allwrite backup list". Choose another --restore-time, or use "allwrite restore" with --position or --history.'
+    throw new AllwriteError(code, message, { detail, hint })
+  })
+  const onFilled = (): void => {
+    if (continued === undefined) return
+    const fork = { identity: journalIdentity(pathsOf(dir).journal), position: plan.to, isExact: true }
+    const recovery = {
+      generation: generationOf(continued) + 1,
+      ms: Date.now(),
+      ...(time !== undefined && { restoreTime: time }),
+    }
+    writeLineage(dir, withRecovery(continued, fork, recovery))
+  }
+  return async () => {
+    for (const notice of notices) onProgress(notice)
+    const pgBin = options.pgBin ?? (await chooseDefaultBinaries({ onProgress, signal })) ?? undefined
+    const nodes = options.nodes ?? (options.peers && 1)
+    const target = { target: dir, nodes, basePort, pgBin, fsync: true, onProgress, signal, inPlace: { onFilled } }
+    await restoreClusterDir(
+      target,
+      archive,
+      plan,
+      formatRestoreCommand('restore', { where: from, keyFile, history: undefined }, dir, target),
+    )
+    const ms = wanted.kind === 'time' ? wanted.ms : (plan.endsAt ?? plan.copy).ms
+    const result = continued ? `generation ${generationOf(continued) + 1} of its cluster` : 'a new cluster'
+    onProgress(`restored "${from}" to position ${plan.to}, at ${timeText(ms)}, as ${result}`)
+  }
+}
+
+async function openArchive(
+  { options, signal }: FirstStart,
+  where: string,
+): Promise<{ readonly archive: Archive; readonly notices: readonly string[] }> {
+  const root = withCancellableReads(await openDestination({ where, keyFile: options.backupKeyFile }), signal)
+  const { destination, notices } = await chooseHistory(root)
+  return { archive: await readArchive(destination), notices }
+}
+
+async function requireQuiet(start: FirstStart, where: string): Promise<void> {
+  const readEnd = async (): Promise<string> => {
+    const { end, seen } = (await openArchive(start, where)).archive
+    return `${end} ${seen?.ms}`
+  }
+  start.onProgress(`checking for ${quietMsMin / 1000} s that no cluster still writes to "${where}"`)
+  const before = await readEnd()
+  await delay(quietMsMin, undefined, { signal: start.signal }).catch(() => undefined)
+  if ((await readEnd()) === before) return
+  throw new AllwriteError('configuration', `a running cluster writes its backups to "${where}"`, {
+    hint: 'To start a copy of it, choose another --backup-to, or none.',
+  })
+}
