@@ -24,11 +24,13 @@ const relayScript = process.env.ALLWRITE_RELAY
 
 /** @typedef {import('../dist/testing/processes.js').ProcessInfo} ProcessInfo */
 /** @typedef {{ targets: import('./sysbench.mjs').Target[], processes: () => ProcessInfo[], stop: () => Promise<void> }} Started */
+/** @typedef {Started & { url: string }} StartedWithUrl */
 
-/** @returns {Promise<Started>} */
-const plain = async (nodes) => {
-  const server = await startPlainServer()
+/** @returns {Promise<StartedWithUrl>} */
+const plain = async (nodes, _ports, fsync = false) => {
+  const server = await startPlainServer({ fsync: fsync ? 'on' : 'off' })
   return {
+    url: server.url,
     targets: Array.from({ length: nodes }, () => targetOf(server.url)),
     processes: () => withDescendants([server.pid]),
     stop: () => server[Symbol.asyncDispose](),
@@ -54,15 +56,18 @@ const relay = async (nodes) => {
   }
 }
 
-/** @returns {(nodes: number, ports: 'cluster' | 'nodes') => Promise<Started>} */
-const allwrite = (bin) => async (nodes, ports) => {
-  const cluster = await startCluster({ nodes, fsync: false, bin })
-  return {
-    targets: cluster.nodes.map(({ url }) => targetOf(ports === 'nodes' ? url : cluster.url)),
-    processes: () => processesOf(cluster.dir, [cluster.pid]),
-    stop: () => cluster[Symbol.asyncDispose](),
+/** @returns {(nodes: number, ports: 'cluster' | 'nodes', fsync?: boolean) => Promise<StartedWithUrl>} */
+const allwrite =
+  (bin) =>
+  async (nodes, ports, fsync = false) => {
+    const cluster = await startCluster({ nodes, fsync, bin })
+    return {
+      url: cluster.url,
+      targets: cluster.nodes.map(({ url }) => targetOf(ports === 'nodes' ? url : cluster.url)),
+      processes: () => processesOf(cluster.dir, [cluster.pid]),
+      stop: () => cluster[Symbol.asyncDispose](),
+    }
   }
-}
 
 const without = (optimization) => ({
   title: `no ${optimization}`,
