@@ -302,6 +302,7 @@ async function replayTransaction(session: PooledSession): Promise<boolean> {
     session.transaction.comparison =
       current.delivered.bytes === 0 ? undefined : new ReplayComparison(current.delivered, true)
     if (session.transaction.comparison === undefined) session.state.statements.caughtUp()
+    current.notices?.rewind()
     await sendAgain(session, current, true)
   } else session.state.statements.caughtUp()
   return true

@@ -64,6 +64,22 @@ test('a parameter that a replay reports does not split the row that the client h
   equal(await responsesTo([query('TABLE t')], diesInRow, (text) => (text === 'TABLE t' ? response : undefined)), 'DSCZ')
 })
 
+test('a replay does not repeat the notices of the interrupted statement', async () => {
+  const notice = (text: string): Buffer => frame('N', Buffer.from(`SNOTICE\0C00000\0M${text}\0\0`))
+  const dies: Script = (text, session) => {
+    if (text !== 'DO') return undefined
+    session.send(notice('a'))
+    return 'die'
+  }
+  const raises =
+    (...texts: string[]): Script =>
+    (text) =>
+      text === 'DO' ? Buffer.concat([...texts.map(notice), commandComplete('DO')]) : undefined
+  equal(await responsesTo([query('DO')], dies, raises('a', 'a')), 'NNCZ')
+  equal(await responsesTo([query('DO')], dies, raises('b')), 'NNCZ')
+  equal(await responsesTo([...run('DO'), ...run('DO'), sync], dies, raises('a')), '12NC12NCZ')
+})
+
 test('if a replay differs after the client has received part of a row, the session ends', async () => {
   const differs: Script = (text) => (text === 'UPDATE t' ? commandComplete('UPDATE 2') : undefined)
   equal(

@@ -99,11 +99,35 @@ class DeliveredResponse {
   }
 }
 
+/** A replay repeats the notices of its statement beyond this number. */
+const noticesMax = 1_000
+
+/** The notices that follow the last delivered response. A replay produces them again after it has caught up. */
+export class TrailingNotices {
+  readonly #digests: string[] = []
+  #next = 0
+
+  /** Call it before each replay. */
+  rewind(): void {
+    this.#next = 0
+  }
+
+  /** Records a notice. Returns false if the client has received it from an earlier attempt. */
+  isNew(notice: Buffer): boolean {
+    if (this.#next >= noticesMax) return true
+    const digest = createHash('sha256').update(notice).digest('base64')
+    const earlier = this.#digests[this.#next]
+    this.#digests[this.#next++] = digest
+    return earlier !== digest
+  }
+}
+
 /** One request: a Query, a function call, or extended-protocol messages up to a Sync. */
 export interface RecordedRequest {
   readonly frames: ClientFrame[]
   readonly delivered: DeliveredResponse
   readonly view: ClientView
+  notices: TrailingNotices | undefined
   /** The number of connections lost while this request was running. */
   losses: number
   /** The tags of transaction control in the response so far, each at its last occurrence. */
@@ -127,6 +151,7 @@ const newRecordedRequest = (): RecordedRequest => ({
   frames: [],
   delivered: new DeliveredResponse(),
   view: new ClientView(),
+  notices: undefined,
   losses: 0,
   controlTags: [],
   lastControlAt: 0,

@@ -23,7 +23,7 @@ import { RequestForwarder } from './forward.ts'
 import { mayReadData } from './frames.ts'
 import type { ClientView } from './client-view.ts'
 import { Transaction } from './transaction.ts'
-import { summaryOf } from '../replay/recording.ts'
+import { summaryOf, TrailingNotices } from '../replay/recording.ts'
 import { prepareBackend } from '../statements/restore.ts'
 import { keyOf } from '../statements/statements.ts'
 import { ConnectionLost, type Borrower, type ServerConnection } from '../connections/server-connection.ts'
@@ -280,11 +280,16 @@ export class PooledSession implements Borrower {
       const before = this.transaction.request && (this.transaction.parametersBefore ??= new Map())
       if (before && old !== undefined && !before.has(name)) before.set(name, old)
       this.reportedParameters.set(name, value)
-    }
-    // During a replay, the client has already received the notices.
-    else if (this.transaction.comparison && frame[0] === backendType.notice) return
+    } else if (frame[0] === backendType.notice && !this.#isNewNotice(frame)) return
     if (this.partOpen) (this.#postponed ??= []).push(frame)
     else this.output.push(frame)
+  }
+
+  /** Returns false if a replay repeats a notice. */
+  #isNewNotice(frame: Buffer): boolean {
+    const { comparison, request } = this.transaction
+    if (comparison) return false
+    return request === undefined || (request.notices ??= new TrailingNotices()).isNew(frame)
   }
 
   onReport(report: Report): void {
@@ -433,6 +438,7 @@ export class PooledSession implements Borrower {
       if (start === end) return
     }
     if (start === from && (part & Part.first) !== 0 && type !== backendType.ready) request?.view.received(type)
+    if (request) request.notices = undefined
     request?.delivered.add(buffer, start, end, isDescription && start === from)
     this.output.append(buffer, start, end)
     this.partOpen = (part & Part.last) === 0
