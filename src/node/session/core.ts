@@ -482,6 +482,8 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
 
   /** Sends an agent-generated ReadyForQuery, preceded by any pending ParameterStatus. */
   ready(): void {
+    this.channel.notifications.isInRequest = false
+    if (this.state === 'idle') this.channel.notifications.release()
     this.channel.undefer()
     const report = this.readOnlySetting.report()
     if (report) this.out.pushAsynchronous(report)
@@ -526,6 +528,7 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
   }
 
   beforeIdleReady(): void {
+    this.channel.notifications.release()
     this.placement.reportTransactionEnd()
   }
 

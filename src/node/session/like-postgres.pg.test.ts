@@ -110,10 +110,12 @@ test('after a change of the encoding in the same request, SQL keeps its meaning 
 test('the COMMIT of an aborted transaction fails if only the driver’s clean-up has received the conflict', async () => {
   const [, name] = await cluster.createDatabasePair('cleaned')
   await using through = await cluster.connectSession(name, new FakeNodeApi())
-  for (const sql of ['deallocate s', 'close c', '']) {
+  await play(through.client, [{ send: [parse('d', 'deallocate s'), sync], until: 'Z', count: 1 }])
+  const cleanUps = ['deallocate s', 'close c', ''].flatMap((sql) => [[query(sql)], [...run(sql), sync]])
+  for (const send of [...cleanUps, [bindPlain('', 'd'), execute(''), sync]]) {
     await through.client.query('begin; insert into t values (400)')
     await through.participant.abort(conflict)
-    await through.client.query(sql)
-    assert.match((await through.client.query('commit')).join('\n'), /^E C40001.*\nZ "I"$/, sql)
+    await play(through.client, [{ send, until: 'Z', count: 1 }])
+    assert.match((await through.client.query('commit')).join('\n'), /^E C40001.*\nZ "I"$/, send.join())
   }
 })

@@ -57,7 +57,7 @@ import { Commit, OutcomeUnknown } from './transaction/commit.ts'
 import { ignoreAbort } from './transaction/state.ts'
 import { ClientInput, waitForClientClose, type ClientFrame } from '../../login/client-input.ts'
 import { BufferedOutput } from './protocol/output-buffer.ts'
-import { batchTypes, isCleanUpQuery, isExtended } from './protocol/batch.ts'
+import { batchTypes, isCleanUp, isExtended } from './protocol/batch.ts'
 import { runPipeline } from './protocol/pipeline.ts'
 import { FastPath, type FastPathHost } from './protocol/fast-path.ts'
 import type { Handover, Session, SessionOptions } from './session-options.ts'
@@ -244,7 +244,7 @@ class ClientSession implements Session, FastPathHost {
       await this.#dispatch(first)
     }
     // Drivers ignore the errors of their clean-up, and would then take the tag ROLLBACK of a COMMIT for a success.
-    if (seemsOpen && core.state === 'failed' && core.work.abortedBy && isCleanUpQuery(core, first))
+    if (seemsOpen && core.state === 'failed' && core.work.abortedBy && isCleanUp(core, first))
       core.work.pendingConflict = core.work.abortedBy
     this.requestEnded()
   }

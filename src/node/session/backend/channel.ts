@@ -26,6 +26,7 @@ import { isCancel, parseErrorFields, type ErrorFields } from '../../../wire/pgwi
 import { backendRules, backendType, Part, type FrameSink } from '../../../wire/pgwire/frames.ts'
 import { readFunctionValue, readParameter, readTag, Status } from '../../../wire/pgwire/messages.ts'
 import type { BufferedOutput } from '../protocol/output-buffer.ts'
+import { HeldNotifications } from './held-notifications.ts'
 
 /** The backend's connection is gone. */
 export class BackendLost extends Error {
@@ -156,6 +157,8 @@ export class Channel {
   #corks = 0
   #deferred: Buffer[] | undefined
   /** True if the last data read ended a round trip whose ReadyForQuery is not forwarded. */
+  readonly notifications: HeldNotifications = new HeldNotifications((frame) => this.#forwardAsynchronous(frame))
+  #isInTransaction = false
   #hasWithheldReady = false
   /** True if the frame that is arriving in parts is being forwarded. */
   #partShown = false
@@ -315,6 +318,8 @@ export class Channel {
         return
       case backendType.complete:
         if (roundTrip && !roundTrip.options.ready) roundTrip.result.tag = readTag(buffer, start, end)
+        if (!this.notifications.isEmpty && readTag(buffer, start, end) === 'UNLISTEN')
+          this.notifications.mayBeUnwanted = true
         break
       case backendType.value:
         if (roundTrip) roundTrip.result.value = readFunctionValue(buffer.subarray(start, end))
@@ -327,11 +332,14 @@ export class Channel {
         return
       case backendType.notification:
         this.#hooks.notified(buffer.subarray(start, end))
-        this.#forwardAsynchronous(buffer.subarray(start, end))
+        this.notifications.add(buffer.subarray(start, end), this.#isInTransaction)
         return
       case backendType.parameter: {
         const frame = buffer.subarray(start, end)
-        if (this.#hooks.parameter(...readParameter(frame))) this.#forwardAsynchronous(frame)
+        const [name, value] = readParameter(frame)
+        // They are in the previous encoding.
+        if (name === 'client_encoding') this.notifications.release()
+        if (this.#hooks.parameter(name, value)) this.#forwardAsynchronous(frame)
         return
       }
       case backendType.copyIn:
@@ -359,6 +367,7 @@ export class Channel {
     const roundTrip = this.#roundTrips.shift()
     if (!roundTrip) return
     roundTrip.result.status = buffer[end - 1] ?? 0
+    this.#isInTransaction = roundTrip.result.status !== Status.idle
     // If a cancel has hit the agent's BEGIN, its further statements succeed outside a transaction.
     if (!roundTrip.result.error && (roundTrip.options.show || roundTrip.result.status === Status.open))
       this.#hooks.request.hiddenCancel = undefined

@@ -93,12 +93,17 @@ export function onlyStatementOf(core: Core, first: ClientFrame): ClassifiedState
   return found.length === 1 ? found[0] : undefined
 }
 
-/** Returns true for a Query that is empty, or only deallocates statements and closes cursors. */
-export const isCleanUpQuery = (core: Core, { type: kind, bytes }: ClientFrame): boolean =>
-  kind === type.query &&
-  decodeAndClassify(core, readQuery(bytes)).statements.every(
-    (one) => one.kind === 'empty' || /^(?:DEALLOCATE|CLOSE CURSOR)/.test(one.tag),
+const cleansUp = (statement: ClassifiedStatement | undefined): boolean =>
+  statement !== undefined && (statement.kind === 'empty' || /^(?:DEALLOCATE|CLOSE CURSOR)/.test(statement.tag))
+
+/** Returns true for a message whose SQL is empty, or only deallocates statements and closes cursors. */
+export function isCleanUp(core: Core, { type: kind, bytes }: ClientFrame): boolean {
+  if (kind === type.bind) return cleansUp(core.names.statement(readBind(bytes).statement))
+  if (kind !== type.query && kind !== type.parse) return false
+  return decodeAndClassify(core, kind === type.query ? readQuery(bytes) : readParse(bytes).sql).statements.every(
+    cleansUp,
   )
+}
 
 /** The size in bytes above which a batch is forwarded before its Sync arrives, as if the client had sent Flush. */
 export const batchBytesMax = requestBytesMax

@@ -648,6 +648,13 @@ export const scripts: Readonly<Record<string, Step[]>> = {
     "select pg_notify('', 'x')",
     'unlisten *',
   ),
+  'notifications wait for the end of a request outside a transaction': [
+    ...q('listen a; listen "é"', 'begin; notify a; notify "é"; commit; select 1; unlisten a', 'listen a'),
+    ...q('begin; notify a; commit; begin', 'select 1', 'commit'),
+    ...q('begin; notify a; commit and chain', 'unlisten a', 'rollback'),
+    ...q('begin; notify a; commit; begin', 'unlisten *', 'commit', 'listen a'),
+    ...x(...run('begin'), ...run('notify a'), ...run('commit'), ...run('unlisten a'), sync),
+  ],
   'notify in batches': [
     ...q('listen a'),
     ...x(...run("notify a, $$o'k$$"), sync),

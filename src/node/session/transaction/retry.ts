@@ -17,6 +17,7 @@ import { StatementReservation } from './reservation-after-conflicts.ts'
 import type { Remedy } from '../hooks.ts'
 import { awaitsLockPosition, waitForLockPosition } from './locking-statements.ts'
 import { BackendLost } from '../backend/channel.ts'
+import { selectChannels } from '../backend/held-notifications.ts'
 
 /** The maximum number of retries before the conflict is reported to the client. */
 export const retriesMax = 20
@@ -96,9 +97,16 @@ export type RequestResult = Done | Undone
 
 export const done: Done = { kind: 'done' }
 
+async function dropUnwantedNotifications(core: Core): Promise<void> {
+  if (core.request.isInterrupted) return
+  const { error, value } = await core.queryValue(selectChannels)
+  if (!error && typeof value === 'string') core.channel.notifications.keepOnly(value)
+}
+
 /** Runs a request, with retries, and sends its response. */
 export async function runRequest(core: Core, attempt: () => Promise<RequestResult>): Promise<void> {
   core.out.hasError = false
+  core.channel.notifications.isInRequest = true
   const since = performance.now()
   let result: RequestResult
   try {
@@ -113,6 +121,8 @@ export async function runRequest(core: Core, attempt: () => Promise<RequestResul
   }
   // The client and its pool must learn of a changed read-only setting with this response.
   if (core.state === 'idle' && core.readOnlySetting.isUnsettled) await core.restoreSafeguards().catch(ignoreLoss)
+  if (core.state === 'idle' && core.channel.notifications.mayBeUnwanted)
+    await dropUnwantedNotifications(core).catch(ignoreLoss)
   core.out.release()
   if (!core.request.isInterrupted) core.ready()
   if (awaitsLockPosition(core)) await waitForLockPosition(core)
