@@ -12,8 +12,7 @@ import type { TableChecksums } from '../table-checksums.ts'
 
 /** The first node of a new cluster. */
 export interface ReplayNode extends ClusterSecrets {
-  /** The cluster's directory, followed by the paths in it that the node uses. `nodeDir` must already exist. */
-  readonly dir: string
+  /** The paths that the node uses. `nodeDir` must already exist. */
   readonly nodeDir: string
   readonly dataDir: string
   readonly journalDir: string

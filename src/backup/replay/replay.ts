@@ -65,7 +65,8 @@ async function runProcess(
   request: Omit<ReplayRequest, 'socketDir'>,
   { onProgress, signal }: ReplayCallbacks,
 ): Promise<ReplayOutcome> {
-  const socketDir = runtimeDir(request.dir)
+  // During a start from a backup, the cluster's own socket directory is in use.
+  const socketDir = runtimeDir(request.nodeDir)
   // Detached, so that Ctrl-C reaches only this process, which cleans up.
   const child = fork(entryPointPath('replay'), {
     detached: true,

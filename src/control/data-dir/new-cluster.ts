@@ -101,7 +101,6 @@ async function fill(
   await origin.begin({
     ...options,
     ...secrets,
-    dir: target,
     nodeDir: paths.node(first),
     dataDir: paths.pgData(first),
     journalDir: paths.journal,

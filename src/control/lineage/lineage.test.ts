@@ -108,7 +108,8 @@ test('a directory gets its ID from its journal, and an interrupted recovery coun
 test('an empty machine creates a cluster only if it knows that there is nothing to restore', async (context) => {
   const place = mkdtempSync(join(tmpdir(), 'allwrite-lineage-'))
   context.after(() => rmSync(place, { recursive: true }))
-  const plan = (fields: Record<string, string>) => planFirstStart({ options: readRunOptions(fields), onProgress: () => undefined, signal: context.signal })
+  const plan = (fields: Record<string, string>) =>
+    planFirstStart({ options: readRunOptions(fields), onProgress: () => undefined, signal: context.signal })
   equal(await plan({ backupTo: place }), undefined)
   await rejects(plan({ restoreFrom: place }), /there are no backups/)
   writeFileSync(join(place, 'archive.json'), JSON.stringify({ version: 1, journal: 'abc' }))
