@@ -88,6 +88,10 @@ const conflict = (
   other: Pick<NodeLockRequest, 'node' | 'shared'>,
 ): boolean => one.node !== other.node && !(one.shared && other.shared)
 
+/** Whether another node waits for the lock in a mode that excludes this request. */
+export const hasConflictingWaiter = ({ waiting }: LockState, node: number, shared: boolean): boolean =>
+  waiting.some((other) => conflict(other, { node, shared }))
+
 const without = (state: LockState, node: number): LockState => {
   const holders = state.holders.filter((holder) => holder !== node)
   return { ...state, holders, shared: holders.length > 0 && state.shared }

@@ -11,6 +11,7 @@ import {
   applyLockUpdate,
   atLeast,
   freeLock,
+  hasConflictingWaiter,
   heldStrength,
   pendingRequestOf,
   type LockUpdate,
@@ -76,7 +77,8 @@ export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOp
       if (users.some(({ pid, waits }) => pid === request.pid && !waits)) {
         locks.answer(lock, request, true)
         uses.push(strengthOf(request))
-      } else if (request.tries) locks.answer(lock, request, false)
+      } else if (request.tries && hasConflictingWaiter(lock.state, node, request.shared))
+        locks.answer(lock, request, false)
     }
     return strongest(uses)
   }
