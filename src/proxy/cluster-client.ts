@@ -98,15 +98,17 @@ export const requestWriteNodeMove = async (
   node: NodeView,
   move: WriteNodeMove,
   token: string | undefined,
-): Promise<WriteNodes> => parseWriteNodes(await post(node, '/write-node', move, token)) ?? noWriteNodes
+  timeoutMs?: number,
+): Promise<WriteNodes> => parseWriteNodes(await post(node, '/write-node', move, token, timeoutMs)) ?? noWriteNodes
 
 /** Asks a node for the sessions that cannot leave it now. @throws AllwriteError unavailable, protocol */
 export async function requestBlockers(
   node: NodeView,
   query: BlockerQuery,
   token: string,
+  timeoutMs?: number,
 ): Promise<readonly MoveBlocker[]> {
-  const blockers = parseBlockers(await post(node, '/move-blockers', query, token))
+  const blockers = parseBlockers(await post(node, '/move-blockers', query, token, timeoutMs))
   if (blockers === undefined) throw new AllwriteError('protocol', `n${node.id} sent an invalid list of sessions`)
   return blockers
 }
@@ -120,7 +122,13 @@ function messageOf(text: string): string {
   }
 }
 
-function post({ host, port }: NodeView, path: string, fields: object, token: string | undefined): Promise<unknown> {
+function post(
+  { host, port }: NodeView,
+  path: string,
+  fields: object,
+  token: string | undefined,
+  timeout = takeWithinMsMax,
+): Promise<unknown> {
   const { promise, resolve, reject } = deferred<unknown>()
   const body = JSON.stringify(fields)
   const headers = {
@@ -128,7 +136,7 @@ function post({ host, port }: NodeView, path: string, fields: object, token: str
     'content-length': Buffer.byteLength(body),
     ...(token !== undefined && { authorization: `Bearer ${token}` }),
   }
-  const options = { host, port, path, method: 'POST', headers, agent: false, timeout: takeWithinMsMax }
+  const options = { host, port, path, method: 'POST', headers, agent: false, timeout }
   const asked = request(options, (response) => {
     let text = ''
     response.setEncoding('utf8')

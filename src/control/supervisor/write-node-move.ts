@@ -20,17 +20,26 @@ export interface MoveHost {
 type Blocker = MoveBlocker & { readonly node: number }
 
 const timeoutMsDefault = 60_000
+/** Operators also move the writes of an overloaded node. A request that has timed out may still take effect. */
+const requestMsMax = 30_000
 const pollMs = 200
 
 // Names are quoted as JSON, so that none can control the operator's terminal.
 const describe = ({ pid, node, role, database, client, reason }: Blocker): string =>
   `session ${pid} on n${node} (role ${JSON.stringify(role)}, database ${JSON.stringify(database)}, client ${client}): ${reason}`
 
-async function blockersOn(host: MoveHost, nodes: readonly NodeView[], query: BlockerQuery): Promise<Blocker[]> {
+async function blockersOn(
+  host: MoveHost,
+  nodes: readonly NodeView[],
+  query: BlockerQuery,
+  timeoutMs?: number,
+): Promise<Blocker[]> {
   // An agent of release 0.4.0 reports no limit, and cannot list its sessions.
   const asked = nodes.filter(({ state, sessionsMax }) => state === 'serving' && sessionsMax > 0)
   const lists = asked.map(async (node) =>
-    (await requestBlockers(node, query, host.token)).map((blocker) => Object.assign({ node: node.id }, blocker)),
+    (await requestBlockers(node, query, host.token, timeoutMs)).map((blocker) =>
+      Object.assign({ node: node.id }, blocker),
+    ),
   )
   return (await Promise.all(lists)).flat()
 }
@@ -120,7 +129,12 @@ export async function moveWriteNode(
       .view()
       .nodes.filter((one) => one.id !== id && one.region === node.region && one.serving && one.writes.some(isMoved))
   const list = (ends = false) =>
-    blockersOn(host, previous(), { databases: previous().flatMap(({ writes }) => writes.filter(isMoved)), ends })
+    blockersOn(
+      host,
+      previous(),
+      { databases: previous().flatMap(({ writes }) => writes.filter(isMoved)), ends },
+      requestMsMax,
+    )
   if (terms.sessions === 'wait') await waitForBlockers(list, terms)
   else {
     reportEnded(await list(true), terms)
@@ -137,7 +151,7 @@ export async function moveWriteNode(
 /** Records the move in the journal. Returns the epoch of the resulting assignments. */
 async function assign(host: MoveHost, node: NodeView, database: string | undefined): Promise<number> {
   const region = node.region ?? ''
-  const request = (name: string) => requestWriteNodeMove(node, { database: name, region }, host.token)
+  const request = (name: string) => requestWriteNodeMove(node, { database: name, region }, host.token, requestMsMax)
   let result = await request(database ?? host.firstDatabase)
   // That move has removed the databases that no longer exist.
   if (database === undefined)

@@ -126,7 +126,8 @@ export class WriteNodeHandover {
       const obstacle = obstacleOf(connection, transaction)
       if (obstacle === undefined) continue
       if (ends && !obstacle.isMovable) control.notify('command', 'leave')
-      const { address } = await control.call('describe', undefined)
+      // The session may just have ended.
+      const { address } = await control.call('describe', undefined).catch(() => ({ address: undefined }))
       const client = address === undefined ? 'unknown' : `${address.host}:${address.port}`
       blockers.push({ pid: backendPid + this.#options.running.pidOffset, role, database, client, ...obstacle })
     }
