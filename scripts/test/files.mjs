@@ -25,6 +25,7 @@ const aloneFiles = [
   'full/life',
   'full/machines-chaos-accidents',
   'full/rejoin',
+  'full/remote-proxy-machines',
   'full/rolling-upgrade/rolling-upgrade',
   'full/rolling-upgrade/version-rise',
   'full/stalls',

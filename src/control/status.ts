@@ -10,6 +10,7 @@ import type { BackupStatus } from './backups/status.ts'
 import { pathsOf, urlsOf, type ClusterDir } from './data-dir/cluster-dir.ts'
 import type { AgentState } from './ipc/messages.ts'
 import type { RegionStatus } from './regions/index.ts'
+import type { RemoteProxyStatus } from './remote-proxy/protocol.ts'
 import type { ConfigurationStatus } from './settings/messages.ts'
 import { storedVersionStatus } from './upgrade/version-status.ts'
 import type { RotationStatus } from './rotation/phases.ts'
@@ -116,6 +117,10 @@ export interface ClusterStatus {
   readonly completeCopies?: number
   /** Set only in a multi-machine cluster. */
   readonly machines?: readonly MachineStatus[]
+  /** The names of the valid proxy tokens. Absent if there are none, as is `remoteProxies`. */
+  readonly proxyTokens?: readonly string[]
+  /** The remote proxies that are connected to this machine. */
+  readonly remoteProxies?: readonly RemoteProxyStatus[]
   /** This machine's region. Set only if the cluster has several regions, as is `regions`. */
   readonly region?: string
   readonly regions?: readonly RegionStatus[]

@@ -6,6 +6,7 @@
  * 1. A peer without a certificate from the CA can reach only {@link LinkOptions.guests}.
  * 2. If the service is not offered or does not respond, the stream is closed.
  * 3. A machine whose certificate is revoked reaches no service. It can only ask whether it is revoked, and for the parting text.
+ * 4. The stream of a remote proxy reaches only {@link LinkOptions.acceptProxy}.
  *
  * @module
  */
@@ -18,6 +19,7 @@ import {
   forwardToService,
   configureSocket,
   partingRequest,
+  proxyProtocol,
   revocationCheck,
   type Credentials,
   type LinkService,
@@ -35,6 +37,8 @@ export interface LinkOptions {
   readonly revoked: readonly string[]
   /** Returns the text that a revoked machine may still read. It must contain no secret. */
   readonly partingText?: () => string
+  /** Takes over the stream of a remote proxy, and authenticates it. */
+  readonly acceptProxy?: (stream: TLSSocket) => void
 }
 
 export interface Link extends AsyncDisposable {
@@ -62,6 +66,8 @@ export const serveLink = async (options: LinkOptions): Promise<Link> => {
   const isRevoked = (machine: string | undefined): boolean => machine !== undefined && revoked.has(machine)
   let strangers = 0
   const accept = (stream: TLSSocket): void => {
+    configureSocket(stream)
+    if (stream.alpnProtocol === proxyProtocol) return options.acceptProxy?.(stream)
     const shown = stream.authorized ? stream.getPeerCertificate() : undefined
     const peer = shown && { machine: String(shown.subject.CN), cert: new X509Certificate(shown.raw) }
     // A handshake that began before `renew` was verified against the earlier authorities.
@@ -75,7 +81,6 @@ export const serveLink = async (options: LinkOptions): Promise<Link> => {
       open.delete(stream)
       if (!isMember) strangers--
     })
-    configureSocket(stream)
     readName(stream, (name) => {
       const isAllowed = !isRevoked(machine) && (isMember || guests.has(name))
       const offer = isAllowed ? options.offers().get(name) : undefined
@@ -95,6 +100,7 @@ export const serveLink = async (options: LinkOptions): Promise<Link> => {
       // A joining machine has no certificate yet.
       rejectUnauthorized: false,
       handshakeTimeout: openWithinMs,
+      ...(options.acceptProxy && { ALPNProtocols: [proxyProtocol] }),
     },
     accept,
   )

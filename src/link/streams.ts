@@ -23,6 +23,9 @@ export const revocationCheck = { name: 'revocation', revoked: 'revoked\n', valid
 /** The request by which a revoked machine asks for the last information that the cluster gives it. */
 export const partingRequest = 'parting'
 
+/** The ALPN name of a remote proxy's streams. */
+export const proxyProtocol = 'allwrite-proxy'
+
 export const loopback = '127.0.0.1'
 
 /** A machine's certificate and key, and the cluster's CA certificate, all as PEM. During a rotation, `ca` has two certificates. */

@@ -19,6 +19,7 @@ export const peerPathPrefix = '/peer/'
 
 export interface NodeAddress {
   readonly node: number
+  /** A value that starts with a slash is the path of a Unix socket. */
   readonly host: string
   readonly port: number
   /** The bytes to send before the start-up message; may be empty (core/preamble.ts). */
@@ -31,6 +32,9 @@ export interface NodeLogin extends ServerLogin {
   readonly leftover: Buffer
 }
 
+export const connectToNode = ({ host, port }: NodeAddress): Socket =>
+  host.startsWith('/') ? connect({ path: host }) : connect({ host, port, noDelay: true, keepAlive: true })
+
 /**
  * Connects to a node and logs in.
  * @throws AllwriteError `unavailable` if the node is unreachable or not accepting connections; `postgres` for any other
@@ -41,7 +45,7 @@ export async function loginToNode(
   parameters: readonly (readonly [string, string])[],
   credentials: ScramCredentials,
 ): Promise<NodeLogin> {
-  const socket = connect({ host: target.host, port: target.port, noDelay: true, keepAlive: true })
+  const socket = connectToNode(target)
   const reader = createByteReader(socket)
   const beganMs = performance.now()
   using _ = afterSilence(hungMsMax, () => socket.destroy())

@@ -1,5 +1,5 @@
 /**
- * The link process. It accepts connections from the other machines, and forwards local sockets and ports to them.
+ * The link process. It accepts connections from the other machines and from remote proxies, and forwards local sockets and ports to the machines.
  *
  * Contract: argv[2] names a JSON file (control/machines/link-config.ts), which is reread on SIGHUP. The process sends
  * `ready` on the socket in argv[3] (control/ipc/channel.ts) when it is listening and has set up its tunnels. On
@@ -12,6 +12,7 @@ import { dirname, join } from 'node:path'
 import { openChannel } from '../control/ipc/channel.ts'
 import { readCredentials } from '../control/machines/credentials.ts'
 import { serviceNames, readLinkConfig } from '../control/machines/link-config.ts'
+import { Gateway, gatewayConfigReader } from '../control/remote-proxy/machine/gateway.ts'
 import { AllwriteError } from '../core/errors.ts'
 import { openTunnel, type Tunnel } from '../link/client.ts'
 import { serveLink } from '../link/server.ts'
@@ -67,7 +68,17 @@ const run = async (): Promise<void> => {
   const { host, port, revoked = [] } = config
   const guests = new Set([serviceNames.join])
   const partingText = (): string => JSON.stringify(config.epochs ?? [])
-  const link = await serveLink({ host, port, credentials, offers: () => offers, guests, revoked, partingText })
+  const acceptProxy = new Gateway(gatewayConfigReader(config.dir)).accept
+  const link = await serveLink({
+    host,
+    port,
+    credentials,
+    offers: () => offers,
+    guests,
+    revoked,
+    partingText,
+    acceptProxy,
+  })
   await apply()
   process.on('SIGHUP', () => {
     config = readLinkConfig(path)

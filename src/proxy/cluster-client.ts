@@ -21,13 +21,33 @@ import { parsePin, parseView, type ClusterView, type NodeView, type Pin } from '
 import { silentMsMax } from '../liveness/silence.ts'
 import { afterSilence } from '../liveness/timers.ts'
 
-export interface WatchOptions {
-  /** `http://127.0.0.1:15435`, without a path. */
-  readonly url: string
+export interface ViewListener {
   readonly onView: (view: ClusterView) => void
   /** Called when the stream ends or cannot be opened. The watcher then reconnects. */
   readonly onLost: (error: Error) => void
 }
+
+export interface WatchOptions extends ViewListener {
+  /** `http://127.0.0.1:15435`, without a path. */
+  readonly url: string
+}
+
+/** Everything that a proxy needs from its cluster, apart from connections to the nodes. */
+export interface ClusterSource {
+  /** Reports the cluster's state until the returned function is called. */
+  watch(listener: ViewListener): () => void
+  readonly takeWriter: (node: NodeView, epoch: number) => Promise<Pin>
+  readonly takeWrites: (node: NodeView, move: WriteNodeMove) => Promise<WriteNodes>
+  /** Passes a cancel request to the other proxies, and resolves when it has been delivered. Never rejects. */
+  forwardCancel?(pid: number, secret: Buffer): Promise<void>
+}
+
+/** Returns the source of a proxy that runs on a machine of the cluster. */
+export const httpSource = (url: string, token?: () => string | undefined): ClusterSource => ({
+  watch: (listener) => watchCluster({ url, ...listener }),
+  takeWriter: (node, epoch) => requestWriterTakeover(node, epoch, token?.()),
+  takeWrites: (node, move) => requestWriteNodeMove(node, move, token?.()),
+})
 
 /** The delay before reconnecting, in ms. */
 const againMs = 250

@@ -23,6 +23,7 @@
  */
 export type { EndpointKind, EndpointRoutes, RouteEvent, Target } from './contract.ts'
 export { requestBlockers, requestWriteNodeMove, requestWriterTakeover, watchCluster } from './cluster-client.ts'
+export type { ClusterSource, ViewListener } from './cluster-client.ts'
 export { parseEndpoint, type EndpointSpec } from './endpoint-spec.ts'
 export { nodeOfProcessId } from './first-packet.ts'
 export { validatePoolSettings, settingFromText, type PoolSettings } from './pool/index.ts'

@@ -4,12 +4,13 @@
  *
  * @module
  */
+import { setTimeout as delay } from 'node:timers/promises'
 import { deferred } from '../core/deferred.ts'
 import { entryPointPath } from '../installation/paths.ts'
 import { AllwriteError, assert } from '../core/errors.ts'
 import { createThrottle } from '../login/throttle.ts'
 import { startThreads, usableThreads } from '../threads/group.ts'
-import { requestWriteNodeMove, requestWriterTakeover, watchCluster } from './cluster-client.ts'
+import { httpSource, type ClusterSource } from './cluster-client.ts'
 import type { EndpointSpec } from './endpoint-spec.ts'
 import { ObservedView, unreachableMs } from './observed-view.ts'
 import { createPinnedWriter } from './pinned-writer.ts'
@@ -29,8 +30,8 @@ export interface ProxyOptions {
   readonly endpoints: readonly EndpointSpec[]
   /** The endpoints and settings that {@link Proxy.configure} replaces. */
   readonly runtime?: RuntimeConfig
-  /** The cluster's HTTP API: `http://127.0.0.1:15435`. */
-  readonly api: string
+  /** The cluster's HTTP API, such as `http://127.0.0.1:15435`, or a remote proxy's replacement for it. */
+  readonly api: string | ClusterSource
   /** Returns the cluster's HTTP token. Nodes require it to move the pinned writer, except from their own user on their own machine. */
   readonly token?: () => string | undefined
   /** The maximum lag of a reader endpoint's nodes, in journal entries. */
@@ -48,6 +49,13 @@ export interface Proxy extends AsyncDisposable {
   reload(): Promise<void>
   /** Opens, changes and closes endpoints. Failures are logged. */
   configure(runtime: RuntimeConfig | undefined): Promise<void>
+  /** Handles a cancel request that another proxy has received. Returns false if no session has the key. */
+  cancel(pid: number, secret: Buffer): Promise<boolean>
+  /**
+   * Closes the ports, and ends each pooled session between two transactions. When the signal aborts, it ends the rest.
+   * @returns the number of those
+   */
+  drain(signal: AbortSignal): Promise<number>
   close(): Promise<void>
 }
 
@@ -56,6 +64,8 @@ const passingHost = '127.0.0.1'
 
 /** How long to wait for the cluster's API at start-up, in ms. */
 const firstViewWithinMsMax = 30_000
+
+const drainEveryMs = 10
 
 const program = { start: startProxyThread, module: entryPointPath('proxy-thread') }
 
@@ -68,6 +78,15 @@ function threadOptionsOf({ pooling, lagMax, staleMsMax }: ProxyOptions): ThreadO
   }
 }
 
+async function drain(open: ReadonlySet<OpenEndpoint>, signal: AbortSignal): Promise<number> {
+  for (; ; await delay(drainEveryMs)) {
+    const which = signal.aborted ? 'all' : 'idle'
+    const counts = await Promise.all([...open].map(({ endpoint }) => endpoint.drain(which)))
+    const left = counts.reduce((sum, count) => sum + count, 0)
+    if (left === 0 || which === 'all') return left
+  }
+}
+
 /**
  * Starts a proxy. It begins to listen once the cluster's state is known.
  * @throws AllwriteError configuration if it cannot listen on an address; unavailable if the API does not respond
@@ -76,7 +95,8 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
   const open = new Set<OpenEndpoint>()
   const now = () => performance.now()
   const observed = new ObservedView(now)
-  const { pooling } = options
+  const { pooling, api } = options
+  const source = typeof api === 'string' ? httpSource(api, options.token) : api
   const service: ProxyService = {
     log: options.log,
     vouchKey() {
@@ -92,6 +112,7 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
       // A timer may fire slightly early.
       setTimeout(update, unreachableMs + 10).unref()
     },
+    forwardCancel: async (pid, secret) => source.forwardCancel?.(pid, secret),
     reload: async () => void (await Promise.all(controls.map((control) => control.call('reload')))),
   }
   const throttle = createThrottle()
@@ -106,23 +127,12 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
     writeNodes.update(view)
     for (const control of controls) control.notify('update', { ...view, pin: writer.pin })
   }
-  const writer = createPinnedWriter({
-    take: (node, epoch) => requestWriterTakeover(node, epoch, options.token?.()),
-    onChange: update,
-    now,
-    log: options.log,
-  })
-  const writeNodes = createWriteNodeChoice({
-    take: (node, move) => requestWriteNodeMove(node, move, options.token?.()),
-    onChange: update,
-    now,
-    log: options.log,
-  })
+  const writer = createPinnedWriter({ take: source.takeWriter, onChange: update, now, log: options.log })
+  const writeNodes = createWriteNodeChoice({ take: source.takeWrites, onChange: update, now, log: options.log })
 
   const first = deferred<void>()
   let lost: Error | undefined
-  const unwatch = watchCluster({
-    url: options.api,
+  const unwatch = source.watch({
     onView: (next) => {
       if (!observed.isCurrent) options.log('reconnected to the cluster API')
       observed.report(next)
@@ -157,10 +167,14 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
   }
   const timer = setTimeout(() => {
     first.reject(
-      new AllwriteError('unavailable', `the cluster's API at ${options.api} is not responding`, {
-        detail: lost?.message,
-        hint: 'Check that the cluster is running. "allwrite status --json" shows the address in the "http" field.',
-      }),
+      new AllwriteError(
+        'unavailable',
+        `the cluster's API${typeof api === 'string' ? ` at ${api}` : ''} is not responding`,
+        {
+          detail: lost?.message,
+          hint: 'Check that the cluster is running. "allwrite status --json" shows the address in the "http" field.',
+        },
+      ),
     )
   }, firstViewWithinMsMax)
   try {
@@ -181,6 +195,9 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
     }),
     reload: () => service.reload(),
     configure,
+    cancel: async (pid, secret) =>
+      (await Promise.all([...open].map(({ endpoint }) => endpoint.cancel(pid, secret)))).includes(true),
+    drain: (signal) => drain(open, signal),
     close,
     [Symbol.asyncDispose]: close,
   }

@@ -58,7 +58,7 @@ const conflictsSchema = v.object({
   count: lenient.count,
 })
 
-const viewSchema = lenient.object({
+export const viewSchema = lenient.object({
   nodes: lenient.listOf(nodeSchema),
   pin: pinSchema,
   /** Undefined while the cluster version is too low for write nodes. */

@@ -9,13 +9,13 @@ import { readOptionFile } from '../config/option-files.ts'
 import { parseSwitch } from '../config/options.ts'
 import { parseConfigEntries, type ConfigValue } from './config-entries.ts'
 
-export const withConfigFile = (command: Command): Command =>
+export const withConfigFile = (command: Command, env = 'ALLWRITE_CONFIG'): Command =>
   command
     .addOption(
       new Option(
         '--config <file>',
         'read options from a YAML file with entries such as "zone: a"; the command line and the environment take precedence',
-      ).env('ALLWRITE_CONFIG'),
+      ).env(env),
     )
     .hook('preAction', () => {
       const path: unknown = command.opts()['config']

@@ -106,7 +106,7 @@ function addCommands(program: Command, programs: Programs, done: (exitCode: numb
   addDrain(program)
   addWriteNode(program)
   addPause(program)
-  addProxy(program)
+  addProxy(program, programs)
   addPsql(program, done)
   addVerifyNodes(program, done)
   addBacktrack(program)

@@ -31,7 +31,7 @@ export async function runProxy(fields: Readonly<Record<string, unknown>>): Promi
   ]
   if (endpoints.length === 0) {
     throw new AllwriteError('configuration', 'no endpoints specified for the proxy', {
-      hint: 'Specify at least one of --port, --reader-port, --pinned-port and --endpoint.',
+      hint: 'Specify at least one of --port, --reader-port, --pinned-port and --endpoint. On a host without the data directory, specify --peers and a token.',
     })
   }
   const { readerLag, readerStale, httpPort, threads } = fields

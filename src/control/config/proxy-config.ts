@@ -6,7 +6,7 @@
 import * as v from 'valibot'
 import { fields, listOf, parseAs, text, wholeNumber } from '../../core/json-schema.ts'
 import { rereading, type ClusterSecrets } from '../../core/secrets.ts'
-import { proxyKeys } from '../../login/proxy-token.ts'
+import { proxyKeys, type ProxyKeys } from '../../login/proxy-token.ts'
 import { validatePoolSettings, type Pooling, type ProxyOptions, type RuntimeConfig } from '../../proxy/index.ts'
 import { pathsOf, type ClusterDir } from '../data-dir/cluster-dir.ts'
 import { deriveHttpToken } from '../http/http-access.ts'
@@ -69,15 +69,15 @@ export function proxyJson(config: ProxyConfig): object {
   const { pooling } = config
   const token = config.token?.()
   if (pooling === undefined) return { ...config, token }
-  const { password, vouchKey, sealKey, mockSecret } = pooling.keys
-  const keys = {
-    password,
-    vouchKey: vouchKey().toString('hex'),
-    sealKey: sealKey.toString('hex'),
-    mockSecret: mockSecret.toString('hex'),
-  }
-  return { ...config, token, pooling: { ...pooling, keys } }
+  return { ...config, token, pooling: { ...pooling, keys: keysJson(pooling.keys) } }
 }
+
+export const keysJson = ({ password, vouchKey, sealKey, mockSecret }: ProxyKeys): Record<keyof ProxyKeys, string> => ({
+  password,
+  vouchKey: vouchKey().toString('hex'),
+  sealKey: sealKey.toString('hex'),
+  mockSecret: mockSecret.toString('hex'),
+})
 
 const hex = v.pipe(
   text,

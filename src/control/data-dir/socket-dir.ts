@@ -57,6 +57,8 @@ export const socketsIn = (runtimeDir: string) => ({
   machine: `${runtimeDir}/machine.sock`,
   /** Accepts join requests from new machines. */
   join: `${runtimeDir}/join.sock`,
+  /** Accepts the channels of remote proxies. */
+  proxies: `${runtimeDir}/proxies.sock`,
   supervisorOf: (machine: number) => `${runtimeDir}/m${machine}/machine.sock`,
   journalOf: (machine: number) => `${runtimeDir}/m${machine}/journal.sock`,
   /** The socket on which a process, such as `n1` or `journal`, listens for its supervisor. */

@@ -55,14 +55,19 @@ export async function requestSupervisor(
 
 /**
  * Returns the command line with which another machine joins, or undefined if no supervisor is running.
+ * @param proxy the name of a new proxy token. The command line then starts a remote proxy.
  * @throws as {@link requestSupervisor}
  */
-export async function requestJoinToken(dir: string, address: string | undefined): Promise<string | undefined> {
+export async function requestJoinToken(
+  dir: string,
+  address: string | undefined,
+  proxy?: string,
+): Promise<string | undefined> {
   const runtime = findSocketDir(resolvePath(dir))
   if (runtime === undefined) return undefined
   return (
     await sendControlRequest(socketsIn(runtime).control, {
-      command: 'token',
+      ...(proxy === undefined ? { command: 'token' } : { command: 'proxy_token', name: proxy }),
       ...(address !== undefined && { address }),
     })
   )?.token

@@ -57,6 +57,9 @@ export interface ControlTarget {
    * used.
    */
   makeToken(address: string | undefined): Promise<string>
+  /** Returns the command line that starts a remote proxy with a new token. */
+  createProxyToken(name: string, address: string | undefined): Promise<string>
+  revokeProxyToken(name: string): Promise<void>
   /** Returns a one-time link that logs a browser in to this machine's console. */
   createConsoleLink(): string
   /** Makes the console use the current pg_hba.conf. */
@@ -112,6 +115,8 @@ export const commands = [
   'pause',
   'resume',
   'token',
+  'proxy_token',
+  'revoke_proxy_token',
   'follow',
   'console',
   'reload',
@@ -144,6 +149,8 @@ export interface ControlRequest {
   readonly pgBin?: string
   /** For `token`: the address at which other machines reach this one. */
   readonly address?: string
+  /** For `proxy_token` and `revoke_proxy_token`. */
+  readonly name?: string
   /** For `config`. */
   readonly config?: SettingsRequest
   /** For `region`. */
@@ -184,9 +191,11 @@ const reportEveryMs = 250
 /** Listens on `path`. Replacing a socket left by a killed predecessor is safe, because the cluster's lock is held. */
 export const serveControl = (path: string, controlled: ControlTarget): Promise<AsyncDisposable> =>
   serveLines(path, async (request, client) => {
-    if (request['command'] === 'token') {
-      const { address } = request
-      const token = await controlled.makeToken(typeof address === 'string' ? address : undefined)
+    if (request['command'] === 'token' || request['command'] === 'proxy_token') {
+      const address = typeof request['address'] === 'string' ? request['address'] : undefined
+      const token = await (request['command'] === 'token'
+        ? controlled.makeToken(address)
+        : controlled.createProxyToken(String(request['name']), address))
       return { status: controlled.status(), token }
     }
     if (request['command'] === 'console') return { status: controlled.status(), link: controlled.createConsoleLink() }
@@ -281,6 +290,9 @@ async function run(
       return controlled.holdVersion()
     case 'raise_version':
       return controlled.raiseVersion()
+    case 'revoke_proxy_token':
+      return controlled.revokeProxyToken(String(request['name']))
+    case 'proxy_token':
     case 'upgrade':
     case 'config':
     case 'registry':

@@ -17,6 +17,7 @@ import { get, put, unchanged } from '../../journal/etcd/messages.ts'
 import { readJson, writeJson } from '../json.ts'
 import type { RdsState } from '../rds/state.ts'
 import type { Epoch } from '../regions/epochs.ts'
+import type { StoredProxyTokens } from '../remote-proxy/token.ts'
 import type { RotationRecord } from '../rotation/phases.ts'
 import type { StoredSettings } from '../settings/messages.ts'
 import type { VersionRecord } from '../upgrade/version-record.ts'
@@ -62,6 +63,8 @@ export interface Registry {
   readonly rds?: RdsState
   /** The cluster-wide postgresql.conf and pg_hba.conf. Absent before cluster version 4. */
   readonly settings?: StoredSettings
+  /** Absent before cluster version 5. */
+  readonly proxyTokens?: StoredProxyTokens
   /** The last epoch names the primary region. Absent, as are all later fields, until a machine joins in a second region. */
   readonly epochs?: readonly Epoch[]
   readonly revision?: number

@@ -13,7 +13,7 @@ import { readJson, writeJson } from '../json.ts'
 import type { RegistryCache } from './registry-cache.ts'
 import type { Registry } from './registry.ts'
 
-const names = ['rds', 'settings'] as const
+const names = ['rds', 'settings', 'proxyTokens'] as const
 type Name = (typeof names)[number]
 export type SharedDocuments = Pick<Registry, Name>
 

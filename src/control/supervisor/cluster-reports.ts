@@ -32,6 +32,7 @@ import {
 import { machineName } from '../machines/credentials.ts'
 import { backtrackOf, lastPosition, verificationOf, type MachineDetails, type NodeReport } from './node-report.ts'
 import { instanceOfNode, runtimeConfigOf } from '../rds/state.ts'
+import type { RemoteProxies } from '../remote-proxy/machine/service.ts'
 import type { createClusterSettings } from '../settings/index.ts'
 import { lineageStatus, type ClusterStatus, type NodeStatus } from '../status.ts'
 import { ownDataState } from '../data-dir/data-state.ts'
@@ -47,6 +48,7 @@ const noPin: Pin = { epoch: 0, node: 0 }
 interface Sources {
   readonly state: () => ClusterStatus['state']
   readonly isPaused: () => boolean
+  readonly proxies: RemoteProxies
   readonly backups: ReturnType<typeof createClusterBackups>
   readonly settings: () => ReturnType<typeof createClusterSettings>
 }
@@ -159,6 +161,7 @@ export class ClusterReports {
       ...verificationOf(nodes),
       configuration: settings().status,
       ...backups.status(),
+      ...this.#sources.proxies.status,
       nodes: nodes.map(statusOf),
       ...(trouble !== undefined && { trouble }),
       ...(this.#parts.rotation.status && { rotation: this.#parts.rotation.status }),
@@ -181,7 +184,8 @@ export class ClusterReports {
       regions: machines.regions,
       staleMsOf: (position) => this.#staleMsOf(position),
       judge: (nodes) => this.#detector.judge(nodes, performance.now()),
-      hasOneProxy: machines.others.length === 0,
+      // A remote proxy can commit while it has no channel to this supervisor, so a token is enough to count.
+      hasOneProxy: machines.others.length === 0 && this.#sources.proxies.tokens.verifiers.length === 0,
       pin: this.#pin(),
       writeNodes: this.#writeNodes(),
       paused: this.#sources.isPaused(),

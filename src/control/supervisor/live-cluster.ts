@@ -25,6 +25,7 @@ import { slotOf } from './operations.ts'
 import { database, endpointPorts } from '../config/options.ts'
 import { writeOperatorState, type OperatorState } from '../data-dir/operator-state.ts'
 import { createRdsApi } from '../rds/index.ts'
+import { RemoteProxies } from '../remote-proxy/machine/service.ts'
 import { createClusterSettings } from '../settings/index.ts'
 import { consoleUrl, type ClusterStatus } from '../status.ts'
 import type { Successor } from '../upgrade/successor.ts'
@@ -71,6 +72,7 @@ class ClusterServices {
   readonly #reports: ClusterReports
   readonly #rds: ReturnType<typeof createRdsApi>
   readonly #settings: ReturnType<typeof createClusterSettings>
+  readonly #proxies: RemoteProxies
   readonly #timer: NodeJS.Timeout
   readonly #controls: AsyncDisposable[] = []
   #api: ClusterApi | undefined
@@ -87,12 +89,14 @@ class ClusterServices {
     this.#pausedHere = parts.operatorState.paused
     this.#written = JSON.stringify(parts.operatorState)
     this.#lifecycle = new Lifecycle(parts, { stopBackups: () => backups.stop(), close: () => this.#close() })
+    this.#proxies = new RemoteProxies(parts, { view: () => this.#reports.view(), isUp: () => state() === 'up', log })
     this.#timer = setInterval(() => this.#poll(), pollEveryMs)
     const backups = createClusterBackups({ ...parts, state })
     this.#reports = new ClusterReports(parts, {
       state,
       isPaused: () => parts.machines.paused ?? this.#pausedHere,
       backups,
+      proxies: this.#proxies,
       settings: () => this.#settings,
     })
     this.supervisor = this.#createSupervisor()
@@ -127,6 +131,8 @@ class ClusterServices {
       raiseVersion: () => machines.version.raise(),
       removeMachine: (machine, onProgress) => machines.remove(machine, onProgress),
       makeToken: (requested) => machines.makeToken(requested),
+      createProxyToken: (name, address) => this.#proxies.tokens.create(name, address),
+      revokeProxyToken: (name) => this.#proxies.tokens.revoke(name),
       reloadRules: async () => void (await Promise.all([this.#hba?.reload(), this.#rds.reload()])),
       configure: (request, onProgress) => this.#settings.handle(request, onProgress),
       startSettings: () => this.#settings.start(),
@@ -137,6 +143,7 @@ class ClusterServices {
       serveControl: async (sockets) => {
         this.#controls.push(await serveControl(sockets.control, this.#commands))
         this.#controls.push(await serveControl(sockets.machine, this.supervisor))
+        await this.#proxies.start()
       },
       serveHttp: () => this.#serveHttp(),
       changed: () => this.#changed(),
@@ -249,6 +256,7 @@ class ClusterServices {
   #changed(): void {
     this.#saveOperatorState()
     this.#api?.changed()
+    this.#proxies.changed()
     this.#rds.changed()
     this.#webConsole?.changed()
   }
@@ -263,6 +271,7 @@ class ClusterServices {
   async #close(): Promise<void> {
     clearInterval(this.#timer)
     this.#rds[Symbol.dispose]()
+    this.#proxies[Symbol.dispose]()
     this.#settings[Symbol.dispose]()
     for (const control of this.#controls) await control[Symbol.asyncDispose]()
     this.#webConsole?.[Symbol.dispose]()

@@ -6,7 +6,7 @@
  * @module
  */
 import { randomBytes, randomInt, timingSafeEqual } from 'node:crypto'
-import { connect } from 'node:net'
+import { connectToNode } from '../../login/node-login.ts'
 import { cancelRequest } from '../../wire/pgwire/login-messages.ts'
 import type { ServerConnection } from './connections/server-connection.ts'
 
@@ -34,10 +34,12 @@ export class CancelRegistry {
     this.#keys.delete(key.pid)
   }
 
-  /** Cancels the session's statement if the key matches. Does not reveal whether the session exists. */
-  async cancel(pid: number, secret: Buffer): Promise<void> {
+  /** Cancels the session's statement if the key matches. Returns false if it does not. */
+  async cancel(pid: number, secret: Buffer): Promise<boolean> {
     const entry = this.#keys.get(pid)
-    if (entry?.secret.length === secret.length && timingSafeEqual(entry.secret, secret)) await entry.cancel()
+    if (entry?.secret.length !== secret.length || !timingSafeEqual(entry.secret, secret)) return false
+    await entry.cancel()
+    return true
   }
 }
 
@@ -47,7 +49,7 @@ export class CancelRegistry {
  */
 export function sendCancelRequest({ target, pid, secret, cancels }: ServerConnection): Promise<void> {
   const request = new Promise<void>((resolve) => {
-    const socket = connect({ host: target.host, port: target.port })
+    const socket = connectToNode(target)
     socket.setTimeout(cancelMsMax, () => socket.destroy())
     socket.on('error', () => undefined)
     socket.on('close', () => resolve())

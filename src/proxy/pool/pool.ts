@@ -52,6 +52,7 @@ import { ControlConnection } from './connections/control-connection.ts'
 import { TrafficRegistry } from './traffic.ts'
 import { SharedNumbers } from '../../threads/shared-numbers.ts'
 import { connectToNamedDatabases } from './connections/database-presence.ts'
+import { endSessions } from './drain.ts'
 import { jointControls } from './joint-controls.ts'
 import { alone, type Member, type Siblings } from './siblings.ts'
 import { errorFrame, idleError, terminatedError } from './errors.ts'
@@ -78,6 +79,8 @@ export interface PoolOptions extends PoolConfig {
   /** The connections of all pools in this thread, which count against the same limits of a node. */
   readonly threadConnections?: Set<Connections>
   readonly tls?: TlsSource
+  /** Passes on a cancel request whose key this endpoint does not know. */
+  readonly forwardCancel?: (pid: number, secret: Buffer) => Promise<void>
   readonly siblings?: Siblings | undefined
   readonly clientsMax?: number
   /** The interval of periodic maintenance, in ms. @default {@link sweepMs} */
@@ -167,6 +170,7 @@ class ThreadPool implements Pool {
     administer: (operation, args): unknown =>
       Reflect.apply(this.#administration[operation], this.#administration, args),
     cancel: (pid, secret) => this.#cancels.cancel(pid, secret),
+    endSessions: (which) => endSessions([...this.#sessions.keys()], which),
     learnKeys: (news) => this.#credentials.learn(news),
     retireKeys: () => this.#kinds.retireAll(),
     hasClients: (database) => this.#clientKinds().some((kind) => kind.database === database),
@@ -377,7 +381,7 @@ class ThreadPool implements Pool {
     const timer = setTimeout(() => accepted.destroy(), loginMsMax)
     try {
       const opening = await readOpening(channel, this.#options.tls)
-      if (opening.kind === 'cancel') await this.#siblings.call('all', 'cancel', opening.pid, opening.secret)
+      if (opening.kind === 'cancel') await this.#cancel(opening)
       if (opening.kind === 'startup' && !channel.binding) await this.#login(accepted, channel, opening)
       else closeChannel(channel)
     } catch (thrown) {
@@ -389,6 +393,11 @@ class ThreadPool implements Pool {
       clearTimeout(timer)
       this.#preAuthLimit.leave(accepted)
     }
+  }
+
+  async #cancel({ pid, secret }: CancelKey): Promise<void> {
+    const found = await this.#siblings.call('all', 'cancel', pid, secret)
+    if (!found.includes(true)) await this.#options.forwardCancel?.(pid, secret)
   }
 
   async #login(accepted: Socket, channel: Channel, startup: StartupMessage): Promise<void> {

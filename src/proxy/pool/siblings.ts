@@ -25,7 +25,10 @@ export interface LoginFacts {
 /** What a pool does at the request of any thread. */
 export interface Member {
   administer(operation: Exclude<keyof Controls, 'reload'>, args: readonly unknown[]): unknown
-  cancel(pid: number, secret: Buffer): Promise<void>
+  /** Returns false if no session has the key. */
+  cancel(pid: number, secret: Buffer): Promise<boolean>
+  /** Ends the sessions that are between two transactions, or all. Returns the number of sessions, including those. */
+  endSessions(which: 'idle' | 'all'): Promise<number>
   learnKeys(news: RoleKeys): void
   retireKeys(): void
   hasClients(database: string): boolean

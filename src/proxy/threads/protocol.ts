@@ -44,6 +44,7 @@ export interface ProxyService {
   verifyWriteNode(database: string): void
   /** Reports that a node has closed a new connection without a response. */
   unreachable(node: number): void
+  forwardCancel(pid: number, secret: Buffer): Promise<void>
   /** Reloads the configuration of all threads. */
   reload(): Promise<void>
 }

@@ -11,7 +11,7 @@ import type { Remote } from '../../threads/link.ts'
 import type { Thread } from '../../threads/thread.ts'
 import type { EndpointSpec } from '../endpoint-spec.ts'
 import { listen } from '../listen.ts'
-import type { Audience } from '../pool/siblings.ts'
+import type { Audience, Member } from '../pool/siblings.ts'
 import { createLoads } from '../routes.ts'
 import { mergeStatus, type EndpointStatus } from '../status.ts'
 import {
@@ -26,6 +26,10 @@ export interface SharedEndpoint {
   status(): Promise<EndpointStatus>
   /** @throws AllwriteError configuration; nothing is changed then */
   change(spec: EndpointSpec): Promise<void>
+  /** Returns false if no session has the key. */
+  cancel(pid: number, secret: Buffer): Promise<boolean>
+  /** Closes the port, and ends pooled sessions as {@link Member.endSessions} does. */
+  drain(which: 'idle' | 'all'): Promise<number>
   close(): Promise<void>
 }
 
@@ -85,9 +89,16 @@ export async function openSharedEndpoint(
     await close()
     throw error
   }
+  const callPools = (method: keyof Member, ...args: unknown[]) =>
+    Promise.all(controls.map((control) => control.call('member', method, args)))
   return {
     status: async () => (await Promise.all(controls.map((control) => control.call('status')))).reduce(mergeStatus),
     change: async (next) => void (await Promise.all(controls.map((control) => control.call('change', next)))),
+    cancel: async (pid, secret) => (await callPools('cancel', pid, secret)).includes(true),
+    async drain(which) {
+      listener.close()
+      return (await callPools('endSessions', which)).reduce<number>((sum, count) => sum + Number(count ?? 0), 0)
+    },
     close,
   }
 }

@@ -54,6 +54,7 @@ async function openPools(link: Link, { pooling, progress }: ThreadOptions): Prom
       rules: () => hba.rules(),
       awsConfig: () => aws.current(),
       reload: () => main.call('reload'),
+      forwardCancel: (pid, secret) => main.call('forwardCancel', pid, secret),
       throttle: remoteThrottle(link.remote(names.throttle)),
       progress: new CommitProgress(progress),
       threadConnections: new Set(),

@@ -18,6 +18,7 @@ import { hidePassword, wantsColor } from '../../events.ts'
 import { fieldsOf } from '../../json.ts'
 import { quorumWarnings } from '../../machines/quorum.ts'
 import type { RegionStatus } from '../../regions/index.ts'
+import { peerTokenName } from '../../remote-proxy/token.ts'
 import { findValidPassword, withPassword } from '../../config/password.ts'
 import { configurationWarnings } from '../../settings/status.ts'
 import { downStatus, formatNodeState, type ClusterStatus, type MachineStatus, type NodeStatus } from '../../status.ts'
@@ -136,6 +137,30 @@ const machineLines = ({ machines = [], regions = [] }: ClusterStatus): readonly 
 const copyLines = ({ machines = [], completeCopies }: ClusterStatus): readonly string[] =>
   completeCopies === undefined ? [] : [`complete copies of the data: ${completeCopies} of ${expectedCopies(machines)}`]
 
+const proxyLines = (
+  { remoteProxies = [], proxyTokens = [] }: ClusterStatus,
+  dim: (text: string) => string,
+): readonly string[] => {
+  const rows = remoteProxies.map(({ host, state, clients, token, zone = '-', address, release }) => [
+    host,
+    state,
+    String(clients),
+    token,
+    zone,
+    address,
+    release,
+  ])
+  const head = ['proxy', 'state', 'clients', 'token', 'zone', 'address', 'release']
+  const [title = '', ...lines] = columns([head, ...rows], (column) => column === 2)
+  const unused = proxyTokens.filter(
+    (name) => name !== peerTokenName && !remoteProxies.some(({ token }) => token === name),
+  )
+  return [
+    ...(lines.length === 0 ? [] : ['', dim(title), ...lines]),
+    ...(unused.length === 0 ? [] : ['', `proxy tokens that are not in use: ${unused.join(', ')}`]),
+  ]
+}
+
 const regionLines = (regions: readonly RegionStatus[]): readonly string[] => {
   const ms = (value: number | null): string => (value === null ? '?' : `${Math.round(value)} ms`)
   const rows = regions.map(({ name, role, epoch, position, lagMs, contactAgeMs }) => [
@@ -216,6 +241,7 @@ export function formatStatusTable(status: ClusterStatus, color: boolean): string
     ...(machines.length === 0 ? [] : ['', paint.dim(machineTitle ?? ''), ...machines, ...copyLines(status)]),
     ...(regions.length === 0 ? [] : ['', paint.dim(regionTitle ?? ''), ...regions]),
     ...(status.rpoMs === undefined ? [] : [`RPO bound: ${status.rpoMs / 1000} s${rpoState}`]),
+    ...proxyLines(status, paint.dim),
     ...versionLines(status),
     ...(status.clusterId === undefined ? [] : [`cluster ID ${status.clusterId}, generation ${status.generation}`]),
     ...configurationWarnings(status.configuration).map((warning) => paint.yellow(`warning: ${warning}`)),

@@ -1,0 +1,98 @@
+/**
+ * Creates and revokes the cluster's proxy tokens.
+ *
+ * @module
+ */
+import { clusterVersions, requireClusterVersion } from '../../../core/cluster-version.ts'
+import { AllwriteError } from '../../../core/errors.ts'
+import { rereading } from '../../../core/secrets.ts'
+import { readSecretFile } from '../../config/option-files.ts'
+import type { LiveClusterParts } from '../../supervisor/cluster-parts.ts'
+import {
+  formatToken,
+  generateToken,
+  peerTokenName,
+  tokenNamePattern,
+  tokenOfPeerSecret,
+  verifierOf,
+  type Verifier,
+} from '../token.ts'
+
+export const remoteProxiesVersion = clusterVersions['0.5.0']
+
+/** Every machine reads the verifiers once a second, with the registry. */
+const tokensMax = 100
+const refreshMsMax = 5_000
+
+export class ProxyTokens {
+  readonly #parts: LiveClusterParts
+  readonly #readPeerVerifier: () => Verifier | undefined
+  #peerVerifier: Verifier | undefined
+
+  constructor(parts: LiveClusterParts) {
+    const { peers } = parts.options
+    this.#parts = parts
+    this.#readPeerVerifier = rereading(() => peers && verifierOf(tokenOfPeerSecret(readSecretFile(peers.secretFile))))
+    this.rereadPeerSecret()
+  }
+
+  rereadPeerSecret(): void {
+    this.#peerVerifier = this.#readPeerVerifier()
+  }
+
+  /** The verifiers of the valid tokens. */
+  get verifiers(): readonly Verifier[] {
+    const { verifiers = [], revokedPeerKey } = this.#parts.machines.shared.stored.proxyTokens ?? {}
+    const peer = this.#peerVerifier
+    return peer === undefined || peer.storedKey === revokedPeerKey ? verifiers : [peer, ...verifiers]
+  }
+
+  /**
+   * Returns the command line that starts a proxy with a new token.
+   * @param address as for a join token
+   */
+  async create(name: string, address: string | undefined): Promise<string> {
+    const { cluster, machines } = this.#parts
+    requireClusterVersion(machines.version.current, remoteProxiesVersion, 'a proxy token')
+    if (!tokenNamePattern.test(name) || name === peerTokenName)
+      throw new AllwriteError('configuration', `invalid name for a proxy token: ${JSON.stringify(name)}`, {
+        detail: `Expected up to 63 lower-case letters, digits and hyphens. The name "${peerTokenName}" is reserved.`,
+      })
+    // The first join token starts the link.
+    if (cluster.file.machine === undefined || address !== undefined) await machines.makeToken(address)
+    const token = generateToken(name)
+    const verifier = verifierOf(token)
+    await machines.shared.change('proxyTokens', (before) => {
+      const others = (before?.verifiers ?? []).filter(({ storedKey }) => storedKey !== verifier.storedKey)
+      if (others.some((other) => other.name === name))
+        throw new AllwriteError('configuration', `proxy token "${name}" already exists`, {
+          hint: `Choose another name, or first run "allwrite token --revoke ${name}".`,
+        })
+      if (others.length >= tokensMax)
+        throw new AllwriteError('configuration', `the cluster has the maximum of ${tokensMax} proxy tokens`, {
+          hint: 'Any number of proxies can share a token.',
+        })
+      return { ...before, verifiers: [...others, verifier] }
+    })
+    const peers = machines.registry
+      .now()
+      .machines.map(({ host, port }) => `${host.includes(':') ? `[${host}]` : host}:${port}`)
+    return `allwrite proxy --peers ${peers.join(',')} --token ${formatToken(token)}`
+  }
+
+  async revoke(name: string): Promise<void> {
+    const { machines } = this.#parts
+    requireClusterVersion(machines.version.current, remoteProxiesVersion, 'a proxy token')
+    await machines.shared.refresh(AbortSignal.timeout(refreshMsMax))
+    const revoked = this.verifiers.find((verifier) => verifier.name === name)
+    if (revoked === undefined)
+      throw new AllwriteError('configuration', `proxy token ${JSON.stringify(name)} does not exist`, {
+        hint: '"allwrite status" lists the tokens.',
+      })
+    await machines.shared.change('proxyTokens', (before) => ({
+      ...before,
+      verifiers: (before?.verifiers ?? []).filter((verifier) => verifier.name !== name),
+      ...(name === peerTokenName && { revokedPeerKey: revoked.storedKey }),
+    }))
+  }
+}
