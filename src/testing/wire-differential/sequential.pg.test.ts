@@ -88,6 +88,25 @@ for (const [name, body, expected] of cases)
     }
   })
 
+test('after a kill, a later snapshot is accepted only if the whole transaction has it', async () => {
+  for (const side of [lane.plain, lane.cluster])
+    await side.query(
+      `create function @.seen(step int) returns bigint
+       return ${side === lane.plain ? '(select count(*) from @.log)' : 'step'}`,
+    )
+  const resultOf = async (first: string, fault?: typeof gate): Promise<readonly string[]> => {
+    const steps = [
+      { session: 1, messages: [query('begin isolation level repeatable read', first)] },
+      { session: 2, messages: [query(write)] },
+      { session: 1, messages: [query('select @.seen(1)')] },
+    ]
+    return (await playSequential(lane, { ...scriptOf(), steps }, fault))()
+  }
+  assert.deepEqual(await resultOf('select 1', gate), ['has the snapshot of a replay'])
+  await assert.rejects(resultOf('select @.seen(0)', gate), Failure)
+  await assert.rejects(resultOf('select 1'), Failure)
+})
+
 test('generated values may differ between servers, but not from those that the client has received', async () => {
   const script = scriptOf([query('insert into @.numbered (k) values (1) returning token', 'call @.p()')])
   await misbehave(write)

@@ -42,6 +42,8 @@ interface Played {
   readonly responses: Responses
   readonly interruptions: readonly (Interruption & { readonly name: string })[]
   readonly outcomes: readonly Outcome[]
+  /** True if the kill had started when the step ended. */
+  readonly followsKill: boolean
 }
 
 interface Transcript {
@@ -153,7 +155,13 @@ const playStep = async (
     })
     return withoutPartialResults(all, interruptions)
   })
-  return { step, responses, interruptions, outcomes: outcomesOf(step.messages, statements, interruptions) }
+  return {
+    step,
+    responses,
+    interruptions,
+    followsKill: state().fault === 'kill',
+    outcomes: outcomesOf(step.messages, statements, interruptions),
+  }
 }
 
 /** This error tells the client that a replay has committed other values than it has received (docs/connect.md). */
@@ -190,6 +198,24 @@ function* combinations([first, ...rest]: readonly Played[]): Generator<PlainStep
       for (const outcome of first.outcomes) yield [{ ...first, outcome }, ...others]
 }
 
+/**
+ * After a failover, a transaction has the snapshot of its replay (docs/connect.md). Returns the other orders in which the
+ * steps may therefore have run: those of one transaction that is open during the kill move behind other sessions' steps.
+ */
+const replayOrders = (played: readonly Played[]): Played[][] =>
+  played.flatMap((last, cut) => {
+    if (played[cut + 1]?.followsKill !== true) return []
+    const before = played.slice(0, cut + 1)
+    const others = new Set(before.map(({ step }) => step.session).filter((session) => session !== last.step.session))
+    return [...others].flatMap((session) => {
+      const own = before.filter(({ step }) => step.session === session)
+      const open = own.slice(own.findLastIndex(({ responses }) => responses.flat().at(-1)?.startsWith('Z I')) + 1)
+      return open.length === 0
+        ? []
+        : [[...before.filter((one) => !open.includes(one)), ...open, ...played.slice(cut + 1)]]
+    })
+  })
+
 /** Looks for outcomes of the accepted errors that explain everything else that the cluster has done. */
 const explain = async (
   lane: Lane,
@@ -212,6 +238,24 @@ const explain = async (
   throw new Failure(first?.signature ?? '', [...errors, first?.message].join('\n'))
 }
 
+const explainWithReplay = async (
+  lane: Lane,
+  script: Script,
+  played: readonly Played[],
+  actual: Transcript,
+): Promise<string[]> => {
+  try {
+    return await explain(lane, script, played, actual)
+  } catch (thrown) {
+    if (!(thrown instanceof Failure)) throw thrown
+    for (const order of replayOrders(played)) {
+      const remarks = await explain(lane, script, order, actual).catch(() => [inconclusive])
+      if (!remarks.includes(inconclusive)) return [...remarks, 'has the snapshot of a replay']
+    }
+    throw thrown
+  }
+}
+
 /** @throws Failure */
 export const playSequential = async (lane: Lane, script: Script, gate?: FaultGate): Promise<Verdict> => {
   const { profile, plain, cluster } = lane
@@ -223,6 +267,7 @@ export const playSequential = async (lane: Lane, script: Script, gate?: FaultGat
   const logs = new Map<number, StatementLog>()
   const played: Played[] = []
   let isInterrupted = false
+  let mayHaveLaterSnapshot = false
   const endAt =
     (event: string): Verdict =>
     () =>
@@ -245,7 +290,9 @@ export const playSequential = async (lane: Lane, script: Script, gate?: FaultGat
     const failure = isInterrupted ? undefined : compareResponses(step, wanted, one.responses, false)
     if (failure && mayHaveTimedOut(log.history.slice(logged), performance.now() - startMs, failure))
       return endAt('a slow try-lock')
-    if (failure !== undefined) throw new Failure(failure.signature, `step ${at + 1}, ${failure.message}`)
+    mayHaveLaterSnapshot ||= one.followsKill && /repeatable read|serializable/.test(log.history)
+    if (failure !== undefined && mayHaveLaterSnapshot) isInterrupted = true
+    else if (failure !== undefined) throw new Failure(failure.signature, `step ${at + 1}, ${failure.message}`)
     if (one.responses.flat().includes(hang)) break
   }
   // After an accepted error, the tester does not know yet which notifications to wait for.
@@ -255,7 +302,7 @@ export const playSequential = async (lane: Lane, script: Script, gate?: FaultGat
   return async () => {
     const rows = player.normalizeRows(await cluster.readEverywhere(selectContents))
     const actual = { responses: played.map(({ responses }) => responses), notifications, rows }
-    if (isInterrupted) return explain(lane, script, played, actual)
+    if (isInterrupted) return (mayHaveLaterSnapshot ? explainWithReplay : explain)(lane, script, played, actual)
     const failure = compareTranscripts(played, expected, actual)
     if (failure !== undefined) throw failure
     return []
