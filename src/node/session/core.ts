@@ -325,7 +325,8 @@ export class Core implements Participant, SessionHandle, ChannelHooks {
   /** Like exchange, but also allowed during an abort. For statements that end the transaction. @throws BackendLost */
   raw(bytes: Buffer | readonly Buffer[], options: RoundTripOptions): Promise<RoundTripResult> {
     const roundTrip = this.channel.openRoundTrip(options)
-    this.channel.write(bytes)
+    // A COPY would consume the Flush.
+    this.channel.write(this.state === 'implicit' && !options.copyIn ? this.idleTimeouts.protect(bytes) : bytes)
     return roundTrip
   }
 

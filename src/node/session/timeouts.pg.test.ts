@@ -222,3 +222,18 @@ test('the idle timeouts do not apply in the middle of a batch, and apply again a
     assert.match((await client.until('never')).map(show).join('\n'), new RegExp(`^Z .*\\nE C${sqlState}`))
   }
 })
+
+test('a short idle timeout does not end an implicit transaction while the agent gets no CPU', async () => {
+  const [, name] = await cluster.createDatabasePair('starved')
+  await using through = await cluster.connectSession(name, new FakeNodeApi())
+  const { client } = through
+  await client.query('set idle_in_transaction_session_timeout = 100')
+  for (const sql of ['select 1', 'insert into t values (10)']) {
+    client.send(...run(sql), flush)
+    await client.until('C')
+    // The session runs in this thread.
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 300)
+    client.send(sync)
+    assert.deepEqual((await client.until('Z')).map(show), ['Z "I"'])
+  }
+})

@@ -156,9 +156,9 @@ export class Channel {
   #ignoresBackPressure = false
   #corks = 0
   #deferred: Buffer[] | undefined
-  /** True if the last data read ended a round trip whose ReadyForQuery is not forwarded. */
   readonly notifications: HeldNotifications = new HeldNotifications((frame) => this.#forwardAsynchronous(frame))
   #isInTransaction = false
+  /** True if the last data read ended a round trip whose ReadyForQuery is not forwarded. */
   #hasWithheldReady = false
   /** True if the frame that is arriving in parts is being forwarded. */
   #partShown = false

@@ -19,6 +19,8 @@ export class IdleTimeouts {
   #isWanted = false
   /** The channel's number of round trips when the last Flush was sent. */
   #stoppedAt: number | undefined
+  /** True once a statement has set `idle_in_transaction_session_timeout`. */
+  mayBeShort = false
 
   constructor(channel: Channel) {
     this.#channel = channel
@@ -27,6 +29,16 @@ export class IdleTimeouts {
   suspend(): void {
     this.#isWanted = true
     this.#timer = this.#timer?.refresh() ?? setTimeout(() => this.#check(), checkMs).unref()
+  }
+
+  /**
+   * Returns what to send for the round trip that has just been opened in an implicit transaction. If the agent gets no CPU,
+   * its check may come too late for a short timeout.
+   */
+  protect(bytes: Buffer | readonly Buffer[]): Buffer | readonly Buffer[] {
+    if (!this.mayBeShort || !this.#isWanted) return bytes
+    this.#stoppedAt = this.#channel.roundTripCount
+    return [bytes, flush].flat()
   }
 
   resume(): void {

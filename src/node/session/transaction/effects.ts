@@ -30,6 +30,8 @@ export function recordEffects(core: Core, plan: Plan): void {
   // This includes settings that last only for the transaction.
   if (statement?.kind === 'setting') core.settings.invalidate()
   if (statement?.kind === 'setting' && statement.name === 'seed') core.settings.seeded = true
+  if (statement?.kind === 'setting' && statement.name === 'idle_in_transaction_session_timeout')
+    core.idleTimeouts.mayBeShort = true
   if (statement?.kind === 'write' || statement?.kind === 'readOnly') recordCode(core, statement)
   if (changes !== undefined) recordChanges(core, changes)
   // A rollback does not undo these for a cursor of an earlier transaction, so the pool must not replay them.
