@@ -52,6 +52,10 @@ import {
 } from './state.ts'
 import { firstResult } from '../../util/hooks.ts'
 import { preparedName } from '../../server/prepared-transactions.ts'
+import { catchUpBriefly } from './retry.ts'
+
+/** After this wait for a lagging node, a LISTEN takes effect anyway. */
+const listenCatchUpMsMax = 5_000
 
 /** The SQLSTATE of a call that follows a failed one. */
 const inFailedTransaction = '25P02'
@@ -138,6 +142,9 @@ export class Commit implements Committer {
     const isExplicit = core.state === 'explicit'
     assert(!work.isCommitting || core.aborting, 'a transaction is committed once')
     work.isCommitting = true
+    // LISTEN takes effect now. If the client has paused since, it must not receive the notifications of that time.
+    if (work.listenBytes !== undefined && core.input.takenBytes > work.listenBytes)
+      await catchUpBriefly(core.options.nodeApi, undefined, listenCatchUpMsMax)
     // Anything that the server reports at COMMIT must follow the command tag.
     core.channel.defer()
     const captured = await this.#capture(chain ? 'COMMIT AND CHAIN' : 'COMMIT')

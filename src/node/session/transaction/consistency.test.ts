@@ -73,3 +73,17 @@ test('at the level cluster, the node also catches up after a Flush, and after th
   await client.query('rollback;select 1')
   assert.deepEqual(takeReads(), ['catch up', 'select 1'])
 })
+
+test('if a later message commits a LISTEN, the node first applies the earlier notifications', async () => {
+  const nodeApi = new FakeNodeApi()
+  await using fake = await fakeSession({ nodeApi })
+  const { client, backend } = fake
+  nodeApi.catchUp = () => Promise.resolve(void backend.requests.push('catch up'))
+  for (const sql of ['listen a', 'begin', 'listen b', 'commit']) await client.query(sql)
+  assert.deepEqual(backend.requests.filter((one) => /^(catch up|listen|commit)/i.test(one)).slice(-3), [
+    'listen b',
+    'catch up',
+    'COMMIT',
+  ])
+  assert.equal(backend.requests.filter((one) => one === 'catch up').length, 1)
+})

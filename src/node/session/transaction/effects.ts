@@ -27,6 +27,7 @@ export function recordEffects(core: Core, plan: Plan): void {
   const deallocates = statement?.kind === 'write' ? statement.deallocate?.name : undefined
   if (deallocates !== undefined)
     core.out.report({ deallocates: Buffer.from(deallocates, core.encoding).toString('latin1') })
+  if (statement?.tag === 'LISTEN') core.work.listenBytes ??= core.input.receivedBytes
   // This includes settings that last only for the transaction.
   if (statement?.kind === 'setting') core.settings.invalidate()
   if (statement?.kind === 'setting' && statement.name === 'seed') core.settings.seeded = true

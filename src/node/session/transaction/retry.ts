@@ -52,9 +52,10 @@ export const mayBeStaleReadError = ({ sqlState }: ErrorFields): boolean => stale
 export async function catchUpBriefly(
   nodeApi: Pick<NodeApi, 'catchUp' | 'isCutOff'>,
   signal?: AbortSignal,
+  msMax: number = caughtUpMsMax,
 ): Promise<void> {
   if (nodeApi.isCutOff) return
-  using limit = timeLimit(signal ?? new AbortController().signal, caughtUpMsMax)
+  using limit = timeLimit(signal ?? new AbortController().signal, msMax)
   await nodeApi.catchUp(limit.signal).catch(() => undefined)
 }
 

@@ -105,6 +105,8 @@ export class Transaction {
   isIntermediate = false
   /** A conflict that has failed the transaction, and has not been reported to the client yet. */
   pendingConflict: Conflict | undefined
+  /** The amount of the client's input that had arrived when its first LISTEN ran. */
+  listenBytes: number | undefined
   /** True from the start of its COMMIT. An abort then opens no failed transaction. */
   isCommitting = false
   /** Set when it is submitted. */
