@@ -15,7 +15,6 @@ import { createProxyArgs, startRemoteProxy, type TestProxy } from '#testing/remo
 import {
   startMachine,
   waitForAllMachinesServing,
-  waitForEtcdLeader,
   waitForVotingMembers,
   type Machine,
 } from '#testing/test-bed/machines.ts'
@@ -44,7 +43,11 @@ async function powerOff({ host, cluster }: Machine): Promise<void> {
 
 async function settle(): Promise<void> {
   await waitForAllMachinesServing(machines)
-  await waitForEtcdLeader(machines)
+  const hasAllMembers = async (): Promise<boolean> => {
+    const status = JSON.parse(await m(2).cluster.command(['status', '--json']))
+    return status.machines.every(({ etcd }: { readonly etcd?: string }) => etcd === 'up')
+  }
+  await until('all etcd members are up', hasAllMembers, { msMax: 120_000, everyMs: 500 })
 }
 
 /**
