@@ -83,3 +83,11 @@ test('an outcome query uses the standby connection if the active connection’s 
   deepEqual(logins, [1, 2, 1])
   steward.close()
 })
+
+test('if the lookup for a login fails on one node, another node answers it', async () => {
+  await using fakes = await fakeCluster(2)
+  fakes.node(1).ownScript = (text) =>
+    text.startsWith('SELECT') ? errorResponse({ severity: 'ERROR', sqlState: 'XX000', message: 'broken' }) : undefined
+  const control = new ControlConnection({ routes: fakes.routes, ...fakePool() })
+  equal((await control.lookupRole('app').finally(() => control.close()))?.canLogin, true)
+})

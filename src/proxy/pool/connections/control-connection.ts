@@ -25,6 +25,8 @@ import { afterSilence, silenceLimit } from '../../../liveness/timers.ts'
 const forgetMsDefault = 30_000
 /** The timeout for the role lookup during a login, in ms. */
 const roleMsMax = 10_000
+/** While a node is serving, a lookup gets this many attempts. A failover on a busy machine can outlast one. */
+const lookupsMax = 4
 /** The retry interval while no node is reachable, in ms. */
 const retryMs = 50
 
@@ -113,7 +115,20 @@ export class ControlConnection {
    * @throws AllwriteError unavailable
    */
   async lookup(sql: string): Promise<string | null | undefined> {
-    return (await this.#shareLookup(sql, () => this.#ask(sql, roleMsMax, () => this.#lookupLevel))).rows[0]?.[0]
+    return (await this.#shareLookup(sql, () => this.#lookUpWhileServing(sql))).rows[0]?.[0]
+  }
+
+  async #lookUpWhileServing(sql: string): Promise<InternalResponse> {
+    const { routes } = this.#options
+    for (let attempt = 1; ; attempt++) {
+      try {
+        return await this.#ask(sql, roleMsMax, () => this.#lookupLevel)
+      } catch (thrown) {
+        if (attempt === lookupsMax || routes.closed() || routes.any(new Set()) === undefined) throw thrown
+        // The standby goes first.
+        this.#links.reverse()
+      }
+    }
   }
 
   get #lookupLevel(): Level {
