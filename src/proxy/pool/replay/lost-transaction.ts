@@ -62,7 +62,7 @@ export async function lose(session: PooledSession, error: AllwriteError): Promis
   state.statements.endTransaction()
   for (const [name, value] of session.transaction.parametersBefore ?? [])
     session.onAsynchronous(parameterStatus(name, value))
-  const inBlock = isInBlockAfterError(session)
+  const inBlock = isPostponed || isInBlockAfterError(session)
   const changes = keepsServer ? [...session.transaction.changes] : []
   const { mayKeepModes } = session.transaction
   session.closeTransaction()

@@ -144,7 +144,10 @@ test('if an autocommit statement loses a conflict after its client has a row, it
  */
 async function afterLoss(before: Buffer[], seen: string, after: Buffer[], running: Buffer[] = []): Promise<string> {
   await using fakes = await fakeCluster(2)
-  fakes.node(2).script = (text) => (text === 'UPDATE t' ? commandComplete('UPDATE 2') : undefined)
+  fakes.node(2).script = (text, session) => {
+    if (text === 'ROLLBACK' && session.status === 'I') session.send(frame('N', Buffer.from('SWARNING\0C25P01\0\0')))
+    return text === 'UPDATE t' ? commandComplete('UPDATE 2') : undefined
+  }
   const log = { info: () => undefined, warn: () => undefined }
   await using pool = await openPool({ ...fakePool(), routes: fakes.routes, log })
   const socket = await loginAtFakes(pool.port)
