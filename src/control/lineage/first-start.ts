@@ -31,7 +31,7 @@ import { pathsOf } from '../data-dir/cluster-dir.ts'
 import { restoreClusterDir } from '../data-dir/restore-cluster.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
 import { askDestination, destinationOf } from './destination.ts'
-import { clusterIdOf, generationOf, relationOf, withRecovery, type Lineage } from './lineage.ts'
+import { clusterIdOf, generationOf, withRecovery, type Lineage } from './lineage.ts'
 import { writeLineage } from './stored.ts'
 
 /** An idle cluster writes to its archive every 10 s, and another machine takes that over within 5 s. */
@@ -59,7 +59,9 @@ export async function planFirstStart(start: FirstStart): Promise<(() => Promise<
       hint: 'To create an empty cluster, start without --restore-from.',
     })
   }
-  if (place !== undefined && owner !== undefined && (source === undefined || relationOf(source, owner) !== 'same')) {
+  // A mirror of the destination has the same lineage, but may lack its newest commits.
+  const isSamePlace = restore?.from.replace(/\/+$/, '') === place?.where.replace(/\/+$/, '')
+  if (place !== undefined && owner !== undefined && !isSamePlace) {
     const message = `this machine has no data, but "${place.where}" holds the backups of cluster ${clusterIdOf(owner)}`
     throw new AllwriteError('configuration', message, {
       hint: `Check that the disks are mounted. To continue that cluster from its backups, start with --restore-from ${quoteShellWord(place.where)}. For another cluster, choose another --backup-to.`,

@@ -1,5 +1,5 @@
 import { deepEqual, equal, rejects } from 'node:assert/strict'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { cpSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
@@ -7,7 +7,7 @@ import { compareHistories, sharedUntil, unforkedHistory } from '../../backup/his
 import { writeSuccessor } from '../../journal/file/successor.ts'
 import { decide, type OwnState } from '../peers/decision.ts'
 import type { ProbeResult } from '../peers/probe.ts'
-import { clusterIdOf, generationOf, keptUntil, relationOf, withRecovery, type Lineage } from './lineage.ts'
+import { areRivals, clusterIdOf, generationOf, keptUntil, relationOf, withRecovery, type Lineage } from './lineage.ts'
 import { settleLineage, writeNextLineage } from './stored.ts'
 import { survey } from './survey.ts'
 import { readRunOptions } from '../cli/run-options.ts'
@@ -34,6 +34,7 @@ test('only a later generation of the same cluster supersedes a machine', () => {
   )
   equal(relationOf(first, second), 'earlier')
   equal(relationOf(recovered(first, 'rival', 12), second), 'foreign')
+  deepEqual([recovered(first, 'rival', 12), second, first].map((one) => areRivals(one, second)), [true, false, false])
   equal(relationOf(second, failedOver), 'foreign')
   equal(relationOf(recovered(failedOver, 'c', 20), failedOver), 'later')
   equal(Math.sign(compareHistories(second, failedOver)), 1)
@@ -114,5 +115,8 @@ test('an empty machine creates a cluster only if it knows that there is nothing 
   await rejects(plan({ restoreFrom: place }), /there are no backups/)
   writeFileSync(join(place, 'archive.json'), JSON.stringify({ version: 1, journal: 'abc' }))
   await rejects(plan({ backupTo: place }), /holds the backups of cluster abc/)
+  const mirror = join(place, 'mirror')
+  cpSync(join(place, 'archive.json'), join(mirror, 'archive.json'))
+  await rejects(plan({ backupTo: place, restoreFrom: mirror }), /holds the backups of cluster abc/)
   await rejects(plan({ backupTo: join(place, 'archive.json') }), /could not read/)
 })

@@ -28,6 +28,7 @@ export interface MachinesOptions extends Pick<ClusterVersionOptions, 'release' |
   readonly address: string | undefined
   readonly peers: PeerOptions | undefined
   readonly destination: DestinationOptions | undefined
+  readonly hasBackupSchedule: boolean
   /** Returns true from the end of this machine's start until its stop begins. */
   readonly isUp: () => boolean
   /** Returns true if the journal process is ready, and etcd commits its heartbeats. */

@@ -8,7 +8,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import { acceptedSecrets } from '../../core/secrets.ts'
 import { askDestination, tellDestination } from '../lineage/destination.ts'
-import { relationOf, type Lineage } from '../lineage/lineage.ts'
+import { areRivals, relationOf, type Lineage } from '../lineage/lineage.ts'
 import {
   readLaterGeneration,
   readLineage,
@@ -26,6 +26,7 @@ import { withoutMachine } from './registry.ts'
 import { askForRevocation, removedError } from './revocation.ts'
 import type { MachinesOptions } from './options.ts'
 import type { OtherMachines } from './other-machines.ts'
+import { ownDataState } from '../data-dir/data-state.ts'
 
 const checkEveryMs = 2_000
 
@@ -77,8 +78,20 @@ export class PeerWatch {
     return [...(options.peers ? [peerList.read().secret] : []), ...acceptedSecrets(options.cluster.secrets)]
   }
 
-  /** @throws AllwriteError configuration if this machine must not start */
-  async requireMembership(): Promise<Survey> {
+  /**
+   * The first check of a start, which needs no quorum. A superseded machine may never get one.
+   * @throws AllwriteError configuration if this machine must not start
+   */
+  async requireMembership(): Promise<void> {
+    const { cluster, processes } = this.#parts.options
+    if (this.#lineage === undefined && ownDataState(cluster) === 'complete') this.#lineage = await settleLineage(this.#dir)
+    const { serving } = await this.#checkOrRefuse()
+    const needsQuorum = cluster.file.journal !== undefined && processes.journal.pid === undefined
+    if (needsQuorum && serving.length === 0) await this.#compareWithDestination().catch(() => undefined)
+    if (this.exclusion !== undefined) throw this.exclusion
+  }
+
+  async #checkOrRefuse(): Promise<Survey> {
     const found = await this.#check(true)
     this.#parts.signal.throwIfAborted()
     const refusal = this.exclusion ?? this.otherCluster
@@ -96,7 +109,7 @@ export class PeerWatch {
     this.#lineage = await settleLineage(this.#dir)
     if (isServing) return
     for (let reported = ''; ; await delay(checkEveryMs, undefined, { signal })) {
-      const reason = await this.#whyWait(await this.requireMembership())
+      const reason = await this.#whyWait(await this.#checkOrRefuse())
       if (this.exclusion !== undefined) throw this.exclusion
       if (reason === undefined) return
       if (reason !== reported) options.onProgress(`waiting: ${reason}`)
@@ -124,8 +137,11 @@ export class PeerWatch {
     const [{ destination, cluster }, own] = [options, this.#lineage]
     if (destination === undefined || own === undefined) return
     const theirs = await askDestination(destination, signal)
+    // An unmounted directory looks like an empty one.
+    if (theirs === undefined && options.hasBackupSchedule) throw new AllwriteError('unavailable', `there are no backups in "${destination.where}"`)
     if (theirs === undefined) return
-    if (relationOf(theirs, own) === 'later') this.#giveWayTo(theirs)
+    // Of two rival recoveries, the one that has reached the destination may have served for a long time.
+    if (relationOf(theirs, own) === 'later' || areRivals(theirs, own)) this.#giveWayTo(theirs)
     // If this fails, the backups repeat it, and report the failure.
     if (relationOf(theirs, own) === 'earlier')
       await tellDestination(destination, own, storedVersionStatus(cluster).current, signal).catch(() => undefined)

@@ -226,6 +226,7 @@ async function startLocked(
     address: options.address,
     peers: options.peers,
     destination: destinationOf(options),
+    hasBackupSchedule: options.backupSchedule !== undefined,
     renewJournal: async () => {
       if (await journal.reopen()) return
       await journal.stop(stopTimeoutsMs.journal)
