@@ -13,6 +13,7 @@ import { fieldsOf } from '../json.ts'
 import { findSocketDir, socketsIn } from '../data-dir/socket-dir.ts'
 import type { ClusterStatus } from '../status.ts'
 import type { Successor } from '../upgrade/successor.ts'
+import { withCopies } from '../upgrade/old-status.ts'
 
 /** The timeout for an ordinary command, in ms. */
 const answerWithinMsMax = 180_000
@@ -50,7 +51,8 @@ export async function requestSupervisor(
   const runtime = findSocketDir(resolvePath(dir))
   if (runtime === undefined) return undefined
   const asked: ControlRequest = typeof request === 'string' ? { command: request } : request
-  return (await sendControlRequest(socketsIn(runtime).control, asked, onProgress))?.status
+  const result = await sendControlRequest(socketsIn(runtime).control, asked, onProgress)
+  return result && withCopies(result.status)
 }
 
 /**

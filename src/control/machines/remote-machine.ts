@@ -18,6 +18,7 @@ import { softwareOf, type Software } from '../upgrade/releases.ts'
 import { machineName } from './credentials.ts'
 import type { MachineEntry } from './registry.ts'
 import { watchMachineSilence } from './machine-silence.ts'
+import { dataFromStates } from './copies.ts'
 
 export interface RemoteMachine extends Disposable {
   readonly entry: MachineEntry
@@ -139,10 +140,7 @@ export const followMachine = (options: RemoteMachineOptions): RemoteMachine => {
     get data() {
       if (last === undefined || !this.isLive) return undefined
       if (isOfOtherHistory()) return 'incomplete'
-      const { data, nodes } = last.report
-      return (
-        data ?? (nodes.some(({ state }) => state !== 'joining' && state !== 'inconsistent') ? 'complete' : 'incomplete')
-      )
+      return last.report.data ?? dataFromStates(last.report.nodes)
     },
     get isStopping() {
       return this.isLive && last?.report.isStopping === true

@@ -59,6 +59,10 @@ export async function reportLostTransactions(data: string, { format, write, warn
       ...readManifests(machineDir, warn),
       ...((await findSuperseded(machineDir, warn)) ?? (await findInOwnJournal(machineDir, warn))),
     )
+  if (manifests.length === 0 && file?.machine !== undefined && readLaterGeneration(dir) === undefined)
+    warn(
+      'this machine knows of no recovery since it joined; if there was one, start it first, so that it learns of that',
+    )
   const runtime = manifests.length === 0 ? undefined : findSocketDir(dir)
   const socketDirs = runtime === undefined || file === undefined ? [] : file.members.map(socketsIn(runtime).node)
   const catalog = secrets && (await readCatalog({ socketDirs, database, agentSecret: secrets.agentSecret }))

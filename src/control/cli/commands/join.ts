@@ -4,13 +4,14 @@
  * @module
  */
 import { Option, type Command } from 'commander'
-import { fieldsOf } from '../../json.ts'
+import { fieldsOf, type Fields } from '../../json.ts'
 import { nodesMax, parseNodes } from '../../config/options.ts'
 import { parseAddress } from '../../machines/address.ts'
 import type { Programs } from '../../supervisor/supervisor.ts'
 import { checkedOption, examples, printProgress } from '../option.ts'
 import { readRunOptions, withRunOptions } from '../run-options.ts'
 import { runSupervisor } from './up.ts'
+import { readLaterGeneration } from '../../lineage/stored.ts'
 
 export function addJoin(program: Command, programs: Programs, done: (exitCode: number) => void): void {
   const command = program
@@ -48,26 +49,27 @@ export function addJoin(program: Command, programs: Programs, done: (exitCode: n
     )
     .action(async (address: string, options: unknown) => {
       const fields = fieldsOf(options)
-      const runOptions = readRunOptions(fields)
-      const { dir, basePort } = runOptions
-      const { joinCluster } = await import('../../machines/admission.ts')
-      const entered = await joinCluster(
-        {
-          dir,
-          address: parseAddress(address),
-          token: String(fields['token']),
-          host: runOptions.address,
-          nodes: fields['witness'] === true ? 0 : Number(fields['nodes']),
-          zone: runOptions.zone,
-          region: runOptions.region,
-          basePort,
-        },
-        printProgress,
-      )
-      if (!entered) printProgress('this machine is already a member of the cluster')
-      // The node count is already stored in the cluster directory.
-      done(
-        await runSupervisor({ ...runOptions, nodes: undefined, fsync: undefined }, fields['json'] === true, programs),
-      )
+      const dir = String(fields['data'])
+      const wasSuperseded = readLaterGeneration(dir) !== undefined
+      const exitCode = await joinAndRun(address, fields, programs).catch((thrown: unknown) => {
+        // A machine that returns after a recovery learns of that only when it starts.
+        if (wasSuperseded || readLaterGeneration(dir) === undefined) throw thrown
+        return joinAndRun(address, fields, programs)
+      })
+      done(exitCode)
     })
+}
+
+async function joinAndRun(address: string, fields: Fields, programs: Programs): Promise<number> {
+  const runOptions = readRunOptions(fields)
+  const { dir, basePort, zone, region, address: host } = runOptions
+  const { joinCluster } = await import('../../machines/admission.ts')
+  const [token, nodes] = [String(fields['token']), fields['witness'] === true ? 0 : Number(fields['nodes'])]
+  const entered = await joinCluster(
+    { dir, address: parseAddress(address), token, host, nodes, zone, region, basePort },
+    printProgress,
+  )
+  if (!entered) printProgress('this machine is already a member of the cluster')
+  // The node count is already stored in the cluster directory.
+  return runSupervisor({ ...runOptions, nodes: undefined, fsync: undefined }, fields['json'] === true, programs)
 }
