@@ -32,7 +32,7 @@ export const openDestination = async ({ where, keyFile }: DestinationOptions): P
   if (keyFile === undefined) {
     if (!isEncrypted) return destination
     throw new AllwriteError('configuration', `the backups in "${destination.name}" are encrypted`, {
-      hint: 'Specify the key file with --key-file.',
+      hint: 'Specify the key file with --key-file, or with --backup-key-file for "allwrite up".',
     })
   }
   const { encryptedDestination, readKey } = await import('./encrypted.ts')

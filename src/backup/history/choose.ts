@@ -13,30 +13,34 @@ import { viewHistory } from './view.ts'
 
 export interface ChosenHistory {
   readonly destination: Destination
+  readonly history: History
   /** Messages for the user. There are none unless the destination knows of a failover or a recovery. */
   readonly notices: readonly string[]
 }
 
 /**
  * @param name the history to read. By default, it is the surviving one.
+ * @param atMs if set, recoveries after this Unix time do not count, so that a restore to a wrong time can be corrected
  * @throws AllwriteError configuration if the destination contains no archive, or no such history
  */
-export const chooseHistory = async (root: Destination, name?: string): Promise<ChosenHistory> => {
+export const chooseHistory = async (root: Destination, name?: string, atMs = Infinity): Promise<ChosenHistory> => {
   const all = await readHistories(root)
   const surviving = all.at(-1)!
-  const chosen = name === undefined ? surviving : all.find((one) => historyName(one) === name)
+  const current = all.findLast((one) => (generationStart(one).recovery?.ms ?? 0) <= atMs) ?? surviving
+  const chosen = name === undefined ? current : all.find((one) => historyName(one) === name)
   if (chosen === undefined) {
     throw new AllwriteError('configuration', `there is no history "${name}" in "${root.name}"`, {
       detail: `The destination contains ${all.map(historyName).join(', ')}.`,
     })
   }
   const destination = viewHistory(all, chosen)
-  if (chosen !== surviving) return { destination, notices: [`warning: ${abandonedText(chosen, surviving)}`] }
+  if (chosen !== surviving)
+    return { destination, history: chosen, notices: [`warning: ${abandonedText(chosen, surviving)}`] }
   const abandoned = await Promise.all(all.slice(0, -1).map((one) => describeAbandoned(one, surviving)))
   const { region, after, recovery } = surviving.branches.at(-1)!
   const cause = recovery ? `the recovery to generation ${recovery.generation}` : `the failover to region "${region}"`
   const using = `using history ${historyName(surviving)}, which ${cause} started after position ${recovery?.position ?? after}`
-  return { destination, notices: all.length === 1 ? [] : [using, ...abandoned.flat()] }
+  return { destination, history: chosen, notices: all.length === 1 ? [] : [using, ...abandoned.flat()] }
 }
 
 const causeOf = (history: History, surviving: History): string =>

@@ -50,7 +50,7 @@ const backUp = async (to: Destination, at: number, { ms = at * 10, isScheduled =
 
 /** Returns the position of the chosen backup, and the payloads that a restore replays on it. */
 const restore = async (root: Destination, wanted: RestoreTarget = { kind: 'end' }, name?: string): Promise<string> => {
-  const { destination } = await chooseHistory(root, name)
+  const { destination } = await chooseHistory(root, name, wanted.kind === 'time' ? wanted.ms : undefined)
   const { copy, to } = await chooseBackup(await readArchive(destination), wanted)
   let replayed = ''
   for await (const entries of readEntries(destination, position(copy.position + 1), to))
@@ -221,4 +221,18 @@ test('a backup is due after the interval, after a gap, and if the newest one is 
   deepEqual([await currentAt(399), await currentAt(400), await currentAt(100)], [30, undefined, undefined])
   await archive(root, 'u', 40, 41)
   equal(await currentAt(399), undefined)
+})
+
+test('a time before a recovery is restored from the generation that was current then', async () => {
+  const root = newRoot()
+  const old = await openHistory(root, us, 5)
+  await archive(old, 'u', 1, 9)
+  await backUp(old, 3)
+  const recovery = { generation: 2, position: 4, ms: 100 }
+  const restored = { ...us, branches: [...us.branches, { identity: 'r', after: 4, region: '', recovery }] }
+  await rejects(openHistory(root, restored, 4), /requires cluster version 5/)
+  await archive(await openHistory(root, restored, 5), 'r', 5, 7, 60)
+  equal(await restore(root), '3:urrr')
+  equal(await restore(root, { kind: 'time', ms: 75 }), '3:uuuu')
+  equal(await restore(root, { kind: 'time', ms: 115 }), '3:ur')
 })

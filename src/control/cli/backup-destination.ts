@@ -4,7 +4,7 @@
  * @module
  */
 import { Option, type Command } from 'commander'
-import type { Archive, DestinationOptions } from '../../backup/index.ts'
+import type { Archive, DestinationOptions, RestoreTarget } from '../../backup/index.ts'
 import { quoteShellWord } from '../../core/quote.ts'
 import { fieldsOf } from '../json.ts'
 import { printProgress } from './option.ts'
@@ -36,9 +36,13 @@ export const toDestinationOptions = (where: unknown, keyFile: unknown, history?:
 })
 
 /** Reads the current contents of a backup destination. If a failover has forked its history, prints what is abandoned. */
-export async function openArchiveAt(from: ArchiveSource): Promise<Archive> {
+export async function openArchiveAt(from: ArchiveSource, wanted?: RestoreTarget): Promise<Archive> {
   const { chooseHistory, openDestination, readArchive } = await loadBackupModule()
-  const { destination, notices } = await chooseHistory(await openDestination(from), from.history)
+  const { destination, notices } = await chooseHistory(
+    await openDestination(from),
+    from.history,
+    wanted?.kind === 'time' ? wanted.ms : undefined,
+  )
   for (const notice of notices) printProgress(notice)
   return readArchive(destination)
 }

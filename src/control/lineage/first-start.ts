@@ -85,7 +85,7 @@ async function planRestore(
     })
   }
   if (continued !== undefined) await requireQuiet(start, options.backupTo ?? from)
-  const { archive, notices } = await openArchive(start, from)
+  const { archive, history, notices } = await openArchive(start, from, wanted.kind === 'time' ? wanted.ms : undefined)
   const plan = await chooseBackup(archive, wanted).catch((thrown: unknown) => {
     const { code, message, detail } = AllwriteError.from(thrown)
     const hint =
@@ -100,7 +100,7 @@ async function planRestore(
       ms: Date.now(),
       ...(time !== undefined && { restoreTime: time }),
     }
-    writeLineage(dir, withRecovery(continued, fork, recovery))
+    writeLineage(dir, withRecovery(history, fork, recovery))
   }
   return async () => {
     for (const notice of notices) onProgress(notice)
@@ -122,10 +122,11 @@ async function planRestore(
 async function openArchive(
   { options, signal }: FirstStart,
   where: string,
-): Promise<{ readonly archive: Archive; readonly notices: readonly string[] }> {
+  atMs?: number,
+): Promise<{ readonly archive: Archive; readonly history: Lineage; readonly notices: readonly string[] }> {
   const root = withCancellableReads(await openDestination({ where, keyFile: options.backupKeyFile }), signal)
-  const { destination, notices } = await chooseHistory(root)
-  return { archive: await readArchive(destination), notices }
+  const { destination, history, notices } = await chooseHistory(root, undefined, atMs)
+  return { archive: await readArchive(destination), history, notices }
 }
 
 async function requireQuiet(start: FirstStart, where: string): Promise<void> {

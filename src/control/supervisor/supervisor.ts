@@ -130,7 +130,7 @@ async function startLocked(
   if (binariesChange !== undefined) onProgress(binariesChange)
   await checkSettings(dir, options.pgBin)
   if (hasTemplate(cluster.file)) {
-    if (!existsSync(pathsOf(dir).template))
+    if (cluster.isNew && !existsSync(pathsOf(dir).template))
       report({ event: 'progress', text: `PostgreSQL ${binaries.version}: initializing the database` })
     await makeTemplate(cluster, binaries, programs.template).catch((thrown: unknown) => {
       // Ctrl-C also reaches initdb.

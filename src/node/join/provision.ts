@@ -222,7 +222,10 @@ const waitForDonor = async (options: ProvisionOptions, why: string): Promise<Don
     if (donor === 'wait') deadline = options.now() + donorWaitMsMax
     else if (donor !== undefined) return donor
     if (options.now() > deadline || options.signal.aborted) break
-    if (!isReported) options.onProgress('waiting for a donor node: no node with complete data is running')
+    if (!isReported)
+      options.onProgress(
+        'waiting for a donor node: no node with complete data is running; if none is left, see "allwrite restore"',
+      )
     await delay(donorPollMs)
   }
   const keepHint = isMarkedForRebuild(options.nodeDir)

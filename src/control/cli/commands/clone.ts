@@ -84,7 +84,7 @@ export function addClone(program: Command): void {
       if (from !== undefined) {
         const { chooseBackup } = await loadBackupModule()
         const destination = toDestinationOptions(from, keyFile)
-        const archive = await openArchiveAt(destination)
+        const archive = await openArchiveAt(destination, wanted)
         const choice = await chooseBackup(archive, wanted)
         const basePort = await findFreeBasePort((readClusterFile(dir)?.basePort ?? defaults.basePort) + portsApart)
         const command = formatRestoreCommand('clone', destination, target, requested)

@@ -71,7 +71,7 @@ interface RestoreRequest {
 
 async function run({ from, target, wanted, nodes, pgBin }: RestoreRequest): Promise<void> {
   const { chooseBackup, timeText } = await loadBackupModule()
-  const archive = await openArchiveAt(from)
+  const archive = await openArchiveAt(from, wanted)
   if (wanted.kind === 'time') printProgress(`target time: ${timeText(wanted.ms)}`)
   const choice = await chooseBackup(archive, wanted)
   const own = await providePostgres(pgBin)
