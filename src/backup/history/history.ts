@@ -14,6 +14,8 @@ const recoverySchema = v.object({
   position: wholeNumber,
   /** Unix time. */
   ms: wholeNumber,
+  /** The IDs of the machines before `allwrite recover`. They identify one that returns with release 0.4.0. */
+  formerMachines: v.exactOptional(listOf(v.string())),
   /** The value of `--restore-time`, if that has started the generation. */
   restoreTime: v.exactOptional(v.string()),
 })

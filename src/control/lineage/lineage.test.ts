@@ -14,7 +14,11 @@ import { readRunOptions } from '../cli/run-options.ts'
 import { planFirstStart } from './first-start.ts'
 
 const recovered = (from: Lineage, identity: string, position: number, isExact = true): Lineage =>
-  withRecovery(from, { identity, position, isExact }, { generation: generationOf(from) + 1, ms: position })
+  withRecovery(
+    from,
+    { identity, position, isExact },
+    { generation: generationOf(from) + 1, ms: position, formerMachines: ['lost'] },
+  )
 const first = unforkedHistory('a')
 const second = recovered(first, 'b', 10)
 const failedOver = { ...first, branches: [...first.branches, { identity: 'a2', after: 5, region: 'eu' }] }
@@ -34,7 +38,10 @@ test('only a later generation of the same cluster supersedes a machine', () => {
   )
   equal(relationOf(first, second), 'earlier')
   equal(relationOf(recovered(first, 'rival', 12), second), 'foreign')
-  deepEqual([recovered(first, 'rival', 12), second, first].map((one) => areRivals(one, second)), [true, false, false])
+  deepEqual(
+    [recovered(first, 'rival', 12), second, first].map((one) => areRivals(one, second)),
+    [true, false, false],
+  )
   equal(relationOf(second, failedOver), 'foreign')
   equal(relationOf(recovered(failedOver, 'c', 20), failedOver), 'later')
   equal(Math.sign(compareHistories(second, failedOver)), 1)
@@ -65,6 +72,7 @@ test('one recovered machine supersedes a majority, and ignores it', () => {
   deepEqual(ask(second, { ...memberOf(first), isServing: true }), ignored)
   deepEqual(ask(first, memberOf(unforkedHistory('x'))).foreign, ['a:1'])
   // Release 0.4.0 sends no lineage.
+  deepEqual(ask(second, { ...memberOf(), machines: ['lost'] }), ignored)
   deepEqual(ask(first, { ...memberOf(), machines: ['a'] }), ignored)
 })
 

@@ -37,7 +37,9 @@ export function relationOf(theirs: Lineage, own: Lineage): Relation {
 
 /** Returns true if two recoveries of one cluster have started the same generation. */
 export const areRivals = (one: Lineage, other: Lineage): boolean =>
-  clusterIdOf(one) === clusterIdOf(other) && generationOf(one) === generationOf(other) && relationOf(one, other) !== 'same'
+  clusterIdOf(one) === clusterIdOf(other) &&
+  generationOf(one) === generationOf(other) &&
+  relationOf(one, other) !== 'same'
 
 function supersedes(later: Lineage, earlier: Lineage): boolean {
   if (clusterIdOf(later) !== clusterIdOf(earlier) || generationOf(later) <= generationOf(earlier)) return false

@@ -75,6 +75,7 @@ export const recoverSingleMachine = (directory: string, onProgress: ProgressCall
     const isSecondary = registry !== undefined && regionOf(self) !== currentEpoch(registry).region
     if (registry !== undefined && !isSecondary) await requireLost(cluster, registry, lineage)
     const generation = generationOf(later ?? lineage) + 1
+    const formerMachines = registry?.machines.map(({ id }) => id) ?? []
     await stopEtcdMember(join(dir, 'etcd'))
     const { removed, journal: journalDir } = pathsOf(dir)
     const stamp = timestamp()
@@ -87,7 +88,9 @@ export const recoverSingleMachine = (directory: string, onProgress: ProgressCall
       onFork: (fork) =>
         writeNextLineage(
           dir,
-          isSecondary ? unforkedHistory(fork.identity) : withRecovery(lineage, fork, { generation, ms: Date.now() }),
+          isSecondary
+            ? unforkedHistory(fork.identity)
+            : withRecovery(lineage, fork, { generation, ms: Date.now(), formerMachines }),
         ),
       onUncleanStop: (copied) => reconcileNodes(cluster, copied, onProgress),
     })

@@ -37,7 +37,9 @@ export function relationOfPeer(
 ): Relation {
   if (peer.lineage !== undefined && lineage !== undefined) return relationOf(peer.lineage, lineage)
   // During an upgrade from release 0.4.0, only the machine IDs tell clusters apart.
-  return registry.machines.some(({ id }) => peer.machines.includes(id)) ? 'same' : 'foreign'
+  if (registry.machines.some(({ id }) => peer.machines.includes(id))) return 'same'
+  const former = lineage?.branches.flatMap(({ recovery }) => recovery?.formerMachines ?? []) ?? []
+  return former.some((id) => peer.machines.includes(id)) ? 'earlier' : 'foreign'
 }
 
 export function survey(own: Surveyor, results: ReadonlyMap<string, ProbeResult>): Survey {

@@ -84,7 +84,8 @@ export class PeerWatch {
    */
   async requireMembership(): Promise<void> {
     const { cluster, processes } = this.#parts.options
-    if (this.#lineage === undefined && ownDataState(cluster) === 'complete') this.#lineage = await settleLineage(this.#dir)
+    if (this.#lineage === undefined && ownDataState(cluster) === 'complete')
+      this.#lineage = await settleLineage(this.#dir)
     const { serving } = await this.#checkOrRefuse()
     const needsQuorum = cluster.file.journal !== undefined && processes.journal.pid === undefined
     if (needsQuorum && serving.length === 0) await this.#compareWithDestination().catch(() => undefined)
@@ -138,7 +139,8 @@ export class PeerWatch {
     if (destination === undefined || own === undefined) return
     const theirs = await askDestination(destination, signal)
     // An unmounted directory looks like an empty one.
-    if (theirs === undefined && options.hasBackupSchedule) throw new AllwriteError('unavailable', `there are no backups in "${destination.where}"`)
+    if (theirs === undefined && options.hasBackupSchedule)
+      throw new AllwriteError('unavailable', `there are no backups in "${destination.where}"`)
     if (theirs === undefined) return
     // Of two rival recoveries, the one that has reached the destination may have served for a long time.
     if (relationOf(theirs, own) === 'later' || areRivals(theirs, own)) this.#giveWayTo(theirs)

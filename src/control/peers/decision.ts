@@ -14,7 +14,8 @@
  *
  * @module
  */
-import { relationOf, supersededText } from '../lineage/lineage.ts'
+import { supersededText } from '../lineage/lineage.ts'
+import { relationOfPeer } from '../lineage/survey.ts'
 import type { PeerState, ProbeResult } from './probe.ts'
 
 export type OwnState = Exclude<PeerState, { kind: 'member' }>
@@ -69,7 +70,9 @@ const outdated = 'its data is from before a recovery'
 function withoutOutdated(own: OwnState, result: ProbeResult | undefined, all: readonly ProbeResult[]): ProbeResult {
   if (result?.kind !== 'member') return result ?? { kind: 'unknown', reason: 'not asked' }
   const relationTo = (other: ProbeResult) =>
-    other.kind !== 'unknown' && other.lineage && result.lineage ? relationOf(result.lineage, other.lineage) : 'foreign'
+    other.kind === 'unknown'
+      ? 'foreign'
+      : relationOfPeer(result, { lineage: other.lineage, registry: { machines: [] } })
   if (all.some((other) => relationTo(other) === 'earlier')) return { kind: 'unknown', reason: outdated }
   return own.kind === 'superseded' && relationTo(own) === 'foreign'
     ? { kind: 'unknown', reason: 'another cluster' }
