@@ -36,10 +36,11 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   SELECT array_agg(DISTINCT c.oid) FILTER (WHERE l.mode <> 'RowShareLock'), array_agg(DISTINCT c.oid) FILTER (WHERE l.mode = 'RowShareLock')
     INTO closed, of_rows
-    FROM pg_lock_status() l JOIN pg_class c ON c.oid = l.relation
+    FROM pg_lock_status() l,
+         -- A join would scan all of pg_class.
+         LATERAL (SELECT k.oid FROM pg_class k WHERE k.oid = l.relation AND allwrite.is_user_table(k) OFFSET 0) c
    WHERE l.pid = allwrite.raw_pg_backend_pid() AND l.locktype = 'relation'
-     AND l.mode IN ('RowShareLock', 'ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
-     AND allwrite.is_user_table(c);
+     AND l.mode IN ('RowShareLock', 'ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock');
 END $$;
 
 -- Returns whether the ID belongs to the current transaction or one of its subtransactions. A subtransaction that
@@ -124,21 +125,24 @@ CREATE OR REPLACE FUNCTION allwrite.rows_locked(relation text, shown text, place
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_nestloop = off AS $$
 DECLARE
   latest tid[] := ARRAY(SELECT currtid2(relation, p) FROM unnest(places) WITH ORDINALITY AS u (p, n) ORDER BY n);
-  found jsonb;
+  here record;
+  result jsonb;
   missing bigint;
 BEGIN
-  EXECUTE format($f$
-    WITH here AS MATERIALIZED (
-      SELECT r.ctid AS place, r.xmin AS made, r.xmax AS locked, jsonb_build_array(%s) AS row FROM ONLY %s r WHERE r.ctid = ANY ($1 || $2)),
-    asked AS MATERIALIZED (SELECT * FROM unnest($1, $2, $3) AS a (place, latest, mode)),
-    either AS (SELECT a.place, a.mode, a.place AS spot FROM asked a UNION SELECT a.place, a.mode, a.latest FROM asked a),
-    named AS MATERIALIZED (
-      SELECT e.place, jsonb_build_array(e.mode) || h.row AS row FROM either e JOIN here h ON h.place = e.spot
-       WHERE e.mode > 0 OR h.made = ANY ($4) OR h.locked = ANY ($4) OR allwrite.in_multixact(h.locked, $4))
-    SELECT (SELECT jsonb_agg(DISTINCT n.row) FROM named n),
-           (SELECT count(*) FROM asked a WHERE a.place NOT IN (SELECT n.place FROM named n)) $f$, shown, relation)
-    INTO found, missing USING places, latest, modes, own;
-  RETURN CASE WHEN missing = 0 THEN found END;
+  -- This query is planned for each call, so it does nothing but fetch the rows.
+  EXECUTE format('SELECT array_agg(r.ctid) AS place, array_agg(r.xmin) AS made, array_agg(r.xmax) AS locked,
+                         array_agg(jsonb_build_array(%s)) AS row FROM ONLY %s r WHERE r.ctid = ANY ($1)',
+                 shown, relation) INTO here USING places || latest;
+  WITH either AS (
+    SELECT * FROM unnest(places || places, modes || modes, places || latest) AS e (place, mode, spot)),
+  named AS MATERIALIZED (
+    SELECT e.place, jsonb_build_array(e.mode) || h.row AS row
+      FROM either e JOIN unnest(here.place, here.made, here.locked, here.row) AS h (place, made, locked, row)
+        ON h.place = e.spot
+     WHERE e.mode > 0 OR h.made = ANY (own) OR h.locked = ANY (own) OR allwrite.in_multixact(h.locked, own))
+  SELECT (SELECT jsonb_agg(DISTINCT n.row) FROM named n),
+         (SELECT count(*) FROM unnest(places) p WHERE p NOT IN (SELECT n.place FROM named n)) INTO result, missing;
+  RETURN CASE WHEN missing = 0 THEN result END;
 END $$;
 
 -- Returns this transaction's locks as JSON, or an empty string if there are none. The JSON is base64-encoded because
@@ -151,7 +155,7 @@ END $$;
 CREATE OR REPLACE FUNCTION allwrite.locks_since(since pg_lsn) RETURNS text
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET datestyle = 'ISO, MDY' SET intervalstyle = 'postgres' SET timezone = 'UTC'
-SET extra_float_digits = 3 SET bytea_output = 'hex' AS $$
+SET extra_float_digits = 3 SET bytea_output = 'hex' SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   -- Above this size, reading the WAL costs more than a conflict.
   range_max CONSTANT numeric := 4 * 1024 * 1024;
@@ -191,6 +195,10 @@ BEGIN
     END;
   END IF;
   IF whole IS NULL AND rows = '[]' THEN RETURN ''; END IF;
+  IF whole IS NULL THEN
+    found := jsonb_build_object('rows', rows, 'tables', '[]'::jsonb, 'late', '[]'::jsonb);
+    RETURN encode(convert_to(found::text, 'UTF8'), 'base64');
+  END IF;
   RETURN encode(convert_to((SELECT jsonb_build_object('rows', rows,
       'tables', coalesce(jsonb_agg(DISTINCT t.name) FILTER (WHERE NOT t.late), '[]'), 'late', coalesce(jsonb_agg(DISTINCT t.name) FILTER (WHERE t.late), '[]'))
     FROM (SELECT jsonb_build_array(n.nspname, c.relname) AS name,
