@@ -62,7 +62,9 @@ export const createUpcallResponder = (
       before === undefined
         ? 'SELECT allwrite.raw_pg_advisory_lock($1::int8)::text'
         : 'SELECT allwrite.raw_pg_advisory_lock($1::int8)::text, allwrite.raw_pg_advisory_unlock($2::int8)::text'
-    query(sql, before === undefined ? [key] : [key, before]).catch(onLost)
+    query(sql, before === undefined ? [key] : [key, before], before === undefined ? 'respond' : 'respond_again').catch(
+      onLost,
+    )
   }
   return {
     deferResponse() {
@@ -75,7 +77,8 @@ export const createUpcallResponder = (
     },
     release() {
       answered = true
-      if (held !== undefined) query('SELECT allwrite.raw_pg_advisory_unlock($1::int8)::text', [held]).catch(onLost)
+      if (held !== undefined)
+        query('SELECT allwrite.raw_pg_advisory_unlock($1::int8)::text', [held], 'end_response').catch(onLost)
       held = undefined
     },
   }

@@ -4,7 +4,14 @@
  *
  * @module
  */
-import type { ClassifiedStatement, CatalogFacts, LocalStatement, SessionFacts, WriteStatement } from './contract.ts'
+import type {
+  ClassifiedStatement,
+  CatalogFacts,
+  LocalStatement,
+  SessionFacts,
+  WriteStatement,
+  LockScope,
+} from './contract.ts'
 import { mayReadSettings } from './settings/read-only-guard.ts'
 import { isProvablyReadOnly, runsOnlyBuiltins } from './read-only-proof.ts'
 import { classifyNotify } from './notify.ts'
@@ -256,7 +263,8 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
   if (inside !== undefined) return inside
   const isQuery = queryTypes.has(type)
   const selectInto = type === 'SelectStmt' && isTree(body['intoClause'])
-  const runsCode = isOpaque(piece, deps)
+  const lockScope = lockScopeOf(piece, deps)
+  const runsCode = lockScope === undefined && isOpaque(piece, deps)
   const effects = isQuery && !deps.facts.temporaryObjects ? deps.catalogFacts.effectsOf?.(piece.node) : undefined
   const opaque = runsCode && effects === undefined
   const hold = type === 'DeclareCursorStmt' && (Number(body['options'] ?? 0) & holdOption) !== 0
@@ -276,7 +284,9 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
     retryable,
     ddl: selectInto || (!isQuery && !plainUtilities.has(type)),
     opaque,
-    mayLock: locks,
+    // That capture call also reports the isolation level, which decides what a waiter has seen.
+    mayLock: locks || lockScope !== undefined,
+    ...(lockScope && { lockScope }),
     locksOnly:
       type === 'LockStmt' ||
       (type === 'SelectStmt' && !runsCode && locksRows(piece.node) && targetsOf(piece.node).length === 0) ||
@@ -297,6 +307,21 @@ function classifyWrite(written: ParsedStatement, tag: string, deps: ClassifyDeps
     ...(shared === undefined ? {} : { sharedTargets: shared }),
     ...(notice === undefined ? {} : { notice }),
   }
+}
+
+function lockScopeOf(
+  { type, node }: ParsedStatement,
+  { catalogFacts, facts, rules }: ClassifyDeps,
+): LockScope | undefined {
+  if (type !== 'SelectStmt' || some(node, (part) => part['relname'] !== undefined)) return undefined
+  let longest: LockScope | undefined
+  const isProven = runsOnlyBuiltins(node, catalogFacts, facts.temporaryObjects, (schema, name) => {
+    if ((schema ?? 'pg_catalog') !== 'pg_catalog' || catalogFacts.isUserFunctionName(name)) return false
+    const [scope] = rules.flatMap((rule) => rule.lockScopeOf?.(name) ?? [])
+    if (longest !== 'session') longest = scope ?? longest
+    return scope !== undefined
+  })
+  return isProven ? longest : undefined
 }
 
 function endsTransactions(type: string, body: Tree, { catalogFacts }: ClassifyDeps): boolean {

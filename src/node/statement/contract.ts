@@ -388,6 +388,8 @@ export interface WriteStatement extends Common {
    * - SELECT pg_advisory_xact_lock(…), which locks no row but waits for a transaction that does.
    */
   readonly locksOnly: boolean
+  /** Set for a SELECT that reads no table, and has no other effect than that of its advisory lock functions. */
+  readonly lockScope?: LockScope
   /** The catalog state that this classification is based on (StatementClassifier.state). */
   readonly catalogState: number
   readonly returnsRows: boolean
@@ -453,3 +455,5 @@ export type ClassifiedStatement =
 export interface ClassifiedQuery {
   readonly statements: readonly ClassifiedStatement[]
 }
+
+export type LockScope = 'transaction' | 'session'

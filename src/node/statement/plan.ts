@@ -308,6 +308,7 @@ function planOfWrite(statement: WriteStatement): Plan {
  */
 function changesOfWrite(statement: WriteStatement): Changes | undefined {
   const { ddl, opaque, holdCursor, createsTemp, prepare, deallocate, execute, text } = statement
+  if (statement.lockScope) return { outlasts: statement.lockScope === 'session' ? 'locks' : undefined }
   const forgets = prepare ? { name: prepare.name } : deallocate
   const leaves = opaque || holdCursor || createsTemp
   if (!ddl && !leaves && !forgets) return undefined

@@ -174,6 +174,7 @@ function relationPasses(body: Tree, walk: Walk, scope: Names): boolean {
 /** The pool calls these for itself. They change nothing, and only the agent creates functions in its schema. */
 const poolFunctions: ReadonlySet<string> = new Set([
   'left_in_session',
+  'holds_advisory_lock',
   'find_settings',
   'sequence_values',
   'insert_columns',

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { ClassifiedStatement, CatalogFacts } from './contract.ts'
+import type { ClassifiedStatement, CatalogFacts, LockScope } from './contract.ts'
 import type { ParsedStatement } from '../parser/parser.ts'
 
 export interface StatementRule {
@@ -23,6 +23,8 @@ export interface StatementRule {
    * @param sql the statement after the rewrites of earlier rules
    */
   readonly rewrite?: (piece: ParsedStatement, sql: string, catalogFacts: CatalogFacts) => string | undefined
+  /** If a built-in function does nothing but acquire or release a lock, returns how long such a lock lasts. */
+  readonly lockScopeOf?: (functionName: string) => LockScope | undefined
   /** Returns true if the statement only acquires locks. */
   readonly locksOnly?: (piece: ParsedStatement, catalogFacts: CatalogFacts) => boolean
 }

@@ -157,3 +157,18 @@ test('a statement with effects outside the transaction is not retried', () => {
     assert.ok(statement?.kind === 'write' && !statement.retryable, text)
   }
 })
+
+test('a statement counts as only locking if it reads no table and calls no other code', () => {
+  const scopes = {
+    'select pg_advisory_xact_lock($1)': 'transaction',
+    'select pg_catalog.pg_try_advisory_lock(1), pg_advisory_xact_lock(2)': 'session',
+    'select pg_advisory_unlock_all()': 'session',
+    'select public.pg_advisory_lock(1)': undefined,
+    'select pg_advisory_lock(f())': undefined,
+    "select pg_advisory_lock(1), set_config('a.b', 'c', false)": undefined,
+    'select pg_advisory_lock(a) from t': undefined,
+    'with gone as (delete from t) select pg_advisory_lock(1)': undefined,
+  }
+  for (const [text, scope] of Object.entries(scopes))
+    assert.deepEqual([write(text).lockScope, write(text).opaque], [scope, scope === undefined], text)
+})

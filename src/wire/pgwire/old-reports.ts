@@ -64,10 +64,11 @@ const numbers = [
 
 export function oldReportMessages(report: Report): Buffer {
   const { announcement } = report
+  const change = report.change === 'locks' ? 'code' : report.change
   const parameters = [
     ...constants.filter(([, , { effect, event }]) => (effect ? effect === report.effect : event === report.event)),
     ...numbers.map(([name, field]) => [name, report[field]] as const),
-    [sessionName, report.change && Buffer.from(report.change).toString('latin1')],
+    [sessionName, change && Buffer.from(change).toString('latin1')],
     [sequenceValuesName, report.sequenceValues],
     [announcementName, announcement && `${announcement.count} ${announcement.response}`],
   ] as const

@@ -13,8 +13,16 @@ import { frame } from './messages.ts'
  * - `code`: it calls code that the agent cannot analyze.
  * - `incidental`: it calls none, but the server may run some for it, such as an event trigger.
  * - `cursor`: it moves or closes a cursor.
+ * - `locks`: it changes nothing but session-level advisory locks.
  */
-export type SessionChange = 'code' | 'incidental' | 'cursor' | 'prepare' | `setting ${string}` | `discard ${string}`
+export type SessionChange =
+  | 'code'
+  | 'incidental'
+  | 'cursor'
+  | 'locks'
+  | 'prepare'
+  | `setting ${string}`
+  | `discard ${string}`
 
 /**
  * - `terminated`: a user has terminated the backend. The FATAL error follows.

@@ -3,11 +3,11 @@ import type { Feature } from '../../feature-api.ts'
 import { createClusterLocks } from './cluster-locks.ts'
 import { hadLocksSql, lockTable } from './lock-rows.ts'
 import { advisoryLocksSql } from './sql.ts'
-import { takesAdvisoryLock } from './statement.ts'
+import { lockScopeOf, takesAdvisoryLock } from './statement.ts'
 
 export const advisoryLocks: Feature = {
   builtinSql: advisoryLocksSql,
-  statements: { locksOnly: takesAdvisoryLock },
+  statements: { locksOnly: takesAdvisoryLock, lockScopeOf },
   async serve(host) {
     const { node, name, log } = host
     const locks = createClusterLocks({

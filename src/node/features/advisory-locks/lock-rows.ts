@@ -31,8 +31,11 @@ export interface LockRows {
   read(ids: readonly LockId[]): Promise<LockStates>
   /** Returns the states of all locks that have waiters. */
   readContended(): Promise<LockStates>
-  /** Applies the moves in one transaction and returns the resulting states. */
-  move(moves: ReadonlyMap<LockId, LockUpdate>): Promise<LockStates>
+  /**
+   * Applies the moves in one transaction and returns the resulting states.
+   * @param seemFree true if this node knows of no row for any of the locks
+   */
+  move(moves: ReadonlyMap<LockId, LockUpdate>, seemFree: boolean): Promise<LockStates>
   /** Removes this node from all locks. */
   leave(): Promise<void>
   writeHeartbeat(): Promise<unknown>
@@ -58,6 +61,9 @@ const heartbeatSql = `INSERT INTO allwrite.lock_beat AS b VALUES ($1, 1) ON CONF
 const stateSql = `SELECT space::text, key::text, state::text FROM ${lockTable}`
 const someSql = `(space, key) IN (SELECT * FROM unnest($1::int2[], $2::int8[]))`
 
+const wantedFromSql = (node: string): string =>
+  `${stateSql} WHERE waited AND state -> 'holders' @> to_jsonb(${node}::int4)`
+
 const usersSql = `SELECT l.objsubid::text AS space, ((l.classid::int8 << 32) | l.objid::int8)::text AS key, l.pid::text, l.mode, l.granted::text
   FROM pg_locks l JOIN unnest($1::int2[], $2::int8[]) wanted (space, key)
     ON l.objsubid = wanted.space AND ((l.classid::int8 << 32) | l.objid::int8) = wanted.key
@@ -77,30 +83,37 @@ const statesOf = (rows: readonly Row[]): Map<LockId, LockState> =>
   new Map(rows.map((row) => [idOf(row), JSON.parse(row['state'] ?? '') as LockState]))
 
 /** Runs one statement in the current transaction. */
-type Run = (sql: string, values: readonly unknown[]) => Promise<readonly Row[]>
+type Run = (sql: string, values: readonly unknown[], name?: string) => Promise<readonly Row[]>
 
 /** A row was inserted after the transaction read the table. The transaction must read that state before changing it. */
 class Overtaken extends Error {}
 
+const givenSql = 'unnest($1::int2[], $2::int8[], $3::jsonb[], $4::bool[]) AS g (space, key, state, waited)'
+const updateSql = `UPDATE ${lockTable} l SET state = g.state, waited = g.waited FROM ${givenSql}
+  WHERE (l.space, l.key) = (g.space, g.key)`
+const insertSql = `INSERT INTO ${lockTable} (space, key, state, waited) SELECT * FROM ${givenSql}
+  ON CONFLICT DO NOTHING RETURNING space::text, key::text, state::text`
+
+type Entries = readonly (readonly [LockId, LockState])[]
+
+const valuesOf = (entries: Entries): readonly unknown[] => [
+  ...columnsOf(entries.map(([id]) => id)),
+  entries.map(([, state]) => JSON.stringify(state)),
+  entries.map(([, { waiting }]) => waiting.length > 0),
+]
+
+/** Returns the states that were inserted. The other locks already have a row. */
+const insert = async (run: Run, entries: Entries): Promise<LockStates> =>
+  statesOf(entries.length === 0 ? [] : await run(insertSql, valuesOf(entries), 'insert_locks'))
+
+/** @param found the rows that the transaction has locked */
 const write = async (run: Run, states: LockStates, found: LockStates): Promise<void> => {
   const gone = [...states].filter(([id, state]) => isFree(state) && found.has(id)).map(([id]) => id)
   if (gone.length > 0) await run(`DELETE FROM ${lockTable} WHERE ${someSql}`, columnsOf(gone))
   const kept = [...states].filter(([, state]) => !isFree(state))
-  const put = async (sql: string, some: readonly (readonly [LockId, LockState])[]): Promise<void> => {
-    if (some.length === 0) return
-    const values = [some.map(([, state]) => JSON.stringify(state)), some.map(([, { waiting }]) => waiting.length > 0)]
-    const rows = await run(sql, [...columnsOf(some.map(([id]) => id)), ...values])
-    if (rows.length < some.length) throw new Overtaken()
-  }
-  const given = 'unnest($1::int2[], $2::int8[], $3::jsonb[], $4::bool[]) AS g (space, key, state, waited)'
-  await put(
-    `UPDATE ${lockTable} l SET state = g.state, waited = g.waited FROM ${given} WHERE (l.space, l.key) = (g.space, g.key) RETURNING 1`,
-    kept.filter(([id]) => found.has(id)),
-  )
-  await put(
-    `INSERT INTO ${lockTable} (space, key, state, waited) SELECT * FROM ${given} ON CONFLICT DO NOTHING RETURNING 1`,
-    kept.filter(([id]) => !found.has(id)),
-  )
+  const [changed, added] = [kept.filter(([id]) => found.has(id)), kept.filter(([id]) => !found.has(id))]
+  if (changed.length > 0) await run(updateSql, valuesOf(changed))
+  if ((await insert(run, added)).size < added.length) throw new Overtaken()
 }
 
 /** Locks the rows that match `where`, and stores the states that `next` computes from them. */
@@ -115,6 +128,18 @@ const change = async (
   const changed = new Map([...states].filter(([id, state]) => state !== found.get(id)))
   if (changed.size > 0) await write(run, changed, found)
   return states
+}
+
+const move = async (run: Run, moves: ReadonlyMap<LockId, LockUpdate>, seemFree: boolean): Promise<LockStates> => {
+  const applied = (ids: readonly LockId[], found?: LockStates): Entries =>
+    ids.map((id) => [id, applyLockUpdate(found?.get(id) ?? freeLock, moves.get(id)!)])
+  const inserted = await insert(run, seemFree ? applied([...moves.keys()]).filter(([, state]) => !isFree(state)) : [])
+  const rest = [...moves.keys()].filter((id) => !inserted.has(id))
+  if (rest.length === 0) return inserted
+  return new Map([
+    ...inserted,
+    ...(await change(run, someSql, columnsOf(rest), (found) => new Map(applied(rest, found)))),
+  ])
 }
 
 const removeNode = (run: Run, node: number): Promise<LockStates> =>
@@ -171,8 +196,10 @@ export const createLockRows = (
     for (let i = 0; i < attemptsMax; i++) {
       const attempted = await internal
         .attempt((inTransaction) =>
-          work(async (sql, values) => {
-            const { rows } = await inTransaction((client) => client.query<Record<string, string>>(sql, [...values]))
+          work(async (text, values, name) => {
+            const { rows } = await inTransaction((client) =>
+              client.query<Record<string, string>>({ text, values: [...values], ...(name && { name }) }),
+            )
             return rows
           }),
         )
@@ -183,21 +210,14 @@ export const createLockRows = (
   }
   return {
     async read(ids) {
-      const here = `waited AND state -> 'holders' @> to_jsonb($3::int4)`
+      // Each of this node's own moves causes a read without IDs.
+      if (ids.length === 0) return statesOf(await query(wantedFromSql('$1'), [node], 'wanted_locks'))
       return statesOf(
-        await query(`${stateSql} WHERE ${someSql} UNION ${stateSql} WHERE ${here}`, [...columnsOf(ids), node]),
+        await query(`${stateSql} WHERE ${someSql} UNION ${wantedFromSql('$3')}`, [...columnsOf(ids), node]),
       )
     },
     readContended: async () => statesOf(await query(`${stateSql} WHERE waited`)),
-    move: (moves) =>
-      transaction((run) =>
-        change(
-          run,
-          someSql,
-          columnsOf([...moves.keys()]),
-          (found) => new Map([...moves].map(([id, move]) => [id, applyLockUpdate(found.get(id) ?? freeLock, move)])),
-        ),
-      ),
+    move: (moves, seemFree) => transaction((run) => move(run, moves, seemFree)),
     leave: async () => void (await transaction((run) => removeNode(run, node))),
     writeHeartbeat: () => transaction((run) => run(heartbeatSql, [node])),
     async users(ids) {

@@ -23,6 +23,9 @@ import type { LockRequest, Lock } from './lock.ts'
 /** How long a node keeps a lock that none of its sessions uses, in ms. */
 export const unusedLockRetentionMs = 1_000
 
+/** Unused locks are released together at this interval, so that a stream of new keys does not cost a second commit for each. */
+const releaseEveryMs = 250
+
 export interface RoundsOptions {
   readonly node: NodeId
   readonly locks: LockCache
@@ -51,6 +54,7 @@ const isIdle = ({ requests, given, probing, expected }: Lock): boolean =>
 
 export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOptions): Rounds => {
   let seen = changes.at
+  let releasedAt = -Infinity
 
   const lookUp = async (rows: LockRows): Promise<void> => {
     const at = changes.at
@@ -118,7 +122,10 @@ export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOp
 
   const applyMoves = async (rows: LockRows, moves: ReadonlyMap<LockId, LockUpdate>): Promise<void> => {
     const asked = [...moves.keys()].flatMap((id) => [...locks.of(id).requests])
-    const states: LockStates = await rows.move(moves)
+    const states: LockStates = await rows.move(
+      moves,
+      [...moves.keys()].every((id) => locks.of(id).state === freeLock),
+    )
     for (const request of asked) request.published = true
     for (const [id, state] of states) {
       const lock = locks.of(id)
@@ -141,7 +148,8 @@ export const createRounds = ({ node, locks, changes, now, ...options }: RoundsOp
         if (heldStrength(lock.state, node) === 'none') locks.drop(id)
         else if (!lock.leaving && now() - lock.askedAt >= unusedLockRetentionMs) unused.push(id)
       }
-      if (unused.length === 0) return
+      if (unused.length === 0 || now() - releasedAt < releaseEveryMs) return
+      releasedAt = now()
       const users = await rows.users(unused)
       for (const id of unused) {
         const lock = locks.all.get(id)

@@ -7,6 +7,7 @@
 import { isTree, names, some, type CatalogFacts, type ParsedStatement } from '../../feature-api.ts'
 
 const locking = /^pg_(try_)?advisory_(xact_)?lock(_shared)?$/
+const unlocking = /^pg_advisory_unlock(_shared|_all)?$/
 /** Hash functions that are used to compute lock keys. */
 const hashing = new Set(['hashtext', 'hashtextextended', 'hashint4', 'hashint8'])
 
@@ -27,4 +28,9 @@ export function takesAdvisoryLock(
     return (path.length > 1 && path[0] !== 'pg_catalog') || !(takes || hashing.has(name))
   })
   return locks && !more
+}
+
+export function lockScopeOf(name: string): 'transaction' | 'session' | undefined {
+  if (!locking.test(name) && !unlocking.test(name)) return undefined
+  return name.includes('_xact_') ? 'transaction' : 'session'
 }

@@ -82,6 +82,15 @@ export async function readSequenceValues(server: ServerConnection, { sequences }
   if (report) sequences.record(report)
 }
 
+/** Reading the whole state takes several times as long as the lock function itself. */
+async function refreshLockPin(server: ServerConnection, state: SessionState): Promise<void> {
+  const { rows, error } = await askPastCancels(server, 'SELECT allwrite.holds_advisory_lock()')
+  if (error) throw restoreStateError(error.message)
+  const pins = new Set(state.pins).add('a session-level advisory lock')
+  if (rows[0]?.[0] === 'f') pins.delete('a session-level advisory lock')
+  state.pins = pins
+}
+
 /** Updates the session's state and the connection's. @throws ConnectionLost; AllwriteError if the state cannot be read */
 export async function refreshSessionState(
   server: ServerConnection,
@@ -96,6 +105,8 @@ export async function refreshSessionState(
   },
 ): Promise<void> {
   const { state, changes, kind } = session
+  if (changes.has('locks') && [...changes].every((what) => what === 'locks' || what === 'locksChanged'))
+    return refreshLockPin(server, state)
   const named = [...changes].flatMap((what) => (what.startsWith('setting ') ? [what.slice('setting '.length)] : []))
   for (const name of [...named, ...server.backend.initial.keys()]) if (name.includes('.')) state.customNames.add(name)
   state.seeded ||= named.includes('seed')

@@ -7,6 +7,14 @@
 
 DROP FUNCTION IF EXISTS allwrite.hides_setting();
 
+CREATE OR REPLACE FUNCTION allwrite.holds_advisory_lock() RETURNS boolean
+LANGUAGE plpgsql VOLATILE AS $$
+BEGIN
+  RETURN EXISTS (
+    SELECT FROM pg_catalog.pg_lock_status() l
+     WHERE l.locktype OPERATOR(pg_catalog.=) 'advisory' AND l.pid OPERATOR(pg_catalog.=) allwrite.raw_pg_backend_pid());
+END $$;
+
 -- custom: the names of the custom settings that the pool knows of. Each row has one of these kinds:
 --   s         a setting and its value
 --   role      the current role and the session user. 'none' is the default role, and '' is SET ROLE NONE in spite of a default
@@ -43,8 +51,7 @@ BEGIN
   RETURN QUERY
     WITH statement AS (SELECT s.name, s.from_sql FROM pg_catalog.pg_prepared_statement() s)
     SELECT 'role', CASE WHEN acting OPERATOR(pg_catalog.=) usual THEN 'none' WHEN acting OPERATOR(pg_catalog.=) 'none' THEN '' ELSE acting END, session_user::pg_catalog.text
-    UNION ALL SELECT 'p', 'a session-level advisory lock', NULL
-     WHERE EXISTS (SELECT FROM pg_catalog.pg_lock_status() l WHERE l.locktype OPERATOR(pg_catalog.=) 'advisory' AND l.pid OPERATOR(pg_catalog.=) allwrite.raw_pg_backend_pid())
+    UNION ALL SELECT 'p', 'a session-level advisory lock', NULL WHERE allwrite.holds_advisory_lock()
     UNION ALL SELECT 'p', 'a WITH HOLD cursor', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_cursors c WHERE c.is_holdable)
     UNION ALL SELECT 'temp', NULL, NULL WHERE temporary OPERATOR(pg_catalog.<>) 0
     UNION ALL SELECT 'p', 'LISTEN', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_listening_channels())
