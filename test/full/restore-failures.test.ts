@@ -3,14 +3,15 @@
  * behind its agent's back before its base backup, and changed back afterwards.
  */
 import assert from 'node:assert/strict'
-import { spawn, type ChildProcess } from 'node:child_process'
-import { chmodSync, existsSync, mkdirSync, mkdtempSync, readdirSync, rmSync } from 'node:fs'
+import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
+import { chmodSync, existsSync, mkdirSync, mkdtempSync, readdirSync, rmSync, statfsSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, describe, test } from 'node:test'
 import { withClient } from '#testing/client.ts'
 import { allwriteBin, needsCluster, startCluster } from '#testing/cluster.ts'
 import { processesOf } from '#testing/processes.ts'
+import { mountDisk, needsMount } from '#testing/small-disk.ts'
 import { run } from '#testing/tools.ts'
 import { until } from '#testing/wait.ts'
 import { tamperWith } from './tamper.ts'
@@ -23,6 +24,8 @@ after(() => rmSync(root, { recursive: true, force: true }))
 const extraRow = join(root, 'extra-row')
 /** Its base backup lacks a row that the journal updates. The apply worker skips such a change. */
 const missingRow = join(root, 'missing-row')
+/** It has a base backup of a new cluster, and no later journal. */
+const baseOnly = join(root, 'base-only')
 const target = join(root, 'target')
 
 const allwrite = (...words: string[]) => run(allwriteBin, words)
@@ -34,8 +37,8 @@ async function startUntil(text: string, ...words: string[]) {
   child.stderr?.setEncoding('utf8').on('data', (chunk: string) => (stderr += chunk))
   const closed = new Promise((resolve) => child.once('close', resolve))
   await until(`"${text}" is printed`, () => stderr.includes(text), { msMax: 300_000, everyMs: 5 })
-  return async (signal: NodeJS.Signals) => {
-    child.kill(signal)
+  return async (signal?: NodeJS.Signals) => {
+    if (signal !== undefined) child.kill(signal)
     return { code: await closed, stderr }
   }
 }
@@ -60,6 +63,7 @@ describe('an archive with a record that cannot be applied', { skip: needsCluster
     const insert = async (...ids: number[]): Promise<void> => {
       for (const id of ids) await query(`insert into item values (${id}, 0)`)
     }
+    await cluster.command(['backup', '--to', baseOnly])
     await query('create table item (id int primary key, stock int)')
     await insert(1)
     await tamperWith(cluster, 1, 'insert into item values (5, 0)')
@@ -126,6 +130,34 @@ describe('an archive with a record that cannot be applied', { skip: needsCluster
     assert(parseFailure(stderr).last <= end - 3, 'the position is that of the update, not of the two later inserts')
     assert.deepEqual(readdirSync(work), [])
   })
+
+  test(
+    'verify does not start, or gives up, before it would fill its file system',
+    { skip: needsMount },
+    async (context) => {
+      const work = join(root, 'small-disk')
+      const disk = mountDisk(work, 400)
+      context.after(() => disk.unmount())
+      const leaveFree = (mebibytes: number): void => {
+        const { bavail, bsize } = statfsSync(work)
+        execFileSync('fallocate', ['-l', String(bavail * bsize - mebibytes * 2 ** 20), join(work, 'live-data')])
+      }
+      leaveFree(50)
+      const refused = await allwrite('backup', 'verify', baseOnly, '--work', work)
+      assert.match(
+        refused.stderr,
+        /not enough free space.*\n.*needs at least \d+ MiB. 50 MiB are free, and 40 MiB must/,
+      )
+      assert.match(refused.stderr, /no journal has been archived after the backup/)
+      rmSync(join(work, 'live-data'))
+
+      const exit = await startUntil('starting the copy', 'backup', 'verify', baseOnly, '--work', work)
+      leaveFree(35)
+      const cancelled = await exit()
+      assert.match(cancelled.stderr, /not enough free space.*\n.*The restore was cancelled/)
+      assert.deepEqual([refused.code, cancelled.code, readdirSync(work), processesOf(work)], [1, 1, ['live-data'], []])
+    },
+  )
 
   test('SIGINT and SIGTERM end a restore at every stage, and it leaves nothing behind', async () => {
     const stages = ['restoring the base backup', 'restoring the journal', 'starting the copy', 'reading the journal']

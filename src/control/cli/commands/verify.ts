@@ -82,7 +82,11 @@ async function verify(from: ArchiveSource, name: string | undefined, work: strin
   printProgress('checking the archived journal')
   requireNoProblems((await inspectBackup(archive, copy, true)).problems)
   const end = latestRestorePoint(archive, copy)?.position ?? copy.position
-  printProgress(`the archived journal is intact from position ${copy.from} to ${end}`)
+  printProgress(
+    end < copy.from
+      ? `no journal has been archived after the backup, which is at position ${copy.position}`
+      : `the archived journal is intact from position ${copy.from} to ${end}`,
+  )
   for (const gap of archive.gaps) printProgress(`gap between backups: ${gapsText([gap])}`)
   const binaries = { pgBin: await providePostgres(pgBin) }
   const command = formatRestoreCommand('restore', from, 'DIR', binaries)
@@ -137,6 +141,7 @@ async function readContents(
   copy: StoredBackup,
   to: Position,
 ): Promise<TableChecksums> {
+  const { withFreeSpace } = await loadBackupModule()
   const root = mkdtempSync(join(work, 'allwrite-verify-'))
   chmodSync(root, 0o711)
   let found: TableChecksums = new Map()
@@ -148,10 +153,11 @@ async function readContents(
     fsync: false,
     onProgress: printProgress,
     onChecksums,
-    signal,
   }
   try {
-    await restoreClusterDir(options, archive, { copy, to }, command)
+    await withFreeSpace(work, copy.dataBytes, (shortage) =>
+      restoreClusterDir({ ...options, signal: AbortSignal.any([signal, shortage]) }, archive, { copy, to }, command),
+    )
     return found
   } finally {
     rmSync(root, { recursive: true, force: true })
