@@ -7,8 +7,8 @@
  *
  * @module
  */
-import { totalmem } from 'node:os'
 import pg from 'pg'
+import { machineMemoryBytes } from '../../../postgres/index.ts'
 import type { Settings } from './steps.ts'
 import { isOfStatement } from './waivers.ts'
 
@@ -21,7 +21,7 @@ export const isResourceError = (error: unknown): boolean =>
   error instanceof pg.DatabaseError && resourceStates.has(error.code ?? '')
 
 /** The limits to try in turn. They stop at half of the machine's memory, because the node's other processes need the rest. */
-export const raisedLimits = (memoryBytes = totalmem()): Settings[] =>
+export const raisedLimits = (memoryBytes = machineMemoryBytes()): Settings[] =>
   [256, 1024, 4096, 16_384]
     .filter((mebibytes, index) => index === 0 || mebibytes * 2 ** 20 <= memoryBytes / 2)
     .map((mebibytes) => ({ maintenance_work_mem: `${mebibytes}MB`, temp_file_limit: '-1' }))
