@@ -69,6 +69,8 @@ export const consoleUrl = (http: string, tls: boolean): string =>
 export interface ClusterStatus {
   /** `unattended` means that the cluster is serving but its supervisor has died. */
   readonly state: 'down' | 'starting' | 'up' | 'stopping' | 'unattended'
+  /** Set while `allwrite stop --wait` checks whether this machine can stop, and after that check has passed. */
+  readonly isAboutToStop?: true
   readonly dir: string
   /** The supervisor's process ID. */
   readonly pid: number | null

@@ -34,6 +34,7 @@ const long: ReadonlySet<Command> = new Set([
   'region',
   'upgrade',
   'rotate',
+  'wait_and_stop',
 ])
 
 /**

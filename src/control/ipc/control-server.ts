@@ -22,6 +22,8 @@ export interface ControlTarget {
   status(): ClusterStatus
   /** Shuts down all processes cleanly. A second call waits for the first. */
   stop(): Promise<void>
+  /** Resolves when the cluster can serve without this machine, which must then stop (stop-turn.ts). */
+  waitToStop(onProgress: ProgressCallback, gone: Promise<unknown>): Promise<void>
   /** Sends SIGKILL to a node's agent and server. The node is not restarted. */
   killNode(id: number, onProgress: ProgressCallback): Promise<void>
   stopNode(id: number, onProgress: ProgressCallback): Promise<void>
@@ -104,6 +106,7 @@ export const commands = [
   'status',
   'stop',
   'stop_node',
+  'wait_and_stop',
   'kill',
   'start',
   'add',
@@ -243,11 +246,11 @@ async function run(
   switch (command) {
     case 'status':
       return
+    case 'wait_and_stop':
     case 'stop':
-      // Not awaited, because stopping closes the socket that carries the response. The client waits for the process to
-      // exit.
-      setImmediate(() => void controlled.stop().catch(() => undefined))
-      return
+      if (command === 'wait_and_stop') await controlled.waitToStop(onProgress, gone)
+      // Not awaited, because stopping closes the socket that carries the response.
+      return void setImmediate(() => void controlled.stop().catch(() => undefined))
     case 'stop_node':
       return controlled.stopNode(nodeOf(node), onProgress)
     case 'kill':

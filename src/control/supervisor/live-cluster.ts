@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { setImmediate as nextTick } from 'node:timers/promises'
+import { setImmediate as nextTick, setTimeout as delay } from 'node:timers/promises'
 import { createConsoleServer, type ConsoleServer } from '../../console/server/index.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { openHbaSource, type HbaSource } from '../../login/hba-source.ts'
@@ -20,6 +20,7 @@ import { serveControl, type ControlTarget } from '../ipc/control-server.ts'
 import { deriveHttpToken } from '../http/http-access.ts'
 import { publishHttpToken } from '../http/token-file.ts'
 import { createCommandRouter } from '../machines/command-routing.ts'
+import { machineName } from '../machines/credentials.ts'
 import type { NodeSlot } from './node-slot.ts'
 import { slotOf } from './operations.ts'
 import { database, endpointPorts } from '../config/options.ts'
@@ -32,6 +33,7 @@ import type { Successor } from '../upgrade/successor.ts'
 import { allNodes, ownNodes, type LiveClusterParts } from './cluster-parts.ts'
 import { ClusterReports } from './cluster-reports.ts'
 import { Lifecycle } from './lifecycle.ts'
+import { StopTurn } from './stop-turn.ts'
 
 /** The polling interval for detecting unresponsive nodes, in ms. */
 const pollEveryMs = 250
@@ -115,6 +117,7 @@ class ClusterServices {
     const lifecycle = this.#lifecycle
     return {
       ...this.#nodeCommands(),
+      ...this.#reportsWithStopTurn(),
       get state() {
         return lifecycle.state
       },
@@ -123,8 +126,6 @@ class ClusterServices {
       kill: () => lifecycle.kill(),
       upgrade: (successor, onProgress) => lifecycle.upgrade(successor, onProgress),
       release: () => lifecycle.release(),
-      status: () => this.#reports.status(),
-      report: () => this.#reports.machineReport(),
       rotate: (onProgress) => rotation.run(onProgress),
       receiveKeys: (keys) => rotation.receive(keys),
       holdVersion: () => machines.version.hold(),
@@ -148,6 +149,31 @@ class ClusterServices {
       serveHttp: () => this.#serveHttp(),
       changed: () => this.#changed(),
       up: () => this.#up(),
+    }
+  }
+
+  #reportsWithStopTurn(): Pick<ControlTarget, 'status' | 'report' | 'waitToStop'> {
+    const { cluster, machines, report } = this.#parts
+    const turn = new StopTurn({
+      status: () => ({ ...this.#reports.status(), machine: machineName(cluster.file.machine ?? 1) }),
+      askOthers: () =>
+        machines.others
+          .filter(({ isLive }) => isLive)
+          .map(async (other) => ({
+            ...(await other.request({ command: 'status' })).status,
+            machine: machineName(other.entry.machine),
+          })),
+      pause: () => delay(2_000 * Math.random()),
+    })
+    return {
+      status: () => ({ ...this.#reports.status(), ...(turn.isAnnounced && { isAboutToStop: true }) }),
+      // The peer list of a terminating pod is no longer updated, and would prevent the removals that the pod waits for.
+      report: () => ({ ...this.#reports.machineReport(), ...(turn.isRequested && { peers: undefined }) }),
+      waitToStop: (onProgress, gone) =>
+        turn.wait((text) => {
+          report({ event: 'progress', text })
+          onProgress(text)
+        }, gone),
     }
   }
 

@@ -31,12 +31,17 @@ export function addStop(program: Command): void {
       '--force',
       'stop even if that takes the quorum or the last complete copy of the data from the other machines',
     )
+    .option('--wait', 'first wait until the other machines have a quorum and a serving node without this one')
     .addOption(dataOption())
     .addHelpText('after', examples('allwrite stop', 'allwrite stop n2'))
     .action(async (node: string | undefined, options: unknown) => {
       const dir = String(fieldsOf(options)['data'])
-      if (fieldsOf(options)['force'] !== true) await requireDispensable(dir, node)
-      const asked = node === undefined ? ('stop' as const) : { command: 'stop_node' as const, node }
+      const { force, wait } = fieldsOf(options)
+      if (wait === true && (node !== undefined || force === true))
+        throw new AllwriteError('configuration', 'cannot use --wait with a node or with --force')
+      if (force !== true && wait !== true) await requireDispensable(dir, node)
+      const stop = wait === true ? 'wait_and_stop' : 'stop'
+      const asked = node === undefined ? stop : { command: 'stop_node' as const, node }
       const status = await requestSupervisor(dir, asked, printProgress)
       if (!status) {
         if (node !== undefined || !existsSync(dir) || !(await stopUnattended(realpathSync(dir), printProgress)))

@@ -1,0 +1,107 @@
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { setImmediate as nextTick } from 'node:timers/promises'
+import { deferred } from '../../core/deferred.ts'
+import type { NodeStatus } from '../status.ts'
+import { attemptsWithoutQuorumMax, StopTurn, type StopStatus } from './stop-turn.ts'
+
+const ticks = async (count: number): Promise<void> => {
+  for (let tick = 0; tick < count; tick++) await nextTick()
+}
+
+/** The machines' views of each other never show a stop, as in the moment after it. */
+const createCluster = (count: number, voters = count) => {
+  const ids = Array.from({ length: count }, (_, index) => `m${index + 1}`)
+  const [down, joining, reasons] = [new Set<string>(), new Set<string>(), new Set<string>()]
+  const [quorum, gone] = [{ exists: true }, deferred<void>()]
+  const statusOf = (machine: string): StopStatus => ({
+    machine,
+    state: 'up',
+    ...(turns.get(machine)!.isAnnounced && { isAboutToStop: true }),
+    machines: ids.map((id, index) => ({
+      id,
+      address: id,
+      state: 'up',
+      etcd: 'up',
+      ...(quorum.exists && { vote: index < voters }),
+    })),
+    nodes: ids.map((id) => ({ machine: id, state: joining.has(id) ? 'joining' : 'serving' }) as NodeStatus),
+  })
+  const ask = async (id: string): Promise<StopStatus> => {
+    await Promise.resolve()
+    if (down.has(id)) throw new Error('no response')
+    return statusOf(id)
+  }
+  const createTurn = (id: string, index: number): StopTurn =>
+    new StopTurn({
+      status: () => statusOf(id),
+      askOthers: () => ids.filter((other) => other !== id).map(ask),
+      pause: () => ticks(index + 1),
+    })
+  const turns: ReadonlyMap<string, StopTurn> = new Map(ids.map((id, index) => [id, createTurn(id, index)]))
+  const stop = (...stopping: readonly string[]): Promise<void> => {
+    for (const id of stopping) {
+      const waiting = turns.get(id)!.wait((text) => reasons.add(text), gone.promise)
+      waiting.then(() => down.add(id)).catch(() => undefined)
+    }
+    return ticks(20)
+  }
+  return { ids, down, joining, reasons, quorum, turns, stop, [Symbol.dispose]: () => gone.resolve() }
+}
+
+test('if all machines wait to stop at once, only a minority stops', async () => {
+  for (const count of [3, 5]) {
+    using cluster = createCluster(count)
+    await cluster.stop(...cluster.ids)
+    assert.equal(cluster.down.size, (count - 1) / 2)
+  }
+})
+
+test('a voting member waits until a missing one has returned, and a machine without a vote does not', async () => {
+  using cluster = createCluster(4, 3)
+  cluster.down.add('m1')
+  await cluster.stop('m3', 'm4')
+  assert.deepEqual([...cluster.down], ['m1', 'm4'])
+  assert.deepEqual([...cluster.reasons], ['waiting to stop: only 1 of 3 voting members would remain'])
+  cluster.down.delete('m1')
+  await ticks(20)
+  assert(cluster.down.has('m3'))
+})
+
+test('the last serving node waits for another one', async () => {
+  using cluster = createCluster(3)
+  cluster.joining.add('m2').add('m3')
+  await cluster.stop('m1')
+  assert.equal(cluster.down.size, 0)
+  cluster.joining.delete('m2')
+  await ticks(20)
+  assert(cluster.down.has('m1'))
+})
+
+test('in a cluster of one or two machines, the voting member does not wait', async () => {
+  for (const count of [1, 2]) {
+    using cluster = createCluster(count, 1)
+    await cluster.stop('m1')
+    assert(cluster.down.has('m1'))
+  }
+})
+
+test('only a lasting loss of the quorum ends the wait', async () => {
+  using cluster = createCluster(3)
+  cluster.quorum.exists = false
+  await cluster.stop('m1')
+  assert.equal(cluster.down.size, 0)
+  await ticks(attemptsWithoutQuorumMax)
+  assert(cluster.down.has('m1'))
+})
+
+test('after a cancelled wait, the machine keeps running and the others can rely on it', async () => {
+  const cluster = createCluster(3)
+  cluster.down.add('m2')
+  await cluster.stop('m1')
+  cluster[Symbol.dispose]()
+  cluster.down.clear()
+  await ticks(20)
+  const { isRequested, isAnnounced } = cluster.turns.get('m1')!
+  assert.deepEqual([cluster.down.size, isRequested, isAnnounced], [0, false, false])
+})
