@@ -48,8 +48,9 @@ const reconnectMsMax = 2_000
  *
  * @param urls one per node, in node order
  * @param writersPerNode the number of writers on each node
+ * @param pauseMs the pause after each row
  */
-export const startLoad = (urls: readonly string[], writersPerNode = 2): Load => {
+export const startLoad = (urls: readonly string[], writersPerNode = 2, pauseMs = 0): Load => {
   const acknowledged: Acknowledged[] = []
   const errors = new Map<string, number>()
   const stopping = new AbortController()
@@ -75,6 +76,7 @@ export const startLoad = (urls: readonly string[], writersPerNode = 2): Load => 
         client ??= await connect(url, number === 0 ? firstLoginMsMax : reconnectMsMax)
         await client.query({ name: 'load', text: 'insert into load (id, node) values ($1, $2)', values: [id, node] })
         acknowledged.push({ id, node, at: performance.now() })
+        if (pauseMs > 0) await delay(pauseMs)
       } catch (error) {
         count(error)
         await client?.end().catch(() => undefined)

@@ -33,6 +33,52 @@ backup:
   credentialsSecret: ''
   # A Secret with the key "key", from "allwrite backup key". If set, the backups are encrypted.
   encryptionSecret: ''
+  # A cron schedule for "allwrite backup verify". If empty, the CronJob is suspended, and serves as a template.
+  verifySchedule: ''
+  # The size of that job's temporary volume. The default is storage.size.
+  verifySize: ''
+
+# Applies only if all volumes are empty, and may stay set. It uses the two Secrets of "backup".
+restore:
+  # s3://bucket/prefix. If it equals backup.to, the cluster continues those backups. Otherwise it is an independent copy.
+  from: ''
+  # The default is the newest state. Example: '2027-01-02T09:30:00Z'
+  time: ''
+
+# If true, the pods mount their volumes but do not run Allwrite, so that you can run "allwrite recover".
+maintenance: false
+
+# How long a deleted pod keeps running if the quorum needs it. After that, Kubernetes kills it.
+terminationGracePeriodSeconds: 86400
+
+# A tier of proxies, which keeps the clients' sessions when a machine stops.
+proxy:
+  # If this is not 0, the services select the proxies instead of the machines.
+  replicas: 0
+  # REPOSITORY:TAG. The default is the machines' image. Set it to upgrade the machines without restarting the proxies.
+  image: ''
+  # Further options of "allwrite proxy", as in its --config file.
+  options: {}
+  # How long a stopping proxy waits for open transactions.
+  drainSeconds: 30
+  resources:
+    requests:
+      cpu: 500m
+      memory: 1Gi
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ''
+  podAnnotations: {}
+
+# Each list has the format of "from" in a NetworkPolicy.
+networkPolicy:
+  enabled: true
+  # The sources that may connect to the endpoints. If empty, all may.
+  clients: []
+  # The sources that may connect to the metrics, the console and the APIs. If empty, all may.
+  http: []
+  # Machines and proxies outside this release that may connect to etcd and the link. If empty, none may.
+  peers: []
 
 # Further options of "allwrite up", as in its --config file. Example: { backtrack-window: 24h }
 options: {}
@@ -40,10 +86,11 @@ options: {}
 # Further environment variables, as in a container specification.
 env: []
 
+# Unless you set limits.memory, it equals the request. shared_buffers is a quarter of the limit.
 resources:
   requests:
     cpu: '1'
-    memory: 2Gi
+    memory: 4Gi
 
 # The size of /dev/shm, which PostgreSQL uses for parallel queries. It counts as memory.
 sharedMemory: 1Gi
@@ -51,8 +98,8 @@ sharedMemory: 1Gi
 service:
   type: ClusterIP
   annotations: {}
-  # ClientIP sends all connections of a client to one pod, so that each sees the others' commits at once.
-  sessionAffinity: ClientIP
+  # The default is None with a proxy tier. Otherwise it is ClientIP, because a cancel request must reach the pod that has the session.
+  sessionAffinity: ''
 
 # Set to false to allow several pods on one Kubernetes node. The failure of that node can then stop commits.
 onePodPerNode: true

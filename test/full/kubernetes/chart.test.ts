@@ -69,6 +69,8 @@ test('with every feature enabled, the API server accepts the chart and its pods 
       [
         '--set tls.secretName=certificate,backup.to=s3://backups/shop,backup.credentialsSecret=s3,backup.encryptionSecret=key',
         '--set options.backtrack-window=24h,env[0].name=TZ,env[0].value=UTC,nodeSelector.disk=ssd,podAnnotations.team=shop',
+        '--set proxy.replicas=2,restore.from=s3://backups/old,restore.time=2027-01-02T09:30:00Z,backup.verifySchedule=@daily',
+        '--set networkPolicy.clients[0].podSelector.matchLabels.app=web,networkPolicy.peers[0].ipBlock.cidr=192.0.2.0/24',
         '--set enabled=true --set-json image.tag=20261230',
         '--set prometheus.enabled=true,prometheus.labels.release=prometheus',
         '--set-file prometheus.rules=monitoring/prometheus-rules.yml',
@@ -82,7 +84,7 @@ test('with every feature enabled, the API server accepts the chart and its pods 
   assert.match(rule.spec.groups[0].rules[0].annotations.summary, /\{\{ \$labels\.instance \}\}/)
 })
 
-test('the disruption budget allows one eviction at a time', { skip }, async () => {
+test('the disruption budgets allow the eviction of one machine and one proxy at a time', { skip }, async () => {
   const evict = (name: string) =>
     plane.api('POST', `/api/v1/namespaces/shop/pods/${name}/eviction`, {
       apiVersion: 'policy/v1',
@@ -91,6 +93,9 @@ test('the disruption budget allows one eviction at a time', { skip }, async () =
     })
   await until('the first eviction is allowed', () => evict('shop-0'), { everyMs: 500 })
   await assert.rejects(evict('shop-1'), /disruption budget/)
+  const [one, other] = (await get('pods?labelSelector=app.kubernetes.io/component=proxy')).items
+  await until('a proxy can be evicted', () => evict(one.metadata.name), { everyMs: 500 })
+  await assert.rejects(evict(other.metadata.name), /disruption budget/)
 })
 
 test(
@@ -98,8 +103,7 @@ test(
   { skip },
   async () => {
     const { data } = await get('secrets/shop')
-    await plane.sh('helm uninstall shop -n shop')
-    await plane.sh('kubectl -n shop delete pods --all')
+    await plane.sh('helm uninstall shop -n shop --cascade foreground --wait')
     await plane.sh(upgrade(''))
     await makeReady(3)
     const firstPods = async () => (await get('pods')).items.slice(0, 3).map(({ metadata }: ApiObject) => metadata.uid)
@@ -110,27 +114,39 @@ test(
   },
 )
 
-test('an upgrade that could stop a majority of the voting members is rejected', { skip }, async () => {
-  await assertRejected('--set replicas=3', /from 7 to 3 replicas.*minimum for this step is 5/)
-  await assertRejected('--set replicas=5,image.tag=next', /change only replicas first/)
-  const status = { conditions: [{ type: 'Ready', status: 'False' }] }
-  await plane.api('PATCH', '/api/v1/namespaces/shop/pods/shop-1/status', { status })
-  await until(
-    'one pod is not ready',
-    async () => (await get('statefulsets/shop', 'apis/apps/v1')).status.readyReplicas === 6,
-  )
-  await assertRejected('--set replicas=5', /while a pod is not ready/)
-  await makeReady(7)
-  for (const replicas of [5, 3]) {
-    await plane.sh(upgrade(`--set replicas=${replicas}`))
-    await makeReady(replicas)
+test('a scale-down below three replicas is rejected', { skip }, async () => {
+  await assertRejected('--set replicas=2', /from 7 to 2 replicas: below three/)
+})
+
+test('the memory limit follows the request, unless it is set', { skip }, async () => {
+  const limitsWith = async (values: string) => {
+    await plane.sh(upgrade(`--set resources.requests.memory=16Gi,${values}`))
+    return (await get('statefulsets/shop', 'apis/apps/v1')).spec.template.spec.containers[0].resources.limits
   }
-  await assertRejected('--set replicas=2', /minimum for this step is 3/)
+  assert.deepEqual(await limitsWith('resources.limits.cpu=4'), { cpu: '4', memory: '16Gi' })
+  assert.deepEqual(await limitsWith('resources.limits.memory=20Gi'), { memory: '20Gi' })
+})
+
+test('a release of chart 0.4.0 is upgraded only while that is safe, and can be rolled back', { skip }, async () => {
+  await plane.sh('helm uninstall shop -n shop --cascade foreground --wait')
+  await plane.sh('git archive f73aaa01 packaging/helm | tar -x -C "$HOME"')
+  await plane.sh(`cd && ${upgrade('--set replicas=5')}`)
+  await assertRejected('--set replicas=5', /while all pods are ready/)
+  await makeReady(5)
+  await assertRejected('--set replicas=3', /scale down afterwards/)
+  await plane.sh(upgrade('--reset-then-reuse-values'))
+  assert.equal((await get('services/shop')).spec.sessionAffinity, 'ClientIP')
+  await plane.sh(upgrade('--set replicas=3,proxy.replicas=1'))
+  assert.equal((await get('services/shop')).spec.sessionAffinity, 'None')
+  await makeReady(3)
+  await plane.sh('helm rollback shop 1 -n shop')
+  await makeReady(5)
 })
 
 test('a misspelled or conflicting value is rejected', { skip }, async () => {
   await assertRejected('--set replica=5', /replica/)
   await assertRejected('--set options.base-port=5432', /base-port/)
   await assertRejected('--set backup.to=/mnt/backups', /backup/)
+  await assertRejected('--set restore.time=yesterday', /needs restore.from/)
   await assertRejected('--set image.repository=', /set image\.repository/)
 })

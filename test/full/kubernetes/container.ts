@@ -1,6 +1,7 @@
 /**
  * Runs the container of a pod specification without a container engine: on a test bed host, in its own PID, IPC and mount namespaces,
- * as the specified user, with the specified volumes and an otherwise read-only file system. It applies no seccomp profile and no limits.
+ * as the specified user, with the specified volumes and an otherwise read-only file system. It applies no seccomp profile. The
+ * container sees its memory limit in the cgroup files, but nothing enforces it.
  */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
@@ -26,11 +27,24 @@ export interface ContainerOptions {
   readonly env: Readonly<Record<string, string>>
   /** The directory of each volume, by name. */
   readonly volumes: ReadonlyMap<string, string>
+  readonly hostsFile: string
   readonly print: (text: string) => void
 }
 
-const mountCommands = ({ image, spec, volumes }: ContainerOptions): readonly string[] => {
-  const { volumeMounts = [], securityContext } = spec.containers[0]
+/** Writes the files of cgroup v1 and v2 to a private tmpfs. */
+const cgroupCommands = (limit: string | undefined): readonly string[] =>
+  limit === undefined
+    ? []
+    : [
+        'mount -t tmpfs -o mode=755 none /sys/fs/cgroup',
+        'mkdir /sys/fs/cgroup/memory',
+        ...['memory.max', 'memory.high', 'memory/memory.limit_in_bytes', 'memory/memory.soft_limit_in_bytes'].map(
+          (file) => `numfmt --from=auto ${limit} > /sys/fs/cgroup/${file}`,
+        ),
+      ]
+
+const mountCommands = ({ image, spec, volumes, hostsFile }: ContainerOptions): readonly string[] => {
+  const { volumeMounts = [], securityContext, resources } = spec.containers[0]
   assert(securityContext.readOnlyRootFilesystem)
   // The volumes and the image are below /tmp, so it is mounted last.
   const mounts = volumeMounts.toSorted(
@@ -39,6 +53,8 @@ const mountCommands = ({ image, spec, volumes }: ContainerOptions): readonly str
   return [
     // The user has no name, as with the arbitrary UIDs of OpenShift.
     'mount --bind /dev/null /etc/passwd',
+    `mount --bind ${hostsFile} /etc/hosts`,
+    ...cgroupCommands(resources.limits?.memory),
     // These hold the mount points that this machine lacks.
     ...['/run', '/var/lib'].map((path) => `mount -t tmpfs -o mode=755 none ${path}`),
     ...mounts.flatMap(({ name, mountPath, readOnly }: ApiObject) => {
@@ -66,7 +82,7 @@ export const startContainer = (options: ContainerOptions): Container => {
   ]
   const [program = '', ...words] = [
     ...host.enter,
-    ...'unshare --pid --ipc --mount-proc --kill-child'.split(' '),
+    ...'unshare --pid --ipc --cgroup --mount-proc --kill-child'.split(' '),
     'sh',
     '-ec',
     `${mountCommands(options).join('; ')}; exec "$@"`,
@@ -75,16 +91,19 @@ export const startContainer = (options: ContainerOptions): Container => {
     ...command,
     ...args,
   ]
-  const child = spawn(program, words, { cwd: '/' })
+  const child = spawn(program, words, { cwd: '/', detached: true })
   for (const stream of [child.stdout, child.stderr]) stream.setEncoding('utf8').on('data', print)
   const firstPid = (): string => readFileSync(`/proc/${child.pid}/task/${child.pid}/children`, 'latin1').trim()
   return {
     exited: once(child, 'close').then(([code]) => code),
-    exec: async (line) => run('nsenter', ['-t', firstPid(), '--net', '--pid', '--ipc', '--mount', ...asUser, ...line]),
+    exec: async (line) =>
+      run('nsenter', ['-t', firstPid(), '--net', '--pid', '--ipc', '--mount', ...asUser, ...line], { msMax: 900_000 }),
     signal(name) {
       if (child.exitCode !== null || child.signalCode !== null) return
-      if (name === 'SIGKILL') child.kill(name)
-      else process.kill(Number(firstPid()), name)
+      // A container that is starting or has just exited has no PID 1.
+      const pid = Number(firstPid())
+      if (name === 'SIGKILL' || pid === 0) child.kill('SIGKILL')
+      else process.kill(pid, name)
     },
   }
 }

@@ -1,4 +1,4 @@
-/** A real Kubernetes control plane on loopback, from conda-forge: the API server and the controllers of a StatefulSet, without a scheduler. */
+/** A real Kubernetes control plane on loopback, from conda-forge: the API server and the controllers that the chart needs, without a scheduler. */
 import assert from 'node:assert/strict'
 import { spawn, type ChildProcess } from 'node:child_process'
 import { generateKeyPairSync, randomUUID } from 'node:crypto'
@@ -18,6 +18,19 @@ const packages = [
   { name: 'kubernetes-client', version: '1.34.3', program: 'kubectl' },
   { name: 'kubernetes-helm', version: '4.2.0', program: 'helm' },
 ].map((one) => ({ ...one, title: one.name, verify: async () => undefined }))
+
+const controllers = [
+  'statefulset',
+  'deployment',
+  'replicaset',
+  'job',
+  'ephemeral-volume',
+  'serviceaccount',
+  'disruption',
+  'pvc-protection',
+  'garbagecollector',
+  'endpointslice',
+]
 
 /** Installs the programs, and adds them to PATH. Call it before entering the test bed, which has no route to a registry. */
 export const installKubernetes = async (): Promise<void> => {
@@ -66,12 +79,13 @@ export const startControlPlane = async (advertised: string): Promise<ControlPlan
   const start = (program: string, flags: Readonly<Record<string, string | number | boolean>>): void => {
     const log = openSync(path(`${program}.log`), 'a')
     const args = Object.entries(flags).map(([flag, value]) => `--${flag}=${value}`)
-    children.push(spawn(program, args, { stdio: ['ignore', log, log] }))
+    children.push(spawn(program, args, { stdio: ['ignore', log, log], detached: true }))
   }
   let agent: Agent | undefined
   const api: ControlPlane['api'] = (method, target, body) =>
     new Promise((resolve, reject) => {
-      agent ??= new Agent({ keepAlive: true, ca: readFileSync(path('apiserver.crt')) })
+      // The server closes idle connections after 90 s, which can coincide with a request.
+      agent ??= new Agent({ keepAlive: true, timeout: 30_000, ca: readFileSync(path('apiserver.crt')) })
       const type = method === 'PATCH' ? 'application/merge-patch+json' : 'application/json'
       const headers = { authorization: `Bearer ${token}`, 'content-type': type }
       const sent = request({ host: '127.0.0.1', port, method, path: target, headers, agent }, (response) => {
@@ -102,9 +116,10 @@ export const startControlPlane = async (advertised: string): Promise<ControlPlan
     (error: unknown) =>
       assert.fail(`${String(error)}\n${readFileSync(path('kube-apiserver.log'), 'utf8').slice(-3000)}`),
   )
+  await api('POST', '/api/v1/nodes', { metadata: { name: 'test' } })
   start('kube-controller-manager', {
     kubeconfig: path('kubeconfig'),
-    controllers: 'statefulset,serviceaccount,disruption,pvc-protection',
+    controllers: controllers.join(),
     'leader-elect': false,
     'secure-port': 0,
   })

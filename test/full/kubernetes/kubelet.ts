@@ -1,9 +1,9 @@
 /**
- * Stands in for the scheduler, the kubelet, DNS and kube-proxy of one namespace. It runs each pod that the API server has, with its
+ * Stands in for the scheduler, the kubelet, DNS, the network plugin and kube-proxy of one namespace. It runs each pod that the API server has, with its
  * probes and hooks, and reports the pod's status. Every new pod gets an IP address that no pod has had.
  */
 import { execFileSync } from 'node:child_process'
-import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { connect, createServer, type Server } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -13,6 +13,7 @@ import { switchAddress, type Host } from '#testing/test-bed/network-namespaces.t
 import type { Image } from '../image.ts'
 import { startContainer, type Container } from './container.ts'
 import type { ApiObject, ControlPlane } from './control-plane.ts'
+import { enforcePolicies, hasLabels } from './network-policy.ts'
 import { environmentOf, prepareVolumes, updateFiles, type Get } from './volumes.ts'
 
 export interface RunningPod {
@@ -37,10 +38,10 @@ export interface Kubelet extends AsyncDisposable {
   hold(name: string): () => void
 }
 
-const everyMs = 500
+const everyMs = 1_000
 
 const portOf = ({ object }: RunningPod, port: string | number): number =>
-  object.spec.containers[0].ports.find(({ name }: ApiObject) => name === port)?.containerPort ?? port
+  object.spec.containers[0].ports?.find(({ name }: ApiObject) => name === port)?.containerPort ?? port
 
 const passes = (pod: RunningPod, { httpGet, timeoutSeconds }: ApiObject): Promise<boolean> =>
   fetch(`http://${pod.host.address}:${portOf(pod, httpGet.port)}${httpGet.path}`, {
@@ -49,6 +50,17 @@ const passes = (pod: RunningPod, { httpGet, timeoutSeconds }: ApiObject): Promis
     async (response) => (await response.text(), response.ok),
     () => false,
   )
+
+/** Returns the lines of /etc/hosts for an EndpointSlice of a headless service. */
+const recordsOf = ({ metadata, endpoints }: ApiObject, domain: string): readonly string[] => {
+  const service = `${metadata.labels['kubernetes.io/service-name']}.${domain}`
+  return (endpoints ?? [])
+    .filter(({ conditions }: ApiObject) => conditions.ready)
+    .map(
+      ({ addresses, hostname }: ApiObject) =>
+        `${addresses[0]} ${hostname}.${service} ${hostname}.${service}. ${service}.`,
+    )
+}
 
 export const startKubelet = (
   { api }: ControlPlane,
@@ -63,37 +75,38 @@ export const startKubelet = (
   const [pods, seen, held] = [new Map<string, RunningPod>(), new Set<string>(), new Set<string>()]
   const services = new Map<string, { readonly address: string; readonly server: Server }>()
   const [problems, unusedHosts, stopping] = [[] as string[], [...hosts], new AbortController()]
+  const selectors = new Map<string, object>()
   let output = ''
 
+  /** The pods that the EndpointSlice controller publishes for headless services. */
+  let published: readonly string[] = []
+  const domain = `${namespace}.svc.cluster.local`
+  const hostsFileOf = ({ host }: RunningPod): string => join(dir, `hosts-${host.number}`)
   const updateDns = (): void => {
-    const domain = `${namespace}.svc.cluster.local`
     const lines = [
       '127.0.0.1 localhost',
-      ...[...pods.values()].map(
-        ({ name, host, object }) => `${host.address} ${name}.${object.spec.subdomain}.${domain}`,
-      ),
+      ...published,
       ...[...services].map(([name, { address }]) => `${address} ${name}.${domain} ${name}`),
     ]
     // The file is mounted, so it must be overwritten in place, and must never be empty.
-    writeFileSync(join(dir, 'hosts'), `${lines.join('\n')}\n`.padEnd(4_096, '\n'), { flag: 'r+' })
+    const write = (path: string, own = ''): void =>
+      writeFileSync(path, [own, ...lines].join('\n').padEnd(4_096, '\n'), { flag: existsSync(path) ? 'r+' : 'w' })
+    write(join(dir, 'hosts'))
+    for (const pod of pods.values())
+      write(hostsFileOf(pod), `${pod.host.address} ${pod.name}.${pod.object.spec.subdomain}.${domain}`)
   }
-  writeFileSync(join(dir, 'hosts'), '')
-  writeFileSync(join(dir, 'resolv.conf'), 'nameserver 127.0.0.1\n')
+  writeFileSync(join(dir, 'nsswitch.conf'), 'hosts: files\n')
   updateDns()
   // The test bed has its own mount namespace, so this machine's files are unaffected.
-  for (const name of ['hosts', 'resolv.conf']) execFileSync('mount', ['--bind', join(dir, name), `/etc/${name}`])
+  for (const name of ['hosts', 'nsswitch.conf']) execFileSync('mount', ['--bind', join(dir, name), `/etc/${name}`])
 
   const serve = ({ metadata, spec }: ApiObject): void => {
     const address = switchAddress.replace(/\d+$/, String(200 + services.size))
     execFileSync('ip', ['address', 'add', `${address}/24`, 'dev', 'switch'])
     let turn = 0
     const server = createServer((socket) => {
-      const ready = [...pods.values()].filter(
-        ({ isReady, object }) =>
-          isReady &&
-          object.metadata.deletionTimestamp === undefined &&
-          Object.entries(spec.selector).every(([label, value]) => object.metadata.labels[label] === value),
-      )
+      const selector = selectors.get(metadata.name)!
+      const ready = [...pods.values()].filter((one) => one.isReady && !isDeleted(one) && hasLabels(one, selector))
       const pod = ready[turn++ % ready.length]
       if (pod === undefined) socket.destroy()
       else pipeline(socket, connect(portOf(pod, spec.ports[0].targetPort), pod.host.address), socket, () => undefined)
@@ -136,7 +149,8 @@ export const startKubelet = (
     const { readinessProbe, livenessProbe, lifecycle } = spec.containers[0]
     const print = (text: string) => (output += text.replaceAll(/^(?=.)/gm, `${new Date().toISOString()} ${pod.name} `))
     const env = await environmentOf(get, pod.object)
-    const container = (pod.container = startContainer({ image, host: pod.host, spec, env, volumes, print }))
+    const hostsFile = hostsFileOf(pod)
+    const container = (pod.container = startContainer({ image, host: pod.host, spec, env, volumes, hostsFile, print }))
     const ended = new AbortController()
     void container.exited.then(() => ended.abort())
     const setReady = async (isReady: boolean): Promise<void> => {
@@ -146,9 +160,15 @@ export const startKubelet = (
       await report(pod, 'Running')
     }
     await report(pod, 'Running')
+    if (readinessProbe === undefined) await setReady(true)
     const probes = [
       probe(pod, readinessProbe, ended.signal, setReady),
-      probe(pod, livenessProbe, ended.signal, (isWell) => isWell || problems.push(`${pod.name} is not alive`)),
+      probe(
+        pod,
+        livenessProbe,
+        ended.signal,
+        (isWell) => isWell || isDeleted(pod) || problems.push(`${pod.name} is not alive`),
+      ),
     ]
     for (const one of probes) one.catch((error: unknown) => stopping.signal.aborted || problems.push(String(error)))
     while (!ended.signal.aborted && !isDeleted(pod))
@@ -158,7 +178,8 @@ export const startKubelet = (
         problems.push(`${pod.name} did not stop within its grace period`)
         container.signal('SIGKILL')
       }, spec.terminationGracePeriodSeconds * 1_000)
-      if (lifecycle !== undefined) await container.exec(lifecycle.preStop.exec.command)
+      const hook = lifecycle && (await container.exec(lifecycle.preStop.exec.command))
+      if (hook && hook.code !== 0) print(`error in the preStop hook (${hook.code}): ${hook.stderr}\n`)
       container.signal('SIGTERM')
       await container.exited.finally(() => clearTimeout(timer))
     }
@@ -194,8 +215,16 @@ export const startKubelet = (
   }
 
   const sync = async (): Promise<void> => {
-    for (const service of (await api('GET', `${base}/services`)).items)
+    for (const service of (await api('GET', `${base}/services`)).items) {
+      selectors.set(service.metadata.name, service.spec.selector)
       if (service.spec.clusterIP !== 'None' && !services.has(service.metadata.name)) serve(service)
+    }
+    const list = async (group: string, resource: string): Promise<readonly ApiObject[]> =>
+      (await api('GET', `/apis/${group}.k8s.io/v1/namespaces/${namespace}/${resource}`)).items
+    enforcePolicies(await list('networking', 'networkpolicies'), [...pods.values()])
+    const slices = await list('discovery', 'endpointslices?labelSelector=service.kubernetes.io/headless')
+    published = slices.flatMap((slice) => recordsOf(slice, domain))
+    updateDns()
     for (const object of (await api('GET', `${base}/pods`)).items) {
       const { name, uid } = object.metadata
       const running = pods.get(name)

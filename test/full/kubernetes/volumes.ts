@@ -33,9 +33,9 @@ export const environmentOf = async (get: Get, pod: ApiObject): Promise<Record<st
 export const updateFiles = async (get: Get, dir: string, { metadata, spec }: ApiObject): Promise<void> => {
   for (const { name, configMap, secret } of spec.volumes ?? []) {
     if (configMap === undefined && secret === undefined) continue
-    const data = secret ? await readSecret(get, secret.secretName) : (await get('configmaps', configMap.name)).data
+    const data = secret ? await readSecret(get, secret.secretName) : (await get('configmaps', configMap.name))?.data
     mkdirSync(join(dir, metadata.uid, name), { recursive: true })
-    for (const [key, text] of Object.entries<string>(data)) {
+    for (const [key, text] of Object.entries<string>(data ?? {})) {
       const path = join(dir, metadata.uid, name, key)
       if (existsSync(path) && readFileSync(path, 'utf8') === text) continue
       writeFileSync(`${path}.new`, text, { mode: (secret ?? configMap).defaultMode })
@@ -52,12 +52,12 @@ export const prepareVolumes = async (
   pod: ApiObject,
 ): Promise<Map<string, string> | undefined> => {
   const volumes = new Map<string, string>()
-  for (const { name, emptyDir, persistentVolumeClaim } of pod.spec.volumes ?? []) {
+  for (const { name, emptyDir, ephemeral, persistentVolumeClaim } of pod.spec.volumes ?? []) {
     const claim = persistentVolumeClaim && (await get('persistentvolumeclaims', persistentVolumeClaim.claimName))
     if (persistentVolumeClaim && (claim === undefined || claim.metadata.deletionTimestamp)) return undefined
     const path = claim ? join(dir, claim.metadata.uid) : join(dir, pod.metadata.uid, name)
     mkdirSync(claim ? join(path, 'lost+found') : path, { recursive: true })
-    if (emptyDir) chmodSync(path, 0o1777)
+    if (emptyDir || ephemeral) chmodSync(path, 0o1777)
     // Some storage drivers apply fsGroup to every file at every start, whatever fsGroupChangePolicy says.
     const applyGroup = 'chgrp -hR "$1" "$0"; chmod -R g+rw "$0"; find "$0" -type d -exec chmod g+xs {} +'
     if (claim) execFileSync('sh', ['-ec', applyGroup, path, String(pod.spec.securityContext.fsGroup)])

@@ -1,12 +1,20 @@
-{{- define "allwrite.selector" -}}
+{{- define "allwrite.releaseSelector" -}}
 app.kubernetes.io/name: allwrite
 app.kubernetes.io/instance: {{ .Release.Name }}
+{{- end }}
+
+{{- define "allwrite.selector" -}}
+{{ include "allwrite.releaseSelector" . }}
 app.kubernetes.io/component: machine
 {{- end }}
 
+{{- define "allwrite.proxySelector" -}}
+{{ include "allwrite.releaseSelector" . }}
+app.kubernetes.io/component: proxy
+{{- end }}
+
 {{- define "allwrite.labels" -}}
-app.kubernetes.io/name: allwrite
-app.kubernetes.io/instance: {{ .Release.Name }}
+{{ include "allwrite.releaseSelector" . }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 {{- end }}
@@ -31,25 +39,46 @@ capabilities:
   drop: [ALL]
 {{- end }}
 
-{{/*
-Fails if this upgrade could stop a majority of the voting members at once. Kubernetes deletes all surplus pods together, and begins a
-rolling update at the same time. The argument is a list of the root context and the checksum of the pod template.
-*/}}
-{{- define "allwrite.checkScaleDown" -}}
-{{- $root := index . 0 }}
-{{- $wanted := int $root.Values.replicas }}
-{{- $live := lookup "apps/v1" "StatefulSet" $root.Release.Namespace $root.Release.Name }}
+{{- define "allwrite.podBasics" -}}
+# A service named allwrite would set variables that look like options.
+enableServiceLinks: false
+automountServiceAccountToken: false
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets: {{ toJson . }}
+{{- end }}
+securityContext: {{ toJson .Values.podSecurityContext }}
+{{- end }}
+
+{{/* The argument is .Values or .Values.proxy. */}}
+{{- define "allwrite.placement" -}}
+{{- range $name, $value := pick . "nodeSelector" "priorityClassName" "tolerations" }}
+{{- if $value }}
+{{ $name }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The memory limit defaults to the request. A fixed default would be invalid with any larger request. */}}
+{{- define "allwrite.resources" -}}
+{{- $resources := deepCopy (. | default dict) }}
+{{- with dig "requests" "memory" "" $resources }}
+{{- $resources = merge $resources (dict "limits" (dict "memory" .)) }}
+{{- end }}
+{{- toJson $resources }}
+{{- end }}
+
+{{/* Rejects the upgrades in which the preStop hook cannot protect the quorum. */}}
+{{- define "allwrite.checkUpgrade" -}}
+{{- $wanted := int .Values.replicas }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
 {{- $running := int (dig "spec" "replicas" 0 $live) }}
-{{- if lt $wanted $running }}
-{{- $lowest := max 3 (sub $running 2) }}
-{{- if lt $wanted (int $lowest) }}
-{{- fail (printf "cannot scale from %d to %d replicas without losing the quorum or the fault tolerance; the minimum for this step is %d" $running $wanted (min $running $lowest)) }}
+{{- if lt $wanted (int (min 3 $running)) }}
+{{- fail (printf "cannot scale from %d to %d replicas: below three, the cluster could lose its only voting member" $running $wanted) }}
 {{- end }}
-{{- if ne (int (dig "status" "readyReplicas" 0 $live)) $running }}
-{{- fail "cannot scale down while a pod is not ready" }}
-{{- end }}
-{{- if ne (dig "metadata" "annotations" "allwrite/pod-checksum" "" $live) (index . 1) }}
-{{- fail "cannot scale down and change the pods in one upgrade; change only replicas first" }}
+{{- /* Only chart 0.4.0 set this annotation. */}}
+{{- if and (dig "metadata" "annotations" "allwrite/pod-checksum" "" $live) (not .Values.maintenance) }}
+{{- if or (lt $wanted $running) (ne (int (dig "status" "readyReplicas" 0 $live)) $running) }}
+{{- fail "the pods of chart 0.4.0 do not protect the quorum: upgrade the chart while all pods are ready, and scale down afterwards" }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -9,27 +9,12 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  # The hook, the drain and the server's last checkpoint take at most a minute.
-  terminationGracePeriodSeconds: 90
-  # A service named allwrite would set variables that look like options.
-  enableServiceLinks: false
-  automountServiceAccountToken: false
+  terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+  {{- include "allwrite.podBasics" . | nindent 2 }}
+  {{- include "allwrite.placement" .Values | nindent 2 }}
   {{- with .Values.serviceAccountName }}
   serviceAccountName: {{ . }}
   {{- end }}
-  {{- with .Values.priorityClassName }}
-  priorityClassName: {{ . }}
-  {{- end }}
-  {{- with .Values.image.pullSecrets }}
-  imagePullSecrets: {{ toJson . }}
-  {{- end }}
-  {{- with .Values.nodeSelector }}
-  nodeSelector: {{ toJson . }}
-  {{- end }}
-  {{- with .Values.tolerations }}
-  tolerations: {{ toJson . }}
-  {{- end }}
-  securityContext: {{ toJson .Values.podSecurityContext }}
   topologySpreadConstraints:
     - topologyKey: topology.kubernetes.io/zone
       maxSkew: 1
@@ -50,7 +35,11 @@ spec:
     - name: allwrite
       image: {{ include "allwrite.image" . | quote }}
       imagePullPolicy: {{ .Values.image.pullPolicy }}
+      {{- if .Values.maintenance }}
+      command: [tini, --, sleep, infinity]
+      {{- else }}
       args: [up, --config, /run/allwrite/config/options.yaml]
+      {{- end }}
       {{- with .Values.backup.credentialsSecret }}
       envFrom:
         - secretRef: { name: {{ quote . }} }
@@ -85,6 +74,14 @@ spec:
         - name: ALLWRITE_BACKUP_RETAIN
           value: {{ quote .Values.backup.retain }}
         {{- end }}
+        {{- with .Values.restore.from }}
+        - name: ALLWRITE_RESTORE_FROM
+          value: {{ quote . }}
+        {{- end }}
+        {{- with .Values.restore.time }}
+        - name: ALLWRITE_RESTORE_TIME
+          value: {{ quote . }}
+        {{- end }}
         {{- if .Values.backup.encryptionSecret }}
         - name: ALLWRITE_BACKUP_KEY_FILE
           value: /run/allwrite/backup/key
@@ -92,6 +89,7 @@ spec:
         {{- with .Values.env }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+      {{- if not .Values.maintenance }}
       ports:
         - { name: cluster, containerPort: 15432 }
         - { name: reader, containerPort: 15433 }
@@ -110,11 +108,19 @@ spec:
         periodSeconds: 10
         timeoutSeconds: 5
         failureThreshold: 18
+        # The drain and the server's last checkpoint take at most a minute.
+        terminationGracePeriodSeconds: 90
       lifecycle:
-        # The services still send new connections to the pod for a moment.
         preStop:
-          exec: { command: [sleep, '5'] }
-      resources: {{ toJson .Values.resources }}
+          exec:
+            command:
+              - node
+              - -e
+              - |
+                {{- .Files.Get "pre-stop.cjs" | trim | nindent 16 }}
+              - {{ include "allwrite.domain" . }}.
+      {{- end }}
+      resources: {{ include "allwrite.resources" .Values.resources }}
       securityContext:
         {{- include "allwrite.containerSecurityContext" . | nindent 8 }}
       volumeMounts:

@@ -11,3 +11,5 @@ data:
     {{- end }}
   options.yaml: |
     {{- toYaml .Values.options | nindent 4 }}
+  proxy-options.yaml: |
+    {{- toYaml .Values.proxy.options | nindent 4 }}

@@ -9,13 +9,18 @@ metadata:
 spec:
   selector:
     matchLabels:
-      {{- include "allwrite.selector" . | nindent 6 }}
+      {{- include "allwrite.releaseSelector" . | nindent 6 }}
   podMetricsEndpoints:
     - port: http
       path: /metrics
       # The alerts and the dashboard use these two labels.
       relabelings:
         - { action: replace, targetLabel: job, replacement: allwrite }
+        - action: replace
+          sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component]
+          regex: proxy
+          targetLabel: job
+          replacement: allwrite-proxy
         - { action: replace, targetLabel: cluster, replacement: {{ printf "%s/%s" .Release.Namespace .Release.Name }} }
 {{- end }}
 {{- with .Values.prometheus.rules }}

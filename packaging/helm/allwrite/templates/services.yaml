@@ -11,14 +11,16 @@ metadata:
   {{- end }}
 spec:
   type: {{ $.Values.service.type }}
-  sessionAffinity: {{ $.Values.service.sessionAffinity }}
+  sessionAffinity: {{ $.Values.service.sessionAffinity | default (empty $.Values.proxy.replicas | ternary "ClientIP" "None") }}
   selector:
-    {{- include "allwrite.selector" $ | nindent 4 }}
+    {{- include (empty $.Values.proxy.replicas | ternary "allwrite.selector" "allwrite.proxySelector") $ | nindent 4 }}
   ports:
     - { name: postgresql, port: 5432, targetPort: {{ $port }} }
 {{- end }}
+{{- if not .Values.maintenance }}
 ---
 # Gives the pods their names. They need each other in order to become ready.
+# While this service exists, their preStop hooks protect the quorum.
 apiVersion: v1
 kind: Service
 metadata:
@@ -33,3 +35,4 @@ spec:
   ports:
     - { name: link, port: 15441 }
     - { name: http, port: 15435 }
+{{- end }}

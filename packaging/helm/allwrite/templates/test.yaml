@@ -10,12 +10,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   restartPolicy: Never
-  enableServiceLinks: false
-  automountServiceAccountToken: false
-  {{- with .Values.image.pullSecrets }}
-  imagePullSecrets: {{ toJson . }}
-  {{- end }}
-  securityContext: {{ toJson .Values.podSecurityContext }}
+  {{- include "allwrite.podBasics" . | nindent 2 }}
   containers:
     - name: psql
       image: {{ include "allwrite.image" . | quote }}
