@@ -10,6 +10,7 @@
  */
 import { dirname, join } from 'node:path'
 import { AllwriteError } from '../core/errors.ts'
+import { forwardCancel, serveCancels } from '../control/ipc/cancels.ts'
 import { openChannel } from '../control/ipc/channel.ts'
 import { readProxyConfig } from '../control/config/proxy-config.ts'
 import { startLogRotation } from '../postgres/index.ts'
@@ -34,7 +35,13 @@ const run = async (): Promise<void> => {
   if (path === '') throw new AllwriteError('configuration', 'usage: proxy CONFIG.json')
   startLogRotation(join(dirname(path), 'proxy.log'))
   const log = (message: string) => void process.stderr.write(`${new Date().toISOString()} ${message}\n`)
-  const proxy = await startProxy({ ...readProxyConfig(path), log })
+  const runtime = socketPath && dirname(socketPath)
+  const proxy = await startProxy({
+    ...readProxyConfig(path),
+    log,
+    ...(runtime && { forwardCancel: (pid, secret) => forwardCancel(runtime, pid, secret) }),
+  })
+  if (runtime) await serveCancels(runtime, proxy)
   running = proxy
   const stop = () => {
     // The proxy has nothing to flush. The results that clients are waiting for come from their nodes.

@@ -23,6 +23,8 @@ import { startProxyThread } from './threads/thread.ts'
 import { createWriteNodeChoice, rankWriteNodes } from './write-nodes.ts'
 
 export interface ProxyOptions {
+  /** Passes a cancel request with an unknown key to other proxies. By default, the cluster source does. */
+  readonly forwardCancel?: ForwardCancel
   /** The listen address of pooling endpoints. */
   readonly host: string
   /** If undefined, all endpoints are pass-through. */
@@ -112,7 +114,7 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
       // A timer may fire slightly early.
       setTimeout(update, unreachableMs + 10).unref()
     },
-    forwardCancel: async (pid, secret) => source.forwardCancel?.(pid, secret),
+    forwardCancel: limitCancels(options.forwardCancel ?? source.forwardCancel?.bind(source)),
     reload: async () => void (await Promise.all(controls.map((control) => control.call('reload')))),
   }
   const throttle = createThrottle()
@@ -200,5 +202,20 @@ export async function startProxy(options: ProxyOptions): Promise<Proxy> {
     drain: (signal) => drain(open, signal),
     close,
     [Symbol.asyncDispose]: close,
+  }
+}
+
+type ForwardCancel = (pid: number, secret: Buffer) => Promise<void>
+
+/** Anyone can send cancel requests, and each one goes to all proxies. */
+const forwardedCancelsMax = 64
+
+function limitCancels(forward: ForwardCancel | undefined): ForwardCancel {
+  let pending = 0
+  return async (pid, secret) => {
+    if (pending >= forwardedCancelsMax) return
+    pending++
+    await forward?.(pid, secret).catch(() => undefined)
+    pending--
   }
 }

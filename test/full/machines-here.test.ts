@@ -11,6 +11,7 @@ import { needsEtcd } from '#testing/etcd.ts'
 import { assertNothingLost } from '#testing/convergence.ts'
 import { describeErrors, loadTable, startLoad } from '#testing/load.ts'
 import { runFor, until } from '#testing/wait.ts'
+import { sendCancel, withClient } from '#testing/client.ts'
 
 const skip = needsCluster || needsEtcd
 const machines: Cluster[] = []
@@ -60,6 +61,19 @@ test(
     await assertNothingLost(first, everywhere)
   },
 )
+
+test('a cancel request works on any machine', { skip }, async () => {
+  const [first, second] = [await whole(0), await whole(1)]
+  const sleeping = `select from pg_stat_activity where wait_event = 'PgSleep' and query like '%(100)'`
+  await withClient(first.url, async (client) => {
+    const cancelled = assert.rejects(client.query('select pg_sleep(100)'), { code: '57014' })
+    await until('the statement runs', () =>
+      withClient(first.url, async (one) => (await one.query(sleeping)).rowCount === 1),
+    )
+    await sendCancel(second.url, client)
+    await cancelled
+  })
+})
 
 test('if a machine dies, the others keep writing, and it catches up after a restart', { skip }, async () => {
   const [first, ...others] = machines

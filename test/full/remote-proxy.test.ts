@@ -4,11 +4,10 @@ import { execSync, spawn } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
-import { connect } from 'node:net'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import type { Client } from 'pg'
-import { withClient } from '#testing/client.ts'
+import { sendCancel, withClient } from '#testing/client.ts'
 import { connectTo } from '#testing/cluster-client.ts'
 import { allwriteBin, needsCluster, startCluster, type Cluster } from '#testing/cluster.ts'
 import { assertNothingLost } from '#testing/convergence.ts'
@@ -91,15 +90,6 @@ test(
     await Promise.all(readers.map((one) => one.end()))
   },
 )
-
-async function sendCancel(url: string, client: Client, wrongBits = 0): Promise<void> {
-  const request = Buffer.alloc(16)
-  const fields = [16, 80_877_102, Reflect.get(client, 'processID'), Reflect.get(client, 'secretKey') ^ wrongBits]
-  fields.forEach((field, at) => request.writeInt32BE(field, 4 * at))
-  const socket = connect(Number(new URL(url).port), '127.0.0.1').resume()
-  socket.write(request)
-  await once(socket, 'close')
-}
 
 test('a cancel request works on any remote proxy, but only with the right key', options, async () => {
   await using other = await startReady(args)

@@ -98,8 +98,7 @@ sharedMemory: 1Gi
 service:
   type: ClusterIP
   annotations: {}
-  # The default is None with a proxy tier. Otherwise it is ClientIP, because a cancel request must reach the pod that has the session.
-  sessionAffinity: ''
+  sessionAffinity: None
 
 # Set to false to allow several pods on one Kubernetes node. The failure of that node can then stop commits.
 onePodPerNode: true

@@ -59,6 +59,8 @@ export const socketsIn = (runtimeDir: string) => ({
   join: `${runtimeDir}/join.sock`,
   /** Accepts the channels of remote proxies. */
   proxies: `${runtimeDir}/proxies.sock`,
+  /** Accepts the cancel requests that other machines have received. */
+  cancels: `${runtimeDir}/cancels.sock`,
   supervisorOf: (machine: number) => `${runtimeDir}/m${machine}/machine.sock`,
   journalOf: (machine: number) => `${runtimeDir}/m${machine}/journal.sock`,
   /** The socket on which a process, such as `n1` or `journal`, listens for its supervisor. */

@@ -64,6 +64,8 @@ export interface ControlTarget {
   revokeProxyToken(name: string): Promise<void>
   /** Returns a one-time link that logs a browser in to this machine's console. */
   createConsoleLink(): string
+  /** Passes on a client's cancel request (cancels.ts). */
+  cancelStatement(key: unknown): Promise<void>
   /** Makes the console use the current pg_hba.conf. */
   reloadRules(): Promise<void>
   /** Changes the cluster-wide configuration. For a check, returns the reason if this machine cannot use the settings. */
@@ -122,6 +124,7 @@ export const commands = [
   'revoke_proxy_token',
   'follow',
   'console',
+  'cancel',
   'reload',
   'rotate',
   'rotation_keys',
@@ -160,6 +163,8 @@ export interface ControlRequest {
   readonly change?: RegionChange
   /** For `registry`: the expected version and its replacement. */
   readonly swap?: { readonly base: Registry; readonly next: Registry }
+  /** For `cancel`. */
+  readonly key?: unknown
   /** For `rotation_keys`. */
   readonly keys?: object
   /** For `upgrade`. */
@@ -281,6 +286,8 @@ async function run(
       const ids = Array.isArray(nodes) ? nodes.map(nodeOf) : undefined
       return controlled.restartNodes(ids, typeof pgBin === 'string' ? pgBin : undefined, onProgress)
     }
+    case 'cancel':
+      return controlled.cancelStatement(request['key'])
     case 'reload':
       return controlled.reloadRules()
     case 'rotate':

@@ -24,6 +24,12 @@ export const createCommandRouter = (
     removeNode: (id, onProgress) => at(id, 'remove', onProgress, () => own.removeNode(id, onProgress)),
     drainNode: (id, onProgress) => at(id, 'drain', onProgress, () => own.drainNode(id, onProgress)),
     undrainNode: (id) => at(id, 'undrain', silent, () => own.undrainNode(id)),
+    cancelStatement: (key) =>
+      Promise.any(
+        machines.others
+          .filter(({ isLive }) => isLive)
+          .map((other) => other.sendRequest({ command: 'cancel', key }, silent)),
+      ),
     async restartNodes(ids, pgBin, onProgress) {
       const here = ids?.filter((id) => machines.ownerOf(id) === undefined)
       if (here === undefined || here.length > 0) await own.restartNodes(here, pgBin, onProgress)

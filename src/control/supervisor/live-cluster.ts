@@ -16,6 +16,7 @@ import { createClusterBackups } from '../backups/index.ts'
 import { createConsoleCluster } from './console-cluster.ts'
 import { pathsOf } from '../data-dir/cluster-dir.ts'
 import { serveClusterApi, type ClusterApi } from '../http/cluster-api.ts'
+import { deliverCancel } from '../ipc/cancels.ts'
 import { serveControl, type ControlTarget } from '../ipc/control-server.ts'
 import { deriveHttpToken } from '../http/http-access.ts'
 import { publishHttpToken } from '../http/token-file.ts'
@@ -134,6 +135,7 @@ class ClusterServices {
       makeToken: (requested) => machines.makeToken(requested),
       createProxyToken: (name, address) => this.#proxies.tokens.create(name, address),
       revokeProxyToken: (name) => this.#proxies.tokens.revoke(name),
+      cancelStatement: (key) => deliverCancel(this.#parts.runtime, key),
       reloadRules: async () => void (await Promise.all([this.#hba?.reload(), this.#rds.reload()])),
       configure: (request, onProgress) => this.#settings.handle(request, onProgress),
       startSettings: () => this.#settings.start(),

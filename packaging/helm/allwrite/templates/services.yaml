@@ -11,7 +11,7 @@ metadata:
   {{- end }}
 spec:
   type: {{ $.Values.service.type }}
-  sessionAffinity: {{ $.Values.service.sessionAffinity | default (empty $.Values.proxy.replicas | ternary "ClientIP" "None") }}
+  sessionAffinity: {{ $.Values.service.sessionAffinity }}
   selector:
     {{- include (empty $.Values.proxy.replicas | ternary "allwrite.selector" "allwrite.proxySelector") $ | nindent 4 }}
   ports:

@@ -26,8 +26,6 @@ export interface SourceOptions {
 }
 
 const againMs = 250
-/** Anyone can send cancel requests, and each one goes to all proxies. */
-const forwardedCancelsMax = 64
 
 const asDown = (node: NodeView): NodeView => ({ ...node, state: 'down', serving: false, alive: false })
 
@@ -37,7 +35,6 @@ export class RemoteSource implements ClusterSource, Disposable {
   readonly #tunnels = new Map<number, Server>()
   #listener: ViewListener | undefined
   #report: Report | undefined
-  #cancels = 0
 
   constructor(options: SourceOptions) {
     this.#options = options
@@ -127,10 +124,7 @@ export class RemoteSource implements ClusterSource, Disposable {
     parseWriteNodes(await this.#call('write-node', { node: id, ...move })) ?? noWriteNodes
 
   async forwardCancel(pid: number, secret: Buffer): Promise<void> {
-    if (this.#cancels >= forwardedCancelsMax) return
-    this.#cancels++
     await this.#call('cancel', { pid, secret: secret.toString('hex') }).catch(() => undefined)
-    this.#cancels--
   }
 
   [Symbol.dispose](): void {
