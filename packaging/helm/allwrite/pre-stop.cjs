@@ -2,18 +2,35 @@
 const { spawn } = require('node:child_process')
 const { lookup } = require('node:dns')
 
+let stop
+
+/** A failure of the command says nothing about the quorum, so it is repeated. An image before 0.5.0 exits with code 2. */
+function requestStop(attemptsLeft) {
+  stop = spawn('allwrite', ['stop', '--wait'], { stdio: ['ignore', 'ignore', 'pipe'] })
+  stop.on('error', () => undefined)
+  // If the container exits before its hook, Kubernetes reports a failed hook.
+  stop.stderr.on('data', (text) => (/stopping|no cluster is running/.test(text) ? end() : process.stderr.write(text)))
+  stop.on('close', (code) => {
+    if (code === 0 || code === 2) process.exit()
+    if (attemptsLeft === 0) process.exit(1)
+    setTimeout(requestStop, 2000, attemptsLeft - 1)
+  })
+}
+
+function end() {
+  stop.kill()
+  process.exit()
+}
+
 // The services still send new connections to the pod for a moment.
 setTimeout(() => {
-  const stop = spawn('allwrite', ['stop', '--wait'], { stdio: ['ignore', 'ignore', 'pipe'] })
-  stop.on('exit', () => process.exit())
-  // If the container exits before its hook, Kubernetes reports a failed hook.
-  stop.stderr.on('data', (text) => text.includes('stopping') && stop.kill())
+  requestStop(30)
 
   // If the service was deleted, all pods are meant to stop. An outage of DNS has another error code.
   let misses = 0
   const onLookup = (error) => {
     misses = error?.code === 'ENOTFOUND' ? misses + 1 : 0
-    if (misses === 5) stop.kill()
+    if (misses === 5) end()
   }
   setInterval(() => lookup(process.argv[1], onLookup), 2000)
 }, 5000)

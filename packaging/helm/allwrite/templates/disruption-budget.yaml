@@ -6,6 +6,8 @@ metadata:
     {{- include "allwrite.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
+  # If the quorum needs an unready pod, its hook delays the stop.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       {{- include "allwrite.selector" . | nindent 6 }}

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { existsSync } from 'node:fs'
 import { createServer, type Server, type Socket } from 'node:net'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -86,7 +87,9 @@ export class RemoteSource implements ClusterSource, Disposable {
   /** Returns the path of the node's socket. */
   #openTunnel(node: number): string {
     const path = join(this.#options.dir, `n${node}`)
-    if (this.#tunnels.has(node)) return path
+    // A cleaner of temporary files may have deleted the socket.
+    if (this.#tunnels.has(node) && existsSync(path)) return path
+    this.#tunnels.get(node)?.close()
     const server = createServer((socket) => void this.#forward(socket, node))
     server.on('error', ({ message }) => {
       this.#options.log(`could not open a tunnel to n${node}: ${message}`)
