@@ -90,6 +90,13 @@ const isOwnReason = (fatal: Buffer | undefined): boolean =>
 const isTermination = (fatal: Buffer | undefined): boolean =>
   fatal !== undefined && parseErrorFields(fatal.subarray(5)).routine === 'ProcessInterrupts'
 
+/**
+ * If a link breaks, all connections to a node close, but the pool notices them one by one. A replay may borrow one that is already
+ * dead, which says nothing about its statement.
+ */
+const isSameFailure = ({ transaction: { lastLoss } }: PooledSession, server: ServerConnection): boolean =>
+  server.fatal === undefined && lastLoss?.node === server.target.node && server.openedAt < lastLoss.at
+
 /** @throws SessionEnd, ConnectionLost (of the next connection), NoNode, AllwriteError */
 export async function recoverSession(session: PooledSession): Promise<void> {
   const { server } = session
@@ -121,8 +128,10 @@ export async function recoverSession(session: PooledSession): Promise<void> {
   }
   // A planned move ends the wait for an advisory lock, however often it recurs (ADR 97).
   const isMoved = server.isLeaving || (hasChangedLocks && isTermination(server.fatal))
-  session.transaction.losses = isMoved ? Math.max(session.transaction.losses, 1) : session.transaction.losses + 1
-  if (request && !isMoved && !server.hasStalled) request.losses++
+  const isCounted = !isMoved && !isSameFailure(session, server)
+  session.transaction.losses = isCounted ? session.transaction.losses + 1 : Math.max(session.transaction.losses, 1)
+  if (isCounted) session.transaction.lastLoss = { node: server.target.node, at: performance.now() }
+  if (request && isCounted && !server.hasStalled) request.losses++
   const found = await cancellable(session, (signal) => decide(session, server, signal))
   if (found instanceof AllwriteError) await lose(session, found)
   else if (found === 'committed' && hasChangedLocks) throw locksLost()

@@ -30,6 +30,7 @@ export class Transaction {
   hasFailedRequest = false
   /** The number of connections that it has lost. */
   losses = 0
+  lastLoss: { readonly node: number; readonly at: number } | undefined
   /** Set if it has left a stalled node, and other transactions wait for its replay. */
   endLockRecovery: (() => void) | undefined
   /** True if it has ended, and its last ReadyForQuery is withheld until the session's state has been read. */
