@@ -177,7 +177,7 @@ export const startKubelet = (
       const timer = setTimeout(() => {
         problems.push(`${pod.name} did not stop within its grace period`)
         container.signal('SIGKILL')
-      }, spec.terminationGracePeriodSeconds * 1_000)
+      }, spec.terminationGracePeriodSeconds * 1_000).unref()
       const hook = lifecycle && (await container.exec(lifecycle.preStop.exec.command))
       if (hook && hook.code !== 0) print(`error in the preStop hook (${hook.code}): ${hook.stderr}\n`)
       container.signal('SIGTERM')
