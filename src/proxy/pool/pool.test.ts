@@ -225,6 +225,19 @@ test('a statement whose node dies is replayed transparently', async () => {
   deepEqual(visible(fakes.node(2).texts), [catchUp, 'SELECT x'])
 })
 
+test('a statement survives a broken link, however many dead connections it borrows', async () => {
+  await using fakes = await fakeCluster(1)
+  await using pool = await poolOf(fakes)
+  await using one = await clientOf(pool)
+  const others = await Promise.all([1, 2, 3].map(() => clientOf(pool)))
+  for (const text of ['BEGIN', 'SELECT a', 'COMMIT'])
+    await Promise.all([one, ...others].map((client) => client.query(text)))
+  for (const client of others) await client[Symbol.asyncDispose]()
+  let losses = 0
+  fakes.node(1).script = (text) => (text === 'SELECT x' && losses++ < 3 ? 'disconnect' : undefined)
+  equal(await one.value('SELECT x'), 'x')
+})
+
 test('a statement that loses two nodes is not replayed on a third', async () => {
   await using fakes = await fakeCluster(3)
   await using pool = await poolOf(fakes)

@@ -105,11 +105,12 @@ class FakeCluster {
 /**
  * Called before each statement. `die` kills the node before the statement runs, and `die after` kills it after the
  * statement has run but before it responds. `conflict` fails the statement with 40001, and `hang` never responds.
+ * `disconnect` closes only this connection.
  */
 export type Script = (
   text: string,
   session: FakeSession,
-) => 'die' | 'die after' | 'conflict' | 'hang' | Buffer | undefined
+) => 'die' | 'disconnect' | 'die after' | 'conflict' | 'hang' | Buffer | undefined
 
 export class FakeNode {
   readonly number: number
@@ -343,6 +344,7 @@ export class FakeSession {
       node.kill()
       return undefined
     }
+    if (scripted === 'disconnect') return void this.#socket.destroy()
     if (scripted === 'hang') return undefined
     if (Buffer.isBuffer(scripted)) return scripted
     if (scripted === 'conflict') {
