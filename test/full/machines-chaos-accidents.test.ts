@@ -123,6 +123,12 @@ const accidents: Readonly<Record<string, (machines: Three) => Promise<void>>> = 
       await machine.untilOutput(/waiting: the cluster was recovered without this machine/)
       assert.doesNotMatch(machine.output(), /starting 1 node/)
     }
+    // A second recovery must not replace a generation that is still running.
+    await untilArchived(survivor)
+    await lost[0].stop()
+    await lost[0].type('allwrite recover --for-good')
+    void lost[0].start(up)
+    await lost[0].untilOutput(/checking for 30 s[^]*waiting: the cluster was recovered without this machine/)
     bed?.heal()
   },
 
@@ -131,8 +137,9 @@ const accidents: Readonly<Record<string, (machines: Three) => Promise<void>>> = 
     const [survivor, ...others] = machines
     await survivor.powerOff()
     bed?.partition(survivor.host)
-    await recover(survivor)
     const stale = await until('the others commit', () => write(others[0]), patiently)
+    await recover(survivor)
+    for (const machine of others) await machine.untilOutput(/the cluster was recovered without this machine/)
     bed?.heal()
     for (const machine of others) await machine.untilOutput(/moved the data from before the recovery/)
     assert(!(await idsOn(survivor)).has(stale))

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { execSync, spawn } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
-import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { chmodSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import type { Client } from 'pg'
@@ -223,6 +223,8 @@ test(
   options,
   async () => {
     const [secret, data, port] = [join(proxy.dir, 'secret'), join(proxy.dir, 'data'), await freePorts(12)]
+    // If the test runs as root, PostgreSQL runs as another user.
+    chmodSync(proxy.dir, 0o711)
     writeFileSync(secret, `${randomUUID()}\n`)
     const formula = `printf 'allwrite proxy %s' "$(cat secret)" | sha256sum | sed 's/^/awp1.peers./; s/ .*//'`
     const token = execSync(formula, { cwd: proxy.dir, encoding: 'utf8' }).trim()

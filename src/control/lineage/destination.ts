@@ -4,13 +4,24 @@
  *
  * @module
  */
-import { findSurvivingHistory, openDestination, recordHistory, type DestinationOptions } from '../../backup/index.ts'
+import { setTimeout as delay } from 'node:timers/promises'
+import {
+  chooseHistory,
+  findSurvivingHistory,
+  openDestination,
+  readArchive,
+  recordHistory,
+  withCancellableReads,
+  type DestinationOptions,
+} from '../../backup/index.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { timeLimit, whenAborted } from '../../journal/cancel.ts'
 import type { UpOptions } from '../config/options.ts'
 import type { Lineage } from './lineage.ts'
 
 const answerMsMax = 10_000
+/** An idle cluster writes to its archive every 10 s, and another machine takes that over within 5 s. */
+const quietMsMin = 30_000
 
 export const destinationOf = ({ backupTo: where, backupKeyFile: keyFile }: UpOptions): DestinationOptions | undefined =>
   where === undefined ? undefined : { where, keyFile }
@@ -44,3 +55,20 @@ export const tellDestination = (
     signal,
     openDestination(place).then((root) => recordHistory(root, own, clusterVersion)),
   )
+
+/** Watches the surviving history, and returns true if it grows. */
+export async function isStillWritten(
+  place: DestinationOptions,
+  onProgress: (text: string) => void,
+  signal: AbortSignal,
+): Promise<boolean> {
+  const root = withCancellableReads(await openDestination(place), signal)
+  const readEnd = async (): Promise<string> => {
+    const { end, seen } = await readArchive((await chooseHistory(root)).destination)
+    return `${end} ${seen?.ms}`
+  }
+  onProgress(`checking for ${quietMsMin / 1000} s that no cluster still writes to "${place.where}"`)
+  const before = await readEnd()
+  await delay(quietMsMin, undefined, { signal }).catch(() => undefined)
+  return (await readEnd()) !== before
+}

@@ -9,7 +9,6 @@
  *
  * @module
  */
-import { setTimeout as delay } from 'node:timers/promises'
 import {
   chooseBackup,
   chooseHistory,
@@ -30,12 +29,9 @@ import { defaults, type RestoreOptions, type UpOptions } from '../config/options
 import { pathsOf } from '../data-dir/cluster-dir.ts'
 import { restoreClusterDir } from '../data-dir/restore-cluster.ts'
 import type { ProgressCallback } from '../ipc/control-server.ts'
-import { askDestination, destinationOf } from './destination.ts'
+import { askDestination, destinationOf, isStillWritten } from './destination.ts'
 import { clusterIdOf, generationOf, withRecovery, type Lineage } from './lineage.ts'
 import { writeLineage } from './stored.ts'
-
-/** An idle cluster writes to its archive every 10 s, and another machine takes that over within 5 s. */
-const quietMsMin = 30_000
 
 export interface FirstStart {
   readonly options: UpOptions
@@ -84,7 +80,11 @@ async function planRestore(
       hint: 'Doing that again would abandon all commits since. Remove --restore-time, or choose another time.',
     })
   }
-  if (continued !== undefined) await requireQuiet(start, options.backupTo ?? from)
+  if (continued !== undefined && (await isStillWritten({ where: from, keyFile }, onProgress, signal))) {
+    throw new AllwriteError('configuration', `a running cluster writes its backups to "${from}"`, {
+      hint: 'To start a copy of it, choose another --backup-to, or none.',
+    })
+  }
   const { archive, history, notices } = await openArchive(start, from, wanted.kind === 'time' ? wanted.ms : undefined)
   const plan = await chooseBackup(archive, wanted).catch((thrown: unknown) => {
     const { code, message, detail } = AllwriteError.from(thrown)
@@ -127,18 +127,4 @@ async function openArchive(
   const root = withCancellableReads(await openDestination({ where, keyFile: options.backupKeyFile }), signal)
   const { destination, history, notices } = await chooseHistory(root, undefined, atMs)
   return { archive: await readArchive(destination), history, notices }
-}
-
-async function requireQuiet(start: FirstStart, where: string): Promise<void> {
-  const readEnd = async (): Promise<string> => {
-    const { end, seen } = (await openArchive(start, where)).archive
-    return `${end} ${seen?.ms}`
-  }
-  start.onProgress(`checking for ${quietMsMin / 1000} s that no cluster still writes to "${where}"`)
-  const before = await readEnd()
-  await delay(quietMsMin, undefined, { signal: start.signal }).catch(() => undefined)
-  if ((await readEnd()) === before) return
-  throw new AllwriteError('configuration', `a running cluster writes its backups to "${where}"`, {
-    hint: 'To start a copy of it, choose another --backup-to, or none.',
-  })
 }

@@ -41,6 +41,9 @@ export const areRivals = (one: Lineage, other: Lineage): boolean =>
   generationOf(one) === generationOf(other) &&
   relationOf(one, other) !== 'same'
 
+export const descendsFrom = (later: Lineage, earlier: Lineage): boolean =>
+  findAncestor(later, generationStart(earlier).identity) !== undefined
+
 function supersedes(later: Lineage, earlier: Lineage): boolean {
   if (clusterIdOf(later) !== clusterIdOf(earlier) || generationOf(later) <= generationOf(earlier)) return false
   // A region that was recovered without knowledge of a failover must not stop the new primary region.

@@ -74,7 +74,7 @@ export const recoverSingleMachine = (directory: string, onProgress: ProgressCall
     }
     const isSecondary = registry !== undefined && regionOf(self) !== currentEpoch(registry).region
     if (registry !== undefined && !isSecondary) await requireLost(cluster, registry, lineage)
-    const generation = generationOf(later ?? lineage) + 1
+    const generation = Math.max(generationOf(lineage), generationOf(later ?? lineage)) + 1
     const formerMachines = registry?.machines.map(({ id }) => id) ?? []
     await stopEtcdMember(join(dir, 'etcd'))
     const { removed, journal: journalDir } = pathsOf(dir)

@@ -1,14 +1,14 @@
 /**
  * Finds out whether this machine may serve. It asks the other machines whether it was removed, whether a recovery has
- * superseded it, and whether they hold another cluster (lineage/survey.ts). At a start, it also asks the backup destination.
+ * superseded it, and whether they hold another cluster (lineage/survey.ts). It also asks the backup destination.
  *
  * @module
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { AllwriteError } from '../../core/errors.ts'
 import { acceptedSecrets } from '../../core/secrets.ts'
-import { askDestination, tellDestination } from '../lineage/destination.ts'
-import { areRivals, relationOf, type Lineage } from '../lineage/lineage.ts'
+import { askDestination, isStillWritten, tellDestination } from '../lineage/destination.ts'
+import { areRivals, descendsFrom, relationOf, type Lineage } from '../lineage/lineage.ts'
 import {
   readLaterGeneration,
   readLineage,
@@ -29,6 +29,8 @@ import type { OtherMachines } from './other-machines.ts'
 import { ownDataState } from '../data-dir/data-state.ts'
 
 const checkEveryMs = 2_000
+/** A bucket bills each request, so only one of this many checks asks it. */
+const checksPerDestinationCheck = 30
 
 interface Parts {
   readonly options: MachinesOptions
@@ -87,8 +89,8 @@ export class PeerWatch {
     if (this.#lineage === undefined && ownDataState(cluster) === 'complete')
       this.#lineage = await settleLineage(this.#dir)
     const { serving } = await this.#checkOrRefuse()
-    const needsQuorum = cluster.file.journal !== undefined && processes.journal.pid === undefined
-    if (needsQuorum && serving.length === 0) await this.#compareWithDestination().catch(() => undefined)
+    const mayHavePeers = cluster.file.machine !== undefined && processes.journal.pid === undefined
+    if (mayHavePeers && serving.length === 0) await this.#compareWithDestination().catch(() => undefined)
     if (this.exclusion !== undefined) throw this.exclusion
   }
 
@@ -135,7 +137,7 @@ export class PeerWatch {
 
   async #compareWithDestination(): Promise<void> {
     const { options, signal } = this.#parts
-    const [{ destination, cluster }, own] = [options, this.#lineage]
+    const [{ destination, cluster }, own] = [options, readLineage(this.#dir)]
     if (destination === undefined || own === undefined) return
     const theirs = await askDestination(destination, signal)
     // An unmounted directory looks like an empty one.
@@ -144,9 +146,12 @@ export class PeerWatch {
     if (theirs === undefined) return
     // Of two rival recoveries, the one that has reached the destination may have served for a long time.
     if (relationOf(theirs, own) === 'later' || areRivals(theirs, own)) this.#giveWayTo(theirs)
+    if (relationOf(theirs, own) !== 'earlier' || options.isUp()) return
+    // The operator has recovered old data in the belief that a later generation was lost.
+    if (!descendsFrom(own, theirs) && (await isStillWritten(destination, options.onProgress, signal)))
+      return this.#giveWayTo(theirs)
     // If this fails, the backups repeat it, and report the failure.
-    if (relationOf(theirs, own) === 'earlier')
-      await tellDestination(destination, own, storedVersionStatus(cluster).current, signal).catch(() => undefined)
+    await tellDestination(destination, own, storedVersionStatus(cluster).current, signal).catch(() => undefined)
   }
 
   #giveWayTo(later: Lineage): void {
@@ -181,10 +186,13 @@ export class PeerWatch {
 
   /** Repeats the check until this machine is excluded. Rejects when the signal aborts. */
   async watch(): Promise<void> {
-    while (this.exclusion === undefined) {
+    const { options } = this.#parts
+    for (let checks = 1; this.exclusion === undefined; checks++) {
       await delay(checkEveryMs, undefined, { signal: this.#parts.signal })
       await this.#check(false).catch(() => undefined)
+      if (checks % checksPerDestinationCheck === 0 && options.hasBackupSchedule && options.isUp())
+        await this.#compareWithDestination().catch(() => undefined)
     }
-    this.#parts.options.onRemoved()
+    options.onRemoved()
   }
 }
