@@ -21,8 +21,12 @@ import type { RelationFilter } from '../catalog/table-query-cache.ts'
 /** The OIDs of bytea, float4, float8 and the float-based types point, lseg, path, box, polygon, line and circle. */
 const textBySettings = '17|700|701|600|601|602|603|604|628|718'
 
-/** In the result, `computed` is true if a stored generated column is affected. */
+/** In the result, `computed` is true if a stored generated column is affected. The functions are searched only if a table may call one. */
 export const userCodeSql = (which: RelationFilter): string => `WITH
+  expressions AS MATERIALIZED (
+    SELECT EXISTS (SELECT FROM pg_catalog.pg_index WHERE ${which('indrelid')} AND (indexprs IS NOT NULL OR indpred IS NOT NULL))
+        OR EXISTS (SELECT FROM pg_catalog.pg_class WHERE ${which('oid')} AND (relispartition OR relkind = 'p'))
+        OR EXISTS (SELECT FROM pg_catalog.pg_attribute WHERE ${which('attrelid')} AND attgenerated = 's') AS present),
   code AS MATERIALIZED (
     SELECT p.oid FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_language l ON l.oid = p.prolang
      WHERE p.oid >= 16384 AND p.provolatile = 'i' AND l.lanname NOT IN ('internal', 'c') AND p.pronamespace <> 'allwrite'::pg_catalog.regnamespace
@@ -55,5 +59,5 @@ export const userCodeSql = (which: RelationFilter): string => `WITH
       CROSS JOIN pg_catalog.pg_partition_tree(p.partrelid) t)
   SELECT c.oid, n.nspname AS schema, c.relname AS name, pg_catalog.bool_or(found.computed)::text AS computed
     FROM found JOIN pg_catalog.pg_class c ON c.oid = found.oid JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-   WHERE ${which('c.oid')} AND c.relkind IN ('r', 'p') AND c.relpersistence <> 't'
+   WHERE (SELECT present FROM expressions) AND ${which('c.oid')} AND c.relkind IN ('r', 'p') AND c.relpersistence <> 't'
    GROUP BY 1, 2, 3`

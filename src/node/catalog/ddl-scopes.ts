@@ -21,11 +21,12 @@ export type ConflictScope = (typeof conflictScopes)[number]
 
 /**
  * The part of its cached catalog that a node reloads after a command:
+ * - `nothing`: the command only restarts a sequence.
  * - `locked`: the relations that the transaction has locked.
  * - `surroundings`: also functions, types and privileges.
  * - `all`: everything.
  */
-export type ReloadScope = 'locked' | 'surroundings' | 'all'
+export type ReloadScope = 'nothing' | 'locked' | 'surroundings' | 'all'
 
 export interface DdlScopes {
   readonly conflict: ConflictScope
@@ -235,6 +236,8 @@ function ofAgentQuery({ body }: ParsedStatement): DdlScopes {
   return agentCalls.get(names(funcname).join('.')) ?? widestScopes
 }
 
+const isRestart = (option: unknown): boolean => unwrap(option).body['defname'] === 'restart'
+
 const hasAny = (body: Tree, fields: readonly string[]): boolean => fields.some((field) => body[field] !== undefined)
 
 const commands = tableOf<DdlScopes | ((command: ParsedStatement) => DdlScopes)>('', [
@@ -252,7 +255,11 @@ const commands = tableOf<DdlScopes | ((command: ParsedStatement) => DdlScopes)>(
   // Relations and schemas.
   ['CreateStmt', ({ body }) => (hasAny(body, ['ofTypename']) ? storage : locked(storage))],
   ['IndexStmt', ({ body }) => (body['concurrent'] === true ? { ...storage, conflict: 'all' } : locked(storage))],
-  ['CreateSeqStmt AlterSeqStmt', locked(storage)],
+  ['CreateSeqStmt', locked(storage)],
+  [
+    'AlterSeqStmt',
+    ({ body }) => ({ ...storage, reload: list(body['options']).every(isRestart) ? 'nothing' : 'locked' }),
+  ],
   ['CreateTableAsStmt', storage],
   ['RefreshMatViewStmt', annotation],
   ['CreateSchemaStmt', ({ body }) => (hasAny(body, ['schemaElts']) ? code : locked(annotation))],

@@ -69,6 +69,8 @@ export const applyPreamble: readonly string[] = [
  * Returns the relations that the transaction locked (schema-changes.ts).
  */
 export const applyEpilogue = `SELECT allwrite.end_statements() AS relations`
+/** Replaces {@link applyEpilogue} if the statements only restart sequences. */
+export const restartEpilogue = `SELECT allwrite.end_restarts() AS relations`
 
 /**
  * Returns true if the statement may set or reset the default `role` of a role or database. A backslash rules that out,

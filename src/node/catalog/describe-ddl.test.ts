@@ -18,6 +18,7 @@ const scopesOf = (description: DdlDescription): DdlScopes => {
 
 /** Commands by their conflict scope, their reload scope and what their names do not describe. `x` is any name. */
 const expected: Readonly<Record<string, readonly string[]>> = {
+  'statements nothing nothing': ['alter sequence x restart with 7'],
   'statements locked nothing': [
     'create table x (x bigserial primary key, b int references x on update set null on delete cascade)',
     'create table x (id int generated always as identity, like x)',
@@ -25,7 +26,7 @@ const expected: Readonly<Record<string, readonly string[]>> = {
     'create or replace view x as select x from x',
     'create sequence x owned by x.x',
     'create trigger x before update of x on x for each row execute function x()',
-    'alter sequence x restart with 7',
+    'alter sequence x restart with 7 owned by x.x',
     'alter table x add column x int not null default 0, drop column x',
     'alter table x add constraint x foreign key (x) references x not valid',
     'alter table x alter column x type bigint',

@@ -17,8 +17,9 @@ export const releaseMembersSql = `DELETE FROM pg_depend d WHERE ${ours}`
 
 /** If start-up installed nothing, all objects are already registered and this writes nothing. */
 const membersSql = `DO $members$
+DECLARE has_privileges boolean;
 BEGIN
-  INSERT INTO pg_depend (classid, objid, objsubid, refclassid, refobjid, refobjsubid, deptype)
+  WITH added AS (INSERT INTO pg_depend (classid, objid, objsubid, refclassid, refobjid, refobjsubid, deptype)
   SELECT o.classid, o.objid, 0, 'pg_extension'::regclass, e.oid, 0, 'e'
     FROM pg_extension e, (
       SELECT 'pg_namespace'::regclass, oid FROM pg_namespace WHERE nspname = 'allwrite'
@@ -29,8 +30,10 @@ BEGIN
       UNION ALL SELECT 'pg_publication'::regclass, oid FROM pg_publication WHERE pubname = 'allwrite'
       UNION ALL SELECT 'pg_subscription'::regclass, s.oid FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid
                  WHERE s.subname = 'allwrite' AND d.datname = current_database()) o (classid, objid)
-   WHERE e.extname = 'plpgsql' AND NOT EXISTS (SELECT FROM pg_depend d WHERE d.classid = o.classid AND d.objid = o.objid AND ${ours});
-  IF NOT FOUND THEN RETURN; END IF;
+   WHERE e.extname = 'plpgsql' AND NOT EXISTS (SELECT FROM pg_depend d WHERE d.classid = o.classid AND d.objid = o.objid AND ${ours})
+  RETURNING classid)
+  SELECT bool_or(classid <> ALL ('{pg_publication, pg_subscription}'::regclass[])) INTO has_privileges FROM added;
+  IF has_privileges IS NOT TRUE THEN RETURN; END IF;
 
   -- Privileges that were there from the beginning are left out, too.
   DELETE FROM pg_init_privs i USING pg_depend d WHERE d.classid = i.classoid AND d.objid = i.objoid AND ${ours};

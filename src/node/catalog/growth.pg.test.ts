@@ -55,16 +55,19 @@ test('after a schema change, the cost of a full reload is linear in the number o
         `CREATE TABLE t${tables} (id serial PRIMARY KEY, at timestamptz DEFAULT now(), parent int REFERENCES t${tables - 1} ON DELETE CASCADE)`,
       )
     }
+    await client.query('SELECT allwrite.settle()')
     const one = new Set([Number((await query(`SELECT 't1'::regclass::oid`))[0]?.['oid'])])
     return {
       all: await count(() => schema.reload(allChanged)),
       shared: await count(() => createBatchableTables(query, () => 0).allow([])),
       one: await count(() => schema.reload({ relations: one, surroundings: false })),
+      indexCode: await count(() => query('SELECT allwrite.settle_index_settings()')),
       numbering: await count(() => query(`SELECT allwrite.unprepared_sequences('{t1}', true, '{public}')`)),
     }
   }
   const [few, many] = [await costsAt(40), await costsAt(400)]
   const told = JSON.stringify({ few, many })
   for (const what of ['all', 'shared'] as const) assert.ok(many[what] < 10 * few[what], told)
-  for (const what of ['one', 'numbering'] as const) assert.ok(many[what] < 3 * few[what], told)
+  for (const what of ['one', 'indexCode'] as const) assert.ok(many[what] < 1.2 * few[what], told)
+  assert.ok(many.numbering < 3 * few.numbering, told)
 })

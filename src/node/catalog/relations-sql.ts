@@ -6,7 +6,7 @@
  *
  * @module
  */
-import { containedTypes, dependents, rowOf, rowsOf } from './lookups.ts'
+import { containedTypes, rowOf, rowsOf } from './lookups.ts'
 import { firstDerivedType, namingTypes } from './object-identifiers.ts'
 
 /** Uses a subquery, because a join would read all of the roughly one thousand collations. */
@@ -87,12 +87,6 @@ const readingSql = (which: string): string => `
 /** Reads all tables. */
 export const relationsSql = readingSql('true')
 
-/**
- * Reads the tables whose OIDs, or those of whose indexes, are in `$1`. Also reads the tables that reference them, because a foreign
- * key names the other table's columns and index. Uses only index lookups.
- */
+/** Reads the tables whose OIDs, or those of whose indexes, are in `$1`. Uses only index lookups. */
 export const someRelationsSql = readingSql(`r.oid = any (array(
-  select unnest ($1::oid[])
-  union select i.indrelid from pg_catalog.pg_index i where i.indexrelid = any ($1::oid[])
-  union select k.conrelid from ${dependents("'pg_catalog.pg_class'::regclass", 'any ($1::oid[])')} d, ${rowOf('pg_constraint', 'd.objid')} k
-   where d.classid = 'pg_catalog.pg_constraint'::regclass and k.contype = 'f'))`)
+  select unnest ($1::oid[]) union select i.indrelid from pg_catalog.pg_index i where i.indexrelid = any ($1::oid[])))`)

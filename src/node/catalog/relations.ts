@@ -15,6 +15,7 @@
  *
  * @module
  */
+import { isDeepStrictEqual } from 'node:util'
 import { equalityOf } from './canonical.ts'
 import type { Equality } from './canonical.ts'
 import { AllwriteError, assert } from '../../core/errors.ts'
@@ -123,10 +124,16 @@ export const createRelationReader = (query: Query): ((changes: CatalogChanges) =
   }
   return async (changes) => {
     const before = known
+    if (before !== undefined && changes !== 'all' && changes.size === 0) return catalogOf(before)
     // If the read fails, the cache stays empty.
     known = undefined
-    if (before !== undefined && changes !== 'all')
-      known = patched(before, await read(someRelationsSql, [`{${[...changes].join(',')}}`]), changes)
+    if (before !== undefined && changes !== 'all') {
+      const readSome = (oids: Iterable<number>) => read(someRelationsSql, [`{${[...oids].join(',')}}`])
+      const part = await readSome(changes)
+      const affected = affectedBy(before, part, changes)
+      const isComplete = [...affected].every((oid) => changes.has(oid))
+      known = patched(before, isComplete ? restricted(part, affected) : await readSome(affected), affected)
+    }
     known ??= knownOf(await read(relationsSql))
     return catalogOf(known)
   }
@@ -195,6 +202,7 @@ interface KnownTable {
   readonly raw: RawRelation
   readonly columns: ColumnMap
   readonly indexes: readonly RawIndex[]
+  readonly foreignKeys: readonly RawForeignKey[]
   /** The indexes that one of this table's foreign keys makes coarse. */
   readonly coarsens: readonly number[]
   relation: Relation | undefined
@@ -225,6 +233,33 @@ const knownOf = (raw: RawCatalog): Known => {
   add(known, raw)
   return known
 }
+
+/**
+ * Returns the tables that differ from the cache, and those that reference them, because a foreign key names the other
+ * table's columns and index. A new foreign key locks its target without changing it, and thousands may have that target.
+ * @param part the current data of the relations in `changes`
+ */
+const affectedBy = ({ tables }: Known, part: RawCatalog, changes: ReadonlySet<number>): ReadonlySet<number> => {
+  const [indexesOf, foreignKeysOf] = [byRelation(part.indexes), byRelation(part.foreignKeys)]
+  const affected = new Set([...changes].filter((oid) => tables.has(oid)))
+  for (const raw of part.relations) {
+    const old = tables.get(raw.oid)
+    const current = [raw, indexesOf.get(raw.oid) ?? [], foreignKeysOf.get(raw.oid) ?? []]
+    if (old && isDeepStrictEqual([old.raw, old.indexes, old.foreignKeys], current)) affected.delete(raw.oid)
+    else affected.add(raw.oid)
+  }
+  const targets = new Set([...affected].flatMap((oid) => tables.get(oid)?.indexes ?? []).map(({ oid }) => oid))
+  if (targets.size === 0) return affected
+  for (const [oid, { foreignKeys }] of tables)
+    if (foreignKeys.some(({ index }) => targets.has(index))) affected.add(oid)
+  return affected
+}
+
+const restricted = ({ relations, indexes, foreignKeys }: RawCatalog, tables: ReadonlySet<number>): RawCatalog => ({
+  relations: relations.filter(({ oid }) => tables.has(oid)),
+  indexes: indexes.filter(({ relation }) => tables.has(relation)),
+  foreignKeys: foreignKeys.filter(({ relation }) => tables.has(relation)),
+})
 
 /**
  * Merges changed tables into the cache. Returns undefined if other tables may depend on the change: partitions use
@@ -275,10 +310,18 @@ const add = (known: Known, raw: RawCatalog): void => {
   for (const index of raw.indexes) known.indexes.set(index.oid, { raw: index, index: undefined })
   const columnsAt = (oid: number): ColumnMap | undefined => columnsOf.get(oid) ?? known.tables.get(oid)?.columns
   const fresh = raw.relations.map((relation): KnownTable => {
-    const coarsens = coarsenedBy(foreignKeysOf.get(relation.oid) ?? [], known, columnsAt)
+    const foreignKeys = foreignKeysOf.get(relation.oid) ?? []
+    const coarsens = coarsenedBy(foreignKeys, known, columnsAt)
     for (const root of coarsens) known.coarse.set(root, (known.coarse.get(root) ?? 0) + 1)
     const columns = columnsOf.get(relation.oid)!
-    return { raw: relation, columns, indexes: indexesOf.get(relation.oid) ?? [], coarsens, relation: undefined }
+    return {
+      raw: relation,
+      columns,
+      indexes: indexesOf.get(relation.oid) ?? [],
+      foreignKeys,
+      coarsens,
+      relation: undefined,
+    }
   })
   for (const table of fresh) known.tables.set(table.raw.oid, table)
   for (const { columns, indexes } of fresh) {
@@ -287,16 +330,12 @@ const add = (known: Known, raw: RawCatalog): void => {
     }
   }
   for (const table of fresh) {
-    table.relation = relationOf(table, foreignKeysOf.get(table.raw.oid) ?? [], known)
+    table.relation = relationOf(table, known)
     known.byName.set(nameKey(table.raw.schema, table.raw.name), table.relation)
   }
 }
 
-const relationOf = (
-  { raw, columns, indexes }: KnownTable,
-  foreignKeys: readonly RawForeignKey[],
-  known: Known,
-): Relation => ({
+const relationOf = ({ raw, columns, indexes, foreignKeys }: KnownTable, known: Known): Relation => ({
   schema: raw.schema,
   name: raw.name,
   root: { schema: raw.rootSchema, name: raw.rootName },

@@ -11,7 +11,8 @@ import { describeStatement } from './describe-ddl.ts'
 import { forEachMessage } from './frames.ts'
 import type { Statement, WritesetRecord } from '../../core/writeset.ts'
 import { MessageType, parseRelation } from '../../wire/pgoutput/messages.ts'
-import type { CatalogChanges, Query } from './relations.ts'
+import type { Query } from '../util/query.ts'
+import type { CatalogChanges } from './relations.ts'
 
 /** Selects the user relations on which a backend, or a prepared transaction (ADR 95), holds a lock that at least blocks other DDL. */
 const lockedRelationsSql = `SELECT coalesce(pg_catalog.string_agg(DISTINCT l.relation::pg_catalog.text, ','), '') AS relations
@@ -23,7 +24,7 @@ export interface SchemaChanges {
   readonly relations: CatalogChanges
   /** True if functions, types or privileges may have changed. */
   readonly surroundings: boolean
-  /** True if there may be a concurrent index command to start, which reports its own changes. `all` relations imply it. */
+  /** True if there may be a database command or a concurrent index command to start. `all` relations imply it. */
   readonly commands?: true
 }
 
@@ -43,8 +44,9 @@ export const mergeSchemaChanges = (some: SchemaChanges, others: SchemaChanges): 
         ...((some.commands ?? others.commands) && { commands: true }),
       }
 
-/** Returns what the records change in addition to the relations that their transaction locked. */
-const beyondLocks = (records: readonly WritesetRecord[]): SchemaChanges => {
+/** Returns what the records change in addition to the relations that their transaction locked, or undefined if not even those. */
+const beyondLocks = (records: readonly WritesetRecord[]): SchemaChanges | undefined => {
+  let onlyRestarts: boolean | undefined
   let surroundings = false
   let anything = false
   let commands: Pick<SchemaChanges, 'commands'> = {}
@@ -54,18 +56,23 @@ const beyondLocks = (records: readonly WritesetRecord[]): SchemaChanges => {
       if (anything) return
       if (message[0] === MessageType.statement) {
         const { reload } = describeStatement(JSON.parse(message.toString('utf8', 1)) as Statement)
-        surroundings ||= reload !== 'locked'
+        onlyRestarts = onlyRestarts !== false && reload === 'nothing'
+        surroundings ||= reload === 'surroundings'
         anything = reload === 'all'
       } else if (message[0] === MessageType.relation) {
         const { schema, name } = parseRelation(message.subarray(5))
         // Rows in these tables trigger work outside the transaction (features/databases, features/concurrent-indexes).
-        anything = schema === 'allwrite' && name === 'database_command'
-        if (schema === 'allwrite' && name === 'concurrent') commands = { commands: true }
+        if (schema === 'allwrite' && (name === 'database_command' || name === 'concurrent'))
+          commands = { commands: true }
       }
     })
   }
+  if (onlyRestarts === true && !commands.commands) return undefined
   return anything ? allChanged : { ...nothingChanged, surroundings, ...commands }
 }
+
+/** Returns true if the records' only DDL restarts sequences, as that of TRUNCATE and setval() does. */
+export const onlyRestartSequences = (records: readonly WritesetRecord[]): boolean => beyondLocks(records) === undefined
 
 /** @param relations comma-separated OIDs */
 const locked = (relations: string): SchemaChanges => ({
@@ -78,7 +85,7 @@ const locked = (relations: string): SchemaChanges => ({
  * transaction locked
  */
 export const schemaChangesFromLocks = (records: readonly WritesetRecord[], relations: string): SchemaChanges =>
-  mergeSchemaChanges(beyondLocks(records), locked(relations))
+  mergeSchemaChanges(beyondLocks(records) ?? nothingChanged, locked(relations))
 
 /** Like {@link schemaChangesFromLocks}, but reads the locks of the backend that is about to commit the records. */
 export const readSchemaChanges = async (
@@ -87,8 +94,9 @@ export const readSchemaChanges = async (
   backendPid: number,
 ): Promise<SchemaChanges> => {
   const beyond = beyondLocks(records)
+  if (beyond === undefined) return nothingChanged
   if (beyond.relations === 'all') return beyond
-  const [row] = await query(lockedRelationsSql, [backendPid])
+  const [row] = await query(lockedRelationsSql, [backendPid], 'locked relations')
   const relations = Object.values(row ?? {})[0]
   return typeof relations === 'string' ? mergeSchemaChanges(beyond, locked(relations)) : allChanged
 }

@@ -29,6 +29,7 @@ export const createTableQueryCache = <Row>(
   let known: Map<number, Row[]> | undefined
   return async (changes) => {
     const before = known
+    if (before !== undefined && changes !== 'all' && changes.size === 0) return before
     // If the read fails, the cache stays empty.
     known = undefined
     const isPart = before !== undefined && changes !== 'all'

@@ -39,7 +39,9 @@ export function schemaTables(type: string, body: Tree): SchemaTables | undefined
   if (onlyLocks && Number(body['mode'] ?? 0) < shareLock) return undefined
   const renamed = renamedObject(type, body)
   if (renamed !== undefined) return { relations: [renamed], drops: false, onlyLocks, first: [[renamed, 'EXCLUSIVE']] }
-  const relations = type === 'DropStmt' ? dropped(body) : lockTheirs.has(type) ? named(body) : []
+  // A new table has no writers.
+  const existing = type === 'CreateStmt' ? { ...body, relation: undefined } : body
+  const relations = type === 'DropStmt' ? dropped(body) : lockTheirs.has(type) ? named(existing) : []
   if (relations.length === 0) return undefined
   const drops = type === 'DropStmt' || (type === 'TruncateStmt' && body['behavior'] === 'DROP_CASCADE')
   return { relations: [...new Set(relations)], drops, onlyLocks, first: firstLocks(type, body, relations) }

@@ -56,9 +56,8 @@ export const relationsSql = (running: string, hasCodedTypes: boolean, which: Rel
     UNION ALL SELECT 'pg_catalog.pg_class'::pg_catalog.regclass, partrelid, partrelid, NULL FROM pg_catalog.pg_partitioned_table WHERE ${which('partrelid')}
     UNION ALL SELECT 'pg_catalog.pg_trigger'::pg_catalog.regclass, oid, tgrelid, tgqual::text FROM pg_catalog.pg_trigger WHERE NOT tgisinternal AND ${which('tgrelid')}),
   domain_default AS (
-    SELECT a.attrelid AS relation, a.attname, t.typdefaultbin::text AS tree FROM pg_catalog.pg_type t, ${dependents("'pg_catalog.pg_type'::pg_catalog.regclass", 't.oid')} d
-      JOIN pg_catalog.pg_attribute a ON a.attrelid = d.objid AND a.attnum = d.objsubid
-      WHERE t.oid >= 16384 AND t.typdefaultbin IS NOT NULL AND d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND ${which('a.attrelid')}),
+    SELECT a.attrelid AS relation, a.attname, t.typdefaultbin::text AS tree FROM pg_catalog.pg_attribute a, ${rowOf('pg_type', 'a.atttypid')} t
+      WHERE ${which('a.attrelid')} AND a.atttypid >= 16384 AND t.typdefaultbin IS NOT NULL),
   coded AS (
     SELECT t.tgrelid AS oid FROM pg_catalog.pg_trigger t WHERE NOT t.tgisinternal AND (t.tgfoid < 16384 OR t.tgdeferrable) AND ${which('t.tgrelid')}
     -- The fast capture call would not check what this trigger has observed (catalog/sql/capture/index-writes.sql).

@@ -15,7 +15,8 @@ import type pg from 'pg'
 import { assert } from '../../../core/errors.ts'
 import { formatLsn, lsnOfPosition, type Position } from '../../../core/ids.ts'
 import type { WritesetRecord } from '../../../core/writeset.ts'
-import { applyEpilogue, applyPreamble } from '../../catalog/ddl.ts'
+import { applyEpilogue, applyPreamble, restartEpilogue } from '../../catalog/ddl.ts'
+import { onlyRestartSequences } from '../../catalog/schema-changes.ts'
 import { openApplySession } from './apply-session.ts'
 import type { ReadChunks } from '../batch.ts'
 import type { WaivedChecks } from './check-bypass.ts'
@@ -90,6 +91,9 @@ const sweepSql = `WITH old AS (SELECT id FROM allwrite.ddl
  counts AS (DELETE FROM allwrite.command_count WHERE xid < pg_catalog.pg_snapshot_xmin(pg_catalog.pg_current_snapshot()))
  DELETE FROM allwrite.ddl d USING old WHERE d.id = old.id`
 
+const epilogueOf = (records: readonly WritesetRecord[]): string =>
+  onlyRestartSequences(records) ? restartEpilogue : applyEpilogue
+
 const positionSql = (position: Position): string =>
   `SELECT pg_catalog.pg_replication_origin_xact_setup('${formatLsn(lsnOfPosition(position))}', pg_catalog.now())`
 
@@ -130,7 +134,7 @@ export const createSqlApplier = async (options: SqlApplierOptions): Promise<SqlA
   /** Commits a transaction that contains statements. */
   const commitSchemaChange = async (position: Position, records: readonly WritesetRecord[]): Promise<void> => {
     options.onSchemaChanging()
-    const answers = [await session.end(applyEpilogue, positionSql(position), 'COMMIT')].flat()
+    const answers = [await session.end(epilogueOf(records), positionSql(position), 'COMMIT')].flat()
     const [changed] = answers
       .flatMap(({ rows }) => rows as { relations?: string }[])
       .filter((row) => 'relations' in row)

@@ -246,6 +246,14 @@ BEGIN
   RETURN true;
 END $$;
 
+-- Returns whether a statement contains this lower-case text, in any letter case. A backend caches only 32 compiled
+-- patterns. So test this first if a pattern rarely matches, or each DDL command compiles all of them again.
+CREATE OR REPLACE FUNCTION allwrite.mentions(statement text, word text) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN strpos(lower(statement COLLATE "C"), word) > 0;
+
+CREATE OR REPLACE FUNCTION allwrite.has_word(statement text, word text) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN allwrite.mentions(statement, word) AND statement ~* (E'\\m' || word || E'\\M');
+
 -- Returns the role as which this session's statements run outside SECURITY DEFINER functions.
 CREATE OR REPLACE FUNCTION allwrite.session_role() RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

@@ -25,7 +25,7 @@ CREATE OR REPLACE FUNCTION allwrite.declare_copied_bounds(statement text) RETURN
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 DECLARE copied record; role text := current_setting('session_replication_role');
 BEGIN
-  IF statement !~* '\mlike\M' THEN RETURN; END IF;
+  IF NOT allwrite.has_word(statement, 'like') THEN RETURN; END IF;
   -- LIKE keeps its lock on the original. Its name identifies it, or equal bounds if the text does not show the name.
   FOR copied IN
     SELECT DISTINCT ON (1) (copy.sequence).seqrelid::regclass AS name, q.user_min, q.user_max, q.cycle

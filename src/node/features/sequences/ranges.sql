@@ -367,15 +367,17 @@ END $$;
 -- agent calls it in the client's backend after such a statement. allwrite.unseen_writes() calls it for statements
 -- inside functions. Any user may call it, because it acts only on this transaction's own changes.
 CREATE OR REPLACE FUNCTION allwrite.truncate_restarted() RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-DECLARE s record; any_restarted boolean := false;
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
+DECLARE s record; tables text[]; changed oid[] := allwrite.changed_relations();
 BEGIN
-  FOR s IN SELECT g.name FROM allwrite.range g JOIN pg_class c ON c.oid = g.sequence
-            WHERE c.relfilenode <> g.filenode AND c.relkind = 'S' AND allwrite.own_write(c.xmin) ORDER BY g.name LOOP
-    PERFORM allwrite.journal(format('ALTER SEQUENCE %s RESTART', s.name), 'allwrite', '{"search_path": "pg_catalog"}', allwrite.locked_tables(), 'restart');
-    any_restarted := true;
+  FOR s IN SELECT g.name FROM allwrite.range g, LATERAL (SELECT xmin, * FROM pg_class WHERE oid = g.sequence OFFSET 0) c
+            WHERE g.sequence = ANY (changed) AND c.relfilenode <> g.filenode AND c.relkind = 'S'
+              AND allwrite.own_write(c.xmin) ORDER BY g.name LOOP
+    tables := coalesce(tables, allwrite.locked_tables());
+    PERFORM allwrite.journal(format('ALTER SEQUENCE %s RESTART', s.name), 'allwrite', '{"search_path": "pg_catalog"}', tables, 'restart');
   END LOOP;
-  IF any_restarted THEN PERFORM allwrite.settle_sequences(true, NULL); END IF;
+  IF tables IS NOT NULL THEN PERFORM allwrite.settle_sequences(true, NULL, changed); END IF;
 END $$;
 
 -- Activates a leased range on this node. Returns false if the lease is void, because the sequence has since been

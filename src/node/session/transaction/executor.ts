@@ -440,6 +440,8 @@ function sendNow(
     if (sent) sentWith = Promise.all([sentWith, sent])
   }
   for (const plan of plans) recordEffects(core, plan)
+  // DDL is not decoded (ADR 53), so the write throttle need not flush the WAL to look for its rows.
+  if (plans.length === 1 && plans[0]?.changes?.outlasts === 'incidental') core.options.nodeApi.wrote(core)
   const answer = send(locking)
   core.channel.uncork()
   if (!begun && !isObserved && !sentWith) return answer

@@ -237,7 +237,8 @@ BEGIN
   IF validity IS NOT NULL THEN borrowed := allwrite.borrow_validity(validity); END IF;
   PERFORM allwrite.open_to_role(role);
   SELECT pg_catalog.jsonb_object_agg(name, pg_catalog.current_setting(name, true)) INTO saved FROM pg_catalog.jsonb_object_keys(settings) AS name;
-  PERFORM pg_catalog.set_config(s.key, s.value, true) FROM pg_catalog.jsonb_each_text(settings) s;
+  PERFORM pg_catalog.set_config(s.key, s.value, true) FROM pg_catalog.jsonb_each_text(settings) s
+   WHERE (s.value OPERATOR(pg_catalog.=) pg_catalog.current_setting(s.key, true)) IS NOT TRUE;
   IF settings OPERATOR(pg_catalog.?) 'allwrite.first_oid' THEN PERFORM allwrite.reach_oid((settings OPERATOR(pg_catalog.->>) 'allwrite.first_oid')::pg_catalog.int8); END IF;
   IF statement OPERATOR(pg_catalog.~*) '\muser\M.*\mmapping\M|\msubscription\M' THEN
     -- The options contain passwords, so an error must reveal neither the statement nor its context.
@@ -268,7 +269,8 @@ BEGIN
     PERFORM allwrite.name_as_at_home((settings OPERATOR(pg_catalog.->>) 'allwrite.first_oid')::pg_catalog.oid,
       ARRAY(SELECT pg_catalog.json_array_elements_text((settings OPERATOR(pg_catalog.->>) 'allwrite.made')::pg_catalog.json)));
   END IF;
-  PERFORM pg_catalog.set_config(s.key, s.value, true) FROM pg_catalog.jsonb_each_text(saved) s;
+  PERFORM pg_catalog.set_config(s.key, s.value, true) FROM pg_catalog.jsonb_each_text(saved) s
+   WHERE (s.value OPERATOR(pg_catalog.=) pg_catalog.current_setting(s.key, true)) IS NOT TRUE;
 END $$;
 REVOKE ALL ON FUNCTION allwrite.apply_statement(text, text, jsonb) FROM PUBLIC;
 
@@ -297,6 +299,16 @@ BEGIN
   RETURN array_to_string(changed, ',');
 END $$;
 REVOKE ALL ON FUNCTION allwrite.end_statements() FROM PUBLIC;
+
+-- Replaces end_statements() if the statements have only restarted sequences.
+CREATE OR REPLACE FUNCTION allwrite.end_restarts() RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  PERFORM allwrite.close_to_role();
+  PERFORM allwrite.settle_sequences(false, NULL, allwrite.changed_relations());
+  RETURN '';
+END $$;
+REVOKE ALL ON FUNCTION allwrite.end_restarts() FROM PUBLIC;
 
 -- Terminates the sessions that own these temporary schemas (NULL: all that hold objects), and drops the objects that a crash has left in them
 -- (apply/sql-applier/remedies.ts). other_databases: also terminates the clients of other databases, whose temporary schemas are not visible from here.

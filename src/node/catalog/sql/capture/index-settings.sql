@@ -59,12 +59,20 @@ END $$;
 
 -- The functions that permanent indexes and partition keys call directly. made_by: the transaction that added the call.
 CREATE OR REPLACE FUNCTION allwrite.indexed_functions() RETURNS TABLE (relation oid, function oid, made_by xid)
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+  -- Nearly every table has triggers that depend on these functions, so the index scans skip them.
+  skipped int8multirange := (SELECT range_agg(int8range(f::bigint, f::bigint + 1))
+    FROM unnest('{allwrite.before_truncate, allwrite.before_write, allwrite.row_draws}'::regproc[]) f);
 BEGIN
   RETURN QUERY
     SELECT d.objid, CASE d.refclassid WHEN 'pg_proc'::regclass THEN d.refobjid
                     ELSE (SELECT o.oprcode::oid FROM pg_operator o WHERE o.oid = d.refobjid) END, d.xmin
-      FROM (SELECT xmin, * FROM pg_depend WHERE refclassid = ANY ('{pg_proc, pg_operator}'::regclass[]) OFFSET 0) d
+      FROM (SELECT called.* FROM unnest('{[0, 4294967296)}' - skipped) r, LATERAL (
+              SELECT xmin, * FROM pg_depend WHERE refclassid = 'pg_proc'::regclass
+                 AND refobjid BETWEEN lower(r)::oid AND (upper(r) - 1)::oid OFFSET 0) called
+            UNION ALL SELECT xmin, * FROM pg_depend WHERE refclassid = 'pg_operator'::regclass OFFSET 0) d
      WHERE d.classid = 'pg_class'::regclass AND (SELECT c.relpersistence FROM pg_class c WHERE c.oid = d.objid) <> 't';
 END $$;
 
@@ -77,7 +85,7 @@ $$;
 
 -- The same for these indexes and partition keys. NULL stands for all of them.
 CREATE OR REPLACE FUNCTION allwrite.index_setting_names(relations oid[]) RETURNS text[]
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
   SELECT allwrite.settings_read_by(ARRAY(
     SELECT DISTINCT f.function FROM allwrite.indexed_functions() f WHERE $1 IS NULL OR f.relation = ANY ($1)))
 $$;
@@ -147,11 +155,11 @@ END $$;
 -- Called on the origin node after a command. It checks only what the transaction has changed, so that an index from an
 -- earlier release does not block other DDL. Returns whether it may have locked more tables.
 CREATE OR REPLACE FUNCTION allwrite.check_index_settings(tag text, relations oid[]) RETURNS boolean
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 DECLARE functions oid[];
 BEGIN
-  IF tag !~ ' (INDEX|TABLE|SCHEMA|FUNCTION|ROUTINE|OPERATOR)$' THEN RETURN false; END IF;
-  IF tag ~ ' (INDEX|TABLE|SCHEMA)$' THEN
+  IF split_part(tag, ' ', -1) <> ALL ('{INDEX, TABLE, SCHEMA, FUNCTION, ROUTINE, OPERATOR}') THEN RETURN false; END IF;
+  IF split_part(tag, ' ', -1) IN ('INDEX', 'TABLE', 'SCHEMA') THEN
     -- The search takes time for each table of the database, so skip it if these tables have no expression.
     PERFORM FROM pg_index i WHERE i.indrelid = ANY (relations) AND coalesce(i.indexprs, i.indpred) IS NOT NULL
       UNION ALL SELECT FROM pg_partitioned_table p WHERE p.partrelid = ANY (relations) AND p.partexprs IS NOT NULL;

@@ -170,7 +170,9 @@ DECLARE
   found jsonb;
 BEGIN
   SELECT l.closed, l.of_rows INTO whole, of_rows FROM allwrite.tables_locked() l;
-  IF of_rows IS NOT NULL AND upto - since > range_max THEN
+  -- A table's key covers its rows. This is the case after DDL has validated a foreign key.
+  IF of_rows <@ whole AND coalesce(current_setting('allwrite.locked_for_past', true), '') = '' THEN NULL;
+  ELSIF of_rows IS NOT NULL AND upto - since > range_max THEN
     whole := whole || of_rows;
   ELSIF of_rows IS NOT NULL THEN
     BEGIN

@@ -99,6 +99,7 @@ CREATE OR REPLACE FUNCTION allwrite.declare_identity(statement text, altered oid
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE target record; effective "char";
 BEGIN
+  IF NOT allwrite.mentions(statement, 'replica') THEN RETURN; END IF;
   IF statement !~* '\mreplica(\s|--[^\n]*|/\*.*\*/)+identity\M' THEN RETURN; END IF;
   FOR target IN SELECT c.oid, c.relname, c.relreplident AS declared, n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
                  WHERE c.oid = ANY (altered) AND c.relkind IN ('r', 'p') LOOP

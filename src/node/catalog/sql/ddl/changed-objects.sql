@@ -16,7 +16,8 @@ $$;
 
 CREATE OR REPLACE FUNCTION allwrite.may_rename(tag text, statement text) RETURNS boolean
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT tag LIKE 'ALTER %' AND statement ~* '\mrename\M|\mset\M.*\mschema\M'
+  SELECT tag LIKE 'ALTER %' AND (allwrite.mentions(statement, 'rename') OR allwrite.mentions(statement, 'schema'))
+     AND statement ~* '\mrename\M|\mset\M.*\mschema\M'
 $$;
 
 -- Returns the relations that the running command has changed but does not report: the indexes and sequences that it

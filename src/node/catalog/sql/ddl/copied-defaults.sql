@@ -11,8 +11,9 @@ DROP FUNCTION IF EXISTS allwrite.note_missing(), allwrite.has_own_default(oid), 
 -- Returns whether SQL text may match a pattern for words, even if a string constant has several parts or spells a letter with an escape.
 CREATE OR REPLACE FUNCTION allwrite.may_spell(statement text, pattern text) RETURNS boolean
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT regexp_replace(regexp_replace(statement, '\\[bfnrt]', ' ', 'g'), '''\s*\n\s*''|\\', '', 'g') ~* pattern OR statement ~* pattern
-      OR statement ~* '\mu&''|\me''[^'']*(?<!\\)\\(x[4-7]|1[0-7]{2}|u0+[4-7][0-9a-f])'
+  SELECT statement ~* pattern OR (strpos(statement, '''') > 0 OR strpos(statement, chr(92)) > 0) AND (
+    regexp_replace(regexp_replace(statement, '\\[bfnrt]', ' ', 'g'), '''\s*\n\s*''|\\', '', 'g') ~* pattern
+      OR statement ~* '\mu&''|\me''[^'']*(?<!\\)\\(x[4-7]|1[0-7]{2}|u0+[4-7][0-9a-f])')
 $$;
 
 -- Returns whether a date in this text may depend on when it is parsed. A false positive only costs a statement that changes nothing.

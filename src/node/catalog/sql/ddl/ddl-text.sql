@@ -175,6 +175,13 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = o
       OR EXISTS (SELECT FROM pg_constraint f WHERE f.conrelid = ANY (tables) AND f.contype = 'f')
 $$;
 
+-- Returns whether the relation is an ordinary table that has neither a parent nor children.
+CREATE OR REPLACE FUNCTION allwrite.is_standalone(relation oid) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+  SELECT EXISTS (SELECT FROM pg_class c WHERE c.oid = relation AND c.relkind = 'r' AND NOT c.relhassubclass)
+     AND NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = relation)
+$$;
+
 -- Returns a temporary object of this session that the command would need on other nodes, or NULL if there is none. A
 -- command needs one if an object that it created depends on it, or if its SQL copies columns or types from it.
 CREATE OR REPLACE FUNCTION allwrite.needs_temporary(statement text) RETURNS text

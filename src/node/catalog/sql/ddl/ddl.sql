@@ -99,7 +99,8 @@ BEGIN
     RAISE EXCEPTION '% inside % is not supported in a cluster', tg_tag, current_setting('allwrite.midway') USING ERRCODE = '0A000',
       HINT = 'Run the command from a ddl_command_end event trigger.';
   END IF;
-  IF tg_tag IN ('CREATE INDEX', 'DROP INDEX') AND current_query() ~* '\mindex\s+concurrently\M' THEN
+  IF tg_tag IN ('CREATE INDEX', 'DROP INDEX') AND allwrite.mentions(current_query(), 'concurrently')
+     AND current_query() ~* '\mindex\s+concurrently\M' THEN
     RAISE EXCEPTION 'CONCURRENTLY is supported at top level only in a cluster' USING ERRCODE = '0A000', HINT = 'Omit CONCURRENTLY.';
   END IF;
   IF tg_tag IN ('DROP SCHEMA', 'ALTER SCHEMA') AND allwrite.names_own_schema(coalesce(allwrite.statement_text(context), current_query())) THEN
@@ -113,11 +114,11 @@ BEGIN
   IF allwrite.raw_pg_current_xact_id_if_assigned() IS NOT NULL THEN PERFORM allwrite.await_decoding(); END IF;
   PERFORM allwrite.before_command(tg_tag, context);
   IF tg_tag IN ('ALTER SEQUENCE', 'ALTER TABLE') THEN PERFORM allwrite.before_alter(tg_tag, context || current_query()); END IF;
-  IF ((tg_tag ~ '^CREATE ' AND current_query() !~* '\mtemp(orary)?\M') OR tg_tag IN ('ALTER TABLE', 'ALTER EXTENSION', 'SELECT INTO', 'IMPORT FOREIGN SCHEMA'))
+  IF (tg_tag LIKE 'CREATE %' AND current_query() !~* '\mtemp(orary)?\M'
+      OR tg_tag IN ('ALTER TABLE', 'ALTER EXTENSION', 'SELECT INTO', 'IMPORT FOREIGN SCHEMA'))
      AND allwrite.may_skip_oids(context) THEN
     PERFORM allwrite.lead_oids();
   END IF;
-  PERFORM allwrite.note_code(NOT is_top_level OR NOT allwrite.evaluates_nothing(tg_tag));
   -- An extension's script writes to tables that have no trigger yet. REINDEX may commit.
   IF tg_tag IN ('CREATE EXTENSION', 'ALTER EXTENSION') THEN
     PERFORM allwrite.end_quiet();
@@ -153,6 +154,8 @@ BEGIN
     -- Locking an object makes the backend process its cache invalidations.
     PERFORM pg_get_object_address('language', '{internal}', '{}');
   END IF;
+  -- The command may drop an event trigger that has just fired.
+  IF tag LIKE 'DROP %' THEN PERFORM allwrite.note_code(allwrite.has_user_event_triggers()); END IF;
   PERFORM allwrite.prepare_row_types(tag, statement);
   PERFORM allwrite.record_command_kind(tag);
   PERFORM allwrite.enter_command(statement);
@@ -199,12 +202,16 @@ CREATE OR REPLACE FUNCTION allwrite.on_ddl(tag text, actor text, context text, s
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
   command record; relation record; statement text; permanent boolean := false; created oid[] := '{}'; made oid[] := '{}'; tables text[]; objects text[] := '{}'; relations oid[]; nonempty boolean; temporary text; origin_only jsonb;
-  labels record;
+  labels record; is_catalog_only boolean;
+  ran_code boolean := NOT allwrite.evaluates_nothing(tag);
 BEGIN
+  PERFORM allwrite.note_code(ran_code OR strpos(context, E'\n') > 0);
   PERFORM allwrite.restore_row_types();
   IF tag IN ('CREATE TABLE', 'CREATE SCHEMA') THEN PERFORM allwrite.declare_copied_bounds(allwrite.statement_text(context)); END IF;
   -- Their queries may call any function, also if the table is temporary.
-  IF tag ~ '(TABLE AS|SELECT INTO|^(CREATE|REFRESH) MATERIALIZED VIEW)$' THEN PERFORM allwrite.reject_catalog_dml(); END IF;
+  IF tag IN ('CREATE TABLE AS', 'SELECT INTO', 'CREATE MATERIALIZED VIEW', 'REFRESH MATERIALIZED VIEW') THEN
+    PERFORM allwrite.reject_catalog_dml();
+  END IF;
   FOR command IN SELECT * FROM pg_event_trigger_ddl_commands() c
                   WHERE NOT c.in_extension AND CASE WHEN c.classid = 'pg_class'::regclass AND c.schema_name IS NOT NULL THEN c.schema_name !~ '^pg_temp(_|$)'
                                                     ELSE NOT allwrite.is_temporary(c.classid, c.objid, c.schema_name) END LOOP
@@ -228,9 +235,13 @@ BEGIN
 
   -- For a standalone table, both lists are known without examining the rest of the transaction, which may have created
   -- thousands of tables.
-  IF tag = 'CREATE TABLE' AND NOT allwrite.has_relatives(made) THEN
-    relations := made;
-    tables := ARRAY(SELECT concat(n.nspname, '.', c.relname) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = ANY (made) AND c.relkind IN ('r', 'p'));
+  IF tag = 'CREATE INDEX' THEN
+    relations := made || (SELECT i.indrelid FROM pg_index i WHERE i.indexrelid = made[1]);
+  END IF;
+  IF tag = 'CREATE TABLE' AND NOT allwrite.has_relatives(made)
+     OR tag = 'CREATE INDEX' AND allwrite.is_standalone(relations[2]) AND cardinality(made) = 1 THEN
+    relations := coalesce(relations, made);
+    tables := ARRAY(SELECT concat(n.nspname, '.', c.relname) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = ANY (relations) AND c.relkind IN ('r', 'p'));
   ELSE
     relations := CASE WHEN tag IN ('CREATE TABLE', 'ALTER TABLE', 'CREATE INDEX', 'CREATE SEQUENCE', 'COMMENT') THEN allwrite.concerned_relations(made) ELSE allwrite.changed_relations() END;
     tables := allwrite.locked_tables();
@@ -252,7 +263,7 @@ BEGIN
     settings := settings || '{"search_path": "pg_catalog", "array_nulls": "on", "xmloption": "content"}';
   ELSIF tag = 'REFRESH MATERIALIZED VIEW' THEN
     PERFORM allwrite.observe_index_build(made[1]);
-    PERFORM allwrite.journal_refresh(made[1], settings);
+    PERFORM allwrite.journal_refresh(made[1], settings || allwrite.chosen_settings());
     PERFORM allwrite.lock_elsewhere(NULL, false);
     RETURN;
   ELSIF tag = 'IMPORT FOREIGN SCHEMA' THEN
@@ -287,7 +298,7 @@ BEGIN
   IF tag IN ('CREATE TABLE', 'ALTER TABLE') THEN
     SELECT format('%I.%I', c.relname, a.attname) INTO relation
       FROM pg_attrdef d JOIN pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum JOIN pg_class c ON c.oid = a.attrelid
-     WHERE d.adrelid = ANY (relations) AND age(d.xmin) <= 0 AND a.attgenerated = 's' AND c.relpersistence <> 't' AND d.adbin::text ~ ':varattno -6 ' AND allwrite.own_write(d.xmin) LIMIT 1;
+     WHERE d.adrelid = ANY (relations) AND age(d.xmin) <= 0 AND a.attgenerated = 's' AND c.relpersistence <> 't' AND d.adbin::text LIKE '%:varattno -6 %' AND allwrite.own_write(d.xmin) LIMIT 1;
     IF FOUND THEN
       RAISE EXCEPTION 'stored generated column % that depends on tableoid is not supported in a cluster', relation.format USING ERRCODE = '0A000',
         HINT = 'Make the column VIRTUAL, because a table can have a different OID on each node.';
@@ -305,7 +316,7 @@ BEGIN
   END IF;
   -- Other nodes replay the command in a context where PostgreSQL forbids setting a role, even in a function's SET
   -- clause.
-  IF tag ~ '^(CREATE|ALTER) (FUNCTION|PROCEDURE|ROUTINE)$' AND EXISTS (
+  IF split_part(tag, ' ', 2) IN ('FUNCTION', 'PROCEDURE', 'ROUTINE') AND EXISTS (
        SELECT FROM pg_proc p, unnest(p.proconfig) AS setting
         WHERE age(p.xmin) <= 0 AND setting ~* '^(role|session_authorization)=' AND allwrite.own_write(p.xmin)) THEN
     RAISE EXCEPTION '% ... SET role is not supported in a cluster', tag USING ERRCODE = '0A000',
@@ -336,14 +347,25 @@ BEGIN
   END IF;
 
   IF allwrite.check_index_settings(tag, relations) THEN tables := allwrite.locked_tables(); END IF;
-  IF tag IN ('ALTER TABLE', 'CREATE INDEX', 'CREATE EXTENSION', 'ALTER EXTENSION') THEN settings := settings || allwrite.asked_settings(statement); END IF;
-  IF tag ~ '^(CREATE|ALTER) (TABLE|FOREIGN TABLE|SCHEMA)$' AND statement ~* '\mvalues\M' THEN facts := facts || allwrite.partition_bounds(relations); END IF;
-  IF tag ~ '^ALTER (TABLE|INDEX|SEQUENCE|MATERIALIZED VIEW)$' OR tag IN ('CREATE TABLE', 'CREATE INDEX') AND EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = ANY (relations)) THEN
+  IF NOT ran_code AND tag IN ('CREATE TABLE', 'CREATE INDEX', 'ALTER TABLE') THEN
+    ran_code := allwrite.may_have_run_code(statement, relations);
+    IF ran_code THEN PERFORM allwrite.note_code(true); END IF;
+  END IF;
+  -- The searches for settings take longer than most commands.
+  is_catalog_only := NOT ran_code AND allwrite.is_catalog_only(relations);
+  IF is_catalog_only IS NOT TRUE THEN settings := settings || allwrite.chosen_settings(); END IF;
+  IF tag IN ('ALTER TABLE', 'CREATE INDEX', 'CREATE EXTENSION', 'ALTER EXTENSION')
+     AND (is_catalog_only IS NOT TRUE OR strpos(statement, '''') > 0) THEN
+    settings := settings || allwrite.asked_settings(statement);
+  END IF;
+  IF allwrite.has_word(statement, 'values') AND tag ~ '^(CREATE|ALTER) (TABLE|FOREIGN TABLE|SCHEMA)$' THEN facts := facts || allwrite.partition_bounds(relations); END IF;
+  IF tag IN ('ALTER TABLE', 'ALTER INDEX', 'ALTER SEQUENCE', 'ALTER MATERIALIZED VIEW')
+     OR tag IN ('CREATE TABLE', 'CREATE INDEX') AND EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = ANY (relations)) THEN
     objects := objects || allwrite.unreported_names(tag, statement, relations, made);
   END IF;
-  IF tag IN ('CREATE TABLE', 'CREATE INDEX', 'ALTER TABLE') THEN PERFORM allwrite.note_code(allwrite.may_have_run_code(statement, relations)); END IF;
   IF tag IN ('CREATE INDEX', 'ALTER TABLE') THEN settings := settings || allwrite.indexed_tables(relations); END IF;
-  IF tag IN ('ALTER TABLE', 'ALTER INDEX', 'ALTER MATERIALIZED VIEW') AND statement ~* '\m(attach|cluster)\M'
+  IF tag IN ('ALTER TABLE', 'ALTER INDEX', 'ALTER MATERIALIZED VIEW')
+       AND (allwrite.has_word(statement, 'attach') OR allwrite.has_word(statement, 'cluster'))
      OR tag = 'CREATE INDEX' AND EXISTS (SELECT FROM pg_class c WHERE c.oid = ANY (made) AND c.relkind = 'I') THEN
     settings := settings || allwrite.index_validity(relations);
   END IF;
@@ -351,7 +373,7 @@ BEGIN
     settings := settings || labels.settings;
     objects := objects || labels.objects;
   END LOOP;
-  IF tag ~ ' (TABLE|TABLE AS|INTO|VIEW|TYPE|DOMAIN|SCHEMA|TRIGGER|EXTENSION)$' THEN
+  IF split_part(tag, ' ', -1) = ANY ('{TABLE, AS, INTO, VIEW, TYPE, DOMAIN, SCHEMA, TRIGGER, EXTENSION}') THEN
     facts := facts || jsonb_build_object(
       'constraints', allwrite.written_constraints(relations), 'storesNames', allwrite.stores_names(relations));
   END IF;
@@ -374,13 +396,16 @@ BEGIN
   IF tag = 'ALTER TABLE' THEN PERFORM allwrite.declare_identity(statement, made); END IF;
   IF tag IN ('ALTER TABLE', 'ALTER FOREIGN TABLE', 'CREATE VIEW') AND statement ~* '\m(add|drop|replace)\M' THEN PERFORM allwrite.journal_row_type_change(relations); END IF;
   -- Only a unique index changes its table's replication requirements, and no index affects sequences.
-  IF tag <> 'CREATE INDEX' OR statement ~* '\munique\M' THEN PERFORM allwrite.settle_tables(relations); END IF;
+  IF tag <> 'CREATE INDEX' OR allwrite.has_word(statement, 'unique') THEN
+    PERFORM allwrite.settle_tables(relations);
+  END IF;
   PERFORM allwrite.check_publications(tag);
   IF tag <> 'CREATE INDEX' THEN
     PERFORM allwrite.settle_sequences(true, statement, CASE WHEN tag = 'ALTER SCHEMA' THEN allwrite.every_sequence() ELSE relations END);
   END IF;
   -- The remaining commands take no lock that blocks readers of existing objects.
-  IF tag !~ '^(CREATE|COMMENT|GRANT|REVOKE|SECURITY|ALTER LARGE OBJECT)\M' OR tag IN ('CREATE VIEW', 'CREATE RULE', 'CREATE POLICY')
+  IF split_part(tag, ' ', 1) NOT IN ('CREATE', 'COMMENT', 'GRANT', 'REVOKE', 'SECURITY') AND tag <> 'ALTER LARGE OBJECT'
+     OR tag IN ('CREATE VIEW', 'CREATE RULE', 'CREATE POLICY')
      OR tag = 'CREATE TABLE' AND EXISTS (SELECT FROM pg_class c WHERE c.oid = ANY (made) AND c.relispartition) THEN
     PERFORM allwrite.lock_elsewhere(NULL, tag IN ('DROP OWNED', 'ALTER EXTENSION'));
   END IF;
@@ -437,6 +462,9 @@ BEGIN
     SELECT format('DROP INDEX IF EXISTS %s CASCADE', string_agg(o.object_identity, ', ')), '{}' INTO statement, facts
       FROM pg_event_trigger_dropped_objects() o WHERE o.original;
   END IF;
+  IF NOT (allwrite.evaluates_nothing(tag) AND allwrite.is_catalog_only('{}')) THEN
+    settings := settings || allwrite.chosen_settings();
+  END IF;
   PERFORM allwrite.journal(statement, actor, settings, tables || allwrite.locked_tables(), lower(tag), objects, facts);
   PERFORM allwrite.settle_tables();
   PERFORM allwrite.settle_sequences(true, statement);
@@ -458,7 +486,7 @@ LANGUAGE plpgsql SECURITY DEFINER AS $$
 DECLARE
   actor text := pg_catalog.current_setting('allwrite.actor');
   path text := pg_catalog.current_setting('search_path');
-  settings jsonb := allwrite.session_settings();
+  settings jsonb := allwrite.semantic_settings();
   context text;
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;
@@ -475,7 +503,7 @@ LANGUAGE plpgsql SECURITY DEFINER AS $$
 DECLARE
   actor text := pg_catalog.current_setting('allwrite.actor');
   path text := pg_catalog.current_setting('search_path');
-  settings jsonb := allwrite.session_settings();
+  settings jsonb := allwrite.semantic_settings();
   context text;
 BEGIN
   GET DIAGNOSTICS context = PG_CONTEXT;

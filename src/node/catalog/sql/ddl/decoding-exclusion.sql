@@ -79,8 +79,10 @@ BEGIN
   -- Raises 39P03 unless a DDL command is running.
   PERFORM count(*) FROM pg_event_trigger_ddl_commands();
   GET DIAGNOSTICS context = PG_CONTEXT;
-  caller := substring(context FROM '^[^\n]*\nSQL statement "SELECT allwrite\.begin_quiet_command\(\)"\n(PL/pgSQL function allwrite\.ddl_start\(\) line \d+ at PERFORM.*)$');
-  IF allwrite.may_be_quiet(caller) IS NOT TRUE THEN
+  caller := array_to_string((string_to_array(context, E'\n'))[3:], E'\n');
+  IF (split_part(context, E'\n', 2) = 'SQL statement "SELECT allwrite.begin_quiet_command()"'
+      AND caller ~ '^PL/pgSQL function allwrite\.ddl_start\(\) line \d+ at PERFORM'
+      AND allwrite.may_be_quiet(caller)) IS NOT TRUE THEN
     RAISE EXCEPTION 'permission denied for function begin_quiet_command' USING ERRCODE = '42501';
   END IF;
   PERFORM allwrite.try_quiet();

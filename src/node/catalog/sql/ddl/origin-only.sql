@@ -34,7 +34,8 @@ REVOKE ALL ON FUNCTION allwrite.note_string_source(text) FROM PUBLIC;
 -- The text from the first USING of a type change on, or NULL.
 CREATE OR REPLACE FUNCTION allwrite.using_text(statement text) RETURNS text
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT CASE WHEN statement ~* '\mtype\M' THEN substr(statement, nullif(regexp_instr(statement, '\musing\M', 1, 1, 0, 'i'), 0)) END
+  SELECT CASE WHEN allwrite.has_word(statement, 'type')
+              THEN substr(statement, nullif(regexp_instr(statement, '\musing\M', 1, 1, 0, 'i'), 0)) END
 $$;
 
 -- The columns that the running command has added or changed, with their default or generation expression.
@@ -69,7 +70,9 @@ CREATE OR REPLACE FUNCTION allwrite.converts_on_origin(statement text, relations
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE using_text text := allwrite.using_text(statement); types oid[];
 BEGIN
-  IF statement !~* '\malter\M.*\malter\M.*\mtype\M' THEN RETURN false; END IF;
+  IF NOT allwrite.mentions(statement, 'type') OR statement !~* '\malter\M.*\malter\M.*\mtype\M' THEN
+    RETURN false;
+  END IF;
   types := ARRAY(SELECT c.type FROM allwrite.changed_columns(relations) c);
   IF allwrite.may_call_user_cast(types, using_text) THEN RETURN true; END IF;
   IF using_text IS NULL THEN RETURN false; END IF;
@@ -82,7 +85,8 @@ REVOKE ALL ON FUNCTION allwrite.converts_on_origin(text, oid[]) FROM PUBLIC;
 -- Returns whether the command adds a column, and may have filled it by an expression that the catalogs no longer show.
 CREATE OR REPLACE FUNCTION allwrite.replaces_new_default(statement text) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT CASE WHEN statement ~* '\madd\M' AND statement ~* '\mset\M.*\mdefault\M' AND regexp_count(statement, '\mdefault\M', 1, 'i') > 1
+  SELECT CASE WHEN allwrite.mentions(statement, 'default') AND allwrite.has_word(statement, 'add')
+                   AND statement ~* '\mset\M.*\mdefault\M' AND regexp_count(statement, '\mdefault\M', 1, 'i') > 1
               THEN NOT allwrite.is_deterministic_text(statement) ELSE false END
 $$;
 
@@ -106,7 +110,7 @@ REVOKE ALL ON FUNCTION allwrite.evaluates_on_origin(text, oid[]) FROM PUBLIC;
 -- Returns whether the command checks rows against a partition key that is not deterministic.
 CREATE OR REPLACE FUNCTION allwrite.partitions_on_origin(statement text, relations oid[]) RETURNS boolean
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-  SELECT CASE WHEN statement ~* '\mpartition\M' THEN EXISTS (
+  SELECT CASE WHEN allwrite.has_word(statement, 'partition') THEN EXISTS (
     SELECT FROM pg_partitioned_table p WHERE p.partexprs IS NOT NULL AND NOT allwrite.is_deterministic_tree(p.partexprs::text)
        AND EXISTS (SELECT FROM pg_partition_tree(p.partrelid) t WHERE t.relid = ANY (relations))) ELSE false END
 $$;
@@ -190,7 +194,9 @@ BEGIN
           OR tag IN ('ALTER TABLE', 'ALTER DOMAIN', 'ALTER TYPE') AND allwrite.evaluates_on_origin(statement, relations)
           OR tag IN ('ALTER TABLE', 'CREATE TABLE') AND (allwrite.partitions_on_origin(statement, relations)
             -- To skip a scan, PostgreSQL simplifies the existing CHECKs, which calls their functions.
-            OR (statement ~* '\mpartition\M' OR tag = 'ALTER TABLE' AND statement ~* '\mset\M.*\mnull\M') AND EXISTS (
+            OR (allwrite.has_word(statement, 'partition')
+                OR tag = 'ALTER TABLE' AND allwrite.mentions(statement, 'null')
+                   AND statement ~* '\mset\M.*\mnull\M') AND EXISTS (
               SELECT FROM allwrite.existing_checks(relations) tree, allwrite.tree_functions(tree) f WHERE f >= 16384 AND NOT allwrite.is_deterministic_function(f)))) THEN
     RETURN CASE WHEN validated <> '{}' AND allwrite.journal_suspension(validated, '{}', '{}') THEN '{"suspended": true}'::jsonb END;
   END IF;

@@ -2,10 +2,9 @@
  * The parts of the client's session that other nodes need in order to replay a DDL command.
  */
 
--- The settings of the replay: all that can change the meaning of a command, and the memory, worker and extension settings that the session has
--- chosen. Timeouts, logging and planner settings stay with the session.
+-- The settings that can change the meaning of a command. Timeouts, logging and planner settings stay with the session.
 -- It has no SET clause because it must see the caller's search_path, so every name and operator is qualified.
-CREATE OR REPLACE FUNCTION allwrite.session_settings() RETURNS jsonb
+CREATE OR REPLACE FUNCTION allwrite.semantic_settings() RETURNS jsonb
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
   RETURN (SELECT pg_catalog.jsonb_object_agg(r.name, r.value) FROM (
@@ -14,13 +13,34 @@ BEGIN
       DateStyle, IntervalStyle, TimeZone, timezone_abbreviations, lc_monetary, lc_numeric, lc_time, icu_validation_level, default_text_search_config,
       bytea_output, extra_float_digits, xmlbinary, xmloption,
       standard_conforming_strings, backslash_quote, array_nulls, transform_null_equals, quote_all_identifiers}'::pg_catalog.text[]) AS name
-    UNION ALL
-    SELECT s.name, pg_catalog.current_setting(s.name) FROM pg_catalog.pg_show_all_settings() s
-     WHERE s.source OPERATOR(pg_catalog.=) ANY ('{global,database,user,database user,client,session}') AND s.context OPERATOR(pg_catalog.=) ANY ('{user,superuser}')
-       AND (s.category OPERATOR(pg_catalog.=) 'Customized Options' OR s.name OPERATOR(pg_catalog.~) '^(max_parallel_|(maintenance_)?work_mem$|hash_mem_multiplier$)')
     -- The origin has checked the body, or was told not to. The objects that it names may be temporary.
     UNION ALL SELECT 'check_function_bodies', 'off') r);
 END $$;
+
+-- The memory, worker and extension settings that the session has chosen.
+CREATE OR REPLACE FUNCTION allwrite.chosen_settings() RETURNS jsonb
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT coalesce(jsonb_object_agg(s.name, current_setting(s.name)), '{}') FROM pg_show_all_settings() s
+   WHERE s.source = ANY ('{global, database, user, database user, client, session}')
+     AND s.context IN ('user', 'superuser')
+     AND (s.category = 'Customized Options' OR starts_with(s.name, 'max_parallel_')
+          OR s.name IN ('work_mem', 'maintenance_work_mem', 'hash_mem_multiplier'))
+$$;
+
+CREATE OR REPLACE FUNCTION allwrite.session_settings() RETURNS jsonb
+LANGUAGE sql STABLE RETURN allwrite.semantic_settings() || allwrite.chosen_settings();
+
+-- Returns whether a command on these relations has processed no rows and called no extension's library. If it has run
+-- no user code either, only semantic_settings() can affect its replay.
+CREATE OR REPLACE FUNCTION allwrite.is_catalog_only(relations oid[]) RETURNS boolean
+LANGUAGE sql SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
+  SELECT NOT EXISTS (SELECT FROM (SELECT oid FROM pg_class WHERE oid = ANY ($1) AND relkind IN ('r', 'm') OFFSET 0) c
+                      WHERE pg_relation_size(c.oid) > 0)
+     AND NOT EXISTS (SELECT FROM pg_get_loaded_modules() m WHERE split_part(m.file_name, '.', 1) <> ALL (
+                       '{plpgsql, pg_walinspect, pg_stat_statements, auto_explain, pg_prewarm}'))
+$$;
+REVOKE ALL ON FUNCTION allwrite.is_catalog_only(oid[]) FROM PUBLIC;
 
 -- The custom settings (app.tenant) that functions called by the command may read. PostgreSQL cannot list them, so the candidates are all dotted
 -- string literals in the command and in the functions that call current_setting(). Those that indexes read are added.

@@ -15,10 +15,16 @@ BEGIN
   END IF;
 END $$;
 
+CREATE OR REPLACE FUNCTION allwrite.has_user_event_triggers() RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT EXISTS (SELECT FROM pg_event_trigger e WHERE e.evtname !~ '^[!~]allwrite_ddl_' AND evtname <> 'allwrite_login')
+$$;
+
 -- Returns whether a command calls no user code, apart from what may_have_run_code() finds after it. Parsing an array of a domain runs the domain's
 -- CHECK, and the validators of other languages can run parts of a function's body.
 CREATE OR REPLACE FUNCTION allwrite.evaluates_nothing(tag text) RETURNS boolean
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
 BEGIN
   IF tag IN ('DROP TABLE', 'DROP INDEX', 'DROP VIEW', 'DROP SEQUENCE', 'DROP TRIGGER', 'DROP TYPE', 'DROP FUNCTION', 'DROP PROCEDURE',
              'CREATE SEQUENCE', 'ALTER SEQUENCE', 'COMMENT', 'GRANT', 'REVOKE') THEN
@@ -29,9 +35,8 @@ BEGIN
      AND NOT EXISTS (SELECT FROM pg_constraint k, allwrite.tree_functions(k.conbin::text) f WHERE k.contypid >= 16384 AND allwrite.may_change_session(f));
 END $$;
 
--- The client's role may lack the privilege to read pg_proc.
 CREATE OR REPLACE FUNCTION allwrite.may_change_session(function oid) RETURNS boolean
-LANGUAGE sql STABLE SECURITY DEFINER RETURN function >= 16384
+LANGUAGE sql STABLE RETURN function >= 16384
   OR EXISTS (SELECT FROM pg_proc p WHERE p.oid = function AND p.provolatile = 'v' AND p.proname NOT IN ('nextval', 'gen_random_uuid'));
 
 -- Called after a command on these tables. Partition bounds, USING clauses and a default that the command has replaced leave no expression to examine.
@@ -60,7 +65,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
   WITH changed AS MATERIALIZED (SELECT s.name, s.setting FROM pg_settings s WHERE s.source = 'session'),
   code AS MATERIALIZED (
     SELECT allwrite.raw_pg_current_xact_id_if_assigned() IS NULL OR current_setting('allwrite.code', true) IS DISTINCT FROM 'none'
-      OR EXISTS (SELECT FROM pg_event_trigger e WHERE e.evtname <> 'allwrite_login' AND e.evtname !~ '^[!~]allwrite_ddl_') AS may_have_run)
+      OR allwrite.has_user_event_triggers() AS may_have_run)
   SELECT CASE WHEN NOT code.may_have_run AND pg_my_temp_schema() = 0 THEN 'same'
     -- The search for custom settings takes several milliseconds in a backend that has run DDL.
     WHEN NOT code.may_have_run OR NOT allwrite.has_other_settings(ARRAY(SELECT s.name FROM changed s)) THEN
