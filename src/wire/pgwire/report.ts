@@ -42,6 +42,8 @@ export interface CommitAnnouncement {
 
 export interface Report {
   readonly change?: SessionChange | undefined
+  /** The number of `incidental` reports that are revoked, because the transaction has committed without running user code. */
+  readonly revokes?: number
   /** The next DEALLOCATE drops this prepared statement if it succeeds. The name's bytes are decoded as latin1. */
   readonly deallocates?: string
   /** The result of `allwrite.sequence_values()`, or an empty string if the next statement may allocate values. */

@@ -546,6 +546,7 @@ export class Commit implements Committer {
     if (outcome.kind === 'committed') {
       if (this.#hasRenamedRow) core.row?.renamed()
       reportCommit(core, this.#count ?? undefined)
+      if (this.#state === 'same' && work.plainDdlCount > 0) core.out.report({ revokes: work.plainDdlCount })
       core.readOnlySetting.ended(true)
       core.follow('ended')
       if (!isLocal && !this.#isPrepared)

@@ -24,6 +24,8 @@ export function recordEffects(core: Core, plan: Plan): void {
   // A failed statement may have paused the transaction's streaming, which `unseen_writes()` resumes.
   if (statement?.kind === 'rollback_to') core.work.mayHaveUndecodedWrites = true
   if (changes?.outlasts !== undefined) core.reportSessionChange(changes.outlasts)
+  if (changes?.outlasts === 'incidental') core.work.plainDdlCount += 1
+  else if (plan.kind !== 'begin' && plan.kind !== 'end') core.work.plainDdlCount = Number.NaN
   const deallocates = statement?.kind === 'write' ? statement.deallocate?.name : undefined
   if (deallocates !== undefined)
     core.out.report({ deallocates: Buffer.from(deallocates, core.encoding).toString('latin1') })
@@ -54,6 +56,9 @@ function sequencesOf({ work, provenCode }: Core, statement: WriteStatement): rea
  * input functions check domains. After a schema change, the last two analyze the statement again.
  */
 export function recordPlanningEffects(core: Core, statement: ClassifiedStatement | undefined): void {
+  // The cached catalog does not show the code that the transaction's own DDL has added.
+  if (core.work.ddl && (statement?.kind === 'readOnly' || (statement?.kind === 'write' && !statement.ddl)))
+    core.work.plainDdlCount = Number.NaN
   if (mayRunCodeWhenPlanned(core, statement)) core.reportSessionChange('incidental')
 }
 

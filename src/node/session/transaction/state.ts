@@ -90,6 +90,8 @@ export class Transaction {
   isMisclassified = false
   /** True if the transaction changed the schema. */
   ddl = false
+  /** The number of its DDL commands that call no code themselves. It is NaN if it has any other statement but BEGIN and COMMIT. */
+  plainDdlCount = 0
   /**
    * True if it changed session state (SET, temporary tables, cursors …), which is lost if it is applied from the
    * journal.

@@ -41,6 +41,8 @@ export class Transaction {
   pendingError: { readonly error: AllwriteError; readonly status: number } | undefined
   /** True if its isolation level and access mode may survive an error, because it has a savepoint or is chained. */
   mayKeepModes = false
+  /** The number of reports for which `changes` has `incidental`. It is NaN if that has another cause. */
+  #incidentals = Number.NaN
 
   constructor(countedBefore: number) {
     this.countedBefore = countedBefore
@@ -51,8 +53,11 @@ export class Transaction {
     return this.changes.has('locksChanged')
   }
 
-  recordReport({ change, effect }: Report): void {
+  recordReport({ change, revokes, effect }: Report): void {
+    if (change === 'incidental') this.#incidentals = this.changes.has(change) ? this.#incidentals + 1 : 1
     if (change) this.changes.add(change)
+    // Code that an earlier attempt or transaction has run may have left state.
+    if (revokes === this.#incidentals) this.changes.delete('incidental')
     if (effect === undefined) return
     if (effect === 'externalCall') this.recording.forbid('external call')
     else if (effect !== 'locksRestored') this.changes.add(effect)
