@@ -35,7 +35,7 @@ import type { BuildResult } from '../session/session-options.ts'
 import type { NodeLog } from '../status.ts'
 
 /** The interval between checks whether all connections to a database have ended, in ms. */
-const leftEveryMs = 20
+const leftEveryMs = 5
 /**
  * How long to wait for terminated backends, in ms. A backend that takes longer is stopped or waits for the disk, so the
  * agent and its server restart.
@@ -43,6 +43,7 @@ const leftEveryMs = 20
 const leftMsMax = 60_000
 /** The retry delay while a template or a database to be dropped is in use, for example by autovacuum, in ms. */
 const againMs = 100
+const template1Oid = 1
 
 export interface DatabaseCommandsOptions {
   readonly server: LocalServer
@@ -55,6 +56,8 @@ export interface DatabaseCommandsOptions {
   /** Stops admitting clients until the database is reopened or forgotten. New clients wait in the meantime. */
   readonly shut: (database: Database) => Promise<void>
   readonly forget: (database: Pick<DatabaseIdentity, 'id'>) => void
+  /** Runs before template1 is copied, unless it is open or disallows connections. */
+  readonly prepareTemplate1: () => Promise<void>
   readonly log: NodeLog
 }
 
@@ -175,6 +178,8 @@ export const createDatabaseCommands = (options: DatabaseCommandsOptions): Databa
       rmSync(join(options.dataDir, 'base', String(row.target)), { recursive: true, force: true })
       const template = options.find(row.template)
       if (template !== undefined) await vacate(template)
+      else if (row.template === template1Oid && (await lookUp(issuer.query, template1Oid))?.allows)
+        await options.prepareTemplate1()
       // Append the OID option on a new line, because the statement may end with a comment.
       const error = await run(row, `${row.statement}\n OID = ${row.target}`)
       if (template !== undefined) await options.open(template)

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { clusterVersions } from '../../core/cluster-version.ts'
 import { deferred, type Deferred } from '../../core/deferred.ts'
 import { AllwriteError } from '../../core/errors.ts'
 import { databaseId, firstDatabase, type DatabaseId } from '../../core/ids.ts'
@@ -12,6 +13,7 @@ import { openDatabase, type Database, type DatabaseContext, type DatabaseIdentit
 import type { SessionServices } from './database-sessions.ts'
 import { createDatabaseCommands, type DatabaseCommands } from './database-commands.ts'
 import { createSessionDefaults, type SessionDefaults } from './session-defaults.ts'
+import { installInTemplate1 } from './templates.ts'
 import type { ApplyTarget } from '../order/executor.ts'
 import { publisherPortMin } from '../server/server.ts'
 
@@ -37,9 +39,10 @@ export interface Databases {
   /**
    * Returns a database, ready for a client's session. Returns undefined if no database of this name existed in the
    * cluster at the time of the call. Waits while the database is closed for a change.
+   * @param user the role that is logging in
    * @throws AllwriteError unavailable if it was closed again meanwhile, or 55000 if it disallows connections
    */
-  enter(name: string): Promise<EnteredDatabase | undefined>
+  enter(name: string, user?: string): Promise<EnteredDatabase | undefined>
   /** Returns a database that a client has entered, if it is still open. */
   entered(name: string): EnteredDatabase | undefined
   result: DatabaseCommands['result']
@@ -64,6 +67,17 @@ const listSql = `SELECT oid::text, datname::text AS name FROM pg_database d
     AND (datname <> 'template1' OR EXISTS (SELECT FROM pg_subscription s WHERE s.subdbid = d.oid)) ORDER BY oid`
 
 const allowsConnectionsSql = 'SELECT datallowconn::text AS allows FROM pg_database WHERE datname = $1'
+
+const createTemplatePreparer = (base: Omit<DatabaseContext, 'onCommands'>): (() => Promise<void>) => {
+  let isPrepared = false
+  return async () => {
+    // An earlier release uses up OIDs for each new database. The nodes' counters must stay level (oids.sql).
+    if (isPrepared || base.clusterVersion() < clusterVersions['0.5.0']) return
+    const { server, features, agentSecret } = base
+    await installInTemplate1(server, features, { agentSecret, originalSecret: base.secrets().originalSecret })
+    isPrepared = true
+  }
+}
 
 export const openDatabases = async (
   base: Omit<DatabaseContext, 'onCommands'>,
@@ -105,6 +119,7 @@ export const openDatabases = async (
       shut.get(id)?.over.resolve()
       shut.delete(id)
     },
+    prepareTemplate1: createTemplatePreparer(base),
     log: base.log,
   })
   const defaults = createSessionDefaults(base.query)
@@ -171,12 +186,13 @@ export const openDatabases = async (
       live = true
       for (const database of open.values()) await database.live()
     },
-    async enter(name) {
+    async enter(name, user) {
       for (const waiting of shut.values()) if (waiting.name === name) await waiting.over.promise
       if (named(name) === undefined) await lookUp(name)
       const database = named(name)
       if (database === undefined) return undefined
       const sessions = await (await database.sessions()).serve()
+      if (user !== undefined) await database.occupancy.login(user)
       if (open.get(database.id) !== database)
         throw new AllwriteError('unavailable', `database "${name}" is being changed`, { hint: 'Try again.' })
       return { database, sessions }

@@ -83,6 +83,15 @@ const runAndBacktrack = async (run: Run, step: Step): Promise<Outcome[]> => {
   return outcomes
 }
 
+const clientsSql = `SELECT FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend' AND usesysid = session_user::regrole`
+
+/** Disconnects from a node. The returned function reconnects, and returns whether the node has no other client. */
+const vacate = async ({ environment, onCluster, onPlain }: Run, node: number): Promise<() => Promise<boolean>> => {
+  await Promise.all([onCluster.leave(node), onPlain.leave(node)])
+  const reconnect = await environment.leave(node)
+  return async () => (await rowsOf(await reconnect(), clientsSql)).length === 1
+}
+
 const runStep = async (run: Run, step: Step): Promise<void> => {
   const { cluster, journal, nodes, plain } = run.environment
   if (step.contended || step.form === 'concurrent')
@@ -92,9 +101,14 @@ const runStep = async (run: Run, step: Step): Promise<void> => {
   try {
     await holder?.query('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1')
     const endObservation = await observe(journal, nodes)
-    const outcomes = await (step.form === 'backtrack' ? runAndBacktrack : runRequests)(run, step)
+    const reconnect = step.vacates === undefined ? undefined : await vacate(run, step.vacates)
+    const running = (step.form === 'backtrack' ? runAndBacktrack : runRequests)(run, step)
+    await Promise.allSettled([running])
+    const wasVacant = (await reconnect?.()) ?? false
+    const outcomes = await running
     const evidence = {
       ...(await endObservation()),
+      wasVacant,
       writingRequests: outcomes.filter(({ changedRows }) => changedRows).length,
     }
     const wasTaken = routes[step.route]?.wasTaken(evidence, step)

@@ -25,6 +25,8 @@ export interface Environment extends AsyncDisposable {
   readonly nodes: readonly Replica[]
   /** Drops the objects of the last history, and creates an empty schema. */
   reset(): Promise<void>
+  /** Closes a node's inspecting session. The returned function opens a new one. */
+  leave(node: number): Promise<() => Promise<pg.Client>>
   /** Returns a failure if an agent has logged an ERROR or a node has stopped serving. The cluster is then unusable. */
   damage(): Failure | undefined
 }
@@ -73,7 +75,7 @@ export const startEnvironment = async (nodeCount: number, backtrackWindow: boole
   }
   try {
     const plain = await open(bare.url)
-    const nodes: Replica[] = []
+    const nodes: { readonly name: string; client: pg.Client }[] = []
     for (const { id, url } of cluster.nodes) nodes.push({ name: id, client: await open(url) })
     const onBoth = (sql: string): Promise<unknown> =>
       Promise.all(clients.slice(0, 2).map((client) => client.query(sql)))
@@ -89,6 +91,10 @@ export const startEnvironment = async (nodeCount: number, backtrackWindow: boole
       async reset() {
         await Promise.all(clients.map(dropSlot))
         await onBoth(await resetSql(plain))
+      },
+      async leave(node) {
+        await clients[node]?.end()
+        return async () => (clients[node] = nodes[node - 1]!.client = await connectInspector(cluster.urlOf(node)))
       },
       damage() {
         const entries = errors.unexpected()

@@ -53,7 +53,7 @@ const isAcknowledgement = (entry: Entry): boolean =>
 export const observe = async (
   journal: FileJournal,
   nodes: readonly Replica[],
-): Promise<() => Promise<Omit<Evidence, 'writingRequests'>>> => {
+): Promise<() => Promise<Omit<Evidence, 'writingRequests' | 'wasVacant'>>> => {
   const before = await readProgress(nodes)
   const first = position((await journal.tail()).last + 1)
   return async () => {

@@ -52,6 +52,8 @@ export interface Step {
   readonly isolation?: string
   /** The node that holds an old snapshot until it has applied the step. */
   readonly snapshotOn?: number
+  /** The node from which all of the tester's sessions disconnect during the step. */
+  readonly vacates?: number
   /** Makes table `t` contended first, so that nodes forward its autocommit statements. */
   readonly contended?: true
 }

@@ -18,6 +18,8 @@ export interface Evidence {
   readonly hasBulkLoad: boolean
   /** Whether a node has acknowledged a request for speculative apply. */
   readonly isSpeculative: boolean
+  /** Whether the node that the step has vacated had no other client, such as an idle connection of the pool. */
+  readonly wasVacant: boolean
   /** The number of requests that reported changed rows. */
   readonly writingRequests: number
 }
@@ -98,6 +100,20 @@ export const routes: Readonly<Record<string, Route>> = {
       return [{ port, ...(waits ? {} : { snapshotOn }), form: 'autocommit', statements }]
     },
     wasTaken: ({ bySql }) => bySql,
+  },
+  // A node without clients defers the table locks of DDL. Its first client then writes.
+  'vacant-node': {
+    weight: 3,
+    make: ({ random, nodes, write, schemaChange }) => {
+      const port = random.pick(nodes)
+      const vacates = random.pick(nodes.filter((node) => node !== port))
+      const form = random.pick<Form>(['autocommit', 'transaction'])
+      return [
+        { port, vacates, form, statements: [...schemaChange(form), ...write(form), ...schemaChange(form)] },
+        { port: vacates, route: 'apply-worker', form, statements: write(form) },
+      ]
+    },
+    wasTaken: ({ bySql, wasVacant }) => bySql && wasVacant,
   },
   // A COPY needs 256 kB of data. For an INSERT, the planner must expect as much.
   'bulk-load': {

@@ -185,6 +185,14 @@ export const schemaChanges: Readonly<Record<string, Action>> = {
       'ALTER TABLE renamed RENAME TO named',
     ],
   },
+  'restart-identity': {
+    make: ({ slot }) => [
+      `CREATE TABLE numbered${slot} (id serial PRIMARY KEY)`,
+      `INSERT INTO numbered${slot} SELECT FROM generate_series(1, 3)`,
+      `TRUNCATE numbered${slot} RESTART IDENTITY`,
+      `INSERT INTO numbered${slot} DEFAULT VALUES`,
+    ],
+  },
   'change-owner': { weight: 0.5, make: () => ['ALTER TABLE t OWNER TO app'] },
   comment: { make: () => [`COMMENT ON TABLE t IS 'references; drop'`] },
   maintenance: {

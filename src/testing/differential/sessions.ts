@@ -116,6 +116,12 @@ export class Sessions implements AsyncDisposable {
     return outcomes
   }
 
+  /** Closes the sessions of one port. */
+  async leave(port: Port): Promise<void> {
+    for (const [key, client] of this.#clients)
+      if (key.startsWith(`${port} `) && this.#clients.delete(key)) await client.end()
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
     await Promise.all([...this.#clients.values()].map((client) => client.end()))
   }
