@@ -131,7 +131,8 @@ test('new databases inherit schema allwrite from template1', { skip }, async () 
   for (const name of ['first', 'second']) {
     await origin.query(`create database ${name}`)
     const client = await connectTo(cluster.urlOf(2), name)
-    oids.add(await value(client, `select 'allwrite.ddl'::regclass::oid`).finally(() => client.end()))
+    oids.add(await value(client, `select 'allwrite.ddl'::regclass::oid`))
+    await client.end()
   }
   assert.equal(oids.size, 1)
 })

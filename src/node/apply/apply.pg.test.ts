@@ -22,6 +22,9 @@ import { heartbeatBatch } from './heartbeat.ts'
 import { createPublisher, type ApplyBatch, type Publisher } from './publisher.ts'
 import { createSqlApplier, type SqlApplier } from './sql-applier/sql-applier.ts'
 import { findLockWaitTarget } from './lock-wait.ts'
+import { loadParser } from '../parser/parser.ts'
+
+await loadParser()
 
 let server: TestServer
 let client: pg.Client
