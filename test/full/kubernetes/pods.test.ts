@@ -38,7 +38,10 @@ step('the pods wait for each other, stay alive meanwhile, and form one cluster',
   release()
   await installed
   assert.deepEqual(await untilSettled(3), ['m1', 'm2', 'm3'])
-  assert.match(await type('kubectl -n shop exec shop-0 -- allwrite status'), /m1 +up +yes +up +shop-0\.shop-peers\./)
+  assert.match(
+    await type('kubectl -n shop exec shop-0 -- allwrite status'),
+    /m1 +up +yes +up +complete +shop-0\.shop-peers\./,
+  )
   await type('helm test shop -n shop')
   const password = await type(`kubectl -n shop get secret shop -o 'go-template={{.data.password | base64decode}}'`)
   assert(!kubelet.output().includes(password))
