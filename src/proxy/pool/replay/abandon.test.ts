@@ -114,3 +114,20 @@ test('a session does not become pinned to a node that the pool is leaving', asyn
   await run.client.query('INSERT x')
   equal(run.fakes.node(2).texts.includes('INSERT x'), true)
 })
+
+test('if the request of a pinned session has not committed, the error names the pin', async () => {
+  await using run = await leaveDuring('INSERT x', silent, () => 'die')
+  run.client.on('error', () => undefined)
+  await run.client.query('PIN LISTEN')
+  await rejects(run.client.query('INSERT x'), { code: '57P01', detail: /pinned by: LISTEN/ })
+  deepEqual(run.fakes.cluster.ledger, [])
+})
+
+test('a pinned session learns that its COMMIT has succeeded before it ends', async () => {
+  await using run = await leaveDuring('COMMIT', silent, () => 'die after')
+  const ended = new Promise((_, reject) => run.client.on('error', reject))
+  for (const text of ['PIN LISTEN', 'BEGIN', 'INSERT x']) await run.client.query(text)
+  const [{ command }] = await Promise.all([run.client.query('COMMIT'), rejects(ended, { code: '57P01' })])
+  equal(command, 'COMMIT')
+  deepEqual(run.fakes.cluster.ledger, ['x'])
+})

@@ -97,6 +97,15 @@ const isTermination = (fatal: Buffer | undefined): boolean =>
 const isSameFailure = ({ transaction: { lastLoss } }: PooledSession, server: ServerConnection): boolean =>
   server.fatal === undefined && lastLoss?.node === server.target.node && server.openedAt < lastLoss.at
 
+/** Returns the error that ends a session which cannot continue on another connection. */
+function whyUnrecoverable(session: PooledSession): AllwriteError | undefined {
+  if (session.pinned) return pinnedLostError(session.state.pins)
+  if (!session.context.settings.replay) return nodeLostError()
+  if (session.transaction.recording.noReplayReason === 'commit' && session.mayHaveChangedState)
+    return stateLostError('the transaction that changed it has committed')
+  return undefined
+}
+
 /** @throws SessionEnd, ConnectionLost (of the next connection), NoNode, AllwriteError */
 export async function recoverSession(session: PooledSession): Promise<void> {
   const { server } = session
@@ -108,16 +117,11 @@ export async function recoverSession(session: PooledSession): Promise<void> {
   const { counts } = session.context
   if (server.terminated || isOwnReason(server.fatal)) throw new SessionEnd(server.fatal)
   counts.lost++
-  if (session.pinned) {
-    const error = request === undefined ? pinnedLostError(session.state.pins) : unknownOutcomeError()
-    throw new SessionEnd(errorFrame(error, 'FATAL'))
-  }
-  if (request === undefined && session.status === Status.idle) return
-  if (!session.context.settings.replay)
-    throw new SessionEnd(errorFrame(request === undefined ? nodeLostError() : unknownOutcomeError(), 'FATAL'))
-  if (session.transaction.recording.noReplayReason === 'commit' && session.mayHaveChangedState) {
-    const error = request ? unknownOutcomeError() : stateLostError('the transaction that changed it has committed')
-    throw new SessionEnd(errorFrame(error, 'FATAL'))
+  if (session.idle && !session.pinned) return
+  const fatal = whyUnrecoverable(session)
+  if (fatal) {
+    await reportIfCommitted(session, server)
+    throw new SessionEnd(errorFrame(fatal, 'FATAL'))
   }
   // An abandoned transaction block has nothing to replay. Its client has received the error, or the error is pending.
   if (request === undefined && session.status === Status.failed && session.transaction.recording.lost) {
@@ -149,12 +153,7 @@ async function decide(
   signal: AbortSignal,
 ): Promise<'committed' | 'open' | AllwriteError> {
   const { request, recording } = session.transaction
-  const count = request === undefined ? session.transaction.countedBefore : await outcomeOf(session, server)
-  if (request !== undefined && count > session.transaction.countedBefore) {
-    session.context.counts.committed++
-    reportCommitted(session, server, request, count)
-    return 'committed'
-  }
+  if (await reportIfCommitted(session, server)) return 'committed'
   session.transaction.comparison = undefined
   if (server.crashSignal !== undefined) return crashError(server.crashSignal)
   if (recording.lost) return notReplayableError(recording.noReplayReason)
@@ -176,15 +175,30 @@ const cancellable = <T>(session: PooledSession, run: (signal: AbortSignal) => Pr
     throw thrown
   })
 
+/**
+ * If the interrupted request has committed, informs the client and returns true.
+ * @throws SessionEnd if no node can determine the outcome
+ */
+async function reportIfCommitted(session: PooledSession, server: ServerConnection): Promise<boolean> {
+  const { request, countedBefore } = session.transaction
+  if (request === undefined) return false
+  const count = await outcomeOf(session, server)
+  if (count <= countedBefore) return false
+  session.context.counts.committed++
+  reportCommitted(session, server, request, count)
+  return true
+}
+
 /** Returns the number of the connection's committed transactions. @throws SessionEnd if no node can determine it */
-async function outcomeOf(session: PooledSession, server: ServerConnection): Promise<number> {
-  const count = await session.context.outcome(server)
-  if (count === undefined) {
-    session.context.counts.unknown++
-    session.context.log.warn({ node: server.target.node }, 'could not determine the outcome of a lost transaction')
-    throw new SessionEnd(errorFrame(unknownOutcomeError(), 'FATAL'))
+async function outcomeOf({ context }: PooledSession, server: ServerConnection): Promise<number> {
+  // Without this setting, nodes do not count a connection's commits.
+  if (context.settings.replay) {
+    const count = await context.outcome(server)
+    if (count !== undefined) return count
+    context.counts.unknown++
+    context.log.warn({ node: server.target.node }, 'could not determine the outcome of a lost transaction')
   }
-  return count
+  throw new SessionEnd(errorFrame(unknownOutcomeError(), 'FATAL'))
 }
 
 /**
