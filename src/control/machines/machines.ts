@@ -302,8 +302,9 @@ class ClusterMachines implements Machines {
     this.#options.onMembers()
   }
 
-  start(): Promise<void> {
-    return this.#startAt(this.#options.address)
+  async start(): Promise<void> {
+    await this.#startAt(this.#options.address)
+    void this.#peerWatch.watch().catch(() => undefined)
   }
 
   async #startAt(requested: string | undefined): Promise<void> {
@@ -324,7 +325,6 @@ class ClusterMachines implements Machines {
     this.#isStarted = true
     this.#etcd.runIfUsed()
     void registry.watch(signal).catch(() => undefined)
-    void this.#peerWatch.watch().catch(() => undefined)
     if (peers !== undefined) void this.#removeDeparted(cluster.file.machine).catch(() => undefined)
   }
 

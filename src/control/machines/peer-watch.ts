@@ -32,6 +32,8 @@ const checkEveryMs = 2_000
 /** A bucket bills each request, so only one of this many checks asks it. */
 const checksPerDestinationCheck = 30
 
+const serveAnyway = 'To serve anyway, start without --backup-to and --backup-every.'
+
 interface Parts {
   readonly options: MachinesOptions
   readonly registry: RegistryCache
@@ -48,6 +50,8 @@ export class PeerWatch {
   #lineage: Lineage | undefined
   #later: Lineage | undefined
   #last = alone
+  /** True if the destination holds a generation that this one would replace, and that may still be serving. */
+  #mayReplaceLiveCluster = false
 
   constructor(parts: Parts) {
     this.#parts = parts
@@ -130,8 +134,11 @@ export class PeerWatch {
       await this.#compareWithDestination()
       return undefined
     } catch (thrown) {
+      const { message } = AllwriteError.from(thrown)
+      if (this.#mayReplaceLiveCluster)
+        return `cannot check that no other cluster still writes to the backup destination (${message}). ${serveAnyway}`
       if (silent.length === 0) return undefined
-      return `cannot rule out a recovery, because neither ${silent.join(', ')} nor the backup destination answers (${AllwriteError.from(thrown).message}). To serve anyway, start without --backup-to and --backup-every.`
+      return `cannot rule out a recovery, because neither ${silent.join(', ')} nor the backup destination answers (${message}). ${serveAnyway}`
     }
   }
 
@@ -148,8 +155,10 @@ export class PeerWatch {
     if (relationOf(theirs, own) === 'later' || areRivals(theirs, own)) this.#giveWayTo(theirs)
     if (relationOf(theirs, own) !== 'earlier' || options.isUp()) return
     // The operator has recovered old data in the belief that a later generation was lost.
-    if (!descendsFrom(own, theirs) && (await isStillWritten(destination, options.onProgress, signal)))
+    this.#mayReplaceLiveCluster = !descendsFrom(own, theirs)
+    if (this.#mayReplaceLiveCluster && (await isStillWritten(destination, options.onProgress, signal)))
       return this.#giveWayTo(theirs)
+    this.#mayReplaceLiveCluster = false
     // If this fails, the backups repeat it, and report the failure.
     await tellDestination(destination, own, storedVersionStatus(cluster).current, signal).catch(() => undefined)
   }
