@@ -1,5 +1,5 @@
 /**
- * Passes cancel requests between the machines' own proxies, because a load balancer may send one to any machine. The way is:
+ * Passes cancel requests between the machines' own proxies, because a load balancer may send one to any machine. The path is:
  * proxy, its supervisor, the other supervisors, their proxies. Each step responds only after the next, so the request cannot hit the
  * client's next statement.
  *

@@ -12,7 +12,7 @@ const away: State = { vote: true, etcd: 'down', state: 'away' }
 const machinesOf = (...states: readonly State[]): MachineStatus[] =>
   states.map((state, at) => ({ id: `m${at + 1}`, address: '', state: 'up', ...state }))
 const refusalOfFirst = (...states: readonly State[]): string =>
-  whyNotStop({ machines: machinesOf(...states) }, new Set(['m1'])) ?? ''
+  whyNotStop({ machines: machinesOf(...states) }, 'm1') ?? ''
 
 test('a machine may not take the quorum or the last copy from a cluster that runs elsewhere', () => {
   for (const third of [away, copying, { ...whole, stopping: true as const }])

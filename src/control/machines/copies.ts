@@ -6,9 +6,9 @@
  */
 import { AllwriteError } from '../../core/errors.ts'
 import type { ClusterStatus, MachineStatus, NodeStatus } from '../status.ts'
+import { namesOf } from './quorum.ts'
 
 const isRunning = ({ state, stopping }: MachineStatus): boolean => state === 'up' && stopping !== true
-const namesOf = (machines: readonly MachineStatus[]): string => machines.map(({ id }) => id).join(', ')
 
 export const completeCopies = (machines: readonly MachineStatus[]): readonly MachineStatus[] =>
   machines.filter(({ state, data }) => state === 'up' && data === 'complete')
@@ -35,21 +35,21 @@ export function copyWarning(machines: readonly MachineStatus[]): string | undefi
   return `only ${namesOf(complete)} ${complete.length === 1 ? 'is' : 'are'} known to have complete data. Do not replace another machine or disk yet.`
 }
 
-/** Returns the reason if these machines have the only complete data. */
-export function whyLastCopy(machines: readonly MachineStatus[], stopping: ReadonlySet<string>): string | undefined {
+/** Returns the reason if this machine has the only complete data. */
+export function whyLastCopy(machines: readonly MachineStatus[], stopping: string): string | undefined {
   const complete = completeCopies(machines).filter(isRunning)
-  if (complete.length === 0 || complete.some(({ id }) => !stopping.has(id))) return undefined
-  if (!machines.some((one) => isRunning(one) && !stopping.has(one.id))) return undefined
+  if (complete.length === 0 || complete.some(({ id }) => id !== stopping)) return undefined
+  if (!machines.some((one) => isRunning(one) && one.id !== stopping)) return undefined
   return 'no other running machine has complete data'
 }
 
-/** Returns the reason why these machines must not stop now. A cluster that runs nowhere else may stop. */
+/** Returns the reason why this machine must not stop now. A cluster that runs nowhere else may stop. */
 export function whyNotStop(
   { machines = [], regions = [] }: Pick<ClusterStatus, 'machines' | 'regions'>,
-  stopping: ReadonlySet<string>,
+  stopping: string,
 ): string | undefined {
   const running = machines.filter(isRunning)
-  const staying = running.filter(({ id }) => !stopping.has(id))
+  const staying = running.filter(({ id }) => id !== stopping)
   const inPrimary = machines.filter(({ region }) =>
     regions.some(({ name, role }) => name === region && role === 'primary'),
   )

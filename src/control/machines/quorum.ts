@@ -71,4 +71,4 @@ export const inRegionOfEtcd = (machines: readonly MachineStatus[]): readonly Mac
 
 const addThirdMachine = 'To tolerate the failure of any machine, join machines or witnesses until there are three.'
 
-const namesOf = (machines: readonly MachineStatus[]): string => machines.map(({ id }) => id).join(', ')
+export const namesOf = (machines: readonly MachineStatus[]): string => machines.map(({ id }) => id).join(', ')

@@ -61,10 +61,10 @@ async function requireDispensable(dir: string, node: string | undefined): Promis
     if (readRegistry(dir) !== undefined && readLaterGeneration(dir) === undefined) throw thrown
   })
   if (status?.machine === undefined || status.state === 'stopping') return
-  if (node === undefined) return refuseUnlessForced('stop this machine', whyNotStop(status, new Set([status.machine])))
+  if (node === undefined) return refuseUnlessForced('stop this machine', whyNotStop(status, status.machine))
   const [last, another] = status.nodes.filter(({ state }) => state === 'serving')
   if (last?.id === node && last.machine !== undefined && another === undefined)
-    refuseUnlessForced(`stop ${node}`, whyLastCopy(status.machines ?? [], new Set([last.machine])))
+    refuseUnlessForced(`stop ${node}`, whyLastCopy(status.machines ?? [], last.machine))
 }
 
 async function ended(pid: number): Promise<void> {

@@ -30,7 +30,7 @@ export function addUpgrade(program: Command, programs: Programs): void {
       const { machine = '', machines = [] } = before
       // The etcd member keeps running, so the quorum is not at risk. Beside witnesses alone, there is no copy to wait for.
       if (fieldsOf(options)['force'] !== true && expectedCopies(machines) > 1)
-        refuseUnlessForced('upgrade this machine', whyLastCopy(machines, new Set([machine])))
+        refuseUnlessForced('upgrade this machine', whyLastCopy(machines, machine))
       const { cli, build, release } = programs
       assert(cli !== undefined, 'the command line knows its entry point')
       const { upgradeMachine } = await import('../../../upgrade/upgrade-machine.ts')
