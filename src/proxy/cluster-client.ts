@@ -143,7 +143,7 @@ function messageOf(text: string): string {
 }
 
 function post(
-  { host, port }: NodeView,
+  { id, host, port }: NodeView,
   path: string,
   fields: object,
   token: string | undefined,
@@ -175,7 +175,9 @@ function post(
     response.once('error', reject)
   })
   asked.once('timeout', () => asked.destroy(new AllwriteError('unavailable', 'the request timed out')))
-  asked.once('error', reject)
+  asked.once('error', (cause) =>
+    reject(new AllwriteError('unavailable', `n${id} did not respond: ${cause.message}`, { cause })),
+  )
   asked.end(body)
   return promise
 }

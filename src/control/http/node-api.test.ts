@@ -2,6 +2,7 @@ import { deepEqual, equal, match } from 'node:assert/strict'
 import { once } from 'node:events'
 import { createServer } from 'node:net'
 import { test } from 'node:test'
+import { setTimeout as delay } from 'node:timers/promises'
 import type { AgentStatus } from '../ipc/messages.ts'
 import { createNodeApi } from './node-api.ts'
 
@@ -108,4 +109,11 @@ test('a valid POST /pinned makes the node the writer, and an invalid request is 
   equal((await node.ask('/pinned', { method: 'POST', headers, body: ' '.repeat(10_000) })).status, 400)
   equal((await node.ask('/primary', { method: 'DELETE' })).status, 405)
   deepEqual(asked, [6])
+})
+
+test('a busy node answers a request that outlasts the idle timeout', async () => {
+  await using api = await serve((epoch) => delay(11_000, { epoch, node: 1 }))
+  const headers = { 'content-type': 'application/json' }
+  const response = await api.ask('/pinned', { method: 'POST', body: '{"epoch":1}', headers })
+  deepEqual(await response.json(), { epoch: 1, node: 1 })
 })

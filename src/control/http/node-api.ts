@@ -44,6 +44,8 @@ export interface NodeApiOptions extends HttpAccess {
 const connectionsMax = 32
 /** The idle timeout of a connection, in ms. */
 const silentMsMax = 10_000
+/** The same once the request has been read. A busy node may need that long, and its callers wait for it. */
+const workMsMax = 60_000
 
 /** @returns a handler for a connection that was identified as HTTP */
 export function createNodeApi(options: NodeApiOptions): (socket: Socket) => void {
@@ -52,6 +54,7 @@ export function createNodeApi(options: NodeApiOptions): (socket: Socket) => void
     // One request per connection: a pass-through endpoint forwards a GET, and a POST must not be able to follow it (proxy/first-packet.ts).
     if (served.has(request.socket)) return
     served.add(request.socket)
+    request.once('end', () => response.setTimeout(workMsMax))
     response.setHeader('connection', 'close')
     serve(request, response, options)
   })
