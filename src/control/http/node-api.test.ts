@@ -1,8 +1,7 @@
 import { deepEqual, equal, match } from 'node:assert/strict'
 import { once } from 'node:events'
-import { createServer } from 'node:net'
+import { createServer, type Socket } from 'node:net'
 import { test } from 'node:test'
-import { setTimeout as delay } from 'node:timers/promises'
 import type { AgentStatus } from '../ipc/messages.ts'
 import { createNodeApi } from './node-api.ts'
 
@@ -33,7 +32,9 @@ const status: AgentStatus = {
 async function serve(take: (epoch: number) => Promise<{ epoch: number; node: number }>) {
   let now = status
   const onHttp = createNodeApi({ name: 'n1', status: () => now, take })
+  const sockets: Socket[] = []
   const server = createServer((socket) => {
+    sockets.push(socket)
     socket.once('data', (chunk: Buffer) => {
       socket.pause()
       socket.unshift(chunk)
@@ -54,6 +55,7 @@ async function serve(take: (epoch: number) => Promise<{ epoch: number; node: num
   ) => fetch(`${url}${path}`, { ...init, headers: { connection: 'close', ...init.headers } })
   return {
     ask,
+    sockets,
     is: (more: Partial<AgentStatus>) => (now = { ...status, ...more }),
     [Symbol.asyncDispose]: () => new Promise<void>((resolve) => server.close(() => resolve())),
   }
@@ -111,9 +113,12 @@ test('a valid POST /pinned makes the node the writer, and an invalid request is 
   deepEqual(asked, [6])
 })
 
-test('a busy node answers a request that outlasts the idle timeout', async () => {
-  await using api = await serve((epoch) => delay(11_000, { epoch, node: 1 }))
-  const headers = { 'content-type': 'application/json' }
-  const response = await api.ask('/pinned', { method: 'POST', body: '{"epoch":1}', headers })
-  deepEqual(await response.json(), { epoch: 1, node: 1 })
+test('a node that works on a request keeps the connection for as long as its callers wait', async () => {
+  let timeoutMs: number | undefined
+  await using api = await serve((epoch) => {
+    timeoutMs = api.sockets[0]?.timeout
+    return Promise.resolve({ epoch, node: 1 })
+  })
+  await api.ask('/pinned', { method: 'POST', body: '{"epoch":1}', headers: { 'content-type': 'application/json' } })
+  equal(timeoutMs, 60_000)
 })
