@@ -64,6 +64,18 @@ test('sessions run on the write node, a command moves them, and balanced reads u
   await assert.rejects(moveTo(2, '--database', 'missing'), /database "missing" does not exist/)
 })
 
+test('a session that changes its backend gets no parameter in another encoding', { skip }, async () => {
+  const client = await open()
+  await client.query(String.raw`set client_encoding = latin1; set search_path = U&"caf\00e9"`)
+  const reported: unknown[] = []
+  client.connection.on('parameterStatus', (message) => reported.push(message))
+  for (const node of [2, 3]) {
+    await moveTo(node)
+    await until('it has moved', async () => (await writeNodeOf(client)) === node)
+  }
+  assert.deepEqual(reported, [])
+})
+
 test('another database gets another write node', { skip }, async () => {
   const client = await open()
   await client.query('create database second')

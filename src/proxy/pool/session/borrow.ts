@@ -12,6 +12,7 @@ import { claimConnection } from '../routing/claim.ts'
 import { SessionEnd } from './context.ts'
 import type { ParkedConnection, PooledSession } from './session.ts'
 import { parameterStatus } from '../../../wire/pgwire/login-messages.ts'
+import { isAscii } from './encoding.ts'
 import { nodeLagTimeoutError } from '../errors.ts'
 
 /**
@@ -210,8 +211,12 @@ function restoreStateFor(session: PooledSession, server: ServerConnection): Prom
 
 /** Makes the connection the session's own, once it has the session's state. */
 export function adopt(session: PooledSession, server: ServerConnection): void {
-  for (const [name, value] of server.reported)
-    if (session.reportedParameters.get(name) !== value) session.onAsynchronous(parameterStatus(name, value))
+  for (const [name, value] of server.reported) {
+    const known = session.reportedParameters.get(name)
+    // Outside ASCII, the bytes are not comparable: the backend has reported them in the encoding that it had then.
+    if (known !== value && (isAscii(value) || isAscii(known ?? '')))
+      session.onAsynchronous(parameterStatus(name, value))
+  }
   session.server = server
   session.node = server.target.node
   if (
