@@ -71,6 +71,10 @@ const todoSql = `SELECT i.indexrelid::text AS oid, pg_catalog.format('%I.%I', n.
         LATERAL (SELECT c.relname ~ '^allwrite_dropped_' AS dropped, c.relname ~ '${leftOverName}' AS left_over) k,
         LATERAL (SELECT k.dropped OR k.left_over AS ends) x
   WHERE c.relkind = 'i' AND c.relpersistence = 'p' AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'allwrite')
+    -- This cheap superset of the next condition avoids a join of all indexes after each schema change.
+    AND c.oid = ANY (ARRAY(SELECT indexrelid FROM pg_catalog.pg_index WHERE NOT indisvalid
+      UNION ALL SELECT oid FROM pg_catalog.pg_class
+       WHERE relkind = 'i' AND (relname LIKE 'allwrite_dropped%' OR relname LIKE '%ccnew%' OR relname LIKE '%ccold%')))
     AND CASE WHEN k.dropped THEN true WHEN k.left_over THEN NOT i.indisvalid OR ${isCopy}
              ELSE NOT i.indisvalid AND NOT i.indisexclusion AND n.nspname <> 'pg_toast' END`
 

@@ -88,7 +88,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = 
        AND d.objid = ANY (ARRAY(SELECT a.oid FROM pg_attrdef a WHERE a.adrelid = ANY (ARRAY(SELECT oid FROM named)))))
   SELECT g.name, state.*, state.scarce AND coalesce((pg_sequence_last_value(g.sequence)::numeric + q.increment - g.high) * sign(q.increment) > 0, false)
          AND NOT (retryable AND (SELECT p.seqcache FROM pg_sequence_here p WHERE p.seqrelid = g.sequence) > 1)
-    FROM allwrite.range g JOIN allwrite.sequence q ON q.name = g.name, LATERAL (
+    FROM allwrite.range g, LATERAL (SELECT * FROM allwrite.sequence d WHERE d.name = g.name OFFSET 0) q, LATERAL (
     SELECT (g.runs = 'elsewhere' OR allwrite.is_claimed(q.home, g.claim)) AND (SELECT nodes FROM allwrite.node) > 1 AS elsewhere,
            CASE WHEN q.increment > 0 THEN allwrite.first_block(q.increment, q.next, q.user_max)
                 ELSE allwrite.first_block(q.increment, q.user_min, q.next) END = 0 AS scarce) state

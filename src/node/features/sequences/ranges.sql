@@ -120,7 +120,8 @@ BEGIN
   named := named || ARRAY(SELECT d.objid FROM pg_depend d
     WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = ANY (named) AND d.classid = 'pg_class'::regclass AND d.deptype IN ('a', 'i'));
   FOR target IN
-    SELECT g.sequence, q.user_min, q.user_max, q.cycle FROM allwrite.range g JOIN allwrite.sequence q ON q.name = g.name
+    SELECT g.sequence, q.user_min, q.user_max, q.cycle
+      FROM allwrite.range g, LATERAL (SELECT * FROM allwrite.sequence WHERE name = g.name OFFSET 0) q
      WHERE g.sequence = ANY (named) AND NOT g.opened AND NOT g.pending FOR UPDATE OF g LOOP
     UPDATE pg_sequence_here SET seqmin = target.user_min, seqmax = target.user_max, seqcycle = target.cycle WHERE seqrelid = target.sequence;
     UPDATE allwrite.range SET opened = true WHERE sequence = target.sequence;
@@ -179,7 +180,9 @@ REVOKE ALL ON FUNCTION allwrite.shares_from(allwrite.sequence, numeric) FROM PUB
 -- an empty range, and the rows arrive through replication.
 -- relations lists the relations that may have changed, including sequences.
 CREATE OR REPLACE FUNCTION allwrite.settle_sequences(home boolean, statement text, relations oid[]) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off
+-- A bitmap scan would visit the dead entries of range_unsettled again and again.
+SET enable_bitmapscan = off AS $$
 DECLARE
   s record; declared allwrite.sequence; declared_by xid; position bigint; called boolean; restarted boolean; fresh boolean;
   changed oid[] := relations || ARRAY(SELECT g.sequence FROM allwrite.range g WHERE g.opened); gone text[]; unknown boolean;
@@ -190,9 +193,11 @@ BEGIN
     RETURNING g.name)
   SELECT array_agg(d.name) INTO gone FROM deleted d;
 
-  FOR s IN SELECT g.sequence, g.name AS old_name, format('%I.%I', n.nspname, c.relname) AS name
+  -- Catalog names have collation "C", with which a lookup in allwrite.sequence could not use the index.
+  FOR s IN SELECT g.sequence, g.name AS old_name, format('%I.%I', n.nspname, c.relname) COLLATE "default" AS name
              FROM allwrite.range g JOIN pg_class c ON c.oid = g.sequence JOIN pg_namespace n ON n.oid = c.relnamespace
-            WHERE c.oid = ANY (changed) AND g.name <> format('%I.%I', n.nspname, c.relname) LOOP
+            WHERE c.oid = ANY (changed) AND g.sequence = ANY (changed)
+              AND g.name <> format('%I.%I', n.nspname, c.relname) LOOP
     IF home THEN
       DELETE FROM allwrite.sequence q WHERE q.name = s.name;
       UPDATE allwrite.sequence q SET name = s.name, shares = 0 WHERE q.name = s.old_name;
@@ -205,14 +210,16 @@ BEGIN
      WHERE q.name = ANY (gone) AND NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = to_regclass(q.name) AND c.relkind = 'S');
   END IF;
 
-  FOR s IN SELECT c.oid, format('%I.%I', n.nspname, c.relname) AS name, c.relfilenode, p.seqincrement, p.seqmin, p.seqmax, p.seqcycle,
+  FOR s IN SELECT c.oid, format('%I.%I', n.nspname, c.relname) COLLATE "default" AS name,
+                  c.relfilenode, p.seqincrement, p.seqmin, p.seqmax, p.seqcycle,
                   p.xmin AS written, g.sequence IS NOT NULL AS known, g.filenode, g.low, g.high, g.opened, g.pending, g.runs, g.claim
-             FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_sequence_here p ON p.seqrelid = c.oid
-             LEFT JOIN allwrite.range g ON g.sequence = c.oid
+             FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+             JOIN LATERAL (SELECT xmin, * FROM pg_sequence_here WHERE seqrelid = c.oid OFFSET 0) p ON true
+             LEFT JOIN LATERAL (SELECT * FROM allwrite.range WHERE sequence = c.oid OFFSET 0) g ON true
             WHERE c.oid = ANY (changed) AND c.relkind = 'S' AND c.relpersistence = 'p' AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'allwrite')
               AND (g.sequence IS NULL OR g.filenode <> c.relfilenode OR g.opened
                    -- A sequence that this transaction created has no row in allwrite.sequence yet.
-                   OR g.pending AND EXISTS (SELECT FROM allwrite.sequence q WHERE q.name = g.name)) LOOP
+                   OR g.pending AND EXISTS (SELECT FROM allwrite.sequence q WHERE q.name = g.name OFFSET 0)) LOOP
     SELECT * INTO declared FROM allwrite.sequence q WHERE q.name = s.name;
     SELECT q.xmin INTO declared_by FROM allwrite.sequence q WHERE q.name = s.name;
     unknown := declared.name IS NULL;
@@ -332,7 +339,8 @@ DECLARE
 BEGIN
   PERFORM allwrite.try_quiet();
   FOR s IN SELECT g.sequence, g.name, p.seqincrement, p.seqmin, p.seqmax, p.seqcycle
-             FROM allwrite.range g JOIN pg_sequence_here p ON p.seqrelid = g.sequence WHERE g.pending AND allwrite.own_write(g.xmin) LOOP
+             FROM allwrite.range g, LATERAL (SELECT * FROM pg_sequence_here WHERE seqrelid = g.sequence OFFSET 0) p
+            WHERE g.pending AND allwrite.own_write(g.xmin) LOOP
     SELECT * INTO declared FROM allwrite.sequence q WHERE q.name = s.name;
     IF NOT FOUND THEN
       -- The first epoch is arbitrary, so that a lease is not mistaken for one of another sequence that had this name.

@@ -88,9 +88,11 @@ BEGIN
       UNION SELECT a.relation FROM ancestors a WHERE NOT EXISTS (
         SELECT FROM pg_partition_tree(a.relation) p
          WHERE p.relid NOT IN (SELECT relation FROM ancestors) AND (p.isleaf OR EXISTS (SELECT FROM pg_constraint f WHERE f.confrelid = p.relid AND f.conparentid = 0)))
-      UNION SELECT f.conrelid FROM listed l JOIN pg_constraint f ON f.confrelid = l.relation JOIN pg_class c ON c.oid = f.conrelid
+      UNION SELECT f.conrelid FROM listed l JOIN pg_constraint f ON f.confrelid = l.relation,
+             LATERAL (SELECT oid, relkind FROM pg_class WHERE oid = f.conrelid OFFSET 0) c
        WHERE c.relkind = 'p' AND NOT EXISTS (SELECT FROM pg_partition_tree(c.oid) p WHERE p.isleaf AND p.relid <> ALL (named)))
-    SELECT string_agg(CASE c.relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || c.oid::regclass, ', ') FROM listed l JOIN pg_class c ON c.oid = l.relation);
+    SELECT string_agg(CASE c.relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || c.oid::regclass, ', ')
+      FROM listed l, LATERAL (SELECT oid, relkind FROM pg_class WHERE oid = l.relation OFFSET 0) c);
 END $$;
 REVOKE ALL ON FUNCTION allwrite.truncate(text[]) FROM PUBLIC;
 
