@@ -90,7 +90,7 @@ export class Environment implements AsyncDisposable {
       const lane = {
         profile,
         plain: { hangMs, ...this.#side(schema, [loginOf(bare.url, 'lock_timeout=200')], plain, [plain]) },
-        cluster: { hangMs, ...this.#side(schema, targets, writer, nodes) },
+        cluster: { hangMs, ...this.#side(schema, targets, writer, nodes, profile.vacatesNodes) },
       }
       if (!this.#schemas.has(schema))
         await Promise.all([lane.plain.query(createSchema), lane.cluster.query(createSchema)])
@@ -125,7 +125,13 @@ export class Environment implements AsyncDisposable {
     return [this.#smallPool.url]
   }
 
-  #side(schema: string, targets: readonly string[], writer: string, servers: readonly string[]): Omit<Side, 'hangMs'> {
+  #side(
+    schema: string,
+    targets: readonly string[],
+    writer: string,
+    servers: readonly string[],
+    vacates = false,
+  ): Omit<Side, 'hangMs'> {
     const query = (sql: string, url = writer): Promise<string[]> => this.#query(url, sql.replaceAll('@', schema))
     const shape = `${schema} ${servers[0]}`
     return {
@@ -134,8 +140,13 @@ export class Environment implements AsyncDisposable {
       urlOf: (session) => targets[session % targets.length]!,
       markShapeUsed: () => void this.#usedShapes.add(shape),
       reset: async () => {
+        for (const url of vacates ? servers : []) await query('update @.lists set items = items', url)
         await query(resetRows)
         if (this.#usedShapes.delete(shape)) await query(resetShape)
+        for (const url of vacates ? servers : []) {
+          await this.#pools.get(url)?.end()
+          this.#pools.delete(url)
+        }
       },
       async readEverywhere(sql) {
         const [first = [], ...others] = await Promise.all(servers.map((url) => query(sql, url)))

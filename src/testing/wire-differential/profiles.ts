@@ -22,6 +22,8 @@ export interface Profile {
   /** Whether nodes apply each other's commits late. */
   readonly lags?: boolean
   readonly writesOnAllNodes?: boolean
+  /** Whether the tester writes on every node between scripts, and leaves the nodes without clients during them (ADR 104). */
+  readonly vacatesNodes?: boolean
   readonly fault?: FaultKind
 }
 
@@ -38,7 +40,7 @@ const faulty = { ...base, lanes: 24, sessionsMax: 2, omit: [...base.omit, 'share
 export const profiles: readonly Profile[] = [
   { ...base, name: 'endpoint' },
   { ...base, name: 'node-port', target: 'one node' },
-  { ...base, name: 'ddl', lanes: 1, omit: [], always: ['ddl'] },
+  { ...base, name: 'ddl', lanes: 1, omit: [], always: ['ddl'], vacatesNodes: true },
   { ...base, name: 'encodings', always: ['encoding', 'non-ascii', 'setting'] },
   // A script with two sessions could wait for a backend that it holds itself.
   { ...base, name: 'small-pool', target: 'small pool', lanes: 8, sessionsMax: 1 },
