@@ -71,7 +71,8 @@ test(
     (select sum(pg_stat_get_xact_tuples_returned(c))::int from unnest($1::oid[]) c) as rows`
     const catalogs = await value(
       origin,
-      `select array_agg(oid) from pg_class where relname ~ '^pg_(class|depend|attribute|type|constraint|index|trigger)'`,
+      `select array_agg(oid) from pg_class where relname ~ '^pg_(class|depend|attribute|type|constraint|index|trigger)'
+        or relnamespace = 'allwrite'::regnamespace and relname ~ '^(sequence|range)(_pkey)?$'`,
     )
     const measure = async (): Promise<{ calls: number; rows: number }> => {
       const costs = []
@@ -125,6 +126,38 @@ test('the pool reads the state of a session after DDL only if user code may have
     assert.equal(await readsAfter('begin', 'create table d ()', 'insert into plain values (1)', 'commit'), 1)
   }),
 )
+
+test('DDL counts as user code if only the planner or an index method calls that code', { skip }, async () => {
+  const foreignKey = 'alter table c add foreign key (a) references p'
+  const cases = [
+    ['create index on p (a) where a > f()', foreignKey],
+    ['create statistics s on (a + f()) from c', foreignKey],
+    [`${foreignKey}; create index on c (a) where a > f()`, 'alter table p alter a type bigint'],
+    [
+      `create function compare(int, int) returns int language sql return btint4cmp($1, $2) * f();
+      create operator class o for type int using btree as operator 1 <, operator 3 =, function 1 compare(int, int);
+      insert into c values (1), (2)`,
+      'create index on c (a o)',
+    ],
+  ] as const
+  const url = `${cluster.url}?options=-csearch_path%3Dimplicit`
+  for (const [setUp, command] of cases) {
+    await withClient(url, async (client) => {
+      await client.query(`set app.x = 1; create schema implicit;
+        create table p (a int primary key); create table c (a int);
+        create function f() returns int immutable language plpgsql as $$ begin
+          perform set_config('work_mem', '7MB', false); return current_setting('app.x'); end $$; ${setUp}`)
+    })
+    // Another backend has not cached the folded expressions.
+    const fresh = `${url}%20-capp.x%3D${++serial}`
+    await withClient(fresh, (client) => client.query(command))
+    await withClient(fresh, async (client) => {
+      assert.notEqual(await value(client, 'show work_mem'), '7MB', setUp)
+      await client.query('drop schema implicit cascade')
+    })
+  }
+  await assertAllEqual(cluster)
+})
 
 test('new databases inherit schema allwrite from template1', { skip }, async () => {
   const oids = new Set<unknown>()

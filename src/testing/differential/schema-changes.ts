@@ -63,6 +63,18 @@ export const schemaChanges: Readonly<Record<string, Action>> = {
     ],
   },
   'add-foreign-key': { weight: 2, make: ({ use }) => [`ALTER TABLE t ADD FOREIGN KEY (n) REFERENCES ${use('kinds')}`] },
+  // The tables are empty, but the planner calls the function when it validates the key.
+  'planned-function': {
+    forms: ['transaction'],
+    make: ({ slot }) => [
+      `SET LOCAL app.bound = ${slot}`,
+      `CREATE FUNCTION bound${slot}() RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN current_setting(''app.bound''); END'`,
+      `CREATE TABLE planned${slot} (id int PRIMARY KEY, parent int)`,
+      `CREATE STATISTICS planned${slot} ON (parent + bound${slot}()) FROM planned${slot}`,
+      `ALTER TABLE planned${slot} ADD FOREIGN KEY (parent) REFERENCES planned${slot}`,
+      `DROP TABLE planned${slot}`,
+    ],
+  },
   'create-index': { make: ({ random }) => [`CREATE INDEX ON t (${random.pick(['n', '(id / 3), n', 'n DESC, id'])})`] },
   'concurrent-index': {
     forms: ['autocommit'],

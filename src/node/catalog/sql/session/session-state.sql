@@ -39,16 +39,38 @@ CREATE OR REPLACE FUNCTION allwrite.may_change_session(function oid) RETURNS boo
 LANGUAGE sql STABLE RETURN function >= 16384
   OR EXISTS (SELECT FROM pg_proc p WHERE p.oid = function AND p.provolatile = 'v' AND p.proname NOT IN ('nextval', 'gen_random_uuid'));
 
+-- Returns whether an operator class, a cast or a range type has a function that is not written in C. PostgreSQL calls
+-- these although no stored expression names them.
+CREATE OR REPLACE FUNCTION allwrite.has_implicit_code() RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+  SELECT EXISTS (
+    SELECT FROM (SELECT a.amproc::oid FROM pg_amproc a WHERE a.oid >= 16384
+                 UNION ALL SELECT (SELECT oprcode FROM pg_operator WHERE oid = amopopr) FROM pg_amop WHERE oid >= 16384
+                 UNION ALL SELECT c.castfunc FROM pg_cast c WHERE c.oid >= 16384
+                 UNION ALL SELECT r.rngsubdiff FROM pg_range r WHERE r.rngtypid >= 16384) f (oid)
+     -- 12 and 13 are the languages "internal" and "c".
+     WHERE f.oid >= 16384 AND (SELECT p.prolang NOT IN (12, 13) FROM pg_proc p WHERE p.oid = f.oid))
+$$;
+
 -- Called after a command on these tables. Partition bounds, USING clauses and a default that the command has replaced leave no expression to examine.
 CREATE OR REPLACE FUNCTION allwrite.may_have_run_code(statement text, relations oid[]) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
 BEGIN
+  -- To validate a foreign key, PostgreSQL plans a query on both tables, and so folds all their stored expressions.
+  relations := relations || ARRAY(
+    SELECT k.confrelid FROM pg_constraint k WHERE k.conrelid = ANY (relations) AND k.contype = 'f'
+    UNION SELECT (SELECT k.conrelid FROM pg_constraint k WHERE k.oid = d.objid) FROM pg_depend d
+     WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = ANY (relations) AND d.deptype = 'n'
+       -- The cast keeps the planner from choosing the index on classid.
+       AND d.classid::bigint = 'pg_constraint'::regclass::bigint);
   RETURN allwrite.using_text(statement) IS NOT NULL OR allwrite.replaces_new_default(statement) OR EXISTS (SELECT FROM allwrite.rewritten)
-    OR EXISTS (SELECT FROM pg_class c WHERE c.oid = ANY (relations || ARRAY(SELECT k.confrelid FROM pg_constraint k WHERE k.conrelid = ANY (relations)))
+    OR allwrite.has_implicit_code()
+    OR EXISTS (SELECT FROM pg_class c WHERE c.oid = ANY (relations)
                   AND (c.relispartition OR c.relkind = 'p' OR c.relrowsecurity))
     OR EXISTS (SELECT FROM (SELECT d.adbin::text FROM pg_attrdef d WHERE d.adrelid = ANY (relations)
                             UNION ALL SELECT t.typdefaultbin::text FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid WHERE a.attrelid = ANY (relations) AND a.atttypid >= 16384
                             UNION ALL SELECT k.conbin::text FROM pg_constraint k WHERE k.conrelid = ANY (relations)
+                            UNION ALL SELECT s.stxexprs::text FROM pg_statistic_ext s WHERE s.stxrelid = ANY (relations)
                             UNION ALL SELECT nullif(concat(i.indexprs, i.indpred), '') FROM pg_index i WHERE i.indrelid = ANY (relations)) e (tree),
                            allwrite.tree_functions(e.tree) f
                 WHERE e.tree IS NOT NULL AND allwrite.may_change_session(f));
