@@ -39,8 +39,10 @@ class NameMap<Value> extends Map<string, Value> {
   }
 }
 
-/** Returns true if the statement also runs correctly as opaque code. Transaction control, for example, does not. */
-const mayBeOpaque = ({ kind }: ClassifiedStatement): boolean => kind === 'readOnly' || kind === 'write'
+/** Returns true if the statement also runs correctly as opaque code. Transaction control and rewritten SQL do not. */
+const mayBeOpaque = (statement: ClassifiedStatement): boolean =>
+  statement.kind === 'readOnly' ||
+  (statement.kind === 'write' && statement.shownTag === undefined && statement.notice === undefined)
 
 export class StatementNames {
   readonly #statements = new NameMap<ClassifiedStatement>()

@@ -303,7 +303,7 @@ class BatchRequest extends Execution {
     })
   }
 
-  /** True if statements must run before the agent looks up a procedure, because they may change it or the search path. */
+  /** An empty statement does not count: it has no effect, and starts no transaction that would keep later portals. */
   get #hasUnsentStatements(): boolean {
     return this.#segment.runs.some(({ statement }) => statement?.kind !== 'empty')
   }
@@ -502,7 +502,7 @@ class BatchRequest extends Execution {
 
   protected override async leave(plan: EndPlan): Promise<Step> {
     // Send earlier statements first: their effect on the transaction determines how the rest is handled.
-    const failed = this.#segment.runs.length > 0 ? await this.#send() : undefined
+    const failed = this.#hasUnsentStatements ? await this.#send() : undefined
     return failed ?? super.leave(plan)
   }
 

@@ -655,6 +655,19 @@ export const scripts: Readonly<Record<string, Step[]>> = {
     ...q('begin; notify a; commit; begin', 'unlisten *', 'commit', 'listen a'),
     ...x(...run('begin'), ...run('notify a'), ...run('commit'), ...run('unlisten a'), sync),
   ],
+  'a prepared NOTIFY after a failed DISCARD ALL': [
+    ...x(parse('kept', 'notify a'), sync),
+    ...q('discard all; select 1'),
+    ...x(bindPlain('', 'kept'), execute(''), sync),
+  ],
+  'transaction control after an empty statement': [
+    'rollback',
+    'commit',
+    'begin',
+    'rollback',
+    'begin',
+    'commit',
+  ].flatMap((sql) => x(...run(''), ...run(sql), sync)),
   'notify in batches': [
     ...q('listen a'),
     ...x(...run("notify a, $$o'k$$"), sync),
