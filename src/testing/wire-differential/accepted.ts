@@ -28,8 +28,8 @@ export interface AcceptedDifference {
 
 const immovableState = /^create temp|with hold|^set (local )?role/m
 const movableState = /advisory_(lock|unlock_all)|^listen|^prepare/m
-/** Functions, triggers, DDL and COPY. */
-const mayChangeState = /@\.\w+\(|set_config|@\.audited|^(do|copy|create|alter|drop|truncate) /m
+/** Functions, triggers, DDL, COPY and UNLISTEN. */
+const mayChangeState = /@\.\w+\(|set_config|advisory_unlock|@\.audited|^(do|copy|create|alter|drop|truncate|unlisten) /m
 
 /** A planned move ends a chain of transactions as a failover does (docs/connect.md). */
 const failsOver = ({ fault, isChained }: Circumstances): boolean =>
@@ -63,14 +63,18 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
     applies: ({ history }) => /^savepoint[^]*read only/m.test(history),
   },
   {
-    name: 'a transaction outlasts a planned move, and conflicts with DDL',
+    name: 'a transaction outlasts a planned move, and conflicts with the new write node',
     manual: [
       'connect.md',
       'Move the write node',
       'A transaction that is still open then finishes on the previous node',
     ],
-    error: /^E 40001 #.* on another node DETAIL: The schema was changed/,
-    applies: ({ fault }) => fault === 'move' || fault === 'drain',
+    error: /^E 40001 #/,
+    // Between nodes, the reads of a SERIALIZABLE transaction conflict with any write to their tables.
+    applies: ({ fault, history }, event) =>
+      (fault === 'move' || fault === 'drain') &&
+      (event.includes(' on another node DETAIL: The schema was changed') ||
+        (history.includes('serializable') && event.includes('was replayed, and its statements returned different'))),
   },
   {
     name: 'a non-ASCII statement must be sent again after a change of the encoding',
