@@ -469,8 +469,8 @@ export const mutants: readonly Mutant[] = [
   {
     name: 'the pool replays a transaction that has committed',
     file: 'proxy/pool/replay/failover.js',
-    original: 'count > session.transaction.countedBefore',
-    replacement: 'count < 0',
+    original: 'count <= countedBefore',
+    replacement: 'count >= 0',
     caughtBy: poolTest(
       'replay/abandon',
       'if a node commits and never responds, the client is told that the write has committed',
@@ -479,8 +479,8 @@ export const mutants: readonly Mutant[] = [
   {
     name: 'the pool acknowledges a transaction that has not committed',
     file: 'proxy/pool/replay/failover.js',
-    original: 'count > session.transaction.countedBefore',
-    replacement: 'count >= 0',
+    original: 'count <= countedBefore',
+    replacement: 'count < 0',
     caughtBy: poolTest(
       'pool',
       'an interrupted COMMIT whose replay differs fails with 40001 and leaves no open transaction',
