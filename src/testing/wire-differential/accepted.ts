@@ -57,12 +57,6 @@ export const acceptedDifferences: readonly AcceptedDifference[] = [
     applies: ({ history }) => /^(begin|start transaction|set transaction) read only/m.test(history),
   },
   {
-    name: 'a deferred foreign key is checked in a read-only savepoint',
-    manual: ['sql-reference.md', 'Unsupported features', 'with a deferred foreign key (25006)'],
-    error: /^E 25006 # cannot execute SELECT FOR KEY SHARE/,
-    applies: ({ history }) => /^savepoint[^]*read only/m.test(history),
-  },
-  {
     name: 'a transaction outlasts a planned move, and conflicts with the new write node',
     manual: [
       'connect.md',

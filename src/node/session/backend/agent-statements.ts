@@ -10,7 +10,7 @@
  *
  * @module
  */
-import { bindPlain, close, execute, parse, query, sync } from '../../../wire/pgwire/messages.ts'
+import { bindPlain, close, execute, parse, query, sync, type TextEncoding } from '../../../wire/pgwire/messages.ts'
 
 const name = '_allwrite'
 
@@ -23,10 +23,10 @@ interface Forms {
  * Returns the extended-protocol messages that run `sql`, without a Sync. Each has one completion message as its
  * response, if the statement returns no rows.
  */
-export const agentStatementMessages = (sql: string): Buffer[] => [
+export const agentStatementMessages = (sql: string, encoding?: TextEncoding): Buffer[] => [
   close('P', name),
   close('S', name),
-  parse(name, sql),
+  parse(name, sql, undefined, encoding),
   bindPlain(name, name),
   close('S', name),
   execute(name),

@@ -28,6 +28,7 @@ import { captureFast, captureWithRowLocks } from './capture-call.ts'
 import { watchClassification } from './classification-watch.ts'
 import type { Plan } from '../../statement/plan.ts'
 import { captureDeferred, closeCursors, PausedCommit } from './paused-commit.ts'
+import { isInReadOnlySavepoint, releaseSavepoints } from '../backend/read-only-savepoints.ts'
 import { BackendLost, hiddenRoundTrip, type RoundTripResult } from '../backend/channel.ts'
 import {
   waitForLocalCommits,
@@ -117,6 +118,8 @@ export class Commit implements Committer {
   #ended: Promise<boolean> | undefined
   /** True after PREPARE TRANSACTION, which keeps the transaction's settings as COMMIT does. */
   #isPrepared = false
+  /** If true, the server would chain a transaction with the wrong access mode. */
+  #hasReleasedSavepoints = false
   /** Set while a transaction ends whose COMMIT is sent before the capture. */
   #paused: PausedCommit | undefined
   /** The server's response to the COMMIT or to a step before it, if that failed. */
@@ -256,6 +259,8 @@ export class Commit implements Committer {
     let nonce: string | undefined
     try {
       await core.restoreSafeguards()
+      const unreleased = isInReadOnlySavepoint(core.work) && (await this.#releaseSavepoints())
+      if (unreleased) return await this.#fail(unreleased)
       if (!this.#pipelined && !core.schemaCheck.isStable(core.work)) await this.#recheckSchema()
       core.provenCode.recheck()
       for (const hook of core.hooks.beforeCommit) {
@@ -316,6 +321,11 @@ export class Commit implements Committer {
     } finally {
       if (nonce !== undefined) nodeApi.discardNonce(nonce)
     }
+  }
+
+  async #releaseSavepoints(): Promise<EndResult> {
+    this.#hasReleasedSavepoints = true
+    return failureOfChecks([await releaseSavepoints(this.#core)], undefined)
   }
 
   /** If DDL may have outdated the classification of a statement, gives the transaction all checks. */
@@ -474,7 +484,7 @@ export class Commit implements Committer {
   /** Opens the transaction that AND CHAIN requests. @param isLocal true if the server has already opened it */
   async #openChained(modes: TransactionModes, isLocal: boolean): Promise<void> {
     const core = this.#core
-    if (!isLocal || core.needsSafeguards) {
+    if (!isLocal || core.needsSafeguards || this.#hasReleasedSavepoints) {
       if (isLocal) await core.rollback()
       await core.restoreSafeguards()
       const { status } = await core.runEssential(beginText(modes))

@@ -204,7 +204,7 @@ export abstract class Execution {
     const pending = this.flush()
     const stop = pending && (await pending)
     if (stop) return stop
-    if (isInBlock && this.core.state !== 'idle' && this.core.work.modes.readOnly) {
+    if (this.core.state === 'idle' ? this.core.readOnlySetting.value : this.core.work.modes.readOnly) {
       const text = `cannot execute ${statement.tag} in a read-only transaction`
       return this.refuse(new AllwriteError('protocol', text, { sqlState: '25006' }))
     }
