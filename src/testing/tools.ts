@@ -7,6 +7,7 @@ import { execFileSync, spawn } from 'node:child_process'
 import { findInstaller, installPackage, installedBinDir, type CondaForgePackage } from '../postgres/index.ts'
 
 export { condaForgeBinDir } from '../postgres/index.ts'
+import { signal, withDescendants } from './processes.ts'
 
 export interface ToolResult {
   readonly code: number | null
@@ -48,7 +49,11 @@ export const run = (tool: string, args: readonly string[], options: ToolOptions 
     const chunks = { stdout: '', stderr: '' }
     child.stdout.setEncoding('utf8').on('data', (text: string) => (chunks.stdout += text))
     child.stderr.setEncoding('utf8').on('data', (text: string) => (chunks.stderr += text))
-    const timer = setTimeout(() => child.kill('SIGKILL'), options.msMax ?? 300_000)
+    const timer = setTimeout(() => {
+      // A surviving descendant would keep the pipes open, and `close` would never fire.
+      for (const { pid } of withDescendants(child.pid === undefined ? [] : [child.pid])) signal(pid, 'SIGKILL')
+      for (const stream of [child.stdout, child.stderr]) stream.destroy()
+    }, options.msMax ?? 300_000)
     child.once('error', reject)
     child.once('close', (code) => {
       clearTimeout(timer)

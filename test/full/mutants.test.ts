@@ -15,11 +15,6 @@ import type { PatchedBuild } from '#testing/mutants/patched-build.ts'
 import { run } from '#testing/tools.ts'
 import { mutantConcurrency, usePatchedBuilds } from '../chaos/workshops.ts'
 
-/**
- * The timeout for a catching test, ms. Most take one or two seconds, and all seeds of the simulation take about ten.
- */
-const testMsMax = 120_000
-
 const withMutant = usePatchedBuilds()
 
 const catchByTest = async (
@@ -32,7 +27,7 @@ const catchByTest = async (
   // Unset NODE_TEST_CONTEXT, or node:test would treat the child as part of this run. Unset the seed, because the fixed
   // seed that runs on every commit must catch the mutant.
   const without = ['-u', 'NODE_TEST_CONTEXT', '-u', 'ALLWRITE_TEST_SEED']
-  const { code, stdout } = await run('env', [...without, process.execPath, ...options], { msMax: testMsMax })
+  const { code, stdout } = await run('env', [...without, process.execPath, ...options])
   context.diagnostic(/ALLWRITE_TEST_SEED=\d+/.exec(stdout)?.[0] ?? 'no seed')
   assert.notEqual(code, 0, `it survived "${test}"`)
   assert.match(stdout, says, 'it was caught, but not for what it does')
