@@ -27,6 +27,7 @@ import { deferringTablesSql, refusedTablesSql } from '../apply/special-tables.ts
 import {
   hasAnyKeyHash,
   hashText,
+  mayTruncateAny,
   packedHash,
   tableName,
   tableSetOf,
@@ -304,7 +305,8 @@ export const createSchemaCache = async (
       if (record.changes.kind === 'chunked' && hasAnyKeyHash(record.keys, loadMarker)) return true
       if (writesTo(record, state.equalRows, true) || writesTo(record, state.computed)) return true
       if (writesTo(record, writingChecks.tables())) return true
-      if (writesTo(record, state.coded) && mayHaveSettings(record)) return true
+      const runsCode = writesTo(record, state.coded) || mayTruncateAny(record.keys, state.coded.hashes)
+      if (runsCode && mayHaveSettings(record)) return true
       if (state.manyScans(record) || state.rootChanges(record)) return true
       const { changes } = record
       // For a chunked record, let the worker find out: a record that it cannot apply falls back to SQL later.

@@ -348,3 +348,27 @@ test('a transaction that overlaps the first index on a setting is indexed correc
     await assertFound('app.first', lookup, 1)
   }
 })
+
+test('commands on empty tables replicate the settings of constant index expressions', { skip }, async () => {
+  const [home, other] = [await bench.on(1), await bench.on(2)]
+  for (const sql of [
+    'set app.tenant = 7',
+    "create function tenant() returns int immutable return current_setting('app.tenant')::int",
+    'create table owned (id serial primary key, owner int)',
+    'create index on owned (id) where owner = tenant()',
+    'truncate owned',
+    'truncate owned restart identity',
+    'create table alike (like owned including all)',
+    'create table shifted (a int) partition by range ((a + tenant()))',
+    'create index on shifted ((a - tenant()))',
+    'create table shifted_low partition of shifted for values from (0) to (10)',
+    'create table shifted_rest partition of shifted default',
+    'truncate shifted',
+    'drop table shifted_low',
+    'drop table owned, alike, shifted',
+  ])
+    await home.query(sql)
+  await assertAllEqual(bench.cluster())
+  // If its node had been rebuilt, this session would have ended.
+  assert.equal(await valueOf(other, "select to_regclass('owned')"), null)
+})

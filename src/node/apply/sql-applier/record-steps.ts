@@ -144,6 +144,9 @@ export const createRecordSteps = (client: pg.Client, session: ApplySession, opti
         for (const table of step.tables) truncated.add(table)
         // TRUNCATE makes waived indexes valid again, so later rows need new waivers.
         await bypass.end()
+        // It rebuilds the indexes, which evaluates the constant parts of their expressions.
+        await session.useOriginSettings()
+        session.taint()
         return void (await client.query(step.sql.text, [...step.sql.values]))
       case 'load':
         return beginLoad(step.load, waived)

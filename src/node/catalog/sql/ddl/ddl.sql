@@ -355,8 +355,12 @@ BEGIN
   is_catalog_only := NOT ran_code AND allwrite.is_catalog_only(relations);
   IF is_catalog_only IS NOT TRUE THEN settings := settings || allwrite.chosen_settings(); END IF;
   IF tag IN ('ALTER TABLE', 'CREATE INDEX', 'CREATE EXTENSION', 'ALTER EXTENSION')
-     AND (is_catalog_only IS NOT TRUE OR strpos(statement, '''') > 0) THEN
+       AND (is_catalog_only IS NOT TRUE OR strpos(statement, '''') > 0)
+     OR tag = 'CREATE TABLE' AND ran_code THEN
     settings := settings || allwrite.asked_settings(statement);
+  ELSE
+    -- Any command that opens an index or a partition key evaluates the constant parts of its expressions.
+    settings := settings || coalesce(allwrite.index_settings(), '{}');
   END IF;
   IF allwrite.has_word(statement, 'values') AND tag ~ '^(CREATE|ALTER) (TABLE|FOREIGN TABLE|SCHEMA)$' THEN facts := facts || allwrite.partition_bounds(relations); END IF;
   IF tag IN ('ALTER TABLE', 'ALTER INDEX', 'ALTER SEQUENCE', 'ALTER MATERIALIZED VIEW')
@@ -465,6 +469,7 @@ BEGIN
   IF NOT (allwrite.evaluates_nothing(tag) AND allwrite.is_catalog_only('{}')) THEN
     settings := settings || allwrite.chosen_settings();
   END IF;
+  settings := settings || coalesce(allwrite.index_settings(), '{}');
   PERFORM allwrite.journal(statement, actor, settings, tables || allwrite.locked_tables(), lower(tag), objects, facts);
   PERFORM allwrite.settle_tables();
   PERFORM allwrite.settle_sequences(true, statement);
