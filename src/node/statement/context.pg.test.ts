@@ -438,3 +438,28 @@ test('journaled statements fire no event trigger, but DROP OWNED does', async ()
   await client.query('drop event trigger e; drop role a, bb')
   assert.deepEqual(fired, [['DROP OWNED']])
 })
+
+test('a query is not provably read-only if its planning evaluates a user function of the table', async (t) => {
+  await client.query(`create database folding`)
+  const other = new Client({ host: server.socketDir, port: 5432, user: 'allwrite', password, database: 'folding' })
+  await other.connect()
+  t.after(() => other.end())
+  const cases = {
+    'create index on % ((v + f(1)))': false,
+    'create index on % (v) where f() > v': false,
+    'create index on % (f(f(abs(1)), v))': false,
+    'create statistics on (v + f(1)) from %': false,
+    'alter table % add check (v > f(1))': false,
+    'create index on % (f(abs(v)))': true,
+    'create index on % (f(1, v)) where v > abs(1)': true,
+  }
+  await other.query(
+    `create function f(int = 0, int = 0) returns int immutable language plpgsql as 'begin return 1; end'`,
+  )
+  const query = async (text: string) => (await other.query<(string | null)[]>({ text, rowMode: 'array' })).rows
+  for (const [i, ddl] of Object.keys(cases).entries())
+    await other.query(`create table t${i} (v int); ${ddl.replace('%', `t${i}`)}`)
+  const facts = await loadCatalogFacts(query, await loadBuiltins(query))
+  const found = Object.keys(cases).map((ddl, i) => [ddl, facts.isPlainRelation(undefined, `t${i}`)])
+  assert.deepEqual(Object.fromEntries(found), cases)
+})

@@ -24,6 +24,21 @@ export const isDerivedType = (oid: string): string => `(${oid} >= ${firstUnpinne
    WHERE derived.typtype NOT IN ('b', 'e') OR element.typtype NOT IN ('b', 'e')))`
 
 /**
+ * Selects the tables for which planning a query runs user code. The planner evaluates immutable calls without a column
+ * among their arguments. In a stored expression, the arguments end at `) :location` or `<> :location`.
+ */
+const foldingTablesSql = (which: RelationFilter): string => `
+  SELECT e.relation FROM (
+    SELECT indrelid, pg_catalog.concat(indexprs, indpred) FROM pg_catalog.pg_index WHERE ${which('indrelid')}
+    UNION ALL SELECT conrelid, conbin::text FROM pg_catalog.pg_constraint WHERE ${which('conrelid')}
+    UNION ALL SELECT stxrelid, stxexprs::text FROM pg_catalog.pg_statistic_ext WHERE ${which('stxrelid')}
+    UNION ALL SELECT partrelid, partexprs::text FROM pg_catalog.pg_partitioned_table WHERE ${which('partrelid')}
+    ) e (relation, tree),
+    pg_catalog.regexp_matches(pg_catalog.replace(e.tree, '{VAR ', '|'), 'funcid (\\d+) (?=[^|]*[)>] :location)', 'g') m,
+    ${rowOf('pg_proc', 'm[1]::oid')} p, ${rowOf('pg_language', 'p.prolang')} l
+  WHERE p.oid >= 16384 AND p.provolatile = 'i' AND l.lanname NOT IN ('c', 'internal')`
+
+/**
  * Returns a query with these columns for each relation: OID, schema, name, whether it is plain to read, whether it is
  * plain to write apart from user functions (if applicable), the relations that are written with it, the name of its array
  * type, the functions and sequences of {@link NamedRelation} as JSON, and its `showsOid`.
@@ -99,6 +114,7 @@ export const relationsSql = (running: string, hasCodedTypes: boolean, which: Rel
          WHEN c.oid < 16384 OR n.nspname = 'pg_catalog' OR n.nspname = 'allwrite' AND c.relname IN ('activity', 'sessions') THEN c.relkind IN ('r', 'v', 't')
          ELSE c.relkind IN ('r', 'p', 'm', 'S', 't') AND NOT c.relrowsecurity
               AND c.oid NOT IN (SELECT l.polrelid FROM pg_catalog.pg_policy l)
+              AND c.oid NOT IN (${foldingTablesSql(which)})
               AND c.oid NOT IN (SELECT a.oid FROM above_foreign a) END)::text AS readable,
     CASE WHEN c.relkind NOT IN ('t', 'S')
          THEN (c.oid >= 16384 AND c.relkind IN ('r', 'p') AND NOT c.relrowsecurity AND c.oid NOT IN (SELECT oid FROM coded))::text END AS writable,
