@@ -39,10 +39,16 @@ class NameMap<Value> extends Map<string, Value> {
   }
 }
 
-/** Returns true if the statement also runs correctly as opaque code. Transaction control and rewritten SQL do not. */
+const preparableTags: ReadonlySet<string> = new Set(['SELECT', 'INSERT', 'UPDATE', 'DELETE', 'MERGE'])
+
+/** Returns true if the statement also runs correctly as opaque code, which is planned for what PREPARE accepts. */
 const mayBeOpaque = (statement: ClassifiedStatement): boolean =>
   statement.kind === 'readOnly' ||
-  (statement.kind === 'write' && statement.shownTag === undefined && statement.notice === undefined)
+  (statement.kind === 'write' &&
+    preparableTags.has(statement.tag) &&
+    !statement.ddl &&
+    statement.shownTag === undefined &&
+    statement.notice === undefined)
 
 export class StatementNames {
   readonly #statements = new NameMap<ClassifiedStatement>()

@@ -678,11 +678,15 @@ export const scripts: Readonly<Record<string, Step[]>> = {
     ...q('begin; notify a; commit; begin', 'unlisten *', 'commit', 'listen a'),
     ...x(...run('begin'), ...run('notify a'), ...run('commit'), ...run('unlisten a'), sync),
   ],
-  'a prepared NOTIFY after a failed DISCARD ALL': [
-    ...x(parse('kept', 'notify a'), sync),
+  'a prepared utility command after a failed DISCARD ALL': [
+    'notify a',
+    'lock table t',
+    'declare c cursor for table t',
+  ].flatMap((sql, index) => [
+    ...x(parse(`kept${index}`, sql), sync),
     ...q('discard all; select 1'),
-    ...x(bindPlain('', 'kept'), execute(''), sync),
-  ],
+    ...x(bindPlain('', `kept${index}`), execute(''), sync),
+  ]),
   'transaction control after an empty statement': [
     'rollback',
     'commit',
