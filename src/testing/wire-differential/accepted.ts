@@ -28,8 +28,9 @@ export interface AcceptedDifference {
 
 const immovableState = /^create temp|with hold|^set (local )?role/m
 const movableState = /advisory_(lock|unlock_all)|^listen|^prepare/m
-/** Functions, triggers, DDL, COPY and UNLISTEN. */
-const mayChangeState = /@\.\w+\(|set_config|advisory_unlock|@\.audited|^(do|copy|create|alter|drop|truncate|unlisten) /m
+/** Functions, triggers, DDL, COPY, UNLISTEN and cursors. */
+const mayChangeState =
+  /@\.\w+\(|set_config|advisory_unlock|@\.audited|^(do|copy|create|alter|drop|truncate|unlisten|fetch|move|close) /m
 
 /** A planned move ends a chain of transactions as a failover does (docs/connect.md). */
 const failsOver = ({ fault, isChained }: Circumstances): boolean =>

@@ -23,6 +23,7 @@ async function begin(fatal: string, when: 'before it' | 'after its commit' = 'be
         return errorResponse({ severity: 'ERROR', sqlState: '3B001', message: 'no savepoint' })
       const reports = lockReports[text]?.map((effect) => reportMessage({ effect }))
       if (reports) return Buffer.concat([...reports, commandComplete('CALL')])
+      if (text === 'CALL code()') return Buffer.concat([reportMessage({ change: 'code' }), commandComplete('CALL')])
       if (text === 'SLOW') return errorResponse({ severity: 'ERROR', sqlState: '57014', message: 'cancelled' })
       const dies = text === fatal && !hasDied
       hasDied ||= dies
@@ -63,6 +64,17 @@ for (const fatal of ['INSERT second', 'COMMIT']) {
     await client.query('ROLLBACK')
     await client.query('INSERT fourth')
     deepEqual(ledger, ['first', 'fourth'])
+  })
+}
+
+for (const [earlier, code] of [
+  [['CALL code()', 'COMMIT AND CHAIN'], '57P01'],
+  [['COMMIT AND CHAIN', 'CALL code()'], '40001'],
+] as const) {
+  test(`a failover ends a chain's session only if its code has committed: ${earlier.join('; ')}`, async () => {
+    await using bench = await begin('INSERT second')
+    for (const sql of ['BEGIN', ...earlier]) await bench.client.query(sql)
+    await rejects(bench.client.query('INSERT second'), { code })
   })
 }
 

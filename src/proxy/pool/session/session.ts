@@ -329,6 +329,8 @@ export class PooledSession implements Borrower {
       // The request has committed one transaction and begun another, as COMMIT AND CHAIN does.
       if (server && (recording.hasCommitTag || server.counted !== transaction.countedBefore)) {
         recording.forbid('commit')
+        if (request?.controlTags.includes('COMMIT') || server.counted !== transaction.countedBefore)
+          transaction.mayHaveCommittedState ||= this.mayHaveChangedState
         transaction.countedBefore = server.counted
       }
     } else if (transaction.changes.size > 0 || this.state.sequences.unreported || server === undefined) {

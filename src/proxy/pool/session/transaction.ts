@@ -28,6 +28,8 @@ export class Transaction {
   /** The earlier values of the reported parameters that it has changed. */
   parametersBefore: Map<string, string> | undefined
   hasFailedRequest = false
+  /** True if an earlier transaction of its chain may have changed the session. */
+  mayHaveCommittedState = false
   /** The number of connections that it has lost. */
   losses = 0
   lastLoss: { readonly node: number; readonly at: number } | undefined
